@@ -9,6 +9,7 @@ use crate::wait;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 use std::fs;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
@@ -173,21 +174,29 @@ fn files_with_password(directory: &Path) -> anyhow::Result<u64> {
     use std::os::unix::fs::PermissionsExt as _;
     let (mut found, mut directories) = (0, vec![directory.to_owned()]);
     while let Some(directory) = directories.pop() {
-        for entry in fs::read_dir(&directory)? {
-            let entry = entry?;
-            let (path, kind) = (entry.path(), entry.file_type()?);
-            if kind.is_dir() {
+        // The daemons go on, so whatever was listed may be gone by now.
+        let Some(entries) = unless_gone(fs::read_dir(&directory))? else { continue };
+        for entry in entries {
+            let path = entry?.path();
+            let Some(metadata) = unless_gone(path.symlink_metadata())? else { continue };
+            if metadata.is_dir() {
                 directories.push(path);
-            } else if kind.is_file() {
-                let is_public = entry.metadata()?.permissions().mode() & 0o077 != 0;
+            } else if metadata.is_file() {
+                let is_public = metadata.permissions().mode() & 0o077 != 0;
                 let is_state =
                     path.extension().is_some_and(|extension| extension == "redb" || extension == "log");
-                // A file may be gone by now.
-                let content =
-                    if is_public || is_state { fs::read(&path).unwrap_or_default() } else { Vec::new() };
+                let content = if is_public || is_state { unless_gone(fs::read(&path))? } else { None };
+                let content = content.unwrap_or_default();
                 found += u64::from(content.windows(PASSWORD.len()).any(|part| part == PASSWORD.as_bytes()));
             }
         }
     }
     Ok(found)
+}
+
+fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
 }
