@@ -61,6 +61,7 @@ chaos: setup hosts
 	mkdir -p target/chaos
 	$(HOSTS) --hosts 5 --report target/chaos/report.json chaos $(if $(FULL),--full) $(if $(GO_ON),--go-on)
 	$(HOSTS) --hosts 5 --report target/chaos/report.json moves
+	$(HOSTS) --hosts 3 --report target/chaos/report.json servicing
 	$(if $(FULL),$(MAKE) upgrade rehearsals)
 
 # relupd itself, rolled over real systemd hosts that serve an app: from the released version to today's and back, one that

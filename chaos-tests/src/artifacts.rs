@@ -1,7 +1,10 @@
 //! The programs under test, and the releases of the sample apps, built by rebar3 and mix.
 
-use anyhow::{Context as _, bail};
+use crate::ctl::Ctl;
+use anyhow::{Context as _, bail, ensure};
+use relupd_release::terms::{Term, external};
 use std::env;
+use std::fs;
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
 
@@ -123,4 +126,55 @@ async fn build(sources: &str, into: &Path) -> anyhow::Result<PathBuf> {
         bail!("{} failed:\n{}", script.display(), String::from_utf8_lossy(&built.stderr));
     }
     Ok(std::path::absolute(into)?)
+}
+
+/// As many releases of the sample app as a test needs: 1.1, 1.2 and so on, each a hot upgrade of the one before. They differ
+/// in their version and in one file.
+#[derive(Debug)]
+pub struct ReleaseSeries {
+    tree: tempfile::TempDir,
+    version: String,
+    made: u32,
+}
+
+impl ReleaseSeries {
+    /// It begins after 0.1.0.
+    pub async fn new(samples: &Samples) -> anyhow::Result<Self> {
+        let tree = tempfile::tempdir()?;
+        let unpacked =
+            Command::new("tar").arg("-xf").arg(samples.archive("0.1.0")).current_dir(&tree).status();
+        ensure!(unpacked.await?.success(), "cannot unpack the sample app");
+        for name in ["bin/shop-0.1.0", "releases/RELEASES", "releases/shop.rel"] {
+            // Not every rebar3 writes them.
+            let _missing = fs::remove_file(tree.path().join(name));
+        }
+        Ok(Self { tree, version: "0.1.0".to_owned(), made: 0 })
+    }
+
+    /// Pushes the next release, and returns its version.
+    pub async fn push(&mut self, ctl: &Ctl) -> anyhow::Result<String> {
+        self.made += 1;
+        let new = format!("1.{}", self.made);
+        let old = std::mem::replace(&mut self.version, new.clone());
+        let (root, own) = (self.tree.path(), self.tree.path().join("releases").join(&new));
+        fs::rename(own.with_file_name(&old), &own)?;
+        let renumber = |path: PathBuf, before: &str| {
+            let text =
+                fs::read_to_string(&path)?.replacen(&format!("{before}{old}"), &format!("{before}{new}"), 1);
+            fs::write(path, text)
+        };
+        renumber(root.join("bin/shop"), "REL_VSN=\"")?;
+        renumber(root.join("releases/start_erl.data"), " ")?;
+        renumber(own.join("shop.rel"), "\"shop\",\"")?;
+        let Ok(Term::Tuple(mut script)) = external::decode(&fs::read(own.join("start.boot"))?) else {
+            bail!("no boot script")
+        };
+        script[1] = Term::Tuple(vec![Term::string("shop"), Term::string(&new)]);
+        fs::write(own.join("start.boot"), external::encode(&Term::Tuple(script)))?;
+        let way = format!("[{{\"{old}\",[],[point_of_no_return]}}]");
+        fs::write(own.join("relup"), format!("{{\"{new}\",{way},{way}}}.\n"))?;
+        fs::write(own.join("notes"), format!("{new:>6}").repeat(9000))?;
+        ctl.run(&["release", "push", &root.to_string_lossy()]).await?;
+        Ok(new)
+    }
 }

@@ -17,7 +17,7 @@ pub mod network;
 mod programs;
 pub mod recovery;
 pub mod sandbox;
-mod servicing;
+pub mod servicing;
 mod settings;
 pub mod smoke;
 pub mod upgrade;

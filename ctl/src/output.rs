@@ -1,6 +1,7 @@
 //! What goes to stdout: text for people, or JSON for programs, of the same answer. Everything else goes to stderr.
 
 use comfy_table::{ContentArrangement, LineStyle, TableStyle};
+use relupd_proto::api::v1;
 use serde::Serialize;
 use std::io::{self, ErrorKind, Write};
 
@@ -35,6 +36,12 @@ impl OutputFormat {
             Self::Table => line(&printable(render(answer).trim_end())),
             Self::Json => line(&serde_json::to_string(answer)?),
         }
+    }
+
+    pub(crate) fn hint_unanswered(self, nodes: &[v1::Unanswered]) {
+        nodes
+            .iter()
+            .for_each(|node| self.hint(&format!("no answer from {}: {}", node.node_name, node.reason)));
     }
 
     /// Tells people on stderr what to know or to do beside the answer.

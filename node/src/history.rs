@@ -1,9 +1,10 @@
-//! Events, for longer than the replicated state keeps them. Each node writes down what it sees. The steps of rollouts have a
-//! file of their own, so that they push out nobody who joined, left or changed a spec.
+//! Events, for longer than the replicated state keeps them. Each node writes down what it sees. Steps of rollouts and mishaps of
+//! apps have files of their own, so that they push out nobody who joined, left or changed a spec.
 
 use crate::durable::blocking;
+use relupd_core::format::Told;
 use relupd_core::state::ClusterState;
-use relupd_core::state::event::Event;
+use relupd_core::state::event::{Event, Happened};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -11,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Steps of rollouts, and everything else. A full file is set aside, in place of the one before.
-const FILES: [&str; 2] = ["steps", "others"];
+/// A full file is set aside, in place of the one before.
+const FILES: [&str; 3] = ["steps", "mishaps", "others"];
 
 /// Events in each file, so that twice as many are there at most.
 const FULL: usize = 10_000;
@@ -23,9 +24,12 @@ pub struct EventHistory {
     directory: PathBuf,
 }
 
-/// Whether it is a node's step in a rollout.
-const fn is_step(event: &Event) -> bool {
-    event.rollout.is_some() && event.node.is_some()
+const fn file_of(event: &Event) -> &'static str {
+    match event.what {
+        Told::Fact(Happened::Mishap(_)) => "mishaps",
+        _ if event.rollout.is_some() && event.node.is_some() => "steps",
+        _ => "others",
+    }
 }
 
 impl EventHistory {
@@ -83,9 +87,9 @@ impl EventHistory {
 
     fn add(&self, events: &[Arc<Event>]) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
-        for (name, steps) in FILES.into_iter().zip([true, false]) {
+        for name in FILES {
             let mut lines = String::new();
-            for event in events.iter().filter(|event| is_step(event) == steps) {
+            for event in events.iter().filter(|event| file_of(event) == name) {
                 lines += &serde_json::to_string(&**event)?;
                 lines.push('\n');
             }

@@ -15,7 +15,7 @@ mod fail_point;
 pub mod health;
 pub mod history;
 pub mod identity;
-pub mod logs;
+pub mod inquiry;
 pub mod membership;
 pub mod peers;
 pub mod preflight;

@@ -4,8 +4,8 @@
 use clap::{CommandFactory as _, Parser, Subcommand};
 use relupd::config::{self, ConfigError, Overrides};
 use relupd::driver::launch::{
-    self, AskArgs, ChangedArgs, KeepSecretsArgs, LaunchArgs, LaunchError, LookArgs, RenderArgs, RunTaskArgs,
-    TaskArgs,
+    self, AskArgs, ChangedArgs, KeepSecretsArgs, LaunchArgs, LaunchError, LookArgs, PostmortemArgs,
+    RenderArgs, RunTaskArgs, TaskArgs,
 };
 use relupd::service::systemd::{commands, errands};
 use relupd::{daemon, telemetry, upgrade};
@@ -78,6 +78,9 @@ enum Command {
     /// End a task
     #[command(hide = true)]
     EndTask(TaskArgs),
+    /// List or read the crash dumps of an app. Runs as the app's user
+    #[command(hide = true)]
+    Postmortem(PostmortemArgs),
     /// Become the VM that a release's start script has prepared
     #[command(hide = true)]
     Erlexec {
@@ -113,6 +116,7 @@ fn main() -> ExitCode {
         Some(Command::RunTask(ref args)) => launch::run_task(args).map_err(Into::into),
         Some(Command::LookAtTask(ref args)) => launch::look_at_task(args).map_err(Into::into),
         Some(Command::EndTask(ref args)) => launch::end_task(args).map_err(Into::into),
+        Some(Command::Postmortem(ref args)) => launch::postmortem(args).map_err(Into::into),
         Some(Command::Erlexec { arguments }) => launch::erlexec(arguments).map_err(Into::into),
         Some(Command::InstallPackage) => install_package(&arguments),
         Some(Command::Manual { ref directory }) => write_manual(directory),

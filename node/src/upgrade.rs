@@ -18,8 +18,7 @@ pub use trust::{TrustedKeys, Untrusted};
 
 use crate::clock::wall;
 use crate::cluster::Cluster;
-use crate::config::Installer;
-use crate::config::UpgradeSettings;
+use crate::config::{Installer, UpgradeSettings};
 use crate::consensus::ReadError;
 use crate::program::program;
 use crate::service::systemd::ManagerProxy;
@@ -155,6 +154,9 @@ impl Upgrades {
         self.cluster.read_barrier().await.map_err(TakeError::NoQuorum)?;
         self.fetch(giver, &statement).await?;
         self.check(&statement).await?;
+        if let Err(error) = self.store.keep_only_package(statement.digest).await {
+            tracing::warn!(error = relupd_core::chain(&error), "older packages of relupd stay in the store");
+        }
         let (store, digest) = (self.store.clone(), statement.digest);
         let staged = self.staged.clone();
         let name = order.order.clone();

@@ -9,7 +9,7 @@ use chaos_tests::hosts::host::Disks;
 use chaos_tests::hosts::image::{Image, Suite};
 use chaos_tests::hosts::sandbox::{self, Sandbox};
 use chaos_tests::hosts::walk::{self, WalkOptions};
-use chaos_tests::hosts::{ContainerHosts, ansible, install, moves, recovery, smoke, upgrade};
+use chaos_tests::hosts::{ContainerHosts, ansible, install, moves, recovery, servicing, smoke, upgrade};
 use chaos_tests::report::{RunReport, Show};
 use clap::{Parser, Subcommand};
 use std::path::{Path, PathBuf};
@@ -74,6 +74,8 @@ enum Scene {
     },
     /// Give hosts other addresses: the leader, voters, learners, then all of them at once
     Moves,
+    /// Fetch a crash dump, drain the leader, and measure the disks after a hundred rollouts
+    Servicing,
     /// Measure what an idle daemon uses after a rollout
     Idle {
         /// Length of the measurement in minutes
@@ -166,6 +168,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Scene::Check | Scene::Smoke | Scene::Ansible | Scene::Recovery => report.observed(),
         Scene::Chaos { .. }
         | Scene::Moves
+        | Scene::Servicing
         | Scene::Idle { .. }
         | Scene::Walk { .. }
         | Scene::Upgrade { .. } => report.within_bounds(),
@@ -213,6 +216,7 @@ async fn play(
             None => report.extend(ansible::play(hosts, samples, Show::Stdout).await?),
         },
         Scene::Moves => report.extend(moves::play(hosts, samples, Show::Stdout).await?),
+        Scene::Servicing => report.extend(servicing::play(hosts, samples, Show::Stdout).await?),
         Scene::Recovery => report.extend(recovery::play(hosts, samples, Show::Stdout).await?),
         Scene::Upgrade { to } => {
             let today = Binaries::in_directory(to)?;

@@ -121,6 +121,8 @@ pub enum Direction {
     Backward(RevertedBy),
     /// To the new version, after its push was broken and repeated.
     AfterPush,
+    /// To a version whose removal was broken, and that was pushed again.
+    AfterRemoval,
 }
 
 /// What turns the rollout back.
@@ -133,7 +135,7 @@ pub enum RevertedBy {
 }
 
 /// 0.1.0 and 0.2.0 have relups for each other, 0.3.0 has one for 0.2.0, and 0.4.0 has none.
-pub(super) const TRANSITIONS: [CellTransition; 12] = [
+pub(super) const TRANSITIONS: [CellTransition; 13] = [
     forward("first", None, "0.1.0", "first"),
     forward("hot-up", Some("0.1.0"), "0.2.0", "hot"),
     forward("hot-down", Some("0.2.0"), "0.1.0", "hot"),
@@ -153,6 +155,10 @@ pub(super) const TRANSITIONS: [CellTransition; 12] = [
         settings: CellSettings::Old,
         method: "first",
         direction: Direction::AfterPush,
+    },
+    CellTransition {
+        direction: Direction::AfterRemoval,
+        ..forward("removal", Some("0.4.0"), "0.1.0", "restart")
     },
 ];
 
@@ -186,9 +192,10 @@ impl CellTransition {
         TRANSITIONS.into_iter().find(|transition| transition.name == name)
     }
 
-    /// Releases that share a `lib/` lie in a cluster of format 2, where settings have no numbers.
+    /// Releases that share a `lib/` lie in a cluster of format 2, where settings have no numbers and releases stay.
     pub(super) fn is_possible_with(&self, layout: ReleaseLayout) -> bool {
-        self.settings == CellSettings::Old || layout != ReleaseLayout::Shared
+        (self.settings == CellSettings::Old && self.direction != Direction::AfterRemoval)
+            || layout != ReleaseLayout::Shared
     }
 
     /// None if nothing is installed.
@@ -203,7 +210,7 @@ impl CellTransition {
     /// The pair that the node ends on if nothing breaks.
     pub(super) fn ends_on(&self) -> Option<CellPair> {
         match self.direction {
-            Direction::Forward | Direction::AfterPush => Some(self.pair_after()),
+            Direction::Forward | Direction::AfterPush | Direction::AfterRemoval => Some(self.pair_after()),
             Direction::Backward(_) => self.pair_before(),
         }
     }
@@ -211,7 +218,7 @@ impl CellTransition {
     /// Faults strike only after the first passage of this point. None: from the start.
     pub(super) const fn broken_from(&self) -> Option<&'static str> {
         match self.direction {
-            Direction::Forward | Direction::AfterPush => None,
+            Direction::Forward | Direction::AfterPush | Direction::AfterRemoval => None,
             Direction::Backward(_) => Some("begin roll_back"),
         }
     }

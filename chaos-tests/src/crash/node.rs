@@ -1,6 +1,7 @@
 //! The node that is broken again and again, each time from the same snapshot.
 
 mod play;
+mod removal;
 
 use super::cell::{
     CellPair, CellSettings, CellTransition, CellVerdict, CrashCell, Direction, PUSHED_LATER, ReleaseLayout,
@@ -142,6 +143,9 @@ impl TestNode {
         if transition.direction == Direction::AfterPush {
             return self.record_push(transition.to).await;
         }
+        if transition.direction == Direction::AfterRemoval {
+            return self.record_removal(transition.to).await;
+        }
         let plan = self.plan(transition).await?;
         self.points.record()?;
         let id = self.start(transition, &plan).await?;
@@ -159,6 +163,9 @@ impl TestNode {
         self.restore(cell.transition.from).await?;
         if cell.transition.direction == Direction::AfterPush {
             return self.play_push(cell).await;
+        }
+        if cell.transition.direction == Direction::AfterRemoval {
+            return self.play_removal(cell).await;
         }
         // Planning passes points, too, so they are armed afterwards.
         let plan = self.plan(&cell.transition).await?;

@@ -3,7 +3,7 @@
 use super::host::ContainerHost;
 use super::install::HOST_VARIABLES;
 use super::settings::DEADLY;
-use super::{ContainerHosts, network};
+use super::{ContainerHosts, network, servicing};
 use crate::cluster::APP;
 use anyhow::{Context as _, ensure};
 use clap::ValueEnum;
@@ -54,10 +54,14 @@ pub enum HostFault {
     /// The host gets a variable with which the app cannot start, and the app is killed. Only a plan may bring
     /// the variable.
     DeadlySetting,
+    /// An operator drains the host, if the cluster allows it.
+    Drain,
+    /// An operator removes a release that shares most of its files with those in use, and tries the one that runs.
+    RemoveRelease,
 }
 
 impl HostFault {
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 23] = [
         Self::KillDaemon,
         Self::KillVm,
         Self::PowerCut,
@@ -79,15 +83,20 @@ impl HostFault {
         Self::RestartUnit,
         Self::DeleteRelease,
         Self::DeadlySetting,
+        Self::Drain,
+        Self::RemoveRelease,
     ];
 
     /// Whether the app on the host goes down.
     #[must_use]
     pub const fn ends_the_app(self) -> bool {
         match self {
-            Self::KillVm | Self::PowerCut | Self::BrokenState | Self::RestartUnit | Self::DeadlySetting => {
-                true
-            }
+            Self::KillVm
+            | Self::PowerCut
+            | Self::BrokenState
+            | Self::Drain
+            | Self::RestartUnit
+            | Self::DeadlySetting => true,
             Self::KillDaemon
             | Self::PauseDaemon
             | Self::Partition
@@ -103,6 +112,7 @@ impl HostFault {
             | Self::StaleCertificate
             | Self::CorruptStore
             | Self::CorruptState
+            | Self::RemoveRelease
             | Self::DeleteRelease => false,
         }
     }
@@ -119,6 +129,7 @@ impl HostFault {
             | Self::Delay
             | Self::Bandwidth
             | Self::Bridge
+            | Self::RemoveRelease
             | Self::ClockJump => true,
             Self::KillVm
             | Self::PowerCut
@@ -131,6 +142,7 @@ impl HostFault {
             | Self::CorruptState
             | Self::RestartUnit
             | Self::DeleteRelease
+            | Self::Drain
             | Self::DeadlySetting => false,
         }
     }
@@ -159,6 +171,8 @@ impl HostFault {
         let app = format!("relupd-app@{APP}");
         match self {
             Self::PowerCut | Self::Delay | Self::Bridge => Ok(()),
+            Self::Drain => servicing::try_to_drain(host).await,
+            Self::RemoveRelease => servicing::try_to_remove(host).await,
             Self::KillDaemon => systemctl(host, &["kill", "--signal=KILL", "relupd"]).await,
             Self::KillVm => systemctl(host, &["kill", "--signal=KILL", &app]).await,
             Self::PauseDaemon => systemctl(host, &["kill", "--signal=STOP", "relupd"]).await,
@@ -215,6 +229,7 @@ impl HostFault {
             Self::CorruptStore => restore_store(host).await,
             Self::CorruptState => restore_state(host).await,
             Self::DeadlySetting => restore_variables(host).await,
+            Self::Drain => host.try_run(&["relupctl", "node", "undrain", host.name()]).await.map(drop),
             Self::PowerCut
             | Self::BrokenState
             | Self::Delay
@@ -222,6 +237,7 @@ impl HostFault {
             | Self::KillDaemon
             | Self::KillVm
             | Self::RestartUnit
+            | Self::RemoveRelease
             | Self::DeleteRelease => Ok(()),
         }
     }

@@ -128,7 +128,7 @@ impl ContainerHosts {
         self.apply(&spec("auto", DEFAULT_INTERVAL, self.environment())).await
     }
 
-    async fn apply(&self, spec: &str) -> anyhow::Result<()> {
+    pub(super) async fn apply(&self, spec: &str) -> anyhow::Result<()> {
         let path = self.directory().join("app.toml");
         fs::write(&path, spec)?;
         self.ctl(0)?.run(&["app", "apply", &path.to_string_lossy()]).await.map(drop)

@@ -1,7 +1,10 @@
-//! A host is drained, switched off, and comes back.
+//! The upkeep of hosts: drains, crash dumps, and room on their disks.
 
-use super::ContainerHosts;
+use super::host::ContainerHost;
+use super::{ContainerHosts, checks, install};
+use crate::artifacts::{ReleaseSeries, Samples};
 use crate::cluster::APP;
+use crate::http;
 use crate::report::{Figure, Show};
 use crate::wait;
 use anyhow::ensure;
@@ -13,7 +16,23 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// What a drain may take beside the app's own stop.
 const OVERHEAD_S: f64 = 5.0;
 
-pub(super) async fn play(hosts: &mut ContainerHosts, show: Show) -> anyhow::Result<Vec<Figure>> {
+/// Rollouts after which the disks are measured, with `keep = 5`, and the releases' worth that each host may hold then.
+const ROLLOUTS: u32 = 100;
+const WORTH: f64 = 8.0;
+
+/// On fresh hosts.
+pub async fn play(hosts: &mut ContainerHosts, samples: &Samples, show: Show) -> anyhow::Result<Vec<Figure>> {
+    hosts.form().await?;
+    hosts.set_up_app().await?;
+    hosts.install_app(samples, &["0.1.0"]).await?;
+    crash(hosts, show).await?;
+    let mut figures = drain(hosts, show).await?;
+    figures.push(fill(hosts, samples, show).await?);
+    Ok(figures)
+}
+
+/// The leader is drained, switched off, and comes back.
+pub(super) async fn drain(hosts: &mut ContainerHosts, show: Show) -> anyhow::Result<Vec<Figure>> {
     let leader = hosts.wait_until_settled().await?.leader()?.to_owned();
     let index = hosts.index_of(&leader)?;
     let other = hosts.ctl((index + 1) % hosts.all().len())?;
@@ -48,4 +67,81 @@ pub(super) async fn play(hosts: &mut ContainerHosts, show: Show) -> anyhow::Resu
     wait::until("the app is back", PATIENCE, async || Ok(hosts.app_info(index).await.ok())).await?;
     show.confirmed("a drained host keeps its apps down when it boots, until the drain ends");
     Ok(vec![figure])
+}
+
+/// The daemon can read neither the dump nor the host's variables, and tells of the one without the others.
+pub(super) async fn crash(hosts: &ContainerHosts, show: Show) -> anyhow::Result<()> {
+    let (ctl, file) = (hosts.ctl(1)?, hosts.directory().join("fetched.dump"));
+    ensure!(http::get(hosts.apps()[0].1, "/crash/SHOP_SICK_FILE").await.is_err(), "the app lives on");
+    let named = async || {
+        Ok(Some(ctl.run(&["events"]).await?.stdout).filter(|shown| shown.contains("wrote the crash dump")))
+    };
+    let events = wait::until("the dump is named", PATIENCE, named).await?;
+    ensure!(
+        events.contains("gave up with $SHOP_SICK_FILE") && !events.contains(&install::sick_file()),
+        "{events}"
+    );
+    let list = ctl.run(&["app", "dumps", APP]).await?.stdout;
+    let name = list.split_whitespace().last().unwrap_or_default();
+    ctl.run(&["app", "dumps", APP, "--fetch", name, "--to", &file.to_string_lossy()]).await?;
+    ensure!(std::fs::read(file)?.ends_with(b"=end\n"), "the dump is not whole");
+    wait::until("the app is back", PATIENCE, async || Ok(hosts.app_info(0).await.ok())).await?;
+    show.confirmed("a crash dump is named in the events, and was fetched through another host");
+    Ok(())
+}
+
+/// Each rollout begins while the hosts delete what the one before has pushed out.
+async fn fill(hosts: &ContainerHosts, samples: &Samples, show: Show) -> anyhow::Result<Figure> {
+    checks::wait_until_serving(hosts, "0.1.0").await?;
+    let spec = install::spec("auto", install::SHORT_INTERVAL, hosts.environment());
+    let (spec, _) = spec.split_once("[upgrade]").unwrap_or_default();
+    hosts
+        .apply(&format!(
+            "keep = 5\n{spec}[upgrade]\ncanary = 0\nmax_in_flight = 5\nbake = \"10ms\"\nmethod = \"hot\""
+        ))
+        .await?;
+    let used = async |host: &ContainerHost, places: &str| -> anyhow::Result<f64> {
+        Ok(host.run(&["sh", "-c", &format!("du -sc {places} | tail -1 | cut -f1")]).await?.trim().parse()?)
+    };
+    let one = used(&hosts.all()[0], "/opt/shop").await?;
+    let (ctl, mut series) = (hosts.ctl(0)?, ReleaseSeries::new(samples).await?);
+    for _ in 0..ROLLOUTS {
+        let rolled = ctl.roll(APP, &series.push(&ctl).await?).await?.summary;
+        ensure!(rolled.phase == "completed", "{} ended {}: {}", rolled.version, rolled.phase, rolled.reason);
+    }
+    let mut most = 0.0_f64;
+    for host in hosts.all() {
+        let look = format!(
+            "test ! -e /opt/shop/releases/1.{} && test -z \"$(ls /opt/shop/versions/.removed)\"",
+            ROLLOUTS - 5
+        );
+        wait::until("the last removal is over", PATIENCE, async || {
+            host.run(&["sh", "-c", &look]).await.map(Some)
+        })
+        .await?;
+        most = most.max(used(host, "/opt/shop /var/lib/relupd /var/lib/relupd-app").await?);
+    }
+    show.confirmed(&format!(
+        "after {ROLLOUTS} hot rollouts of {one} KiB each, no host holds more than {most} KiB"
+    ));
+    Ok(Figure::at_most("disk_after_100_rollouts", most / one, "releases", WORTH))
+}
+
+/// It is refused while the host takes part in a rollout. It ends by itself, because no quorum may be there to end it.
+pub(super) async fn try_to_drain(host: &ContainerHost) -> anyhow::Result<()> {
+    host.try_run(&["relupctl", "--timeout", "5s", "node", "drain", host.name(), "--for", "10s"])
+        .await
+        .map(drop)
+}
+
+pub(super) async fn try_to_remove(host: &ContainerHost) -> anyhow::Result<()> {
+    let release =
+        async |command, what| host.try_run(&["relupctl", "--timeout", "5s", "release", command, what]).await;
+    host.copy(&Samples::shared().await?.archive("0.4.0"), "/root/spare.tar.gz")?;
+    release("push", "/root/spare.tar.gz").await?;
+    release("rm", "0.4.0").await?;
+    let current = host.run(&["readlink", "/opt/shop/current"]).await?;
+    let version = current.trim().trim_start_matches("versions/");
+    ensure!(release("rm", version).await?.code != 0, "{version} was removed while {} runs it", host.name());
+    Ok(())
 }

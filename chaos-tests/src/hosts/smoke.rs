@@ -57,7 +57,8 @@ pub async fn play(hosts: &mut ContainerHosts, samples: &Samples, show: Show) -> 
     show.confirmed(
         "after a power cut the app starts without the daemon, with its settings, and the node comes back",
     );
-    figures.extend(servicing::play(hosts, show).await?);
+    servicing::crash(hosts, show).await?;
+    figures.extend(servicing::drain(hosts, show).await?);
     upgraded(hosts).await?;
     show.confirmed("the package was upgraded: the daemon restarted, the VM did not");
     watched(hosts).await?;

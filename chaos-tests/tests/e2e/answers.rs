@@ -1,11 +1,13 @@
 //! What an operator is told about hosts that are off, and apps that are ill.
 
-use crate::support::{TestCluster, assert_says};
-use chaos_tests::cluster::APP;
+use crate::support::{TestCluster, assert_says, quick};
+use chaos_tests::cluster::{APP, SpecConfig};
+use chaos_tests::http;
 use chaos_tests::wait;
 use chaos_tests::witness::AppSnapshot;
 use rustix::process::Signal;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 /// The machine may be busy.
@@ -64,4 +66,30 @@ async fn events_are_kept_and_found() {
     test.cluster.start_daemon(0).await.unwrap();
     let again = ctl.run(&["events", "--last", "0"]).await.unwrap().stdout;
     assert!(again.starts_with(&all), "none twice, and none lost: {again}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crash_is_told_without_secrets_and_its_dump_is_fetched_from_another_host() {
+    let spec = SpecConfig { environment: "TOKEN = \"hunter2hunter2\"", ..quick() };
+    let test = TestCluster::installed_as(2, &["0.1.0"], &spec).await;
+    let other = test.cluster.ctl(1);
+    http::get(test.cluster.apps()[0].1, "/crash/TOKEN").await.unwrap_err();
+    let shows = async |command: &[&str], part: &str| {
+        let has_it = async || Ok(Some(other.run(command).await?.stdout).filter(|shown| shown.contains(part)));
+        let shown = wait::until(part, PATIENCE, has_it).await.unwrap();
+        assert!(!shown.contains("hunter2"), "{shown}");
+        shown
+    };
+    let events = shows(&["events", "--node", "n1"], "wrote the crash dump").await;
+    assert_says(&events, &["went down at", "Z: gave up with $TOKEN"]);
+    shows(&["node", "show", "n1"], "last output").await;
+
+    let list = shows(&["app", "dumps", APP], "gave up with $TOKEN").await;
+    let (name, file) = (list.split_whitespace().last().unwrap(), test.path().join("fetched"));
+    let fetch = ["app", "dumps", APP, "--fetch", name, "--to", file.to_str().unwrap()];
+    other.run(&fetch).await.unwrap();
+    let dump = fs::read(&file).unwrap();
+    assert!(dump.starts_with(b"=erl_crash_dump") && dump.ends_with(b"=end\n"));
+    assert_eq!(file.metadata().unwrap().mode() & 0o077, 0);
+    assert_says(&other.expect_refusal(&fetch).await.unwrap(), &["exists"]);
 }

@@ -17,6 +17,7 @@ mod refusals;
 mod released;
 mod relups;
 mod rollouts;
+mod room;
 mod settings;
 mod support;
 mod tasks;

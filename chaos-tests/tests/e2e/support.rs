@@ -64,6 +64,16 @@ impl TestCluster {
         self.ctl().run(&["app", "apply", &path.to_string_lossy()]).await.unwrap();
     }
 
+    pub(crate) async fn wait_until_app_is_healthy(&self, app: &str) {
+        let is_healthy = async || {
+            let status = self.ctl().status().await?;
+            let is_well =
+                |name| status.instance(name, app).is_ok_and(|instance| instance.health == "healthy");
+            Ok(self.cluster.members().iter().all(|member| is_well(member.name())).then_some(()))
+        };
+        wait::until("the app is healthy", Duration::from_secs(60), is_healthy).await.unwrap();
+    }
+
     /// relupctl on the first node.
     pub(crate) fn ctl(&self) -> Ctl {
         self.stage.cluster.ctl(0)

@@ -96,6 +96,11 @@ after_start = ["/bin/sh", "-c", "echo in $0 $1 >> DIR/hooks", "{{node.name}}"]
     expect("out n1 stop\n").await;
     ctl.run(&["app", "start", APP]).await.unwrap();
     expect("in n1 start\n").await;
+    ctl.run(&["node", "drain", "n1", "--force"]).await.unwrap();
+    expect("out n1 drain\n").await;
+    ctl.run(&["node", "undrain", "n1"]).await.unwrap();
+    expect("in n1 start\n").await;
+    test.wait_until_app_is_healthy(APP).await;
 
     fs::write(directory.join("refuse"), "").unwrap();
     let refused = ctl.roll_by(&["app", "restart", APP]).await.unwrap();

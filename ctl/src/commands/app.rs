@@ -1,5 +1,6 @@
 //! `relupctl app`.
 
+mod dumps;
 mod logs;
 mod secret;
 mod settings;
@@ -74,6 +75,11 @@ pub(crate) enum DaemonCommand {
     /// Use it to find out why an app is ill. With systemd the lines come from the journals of its hosts.
     #[command(after_long_help = "Example:\n  relupctl app logs shop --follow")]
     Logs(logs::Arguments),
+    /// List the crash dumps of an app, or fetch one
+    ///
+    /// Use it when `relupctl events` names a dump. Each host keeps the last few.
+    #[command(after_long_help = "Example:\n  relupctl app dumps shop")]
+    Dumps(dumps::Arguments),
     /// Manage the secrets of an app, such as passwords
     ///
     /// The environment of the app's spec names them as {{secret.NAME}}. The cluster keeps them sealed, and shows their values
@@ -142,7 +148,13 @@ pub(crate) enum DaemonCommand {
 
 impl DaemonCommand {
     pub(crate) const fn is_watching(&self) -> bool {
-        matches!(self, Self::Restart { watch: true, .. } | Self::Adopt { watch: true, .. } | Self::Logs(_))
+        matches!(
+            self,
+            Self::Restart { watch: true, .. }
+                | Self::Adopt { watch: true, .. }
+                | Self::Logs(_)
+                | Self::Dumps(dumps::Arguments { fetch: Some(_), .. })
+        )
     }
 }
 
@@ -169,6 +181,7 @@ pub(crate) async fn run(command: DaemonCommand, session: Session) -> anyhow::Res
             diff_hints(&diff).iter().for_each(|hint| session.format.hint(hint));
         }
         DaemonCommand::Logs(arguments) => logs::run(arguments, &session).await?,
+        DaemonCommand::Dumps(arguments) => dumps::run(arguments, &session).await?,
         DaemonCommand::Secret(command) => secret::run(command, &session).await?,
         DaemonCommand::Start { app } => {
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;

@@ -418,6 +418,7 @@ fn why_text(explained: &v1::ExplainRolloutResponse, now: Timestamp) -> String {
         lines.push("it waits for:".to_owned());
         lines.extend(explained.waiting_for.iter().map(|condition| format!("- {}", condition.text)));
     }
+    lines.extend(explained.troubles.iter().map(|met| format!("{} last met: {}", met.node_name, met.text)));
     let remedies = rollout.map(|rollout| rollout.remedies.as_slice()).unwrap_or_default();
     if !remedies.is_empty() {
         lines.push(remedies_text(remedies));

@@ -129,6 +129,8 @@ service! { AppService {
     stop_app(StopAppRequest) -> StopAppResponse,
     diff_app(DiffAppRequest) -> DiffAppResponse,
     remove_app(RemoveAppRequest) -> RemoveAppResponse,
+    list_dumps(ListDumpsRequest) -> ListDumpsResponse,
+    read_dump(ReadDumpRequest) -> ReadDumpResponse,
 }
     type FollowLogsStream = Logs;
 
@@ -193,6 +195,7 @@ service! { ReleaseService {
     describe_release(DescribeReleaseRequest) -> DescribeReleaseResponse,
     diff_releases(DiffReleasesRequest) -> DiffReleasesResponse,
     make_relup(MakeRelupRequest) -> MakeRelupResponse,
+    remove_release(RemoveReleaseRequest) -> RemoveReleaseResponse,
 }
     async fn upload_files(
         &self,

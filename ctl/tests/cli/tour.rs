@@ -449,6 +449,11 @@ async fn a_rollout_is_watched_to_its_end() {
 async fn a_rollout_says_what_it_waits_for() {
     let condition = |text: &str| v1::Condition { text: text.to_owned(), ..Default::default() };
     let explained = v1::ExplainRolloutResponse {
+        troubles: vec![v1::Condition {
+            node_name: "web-2".to_owned(),
+            text: "place: no room in /opt/shop (3 times); next try at 10:00:08 UTC".to_owned(),
+            ..Default::default()
+        }],
         rollout: Some(rollout(running(), Vec::new())),
         waiting_for: vec![
             condition("node web-2: baking, 5s of 10s (times out after 5m)"),
@@ -457,7 +462,7 @@ async fn a_rollout_says_what_it_waits_for() {
     };
     see(&Prepared::default().with(explained).listen(), "rollout_why", "rollout why").await;
     let ended = rollout(summary("r2", v1::Phase::Completed, ""), Vec::new());
-    let explained = v1::ExplainRolloutResponse { rollout: Some(ended), waiting_for: Vec::new() };
+    let explained = v1::ExplainRolloutResponse { rollout: Some(ended), ..Default::default() };
     see(&Prepared::default().with(explained).listen(), "rollout_why_ended", "rollout why r2").await;
 }
 

@@ -63,6 +63,10 @@ pub enum Change {
     Secrets,
     /// Nodes can be drained.
     Drains,
+    /// Releases can be removed.
+    Removals,
+    /// Events tell why an app is ill.
+    Mishaps,
 }
 
 impl Change {
@@ -74,7 +78,7 @@ impl Change {
             Self::AnyCase | Self::Runs => Format(5),
             Self::Pairs => Format(6),
             Self::Secrets => Format(7),
-            Self::Drains => Format(8),
+            Self::Drains | Self::Removals | Self::Mishaps => Format(8),
         }
     }
 }
@@ -92,6 +96,8 @@ impl Command {
     pub fn since(&self) -> Format {
         match self {
             Self::DrainNode { .. } | Self::UndrainNode { .. } => Change::Drains.since(),
+            Self::RemoveRelease { .. } => Change::Removals.since(),
+            Self::ReportMishap { .. } => Change::Mishaps.since(),
             Self::ApplyApp { spec } => spec.since(),
             Self::SavePlan { runs_tasks: true, .. }
             | Self::SetSecret { .. }
@@ -141,7 +147,9 @@ impl AppSpec {
     fn since(&self) -> Format {
         let checks = &self.upgrade.preflight.checks;
         // `{{secret.NAME}}` is plain text in earlier formats.
-        if *self.programs != Programs::default() {
+        if self.keep.is_some() {
+            Change::Removals.since()
+        } else if *self.programs != Programs::default() {
             Format(7)
         } else if !self.templates().all(|text| reads_the_same_before_format_5(text)) {
             Format(5)

@@ -147,6 +147,7 @@ pub fn spec() -> AppSpec {
         },
         paths: Box::default(),
         programs: Box::default(),
+        keep: None,
         secrets: BTreeMap::new(),
     }
 }

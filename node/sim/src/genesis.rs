@@ -175,6 +175,7 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
         },
         paths: Box::default(),
         programs: Box::default(),
+        keep: None,
         secrets: BTreeMap::new(),
     }
 }

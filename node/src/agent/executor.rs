@@ -2,18 +2,21 @@
 
 use super::AgentContext;
 use super::checks::{self, DamageChecks};
-use crate::driver::{DriverError, PairDriver, StagedRelease};
+use crate::driver::{Drained, DriverError, PairDriver, StagedRelease};
 use crate::fail_point;
-use relupd_core::agent::action::{Attempt, Effect};
+use crate::telemetry::Metrics;
+use relupd_core::agent::action::{Action, Attempt, Effect};
 use relupd_core::agent::ledger::Trial;
 use relupd_core::agent::outcome::{Ended, PlaceError};
 use relupd_core::driver::Transition;
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::command::{Command, Report};
+use relupd_core::state::node::NodeRecord;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout::Stage;
 use std::sync::Arc;
+use std::time::Duration;
 
 #[derive(Clone)]
 pub(super) struct ActionExecutor {
@@ -74,10 +77,7 @@ impl ActionExecutor {
             Effect::RollBack { transition, rung, .. } => self.driver.roll_back(transition, *rung).await,
             Effect::Repair { decided, .. } => self.driver.repair(decided.as_ref()).await,
             Effect::Start => self.start().await,
-            Effect::Stop => match self.driver.stop().await {
-                Ok(()) => self.driver.stay_stopped().await,
-                Err(error) => Err(error),
-            },
+            Effect::Stop => self.stop().await,
             Effect::Retire { root } => self.driver.retire(*root).await,
         };
         fail_point::step("end", effect.name()).await;
@@ -111,6 +111,16 @@ impl ActionExecutor {
         }
         tracing::warn!(app = %self.app, %release, "files of the release were missing; they were placed again");
         self.driver.start().await
+    }
+
+    async fn stop(&self) -> Result<(), DriverError> {
+        let is_drained = self.context.state().borrow().present(self.node).is_ok_and(NodeRecord::stops_apps);
+        if is_drained {
+            self.driver.stop_to_drain().await?
+        } else {
+            self.driver.stop().await?
+        }
+        self.driver.stay_stopped().await
     }
 
     /// The release that the cluster last made permanent on this node.
@@ -159,4 +169,64 @@ impl ActionExecutor {
 /// The driver has moved most of the tree away. What cannot be removed now is removed at the daemon's next start.
 async fn remove_staged(staged: &StagedRelease) {
     let _left = tokio::fs::remove_dir_all(&staged.tree).await;
+}
+
+/// Counts an action and its result, under the name that the driver has for it.
+pub(super) fn count(metrics: &Metrics, app: &AppName, action: &Action, ended: &Ended, took: Duration) {
+    let ok = match ended {
+        Ended::Observed(seen) => seen.is_ok(),
+        Ended::Placed(placed) => placed.is_ok(),
+        Ended::Checked(checks) => checks.is_ok(),
+        Ended::Drained(drained) => matches!(drained, Ok(Drained::Clear(_))),
+        Ended::Proved(proved) => proved.is_ok(),
+        Ended::Done(done) => done.is_ok(),
+        Ended::Answered(answer) => {
+            if let Action::Attempt(Attempt::Report { report, .. }) = action
+                && let (Ok(Ok(_)), Some(healthy)) = (answer, verdict(report))
+            {
+                metrics.verdict_said(app, healthy);
+            }
+            return;
+        }
+    };
+    metrics.driver_step_ended(app, action.name(), ok, took);
+}
+
+fn verdict(report: &Report) -> Option<bool> {
+    match report {
+        Report::Healthy { .. } => Some(true),
+        Report::Failed { .. } => Some(false),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::DriverError;
+    use relupd_core::ids::BootNonce;
+    use relupd_core::state::app::Order;
+    use relupd_core::state::command::Applied;
+    use relupd_core::state::rejection::{Rejection, Superseded};
+
+    #[test]
+    fn a_verdict_counts_once_the_cluster_has_taken_it() {
+        let (app, metrics) = ("shop".parse().expect("a name"), Metrics::new());
+        let report = Report::Healthy { boot_nonce: BootNonce("1".to_owned()) };
+        let action = Attempt::Report { generation: relupd_core::ids::Generation(3), report }.into();
+        let refused = Rejection::Superseded(Superseded::Report { order: Order::Upgrade });
+        count(&metrics, &app, &action, &Ended::Answered(Ok(Err(refused))), Duration::ZERO);
+        assert!(!metrics.encode().contains("relupd_verdicts_total{"), "refused");
+        count(&metrics, &app, &action, &Ended::Answered(Ok(Ok(Applied::Done))), Duration::ZERO);
+        assert!(metrics.encode().contains("relupd_verdicts_total{app=\"shop\",verdict=\"healthy\"} 1"));
+    }
+
+    #[test]
+    fn a_step_that_failed_is_told_apart() {
+        let (app, metrics) = ("shop".parse().expect("a name"), Metrics::new());
+        let failed = Err(DriverError::VmGone { what: "stop" });
+        count(&metrics, &app, &Effect::Stop.into(), &Ended::Done(failed), Duration::from_millis(2));
+        let line = "relupd_driver_step_seconds_count{app=\"shop\",step=\"stop\",outcome=\"error\"} 1";
+        assert!(metrics.encode().contains(line), "{}", metrics.encode());
+    }
 }

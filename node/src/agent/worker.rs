@@ -3,11 +3,11 @@
 //! a health check, a proposal or a fetch.
 
 use super::checks::DamageChecks;
-use super::executor::ActionExecutor;
+use super::executor::{ActionExecutor, count};
 use super::ledger_file::LedgerFile;
 use super::{AgentContext, OpenedApp, Trouble};
 use crate::clock::{Monotonic, monotonic};
-use crate::driver::{Check, CheckResult, Drained, Liveness};
+use crate::driver::{Check, CheckResult, Liveness};
 use crate::health::{Health, Verdict};
 use crate::telemetry::Metrics;
 use futures::future::BoxFuture;
@@ -17,7 +17,7 @@ use relupd_core::agent::outcome::Ended;
 use relupd_core::agent::work::{NextTask, Task, TaskResult, Work};
 use relupd_core::chain;
 use relupd_core::driver::Pair;
-use relupd_core::ids::{AppName, Generation, NodeId};
+use relupd_core::ids::{AppName, BootNonce, Generation, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{Assignment, Order};
 use relupd_core::state::command::{Command, Report};
@@ -47,6 +47,8 @@ pub(super) struct Worker {
     span: Span,
     /// The generation of the order that the span names.
     generation: Option<Generation>,
+    /// The VM that was last known to be up.
+    life: Option<BootNonce>,
 }
 
 impl Worker {
@@ -115,6 +117,7 @@ impl Worker {
             metrics: context.metrics(),
             span: node_step(app, context.node(), None),
             generation: None,
+            life: None,
         }))
     }
 
@@ -145,6 +148,7 @@ impl Worker {
     /// Tells `Work` what has changed, and what has ended.
     fn tell(&mut self, answer: Option<TaskResult>) -> NextTask {
         let snapshot = self.snapshot();
+        self.notice_fall(&snapshot.liveness);
         let next = self.span.in_scope(|| match answer {
             Some(answer) => self.work.answer(answer, &snapshot),
             None => self.work.look(&snapshot),
@@ -152,7 +156,31 @@ impl Worker {
         if self.work.prompts_health() {
             self.context.prompt_health(&self.app);
         }
+        if next == NextTask::Rest {
+            self.tell_retry(&snapshot);
+        }
         next
+    }
+
+    fn notice_fall(&mut self, liveness: &Liveness) {
+        let life = match liveness {
+            Liveness::Up { boot_nonce } => Some(boot_nonce.clone()),
+            Liveness::Down => None,
+            Liveness::Unknown => return,
+        };
+        if self.life.is_some() && self.life != life && !self.work.is_changing() {
+            self.context.tell_trouble(&self.app, Trouble::Fell);
+        }
+        self.life = life;
+    }
+
+    /// An agent that rests has a step to try again, or else is over its last failure.
+    fn tell_retry(&self, snapshot: &Snapshot) {
+        let retry = self.work.core().delayed_until(snapshot).map(|at| at.since(snapshot.now));
+        self.context.tell_trouble(&self.app, Trouble::Retry(retry));
+        if retry.is_none() {
+            self.context.tell_trouble(&self.app, Trouble::Step(None));
+        }
     }
 
     /// The newest pushed values.
@@ -235,9 +263,9 @@ impl Worker {
                 }
             };
             count(&metrics, &app, &action, &ended, monotonic().since(began));
-            if let Ended::Done(done) = &ended {
-                let failed = done.as_ref().err().map(|error| format!("{}: {}", action.name(), chain(error)));
-                context.tell_trouble(&app, Trouble::Step(failed));
+            let failure = ended.failure().map(|failure| format!("{}: {failure}", action.name()));
+            if failure.is_some() || matches!(ended, Ended::Done(_) | Ended::Placed(_)) {
+                context.tell_trouble(&app, Trouble::Step(failure));
             }
             TaskResult::Ended(ended)
         };
@@ -330,64 +358,5 @@ fn node_step(app: &AppName, node: NodeId, order: Option<&Assignment>) -> Span {
             tracing::info_span!("node_step", %rollout, %app, %node, %generation)
         }
         None => tracing::info_span!("node_step", %app, %node),
-    }
-}
-
-/// Counts an action and its result, under the name that the driver has for it.
-fn count(metrics: &Metrics, app: &AppName, action: &Action, ended: &Ended, took: Duration) {
-    let ok = match ended {
-        Ended::Observed(seen) => seen.is_ok(),
-        Ended::Placed(placed) => placed.is_ok(),
-        Ended::Checked(checks) => checks.is_ok(),
-        Ended::Drained(drained) => matches!(drained, Ok(Drained::Clear(_))),
-        Ended::Proved(proved) => proved.is_ok(),
-        Ended::Done(done) => done.is_ok(),
-        Ended::Answered(answer) => {
-            if let Action::Attempt(Attempt::Report { report, .. }) = action
-                && let (Ok(Ok(_)), Some(healthy)) = (answer, verdict(report))
-            {
-                metrics.verdict_said(app, healthy);
-            }
-            return;
-        }
-    };
-    metrics.driver_step_ended(app, action.name(), ok, took);
-}
-
-fn verdict(report: &Report) -> Option<bool> {
-    match report {
-        Report::Healthy { .. } => Some(true),
-        Report::Failed { .. } => Some(false),
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::driver::DriverError;
-    use relupd_core::ids::BootNonce;
-    use relupd_core::state::command::Applied;
-    use relupd_core::state::rejection::{Rejection, Superseded};
-
-    #[test]
-    fn a_verdict_counts_once_the_cluster_has_taken_it() {
-        let (app, metrics) = ("shop".parse().expect("a name"), Metrics::new());
-        let report = Report::Healthy { boot_nonce: BootNonce("1".to_owned()) };
-        let action = Attempt::Report { generation: relupd_core::ids::Generation(3), report }.into();
-        let refused = Rejection::Superseded(Superseded::Report { order: Order::Upgrade });
-        count(&metrics, &app, &action, &Ended::Answered(Ok(Err(refused))), Duration::ZERO);
-        assert!(!metrics.encode().contains("relupd_verdicts_total{"), "refused");
-        count(&metrics, &app, &action, &Ended::Answered(Ok(Ok(Applied::Done))), Duration::ZERO);
-        assert!(metrics.encode().contains("relupd_verdicts_total{app=\"shop\",verdict=\"healthy\"} 1"));
-    }
-
-    #[test]
-    fn a_step_that_failed_is_told_apart() {
-        let (app, metrics) = ("shop".parse().expect("a name"), Metrics::new());
-        let failed = Err(DriverError::VmGone { what: "stop" });
-        count(&metrics, &app, &Effect::Stop.into(), &Ended::Done(failed), Duration::from_millis(2));
-        let line = "relupd_driver_step_seconds_count{app=\"shop\",step=\"stop\",outcome=\"error\"} 1";
-        assert!(metrics.encode().contains(line), "{}", metrics.encode());
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::cluster::{CertificateSigner, Cluster, SecretKeeper};
 use crate::history::EventHistory;
-use crate::logs::AppLogs;
+use crate::inquiry::Inquiries;
 use crate::membership::GossipView;
 use crate::preflight::PreflightPeers;
 use crate::releases::NodeReleases;
@@ -33,7 +33,7 @@ pub struct MemberHandles {
     pub preflight_peers: Arc<dyn PreflightPeers>,
     pub history: EventHistory,
     /// The output of apps, on every host.
-    pub logs: AppLogs,
+    pub inquiries: Inquiries,
     pub gossip: watch::Receiver<Arc<GossipView>>,
     /// Why rollouts do not go on. Empty unless this node leads.
     pub waits: watch::Receiver<Waits>,

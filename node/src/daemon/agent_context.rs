@@ -1,33 +1,26 @@
 //! What the agent needs of the daemon: the cluster, the releases, and the drivers for this host's apps.
 
 use super::app_troubles::{self, Troubles};
+use super::drivers::{Drivers, OpenedDriver};
 use super::local_settings::{LocalSettings, NodeSettings, follow_checks, watch_variables};
+use super::mishaps::MishapReporter;
 use super::preflight_responder::OpenDrivers;
-use super::systemd::is_unit;
 use crate::agent::{AgentContext, ContextError, OpenedApp, Trouble};
 use crate::clock::{Monotonic, monotonic};
 use crate::cluster::{Cluster, QuorumContact};
 use crate::config::Settings;
-use crate::driver::erlang::{ErlangDriver, ErlangSettings, Timeouts};
-use crate::driver::restart::{RestartDriver, RestartSettings};
-use crate::driver::{
-    AppHooks, AppUser, Check, HostVariables, PairDriver, ReleaseDriver, SettingsSource, StagedRelease,
-    TaskHost,
-};
+use crate::driver::{Check, PairDriver, ReleaseDriver, SettingsSource, StagedRelease, TaskHost};
 use crate::health::{RunningHealth, after_start};
-use crate::program;
 use crate::releases::NodeReleases;
-use crate::service::beside::{BesideApp, ProgramRunner, Surroundings};
-use crate::service::child::ChildService;
-use crate::service::systemd::{SystemBus, SystemdService};
-use crate::service::user::UserError;
-use crate::service::{Service, home, process};
+use crate::service::beside::ProgramRunner;
+use crate::service::systemd::SystemBus;
+use crate::service::{Service, process};
 use crate::telemetry::Metrics;
 use async_trait::async_trait;
 use relupd_core::chain;
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId, SettingsId};
-use relupd_core::spec::{AppSpec, DriverKind, Hooks, HotPolicy, ResolvedSpec, ServiceKind, Task};
+use relupd_core::spec::{AppSpec, DriverKind, ResolvedSpec, Task};
 use relupd_core::state::app::Order;
 use relupd_core::state::command::{Actor, Command};
 use relupd_core::state::release::ReleaseId;
@@ -35,18 +28,11 @@ use relupd_core::state::{ClusterState, Outcome};
 use relupd_release::manifest::Manifest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
-
-/// A process that answers within this time is not stuck: the machine may be busy.
-const SHORTEST_SUSPEND: Duration = Duration::from_secs(1);
-
-/// Time from a start to a running program. A unit may have to wait for other units.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-
-type OpenResult<T> = Result<Arc<T>, Box<dyn Error + Send + Sync>>;
+use tokio_util::sync::CancellationToken;
 
 pub(super) struct HostContext {
     settings: Arc<Settings>,
@@ -112,7 +98,16 @@ impl HostContext {
             None => local.health.health(),
         };
         let driver = PairDriver::new(driver, Arc::clone(&local) as Arc<dyn SettingsSource>).with_hooks(hooks);
-        let driver = Arc::new(driver);
+        let reporter = MishapReporter {
+            cluster: self.cluster.clone(),
+            spec: spec.clone(),
+            host: (app.driver != DriverKind::Fake).then(|| self.drivers.tasks(&app)).transpose()?,
+            told: self.settings.state_dir.join("apps").join(format!("{}.last-dump", app.name)),
+            troubles: self.troubles.clone(),
+        };
+        let open = CancellationToken::new();
+        tokio::spawn(open.clone().run_until_cancelled_owned(reporter.run()));
+        let driver = Arc::new(driver.with_guard(open.drop_guard()));
         let (changed, differs) = watch::channel(BTreeSet::new());
         if local.has_numbers {
             tokio::spawn(follow_checks(Arc::clone(&local)));
@@ -128,6 +123,12 @@ impl HostContext {
     ) -> Result<(TaskHost, Vec<Task>), Box<dyn Error + Send + Sync>> {
         let app = self.node.resolve(spec)?;
         Ok((self.drivers.tasks(&app)?, app.programs.tasks))
+    }
+
+    /// What runs errands as the user that the app has on this host.
+    pub(super) fn beside(&self, app: &AppName) -> Result<TaskHost, Box<dyn Error + Send + Sync>> {
+        let spec = self.cluster.state().app(app)?.spec_with(self.expected_settings(app));
+        self.drivers.tasks(&self.node.resolve(&spec)?)
     }
 
     pub(super) const fn node_settings(&self) -> &NodeSettings {
@@ -215,168 +216,4 @@ impl AgentContext for HostContext {
     fn state_directory(&self) -> PathBuf {
         self.settings.state_dir.clone()
     }
-}
-
-struct OpenedDriver {
-    driver: Arc<dyn ReleaseDriver>,
-    runner: Arc<dyn ProgramRunner>,
-    hooks: Option<Arc<AppHooks>>,
-}
-
-/// Opens the driver that an app's spec names, with the service manager that it names.
-struct Drivers {
-    settings: Arc<Settings>,
-    /// It connects when the first app needs it.
-    bus: SystemBus,
-    /// Whether systemd runs the daemon.
-    is_unit: bool,
-}
-
-impl Drivers {
-    fn new(settings: Arc<Settings>, bus: SystemBus) -> Self {
-        Self { settings, bus, is_unit: is_unit() }
-    }
-
-    fn open(&self, app: &ResolvedSpec) -> Result<OpenedDriver, Box<dyn Error + Send + Sync>> {
-        if app.driver == DriverKind::Fake {
-            let ResolvedSpec { environment, root: directory, user, .. } = app.clone();
-            let runner = Arc::new(Surroundings { environment, directory, user });
-            return Ok(OpenedDriver { driver: self.fake(app)?, runner, hooks: None });
-        }
-        let service = self.service(app)?;
-        let runner = BesideApp { service: Arc::clone(&service), app: app.name.to_string() };
-        let runner: Arc<dyn ProgramRunner> = Arc::new(runner);
-        let mut hooks = app.programs.hooks.clone();
-        for hook in [&mut hooks.before_stop, &mut hooks.after_start] {
-            // An absolute path stays as it is.
-            if let Some(program) = hook.first_mut() {
-                *program = app.root.join(&*program).to_string_lossy().into_owned();
-            }
-        }
-        let hooks = (hooks != Hooks::default()).then(|| {
-            let owed = self.settings.state_dir.join("apps").join(format!("{}.after-start", app.name));
-            Arc::new(AppHooks::new(hooks, Arc::clone(&runner), owed))
-        });
-        let driver = match &app.driver {
-            DriverKind::Restart { command } => self.restart(app, command, service, hooks.clone())?,
-            DriverKind::Erlang | DriverKind::Fake => self.erlang(app, service, hooks.clone())?,
-        };
-        Ok(OpenedDriver { driver, runner, hooks })
-    }
-
-    /// Where the tasks of this app run.
-    fn tasks(&self, app: &ResolvedSpec) -> Result<TaskHost, Box<dyn Error + Send + Sync>> {
-        Ok(TaskHost {
-            service: self.service(app)?,
-            app: app.name.clone(),
-            root: app.root.clone(),
-            home: home(&app.service, &app.name, &app.root),
-            relupd: program::path().to_owned(),
-            user: app_user(app)?,
-            variables: self.variables(app),
-        })
-    }
-
-    fn erlang(
-        &self,
-        app: &ResolvedSpec,
-        service: Arc<dyn Service>,
-        hooks: Option<Arc<AppHooks>>,
-    ) -> OpenResult<dyn ReleaseDriver> {
-        let settings = ErlangSettings {
-            app: app.name.clone(),
-            release: app.release.clone(),
-            root: app.root.clone(),
-            run_directory: self.settings.run_dir.clone(),
-            relupd: program::path().to_owned(),
-            environment: app.environment.clone(),
-            user: app_user(app)?,
-            stop_grace: app.stop_grace,
-            timeouts: timeouts(&app.hot),
-            home: home(&app.service, &app.name, &app.root),
-            writable: app.writable.clone(),
-            required_hardening: app.required_hardening.clone(),
-            may_leave_children: app.may_leave_children,
-            variables: self.variables(app),
-            hooks,
-        };
-        Ok(Arc::new(ErlangDriver::open(settings, service)?))
-    }
-
-    fn restart(
-        &self,
-        app: &ResolvedSpec,
-        command: &Path,
-        service: Arc<dyn Service>,
-        hooks: Option<Arc<AppHooks>>,
-    ) -> OpenResult<dyn ReleaseDriver> {
-        let settings = RestartSettings {
-            app: app.name.clone(),
-            root: app.root.clone(),
-            run_directory: self.settings.run_dir.clone(),
-            relupd: program::path().to_owned(),
-            command: command.to_owned(),
-            arguments: app.arguments.clone(),
-            environment: app.environment.clone(),
-            user: app_user(app)?,
-            stop_grace: app.stop_grace,
-            start_timeout: START_TIMEOUT,
-            variables: self.variables(app),
-            hooks,
-        };
-        Ok(Arc::new(RestartDriver::open(settings, service)?))
-    }
-
-    /// Each app has its own fake host. Its file in the state directory survives the daemon.
-    #[cfg(feature = "testing")]
-    fn fake(&self, app: &ResolvedSpec) -> OpenResult<dyn ReleaseDriver> {
-        let path = self.settings.state_dir.join(format!("fake-{}.json", app.name));
-        Ok(crate::driver::fake::FakeHost::at(&path)?.driver())
-    }
-
-    #[cfg(not(feature = "testing"))]
-    fn fake(&self, app: &ResolvedSpec) -> OpenResult<dyn ReleaseDriver> {
-        let app = &app.name;
-        Err(format!("app {app} uses the fake driver, which this relupd was built without: choose another driver in its spec").into())
-    }
-
-    /// systemd adds them to its own apps.
-    fn variables(&self, app: &ResolvedSpec) -> Option<HostVariables> {
-        (app.service == ServiceKind::Child).then(|| HostVariables {
-            file: self.settings.app_variables.join(format!("{}.env", app.name)),
-            kept: self.settings.state_dir.join("apps").join(format!("{}.variables", app.name)),
-        })
-    }
-
-    fn service(&self, app: &ResolvedSpec) -> OpenResult<dyn Service> {
-        match &app.service {
-            // As child processes, apps would share the daemon's control group, sandbox, limits and user.
-            ServiceKind::Child if self.is_unit => Err(format!(
-                "relupd runs as a systemd unit on this node, so it cannot start app {app} as a child process: set `service.kind = \"systemd\"` in its spec, and run `relupctl app setup {app}` as root on this node",
-                app = app.name
-            )
-            .into()),
-            ServiceKind::Child => {
-                Ok(Arc::new(ChildService::open(&self.settings.state_dir)?.at(self.settings.listen.ip())))
-            }
-            ServiceKind::Systemd { unit } => {
-                let (bus, run) = (self.bus.clone(), &self.settings.run_dir);
-                Ok(Arc::new(SystemdService::new(bus, unit.clone(), app.name.clone(), run)))
-            }
-        }
-    }
-}
-
-/// `max_suspend` limits how long an installation waits before it begins. After that, OTP gets its usual
-/// time: a process that is skipped, or a VM that restarts during a migration, does more harm than some
-/// seconds of waiting.
-fn timeouts(policy: &HotPolicy) -> Timeouts {
-    let suspend = policy.max_suspend.map(|limit| limit.max(SHORTEST_SUSPEND));
-    Timeouts { way_back: policy.old_code_wait, suspend, ..Timeouts::default() }
-}
-
-/// The app's user; `None` if it is the daemon's own.
-fn app_user(app: &ResolvedSpec) -> Result<Option<AppUser>, UserError> {
-    let user = app.user.as_deref().map(AppUser::lookup).transpose()?;
-    Ok(user.filter(|user| user.uid != rustix::process::geteuid().as_raw()))
 }

@@ -20,6 +20,8 @@ pub(super) struct HostFacts {
     pub(super) cluster: Cluster,
     pub(super) state_dir: PathBuf,
     pub(super) ailing: watch::Receiver<Troubles>,
+    /// What removed releases have left.
+    pub(super) remains: watch::Receiver<Option<String>>,
 }
 
 impl HostFacts {
@@ -27,12 +29,18 @@ impl HostFacts {
     pub(super) async fn publish(mut self, gossip: Arc<Gossip>) {
         let mut states = self.cluster.states();
         loop {
-            let disk = disk::filling(&disk::places(&self.cluster, &self.state_dir));
+            let filling = disk::filling(&disk::places(&self.cluster, &self.state_dir));
+            let filling = filling.map(|disk| {
+                format!("a disk fills up: {disk}; free some space, as with `relupctl release rm`")
+            });
+            let notes = [filling, self.remains.borrow_and_update().clone()];
+            let disk = notes.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"));
             let facts = self.facts(&states.borrow_and_update().clone(), disk);
             gossip.publish(facts);
             tokio::select! {
                 changed = states.changed() => if changed.is_err() { return },
                 Ok(()) = self.ailing.changed() => {}
+                Ok(()) = self.remains.changed() => {}
                 () = tokio::time::sleep(DISK_INTERVAL) => {}
             }
         }

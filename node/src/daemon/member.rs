@@ -9,6 +9,7 @@ use super::host_address::{OutdatedApps, restart_outdated_apps};
 use super::host_facts::HostFacts;
 use super::local_settings::NodeSettings;
 use super::preflight_responder::{LocalResponder, OpenDrivers, PlanPlacement};
+use super::room::RoomMaker;
 use super::search::{call_voters, exchange_hints, search};
 use super::systemd::is_unit;
 use super::tasks::run_tasks;
@@ -28,7 +29,7 @@ use crate::consensus::voters::VoterSettings;
 use crate::consensus::{self, Exit, Options, RaftNetwork, RaftRole, Storage, StorageError};
 use crate::history::EventHistory;
 use crate::identity::{DirectoryError, InvalidMembership, KeyError, NodeIdentity, Revocations, random};
-use crate::logs::AppLogs;
+use crate::inquiry::Inquiries;
 use crate::membership::{
     GenerationError, Gossip, GossipError, GossipSettings, GossipView, NodeFacts, quic_link, raise_generation,
 };
@@ -150,9 +151,7 @@ impl RunningMember {
             LocalResponder { cluster: cluster.clone(), open: open.clone(), placement: placement.clone() };
         let preflight = PreflightServer::new(Arc::new(responder));
         transport.register(Protocol::Preflight, Arc::new(preflight.clone()));
-        let logs = AppLogs::new(cluster.clone(), settings.state_dir.clone(), peers.clone());
-        transport.register(Protocol::Logs, Arc::new(logs.clone()));
-        let preflight_peers = QuicPeers::new(identity.node, preflight, peers);
+        let preflight_peers = QuicPeers::new(identity.node, preflight, peers.clone());
         transport.register(Protocol::Upgrade, Arc::new(UpgradeHandler::new(Arc::clone(&upgrades))));
         transport.register_join_handler(Arc::new(signer.clone()));
 
@@ -175,7 +174,12 @@ impl RunningMember {
         });
         tasks.spawn(watch_removal(cluster.clone(), transport.clone(), removed.clone()));
         let (troubles, ailing) = watch::channel(Troubles::new());
-        let told = HostFacts { cluster: cluster.clone(), state_dir: settings.state_dir.clone(), ailing };
+        let (told, remains) = watch::channel(None);
+        let room =
+            RoomMaker { cluster: cluster.clone(), releases: Arc::clone(&releases), open: open.clone(), told };
+        tasks.spawn(room.run());
+        let told =
+            HostFacts { cluster: cluster.clone(), state_dir: settings.state_dir.clone(), ailing, remains };
         tasks.spawn(told.publish(Arc::clone(&gossip)));
         tasks.spawn(keep_logs_short(settings.state_dir.join("apps")));
         let history = EventHistory::new(&settings.state_dir);
@@ -208,6 +212,8 @@ impl RunningMember {
             troubles,
         );
         let host = Arc::new(host);
+        let inquiries = Inquiries::new(cluster.me(), host.clone(), peers);
+        transport.register(Protocol::Apps, Arc::new(inquiries.clone()));
         tasks.spawn(run_tasks(Arc::clone(&host)));
         tasks.spawn(agent::run(host));
         let handles = MemberHandles {
@@ -219,7 +225,7 @@ impl RunningMember {
             upgrade_peers,
             preflight_peers: Arc::new(preflight_peers),
             history,
-            logs,
+            inquiries,
             gossip: gossip.views(),
             waits: waits_seen,
         };

@@ -3,16 +3,20 @@
 
 pub mod addresses;
 mod agent_context;
+mod app_host;
 mod app_troubles;
 mod bootstrap;
 mod control;
 mod disk;
+mod drivers;
 mod host_address;
 mod host_facts;
 mod local_settings;
 mod member;
+mod mishaps;
 mod preflight_responder;
 mod recovery;
+mod room;
 mod search;
 mod systemd;
 mod tasks;

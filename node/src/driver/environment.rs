@@ -2,7 +2,7 @@
 //! host's own variables. `relupd launch` starts itself again with it, because everything after that reads it.
 
 use super::files::{AtPath as _, PathError, read_optional, replace_durably};
-use super::host_variables::{Taken, Variables, changed_since, keep, known, parse, with};
+use super::host_variables::{Taken, Variables, all_kept, changed_since, keep, known, parse, with};
 use super::launch::{ChangedArgs, KeepSecretsArgs, LaunchError, execute, io_error};
 use super::settings::{Environment, SETTINGS, SettingsFiles};
 use crate::service::child::MARK;
@@ -150,6 +150,17 @@ fn read_secrets(path: &Path) -> Result<Secrets, PathError> {
         || Ok(Secrets::new()),
         |text| serde_json::from_slice(&text).map_err(io::Error::from).at(path),
     )
+}
+
+/// For an errand: whatever the app may have got as a secret, now or earlier. That includes the errand's own variables, but one.
+pub(super) fn secret_values(app: &AppName, except: &str) -> Vec<Environment> {
+    let given = std::env::vars().filter(|(name, _)| name != except && !is_of_unit(name)).collect();
+    let secrets = read_secrets(&kept_secrets(app)).unwrap_or_default().into_values();
+    secrets
+        .chain(all_kept(&kept(&state_directory(app))))
+        .chain(written_by_operator())
+        .chain([given])
+        .collect()
 }
 
 /// The variables of these settings that hold secrets.

@@ -23,6 +23,8 @@ pub(super) enum Occasion {
     Repair,
     Start,
     Stop,
+    /// The host is about to be serviced.
+    Drain,
 }
 
 impl Occasion {
@@ -33,6 +35,7 @@ impl Occasion {
             Self::Repair => "repair",
             Self::Start => "start",
             Self::Stop => "stop",
+            Self::Drain => "drain",
         }
     }
 }

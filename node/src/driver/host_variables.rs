@@ -101,6 +101,11 @@ impl Taken {
     }
 }
 
+/// Every set that the app has got.
+pub(super) fn all_kept(path: &Path) -> Vec<Environment> {
+    read(path).unwrap_or_default().into_values().map(|variables| variables.given).collect()
+}
+
 /// Returns the variables that belong to settings, and keeps nothing.
 pub(super) fn known(path: &Path, taken: Taken, now: Variables) -> Result<Variables, PathError> {
     let is_known = taken.since != Timestamp::UNIX_EPOCH;

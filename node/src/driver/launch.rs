@@ -1,6 +1,7 @@
 //! `relupd launch APP` becomes the app's process, in the foreground, without the daemon and without a quorum. It
 //! starts the trial version if there is one, else the permanent version.
 
+pub use super::dumps::{PostmortemArgs, postmortem};
 use super::files::read_optional;
 use super::start::is_marked_stopped;
 pub use super::task_process::{

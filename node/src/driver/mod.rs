@@ -3,6 +3,7 @@
 //! what it left.
 
 mod checks;
+mod dumps;
 mod environment;
 pub mod erlang;
 #[cfg(any(test, feature = "testing"))]
@@ -13,12 +14,14 @@ mod host_variables;
 pub mod launch;
 mod paired;
 pub mod pairs;
+mod removal;
 pub mod restart;
 mod settings;
 mod start;
 mod task_process;
 mod tasks;
 
+pub use dumps::{CrashDump, Postmortem};
 pub use hooks::AppHooks;
 pub use host_variables::{HostVariables, Taken};
 pub use paired::{PairDriver, SettingsSource};
@@ -26,6 +29,7 @@ pub use relupd_core::driver::{
     Check, CheckResult, Condition, Drained, DriverError, Foreseen, Liveness, Measured, Method, Outlook,
     Purge, Rung,
 };
+pub use removal::{PlacedReleases, Remains, Removal};
 pub use settings::StartSettings;
 pub use start::AppUser;
 pub use task_process::Look;
@@ -128,6 +132,20 @@ pub trait ReleaseDriver: Send + Sync {
     /// left.
     async fn remove_unplanned(&self, _is_wanted: &Wanted) -> Result<bool, DriverError> {
         Ok(false)
+    }
+
+    async fn placed_releases(&self) -> Result<PlacedReleases, DriverError> {
+        Ok(PlacedReleases::new())
+    }
+
+    /// Takes a placed release out of use, and leaves its files to [`Remains`].
+    async fn remove(
+        &self,
+        _version: &ReleaseVersion,
+        _manifest: Digest,
+        _is_wanted: &Wanted,
+    ) -> Result<Removal, DriverError> {
+        Ok(Removal::Gone)
     }
 
     /// Compares a placed release with its manifest, file by file, except for what relupd or its operators write

@@ -16,6 +16,7 @@ use relupd_core::ids::{ReleaseVersion, SettingsId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{Mutex, MutexGuard, watch};
+use tokio_util::sync::DropGuard;
 
 /// Knows what an app's settings are on this host.
 pub trait SettingsSource: Send + Sync {
@@ -36,18 +37,25 @@ pub struct PairDriver {
     hooks: Option<Arc<AppHooks>>,
     /// Allows one step at a time. Observing does not need it.
     step_lock: Mutex<()>,
+    _guard: Option<DropGuard>,
 }
 
 impl PairDriver {
     #[must_use]
     pub fn new(versions: Arc<dyn ReleaseDriver>, settings: Arc<dyn SettingsSource>) -> Self {
-        Self { versions, settings, hooks: None, step_lock: Mutex::new(()) }
+        Self { versions, settings, hooks: None, step_lock: Mutex::new(()), _guard: None }
     }
 
     /// The hooks that its driver runs.
     #[must_use]
     pub fn with_hooks(self, hooks: Option<Arc<AppHooks>>) -> Self {
         Self { hooks, ..self }
+    }
+
+    /// Ends what the guard stands for, when the app is closed.
+    #[must_use]
+    pub fn with_guard(self, guard: DropGuard) -> Self {
+        Self { _guard: Some(guard), ..self }
     }
 
     /// Waits for the turn of a step, and tells the hooks what it is.
@@ -145,6 +153,11 @@ impl PairDriver {
 
     pub async fn stop(&self) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Stop).await;
+        self.versions.stop().await
+    }
+
+    pub async fn stop_to_drain(&self) -> Result<(), DriverError> {
+        let _step = self.enter(Occasion::Drain).await;
         self.versions.stop().await
     }
 

@@ -336,6 +336,17 @@ impl SettingsFiles {
         .await
     }
 
+    /// Forgets with which settings a removed version boots.
+    pub(super) async fn forget(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
+        let (files, version) = (self.clone(), version.clone());
+        let _changing = self.changing.lock().await;
+        blocking("write the app's settings", move || {
+            let mut stored = files.read()?;
+            stored.pointers.permanent.remove(&version).map_or(Ok(()), |_| files.write(&stored))
+        })
+        .await
+    }
+
     /// What this version starts with now; `None` if its settings have no number.
     pub(super) fn next_start(
         &self,

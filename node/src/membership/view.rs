@@ -17,7 +17,7 @@ pub struct NodeFacts {
     /// `None` if the node did not say.
     pub daemon_version: Option<String>,
     pub apps: BTreeMap<AppName, AppGossip>,
-    /// Which disk fills up there, in words.
+    /// What an operator should know of its disks, in words.
     pub disk: Option<String>,
 }
 

@@ -1,6 +1,7 @@
 //! Releases on this node: takes in pushed files, fetches missing ones from other nodes, and lays out trees
 //! for the drivers.
 
+mod push;
 mod relup;
 
 pub(crate) use relup::{MadeRelup, MissingAppup};
@@ -15,14 +16,11 @@ use crate::store::{FetchError, Store, StoreError, StorePeers, fetch, fetch_file,
 use bytes::Bytes;
 use relupd_core::chain;
 use relupd_core::format::Change;
-use relupd_core::ids::{Digest, NodeId};
-use relupd_core::spec::DriverKind;
-use relupd_core::state::app::App;
+use relupd_core::ids::NodeId;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::{ReleaseId, ReleaseRecord};
 use relupd_release::Contents;
 use relupd_release::diff::{Rebuilt, ReleaseDiff, Side};
-use relupd_release::fit;
 use relupd_release::info::{ReleaseError, ReleaseInfo};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use std::error::Error;
@@ -30,7 +28,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinError;
 
 /// Disk space that stays free for the raft log, snapshots and the logs of apps.
@@ -98,6 +96,7 @@ pub struct NodeReleases {
     relups: Semaphore,
     /// Number of trees laid out so far; it makes their names unique.
     staged: AtomicU64,
+    pushes: Mutex<push::Pushes>,
 }
 
 impl NodeReleases {
@@ -130,6 +129,7 @@ impl NodeReleases {
             settings: Arc::clone(settings),
             relups: Semaphore::new(1),
             staged: AtomicU64::new(0),
+            pushes: Mutex::default(),
         })
     }
 
@@ -137,84 +137,6 @@ impl NodeReleases {
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
-    }
-
-    /// The files of a manifest that this node lacks. Refuses a release that no host could start, before any
-    /// file of it is sent; and another build of a known version, unless it is to replace that.
-    pub(crate) async fn missing(&self, manifest: &[u8], replaces: bool) -> Result<Vec<Digest>, RequestError> {
-        let manifest = parse(manifest)?;
-        self.refuse_unfit(&manifest)?;
-        if !replaces {
-            self.refuse_other(&manifest).await?;
-        }
-        Ok(self.store.missing_of(&manifest).await?)
-    }
-
-    /// Refuses another build of a version that the cluster has already.
-    async fn refuse_other(&self, manifest: &Manifest) -> Result<(), RequestError> {
-        let (state, offered) = (self.cluster.state(), manifest.digest());
-        let Ok(known) = state.release(manifest.name(), manifest.version()) else { return Ok(()) };
-        let is_same = [known.id.manifest, known.pushed_manifest()].contains(&offered);
-        if is_same || self.is_rebuilt(known, manifest).await {
-            return Ok(());
-        }
-        let (name, version) = (manifest.name().clone(), manifest.version().clone());
-        Err(Rejection::ReleaseDiffers { name, version, present: known.id.manifest, offered }.into())
-    }
-
-    /// Refuses a release without a usable runtime system. With `driver = "restart"` an app may run on the
-    /// host's own.
-    fn refuse_unfit(&self, manifest: &Manifest) -> Result<(), RequestError> {
-        let runs_without = |app: &App| {
-            matches!(app.spec.driver, DriverKind::Restart { .. }) && app.spec.release == *manifest.name()
-        };
-        if self.cluster.state().apps.values().any(runs_without) {
-            return Ok(());
-        }
-        fit::check_runtime_system(manifest).map_err(|unfit| {
-            let release = format!("{} {}", manifest.name(), manifest.version());
-            RequestError::Invalid(format!(
-                "{release} would not start on any host: {unfit}. If its app uses `driver = \"restart\"`, apply the app's spec first"
-            ))
-        })
-    }
-
-    /// Stores one file.
-    pub(crate) async fn put(&self, digest: Digest, content: Bytes) -> Result<(), RequestError> {
-        Ok(self.store.put(digest, content).await?)
-    }
-
-    /// Stores a manifest whose files are all here, and returns the record to register.
-    pub(crate) async fn seal(&self, bytes: &[u8], who: &str) -> Result<ReleaseRecord, RequestError> {
-        let manifest = parse(bytes)?;
-        let missing = self.store.missing_of(&manifest).await?;
-        if !missing.is_empty() {
-            let count = missing.len();
-            return Err(RequestError::Invalid(format!(
-                "{count} files of {} {} are missing on this node; push it again, it resumes where it stopped",
-                manifest.name(),
-                manifest.version()
-            )));
-        }
-        let info = self.info(&manifest).await?;
-        self.store.put_manifest(Bytes::copy_from_slice(bytes)).await?;
-        Ok(record(&manifest, info, who))
-    }
-
-    /// The known release that this one repeats, if the two differ only in their cookie.
-    pub(crate) async fn pushed_before(&self, record: &ReleaseRecord) -> Option<ReleaseId> {
-        let state = self.cluster.state();
-        let known = state.release(&record.id.name, &record.id.version).ok()?;
-        let now = self.store.manifest(record.id.manifest).await.ok()?;
-        self.is_rebuilt(known, &now).await.then(|| known.id.clone())
-    }
-
-    /// `mix release` draws a new cookie for each build. A build that differs in nothing else is the same
-    /// release.
-    async fn is_rebuilt(&self, known: &ReleaseRecord, now: &Manifest) -> bool {
-        let Ok(before) = self.store.manifest(known.pushed_manifest()).await else { return false };
-        let others = |entry: &&ManifestEntry| entry.path.as_str() != "releases/COOKIE";
-        before.entries().iter().filter(others).eq(now.entries().iter().filter(others))
     }
 
     async fn info(&self, manifest: &Manifest) -> Result<ReleaseInfo, RequestError> {

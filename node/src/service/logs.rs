@@ -1,16 +1,9 @@
-//! What apps have printed on their hosts, for whoever asks on another one. The daemon's own apps print into a log file;
-//! systemd keeps the output of the others in its journal.
+//! What apps have printed on this host. The daemon's own apps print into a log file; systemd keeps the output of the others
+//! in its journal.
 
-use crate::cluster::Cluster;
 use crate::durable::blocking;
-use crate::peers::{PeerError, Peers, answer_each};
-use crate::transport::{Connection, Exchange, Handler, Protocol};
-use async_trait::async_trait;
-use prost::Message as _;
-use relupd_core::chain;
-use relupd_core::ids::{AppName, NodeId};
-use relupd_core::spec::ServiceKind;
-use relupd_proto::peer::v1;
+use relupd_core::spec::{AppSpec, ServiceKind};
+use relupd_proto::peer::v1::LogPart;
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::MetadataExt as _;
@@ -18,13 +11,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
-use v1::log_answer::Outcome;
 
 /// At most this much is read at once, in bytes.
 const PART: u64 = 256 << 10;
-
-/// A part, and room for its frame.
-const MESSAGE_LIMIT: usize = 1 << 20;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -33,9 +22,7 @@ const CURSOR: &str = "-- cursor: ";
 
 /// Why there is no output to show.
 #[derive(Debug, thiserror::Error)]
-pub enum LogError {
-    #[error("this node does not know the app")]
-    NoSuchApp,
+pub(crate) enum LogError {
     #[error("cannot read {path}")]
     File {
         path: PathBuf,
@@ -48,71 +35,22 @@ pub enum LogError {
     Ended(String),
     #[error("journalctl did not end within {}", humantime::format_duration(PATIENCE))]
     Late,
-    #[error(transparent)]
-    Peer(#[from] PeerError),
-    #[error("its answer cannot be read; is its relupd of another version?")]
-    Unreadable,
-    /// The other daemon's own message.
-    #[error("{0}")]
-    Refused(String),
 }
 
-/// Whole lines, and where the next ones begin.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LogPart {
-    pub text: String,
-    pub next: String,
-}
-
-/// Reads the output of apps, on this host and on others. Cheap to clone.
-#[derive(Clone)]
-pub struct AppLogs {
-    cluster: Cluster,
-    state_dir: PathBuf,
-    peers: Peers,
-}
-
-impl AppLogs {
-    #[must_use]
-    pub const fn new(cluster: Cluster, state_dir: PathBuf, peers: Peers) -> Self {
-        Self { cluster, state_dir, peers }
-    }
-
-    /// The newest lines of an app on a node, or what has come after an earlier part.
-    ///
-    /// # Errors
-    /// If there is no answer.
-    pub async fn read(
-        &self,
-        node: NodeId,
-        app: &AppName,
-        lines: u32,
-        after: &str,
-    ) -> Result<LogPart, LogError> {
-        if node == self.cluster.me() {
-            return self.read_here(app, lines, after).await;
-        }
-        let question = v1::LogQuestion { app: app.to_string(), lines, after: after.to_owned() };
-        let question = question.encode_to_vec();
-        let answer = self.peers.ask(node, Protocol::Logs, &question, MESSAGE_LIMIT, PATIENCE).await?;
-        match v1::LogAnswer::decode(answer).map_err(|_| LogError::Unreadable)?.outcome {
-            Some(Outcome::Part(v1::LogPart { text, next })) => Ok(LogPart { text, next }),
-            Some(Outcome::Refused(reason)) => Err(LogError::Refused(reason)),
-            None => Err(LogError::Unreadable),
-        }
-    }
-
-    async fn read_here(&self, app: &AppName, lines: u32, after: &str) -> Result<LogPart, LogError> {
-        let state = self.cluster.state();
-        let service = state.apps.get(app).map(|app| app.spec.service.clone()).ok_or(LogError::NoSuchApp)?;
-        match service {
-            ServiceKind::Systemd { unit } => read_journal(&unit, lines, after).await,
-            ServiceKind::Child => {
-                let path = self.state_dir.join("apps").join(format!("{app}.log"));
-                let (of, after) = (path.clone(), after.to_owned());
-                let read = blocking(move || read_file(&path, lines, &after)).await;
-                read.map_err(|source| LogError::File { path: of, source })
-            }
+/// The newest lines of an app, or what has come after an earlier part.
+pub(crate) async fn read(
+    state_dir: &Path,
+    app: &AppSpec,
+    lines: u32,
+    after: &str,
+) -> Result<LogPart, LogError> {
+    match &app.service {
+        ServiceKind::Systemd { unit } => read_journal(unit, "short-iso", lines, after).await,
+        ServiceKind::Child => {
+            let path = state_dir.join("apps").join(format!("{}.log", app.name));
+            let (of, after) = (path.clone(), after.to_owned());
+            let read = blocking(move || read_file(&path, lines, &after)).await;
+            read.map_err(|source| LogError::File { path: of, source })
         }
     }
 }
@@ -152,10 +90,16 @@ fn newest(text: &str, lines: u32) -> &str {
     }
 }
 
-async fn read_journal(unit: &str, lines: u32, after: &str) -> Result<LogPart, LogError> {
+/// `style` is one of journalctl's `--output`.
+pub(crate) async fn read_journal(
+    unit: &str,
+    style: &str,
+    lines: u32,
+    after: &str,
+) -> Result<LogPart, LogError> {
     let from = if after.is_empty() { format!("--lines={lines}") } else { format!("--after-cursor={after}") };
     let mut command = Command::new("journalctl");
-    command.args(["--quiet", "--no-pager", "--output=short-iso", "--show-cursor"]);
+    command.args(["--quiet", "--no-pager", "--output", style, "--show-cursor"]);
     command.args([format!("--unit={unit}"), from]).stdin(Stdio::null()).kill_on_drop(true);
     let ended = tokio::time::timeout(PATIENCE, command.output()).await.map_err(|_| LogError::Late)?;
     let ended = ended.map_err(LogError::Journal)?;
@@ -170,35 +114,6 @@ async fn read_journal(unit: &str, lines: u32, after: &str) -> Result<LogPart, Lo
         }
         None => LogPart { text: text.into_owned(), next: after.to_owned() },
     })
-}
-
-#[async_trait]
-impl Handler for AppLogs {
-    async fn handle(&self, peer: NodeId, connection: Connection) {
-        answer_each(&connection, |exchange| answer(self.clone(), peer, exchange)).await;
-    }
-}
-
-async fn answer(logs: AppLogs, peer: NodeId, mut exchange: Exchange) {
-    let question = match exchange.read(MESSAGE_LIMIT).await {
-        Ok(question) => question,
-        Err(error) => return tracing::debug!(%peer, %error, "a question broke off"),
-    };
-    let question = v1::LogQuestion::decode(question).ok();
-    let asked = question.and_then(|question| Some((question.app.parse::<AppName>().ok()?, question)));
-    let outcome = match asked {
-        None => Outcome::Refused("this daemon does not know what it is asked".to_owned()),
-        Some((app, v1::LogQuestion { lines, after, .. })) => {
-            match logs.read_here(&app, lines, &after).await {
-                Ok(LogPart { text, next }) => Outcome::Part(v1::LogPart { text, next }),
-                Err(error) => Outcome::Refused(chain(&error)),
-            }
-        }
-    };
-    let answer = v1::LogAnswer { outcome: Some(outcome) }.encode_to_vec();
-    if let Err(error) = exchange.reply(&answer).await {
-        tracing::debug!(%peer, %error, "an answer did not get through");
-    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ pub mod beside;
 pub mod child;
 pub mod errand;
 pub(crate) mod foreign;
+pub(crate) mod logs;
 pub(crate) mod output;
 pub(crate) mod process;
 pub mod systemd;

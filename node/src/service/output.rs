@@ -15,7 +15,7 @@ const SEPARATORS: &str = "\\\"',;:/@?&=";
 
 /// The last lines of an app's output, for the reason that operators read. They are short, on one line, and
 /// without the values of the app's environment, which may be secrets. `None` if there is no output.
-pub(super) fn last_lines(output: &[u8], environment: &BTreeMap<String, String>) -> Option<String> {
+pub(crate) fn last_lines(output: &[u8], environment: &BTreeMap<String, String>) -> Option<String> {
     let text = masked(&String::from_utf8_lossy(output), environment);
     let mut words = String::new();
     for line in text.lines().rev().map(printable).filter(|line| !line.is_empty()).take(LINES) {

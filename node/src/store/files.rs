@@ -47,14 +47,42 @@ impl Files {
         Ok(())
     }
 
-    pub(super) fn path(&self, wanted: StoreKey) -> PathBuf {
-        let folder = match wanted {
+    fn folder(&self, wanted: StoreKey) -> PathBuf {
+        self.root.join(match wanted {
             StoreKey::Manifest(_) => "manifests",
             StoreKey::Blob(_) => "blobs",
-        };
+        })
+    }
+
+    pub(super) fn path(&self, wanted: StoreKey) -> PathBuf {
         let name = wanted.digest().to_string();
         let (shard, rest) = name.split_at(2);
-        self.root.join(folder).join(shard).join(rest)
+        self.folder(wanted).join(shard).join(rest)
+    }
+
+    /// All files of one kind.
+    pub(super) fn list(&self, kind: fn(Digest) -> StoreKey) -> Result<BTreeSet<StoreKey>, StoreError> {
+        let names = |folder: &Path| {
+            let name =
+                |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
+            let names: io::Result<Vec<String>> =
+                fs::read_dir(folder).and_then(|entries| entries.map(name).collect());
+            names.map_err(StoreError::io("list", folder, 0))
+        };
+        let (folder, mut found) = (self.folder(kind(Digest::of(&[]))), BTreeSet::new());
+        for shard in names(&folder)?.iter().filter(|shard| shard.len() == 2) {
+            let rests = names(&folder.join(shard))?;
+            found.extend(rests.iter().filter_map(|rest| format!("{shard}{rest}").parse().ok()).map(kind));
+        }
+        Ok(found)
+    }
+
+    pub(super) fn delete(&self, key: StoreKey) -> Result<(), StoreError> {
+        let path = self.path(key);
+        match point("remove", "store/content").and_then(|()| fs::remove_file(&path)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(StoreError::io("remove", &path, 0)),
+        }
     }
 
     pub(super) fn expect_room(&self, needed: u64) -> Result<(), StoreError> {

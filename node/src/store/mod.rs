@@ -9,6 +9,7 @@
 mod fetch;
 mod files;
 mod protocol;
+mod sweep;
 mod tree;
 
 pub use fetch::{FetchError, PeerFailure, fetch, fetch_file, fetch_some};

@@ -44,7 +44,7 @@ pub(super) struct Handlers {
     store: OnceLock<Arc<dyn Handler>>,
     preflight: OnceLock<Arc<dyn Handler>>,
     upgrade: OnceLock<Arc<dyn Handler>>,
-    logs: OnceLock<Arc<dyn Handler>>,
+    apps: OnceLock<Arc<dyn Handler>>,
     join: OnceLock<Arc<dyn JoinHandler>>,
     joiners: Arc<Semaphore>,
     /// Peers that were refused. Nodes connect from the address at which they listen.
@@ -63,7 +63,7 @@ impl Handlers {
             store: OnceLock::new(),
             preflight: OnceLock::new(),
             upgrade: OnceLock::new(),
-            logs: OnceLock::new(),
+            apps: OnceLock::new(),
             join: OnceLock::new(),
             joiners: Arc::new(Semaphore::new(JOINERS)),
             refused: Mutex::new(FailureLog::new(Duration::ZERO)),
@@ -79,7 +79,7 @@ impl Handlers {
             Protocol::Store => &self.store,
             Protocol::Preflight => &self.preflight,
             Protocol::Upgrade => &self.upgrade,
-            Protocol::Logs => &self.logs,
+            Protocol::Apps => &self.apps,
             Protocol::Join => {
                 tracing::error!("the join protocol needs a join handler");
                 return;
@@ -175,7 +175,7 @@ impl TransportInner {
             Protocol::Store => self.handlers.store.get(),
             Protocol::Preflight => self.handlers.preflight.get(),
             Protocol::Upgrade => self.handlers.upgrade.get(),
-            Protocol::Logs => self.handlers.logs.get(),
+            Protocol::Apps => self.handlers.apps.get(),
             Protocol::Join => return Ok(self.accept_joiner(quic).await),
         };
         let (peer, node, validity) = match self.require_node(&quic) {

@@ -43,15 +43,15 @@ pub enum Protocol {
     Preflight,
     /// Packages of relupd itself.
     Upgrade,
-    /// The output of apps.
-    Logs,
+    /// What operators ask about an app on a host.
+    Apps,
     /// How a host becomes a node. The only protocol for callers without a certificate.
     Join,
 }
 
 impl Protocol {
     pub const ALL: [Self; 7] =
-        [Self::Gossip, Self::Raft, Self::Store, Self::Preflight, Self::Upgrade, Self::Logs, Self::Join];
+        [Self::Gossip, Self::Raft, Self::Store, Self::Preflight, Self::Upgrade, Self::Apps, Self::Join];
 
     /// The name in the TLS handshake.
     #[must_use]
@@ -62,7 +62,7 @@ impl Protocol {
             Self::Store => "relupd-store/1",
             Self::Preflight => "relupd-preflight/1",
             Self::Upgrade => "relupd-upgrade/1",
-            Self::Logs => "relupd-logs/1",
+            Self::Apps => "relupd-apps/1",
             Self::Join => "relupd-join/1",
         }
     }
@@ -80,7 +80,7 @@ impl fmt::Display for Protocol {
             Self::Store => "store",
             Self::Preflight => "preflight",
             Self::Upgrade => "upgrade",
-            Self::Logs => "logs",
+            Self::Apps => "apps",
             Self::Join => "join",
         })
     }

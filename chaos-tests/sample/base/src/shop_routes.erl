@@ -23,6 +23,8 @@ respond(<<"/info">>) ->
 respond(<<"/freeze">>) ->
     ok = sys:suspend(shop_counter),
     {200, json(#{frozen => true})};
+respond(<<"/crash/", Variable/binary>>) ->
+    erlang:halt("gave up with " ++ os:getenv(binary_to_list(Variable)));
 respond(<<"/thaw">>) ->
     ok = sys:resume(shop_counter),
     {200, json(#{frozen => false})};

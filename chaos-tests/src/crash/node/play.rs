@@ -97,10 +97,13 @@ impl TestNode {
     async fn hang(&mut self, vms: &[ProcessId], id: Option<&str>) -> anyhow::Result<()> {
         vms.iter().for_each(|vm| vm.signal(Signal::STOP, false));
         self.points.disarm()?;
+        if id.is_none() {
+            self.trouble(None).await?;
+        }
         let ctl = self.ctl();
         wait::until("the rollout ends, or the VM is killed", HANG, async || {
             let killed = vms.iter().all(|vm| !vm.is_alive());
-            Ok((killed || has_ended(&ctl, id).await?).then_some(()))
+            Ok((killed || id.is_none() || has_ended(&ctl, id).await?).then_some(()))
         })
         .await?;
         vms.iter().for_each(|vm| vm.signal(Signal::CONT, false));
@@ -295,14 +298,21 @@ impl TestNode {
         }
         wait::until("the repeated push", SETTLE, async || self.push(transition.to).await.map(Some)).await?;
         let recovery = monotonic().since(over);
+        Ok((self.roll_undisturbed(transition).await?, recovery))
+    }
+
+    pub(super) async fn roll_undisturbed(
+        &mut self,
+        transition: &CellTransition,
+    ) -> anyhow::Result<CellVerdict> {
         let plan = self.plan(transition).await?;
         let id = self.ctl().start(&plan).await?;
         let verdict = match self.settle(transition, &id, SETTLE).await {
-            CellVerdict::Ok { on: None, phase } => {
+            CellVerdict::Ok { on, phase } if on != transition.ends_on() => {
                 CellVerdict::Wrong { why: format!("the fault is over, but the rollout is {phase}") }
             }
             verdict => verdict,
         };
-        Ok((self.confirm(transition, verdict).await?, recovery))
+        self.confirm(transition, verdict).await
     }
 }

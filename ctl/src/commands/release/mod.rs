@@ -42,6 +42,21 @@ pub(crate) enum Command {
         #[arg(long)]
         name: Option<String>,
     },
+    /// Remove a release from the cluster and from its hosts
+    ///
+    /// Use it to make room; `keep` in an app's spec does so by itself. A release that runs, or that a rollback or a plan leads
+    /// to, is refused. A host keeps the files for as long as its VM uses them.
+    #[command(visible_alias = "remove", after_long_help = "Example:\n  relupctl release rm 0.1.0")]
+    Rm {
+        /// Version of the release
+        version: String,
+        /// Name of the release, if several have this version
+        #[arg(long)]
+        name: Option<String>,
+        /// Also if saved plans lead to it, which then cannot be started
+        #[arg(long)]
+        drop_plans: bool,
+    },
     /// Make the relup between two releases that the cluster has
     ///
     /// Use it if a release was built without a relup. It takes the appups from the releases and from the project in the working
@@ -97,6 +112,16 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
             let request = v1::ListReleasesRequest { name: name.unwrap_or_default() };
             let list = answer(session.releases().list_releases(request).await)?;
             session.format.print(&list.releases, |all| releases_text(all, human::now(), session.verbose))?;
+        }
+        Command::Rm { version, name, drop_plans } => {
+            let request = v1::RemoveReleaseRequest { name: name.unwrap_or_default(), version, drop_plans };
+            let removed = answer(session.releases().remove_release(request).await)?;
+            session.format.print(&present(removed.release)?, |release| {
+                format!(
+                    "{} {} is removed; each host deletes its files unless a VM still uses them",
+                    release.name, release.version
+                )
+            })?;
         }
         Command::Relup(args) => return relup::make_relup(session, args).await,
         Command::Diff { from, to, name } => show::diff(session, name, from, to).await?,

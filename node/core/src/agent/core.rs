@@ -190,6 +190,7 @@ impl Core {
             instance.is_some_and(seen) && told.noted.as_deref().is_none_or(noted)
         };
         self.memory.announced.take_if(applied);
+        self.memory.stays_stopped &= snapshot.state.apps.get(&self.app).is_some_and(|app| !app.running);
         if let Liveness::Up { boot_nonce } = &self.lives {
             let verified = self.entry.trial.as_ref().map(|trial| &trial.progress);
             let judged =
@@ -235,6 +236,13 @@ impl Core {
         // starting.
         let waits = kind != Kind::Cluster && self.backoff.blocked(kind, snapshot.now).is_some();
         Some(if waits { announce_seen(&input).unwrap_or(action) } else { action })
+    }
+
+    /// When the next action is tried again, if a failure delays it.
+    #[must_use]
+    pub fn delayed_until(&self, snapshot: &Snapshot) -> Option<Monotonic> {
+        let action = self.next(snapshot).filter(|action| !matches!(action, Action::Wait { .. }))?;
+        self.backoff.blocked(Kind::of(&action), snapshot.now)
     }
 
     /// Applies delays to an action. A report of success needs an observation right before it, because anybody

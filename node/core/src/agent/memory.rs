@@ -48,6 +48,8 @@ pub struct Memory {
     pub last_running: Option<Pair>,
     /// The app was seen running since this process started, or since it was stopped by order.
     pub seen_up: bool,
+    /// The app was stopped by order, so its host keeps it down when it boots.
+    pub stays_stopped: bool,
     /// Failed starts in a row.
     pub start_failures: u32,
     /// Set if the last failed start or installation says something about the host, not the release.
@@ -94,6 +96,7 @@ impl Memory {
             last_permanent: None,
             last_running: None,
             seen_up: false,
+            stays_stopped: false,
             start_failures: 0,
             accident: None,
             announced: None,
@@ -126,6 +129,7 @@ impl Memory {
         self.last_permanent = old.last_permanent;
         self.last_running = old.last_running;
         self.seen_up = old.seen_up;
+        self.stays_stopped = old.stays_stopped;
         self.start_failures = old.start_failures;
         self.accident = old.accident;
         self.orphan_reported = old.orphan_reported;

@@ -11,6 +11,7 @@ pub mod work;
 
 use crate::ids::AppName;
 use crate::state::release::ReleaseId;
+use std::time::Duration;
 
 /// The cluster or this host could not answer. That says nothing about the app, so the agent tries again.
 #[derive(Debug, thiserror::Error)]
@@ -30,4 +31,8 @@ pub enum Trouble {
     Health(Option<String>),
     /// The step that has failed.
     Step(Option<String>),
+    /// The app went down while relupd did nothing to it.
+    Fell,
+    /// In how much time a step is tried again.
+    Retry(Option<Duration>),
 }

@@ -32,6 +32,22 @@ pub enum Ended {
     Done(Result<(), DriverError>),
 }
 
+impl Ended {
+    /// What went wrong on this host.
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        match self {
+            Self::Placed(Err(error)) => Some(chain(error)),
+            Self::Observed(Err(error))
+            | Self::Checked(Err(error))
+            | Self::Drained(Err(error))
+            | Self::Proved(Err(error))
+            | Self::Done(Err(error)) => Some(chain(error)),
+            _ => None,
+        }
+    }
+}
+
 /// Why a release could not be placed.
 #[derive(Debug, thiserror::Error)]
 pub enum PlaceError {
@@ -345,6 +361,7 @@ impl Core {
             // The repair may have removed what stood in the way.
             self.memory.place_failed = None;
         }
+        self.memory.stays_stopped |= result.is_ok() && matches!(action, Action::Effect(Effect::Stop));
         self.memory.retired |= result.is_ok() && matches!(action, Action::Effect(Effect::Retire { .. }));
         let problem = match action {
             Action::Effect(Effect::Commit { .. }) => "cannot make the release permanent; trying again",

@@ -215,13 +215,7 @@ fn found_release<'a>(state: &'a ClusterState, app: &App) -> Result<&'a ReleaseRe
 /// The pair that a rollback leads to.
 #[must_use]
 pub fn earlier_pair<'a>(state: &ClusterState, app: &'a App) -> Option<&'a PairId> {
-    let current = app.current.as_ref()?;
-    let before = app.history.iter().rev().map(|past| &past.pair).skip_while(|pair| *pair != current).skip(1);
-    let is_usable = |pair: &&PairId| {
-        let known = state.release(&pair.name, &pair.version).is_ok_and(|record| pair.is_of(&record.id));
-        known && !app.is_same(pair, current) && state.refuse_quarantined(&pair.release()).is_ok()
-    };
-    before.into_iter().find(is_usable)
+    state.earlier_pairs(app).next()
 }
 
 /// With the policy `hot` no plan may restart the app for its settings on the way to another version.

@@ -53,6 +53,9 @@ pub struct AppSpec {
     /// The newest version of each secret that the app has. The cluster sets it; no operator writes it. Since format 7.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, u64>,
+    /// How many of its releases stay; `None`: all. Since format 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep: Option<u32>,
 }
 
 /// Paths below a release. `*` matches any part of a name.
@@ -69,7 +72,7 @@ impl Paths {
 }
 
 /// Top-level keys of a spec.
-const SETTINGS: [&str; 5] = ["name", "release", "root", "user", "driver"];
+const SETTINGS: [&str; 6] = ["name", "release", "root", "user", "driver", "keep"];
 
 /// Default of `stop_grace`.
 pub(crate) const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(30);

@@ -21,6 +21,9 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// More nodes than any cluster should have.
 const MAX_NODES: u32 = 10_000;
 
+/// More releases than any disk holds.
+const MAX_KEEP: u32 = 10_000;
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct SpecErrors {
     pub problems: Vec<Problem>,
@@ -52,6 +55,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         Some(name) => check::is_plain(name).unwrap_or_else(|error| root.reject("user", error)),
         None => {}
     }
+    let keep = root.has("keep").then_some(root.integer("keep", 1..=MAX_KEEP, 1));
     let mut nodes = root.section("nodes");
     let placement = trimmed(nodes.string_map("labels"));
     nodes.finish();
@@ -78,6 +82,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         paths,
         programs,
         secrets: BTreeMap::new(),
+        keep,
     })
 }
 

@@ -18,6 +18,9 @@ pub fn to_toml(spec: &AppSpec) -> String {
     if let Some(user) = &spec.user {
         set(&mut root, "user", user.as_str());
     }
+    if let Some(keep) = spec.keep {
+        set(&mut root, "keep", keep);
+    }
     set(&mut root, "nodes", Table::from_iter([("labels".to_owned(), texts(&spec.placement))]));
     driver(&mut root, spec);
     let mut service = Table::new();

@@ -8,8 +8,9 @@ use crate::ids::{
 };
 use crate::spec::AppSpec;
 use crate::state::app::{Order, Removal};
+use crate::state::event::Mishap;
 use crate::state::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, TokenRecord};
-use crate::state::release::{PairId, ReleaseRecord};
+use crate::state::release::{PairId, ReleaseId, ReleaseRecord};
 use crate::state::rollout::{
     AbortMode, Elapsed, Failure, HaltReason, LeftOut, Notes, PlanStep, Purpose, Refusal, Stage, Stranded,
     TriedRung,
@@ -122,6 +123,12 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         replaces: bool,
     },
+    /// Takes a release out of the catalog. Each node deletes its files when it learns of that.
+    RemoveRelease {
+        release: ReleaseId,
+        /// Also if saved plans lead to it. They are dropped.
+        drops_plans: bool,
+    },
     /// Creates an app or changes its spec.
     ApplyApp {
         spec: AppSpec,
@@ -228,6 +235,12 @@ pub enum Command {
         /// Settings that have changed on the host since the VM started. Since format 6.
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         differs: BTreeSet<String>,
+    },
+    /// Adds an event, and changes nothing else.
+    ReportMishap {
+        node: NodeId,
+        app: AppName,
+        mishap: Mishap,
     },
     /// Output and end of a task.
     ReportTask(TaskReport),

@@ -38,6 +38,12 @@ pub enum Happened {
     RelupMade {
         release: ReleaseId,
     },
+    ReleaseRemoved {
+        release: ReleaseId,
+        /// By the `keep` of its apps, not by an operator.
+        is_surplus: bool,
+    },
+    Mishap(Mishap),
     AppCreated,
     SpecChanged,
     /// The app was ordered to end for good.
@@ -144,6 +150,16 @@ pub enum Happened {
     Orphaned {
         back: bool,
     },
+}
+
+/// What went wrong with an app on a node. The texts are quoted from there.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mishap {
+    /// A failed check or step, or a fall.
+    Ill { why: String },
+    /// Its VM has written a crash dump.
+    Dumped { name: String, slogan: String },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

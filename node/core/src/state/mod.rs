@@ -24,7 +24,7 @@ use event::Event;
 use jiff::Timestamp;
 use node::{NodeRecord, OperatorRecord, TokenRecord};
 use rejection::Rejection;
-use release::ReleaseRecord;
+use release::{PairId, ReleaseRecord, RemovedRelease};
 use rollout::{Failure, Plan, Rollout};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -45,6 +45,9 @@ pub struct ClusterState {
     /// applied during a read, and an entry changes little of it.
     pub nodes: BTreeMap<NodeId, Arc<NodeRecord>>,
     pub releases: Arc<BTreeMap<ReleaseName, BTreeMap<ReleaseVersion, ReleaseRecord>>>,
+    /// Since format 8.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub removed: Arc<BTreeMap<ReleaseName, BTreeMap<ReleaseVersion, RemovedRelease>>>,
     /// Releases that no rollout may use, by manifest.
     pub quarantine: BTreeMap<Digest, Quarantine>,
     pub apps: BTreeMap<AppName, App>,
@@ -138,6 +141,7 @@ impl ClusterState {
             }),
             nodes: BTreeMap::new(),
             releases: Arc::default(),
+            removed: Arc::default(),
             quarantine: BTreeMap::new(),
             apps: BTreeMap::new(),
             plans: BTreeMap::new(),
@@ -182,6 +186,11 @@ impl ClusterState {
             .ok_or_else(|| Rejection::NoSuchRelease { name: name.clone(), version: version.clone() })
     }
 
+    #[must_use]
+    pub fn removed_release(&self, name: &ReleaseName, version: &ReleaseVersion) -> Option<&RemovedRelease> {
+        self.removed.get(name)?.get(version)
+    }
+
     /// # Errors
     ///
     /// `NoSuchRollout`.
@@ -191,6 +200,17 @@ impl ClusterState {
 
     fn rollout_mut(&mut self, id: RolloutId) -> Result<&mut Rollout, Rejection> {
         self.rollouts.get_mut(&id).map(Arc::make_mut).ok_or(Rejection::NoSuchRollout(id))
+    }
+
+    /// The pairs that rollbacks lead to, one after the other.
+    pub fn earlier_pairs<'a>(&self, app: &'a App) -> impl Iterator<Item = &'a PairId> {
+        let current = app.current.as_ref();
+        let pairs = app.history.iter().rev().map(|past| &past.pair);
+        pairs.skip_while(move |pair| Some(*pair) != current).skip(1).filter(move |pair| {
+            let known = self.release(&pair.name, &pair.version).is_ok_and(|record| pair.is_of(&record.id));
+            let is_other = current.is_some_and(|current| !app.is_same(pair, current));
+            known && is_other && self.refuse_quarantined(&pair.release()).is_ok()
+        })
     }
 
     /// Nodes of the app that are at work, over all of its rollouts (S2).

@@ -6,6 +6,7 @@ use crate::ids::{
 };
 use crate::state::app::Order;
 use crate::state::command::{Actor, Command, Entry};
+use crate::state::release::Need;
 use crate::state::rollout::{Failure, Phase};
 use serde::{Deserialize, Serialize};
 
@@ -133,6 +134,12 @@ pub enum Rejection {
     OnTrial {
         app: AppName,
         nodes: Vec<NodeId>,
+    },
+    /// The release cannot be removed.
+    ReleaseNeeded {
+        version: ReleaseVersion,
+        app: AppName,
+        need: Need,
     },
     /// The node still has to revert the app, or to make its release permanent.
     OwesOrder {
@@ -327,6 +334,7 @@ impl Command {
             | Self::Report { node, .. }
             | Self::Observe { node, .. }
             | Self::ReportOrphan { node, .. }
+            | Self::ReportMishap { node, .. }
             | Self::ReportGone { node, .. } => Source::Node(*node),
             Self::ReportTask(report) => Source::Node(report.node),
             Self::AdmitNode { .. }
@@ -345,6 +353,7 @@ impl Command {
             | Self::AddOperator { .. }
             | Self::RevokeOperator { .. }
             | Self::RegisterRelease { .. }
+            | Self::RemoveRelease { .. }
             | Self::ApplyApp { .. }
             | Self::SetRunning { .. }
             | Self::RemoveApp { .. }

@@ -1,7 +1,7 @@
 //! The catalog of releases.
 
 use crate::driver::Pair;
-use crate::ids::{Digest, ReleaseName, ReleaseVersion, SettingsId};
+use crate::ids::{Digest, NodeId, PlanId, ReleaseName, ReleaseVersion, SettingsId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -109,6 +109,25 @@ impl ReleaseRecord {
     pub fn pushed_manifest(&self) -> Digest {
         self.made_from.as_ref().map_or(self.id.manifest, |made| made.pushed)
     }
+}
+
+/// What is remembered of a removed release. Hosts delete only what is named here, never what the cluster merely does not
+/// know: it may have been restored from an older backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemovedRelease {
+    /// Its manifest as pushed, if it has run. A VM may still use those files, so the version never gets other content.
+    pub ran_as: Option<Digest>,
+}
+
+/// Why an app needs a release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Need {
+    /// It runs, or a rollout leads to it or away from it.
+    Use { node: Option<NodeId> },
+    /// A rollback would lead to it.
+    WayBack,
+    /// A plan that can be started leads to it.
+    Plan(PlanId),
 }
 
 #[cfg(test)]

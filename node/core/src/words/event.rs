@@ -5,7 +5,7 @@ use crate::driver::{Condition, Observation, Running};
 use crate::format::Told;
 use crate::state::app::Order;
 use crate::state::command::{Actor, Spent};
-use crate::state::event::{Answer, Ending, Event, Happened};
+use crate::state::event::{Answer, Ending, Event, Happened, Mishap};
 use crate::state::rollout::{AbortMode, Cause, Failure, Interruption, Stage};
 use crate::state::task::TaskEnd;
 use std::fmt::{self, Display};
@@ -22,6 +22,14 @@ fn happened(event: &Event, what: &Happened, names: &dyn Names) -> String {
     match what {
         Happened::ReleasePushed { release } => format!("release {release} pushed"),
         Happened::RelupMade { release } => format!("relup generated for release {release}"),
+        Happened::ReleaseRemoved { release, is_surplus: false } => format!("release {release} removed"),
+        Happened::ReleaseRemoved { release, is_surplus: true } => {
+            format!("release {release} removed, as `keep` says")
+        }
+        Happened::Mishap(Mishap::Ill { why }) => format!("app {app}: {why}"),
+        Happened::Mishap(Mishap::Dumped { name, slogan }) => {
+            format!("app {app} wrote the crash dump {name}: {slogan}")
+        }
         Happened::AppCreated => format!("app {app} created"),
         Happened::SpecChanged => format!("spec of app {app} changed"),
         Happened::RemovalOrdered => format!("app {app} ordered to end for good"),

@@ -2,6 +2,7 @@
 
 use super::{Ids, Names, failure, list};
 use crate::state::rejection::{BadToken, Rejection, RolloutAction, SpecLock, Superseded};
+use crate::state::release::Need;
 use crate::state::rollout::Phase;
 use std::fmt;
 
@@ -42,6 +43,21 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
             format!(
                 "release {version} is in use by app {app}{at} and cannot change; give the new build a new version"
             )
+        }
+        Rejection::ReleaseNeeded { version, app, need } => {
+            let why = match need {
+                Need::Use { node: Some(node) } => {
+                    format!("app {app} uses it on node {}; roll another version out there first", name(*node))
+                }
+                Need::Use { node: None } => format!("app {app} uses it; roll another version out first"),
+                Need::WayBack => {
+                    format!("`relupctl rollback {app}` leads to it; it can go after the next release")
+                }
+                Need::Plan(plan) => {
+                    format!("plan {plan} of app {app} leads to it; `--drop-plans` removes both")
+                }
+            };
+            format!("release {version} stays: {why}")
         }
         Rejection::RootNamesNode(app) => format!(
             "the `root` of app {app} contains {{{{node.name}}}}, so with another name the node would lose the app's \

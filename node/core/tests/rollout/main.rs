@@ -11,6 +11,7 @@ mod limits;
 mod placement;
 mod planning;
 mod remembered;
+mod removals;
 mod script;
 mod settings;
 mod tasks;

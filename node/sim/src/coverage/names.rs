@@ -210,6 +210,8 @@ names! {
         Command::RenameNode { .. } => "rename node",
         Command::DrainNode { .. } => "drain node",
         Command::UndrainNode { .. } => "undrain node",
+Command::RemoveRelease { .. } => "remove release",
+Command::ReportMishap { .. } => "report mishap",
         Command::SealAuthorityKey { .. } => "seal authority key",
         Command::AddOperator { .. } => "add operator",
         Command::RevokeOperator { .. } => "revoke operator",

@@ -1,10 +1,9 @@
 //! Apps, and plans for their upgrades.
 
-use super::logs::{LogsWanted, send_logs};
+use super::inquiries::{self, LogsWanted, nodes_of, send_logs};
 use crate::api::context::{Answers, ApiContext, Follower, peer};
 use crate::api::error::{internal, invalid, refused};
-use crate::api::resolve;
-use crate::api::view;
+use crate::api::{resolve, view};
 use crate::cluster::{Sealed, SecretKeeper};
 use crate::preflight::{PreflightAnswer, ask_plan};
 use relupd_core::format::Change;
@@ -52,16 +51,29 @@ impl v1::app_service_server::AppService for AppApi {
         let request = request.into_inner();
         let state = self.0.fresh_state().await?;
         let app = resolve::app(&state, &request.app)?;
-        let nodes = match request.node.as_str() {
-            "" => app.instances.keys().copied().collect(),
-            node => vec![node_of(&state, app, node)?],
-        };
+        let nodes = nodes_of(&state, app, &request.node)?;
         let (follower, answers) = Follower::start(self.0.clone(), peer)?;
-        let logs = self.0.member()?.logs.clone();
+        let hosts = self.0.member()?.inquiries.clone();
         let wanted =
             LogsWanted { app: app.name().clone(), nodes, lines: request.lines, follow: request.follow };
-        tokio::spawn(send_logs(follower, logs, wanted));
+        tokio::spawn(send_logs(follower, hosts, wanted));
         Ok(Response::new(answers))
+    }
+
+    async fn list_dumps(
+        &self,
+        request: Request<v1::ListDumpsRequest>,
+    ) -> Result<Response<v1::ListDumpsResponse>, Status> {
+        self.0.admit(&request, Role::Viewer)?;
+        inquiries::list_dumps(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn read_dump(
+        &self,
+        request: Request<v1::ReadDumpRequest>,
+    ) -> Result<Response<v1::ReadDumpResponse>, Status> {
+        self.0.admit(&request, Role::Admin)?;
+        inquiries::read_dump(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn apply_app(

@@ -1,21 +1,22 @@
-//! Sends the output of an app to a caller.
+//! What only the hosts of an app can answer.
 
-use crate::api::context::Follower;
-use crate::api::view;
-use crate::logs::AppLogs;
-use futures::{StreamExt as _, stream};
+use crate::api::context::{ApiContext, Follower};
+use crate::api::error::{invalid, refused, unavailable};
+use crate::api::{resolve, view};
+use crate::inquiry::{Inquiries, Inquiry};
 use relupd_core::chain;
 use relupd_core::ids::{AppName, NodeId};
+use relupd_core::state::ClusterState;
+use relupd_core::state::app::App;
 use relupd_core::state::node::Role;
 use relupd_proto::api::v1;
+use relupd_proto::peer::v1::{AppAnswer, DumpQuestion, LogQuestion, Nothing};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tonic::Status;
 
 /// How often to ask for new lines.
 const INTERVAL: Duration = Duration::from_millis(500);
-
-/// Nodes that are asked at the same time.
-const AT_ONCE: usize = 16;
 
 pub(super) struct LogsWanted {
     pub(super) app: AppName,
@@ -26,20 +27,20 @@ pub(super) struct LogsWanted {
 }
 
 /// Sends what there is, and then what comes, until the caller leaves.
-pub(super) async fn send_logs(follower: Follower<v1::FollowLogsResponse>, logs: AppLogs, wanted: LogsWanted) {
+pub(super) async fn send_logs(
+    follower: Follower<v1::FollowLogsResponse>,
+    hosts: Inquiries,
+    wanted: LogsWanted,
+) {
     let LogsWanted { app, nodes, lines, follow } = wanted;
     // Where the next lines of each node begin, and what was told of it last.
     let mut known: BTreeMap<NodeId, (String, String)> = BTreeMap::new();
     loop {
-        let asked = nodes.iter().map(|node| (*node, known.get(node).cloned().unwrap_or_default().0));
-        let answers = stream::iter(asked.collect::<Vec<_>>())
-            .map(async |(node, after)| (node, logs.read(node, &app, lines, &after).await))
-            .buffered(AT_ONCE)
-            .collect::<Vec<_>>()
-            .await;
-        for (node, answer) in answers {
+        let after = |node| known.get(node).cloned().unwrap_or_default().0;
+        let asked = nodes.iter().map(|node| (*node, Inquiry::Log(LogQuestion { lines, after: after(node) })));
+        for (node, answer) in hosts.ask_each(&app, asked.collect()).await {
             let (next, told) = known.entry(node).or_default();
-            let (text, trouble) = match answer {
+            let (text, trouble) = match answer.map(|answer| answer.log.unwrap_or_default()) {
                 Ok(part) => {
                     next.clone_from(&part.next);
                     (part.text, String::new())
@@ -59,4 +60,68 @@ pub(super) async fn send_logs(follower: Follower<v1::FollowLogsResponse>, logs: 
             return;
         }
     }
+}
+
+/// The node with this name or id; without one, all nodes of the app.
+pub(super) fn nodes_of(state: &ClusterState, app: &App, node: &str) -> Result<Vec<NodeId>, Status> {
+    if node.is_empty() {
+        return Ok(app.instances.keys().copied().filter(|node| state.present(*node).is_ok()).collect());
+    }
+    let (node, name) = (resolve::node(state, node)?, app.name());
+    if app.instances.contains_key(&node.id) {
+        return Ok(vec![node.id]);
+    }
+    Err(refused(format!("app {name} is not placed on {}; see `relupctl app show {name}`", node.name)))
+}
+
+/// What the nodes of an app have said, with their names.
+#[derive(Default)]
+struct Heard {
+    answers: Vec<(String, AppAnswer)>,
+    unanswered: Vec<v1::Unanswered>,
+}
+
+/// Needs no quorum: operators ask most when things are broken.
+async fn ask(context: &ApiContext, app: &str, node: &str, inquiry: Inquiry) -> Result<Heard, Status> {
+    let state = context.local_state()?;
+    let app = resolve::app(&state, app)?;
+    let mut nodes = nodes_of(&state, app, node)?;
+    nodes.sort_by_cached_key(|node| view::node_name(&state, *node));
+    let asked = nodes.into_iter().map(|node| (node, inquiry.clone())).collect();
+    let mut heard = Heard::default();
+    for (node, answer) in context.member()?.inquiries.ask_each(app.name(), asked).await {
+        let node_name = view::node_name(&state, node);
+        match answer {
+            Ok(answer) => heard.answers.push((node_name, answer)),
+            Err(error) => heard.unanswered.push(v1::Unanswered { node_name, reason: chain(&error) }),
+        }
+    }
+    Ok(heard)
+}
+
+pub(super) async fn list_dumps(
+    context: &ApiContext,
+    request: v1::ListDumpsRequest,
+) -> Result<v1::ListDumpsResponse, Status> {
+    let Heard { answers, unanswered } =
+        ask(context, &request.app, &request.node, Inquiry::Dumps(Nothing {})).await?;
+    let mut dumps = Vec::new();
+    for (node, answer) in answers {
+        dumps.extend(answer.dumps.into_iter().map(|dump| v1::Dump { node_name: node.clone(), ..dump }));
+    }
+    dumps.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(v1::ListDumpsResponse { dumps, unanswered })
+}
+
+pub(super) async fn read_dump(
+    context: &ApiContext,
+    request: v1::ReadDumpRequest,
+) -> Result<v1::ReadDumpResponse, Status> {
+    let v1::ReadDumpRequest { app, node, name, from } = request;
+    if node.is_empty() {
+        return Err(invalid("name the node that has the dump"));
+    }
+    let mut heard = ask(context, &app, &node, Inquiry::Dump(DumpQuestion { name, from })).await?;
+    let data = heard.answers.pop().map(|(_, answer)| v1::ReadDumpResponse { data: answer.data });
+    data.ok_or_else(|| unavailable(format!("{node}: {}", heard.unanswered.pop().unwrap_or_default().reason)))
 }

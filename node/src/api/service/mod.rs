@@ -3,7 +3,7 @@
 mod app;
 mod cluster;
 mod event;
-mod logs;
+mod inquiries;
 mod node;
 mod release;
 mod rollout;

@@ -2,8 +2,7 @@
 
 use crate::api::context::{ApiContext, peer};
 use crate::api::error::{invalid, unavailable};
-use crate::api::resolve;
-use crate::api::view;
+use crate::api::{resolve, view};
 use crate::releases::MadeRelup;
 use bytes::{Bytes, BytesMut};
 use relupd_core::ids::Digest;
@@ -42,10 +41,12 @@ impl ReleaseApi {
         let sealed = member.releases.seal(manifest, &actor.to_string()).await;
         let release = sealed.map_err(|error| self.context.status(error))?;
         if let Some(known) = member.releases.pushed_before(&release).await {
+            member.releases.registered(release.id.manifest).await;
             return Ok(known);
         }
         let id = release.id.clone();
         self.context.propose(actor, Command::RegisterRelease { release, replaces }).await?;
+        member.releases.registered(id.manifest).await;
         Ok(id)
     }
 }
@@ -132,6 +133,19 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         Ok(Response::new(v1::GetReleaseResponse { release: Some(view::release::release(&state, record)) }))
     }
 
+    async fn remove_release(
+        &self,
+        request: Request<v1::RemoveReleaseRequest>,
+    ) -> Result<Response<v1::RemoveReleaseResponse>, Status> {
+        let actor = self.context.admit(&request, Role::Operator)?;
+        let request = request.into_inner();
+        let state = self.context.fresh_state().await?;
+        let record = resolve::release(&state, &request.name, &request.version)?;
+        let remove = Command::RemoveRelease { release: record.id.clone(), drops_plans: request.drop_plans };
+        self.context.propose(actor, remove).await?;
+        Ok(Response::new(v1::RemoveReleaseResponse { release: Some(view::release::release(&state, record)) }))
+    }
+
     async fn describe_release(
         &self,
         request: Request<v1::DescribeReleaseRequest>,
@@ -179,6 +193,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
                 let id = release.id.clone();
                 let register = Command::RegisterRelease { release: *release, replaces: false };
                 self.context.propose(actor, register).await?;
+                member.releases.registered(id.manifest).await;
                 let state = self.context.local_state()?;
                 let record = resolve::release(&state, id.name.as_str(), id.version.as_str())?;
                 let release = Some(view::release::release(&state, record));

@@ -2,8 +2,7 @@
 
 use crate::api::context::{Answers, ApiContext, Follower, peer};
 use crate::api::error::{internal, invalid, not_found};
-use crate::api::resolve;
-use crate::api::view;
+use crate::api::{resolve, view};
 use crate::clock::monotonic;
 use crate::membership::{GossipView, PeerLiveness};
 use relupd_core::ids::{NodeId, RolloutId};
@@ -79,7 +78,17 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
         let state = self.0.fresh_state().await?;
         let rollout = resolve::rollout(&state, &request.into_inner().rollout)?;
         let waiting = waits_of(&self.0, rollout.id)?;
+        let observed = self.0.observed();
+        let trouble = |node: &NodeId| {
+            Some(v1::Condition {
+                node_id: node.to_string(),
+                node_name: view::node_name(&state, *node),
+                text: observed.trouble(&state, *node, &rollout.plan.app)?.to_owned(),
+            })
+        };
+        let at_work = rollout.nodes.keys().filter(|_| !rollout.phase.is_terminal());
         Ok(Response::new(v1::ExplainRolloutResponse {
+            troubles: at_work.filter_map(trouble).collect(),
             rollout: Some(view::rollout::rollout(&state, rollout)),
             waiting_for: conditions(&state, &waiting),
         }))

@@ -113,7 +113,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<String> {
     let heard = members.iter().filter(|(node, _)| !input.observed.is_silent(**node));
     notes.extend(heard.filter_map(|(node, member)| {
         let disk = member.disk.as_ref()?;
-        Some(format!("a disk of {} fills up: {disk}; free some space there", node_name(state, *node)))
+        Some(format!("on {}, {disk}", node_name(state, *node)))
     }));
     for app in state.apps.values() {
         let ill = app

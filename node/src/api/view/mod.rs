@@ -55,7 +55,7 @@ impl Observed {
     }
 
     /// What the node says is wrong with this app there. An app that a drain has stopped is not ill.
-    fn trouble(&self, state: &ClusterState, node: NodeId, app: &AppName) -> Option<&str> {
+    pub(crate) fn trouble(&self, state: &ClusterState, node: NodeId, app: &AppName) -> Option<&str> {
         let is_told = !self.is_silent(node) && !state.present(node).is_ok_and(NodeRecord::stops_apps);
         let member = self.gossip.members.get(&node).filter(|_| is_told)?;
         member.apps.get(app)?.trouble.as_deref()

@@ -29,6 +29,7 @@ pub use start::proc::StartedVm;
 
 use super::hooks::AppHooks;
 use super::host_variables::HostVariables;
+use super::removal::{PlacedReleases, Removal, placed_in};
 use super::settings::{AppSettings, SETTINGS, StartSettings, started_version};
 use super::start::{Direction, clear_stopped, foreign_vm, mark_stopped, prepare_run_directory, retire};
 use super::{
@@ -54,7 +55,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, RwLock, watch};
 use vm::{Md5, VmClient, explain};
 
 /// The settings of the driver of one app.
@@ -138,6 +139,8 @@ pub struct ErlangDriver {
     beams: Mutex<HashMap<PathBuf, Arc<BTreeMap<String, Md5>>>>,
     /// Allows one step at a time. Observing does not need it.
     step_lock: Mutex<()>,
+    /// A removal restarts the release handler at a time when nobody expects it, so nobody may look then.
+    looking: RwLock<()>,
     /// Allows one `relupd render` at a time.
     rendering: Mutex<()>,
     has_staged: AtomicBool,
@@ -163,6 +166,7 @@ impl ErlangDriver {
             vm,
             beams: Mutex::new(HashMap::new()),
             step_lock: Mutex::new(()),
+            looking: RwLock::new(()),
             rendering: Mutex::new(()),
             has_staged: AtomicBool::new(false),
         })
@@ -297,6 +301,7 @@ fn from_link(what: &'static str, error: LinkError) -> DriverError {
 #[async_trait]
 impl ReleaseDriver for ErlangDriver {
     async fn observe(&self) -> Result<Observation, DriverError> {
+        let _looking = self.looking.read().await;
         let step_lock = self.step_lock.try_lock();
         let observed = self.observation().await?;
         if step_lock.is_ok() && observed.version().is_some() {
@@ -336,6 +341,22 @@ impl ReleaseDriver for ErlangDriver {
         self.remove_unplanned_releases(is_wanted).await
     }
 
+    async fn placed_releases(&self) -> Result<PlacedReleases, DriverError> {
+        placed_in(self.layout.releases()).await
+    }
+
+    async fn remove(
+        &self,
+        version: &ReleaseVersion,
+        manifest: Digest,
+        is_wanted: &Wanted,
+    ) -> Result<Removal, DriverError> {
+        let (Ok(_step), Ok(_alone)) = (self.step_lock.try_lock(), self.looking.try_write()) else {
+            return Ok(Removal::Later);
+        };
+        if is_wanted(version) { Ok(Removal::Later) } else { self.remove_release(version, manifest).await }
+    }
+
     async fn is_placed(&self, version: &ReleaseVersion, manifest: &Digest) -> Result<bool, DriverError> {
         // A release that is just being removed is not placed.
         let _lock = self.step_lock.lock().await;
@@ -360,6 +381,7 @@ impl ReleaseDriver for ErlangDriver {
     }
 
     async fn foresee(&self, planned: &PlannedTransition) -> Result<Vec<Foreseen>, DriverError> {
+        let _looking = self.looking.read().await;
         self.foreseen(planned).await
     }
 

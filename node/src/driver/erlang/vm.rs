@@ -16,7 +16,7 @@ use relupd_release::terms::Term;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How long a query may take. The release handler does not answer while it installs.
@@ -107,6 +107,13 @@ impl VmClient {
             _ => None,
         };
         parsed.map(Some).ok_or_else(|| malformed("unanswering", &answer))
+    }
+
+    /// The directories of its runtime system and of its code path.
+    pub(super) async fn paths(&self) -> Result<Vec<PathBuf>, LinkError> {
+        let answer = self.query(Term::atom("paths")).await?;
+        let path = |path: &Term| Some(OsString::from_vec(path.as_bytes()?.to_owned()).into());
+        parse_list(&answer, path).ok_or_else(|| malformed("paths", &answer))
     }
 
     /// The environment of the VM's process. It may hold secrets, and other encodings than UTF-8.

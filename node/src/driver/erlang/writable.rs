@@ -3,7 +3,9 @@
 //! merges it into the shared files.
 
 use super::layout::{Layout, ReleaseTree};
-use crate::driver::files::{AtPath, PathError, ensure_directory, exists, read_optional, replace_durably};
+use crate::driver::files::{
+    AtPath, PathError, ensure_directory, exists, read_optional, remove_tree, replace_durably,
+};
 use relupd_core::ids::ReleaseVersion;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -41,6 +43,13 @@ pub(super) fn link_to_shared(
         symlink(home.join(SHARED).join(unversioned(path)), &here).at(&here)?;
     }
     Ok(paths.into_iter().collect())
+}
+
+/// Deletes what [`link_to_shared`] has made in a tree. The app's data stays.
+pub(super) fn unlink_from_shared(tree: &Path, release: &Path) -> Result<(), PathError> {
+    let links = linked_paths(release)?.into_iter().map(|path| tree.join(path));
+    links.filter(|link| link.is_symlink()).try_for_each(|link| fs::remove_file(&link).at(&link))?;
+    remove_tree(&tree.join(SHIPPED))
 }
 
 /// Returns the place of a path's shipped content. If the path is a link, it leads to a directory that only the app may

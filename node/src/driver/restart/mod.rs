@@ -8,6 +8,7 @@ mod steps;
 use super::files::{AtPath as _, PlannedReleases, blocking, ensure_directory, exists};
 use super::hooks::AppHooks;
 use super::host_variables::HostVariables;
+use super::removal::{PlacedReleases, Removal, placed_in};
 use super::settings::{AppSettings, SETTINGS, StartSettings, started_version};
 use super::start::{Direction, clear_stopped, mark_stopped, prepare_run_directory, retire};
 use super::{
@@ -172,6 +173,20 @@ impl ReleaseDriver for RestartDriver {
         // A step may take minutes, and this can wait.
         let Ok(_lock) = self.step_lock.try_lock() else { return Ok(true) };
         self.remove_unplanned_releases(is_wanted).await
+    }
+
+    async fn placed_releases(&self) -> Result<PlacedReleases, DriverError> {
+        placed_in(self.layout.versions()).await
+    }
+
+    async fn remove(
+        &self,
+        version: &ReleaseVersion,
+        manifest: Digest,
+        is_wanted: &Wanted,
+    ) -> Result<Removal, DriverError> {
+        let Ok(_lock) = self.step_lock.try_lock() else { return Ok(Removal::Later) };
+        if is_wanted(version) { Ok(Removal::Later) } else { self.remove_release(version, manifest).await }
     }
 
     async fn is_placed(&self, version: &ReleaseVersion, manifest: &Digest) -> Result<bool, DriverError> {

@@ -1,10 +1,11 @@
 //! Reads the app's files and process, judges their condition, and runs the checks before a transition.
 
 use super::RestartDriver;
-use super::steps::{debris, marker};
+use super::steps::debris;
 use crate::driver::checks::{check, failed, not_hot, stands_on_from};
 use crate::driver::files::{AtPath, PathError, blocking};
 use crate::driver::launch::{self, LEFTOVER_TRIAL};
+use crate::driver::removal::{MARKER, marker};
 use crate::driver::{
     Check, CheckResult, Condition, DriverError, Foreseen, Method, Observation, Outlook, PlannedTransition,
     Running, Transition,
@@ -64,8 +65,6 @@ impl RestartLayout {
         self.run.join("life")
     }
 }
-
-pub(super) const MARKER: &str = ".relupd-manifest";
 
 pub(super) type PointerFile = launch::PointerFile<ReleaseVersion>;
 
@@ -203,7 +202,7 @@ fn placed_name(version: &ReleaseVersion) -> String {
 
 fn whole(layout: &RestartLayout, version: &ReleaseVersion, program: &Path) -> Result<CheckResult, PathError> {
     let remedy = "plan again: the preparation of a rollout places what is missing";
-    if marker(&layout.marker(version))?.is_none() {
+    if marker(&layout.version(version))?.is_none() {
         return Ok(failed(format!("{version} is not placed"), remedy));
     }
     let path = layout.version(version).join(program);

@@ -1,12 +1,13 @@
 //! The steps of the restart driver that change something: placing, trial, commit, rollback and repair.
 
 use super::RestartDriver;
-use super::observe::{MARKER, PointerFile, RestartLayout, read_pointer};
+use super::observe::{PointerFile, RestartLayout, read_pointer};
 use crate::driver::checks::or_nothing;
 use crate::driver::files::{
-    AtPath, PathError, PlannedReleases, blocking, directories, exists, move_tree, read_optional,
-    remove_durably, remove_tree, replace_durably, sync_tree,
+    AtPath, PathError, PlannedReleases, blocking, directories, exists, move_tree, remove_durably,
+    remove_tree, replace_durably, sync_tree,
 };
+use crate::driver::removal::{MARKER, Remains, Removal, marker, set_aside};
 use crate::driver::start::Direction;
 use crate::driver::{
     Condition, DriverError, Method, Observation, Rung, Running, StagedRelease, Transition, Wanted,
@@ -159,6 +160,22 @@ impl RestartDriver {
         Ok(!wanted.is_empty())
     }
 
+    pub(super) async fn remove_release(
+        &self,
+        version: &ReleaseVersion,
+        manifest: Digest,
+    ) -> Result<Removal, DriverError> {
+        let observed = self.observation().await?;
+        let is_unknown = matches!(observed.running, Running::Unknown { .. });
+        if is_unknown || [observed.permanent.as_ref(), observed.version()].contains(&Some(version)) {
+            return Ok(Removal::InUse);
+        }
+        self.start_settings.files.forget(version).await?;
+        let (tree, aside) = (self.layout.version(version), Remains::of(self.layout.root()).tree(manifest));
+        blocking("remove a release", move || set_aside(&tree, &aside)).await?;
+        Ok(Removal::Gone)
+    }
+
     /// Repairs towards the version that the cluster decided on, else towards the permanent one.
     pub(super) async fn repair_towards(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {
         const WHAT: &str = "repair";
@@ -242,10 +259,9 @@ impl RestartDriver {
         manifest: &Digest,
     ) -> Result<bool, DriverError> {
         let (layout, version, manifest) = (self.layout.clone(), version.clone(), *manifest);
-        blocking(
-            "look at the placed release",
-            move || Ok(marker(&layout.marker(&version))? == Some(manifest)),
-        )
+        blocking("look at the placed release", move || {
+            Ok(marker(&layout.version(&version))? == Some(manifest))
+        })
         .await
     }
 
@@ -284,19 +300,13 @@ fn place(layout: &RestartLayout, release: &StagedRelease) -> Result<(), PathErro
     move_tree(&release.tree, &target)
 }
 
-/// The digest of the manifest that a placed tree was verified against.
-pub(super) fn marker(path: &Path) -> Result<Option<Digest>, PathError> {
-    let bytes = read_optional(path).at(path)?;
-    Ok(bytes.and_then(|bytes| String::from_utf8_lossy(&bytes).trim().parse().ok()))
-}
-
 /// Directories of versions that are not complete.
 pub(super) fn debris(layout: &RestartLayout) -> Result<Vec<String>, PathError> {
     let versions = layout.versions();
     let mut found = Vec::new();
     for name in directories(&versions)? {
         let directory = versions.join(&name);
-        if marker(&directory.join(MARKER))?.is_none() {
+        if marker(&directory)?.is_none() {
             found.push(directory.to_string_lossy().into_owned());
         }
     }

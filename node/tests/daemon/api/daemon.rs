@@ -14,7 +14,7 @@ use relupd::consensus::{
 use relupd::driver::{CheckResult, Foreseen, Outlook};
 use relupd::history::EventHistory;
 use relupd::identity::{CertificateAuthority, NodeIdentity, Serial, pem, random};
-use relupd::logs::AppLogs;
+use relupd::inquiry::{AppHost, HostError, Inquiries, Inquiry};
 use relupd::membership::{GossipPeer, GossipView, PeerLiveness, Roster};
 use relupd::peers::Peers;
 use relupd::preflight::{NoAnswer, PreflightAnswer, PreflightPeers, PreflightQuestion};
@@ -23,10 +23,11 @@ use relupd::service::systemd::SystemBus;
 use relupd::telemetry::Metrics;
 use relupd::upgrade::{UpgradeClient, Upgrades};
 use relupd_core::format::Format;
-use relupd_core::ids::{ClusterId, NodeId, RaftId, RolloutId};
+use relupd_core::ids::{AppName, ClusterId, NodeId, RaftId, RolloutId};
 use relupd_core::state::command::{Actor, Command, Entry};
 use relupd_core::state::{ClusterState, Outcome};
 use relupd_proto::api::v1;
+use relupd_proto::peer::v1::AppAnswer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -248,7 +249,7 @@ impl Parts {
             releases,
             upgrades: Arc::new(upgrades),
             history: EventHistory::new(&settings.state_dir),
-            logs: AppLogs::new(cluster.clone(), settings.state_dir.clone(), peers.clone()),
+            inquiries: Inquiries::new(node(1), Arc::new(NoApps), peers.clone()),
             upgrade_peers: UpgradeClient::new(peers),
             preflight_peers: Arc::new(FirstNode),
             gossip: watch::channel(Arc::new(GossipView { members })).1,
@@ -325,4 +326,13 @@ pub(crate) async fn apply_spec(
 ) -> Result<Response<v1::ApplyAppResponse>, tonic::Status> {
     let request = v1::ApplyAppRequest { spec: spec.to_owned() };
     AppServiceClient::new(channel.clone()).apply_app(request).await
+}
+
+struct NoApps;
+
+#[async_trait]
+impl AppHost for NoApps {
+    async fn answer(&self, _: &AppName, _: Inquiry) -> Result<AppAnswer, HostError> {
+        Err("no app runs here".into())
+    }
 }

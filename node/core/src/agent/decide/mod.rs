@@ -324,9 +324,14 @@ fn decide_without_order(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Actio
     if seen.condition.is_torn() && decided.is_some() && !held && input.app.rollout.is_none() {
         return Effect::Repair { decided, ordered: None, by: None }.into();
     }
+    let is_to_stop = !input.app.running && input.app.rollout.is_none();
     match &seen.running {
         Running::Down if input.app.running && seen.permanent.is_some() => Effect::Start.into(),
-        Running::Up { .. } if !input.app.running && input.app.rollout.is_none() => Effect::Stop.into(),
+        Running::Up { .. } if is_to_stop => Effect::Stop.into(),
+        // It has fallen just now. Its service manager would start it again, and so would the next boot.
+        Running::Down if is_to_stop && seen.permanent.is_some() && !input.memory.stays_stopped => {
+            Effect::Stop.into()
+        }
         // The next observation tells.
         Running::Unknown { .. } => Attempt::Observe.into(),
         Running::Down | Running::Up { .. } => wait(WaitingFor::Nothing),

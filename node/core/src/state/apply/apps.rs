@@ -1,143 +1,20 @@
-//! Applies commands on releases, apps and their placement.
+//! Applies commands on apps, and what nodes report of them.
 
 use super::{About, Context, DONE, first};
 use crate::driver::{Observation, Pair, Running};
 use crate::format::Change;
 use crate::ids::{AppName, Digest, NodeId};
 use crate::spec::AppSpec;
-use crate::state::app::{App, Instance};
+use crate::state::app::App;
 use crate::state::command::Noted;
-use crate::state::event::Happened;
+use crate::state::event::{Happened, Mishap};
 use crate::state::rejection::{Rejection, SpecLock};
-use crate::state::release::{PairId, ReleaseId, ReleaseRecord};
+use crate::state::release::{PairId, ReleaseId};
 use crate::state::{ClusterState, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl ClusterState {
-    pub(super) fn register_release(
-        &mut self,
-        context: Context<'_>,
-        release: &ReleaseRecord,
-        replaces: bool,
-    ) -> Outcome {
-        let id = &release.id;
-        if let Ok(present) = self.release(&id.name, &id.version) {
-            // The pushed release also counts as present if the cluster has since generated a relup for it.
-            if present.id.manifest == id.manifest || present.pushed_manifest() == id.manifest {
-                return DONE;
-            }
-            if release.made_from.as_ref().is_some_and(|made| made.replaces == present.id.manifest) {
-                let present = present.id.clone();
-                return self.replace_by_relup(context, &present, release);
-            }
-            if replaces {
-                let present = present.id.clone();
-                return self.replace_unused(context, &present, release);
-            }
-            return Err(Rejection::ReleaseDiffers {
-                name: id.name.clone(),
-                version: id.version.clone(),
-                present: present.id.manifest,
-                offered: id.manifest,
-            });
-        }
-        Arc::make_mut(&mut self.releases)
-            .entry(id.name.clone())
-            .or_default()
-            .insert(id.version.clone(), release.clone());
-        self.add_event(context, About::CLUSTER, Happened::ReleasePushed { release: id.clone() });
-        DONE
-    }
-
-    /// Replaces a release that was pushed by mistake. Once it has run anywhere, its version stands for that
-    /// content.
-    fn replace_unused(
-        &mut self,
-        context: Context<'_>,
-        present: &ReleaseId,
-        release: &ReleaseRecord,
-    ) -> Outcome {
-        if self.release(&present.name, &present.version)?.has_run {
-            return Err(Rejection::ReleaseRan {
-                name: present.name.clone(),
-                version: present.version.clone(),
-            });
-        }
-        if let Some((app, node)) = self.app_using(present) {
-            return Err(Rejection::ReleaseInUse { version: present.version.clone(), app, node });
-        }
-        self.store_release(release);
-        self.add_event(context, About::CLUSTER, Happened::ReleasePushed { release: release.id.clone() });
-        DONE
-    }
-
-    /// From now on the release cannot be replaced.
-    pub(super) fn mark_as_run(&mut self, release: &ReleaseId) {
-        if !self.format.has(Change::Runs) {
-            return;
-        }
-        let versions = Arc::make_mut(&mut self.releases).get_mut(&release.name);
-        if let Some(record) = versions.and_then(|versions| versions.get_mut(&release.version)) {
-            record.has_run = true;
-        }
-    }
-
-    fn store_release(&mut self, release: &ReleaseRecord) {
-        let id = &release.id;
-        let versions = Arc::make_mut(&mut self.releases).entry(id.name.clone()).or_default();
-        let has_run = versions.get(&id.version).is_some_and(|present| present.has_run);
-        versions.insert(id.version.clone(), ReleaseRecord { has_run, ..release.clone() });
-        // Plans for the old content must not start.
-        self.touch_basis_of_release(&id.name);
-    }
-
-    /// The only other way to change a version's content: the cluster generated a relup, and all other files
-    /// stay the same. Never while the release is in use.
-    fn replace_by_relup(
-        &mut self,
-        context: Context<'_>,
-        present: &ReleaseId,
-        release: &ReleaseRecord,
-    ) -> Outcome {
-        let id = &release.id;
-        self.refuse_quarantined(present)?;
-        if let Some((app, node)) = self.app_using(present) {
-            let version = id.version.clone();
-            return Err(Rejection::ReleaseInUse { version, app, node });
-        }
-        self.store_release(release);
-        self.add_event(context, About::CLUSTER, Happened::RelupMade { release: id.clone() });
-        DONE
-    }
-
-    /// An app that uses the release or is about to, and the node, if it is one in particular.
-    fn app_using(&self, release: &ReleaseId) -> Option<(AppName, Option<NodeId>)> {
-        let mut apps = self.apps.values().filter(|app| app.spec.release == release.name);
-        let is_it = |pair: &PairId| pair.is_of(release);
-        apps.find_map(|app| {
-            let rolled = app.rollout.and_then(|id| self.rollouts.get(&id));
-            let rolls = rolled.is_some_and(|rollout| {
-                let from = rollout.plan.steps.iter().any(|step| step.from.as_ref().is_some_and(is_it));
-                from || is_it(&rollout.plan.to) || rollout.previous.as_ref().is_some_and(is_it)
-            });
-            let used = |instance: &Instance| {
-                let observed = instance.observed.as_ref();
-                instance.settled.as_ref().is_some_and(is_it)
-                    || instance.assignment.as_ref().is_some_and(|order| is_it(&order.to))
-                    || observed.is_some_and(|observed| {
-                        let (permanent, running) = pairs_of(observed);
-                        [permanent, running].iter().flatten().any(|pair| pair.version == release.version)
-                    })
-            };
-            let node = app.instances.iter().find(|(_, instance)| used(instance)).map(|(node, _)| *node);
-            let task = app.task.as_ref().and_then(|task| self.rollouts.get(&task.rollout));
-            let rolls = rolls || task.is_some_and(|rollout| is_it(&rollout.plan.to));
-            let is_user = rolls || app.current.as_ref().is_some_and(is_it) || node.is_some();
-            is_user.then(|| (app.name().clone(), node))
-        })
-    }
-
     pub(super) fn apply_app(&mut self, context: Context<'_>, spec: &AppSpec) -> Outcome {
         let name = &spec.name;
         // Operators set secrets by their own command.
@@ -184,6 +61,7 @@ impl ClusterState {
             }
         }
         self.place_apps();
+        self.remove_surplus(context, &spec.release);
         DONE
     }
 
@@ -272,6 +150,20 @@ impl ClusterState {
         DONE
     }
 
+    pub(super) fn report_mishap(
+        &mut self,
+        context: Context<'_>,
+        node: NodeId,
+        app: &AppName,
+        mishap: &Mishap,
+    ) -> Outcome {
+        self.present(node)?;
+        self.app(app)?;
+        let about = About { app: Some(app), node: Some(node), rollout: None };
+        self.add_event(context, about, Happened::Mishap(mishap.clone()));
+        DONE
+    }
+
     pub(super) fn touch_basis_of_release(&mut self, release: &crate::ids::ReleaseName) {
         for app in self.apps.values_mut().filter(|app| app.spec.release == *release) {
             app.basis += 1;
@@ -280,7 +172,7 @@ impl ClusterState {
 }
 
 /// What plans rest on: the permanent pair and the running one.
-fn pairs_of(observation: &Observation) -> (Option<&Pair>, Option<&Pair>) {
+pub(super) fn pairs_of(observation: &Observation) -> (Option<&Pair>, Option<&Pair>) {
     let permanent = observation.permanent.as_ref();
     match &observation.running {
         Running::Up { version, .. } => (permanent, Some(version)),

@@ -271,6 +271,9 @@ impl ClusterState {
         if let Some(outcome) = outcome {
             self.add_event(context, About::rollout(&name, id), Happened::Ended { outcome });
         }
+        if let Ok(release) = self.app(&name).map(|app| app.spec.release.clone()) {
+            self.remove_surplus(context, &release);
+        }
     }
 }
 

@@ -25,6 +25,8 @@ pub(super) fn event(about: &About<'_>, what: &Happened) -> String {
         | Happened::AppGone
         | Happened::DrainOrdered { .. }
         | Happened::DrainEnded
+        | Happened::ReleaseRemoved { .. }
+        | Happened::Mishap(_)
         | Happened::SecretSet { .. }
         | Happened::SecretRemoved { .. }
         | Happened::TaskOrdered { .. }

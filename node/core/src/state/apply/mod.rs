@@ -8,6 +8,7 @@ mod drains;
 mod first;
 mod operators;
 mod placement;
+mod releases;
 mod reports;
 mod secrets;
 mod settings;
@@ -79,6 +80,10 @@ impl ClusterState {
             Command::RegisterRelease { release, replaces } => {
                 self.register_release(context, release, *replaces)
             }
+            Command::RemoveRelease { release, drops_plans } => {
+                self.remove_release(context, release, *drops_plans)
+            }
+            Command::ReportMishap { node, app, mishap } => self.report_mishap(context, *node, app, mishap),
             Command::ApplyApp { spec } => self.apply_app(context, spec),
             Command::SetRunning { app, running } => self.set_running(context, app, *running),
             Command::SavePlan { app, basis, to, steps, purpose, renews_settings, leaving, runs_tasks } => {

@@ -38,6 +38,9 @@ impl ClusterState {
             return Err(stale(id, name, basis, app.basis, &to));
         }
         self.refuse_quarantined(&to.release())?;
+        if self.removed_release(&to.name, &to.version).is_some() {
+            return Err(Rejection::NoSuchRelease { name: to.name, version: to.version });
+        }
         let plan = Plan {
             id,
             app: name.clone(),

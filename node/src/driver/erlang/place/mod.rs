@@ -1,6 +1,7 @@
 //! Moves a verified tree below the release root, then registers the release. Nothing of it runs or boots because of
 //! that.
 
+mod remove;
 mod shared;
 mod whole;
 
@@ -10,10 +11,10 @@ use super::observe::ReleasesFile;
 use super::vm::HandlerStatus;
 use super::{ErlangDriver, from_link, writable};
 use crate::driver::files::{
-    AtPath, PathError, PlannedReleases, blocking, ensure_directory, exists, read_optional, remove_tree,
-    replace_durably,
+    AtPath, PathError, blocking, ensure_directory, exists, read_optional, remove_tree, replace_durably,
 };
-use crate::driver::{DriverError, Running, StagedRelease, Wanted};
+use crate::driver::removal::{MARKER, marker};
+use crate::driver::{DriverError, StagedRelease};
 use relupd_core::ids::ReleaseVersion;
 use relupd_release::Digest;
 use relupd_release::manifest::{Manifest, ManifestEntry};
@@ -34,9 +35,6 @@ pub(super) const SCRIPT_IS_OURS: &str =
 
 /// Trees that are being placed. Others cannot read them, because their secrets are not protected yet.
 const INCOMING: &str = ".coming";
-
-/// Holds the digest of the release's manifest. It is written last.
-const MARKER: &str = ".relupd-manifest";
 
 impl ErlangDriver {
     pub(super) async fn placed(
@@ -257,67 +255,6 @@ impl ErlangDriver {
             Err(refused(reason, "push it under the name and version that it was built with"))
         }
     }
-
-    fn planned(&self) -> PlannedReleases {
-        PlannedReleases::of(&self.layout.versions())
-    }
-
-    pub(super) async fn place_release_for_plan(&self, release: &StagedRelease) -> Result<(), DriverError> {
-        // A release that is registered already was placed for more than a plan.
-        let registered = self.read_disk().await?.registered;
-        if matches!(registered, ReleasesFile::Read(registered) if registered.entry(&release.version).is_some())
-        {
-            return self.place_release(release).await;
-        }
-        let (planned, version) = (self.planned(), release.version.clone());
-        blocking(WHAT, move || planned.add(&version)).await?;
-        self.place_release(release).await
-    }
-
-    /// A rollout needs the release from now on.
-    pub(super) async fn take_off_plan_list(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
-        let (planned, version) = (self.planned(), version.clone());
-        blocking(WHAT, move || planned.remove(&version)).await
-    }
-
-    pub(super) async fn remove_unplanned_releases(&self, is_wanted: &Wanted) -> Result<bool, DriverError> {
-        const WHAT: &str = "take away what was placed for a plan";
-        let planned = self.planned();
-        let placed = blocking(WHAT, move || planned.read()).await?;
-        let (wanted, others): (Vec<_>, Vec<_>) = placed.into_iter().partition(|version| is_wanted(version));
-        for version in others {
-            // The release handler has to read RELEASES again, and would forget a trial by that. A VM that does not
-            // answer would write the release back.
-            self.expect_no_trial().await?;
-            let is_silent = matches!(self.observation().await?.running, Running::Unknown { .. });
-            let registered = match self.read_disk().await?.registered {
-                ReleasesFile::Read(registered) => registered,
-                ReleasesFile::Absent => RegisteredReleases::default(),
-                ReleasesFile::Torn { .. } => return Ok(true),
-            };
-            // A rollout may have begun meanwhile.
-            if is_silent || is_wanted(&version) {
-                return Ok(true);
-            }
-            let (layout, name) = (self.layout.clone(), self.settings.release.clone());
-            match registered.entry(&version) {
-                Some(entry) if entry.is_permanent() => {}
-                Some(_) => {
-                    let without = registered.without(&version);
-                    blocking(WHAT, move || disk::unplace(&layout, &without, &name)).await?;
-                    self.reload_handler(WHAT).await?;
-                    tracing::info!(app = %self.settings.app, %version, "removed a release that was only placed for a plan");
-                }
-                // It was interrupted before it was registered.
-                None => {
-                    let parts = [layout.whole(&version).root().to_owned(), layout.release(&version)];
-                    blocking(WHAT, move || parts.iter().try_for_each(|part| remove_tree(part))).await?;
-                }
-            }
-            self.take_off_plan_list(&version).await?;
-        }
-        Ok(!wanted.is_empty())
-    }
 }
 
 fn exists_at(path: &Path) -> bool {
@@ -326,12 +263,6 @@ fn exists_at(path: &Path) -> bool {
 
 fn refused(reason: String, remedy: &str) -> DriverError {
     DriverError::Refused { what: WHAT, reason, remedy: remedy.to_owned() }
-}
-
-pub(super) fn marker(release: &Path) -> Result<Option<Digest>, PathError> {
-    let path = release.join(MARKER);
-    let bytes = read_optional(&path).at(&path)?;
-    Ok(bytes.and_then(|bytes| String::from_utf8_lossy(&bytes).trim().parse().ok()))
 }
 
 /// A directory that the release needs and that does not exist.

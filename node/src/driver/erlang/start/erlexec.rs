@@ -6,6 +6,7 @@ use super::arguments::{self, VmArguments, of_variable};
 use super::distribution::{self, DistributionSettings, epmd_variables, is_name_taken};
 use super::render::{self, try_vm};
 use super::script::{ErlexecTask, HANDOVER, Handover, PROGRAM_VARIABLE, TEMPORARY_NAME};
+use crate::driver::dumps;
 use crate::driver::launch::{LaunchError, execute, io_error};
 use rustix::fs::{MemfdFlags, SealFlags};
 use std::convert::Infallible;
@@ -91,6 +92,7 @@ fn become_app(
         std::fs::remove_file(&resolver).map_err(|source| io_error("remove", &resolver, source))?;
     }
     command.env("RELDIR", &handover.releases).env(PRIVATE, &handover.private);
+    dumps::direct(&mut command, &handover.private);
     command.env(SCRIPT_VARIABLES, own_variables(handover));
     command.env("PWD", &handover.home).env_remove("OLDPWD");
     if env::var("NAME").is_ok_and(|name| name == TEMPORARY_NAME) {

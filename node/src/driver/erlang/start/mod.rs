@@ -14,6 +14,7 @@ pub(super) use erlexec::SCRIPT_VARIABLES;
 
 use super::layout::{Layout, boot_stem, read_pointer};
 use super::writable;
+use crate::driver::dumps;
 use crate::driver::environment::start_with_settings;
 use crate::driver::files::{AtPath as _, PathError, read_optional};
 use crate::driver::launch::{LaunchError, PATH, choose_version, execute, io_error, set_default, there};
@@ -36,17 +37,17 @@ pub(in crate::driver) fn launch(layout: &Layout, app: &AppName) -> Result<Infall
     let trial = (layout.trial(), read_pointer(&layout.trial()));
     let pointer = choose_version(app, [trial, (layout.start_erl(), layout.read_permanent())])?;
     start_with_settings(app, &SettingsFiles::new(layout.root(), layout.run()), &pointer.release)?;
-    if !layout.tree(&pointer.release).is_whole(layout) {
-        return launch_without_script(layout, &pointer, None);
-    }
     let home = Home::find(layout.root(), app)?;
+    if !layout.tree(&pointer.release).is_whole(layout) {
+        return launch_without_script(layout, &pointer, &home);
+    }
     update_shared_files(layout, &pointer.release, &home)?;
     match StartScript::find(layout, &pointer.release)? {
         Some(script) => {
             let handover = Handover::new(layout, &pointer, &home, ErlexecTask::Boot)?;
             Err(execute(&mut script.command(&home, &handover)?))
         }
-        None => launch_without_script(layout, &pointer, Some(&home)),
+        None => launch_without_script(layout, &pointer, &home),
     }
 }
 
@@ -74,21 +75,25 @@ pub(super) fn gets_new_name(
 }
 
 fn update_shared_files(layout: &Layout, version: &ReleaseVersion, home: &Home) -> Result<(), LaunchError> {
+    home.forget_removed(layout);
     writable::update_shared(layout, version, home.data())
         .map_err(|PathError { path, source }| io_error("update", &path, source))
 }
 
 /// Runs `erlexec` directly, for a release without a script that relupd knows. Releases of formats 1 and 2 have none
-/// either: their script would start another version and write below the root. They also have no `home`.
+/// either: their script would start another version and write below the root. They also run there, not in `home`.
 fn launch_without_script(
     layout: &Layout,
     pointer: &StartErl,
-    home: Option<&Home>,
+    home: &Home,
 ) -> Result<Infallible, LaunchError> {
     let link = LinkCode::prepare();
     let link = link.map_err(|source| io_error("prepare", Path::new("the link's modules"), source))?;
-    let mut command = direct_command(layout, pointer, home.map_or(layout.root(), Home::directory), &link)?;
-    if let Some(home) = home {
+    let is_whole = layout.tree(&pointer.release).is_whole(layout);
+    let directory = if is_whole { home.directory() } else { layout.root() };
+    let mut command = direct_command(layout, pointer, directory, &link)?;
+    dumps::direct(&mut command, &home.private());
+    if is_whole {
         command.current_dir(home.directory()).env("HOME", home.variable());
     }
     Err(execute(&mut command))
@@ -191,6 +196,19 @@ impl Home {
         };
         made.map_err(|source| io_error("make", &path, source))?;
         Ok(path)
+    }
+
+    /// Deletes the completed configurations of versions that have left the host. What stays is tried again the next time.
+    fn forget_removed(&self, layout: &Layout) {
+        for entry in fs::read_dir(self.private()).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let version = name.strip_suffix(".config").unwrap_or(&name);
+            // relupd's other names here are words.
+            let is_version = version.contains(|c: char| c.is_ascii_digit()) && !version.starts_with('.');
+            if is_version && layout.releases().join(version).try_exists().is_ok_and(|is_placed| !is_placed) {
+                let _left = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));
+            }
+        }
     }
 
     /// The value of HOME. An explicit setting stays. The value that systemd takes from `/etc/passwd` does not count

@@ -285,6 +285,9 @@ query(reload_handler) ->
         false ->
             ok
     end;
+query(paths) ->
+    [unicode:characters_to_binary(filename:absname(Path), unicode, file:native_name_encoding())
+     || Path <- [code:root_dir(), os:getenv("BINDIR", "/") | code:get_path()]];
 query(process_environment) ->
     Started = case file:read_file("/proc/self/environ") of
         {ok, Bytes} -> binary:split(Bytes, <<0>>, [global]);

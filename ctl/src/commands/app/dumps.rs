@@ -1,0 +1,79 @@
+//! `relupctl app dumps`.
+
+use crate::connection::{Session, answer};
+use crate::human;
+use crate::output::table;
+use anyhow::{Context as _, bail};
+use clap::Args;
+use relupd_proto::api::v1;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use tempfile::NamedTempFile;
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Name of the app
+    app: String,
+    /// Look only at this node
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+    /// Fetch the dump of this name; needs the role admin
+    #[arg(long, value_name = "DUMP")]
+    pub(super) fetch: Option<String>,
+    /// Write it to this new file [default: APP-NODE-DUMP.dump]
+    #[arg(long, value_name = "FILE", requires = "fetch")]
+    to: Option<PathBuf>,
+}
+
+pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Result<()> {
+    let Arguments { app, node, fetch, to } = arguments;
+    let request = v1::ListDumpsRequest { app: app.clone(), node: node.unwrap_or_default() };
+    let list = answer(session.apps().list_dumps(request).await)?;
+    session.format.hint_unanswered(&list.unanswered);
+    let Some(name) = fetch else { return session.format.print(&list, |list| dumps_text(&app, list)) };
+    let dump = match list.dumps.iter().filter(|dump| dump.name == name).collect::<Vec<_>>()[..] {
+        [dump] => dump,
+        [] => bail!("found no dump {name:?}; `relupctl app dumps {app}` lists those that are kept"),
+        _ => bail!("several nodes have a dump {name}; choose one with --node"),
+    };
+    let to = to.unwrap_or_else(|| format!("{app}-{}-{name}.dump", dump.node_name).replace('/', "_").into());
+    if to.exists() {
+        bail!("{} exists; name another file with --to", to.display());
+    }
+    download(session, app, dump, &to).await?;
+    session.format.print(dump, |dump| format!("wrote {} ({})", to.display(), human::size(dump.size)))
+}
+
+/// The file appears when it is complete, and only its owner can read it.
+async fn download(session: &Session, app: String, dump: &v1::Dump, to: &Path) -> anyhow::Result<()> {
+    let unwritten = || format!("cannot write {}", to.display());
+    let mut file =
+        NamedTempFile::new_in(std::path::absolute(to)?.with_file_name("")).with_context(unwritten)?;
+    let mut request =
+        v1::ReadDumpRequest { app, node: dump.node_name.clone(), name: dump.name.clone(), from: 0 };
+    loop {
+        let part = answer(session.apps().read_dump(request.clone()).await)?.data;
+        if part.is_empty() {
+            return file.persist_noclobber(to).map(drop).with_context(unwritten);
+        }
+        file.write_all(&part).with_context(unwritten)?;
+        request.from += part.len() as u64;
+    }
+}
+
+fn dumps_text(app: &str, list: &v1::ListDumpsResponse) -> String {
+    let Some(newest) = list.dumps.last() else {
+        let of = if list.unanswered.is_empty() { "" } else { " on the nodes that answered" };
+        return format!("{app} has no crash dump{of}");
+    };
+    let mut table = table(&["dump", "node", "size", "slogan"]);
+    for dump in &list.dumps {
+        table.add_row([
+            dump.name.clone(),
+            dump.node_name.clone(),
+            human::size(dump.size),
+            dump.slogan.clone(),
+        ]);
+    }
+    format!("{}\n\nto fetch the newest: relupctl app dumps {app} --fetch {}", table.text(), newest.name)
+}

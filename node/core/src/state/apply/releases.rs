@@ -1,0 +1,234 @@
+//! Applies commands on the catalog of releases: what comes, what may be replaced, and what may go.
+
+use super::apps::pairs_of;
+use super::{About, Context, DONE};
+use crate::format::Change;
+use crate::ids::{AppName, NodeId, ReleaseName, ReleaseVersion};
+use crate::state::app::{App, Instance};
+use crate::state::event::Happened;
+use crate::state::rejection::Rejection;
+use crate::state::release::{Need, PairId, ReleaseId, ReleaseRecord, RemovedRelease};
+use crate::state::{ClusterState, Outcome};
+use relupd_release::order;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl ClusterState {
+    pub(super) fn register_release(
+        &mut self,
+        context: Context<'_>,
+        release: &ReleaseRecord,
+        replaces: bool,
+    ) -> Outcome {
+        let id = &release.id;
+        if let Ok(present) = self.release(&id.name, &id.version) {
+            // The pushed release also counts as present if the cluster has since generated a relup for it.
+            if present.id.manifest == id.manifest || present.pushed_manifest() == id.manifest {
+                return DONE;
+            }
+            if release.made_from.as_ref().is_some_and(|made| made.replaces == present.id.manifest) {
+                let present = present.id.clone();
+                return self.replace_by_relup(context, &present, release);
+            }
+            if replaces {
+                let present = present.id.clone();
+                return self.replace_unused(context, &present, release);
+            }
+            return Err(Rejection::ReleaseDiffers {
+                name: id.name.clone(),
+                version: id.version.clone(),
+                present: present.id.manifest,
+                offered: id.manifest,
+            });
+        }
+        let ran_as = self.removed_release(&id.name, &id.version).and_then(|removed| removed.ran_as);
+        if ran_as.is_some_and(|manifest| manifest != release.pushed_manifest()) {
+            return Err(Rejection::ReleaseRan { name: id.name.clone(), version: id.version.clone() });
+        }
+        forget(Arc::make_mut(&mut self.removed), id);
+        let record = ReleaseRecord { has_run: release.has_run || ran_as.is_some(), ..release.clone() };
+        Arc::make_mut(&mut self.releases)
+            .entry(id.name.clone())
+            .or_default()
+            .insert(id.version.clone(), record);
+        self.add_event(context, About::CLUSTER, Happened::ReleasePushed { release: id.clone() });
+        DONE
+    }
+
+    /// Replaces a release that was pushed by mistake. Once it has run anywhere, its version stands for that
+    /// content.
+    fn replace_unused(
+        &mut self,
+        context: Context<'_>,
+        present: &ReleaseId,
+        release: &ReleaseRecord,
+    ) -> Outcome {
+        if self.release(&present.name, &present.version)?.has_run {
+            return Err(Rejection::ReleaseRan {
+                name: present.name.clone(),
+                version: present.version.clone(),
+            });
+        }
+        if let Some((app, node)) = self.app_using(present) {
+            return Err(Rejection::ReleaseInUse { version: present.version.clone(), app, node });
+        }
+        self.store_release(release);
+        self.add_event(context, About::CLUSTER, Happened::ReleasePushed { release: release.id.clone() });
+        DONE
+    }
+
+    /// From now on the release cannot be replaced.
+    pub(super) fn mark_as_run(&mut self, release: &ReleaseId) {
+        if !self.format.has(Change::Runs) {
+            return;
+        }
+        let versions = Arc::make_mut(&mut self.releases).get_mut(&release.name);
+        if let Some(record) = versions.and_then(|versions| versions.get_mut(&release.version)) {
+            record.has_run = true;
+        }
+    }
+
+    fn store_release(&mut self, release: &ReleaseRecord) {
+        let id = &release.id;
+        let versions = Arc::make_mut(&mut self.releases).entry(id.name.clone()).or_default();
+        let has_run = versions.get(&id.version).is_some_and(|present| present.has_run);
+        versions.insert(id.version.clone(), ReleaseRecord { has_run, ..release.clone() });
+        // Plans for the old content must not start.
+        self.touch_basis_of_release(&id.name);
+    }
+
+    /// The only other way to change a version's content: the cluster generated a relup, and all other files
+    /// stay the same. Never while the release is in use.
+    fn replace_by_relup(
+        &mut self,
+        context: Context<'_>,
+        present: &ReleaseId,
+        release: &ReleaseRecord,
+    ) -> Outcome {
+        let id = &release.id;
+        self.refuse_quarantined(present)?;
+        if let Some((app, node)) = self.app_using(present) {
+            let version = id.version.clone();
+            return Err(Rejection::ReleaseInUse { version, app, node });
+        }
+        self.store_release(release);
+        self.add_event(context, About::CLUSTER, Happened::RelupMade { release: id.clone() });
+        DONE
+    }
+
+    /// An app that uses the release or is about to, and the node, if it is one in particular.
+    fn app_using(&self, release: &ReleaseId) -> Option<(AppName, Option<NodeId>)> {
+        let mut apps = self.apps.values().filter(|app| app.spec.release == release.name);
+        let is_it = |pair: &PairId| pair.is_of(release);
+        apps.find_map(|app| {
+            let rolled = app.rollout.and_then(|id| self.rollouts.get(&id));
+            let rolls = rolled.is_some_and(|rollout| {
+                let from = rollout.plan.steps.iter().any(|step| step.from.as_ref().is_some_and(is_it));
+                from || is_it(&rollout.plan.to) || rollout.previous.as_ref().is_some_and(is_it)
+            });
+            let used = |instance: &Instance| {
+                let observed = instance.observed.as_ref();
+                instance.settled.as_ref().is_some_and(is_it)
+                    || instance.assignment.as_ref().is_some_and(|order| is_it(&order.to))
+                    || observed.is_some_and(|observed| {
+                        let (permanent, running) = pairs_of(observed);
+                        [permanent, running].iter().flatten().any(|pair| pair.version == release.version)
+                    })
+            };
+            let node = app.instances.iter().find(|(_, instance)| used(instance)).map(|(node, _)| *node);
+            let task = app.task.as_ref().and_then(|task| self.rollouts.get(&task.rollout));
+            let rolls = rolls || task.is_some_and(|rollout| is_it(&rollout.plan.to));
+            let is_user = rolls || app.current.as_ref().is_some_and(is_it) || node.is_some();
+            is_user.then(|| (app.name().clone(), node))
+        })
+    }
+
+    pub(super) fn remove_release(
+        &mut self,
+        context: Context<'_>,
+        release: &ReleaseId,
+        drops_plans: bool,
+    ) -> Outcome {
+        let record = self.release(&release.name, &release.version)?.clone();
+        match self.need_of(&record.id) {
+            Some((_, Need::Plan(_))) if drops_plans => {
+                self.plans.retain(|_, plan| !plan.to.is_of(&record.id))
+            }
+            Some((app, need)) => {
+                return Err(Rejection::ReleaseNeeded { version: record.id.version, app, need });
+            }
+            None => {}
+        }
+        self.take_out(context, record, false);
+        DONE
+    }
+
+    /// Removes the releases of this name that none of their apps keeps or needs.
+    pub(super) fn remove_surplus(&mut self, context: Context<'_>, name: &ReleaseName) {
+        let apps = self.apps.values().filter(|app| app.spec.release == *name);
+        let of_each = apps.map(|app| self.beyond_keep(app));
+        let of_all =
+            of_each.reduce(|all, one| all.into_iter().filter(|record| one.contains(record)).collect());
+        let surplus = of_all.into_iter().flatten().filter(|record| self.need_of(&record.id).is_none());
+        for record in surplus.cloned().collect::<Vec<_>>() {
+            self.take_out(context, record, true);
+        }
+    }
+
+    /// Releases that the app has come through count first, newest first. Those that it may still come to do not count.
+    fn beyond_keep(&self, app: &App) -> Vec<&ReleaseRecord> {
+        let current = app.current.as_ref().and_then(|pair| self.release(&pair.name, &pair.version).ok());
+        let (Some(keep), Some(current)) = (app.spec.keep, current) else { return Vec::new() };
+        let turn =
+            |record: &ReleaseRecord| app.committed.iter().position(|version| *version == record.id.version);
+        let is_ahead = |record: &ReleaseRecord| {
+            let is_higher = order::compare(record.id.version.as_str(), current.id.version.as_str()).is_gt();
+            record.pushed_at > current.pushed_at || (is_higher && turn(record).is_none())
+        };
+        let mut behind: Vec<_> =
+            self.releases[&current.id.name].values().filter(|record| !is_ahead(record)).collect();
+        behind.sort_by_key(|record| (turn(record), record.pushed_at));
+        behind.truncate(behind.len().saturating_sub(keep as usize));
+        behind
+    }
+
+    /// An app that needs the release, and why. A plan is named only if nothing else stands in the way.
+    fn need_of(&self, release: &ReleaseId) -> Option<(AppName, Need)> {
+        if let Some((app, node)) = self.app_using(release) {
+            return Some((app, Need::Use { node }));
+        }
+        let is_it = |pair: &PairId| pair.is_of(release);
+        let going_back = |app: &App| {
+            let ordered = app.instances.iter().find(|(_, instance)| {
+                instance.assignment.iter().filter_map(|order| order.from.as_ref()).any(is_it)
+            });
+            let ordered = ordered.map(|(node, _)| Need::Use { node: Some(*node) });
+            // The first rollbacks may change the settings alone.
+            let is_other =
+                |pair: &&PairId| app.current.as_ref().is_some_and(|current| current.version != pair.version);
+            let earlier = self.earlier_pairs(app).find(is_other).is_some_and(is_it);
+            Some((app.name().clone(), ordered.or(earlier.then_some(Need::WayBack))?))
+        };
+        self.apps.values().find_map(going_back).or_else(|| {
+            let mut plans = self.plans.values().filter(|plan| is_it(&plan.to));
+            let plan = plans.rfind(|plan| self.app(&plan.app).is_ok_and(|app| app.basis == plan.basis))?;
+            Some((plan.app.clone(), Need::Plan(plan.id)))
+        })
+    }
+
+    fn take_out(&mut self, context: Context<'_>, record: ReleaseRecord, is_surplus: bool) {
+        let removed = RemovedRelease { ran_as: record.has_run.then(|| record.pushed_manifest()) };
+        let release = record.id;
+        forget(Arc::make_mut(&mut self.releases), &release);
+        let versions = Arc::make_mut(&mut self.removed).entry(release.name.clone()).or_default();
+        versions.insert(release.version.clone(), removed);
+        self.add_event(context, About::CLUSTER, Happened::ReleaseRemoved { release, is_surplus });
+    }
+}
+
+fn forget<T>(catalog: &mut BTreeMap<ReleaseName, BTreeMap<ReleaseVersion, T>>, release: &ReleaseId) {
+    if let Some(versions) = catalog.get_mut(&release.name) {
+        versions.remove(&release.version);
+    }
+    catalog.retain(|_, versions| !versions.is_empty());
+}

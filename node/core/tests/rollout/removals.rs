@@ -1,0 +1,98 @@
+//! Releases that leave the cluster, by order or by `keep`, and those that must stay.
+
+use super::world::{World, app, node, spec, version};
+use relupd_core::spec::AppSpec;
+use relupd_core::state::Outcome;
+use relupd_core::state::command::Command;
+use relupd_core::state::node::Drain;
+use relupd_core::state::rejection::Rejection;
+use relupd_core::state::release::{Need, ReleaseRecord};
+
+fn record(world: &World, text: &str) -> ReleaseRecord {
+    world.state.release(&spec().release, &version(text)).unwrap().clone()
+}
+
+fn remove(world: &mut World, text: &str, drops_plans: bool) -> Outcome {
+    world.apply(Command::RemoveRelease { release: record(world, text).id, drops_plans })
+}
+
+fn needed(text: &str, need: Need) -> Outcome {
+    Err(Rejection::ReleaseNeeded { version: version(text), app: app(), need })
+}
+
+fn roll(world: &mut World, versions: &[&str]) {
+    for text in versions {
+        world.push(text, &[]);
+        let rollout = world.start(text);
+        world.run(rollout);
+        world.observe_all();
+    }
+}
+
+fn keep(world: &mut World, keep: u32) {
+    world.apply(Command::ApplyApp { spec: AppSpec { keep: Some(keep), ..spec() } }).unwrap();
+}
+
+fn catalog(world: &World) -> Vec<String> {
+    world.state.releases[&spec().release].keys().map(ToString::to_string).collect()
+}
+
+#[test]
+fn what_runs_and_what_a_rollback_or_a_plan_leads_to_stays() {
+    let mut world = World::settled(2, spec());
+    roll(&mut world, &["1.0", "2.0", "3.0"]);
+    assert_eq!(remove(&mut world, "3.0", true), needed("3.0", Need::Use { node: Some(node(1)) }));
+    assert_eq!(remove(&mut world, "2.0", true), needed("2.0", Need::WayBack));
+    let plan = world.plan("1.0").unwrap();
+    assert_eq!(remove(&mut world, "1.0", false), needed("1.0", Need::Plan(plan)));
+    remove(&mut world, "1.0", true).unwrap();
+    assert_eq!(world.start_plan(plan), Err(Rejection::NoSuchPlan(plan)));
+
+    world.push("4.0", &[]);
+    world.start("4.0");
+    assert!(matches!(
+        remove(&mut world, "4.0", true),
+        Err(Rejection::ReleaseNeeded { need: Need::Use { .. }, .. })
+    ));
+}
+
+#[test]
+fn a_version_that_has_run_comes_back_only_with_the_same_content() {
+    let mut world = World::settled(1, spec());
+    roll(&mut world, &["1.0", "2.0", "3.0"]);
+    let same = ReleaseRecord { has_run: false, ..record(&world, "1.0") };
+    remove(&mut world, "1.0", false).unwrap();
+    let mut other = same.clone();
+    other.id.manifest = record(&world, "2.0").id.manifest;
+    let refused = world.apply(Command::RegisterRelease { release: other, replaces: true });
+    assert!(matches!(refused, Err(Rejection::ReleaseRan { .. })));
+    world.apply(Command::RegisterRelease { release: same, replaces: false }).unwrap();
+    assert!(record(&world, "1.0").has_run && world.state.removed.is_empty());
+}
+
+#[test]
+fn keep_spares_what_is_ahead_the_way_back_and_what_an_absent_host_runs() {
+    let mut world = World::settled(3, spec());
+    world.push("9.0", &[]);
+    roll(&mut world, &["1.0"]);
+    world
+        .apply(Command::DrainNode { node: node(3), drain: Drain { until: None, keeps_apps: true } })
+        .unwrap();
+    roll(&mut world, &["2.0", "3.0", "4.0", "5.0"]);
+    assert!(world.state.removed.is_empty(), "nothing goes before somebody says so");
+    keep(&mut world, 3);
+    assert_eq!(catalog(&world), ["1.0", "3.0", "4.0", "5.0", "9.0"]);
+    keep(&mut world, 1);
+    roll(&mut world, &["6.0"]);
+    assert_eq!(catalog(&world), ["1.0", "5.0", "6.0", "9.0"]);
+}
+
+#[test]
+fn another_app_of_the_same_release_keeps_all_by_default() {
+    let mut world = World::settled(1, spec());
+    let other = AppSpec { name: "other".parse().unwrap(), root: "/opt/other".to_owned(), ..spec() };
+    roll(&mut world, &["1.0", "2.0", "3.0"]);
+    world.apply(Command::ApplyApp { spec: other }).unwrap();
+    keep(&mut world, 1);
+    assert!(world.state.removed.is_empty());
+}

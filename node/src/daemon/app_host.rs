@@ -1,0 +1,34 @@
+//! Answers what operators ask about an app on this host.
+
+use super::agent_context::HostContext;
+use crate::driver::CrashDump;
+use crate::inquiry::{AppHost, HostError, Inquiry};
+use crate::service::logs;
+use async_trait::async_trait;
+use relupd_core::ids::AppName;
+use relupd_proto::api::v1;
+use relupd_proto::peer::v1::AppAnswer;
+
+#[async_trait]
+impl AppHost for HostContext {
+    async fn answer(&self, app: &AppName, inquiry: Inquiry) -> Result<AppAnswer, HostError> {
+        let node = self.node_settings();
+        let state = node.cluster.state();
+        let spec = &state.app(app)?.spec;
+        let mut answer = AppAnswer::default();
+        match inquiry {
+            Inquiry::Log(asked) => {
+                answer.log = Some(logs::read(&node.node.state_dir, spec, asked.lines, &asked.after).await?);
+            }
+            Inquiry::Dumps(_) => {
+                let dump =
+                    |CrashDump { name, size, slogan }| v1::Dump { name, size, slogan, ..Default::default() };
+                answer.dumps = self.beside(app)?.postmortem("").await?.dumps.into_iter().map(dump).collect();
+            }
+            Inquiry::Dump(asked) => {
+                answer.data = self.beside(app)?.part_of_dump(&asked.name, asked.from).await?
+            }
+        }
+        Ok(answer)
+    }
+}

@@ -1,0 +1,128 @@
+//! Finds out what an app has left when it goes down, and makes events of its troubles.
+
+use super::app_troubles::{AppTroubles, Troubles, change};
+use crate::cluster::Cluster;
+use crate::driver::TaskHost;
+use crate::service::logs::read_journal;
+use relupd_core::format::Change;
+use relupd_core::spec::{AppSpec, ServiceKind};
+use relupd_core::state::command::{Actor, Command};
+use relupd_core::state::event::Mishap;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// A VM drops its link before it writes its dump, and the journal lags behind.
+const AFTERMATH: Duration = Duration::from_secs(1);
+
+/// Falls are forgotten after this time without another one. It is also the longest pause between two events.
+const CALM: Duration = Duration::from_secs(600);
+
+/// Read from the journal, where systemd's own lines stand between those of the app.
+const LINES: u32 = 12;
+
+pub(super) struct MishapReporter {
+    pub(super) cluster: Cluster,
+    pub(super) spec: AppSpec,
+    /// `None` for an app without processes.
+    pub(super) host: Option<TaskHost>,
+    /// Holds the name of the newest dump that has its event.
+    pub(super) told: PathBuf,
+    pub(super) troubles: watch::Sender<Troubles>,
+}
+
+impl MishapReporter {
+    /// Runs for as long as the app is open.
+    pub(super) async fn run(self) {
+        tokio::join!(self.follow_falls(), self.make_events());
+    }
+
+    fn now(&self) -> AppTroubles {
+        self.troubles.borrow().get(&self.spec.name).cloned().unwrap_or_default()
+    }
+
+    /// Waits until the troubles are worse than a moment before. `seen` follows them.
+    async fn until(&self, seen: &mut AppTroubles, is_worse: impl Fn(&AppTroubles, &AppTroubles) -> bool) {
+        let mut changes = self.troubles.subscribe();
+        loop {
+            let before = std::mem::replace(seen, self.now());
+            if is_worse(seen, &before) || changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn follow_falls(&self) {
+        let is_down_again = |now: &AppTroubles, before: &AppTroubles| {
+            let ((falls, failures), earlier) = (now.counts(), before.counts());
+            // The failure of a child quotes its output already.
+            falls > earlier.0 || (failures > earlier.1 && self.spec.service != ServiceKind::Child)
+        };
+        let mut seen = self.now();
+        loop {
+            if timeout(CALM, self.until(&mut seen, is_down_again)).await.is_ok() {
+                let lines = self.last_lines().await;
+                change(&self.troubles, &self.spec.name, |own| own.last_lines = lines);
+            } else {
+                change(&self.troubles, &self.spec.name, AppTroubles::forget_falls);
+            }
+        }
+    }
+
+    async fn last_lines(&self) -> Option<String> {
+        let host = self.host.as_ref()?;
+        let ServiceKind::Systemd { unit } = &self.spec.service else {
+            return Some(host.service.last_output(self.spec.name.as_str()).await);
+        };
+        let printed = read_journal(unit, "cat", LINES, "").await.ok()?;
+        // Only the app's user knows all that has to be masked.
+        host.postmortem(&printed.text).await.ok()?.last_lines
+    }
+
+    /// Each event is an entry of the log, so an app that keeps failing is told of less and less often.
+    async fn make_events(&self) {
+        if !self.cluster.state().format.has(Change::Mishaps) {
+            return;
+        }
+        let (mut seen, mut pause) = (self.now(), AFTERMATH);
+        loop {
+            // The first look finds what was written while no daemon ran.
+            self.tell_dumps().await;
+            while timeout(CALM, self.until(&mut seen, AppTroubles::is_worse_than)).await.is_err() {
+                pause = AFTERMATH;
+            }
+            let first = seen.text();
+            sleep(pause).await;
+            pause = CALM.min(pause * 2);
+            seen = self.now();
+            if let Some(why) = seen.text().or(first) {
+                self.tell(Mishap::Ill { why }).await;
+            }
+        }
+    }
+
+    async fn tell_dumps(&self) {
+        let Some(host) = self.host.as_ref().filter(|host| host.home.exists()) else { return };
+        let Ok(found) = host.postmortem("").await else { return };
+        let newest = tokio::fs::read_to_string(&self.told).await.unwrap_or_default();
+        for dump in found.dumps.into_iter().filter(|dump| dump.name > newest) {
+            self.tell(Mishap::Dumped { name: dump.name.clone(), slogan: dump.slogan }).await;
+            let noted = async {
+                tokio::fs::create_dir_all(self.told.with_file_name("")).await?;
+                tokio::fs::write(&self.told, dump.name).await
+            };
+            // At worst the dump is named twice.
+            let _lost = noted.await;
+        }
+    }
+
+    /// Waits for a quorum.
+    async fn tell(&self, mishap: Mishap) {
+        let (node, app) = (self.cluster.me(), self.spec.name.clone());
+        let command = Command::ReportMishap { node, app, mishap };
+        while self.cluster.propose(Actor::Agent(node), command.clone()).await.is_err() {
+            sleep(10 * AFTERMATH).await;
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Deletes from the store what nobody needs any more. Only what is known to be surplus goes: this node may hold the only
+//! copy of everything else.
+
+use super::files::Files;
+use super::{Store, StoreError, StoreKey, blocking, parse};
+use relupd_core::ids::Digest;
+use relupd_release::manifest::Manifest;
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read as _;
+use std::sync::Arc;
+
+/// How every Debian package begins.
+const PACKAGE: &[u8] = b"!<arch>\ndebian-binary";
+
+impl Store {
+    /// Deletes the manifests of removed releases, and the blobs that only they name, except for what is `spared`.
+    ///
+    /// # Errors
+    /// If the disk refuses. The next sweep goes on from there.
+    pub async fn sweep(
+        &self,
+        is_removed: impl Fn(&Manifest) -> bool + Send + 'static,
+        is_spared: impl Fn(StoreKey) -> bool + Send + 'static,
+    ) -> Result<(), StoreError> {
+        let files = Arc::clone(&self.files);
+        blocking(move || {
+            let (mut needed, mut blobs, mut manifests) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+            for key in files.list(StoreKey::Manifest)? {
+                let manifest = parse(key, &files.read(key)?)?;
+                if is_removed(&manifest) {
+                    blobs.extend(blobs_of(&manifest));
+                    manifests.push(key);
+                } else {
+                    needed.extend(blobs_of(&manifest));
+                }
+            }
+            // Manifests go last, because they lead the next sweep to their blobs.
+            let surplus = blobs.difference(&needed).chain(&manifests);
+            surplus.filter(|key| !is_spared(**key)).try_for_each(|key| files.delete(*key))
+        })
+        .await
+    }
+
+    /// Deletes all packages of relupd but this one. The installer keeps the way back by itself.
+    ///
+    /// # Errors
+    /// If the disk refuses.
+    pub async fn keep_only_package(&self, kept: Digest) -> Result<(), StoreError> {
+        let files = Arc::clone(&self.files);
+        blocking(move || {
+            let mut others = files.list(StoreKey::Blob)?;
+            others.remove(&StoreKey::Blob(kept));
+            for key in files.list(StoreKey::Manifest)? {
+                for blob in blobs_of(&parse(key, &files.read(key)?)?) {
+                    others.remove(&blob);
+                }
+            }
+            others.into_iter().filter(|key| is_package(&files, *key)).try_for_each(|key| files.delete(key))
+        })
+        .await
+    }
+}
+
+fn blobs_of(manifest: &Manifest) -> impl Iterator<Item = StoreKey> {
+    manifest.contents().into_keys().map(StoreKey::Blob)
+}
+
+fn is_package(files: &Files, key: StoreKey) -> bool {
+    let mut head = [0; PACKAGE.len()];
+    File::open(files.path(key)).and_then(|mut file| file.read_exact(&mut head)).is_ok() && head == PACKAGE
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn older_packages_go_and_the_files_of_an_unfinished_push_stay() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::open(directory.path().to_owned()).await.unwrap();
+        let contents = [
+            [PACKAGE, b"old"].concat(),
+            [PACKAGE, b"new"].concat(),
+            b"FOR1 a module of some length".to_vec(),
+        ];
+        let digests = contents.each_ref().map(|content| Digest::of(content));
+        for (digest, content) in digests.into_iter().zip(contents) {
+            store.put(digest, content.into()).await.unwrap();
+        }
+        store.keep_only_package(digests[1]).await.unwrap();
+        assert_eq!(store.missing(digests.into()).await.unwrap(), [digests[0]]);
+    }
+}
