@@ -75,6 +75,7 @@ impl MishapReporter {
         let ServiceKind::Systemd { unit } = &self.spec.service else {
             return Some(host.service.last_output(self.spec.name.as_str()).await);
         };
+        sleep(AFTERMATH / 4).await;
         let printed = read_journal(unit, "cat", LINES, "").await.ok()?;
         // Only the app's user knows all that has to be masked.
         host.postmortem(&printed.text).await.ok()?.last_lines

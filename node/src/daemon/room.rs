@@ -7,6 +7,7 @@ use crate::driver::{DriverError, Remains, Removal, Wanted};
 use crate::releases::NodeReleases;
 use crate::store::StoreError;
 use relupd_core::chain;
+use relupd_core::format::Change;
 use relupd_core::ids::Digest;
 use relupd_core::spec::root_on;
 use relupd_core::state::ClusterState;
@@ -60,7 +61,7 @@ impl RoomMaker {
             // A rollout that has ended was in the way, or has restarted a VM.
             let ended = |state: &ClusterState| state.apps.values().map(|app| app.basis).sum::<u64>();
             let is_news = |now: &Arc<ClusterState>| {
-                !Arc::ptr_eq(&now.removed, &before.removed) || (is_unfinished && ended(now) != ended(&before))
+                now.removed != before.removed || (is_unfinished && ended(now) != ended(&before))
             };
             tokio::select! {
                 is_open = async { states.wait_for(is_news).await.is_ok() } => if is_open { pause = SOON } else { return },
@@ -71,7 +72,7 @@ impl RoomMaker {
 
     /// Returns whether to come again.
     async fn round(&self) -> bool {
-        if self.cluster.state().removed.is_empty() && self.told.borrow().is_none() {
+        if !self.cluster.state().format.has(Change::Removals) {
             return false;
         }
         // What an old state has removed may have been pushed again since.
@@ -90,12 +91,25 @@ impl RoomMaker {
                 ));
             }
         }
-        if let Err(error) = self.releases.sweep(knows_all.then_some(left.placed)).await {
+        if !state.removed.is_empty()
+            && let Err(error) = self.releases.sweep(knows_all.then_some(left.placed)).await
+        {
             left.notes.push(format!("removed releases stay in the store for now: {}", chain(&error)));
         }
         let has_notes = !left.notes.is_empty();
         self.told.send_replace(has_notes.then(|| left.notes.join("; ")));
         left.is_unfinished || has_notes || !knows_all
+    }
+
+    async fn delete(&self, remains: &Remains) -> Result<(), RoomError> {
+        for digest in remains.waiting().await? {
+            let manifest = match self.releases.store().manifest(digest).await {
+                Err(StoreError::Missing(_)) => None,
+                manifest => Some(manifest?),
+            };
+            remains.clear(digest, manifest).await?;
+        }
+        Ok(())
     }
 
     async fn clear_root(&self, state: &ClusterState, app: &App, left: &mut Left) -> Result<(), RoomError> {
@@ -111,6 +125,8 @@ impl RoomMaker {
                 app.rollout.is_some() || state.removed_release(&app.spec.release, version).is_none()
             })
         });
+        // What an interrupted round has left would be in the way.
+        self.delete(&remains).await?;
         let placed = driver()?.placed_releases().await?;
         for (version, manifest) in placed {
             let is_removed = state.removed_release(&app.spec.release, &version).is_some();
@@ -121,13 +137,7 @@ impl RoomMaker {
                 left.is_unfinished |= is_removed;
             }
         }
-        for digest in remains.waiting().await? {
-            let manifest = match self.releases.store().manifest(digest).await {
-                Err(StoreError::Missing(_)) => None,
-                manifest => Some(manifest?),
-            };
-            remains.clear(digest, manifest).await?;
-        }
+        self.delete(&remains).await?;
         let strays = remains.strays(NAMED + 1).await?;
         if !strays.is_empty() {
             let named: Vec<_> = strays.iter().take(NAMED).map(|path| path.to_string_lossy()).collect();

@@ -149,8 +149,7 @@ pub fn postmortem(args: &PostmortemArgs) -> Result<(), LaunchError> {
         BASE64.encode(&read(path, args.from, PART).map_err(unread)?)
     } else {
         let secrets = secret_values(&args.app, OUTPUT);
-        let hidden = |text: String| secrets.iter().fold(text, |text, values| masked(&text, values));
-        let short = |text: String| last_lines(hidden(text).as_bytes(), &[].into());
+        let short = |text: String| last_lines(masked(&text, secrets.iter().flatten()).as_bytes(), &[].into());
         let dumps = dumps
             .into_iter()
             .map(|(_, dump)| CrashDump { slogan: short(dump.slogan).unwrap_or_default(), ..dump });

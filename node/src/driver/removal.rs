@@ -16,6 +16,9 @@ use std::path::{Path, PathBuf};
 /// Holds the digest of a placed release's manifest.
 pub(super) const MARKER: &str = ".relupd-manifest";
 
+/// Within a release: the shipped content of the paths that the app writes.
+pub(super) const SHIPPED: &str = ".shipped";
+
 /// How the names of relupd's own files in a release begin.
 const OWN: &str = ".relupd-";
 
@@ -83,7 +86,9 @@ impl Remains {
         blocking("delete a removed release", move || {
             let is_named = |path: &Path| {
                 let below = path.strip_prefix(&tree).ok().and_then(Path::to_str);
-                manifest.as_ref().zip(below).is_some_and(|(manifest, below)| manifest.entry(below).is_some())
+                manifest.as_ref().zip(below).is_some_and(|(manifest, below)| {
+                    manifest.entry(below).is_some() || Path::new(below).starts_with(SHIPPED)
+                })
             };
             fail_point::file("empty", Path::new("a removed release")).at(&tree)?;
             delete_named(&tree, &is_named)?;
@@ -116,7 +121,7 @@ impl Remains {
     }
 }
 
-/// Renames a directory, if it is still there.
+/// Renames a directory or a file, if it is still there.
 pub(super) fn set_aside(directory: &Path, to: &Path) -> Result<(), PathError> {
     if !exists(directory)? {
         return Ok(());

@@ -37,7 +37,10 @@ const SEPARATOR: &str = " | ";
 /// Replaces each value by the name of its variable, and does the same for the longer parts of a value. Erlang
 /// escapes quotes and line ends when it prints a value, and a library may print only the password of a URL.
 /// The longest come first, because one may contain another.
-pub(crate) fn masked(text: &str, environment: &BTreeMap<String, String>) -> String {
+pub(crate) fn masked<'a>(
+    text: &str,
+    environment: impl IntoIterator<Item = (&'a String, &'a String)>,
+) -> String {
     let mut secrets: Vec<(&str, &str)> = Vec::new();
     for (name, value) in environment {
         let parts = value.split(|c: char| c.is_whitespace() || c.is_control() || SEPARATORS.contains(c));

@@ -64,7 +64,8 @@ impl v1::app_service_server::AppService for AppApi {
         &self,
         request: Request<v1::ListDumpsRequest>,
     ) -> Result<Response<v1::ListDumpsResponse>, Status> {
-        self.0.admit(&request, Role::Viewer)?;
+        // A slogan may hold an earlier secret, which nobody knows to mask any more.
+        self.0.admit(&request, Role::Operator)?;
         inquiries::list_dumps(&self.0, request.into_inner()).await.map(Response::new)
     }
 

@@ -43,6 +43,10 @@ impl RegisteredRelease {
         self.status == ReleaseStatus::Permanent
     }
 
+    pub(super) fn is_unpacked(&self) -> bool {
+        self.status == ReleaseStatus::Unpacked
+    }
+
     fn to_file(&self, version: &ReleaseVersion, libraries: &Path) -> ReleasesEntry {
         let installed = |(name, version): (&ApplicationName, &ApplicationVersion)| {
             let application = Application { name: name.clone(), version: version.clone() };

@@ -3,9 +3,8 @@
 //! merges it into the shared files.
 
 use super::layout::{Layout, ReleaseTree};
-use crate::driver::files::{
-    AtPath, PathError, ensure_directory, exists, read_optional, remove_tree, replace_durably,
-};
+use crate::driver::files::{AtPath, PathError, ensure_directory, exists, read_optional, replace_durably};
+use crate::driver::removal::SHIPPED;
 use relupd_core::ids::ReleaseVersion;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -13,10 +12,8 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// In a release's tree: the shipped content that the links have replaced.
-const SHIPPED: &str = ".shipped";
 /// In the release handler's directory for a release: the paths that are links, one per line.
-const LIST: &str = "writable";
+pub(super) const LIST: &str = "writable";
 /// In the app's own directory.
 const SHARED: &str = "shared";
 
@@ -45,11 +42,10 @@ pub(super) fn link_to_shared(
     Ok(paths.into_iter().collect())
 }
 
-/// Deletes what [`link_to_shared`] has made in a tree. The app's data stays.
+/// Deletes the links that [`link_to_shared`] has made in a tree. The app's data stays.
 pub(super) fn unlink_from_shared(tree: &Path, release: &Path) -> Result<(), PathError> {
     let links = linked_paths(release)?.into_iter().map(|path| tree.join(path));
-    links.filter(|link| link.is_symlink()).try_for_each(|link| fs::remove_file(&link).at(&link))?;
-    remove_tree(&tree.join(SHIPPED))
+    links.filter(|link| link.is_symlink()).try_for_each(|link| fs::remove_file(&link).at(&link))
 }
 
 /// Returns the place of a path's shipped content. If the path is a link, it leads to a directory that only the app may

@@ -2,7 +2,7 @@
 
 use super::{About, Context, DONE, first};
 use crate::driver::{Observation, Pair, Running};
-use crate::format::Change;
+use crate::format::{Change, Told};
 use crate::ids::{AppName, Digest, NodeId};
 use crate::spec::AppSpec;
 use crate::state::app::App;
@@ -13,6 +13,9 @@ use crate::state::release::{PairId, ReleaseId};
 use crate::state::{ClusterState, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// Among the state's events. One outage on a thousand nodes must not push out all others.
+const MISHAPS: usize = 200;
 
 impl ClusterState {
     pub(super) fn apply_app(&mut self, context: Context<'_>, spec: &AppSpec) -> Outcome {
@@ -159,6 +162,10 @@ impl ClusterState {
     ) -> Outcome {
         self.present(node)?;
         self.app(app)?;
+        let is_mishap = |at: &usize| matches!(self.events[*at].what, Told::Fact(Happened::Mishap(_)));
+        if let Some(oldest) = (0..self.events.len()).filter(is_mishap).nth_back(MISHAPS - 1) {
+            self.events.remove(oldest);
+        }
         let about = About { app: Some(app), node: Some(node), rollout: None };
         self.add_event(context, about, Happened::Mishap(mishap.clone()));
         DONE

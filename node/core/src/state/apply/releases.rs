@@ -187,7 +187,9 @@ impl ClusterState {
         };
         let mut behind: Vec<_> =
             self.releases[&current.id.name].values().filter(|record| !is_ahead(record)).collect();
-        behind.sort_by_key(|record| (turn(record), record.pushed_at));
+        let last_run =
+            |record: &ReleaseRecord| app.history.iter().rposition(|past| past.pair.is_of(&record.id));
+        behind.sort_by_key(|record| (last_run(record), turn(record), record.pushed_at));
         behind.truncate(behind.len().saturating_sub(keep as usize));
         behind
     }

@@ -135,6 +135,14 @@ impl ErlangDriver {
         let is_there = exists_at(&self.layout.release(&release.version));
         let stays = is_registered && is_there && !self.layout.tree(&release.version).is_whole(&self.layout);
         if release.whole && !stays {
+            // A version that was never permanent may have got other content, by `--replace` or after its removal.
+            let marked = blocking(WHAT, move || marker(&view)).await?;
+            let is_replaced = marked.is_some_and(|marked| marked != release.manifest)
+                && registered.entry(&release.version).is_some_and(RegisteredRelease::is_unpacked);
+            let is_registered = is_registered && !is_replaced;
+            if is_replaced {
+                self.beams.lock().await.clear();
+            }
             let (layout, release, erts) = (self.layout.clone(), release.clone(), rel.erts);
             let (script, content, whole_placement) =
                 (layout.script(&self.settings.release), self.script(), self.whole_placement());

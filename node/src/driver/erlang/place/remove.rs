@@ -1,6 +1,6 @@
 //! Takes releases away again: those that were placed for a plan that nobody started, and those that the cluster has removed.
 
-use super::WHAT;
+use super::{WHAT, whole};
 use crate::driver::erlang::disk::{self, RegisteredReleases};
 use crate::driver::erlang::layout::Layout;
 use crate::driver::erlang::link::LinkError;
@@ -211,9 +211,23 @@ impl Parts {
     fn finish(&self) -> Result<(), PathError> {
         let directory = self.layout.release(&self.version);
         if self.is_whole {
+            rescue(&directory, &self.aside.join("written"))?;
             remove_tree(&directory)
         } else {
             set_aside(&directory, &self.aside.join(self.handler_directory()))
         }
     }
+}
+
+/// Moves out of the release handler's directory what relupd has not made. A start script takes it for its release, and may
+/// have written there.
+fn rescue(directory: &Path, to: &Path) -> Result<(), PathError> {
+    for (path, name) in whole::entries(directory)?.into_iter().filter(|(path, _)| !path.is_symlink()) {
+        if path.is_dir() {
+            rescue(&path, &to.join(name))?;
+        } else if !whole::is_made_by_relupd(&path)? {
+            set_aside(&path, &to.join(name))?;
+        }
+    }
+    Ok(())
 }

@@ -296,7 +296,14 @@ fn is_script(path: &Path) -> Result<bool, PathError> {
     Ok(begin == b"#!")
 }
 
-fn entries(directory: &Path) -> Result<Vec<(PathBuf, std::ffi::OsString)>, PathError> {
+/// For a file below the release handler's directory.
+pub(super) fn is_made_by_relupd(path: &Path) -> Result<bool, PathError> {
+    let is_named =
+        [MARKER, RELUP, START_ERL, writable::LIST, "sys.config"].iter().any(|name| path.ends_with(name));
+    Ok(is_named || path.extension().is_some_and(|extension| extension == "boot") || is_script(path)?)
+}
+
+pub(super) fn entries(directory: &Path) -> Result<Vec<(PathBuf, std::ffi::OsString)>, PathError> {
     let entries = fs::read_dir(directory).at(directory)?;
     entries.map(|entry| entry.map(|entry| (entry.path(), entry.file_name())).at(directory)).collect()
 }
