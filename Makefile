@@ -2,7 +2,7 @@
 CARGO ?= cargo
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: crash-matrix sim-bugs all setup demo clean-demo test lint bench sim chaos walk zoo upgrade rehearsals hosts programs deb link
+.PHONY: crash-matrix sim-bugs all setup demo clean-demo test lint bench sim chaos distribution walk zoo upgrade rehearsals hosts programs deb link
 
 # What is installed.
 all:
@@ -62,7 +62,7 @@ chaos: setup hosts
 	$(HOSTS) --hosts 5 --report target/chaos/report.json chaos $(if $(FULL),--full) $(if $(GO_ON),--go-on)
 	$(HOSTS) --hosts 5 --report target/chaos/report.json moves
 	$(HOSTS) --hosts 3 --report target/chaos/report.json servicing
-	$(if $(FULL),$(MAKE) upgrade rehearsals)
+	$(if $(FULL),$(MAKE) distribution upgrade rehearsals)
 
 # relupd itself, rolled over real systemd hosts that serve an app: from the released version to today's and back, one that
 # does not start, and a power cut in the middle. Needs root.
@@ -81,6 +81,12 @@ rehearsals: setup hosts
 # build and run them on the Debian that has it; those that are named go alone: make zoo RELEASES="mnesia umlauts"
 zoo: setup hosts
 	./target/release/chaos-zoo --programs target/dist --report target/zoo/report.json $(if $(OTP),--otp $(OTP)) $(RELEASES)
+
+# The Erlang clusters of two apps on real systemd hosts: from plain distribution to TLS, faults, strangers. Needs root.
+# OTP=27 or OTP=29 as for the zoo; IPV6=1 gives the cluster such addresses.
+distribution: setup hosts
+	mkdir -p target/bench
+	$(HOSTS) --hosts 3 --report target/bench/report.json distribution $(if $(OTP),--otp $(OTP)) $(if $(IPV6),--ipv6)
 
 # A random walk over real systemd hosts: faults and orders drawn from a seed. SEED= walks the same way again.
 MINUTES ?= 10

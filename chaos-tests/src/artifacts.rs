@@ -178,3 +178,15 @@ impl ReleaseSeries {
         Ok(new)
     }
 }
+
+/// Apps whose nodes count on each other's messages.
+pub(crate) const CHOIR_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sample/choir");
+
+/// The directory with their archives, built by the Erlang in `PATH`, or by that of the system below `root`.
+pub async fn choirs(root: Option<&Path>) -> anyhow::Result<PathBuf> {
+    let Some(root) = root else { return build(CHOIR_SOURCES, &Path::new(SHARED).join("choir")).await };
+    let script = r#"cp -r "$0" "$1/opt/" && HOME=/root chroot "$1" /opt/choir/build.sh /opt/choirs"#;
+    let built = Command::new("sh").args(["-c", script, CHOIR_SOURCES]).arg(root).output().await?;
+    ensure!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+    Ok(root.join("opt/choirs"))
+}

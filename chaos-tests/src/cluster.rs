@@ -163,6 +163,15 @@ impl LocalCluster {
         Ok(())
     }
 
+    /// Release roots may lie anywhere in the cluster's directory.
+    pub fn allow_roots_everywhere(&mut self) -> anyhow::Result<()> {
+        for member in &mut self.members {
+            member.config.roots.clone_from(&self.directory);
+            fs::write(member.config(), member.config.text())?;
+        }
+        Ok(())
+    }
+
     /// For daemons started from now on.
     pub fn set_environment(&mut self, name: &str, value: &str) {
         self.environment.push((name.to_owned(), value.to_owned()));

@@ -5,6 +5,7 @@ pub mod ansible;
 pub mod cells;
 pub mod chaos;
 pub mod checks;
+pub mod distribution;
 mod elixir;
 pub mod faults;
 mod figures;

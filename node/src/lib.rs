@@ -4,6 +4,7 @@
 
 pub mod agent;
 pub mod api;
+pub mod audit;
 pub mod clock;
 pub mod cluster;
 pub mod config;

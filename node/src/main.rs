@@ -8,7 +8,7 @@ use relupd::driver::launch::{
     RenderArgs, RunTaskArgs, TaskArgs,
 };
 use relupd::service::systemd::{commands, errands};
-use relupd::{daemon, telemetry, upgrade};
+use relupd::{audit, daemon, telemetry, upgrade};
 use relupd_core::format::Format;
 use relupd_core::ids::AppName;
 use std::error::Error;
@@ -78,6 +78,9 @@ enum Command {
     /// End a task
     #[command(hide = true)]
     EndTask(TaskArgs),
+    /// Tell what an app's VM has open. Runs as the app's user
+    #[command(hide = true)]
+    Inspect(audit::InspectArgs),
     /// List or read the crash dumps of an app. Runs as the app's user
     #[command(hide = true)]
     Postmortem(PostmortemArgs),
@@ -117,6 +120,7 @@ fn main() -> ExitCode {
         Some(Command::LookAtTask(ref args)) => launch::look_at_task(args).map_err(Into::into),
         Some(Command::EndTask(ref args)) => launch::end_task(args).map_err(Into::into),
         Some(Command::Postmortem(ref args)) => launch::postmortem(args).map_err(Into::into),
+        Some(Command::Inspect(ref args)) => audit::inspect(args).map_err(Into::into),
         Some(Command::Erlexec { arguments }) => launch::erlexec(arguments).map_err(Into::into),
         Some(Command::InstallPackage) => install_package(&arguments),
         Some(Command::Manual { ref directory }) => write_manual(directory),

@@ -1,15 +1,17 @@
 //! Boots real systemd hosts in namespaces of their own, plays a scene on them, and removes them.
 
 use anyhow::{Context as _, bail};
-use chaos_tests::artifacts::{Binaries, ElixirSamples, Samples};
+use chaos_tests::artifacts::{Binaries, ElixirSamples, Samples, choirs};
 use chaos_tests::hosts::cells::Cell;
 use chaos_tests::hosts::chaos::{self, ChaosOptions};
 use chaos_tests::hosts::faults::HostFault;
 use chaos_tests::hosts::host::Disks;
-use chaos_tests::hosts::image::{Image, Suite};
+use chaos_tests::hosts::image::{Image, Suite, build_root};
 use chaos_tests::hosts::sandbox::{self, Sandbox};
 use chaos_tests::hosts::walk::{self, WalkOptions};
-use chaos_tests::hosts::{ContainerHosts, ansible, install, moves, recovery, servicing, smoke, upgrade};
+use chaos_tests::hosts::{
+    ContainerHosts, ansible, distribution, install, moves, recovery, servicing, smoke, upgrade,
+};
 use chaos_tests::report::{RunReport, Show};
 use clap::{Parser, Subcommand};
 use std::path::{Path, PathBuf};
@@ -74,6 +76,15 @@ enum Scene {
     },
     /// Give hosts other addresses: the leader, voters, learners, then all of them at once
     Moves,
+    /// Take Erlang clusters from plain distribution to TLS, through faults, and try to get in; on three hosts
+    Distribution {
+        /// OTP of the Debian that builds and runs the apps: 25, 27 or 29 [default: built with this machine's]
+        #[arg(long)]
+        otp: Option<u16>,
+        /// Give the cluster IPv6 addresses
+        #[arg(long)]
+        ipv6: bool,
+    },
     /// Fetch a crash dump, drain the leader, and measure the disks after a hundred rollouts
     Servicing,
     /// Measure what an idle daemon uses after a rollout
@@ -99,6 +110,20 @@ enum Scene {
     },
 }
 
+impl Arguments {
+    fn suite(&self) -> anyhow::Result<Option<Suite>> {
+        let Scene::Distribution { otp, .. } = self.scene else { return Ok(None) };
+        otp.map(Suite::of_otp).transpose()
+    }
+
+    /// The zoo has the same systems to build with.
+    async fn choirs(&self) -> anyhow::Result<PathBuf> {
+        let zoo = Path::new(HOSTS).with_file_name("zoo");
+        std::fs::create_dir_all(&zoo)?;
+        choirs(self.suite()?.map(|suite| build_root(suite, &zoo)).transpose()?.as_deref()).await
+    }
+}
+
 fn main() -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse();
     if matches!(arguments.scene, Scene::Check) {
@@ -109,7 +134,7 @@ fn main() -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     if !sandbox::is_inside() {
-        prepare()?;
+        prepare(&arguments)?;
         match sandbox::enter()? {}
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
@@ -124,15 +149,16 @@ fn main() -> anyhow::Result<ExitCode> {
 }
 
 /// Needs the machine's own network, so it runs before the sandbox is entered.
-fn prepare() -> anyhow::Result<()> {
+fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
     if let Some(why) = sandbox::missing() {
         bail!("{why}");
     }
     std::fs::create_dir_all(HOSTS)?;
-    Image::ensure(Suite::Bookworm, Path::new(HOSTS))?;
+    Image::ensure(arguments.suite()?.unwrap_or(Suite::Bookworm), Path::new(HOSTS))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         Samples::shared().await?;
+        arguments.choirs().await?;
         ElixirSamples::shared().await.map(drop)
     })
 }
@@ -146,7 +172,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let samples = Samples::shared().await?;
     let sandbox = Sandbox::new(directory)?;
     let package = install::build_package(&binaries, sandbox.directory())?;
-    let image = Image::ensure(Suite::Bookworm, directory)?;
+    let image = Image::ensure(arguments.suite()?.unwrap_or(Suite::Bookworm), directory)?;
     let mut hosts =
         ContainerHosts::boot(sandbox, &image, &package, binaries, arguments.hosts, Disks::Small).await?;
     let played = play(arguments, &mut hosts, &samples).await;
@@ -168,6 +194,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Scene::Check | Scene::Smoke | Scene::Ansible | Scene::Recovery => report.observed(),
         Scene::Chaos { .. }
         | Scene::Moves
+        | Scene::Distribution { .. }
         | Scene::Servicing
         | Scene::Idle { .. }
         | Scene::Walk { .. }
@@ -217,6 +244,9 @@ async fn play(
         },
         Scene::Moves => report.extend(moves::play(hosts, samples, Show::Stdout).await?),
         Scene::Servicing => report.extend(servicing::play(hosts, samples, Show::Stdout).await?),
+        Scene::Distribution { ipv6, .. } => {
+            report.extend(distribution::play(hosts, &arguments.choirs().await?, *ipv6, Show::Stdout).await?)
+        }
         Scene::Recovery => report.extend(recovery::play(hosts, samples, Show::Stdout).await?),
         Scene::Upgrade { to } => {
             let today = Binaries::in_directory(to)?;

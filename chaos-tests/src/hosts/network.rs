@@ -6,7 +6,7 @@ use super::install::PORT;
 use super::{ContainerHosts, sandbox};
 use anyhow::{Context as _, ensure};
 use socket2::{Domain, Protocol, Socket, Type};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -247,4 +247,24 @@ async fn relay(receiver: UdpSocket, sender: Arc<UdpSocket>, to: SocketAddr, dela
             Some(_) = in_flight.join_next() => {}
         }
     }
+}
+
+/// The same host on the cluster's network, after [`add_ipv6`].
+pub(super) const fn ipv6_of(address: Ipv4Addr) -> Ipv6Addr {
+    Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, address.octets()[3] as u16)
+}
+
+/// Also for the next boots.
+pub(super) async fn add_ipv6(hosts: &ContainerHosts) -> anyhow::Result<()> {
+    let own = format!("{}/64", ipv6_of(harness_address()));
+    sandbox::run_tool("ip", &["address", "add", &own, "dev", CLUSTER_BRIDGE, "nodad"])?;
+    for host in hosts.all() {
+        let address = format!("{}/64", ipv6_of(host.cluster_address()));
+        let lines = format!("[Address]\nAddress={address}\nDuplicateAddressDetection=none");
+        let script = format!(
+            "echo '{lines}' >> $(grep -l host0 /etc/systemd/network/*) && ip address add {address} dev host0 nodad"
+        );
+        host.run(&["sh", "-c", &script]).await?;
+    }
+    Ok(())
 }

@@ -6,6 +6,7 @@ mod adopting;
 mod answers;
 mod apps;
 mod damage;
+mod distribution;
 mod drains;
 mod elixir;
 mod long_running;

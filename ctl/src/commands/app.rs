@@ -2,6 +2,7 @@
 
 mod dumps;
 mod logs;
+mod peers;
 mod secret;
 mod settings;
 pub(crate) mod setup;
@@ -80,6 +81,14 @@ pub(crate) enum DaemonCommand {
     /// Use it when `relupctl events` names a dump. Each host keeps the last few.
     #[command(after_long_help = "Example:\n  relupctl app dumps shop")]
     Dumps(dumps::Arguments),
+    /// Show which VMs of an app see each other, and how
+    ///
+    /// Use it to check the app's own Erlang cluster, and until when its certificates are valid. Each VM is asked.
+    #[command(after_long_help = "Example:\n  relupctl app peers shop")]
+    Peers {
+        /// Name of the app
+        app: String,
+    },
     /// Manage the secrets of an app, such as passwords
     ///
     /// The environment of the app's spec names them as {{secret.NAME}}. The cluster keeps them sealed, and shows their values
@@ -182,6 +191,7 @@ pub(crate) async fn run(command: DaemonCommand, session: Session) -> anyhow::Res
         }
         DaemonCommand::Logs(arguments) => logs::run(arguments, &session).await?,
         DaemonCommand::Dumps(arguments) => dumps::run(arguments, &session).await?,
+        DaemonCommand::Peers { app } => peers::run(app, &session).await?,
         DaemonCommand::Secret(command) => secret::run(command, &session).await?,
         DaemonCommand::Start { app } => {
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;

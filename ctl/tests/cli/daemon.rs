@@ -129,6 +129,7 @@ service! { AppService {
     stop_app(StopAppRequest) -> StopAppResponse,
     diff_app(DiffAppRequest) -> DiffAppResponse,
     remove_app(RemoveAppRequest) -> RemoveAppResponse,
+    list_peers(ListPeersRequest) -> ListPeersResponse,
     list_dumps(ListDumpsRequest) -> ListDumpsResponse,
     read_dump(ReadDumpRequest) -> ReadDumpResponse,
 }

@@ -311,6 +311,9 @@ pub struct Check {
 }
 
 impl Check {
+    pub const CLOSED: &str = "P16 distribution is closed to strangers";
+    pub const KEEPS_NAME: &str = "P17 the VM keeps its name under TLS";
+
     /// The key that policies use, e.g. `P3`.
     #[must_use]
     pub fn key(&self) -> &str {

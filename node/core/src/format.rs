@@ -26,7 +26,7 @@ impl Format {
 
     /// The newest format that this daemon reads; new clusters write it from the start. Raise it when an older
     /// daemon could not read what a newer one writes, or would apply it differently.
-    pub const NEWEST: Self = Self(8);
+    pub const NEWEST: Self = Self(9);
 
     /// Default for records of daemons that did not report a format yet.
     pub(crate) const fn first() -> Self {
@@ -67,6 +67,8 @@ pub enum Change {
     Removals,
     /// Events tell why an app is ill.
     Mishaps,
+    /// relupd sets up an app's Erlang cluster.
+    Distribution,
 }
 
 impl Change {
@@ -79,6 +81,7 @@ impl Change {
             Self::Pairs => Format(6),
             Self::Secrets => Format(7),
             Self::Drains | Self::Removals | Self::Mishaps => Format(8),
+            Self::Distribution => Format(9),
         }
     }
 }
@@ -98,6 +101,7 @@ impl Command {
             Self::DrainNode { .. } | Self::UndrainNode { .. } => Change::Drains.since(),
             Self::RemoveRelease { .. } => Change::Removals.since(),
             Self::ReportMishap { .. } => Change::Mishaps.since(),
+            Self::Certify { .. } => Change::Distribution.since(),
             Self::ApplyApp { spec } => spec.since(),
             Self::SavePlan { runs_tasks: true, .. }
             | Self::SetSecret { .. }
@@ -147,7 +151,9 @@ impl AppSpec {
     fn since(&self) -> Format {
         let checks = &self.upgrade.preflight.checks;
         // `{{secret.NAME}}` is plain text in earlier formats.
-        if self.keep.is_some() {
+        if !self.distribution.is_default() || checks.contains_key("P16") {
+            Change::Distribution.since()
+        } else if self.keep.is_some() {
             Change::Removals.since()
         } else if *self.programs != Programs::default() {
             Format(7)

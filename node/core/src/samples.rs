@@ -148,6 +148,7 @@ pub fn spec() -> AppSpec {
         paths: Box::default(),
         programs: Box::default(),
         keep: None,
+        distribution: Box::default(),
         secrets: BTreeMap::new(),
     }
 }
@@ -276,6 +277,7 @@ pub fn cluster_with(rollout: Rollout) -> ClusterState {
         history: vec![],
         committed: vec![],
         removal: None,
+        cluster: None,
         secrets: BTreeMap::new(),
         task: None,
     };

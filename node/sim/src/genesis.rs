@@ -176,6 +176,7 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
         paths: Box::default(),
         programs: Box::default(),
         keep: None,
+        distribution: Box::default(),
         secrets: BTreeMap::new(),
     }
 }

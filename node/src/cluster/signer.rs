@@ -4,15 +4,18 @@
 use super::Cluster;
 use crate::clock::wall;
 use crate::identity::{
-    AuthorityError, CertificateAuthority, InvalidPeer, OperatorName, PeerIdentity, Role, SealError,
-    SealedKey, SealingPublic, SealingSecret, Serial, check_token, pem, random,
+    AppAuthority, AuthorityError, CertificateAuthority, InvalidPeer, OperatorName, PeerIdentity, Role,
+    SealError, SealedKey, SealingPublic, SealingSecret, Serial, check_token, pem, random,
 };
 use crate::transport::join::{Admitted, JoinError, JoinHandler, JoinRequest, KnownPeer};
 use async_trait::async_trait;
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::state::ClusterState;
+use relupd_core::state::app::App;
+use relupd_core::state::app_cluster::Pass;
 use relupd_core::state::command::{Actor, Admission as NewNode, Applied, Command};
 use relupd_core::state::node::Certificate;
+use std::collections::BTreeMap;
 
 /// Signs certificates for the cluster.
 #[derive(Clone)]
@@ -20,6 +23,9 @@ pub struct CertificateSigner {
     cluster: Cluster,
     sealing: SealingSecret,
 }
+
+/// Keeps an entry of the log small.
+const CERTIFIED_AT_ONCE: usize = 50;
 
 /// A signed certificate.
 pub(crate) struct Issued {
@@ -81,6 +87,24 @@ impl CertificateSigner {
         let serial = Serial::from_random(random());
         let der = self.open(state)?.sign_operator(request, name, role, serial, wall())?;
         issued(&der)
+    }
+
+    /// The certificates that are due in an app's Erlang cluster; `None` if there are none.
+    pub(crate) fn certify(&self, state: &ClusterState, app: &App) -> Result<Option<Command>, IssueError> {
+        let now = wall();
+        let due: Vec<_> =
+            app.to_certify(now).filter_map(|node| state.present(node).ok()).take(CERTIFIED_AT_ONCE).collect();
+        let Some(cluster) = app.cluster.as_ref().filter(|_| !due.is_empty()) else { return Ok(None) };
+        let authority = AppAuthority::derive(&self.open(state)?.key(), app.name(), cluster.number, now)?;
+        let lifetime = app.spec.distribution.certificate_lifetime.try_into().unwrap_or_default();
+        let mut passes = BTreeMap::new();
+        for node in due {
+            let (certificate, secrets) = authority.certify(node.id, now, lifetime)?;
+            let sealed = SealingPublic::from_slice(&node.sealing_key)?.seal_bytes(&secrets.0)?;
+            passes.insert(node.id, Pass { certificate, sealed, until: now + lifetime });
+        }
+        let (app, number) = (app.name().clone(), cluster.number);
+        Ok(Some(Command::Certify { app, number, authority: authority.certificate, passes }))
     }
 
     /// The CA's key, sealed for another node; `None` if the cluster has no such node.

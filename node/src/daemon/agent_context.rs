@@ -5,16 +5,18 @@ use super::drivers::{Drivers, OpenedDriver};
 use super::local_settings::{LocalSettings, NodeSettings, follow_checks, watch_variables};
 use super::mishaps::MishapReporter;
 use super::preflight_responder::OpenDrivers;
+use super::rosters::keep_roster;
 use crate::agent::{AgentContext, ContextError, OpenedApp, Trouble};
 use crate::clock::{Monotonic, monotonic};
 use crate::cluster::{Cluster, QuorumContact};
 use crate::config::Settings;
-use crate::driver::{Check, PairDriver, ReleaseDriver, SettingsSource, StagedRelease, TaskHost};
+use crate::driver::erlang::AppVm;
+use crate::driver::{Check, PairDriver, SettingsSource, StagedRelease, TaskHost};
 use crate::health::{RunningHealth, after_start};
 use crate::releases::NodeReleases;
-use crate::service::beside::ProgramRunner;
+
+use crate::service::process;
 use crate::service::systemd::SystemBus;
-use crate::service::{Service, process};
 use crate::telemetry::Metrics;
 use async_trait::async_trait;
 use relupd_core::chain;
@@ -107,6 +109,8 @@ impl HostContext {
         };
         let open = CancellationToken::new();
         tokio::spawn(open.clone().run_until_cancelled_owned(reporter.run()));
+        let roster = keep_roster(self.node.clone(), app.name, Arc::downgrade(driver.versions()));
+        tokio::spawn(open.clone().run_until_cancelled_owned(roster));
         let driver = Arc::new(driver.with_guard(open.drop_guard()));
         let (changed, differs) = watch::channel(BTreeSet::new());
         if local.has_numbers {
@@ -129,6 +133,16 @@ impl HostContext {
     pub(super) fn beside(&self, app: &AppName) -> Result<TaskHost, Box<dyn Error + Send + Sync>> {
         let spec = self.cluster.state().app(app)?.spec_with(self.expected_settings(app));
         self.drivers.tasks(&self.node.resolve(&spec)?)
+    }
+
+    /// The app's VM, to ask it things.
+    pub(super) fn vm(&self, app: &AppName) -> Result<AppVm, Box<dyn Error + Send + Sync>> {
+        let driver =
+            self.open.get(app).ok_or("this node cannot work on the app; its daemon's log says why")?;
+        Ok(driver
+            .erlang()
+            .ok_or("the app has no `driver = \"erlang\"`, so relupd has no link to it")?
+            .app_vm())
     }
 
     pub(super) const fn node_settings(&self) -> &NodeSettings {

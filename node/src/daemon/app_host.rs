@@ -2,12 +2,15 @@
 
 use super::agent_context::HostContext;
 use crate::driver::CrashDump;
+use crate::driver::erlang::Connections;
 use crate::inquiry::{AppHost, HostError, Inquiry};
 use crate::service::logs;
 use async_trait::async_trait;
 use relupd_core::ids::AppName;
 use relupd_proto::api::v1;
 use relupd_proto::peer::v1::AppAnswer;
+use std::net::SocketAddr;
+use std::time::SystemTime;
 
 #[async_trait]
 impl AppHost for HostContext {
@@ -20,6 +23,14 @@ impl AppHost for HostContext {
             Inquiry::Log(asked) => {
                 answer.log = Some(logs::read(&node.node.state_dir, spec, asked.lines, &asked.after).await?);
             }
+            Inquiry::Peers(_) => {
+                let (vm, port) =
+                    (self.vm(app)?, state.app(app)?.cluster.as_ref().map(|cluster| cluster.port));
+                answer.peer = Some(peer(
+                    vm.connections().await?,
+                    vm.tls_address().await?.zip(port).map(SocketAddr::from),
+                ));
+            }
             Inquiry::Dumps(_) => {
                 let dump =
                     |CrashDump { name, size, slogan }| v1::Dump { name, size, slogan, ..Default::default() };
@@ -30,5 +41,18 @@ impl AppHost for HostContext {
             }
         }
         Ok(answer)
+    }
+}
+
+fn peer(Connections { name, peers, until }: Connections, address: Option<SocketAddr>) -> v1::AppPeer {
+    let seen =
+        |by_tls| peers.iter().filter(|(_, is_tls)| *is_tls == by_tls).map(|(name, _)| name.clone()).collect();
+    v1::AppPeer {
+        name: name.unwrap_or_default(),
+        address: address.map(|address| address.to_string()).unwrap_or_default(),
+        certificate_until: until.map(|until| SystemTime::from(until).into()),
+        sees_by_tls: seen(true),
+        sees_without_tls: seen(false),
+        ..Default::default()
     }
 }

@@ -1,7 +1,7 @@
 //! Makes an app's driver and service manager from its spec.
 
 use super::systemd::is_unit;
-use crate::agent::AgentContext;
+
 use crate::config::Settings;
 use crate::driver::erlang::{ErlangDriver, ErlangSettings, Timeouts};
 use crate::driver::restart::{RestartDriver, RestartSettings};

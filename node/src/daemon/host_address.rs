@@ -8,6 +8,7 @@ use super::preflight_responder::OpenDrivers;
 use crate::clock::{monotonic, wall};
 use crate::cluster::Cluster;
 use crate::config::Settings;
+use crate::driver::{DriverError, ReleaseDriver};
 use crate::transport::addresses_on;
 use jiff::Timestamp;
 use relupd_core::ids::{AppName, NodeId};
@@ -124,6 +125,7 @@ pub(super) type OutdatedApps = BTreeMap<AppName, IpAddr>;
 /// app is checked once.
 pub(super) async fn restart_outdated_apps(
     cluster: Cluster,
+    address: IpAddr,
     open: OpenDrivers,
     outdated: watch::Sender<OutdatedApps>,
 ) {
@@ -133,7 +135,7 @@ pub(super) async fn restart_outdated_apps(
         opened.borrow_and_update();
         for name in open.names().into_iter().filter(|name| !seen.contains(name)).collect::<Vec<_>>() {
             let Some(driver) = open.get(&name) else { continue };
-            if let Ok(former) = driver.former_address().await {
+            if let Ok(former) = former_address(&*driver, address).await {
                 outdated.send_modify(|outdated| outdated.extend(former.map(|former| (name.clone(), former))));
                 seen.insert(name);
             }
@@ -168,6 +170,15 @@ pub(super) async fn restart_outdated_apps(
             sleep(RESTART_INTERVAL).await;
         }
     }
+}
+
+/// Under TLS distribution a VM listens on the address that its host had when it started.
+async fn former_address(driver: &dyn ReleaseDriver, address: IpAddr) -> Result<Option<IpAddr>, DriverError> {
+    let bound = match driver.erlang() {
+        Some(erlang) => erlang.app_vm().tls_address().await?,
+        None => None,
+    };
+    Ok(driver.former_address().await?.or(bound.filter(|bound| *bound != address)))
 }
 
 fn since_epoch() -> Duration {
@@ -237,6 +248,7 @@ mod tests {
             history: Vec::new(),
             committed: Vec::new(),
             removal: None,
+            cluster: None,
             secrets: BTreeMap::new(),
             task: None,
         };

@@ -199,7 +199,7 @@ impl RunningMember {
         tasks.spawn(upkeep.run());
         tasks.spawn(placement.clean_up());
         let (outdated, outdated_apps) = watch::channel(OutdatedApps::new());
-        tasks.spawn(restart_outdated_apps(cluster.clone(), open.clone(), outdated));
+        tasks.spawn(restart_outdated_apps(cluster.clone(), settings.listen.ip(), open.clone(), outdated));
         let (node, secrets_of_apps) = (Arc::clone(settings), secrets.clone());
         let node = NodeSettings { node, cluster: cluster.clone(), secrets: secrets_of_apps };
         let host = HostContext::new(

@@ -17,6 +17,7 @@ mod mishaps;
 mod preflight_responder;
 mod recovery;
 mod room;
+mod rosters;
 mod search;
 mod systemd;
 mod tasks;

@@ -113,6 +113,7 @@ impl Upkeep {
             let can_sign = self.signer.can_sign(&state);
             if leads && can_sign {
                 self.sign_renewals(&state, &mut failures).await;
+                self.certify_apps(&state, &mut failures).await;
             }
             // If the leader does not hold the key yet, any node that does seals it for the others.
             let leader_has_it = self.leader_holds_key(&state);
@@ -203,6 +204,21 @@ impl Upkeep {
                 && failures.failed(("seal secrets", me), &error.to_string(), monotonic())
             {
                 tracing::warn!(%app, %error, "could not propose the app's sealed secrets");
+            }
+        }
+    }
+
+    async fn certify_apps(&self, state: &ClusterState, failures: &mut Failures) {
+        for app in state.apps.values() {
+            let done = match self.signer.certify(state, app) {
+                Ok(Some(command)) => self.propose(command).await.map(drop).map_err(|error| error.to_string()),
+                Ok(None) => Ok(()),
+                Err(error) => Err(relupd_core::chain(&error)),
+            };
+            if let Err(error) = done
+                && failures.failed(("certify", self.cluster.me()), &error, monotonic())
+            {
+                tracing::warn!(app = %app.name(), error, "could not certify the app's VMs");
             }
         }
     }

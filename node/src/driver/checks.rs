@@ -70,7 +70,8 @@ pub(super) const SMOKE_BOOT: &str = "P14 the runtime system starts on this host"
 pub(super) const STARTS: &str = "P14 its own script starts the VM";
 pub(super) const HARDENED: &str = "P15 programs and NIFs are hardened";
 
-pub(super) const NEW_VM_NAME: &str = "P16 name and reach of the VM";
+pub(super) const NEW_VM_NAME: &str = "P17 name and reach of the VM";
+pub(super) const PRIVATE: &str = "P16 secrets are closed to other users";
 
 /// The checks of every hot upgrade.
 pub(super) const HOT: [&str; 9] = [

@@ -114,6 +114,11 @@ pub trait ReleaseDriver: Send + Sync {
         Ok(None)
     }
 
+    /// For what only Erlang's VMs have.
+    fn erlang(&self) -> Option<&erlang::ErlangDriver> {
+        None
+    }
+
     /// Where to stage a tree so that placing it is a rename; `None` if it does not matter.
     async fn staging_directory(&self) -> Result<Option<PathBuf>, DriverError> {
         Ok(None)

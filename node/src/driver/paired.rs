@@ -13,6 +13,7 @@ use relupd_core::agent::action::RootFate;
 use relupd_core::driver as core;
 use relupd_core::driver::{Condition, Method, Pair, Running};
 use relupd_core::ids::{ReleaseVersion, SettingsId};
+use relupd_core::spec::{DistributionMode, MODE_VARIABLE};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{Mutex, MutexGuard, watch};
@@ -108,6 +109,11 @@ impl PairDriver {
             let remedy = "correct the app's spec, then plan again".to_owned();
             let result = CheckResult::Failed { reason: error.to_string(), remedy };
             checks.push(Check { name: "settings work on this node".to_owned(), result });
+        }
+        let next = self.settings.start_settings(transition.to.settings).ok().flatten();
+        let mode = next.and_then(|next| DistributionMode::of_word(next.environment.get(MODE_VARIABLE)?));
+        if let Some(erlang) = self.versions.erlang().filter(|_| mode.is_some_and(DistributionMode::has_tls)) {
+            checks.push(erlang.check_roster().await);
         }
         Ok(checks)
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 pub const NODE_LIFETIME: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// `relupctl operator revoke` ends it earlier.
 pub const OPERATOR_LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);
-const CA_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
+pub(super) const CA_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
 /// Certificates are valid from a little before they are made, for peers whose clocks are slow.
 const CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 
@@ -155,12 +155,12 @@ pub fn certificate_digest(certificate: &[u8]) -> Digest {
     Digest::of(certificate)
 }
 
-fn validity(now: Timestamp, lifetime: SignedDuration) -> Validity {
+pub(super) fn validity(now: Timestamp, lifetime: SignedDuration) -> Validity {
     let shifted = |by| now.saturating_add(by).unwrap_or(now);
     Validity { from: shifted(-CLOCK_SKEW), until: shifted(lifetime) }
 }
 
-fn params(common_name: &str, serial: Serial, validity: Validity) -> CertificateParams {
+pub(super) fn params(common_name: &str, serial: Serial, validity: Validity) -> CertificateParams {
     let since_epoch = |at: Timestamp| Duration::from_secs(at.as_second().try_into().unwrap_or(0));
     let epoch = date_time_ymd(1970, 1, 1);
     let mut params = CertificateParams::default();
@@ -176,7 +176,7 @@ fn uri(identity: &PeerIdentity) -> Result<SanType, AuthorityError> {
     identity.to_name().try_into().map(SanType::URI).map_err(AuthorityError::Sign)
 }
 
-fn dns(name: String) -> Result<SanType, AuthorityError> {
+pub(super) fn dns(name: String) -> Result<SanType, AuthorityError> {
     name.try_into().map(SanType::DnsName).map_err(AuthorityError::Sign)
 }
 

@@ -4,6 +4,7 @@
 //! Invariants: a private key never leaves the host on which it was made, except the CA's, and that only
 //! sealed to a voter; `Debug` never shows a secret.
 
+mod app_authority;
 mod authority;
 mod certificate;
 mod directory;
@@ -11,6 +12,7 @@ mod key;
 mod node;
 mod token;
 
+pub(crate) use app_authority::{AppAuthority, PassSecrets, seat_number};
 pub use authority::{
     AuthorityError, CertificateAuthority, NODE_LIFETIME, OPERATOR_LIFETIME, api_server_name,
     certificate_digest,

@@ -354,7 +354,8 @@ fn the_link_modules_are_what_their_sources_compile_to() {
     let (source, out) = (modules(), tempfile::tempdir().unwrap());
     let built = Command::new(source.join("build.sh")).arg(out.path()).status().unwrap();
     assert!(built.success());
-    for name in ["relupd_link.beam", "relupd_meter.beam", "relupd_processes.beam"] {
+    for entry in out.path().read_dir().unwrap() {
+        let name = &entry.unwrap().file_name().into_string().unwrap();
         let (committed, compiled) = (source.join(name), out.path().join(name));
         let same = std::fs::read(committed).unwrap() == std::fs::read(compiled).unwrap();
         assert!(same, "{name}: run {}/build.sh and commit the modules", source.display());

@@ -1,11 +1,16 @@
 //! How a node gets to another release: hot if a relup leads there, else by restart. And how it gets back.
 
 use crate::driver::{Method, Rung};
-use crate::spec::{DriverKind, MethodPolicy};
+use crate::format::Told;
+use crate::spec::{AppSpec, DriverKind, MethodPolicy};
 use crate::state::ClusterState;
 use crate::state::app::App;
+use crate::state::rejection::Rejection;
 use crate::state::release::{PairId, ReleaseRecord};
-use crate::state::rollout::{Because, RelupBack};
+use crate::state::rollout::{Because, PlanStep, RelupBack};
+
+/// Distribution runs their code in processes of the kernel, which no appup of theirs knows of.
+const TLS_LIBRARIES: [&str; 4] = ["ssl", "crypto", "public_key", "asn1"];
 
 pub(super) fn choose_method(
     state: &ClusterState,
@@ -43,6 +48,12 @@ fn hot_reason(
     if left.erts != to.erts {
         return Err(Because::OtherErts { from: left.erts.clone(), to: to.erts.clone() });
     }
+    // A hot upgrade leaves the settings as they are.
+    let has_tls = app.settings.get(&from.settings).is_some_and(|spec| spec.distribution.mode.has_tls());
+    if let Some(library) = TLS_LIBRARIES.iter().find(|name| has_tls && left.library(name) != to.library(name))
+    {
+        return Err(Because::CarriesTls { library: (*library).to_owned() });
+    }
     let one_way = if app.spec.upgrade.preflight.checks.contains_key("P3b") {
         RelupBack::Accepted
     } else {
@@ -72,4 +83,23 @@ pub(super) fn way_back(app: &App, method: Method) -> Vec<Rung> {
             vec![Rung::Restart]
         }
     }
+}
+
+/// Refuses what cannot be done under TLS distribution. `spec` is what the nodes are to run with.
+pub(super) fn refuse_against_tls(
+    spec: &AppSpec,
+    to: &ReleaseRecord,
+    steps: &[PlanStep],
+) -> Result<(), Rejection> {
+    if spec.distribution.mode.has_tls() && to.library("ssl").is_none() {
+        return Err(Rejection::NoSsl { version: to.id.version.clone() });
+    }
+    for step in steps {
+        if let Told::Fact(Because::Insists { against }) = &step.because
+            && let Because::CarriesTls { library } = &**against
+        {
+            return Err(Rejection::TlsNeedsRestart { library: library.clone() });
+        }
+    }
+    Ok(())
 }

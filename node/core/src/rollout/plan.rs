@@ -1,7 +1,7 @@
 //! Plans: an ordered list of node steps, each with its method, the reason for it, and its way back.
 
 use super::OUT_OF_REACH;
-use super::method::{choose_method, way_back};
+use super::method::{choose_method, refuse_against_tls, way_back};
 use crate::driver::{Method, Pair, Running};
 use crate::format::{Change, Told};
 use crate::ids::{AppName, NodeId, ReleaseVersion, SettingsId};
@@ -107,6 +107,9 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
         return Err(Rejection::NothingToDo { app: name.clone(), version: target.release.id.version.clone() });
     }
     refuse_settings_by_hot_upgrade(app, goal, &steps)?;
+    if !matches!(goal, Goal::Restart { .. }) {
+        refuse_against_tls(&target.spec, target.release, &steps)?;
+    }
     Ok(Draft {
         app: name.clone(),
         basis: app.basis,

@@ -17,6 +17,8 @@ pub enum Unfit {
         "{0:?} cannot be writable: name a directory or file below the release, e.g. \"lib/tzdata-*/priv\""
     )]
     Writable(String),
+    #[error("{0:?} cannot be the name of an Erlang node; write e.g. \"shop@{{{{node.address}}}}\"")]
+    NodeName(String),
     #[error("{0:?} has no scheme; write e.g. \"http://127.0.0.1:8080/health\"")]
     NoScheme(String),
     #[error("{text:?} is not a URL ({why}); write e.g. \"http://127.0.0.1:8080/health\"")]

@@ -2,6 +2,7 @@
 //! Operators write it as TOML, and the cluster stores it.
 
 mod check;
+pub(crate) mod distribution;
 mod parse;
 mod programs;
 pub(crate) mod resolve;
@@ -9,6 +10,7 @@ mod settings;
 mod write;
 
 pub use check::{Unfit, UnfitSecret, check_secret};
+pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
 pub use parse::{SpecErrors, parse, trimmed};
 pub use programs::{AFTER_START, Hooks, IfUnknown, Programs, Task};
 pub use resolve::{
@@ -56,6 +58,9 @@ pub struct AppSpec {
     /// How many of its releases stay; `None`: all. Since format 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<u32>,
+    /// Since format 9.
+    #[serde(default, skip_serializing_if = "Distribution::is_default")]
+    pub distribution: Box<Distribution>,
 }
 
 /// Paths below a release. `*` matches any part of a name.
@@ -266,16 +271,16 @@ impl PreflightPolicy {
 }
 
 impl CheckPolicy {
-    /// An author who writes `restart_application` into an appup means it.
+    /// An author who writes `restart_application` into an appup means it. What P16 finds open was open before, too.
     #[must_use]
     pub fn by_default(check: &str) -> Self {
-        if check == "P4d" { Self::Warn } else { Self::Refuse }
+        if ["P4d", "P16"].contains(&check) { Self::Warn } else { Self::Refuse }
     }
 }
 
 /// Checks that a policy may turn into warnings. If any other fails, the upgrade cannot succeed.
-pub const SOFT_CHECKS: [&str; 12] =
-    ["P1b", "P3b", "P4", "P4c", "P4d", "P7", "P7b", "P8", "P11", "P12", "P14", "P15"];
+pub const SOFT_CHECKS: [&str; 13] =
+    ["P1b", "P3b", "P4", "P4c", "P4d", "P7", "P7b", "P8", "P11", "P12", "P14", "P15", "P16"];
 
 /// How nodes are upgraded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

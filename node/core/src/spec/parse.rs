@@ -2,6 +2,7 @@
 //! `docs/examples/app.toml` shows the layout.
 
 use super::check::Unfit;
+use super::distribution::distribution;
 use super::programs::programs;
 use super::{
     AlreadySick, AppSpec, CheckPolicy, DEFAULT_STOP_GRACE, DriverKind, HealthCheck, HealthPolicy, HotPolicy,
@@ -66,6 +67,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
     let upgrade = upgrade(root);
     let paths = Box::new(Paths { writable: writable(root) });
     let programs = Box::new(programs(root));
+    let distribution = Box::new(distribution(root, driver.as_ref()));
     Some(AppSpec {
         name: name?,
         release: release?,
@@ -83,6 +85,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         programs,
         secrets: BTreeMap::new(),
         keep,
+        distribution,
     })
 }
 

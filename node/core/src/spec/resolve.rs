@@ -7,8 +7,8 @@
 
 use super::check::Unfit;
 use super::{
-    AppSpec, CheckPolicy, DriverKind, HealthCheck, HealthPolicy, Hooks, HotPolicy, Probe, Programs,
-    ServiceKind, Task, check,
+    AppSpec, CheckPolicy, DistributionMode, DriverKind, HealthCheck, HealthPolicy, Hooks, HotPolicy,
+    MODE_VARIABLE, Probe, Programs, ServiceKind, Task, check,
 };
 use crate::ids::{AppName, NodeId, ReleaseName};
 use crate::state::node::NodeRecord;
@@ -65,7 +65,7 @@ pub enum ResolveError {
 pub fn resolve(spec: &AppSpec, node: &NodeVariables) -> Result<ResolvedSpec, ResolveError> {
     let resolver = Resolver { spec, node };
     let root = resolver.expand("root", &spec.root, Addresses::Plain)?;
-    let environment = spec
+    let mut environment: BTreeMap<String, String> = spec
         .environment
         .iter()
         .map(|(name, value)| {
@@ -73,6 +73,9 @@ pub fn resolve(spec: &AppSpec, node: &NodeVariables) -> Result<ResolvedSpec, Res
             Ok((name.clone(), resolver.expand(&field, value, Addresses::Plain)?))
         })
         .collect::<Result<_, ResolveError>>()?;
+    if spec.distribution.mode != DistributionMode::Release {
+        environment.insert(MODE_VARIABLE.to_owned(), spec.distribution.mode.word().to_owned());
+    }
     let checks = spec.health.checks.iter().map(|check| resolver.check(check)).collect::<Result<_, _>>()?;
     Ok(ResolvedSpec {
         name: spec.name.clone(),
@@ -112,13 +115,18 @@ pub fn secret_variables(
 /// The release root of this app on a node; `None` if the spec does not work there.
 #[must_use]
 pub fn root_on(spec: &AppSpec, node: &NodeRecord) -> Option<PathBuf> {
+    check::root(&text_on(&spec.root, node)?).ok()
+}
+
+/// `None` if the node lacks a label.
+pub(crate) fn text_on(text: &str, node: &NodeRecord) -> Option<String> {
     let variables = NodeVariables {
         id: node.id,
         name: node.name.clone(),
         address: node.address.ip(),
         labels: node.labels.clone(),
     };
-    check::root(&expand(&spec.root, &variables, Addresses::Plain).ok()?).ok()
+    expand(text, &variables, Addresses::Plain).ok()
 }
 
 struct Resolver<'s> {

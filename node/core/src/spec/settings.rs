@@ -1,7 +1,7 @@
 //! The settings in a spec: what a VM has from its start on, and the health checks that judge it. The rest of a spec
 //! is policy, and counts as soon as it is applied.
 
-use super::{AppSpec, ServiceKind, secrets_in};
+use super::{AppSpec, Distribution, ServiceKind, secrets_in};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl AppSpec {
@@ -14,6 +14,10 @@ impl AppSpec {
             arguments: other.arguments.clone(),
             user: other.user.clone(),
             health: other.health.clone(),
+            distribution: Box::new(Distribution {
+                mode: other.distribution.mode,
+                ..*self.distribution.clone()
+            }),
             ..self.clone()
         }
     }
@@ -70,7 +74,9 @@ impl AppSpec {
         };
         let variables = names.into_iter().filter(|name| value(self, name) != value(other, name));
         let keys = if self.is_unit() { Vec::new() } else { self.changed_keys(other) };
-        variables.cloned().chain(keys).collect()
+        let mode =
+            (self.distribution.mode != other.distribution.mode).then(|| "distribution.mode".to_owned());
+        variables.cloned().chain(keys).chain(mode).collect()
     }
 }
 

@@ -1,7 +1,8 @@
 //! Writes a spec as TOML, with all defaults.
 
 use super::{
-    AppSpec, DriverKind, HealthCheck, HealthPolicy, Hooks, Orphan, Probe, ServiceKind, Task, UpgradePolicy,
+    AppSpec, Distribution, DriverKind, HealthCheck, HealthPolicy, Hooks, Orphan, Probe, ServiceKind, Task,
+    UpgradePolicy,
 };
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -46,7 +47,23 @@ pub fn to_toml(spec: &AppSpec) -> String {
     if spec.programs.hooks != Hooks::default() {
         set(&mut root, "hooks", hooks(&spec.programs.hooks));
     }
+    if !spec.distribution.is_default() {
+        set(&mut root, "distribution", distribution(&spec.distribution));
+    }
     root.to_string()
+}
+
+fn distribution(distribution: &Distribution) -> Table {
+    let mut table = Table::new();
+    set(&mut table, "mode", distribution.mode.word());
+    set(&mut table, "certificate_lifetime", duration(distribution.certificate_lifetime));
+    if let Some(name) = &distribution.name {
+        set(&mut table, "name", name.as_str());
+    }
+    if let Some(port) = distribution.port {
+        set(&mut table, "port", u32::from(port));
+    }
+    table
 }
 
 fn driver(root: &mut Table, spec: &AppSpec) {

@@ -4,6 +4,7 @@ use crate::driver::{Method, Observation};
 use crate::format::Told;
 use crate::ids::{AppName, Generation, NodeId, ReleaseVersion, RolloutId, SettingsId};
 use crate::spec::AppSpec;
+use crate::state::app_cluster::AppCluster;
 use crate::state::command::Actor;
 use crate::state::release::PairId;
 use crate::state::secret::Secrets;
@@ -52,6 +53,9 @@ pub struct App {
     /// The task that runs, or may still be running. Since format 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<TaskOrder>,
+    /// Since format 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<Arc<AppCluster>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

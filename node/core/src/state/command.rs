@@ -8,6 +8,7 @@ use crate::ids::{
 };
 use crate::spec::AppSpec;
 use crate::state::app::{Order, Removal};
+use crate::state::app_cluster::Pass;
 use crate::state::event::Mishap;
 use crate::state::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, TokenRecord};
 use crate::state::release::{PairId, ReleaseId, ReleaseRecord};
@@ -235,6 +236,13 @@ pub enum Command {
         /// Settings that have changed on the host since the VM started. Since format 6.
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         differs: BTreeSet<String>,
+    },
+    /// New certificates for nodes of the app's Erlang cluster with this number.
+    Certify {
+        app: AppName,
+        number: u64,
+        authority: Vec<u8>,
+        passes: BTreeMap<NodeId, Pass>,
     },
     /// Adds an event, and changes nothing else.
     ReportMishap {

@@ -2,6 +2,7 @@
 //! on every node (S8), so nothing here may depend on anything but the state and the entry.
 
 pub mod app;
+pub mod app_cluster;
 mod apply;
 pub mod command;
 pub mod event;

@@ -135,6 +135,25 @@ pub enum Rejection {
         app: AppName,
         nodes: Vec<NodeId>,
     },
+    /// The names and the port of an Erlang cluster cannot change under its VMs.
+    SeatsInUse {
+        app: AppName,
+        naming: String,
+        port: u16,
+    },
+    /// By the Erlang cluster of this app.
+    PortTaken {
+        port: u16,
+        app: AppName,
+    },
+    /// The release cannot speak TLS.
+    NoSsl {
+        version: ReleaseVersion,
+    },
+    /// The policy is `hot`, and a library changes that carries the connections between the nodes.
+    TlsNeedsRestart {
+        library: String,
+    },
     /// The release cannot be removed.
     ReleaseNeeded {
         version: ReleaseVersion,
@@ -340,6 +359,7 @@ impl Command {
             Self::AdmitNode { .. }
             | Self::RenewCertificate { .. }
             | Self::SealAuthorityKey { .. }
+            | Self::Certify { .. }
             | Self::UndrainNode { due: Some(_), .. }
             | Self::SealSecrets { .. } => Source::AnyDaemon,
             Self::Decide { .. } => Source::Reconciler,

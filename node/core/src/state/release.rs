@@ -104,6 +104,12 @@ pub struct MadeFrom {
 }
 
 impl ReleaseRecord {
+    /// The version of one of its applications.
+    #[must_use]
+    pub fn library(&self, name: &str) -> Option<&str> {
+        self.applications.iter().find_map(|known| known.strip_prefix(name)?.strip_prefix('-'))
+    }
+
     /// The manifest as pushed, before the cluster generated any relup.
     #[must_use]
     pub fn pushed_manifest(&self) -> Digest {

@@ -71,6 +71,10 @@ pub enum Because {
         from: Option<String>,
         to: Option<String>,
     },
+    /// A library changes that TLS distribution runs on. Since format 9.
+    CarriesTls {
+        library: String,
+    },
     /// The relup of `to` contains an upgrade from `from`.
     Up {
         from: ReleaseVersion,

@@ -39,10 +39,11 @@ impl App {
         used.filter_map(|(name, version)| self.secrets.get(name)?.get(&version?))
     }
 
-    /// Whether this node can open all secrets of these settings.
+    /// Whether this node can open all secrets of these settings, its certificate's key among them.
     #[must_use]
     pub fn opens_on(&self, node: NodeId, settings: SettingsId) -> bool {
         self.secrets_of(settings).all(|secret| secret.keys.contains_key(&node))
+            && self.is_certified_on(node, settings)
     }
 
     /// Names of secrets in the environment that nobody has set.

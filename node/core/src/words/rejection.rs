@@ -59,6 +59,18 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
             };
             format!("release {version} stays: {why}")
         }
+        Rejection::SeatsInUse { app, naming, port } => format!(
+            "the nodes of {app} know each other by the names {naming:?} and port {port}; to change these, first roll the app out with `mode = \"off\"` in [distribution]"
+        ),
+        Rejection::PortTaken { port, app } => format!(
+            "port {port} or the next one belongs to the Erlang cluster of {app}; choose another `port` in [distribution], or leave it out"
+        ),
+        Rejection::NoSsl { version } => format!(
+            "release {version} has no `ssl`, which distribution over TLS needs: add it to `applications` in the .app.src file, or to `extra_applications` in mix.exs, and push that as a new version"
+        ),
+        Rejection::TlsNeedsRestart { library } => format!(
+            "{library} changes and carries the TLS connections between the nodes, so it cannot be upgraded hot; set `method = \"auto\"` in [upgrade]"
+        ),
         Rejection::RootNamesNode(app) => format!(
             "the `root` of app {app} contains {{{{node.name}}}}, so with another name the node would lose the app's \
              files; a node that runs this app must keep its name"

@@ -240,6 +240,9 @@ pub fn because(because: &Because) -> String {
         Because::Driver => "the app's driver can only restart".to_owned(),
         Because::Fake => "the fake driver can always upgrade hot".to_owned(),
         Because::Unknown { version } => format!("{version} is not in the catalog"),
+        Because::CarriesTls { library } => {
+            format!("{library} changes, and carries the TLS connections between the nodes")
+        }
         Because::OtherErts { from, to } => {
             let name = |erts: &Option<String>| erts.clone().unwrap_or_else(|| "none".to_owned());
             format!("the ERTS differs ({} -> {})", name(from), name(to))

@@ -216,9 +216,9 @@ fn a_snapshot_reads_back_as_the_same_state() {
 fn a_snapshot_of_a_newer_daemon_is_refused() {
     let world = World::settled(1, spec());
     let mut bytes = world.state.encode();
-    bytes[1] = 9;
+    bytes[1] = 99;
     let error = ClusterState::decode(&bytes, Format::NEWEST).unwrap_err().to_string();
-    assert!(error.contains("format 9"), "{error}");
+    assert!(error.contains("format 99"), "{error}");
 }
 
 #[test]

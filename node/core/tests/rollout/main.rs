@@ -13,6 +13,7 @@ mod planning;
 mod remembered;
 mod removals;
 mod script;
+mod seats;
 mod settings;
 mod tasks;
 mod turns;

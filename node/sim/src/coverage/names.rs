@@ -210,6 +210,7 @@ names! {
         Command::RenameNode { .. } => "rename node",
         Command::DrainNode { .. } => "drain node",
         Command::UndrainNode { .. } => "undrain node",
+Command::Certify { .. } => "certify",
 Command::RemoveRelease { .. } => "remove release",
 Command::ReportMishap { .. } => "report mishap",
         Command::SealAuthorityKey { .. } => "seal authority key",

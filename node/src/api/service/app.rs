@@ -60,6 +60,14 @@ impl v1::app_service_server::AppService for AppApi {
         Ok(Response::new(answers))
     }
 
+    async fn list_peers(
+        &self,
+        request: Request<v1::ListPeersRequest>,
+    ) -> Result<Response<v1::ListPeersResponse>, Status> {
+        self.0.admit(&request, Role::Viewer)?;
+        inquiries::list_peers(&self.0, &request.into_inner().app).await.map(Response::new)
+    }
+
     async fn list_dumps(
         &self,
         request: Request<v1::ListDumpsRequest>,

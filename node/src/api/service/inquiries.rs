@@ -11,7 +11,7 @@ use relupd_core::state::app::App;
 use relupd_core::state::node::Role;
 use relupd_proto::api::v1;
 use relupd_proto::peer::v1::{AppAnswer, DumpQuestion, LogQuestion, Nothing};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tonic::Status;
 
@@ -124,4 +124,20 @@ pub(super) async fn read_dump(
     let mut heard = ask(context, &app, &node, Inquiry::Dump(DumpQuestion { name, from })).await?;
     let data = heard.answers.pop().map(|(_, answer)| v1::ReadDumpResponse { data: answer.data });
     data.ok_or_else(|| unavailable(format!("{node}: {}", heard.unanswered.pop().unwrap_or_default().reason)))
+}
+
+pub(super) async fn list_peers(context: &ApiContext, app: &str) -> Result<v1::ListPeersResponse, Status> {
+    let Heard { answers, unanswered } = ask(context, app, "", Inquiry::Peers(Nothing {})).await?;
+    let peers = answers
+        .into_iter()
+        .map(|(node_name, answer)| v1::AppPeer { node_name, ..answer.peer.unwrap_or_default() });
+    let mut peers: Vec<_> = peers.collect();
+    let named: BTreeSet<String> =
+        peers.iter().map(|peer| peer.name.clone()).filter(|name| !name.is_empty()).collect();
+    for peer in peers.iter_mut().filter(|peer| !peer.name.is_empty()) {
+        let seen =
+            peer.sees_by_tls.iter().chain(&peer.sees_without_tls).chain([&peer.name]).cloned().collect();
+        peer.misses = named.difference(&seen).cloned().collect();
+    }
+    Ok(v1::ListPeersResponse { peers, unanswered })
 }

@@ -54,6 +54,10 @@ impl Layout {
         self.root.join("versions")
     }
 
+    pub(super) fn roster(&self) -> PathBuf {
+        self.versions().join(".roster")
+    }
+
     /// The tree of a release that has a directory of its own.
     pub(super) fn whole(&self, version: &ReleaseVersion) -> ReleaseTree {
         ReleaseTree { root: self.versions().join(version.as_str()) }

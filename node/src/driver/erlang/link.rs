@@ -106,6 +106,11 @@ impl Link {
         Ok(Self { current: watched, liveness, uid, _open: Arc::new(closed.drop_guard()) })
     }
 
+    /// A clone that does not keep the socket open.
+    pub(super) fn borrowed(&self) -> Self {
+        Self { _open: Arc::new(CancellationToken::new().drop_guard()), ..self.clone() }
+    }
+
     /// From now on accepts the VM of an app that runs as this user.
     pub(super) fn admit(&self, uid: u32) {
         self.uid.store(uid, Ordering::Relaxed);

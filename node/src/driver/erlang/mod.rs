@@ -4,6 +4,7 @@
 //!
 //! Every step observes, checks, acts and observes again. A step whose work is already done succeeds.
 
+mod app_vm;
 mod commit;
 mod configuration;
 mod disk;
@@ -18,11 +19,14 @@ mod place;
 mod preflight;
 mod relup_checks;
 mod roll_back;
+pub mod roster;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulated;
 pub(super) mod start;
 mod vm;
 mod writable;
+
+pub use app_vm::{AppVm, Connections};
 
 #[cfg(any(test, feature = "testing"))]
 pub use start::proc::StartedVm;
@@ -319,6 +323,10 @@ impl ReleaseDriver for ErlangDriver {
 
     async fn former_address(&self) -> Result<Option<IpAddr>, DriverError> {
         Ok(self.service.former_address(self.instance()).await?)
+    }
+
+    fn erlang(&self) -> Option<&Self> {
+        Some(self)
     }
 
     async fn staging_directory(&self) -> Result<Option<PathBuf>, DriverError> {

@@ -4,7 +4,7 @@
 mod answers;
 
 pub(super) use answers::{
-    Facts, HandlerStatus, LoadedModule, Md5, ProcessesInOldCode, as_text, explain, tagged,
+    Facts, HandlerStatus, LoadedModule, Md5, ProcessesInOldCode, as_text, explain, member, tagged,
 };
 
 use super::link::{Link, LinkError};

@@ -80,7 +80,12 @@ const LONGEST_REASON: usize = 400;
 /// Applies the app's policy to a check: a failure may count as a warning.
 #[must_use]
 pub fn apply_check_policy(spec: &AppSpec, check: &Check) -> Check {
+    // A node checks what runs now, and does not know the mode that is to come.
+    let mode = spec.distribution.mode;
+    let is_moot = (check.name == Check::CLOSED && mode.is_closed())
+        || (check.name == Check::KEEPS_NAME && !mode.has_tls());
     let result = match (&check.result, spec.upgrade.preflight.of(check.key())) {
+        _ if is_moot => CheckResult::Passed,
         (CheckResult::NotHot { reason, .. } | CheckResult::Failed { reason, .. }, CheckPolicy::Warn) => {
             CheckResult::Warning { reason: reason.clone() }
         }

@@ -39,9 +39,10 @@ impl ClusterState {
         if self.apps.get(name).is_none_or(moves) {
             self.refuse_shared_root(spec)?;
         }
+        let cluster = self.cluster_for(spec)?;
         match self.apps.get_mut(name) {
             None => {
-                self.apps.insert(name.clone(), new_app(spec));
+                self.apps.insert(name.clone(), App { cluster, ..new_app(spec) });
                 self.add_event(context, About::app(name), Happened::AppCreated);
             }
             Some(app) if app.spec == *spec => return DONE,
@@ -59,6 +60,7 @@ impl ClusterState {
                     }
                 }
                 app.spec = spec.clone();
+                app.cluster = cluster;
                 app.basis += 1;
                 self.add_event(context, About::app(name), Happened::SpecChanged);
             }
@@ -200,6 +202,7 @@ fn new_app(spec: &AppSpec) -> App {
         history: Vec::new(),
         committed: Vec::new(),
         removal: None,
+        cluster: None,
         secrets: BTreeMap::new(),
         task: None,
     }

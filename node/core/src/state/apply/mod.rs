@@ -10,6 +10,7 @@ mod operators;
 mod placement;
 mod releases;
 mod reports;
+mod seats;
 mod secrets;
 mod settings;
 mod tasks;
@@ -84,6 +85,9 @@ impl ClusterState {
                 self.remove_release(context, release, *drops_plans)
             }
             Command::ReportMishap { node, app, mishap } => self.report_mishap(context, *node, app, mishap),
+            Command::Certify { app, number, authority, passes } => {
+                self.certify(app, *number, authority, passes)
+            }
             Command::ApplyApp { spec } => self.apply_app(context, spec),
             Command::SetRunning { app, running } => self.set_running(context, app, *running),
             Command::SavePlan { app, basis, to, steps, purpose, renews_settings, leaving, runs_tasks } => {

@@ -1,5 +1,6 @@
 //! Which nodes have an instance of an app, and how apps end there. The app's files stay, unless they are to be purged.
 
+use super::seats::seat;
 use super::{About, Context, DONE};
 use crate::format::Change;
 use crate::ids::{AppName, NodeId, RolloutId};
@@ -42,6 +43,7 @@ impl ClusterState {
                     app.instances.remove(&node.id);
                 }
             }
+            seat(app, &nodes);
             if !app.instances.keys().copied().eq(before) {
                 app.basis += 1;
             }

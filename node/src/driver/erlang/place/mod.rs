@@ -163,7 +163,7 @@ impl ErlangDriver {
         self.tell_handler(&release.version).await
     }
 
-    fn whole_placement(&self) -> WholePlacement {
+    pub(super) fn whole_placement(&self) -> WholePlacement {
         let settings = &self.settings;
         WholePlacement {
             user: settings.user.clone(),

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 /// Places releases of one app.
 #[derive(Clone, Debug)]
-pub(super) struct WholePlacement {
+pub(in super::super) struct WholePlacement {
     /// The app's user, if it is not the daemon's own.
     pub(super) user: Option<AppUser>,
     /// The app's working directory.
@@ -35,7 +35,7 @@ pub(super) struct WholePlacement {
 impl WholePlacement {
     /// New directories in `versions` inherit its group, which is that of the app's user. A daemon that runs as root sets
     /// it here. For any other, `relupctl app setup` has done so.
-    pub(super) fn make_directories(&self, layout: &Layout) -> Result<(), PathError> {
+    pub(in super::super) fn make_directories(&self, layout: &Layout) -> Result<(), PathError> {
         let root = layout.root();
         for directory in [root.to_owned(), layout.versions(), layout.releases(), root.join("bin")] {
             ensure_directory(&directory, 0o755).at(&directory)?;

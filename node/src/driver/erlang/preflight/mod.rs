@@ -1,6 +1,7 @@
 //! Everything that can be known before a transition, in the order in which an operator should read it: first what is
 //! on disk, then what only the running VM knows.
 
+mod exposure;
 mod foresee;
 
 use super::configuration::{StartAttempt, StartOutcome, check_boot_files, check_vm_args};
@@ -67,6 +68,7 @@ impl ErlangDriver {
         }
         let attempt = self.start_attempt(sources, transition, purpose).await?;
         checks.extend(self.check_start(&attempt, transition).await);
+        checks.extend(self.exposure_checks(transition).await?);
         checks.extend(self.check_new_vm_name(transition.from.as_ref()).await?);
         if let (Method::Hot, Some(from)) = (transition.method, &transition.from) {
             checks.extend(self.hot_checks(sources, &registered, [from, &transition.to], purpose).await?);
@@ -137,7 +139,7 @@ impl ErlangDriver {
         Ok(checks)
     }
 
-    /// `P16`: warns if the VM gets a name with the first release that its own script starts.
+    /// `P17`: warns if the VM gets a name with the first release that its own script starts.
     async fn check_new_vm_name(&self, from: Option<&ReleaseVersion>) -> Result<Option<Check>, DriverError> {
         let Some(from) = from.cloned() else { return Ok(None) };
         let (layout, name) = (self.layout.clone(), self.settings.release.clone());

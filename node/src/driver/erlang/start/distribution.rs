@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const NAMES: [&str; 2] = ["-name", "-sname"];
 const COOKIE: &str = "-setcookie";
-const INTERFACE: &str = "inet_dist_use_interface";
+pub(super) const INTERFACE: &str = "inet_dist_use_interface";
 
 /// Everything that decides how a VM can be reached.
 pub(super) struct DistributionSettings<'a> {

@@ -4,17 +4,16 @@
 
 use super::arguments::{self, VmArguments, of_variable};
 use super::distribution::{self, DistributionSettings, epmd_variables, is_name_taken};
+use super::managed;
+use super::modules::LinkCode;
 use super::render::{self, try_vm};
 use super::script::{ErlexecTask, HANDOVER, Handover, PROGRAM_VARIABLE, TEMPORARY_NAME};
 use crate::driver::dumps;
 use crate::driver::launch::{LaunchError, execute, io_error};
-use rustix::fs::{MemfdFlags, SealFlags};
 use std::convert::Infallible;
 use std::env;
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::{self, Write};
-use std::os::fd::AsRawFd;
+use std::io::{self};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
 use std::process::Command;
@@ -40,7 +39,7 @@ pub(in crate::driver) fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError
     };
     let boot = arguments::value(&given, "-boot").map(Path::new).and_then(Path::file_name);
     if boot.is_none_or(|boot| HELPER_BOOT_FILES.iter().any(|helper| boot == *helper)) {
-        return Err(execute(command().args(given)));
+        return Err(execute(command().args(managed::for_helpers()).args(given)));
     }
     let command = || {
         let mut command = command();
@@ -84,7 +83,7 @@ fn become_app(
         configuration: &configuration,
     };
     let resolver = handover.private.join(RESOLVER);
-    if distribution::set_distribution(&mut all, &settings, is_name_taken) {
+    if !managed::mode().is_closed() && distribution::set_distribution(&mut all, &settings, is_name_taken) {
         command.envs(epmd_variables());
         std::fs::write(&resolver, resolver_for_this_host())
             .map_err(|source| io_error("write", &resolver, source))?;
@@ -99,7 +98,8 @@ fn become_app(
         command.env_remove("NAME").env_remove("VMARGS_PATH");
     }
     let link = LinkCode::prepare();
-    let link = link.map_err(|source| io_error("prepare", Path::new("the link's modules"), source))?;
+    let mut link = link.map_err(|source| io_error("prepare", Path::new("the link's modules"), source))?;
+    let all = managed::take_over(all, &mut command, &handover.roster, &mut link)?;
     command.args(link.arguments(&handover.socket)).args(all.into_vec()).current_dir(&handover.home);
     Err(execute(&mut command))
 }
@@ -141,62 +141,4 @@ fn with_real_paths(text: OsString, handover: &Handover) -> OsString {
     }
     real.extend_from_slice(rest);
     OsString::from_vec(real)
-}
-
-/// Compiled from the sources beside them.
-const MODULES: [(&str, &[u8]); 3] = [
-    ("relupd_processes", include_bytes!("../vm/relupd_processes.beam")),
-    ("relupd_meter", include_bytes!("../vm/relupd_meter.beam")),
-    ("relupd_link", include_bytes!("../vm/relupd_link.beam")),
-];
-
-/// The link's modules, which connect the VM to the daemon. The VM inherits the open files and keeps them, because
-/// `init:restart` evaluates its command line again.
-pub(super) struct LinkCode {
-    modules: Vec<(&'static str, File)>,
-}
-
-impl LinkCode {
-    pub(super) fn prepare() -> io::Result<Self> {
-        let modules = MODULES.iter().map(|(name, code)| Ok((*name, sealed(name, code)?)));
-        Ok(Self { modules: modules.collect::<io::Result<_>>()? })
-    }
-
-    /// The flags stand on the command line, not in ERL_FLAGS, so that VMs that the app starts do not inherit them.
-    /// They must come before any other `-eval`: Elixir's own does not return.
-    pub(super) fn arguments(&self, socket: &Path) -> [String; 2] {
-        ["-eval".to_owned(), link_expression(&self.modules, socket)]
-    }
-}
-
-/// A module in a sealed memory file, which nobody can change. So there is nothing to install or clean up, and nothing
-/// to write for the app's user.
-fn sealed(name: &str, code: &[u8]) -> io::Result<File> {
-    let descriptor = rustix::fs::memfd_create(name, MemfdFlags::ALLOW_SEALING)?;
-    let mut file = File::from(descriptor);
-    file.write_all(code)?;
-    rustix::fs::fcntl_add_seals(
-        &file,
-        SealFlags::WRITE | SealFlags::GROW | SealFlags::SHRINK | SealFlags::SEAL,
-    )?;
-    Ok(file)
-}
-
-/// The expression that starts the link. If it fails, the app boots nevertheless.
-fn link_expression(modules: &[(&str, File)], socket: &Path) -> String {
-    let module = |(name, file): &(&str, File)| {
-        format!("{{{name},{}}}", erlang_string(&format!("/proc/self/fd/{}", file.as_raw_fd())))
-    };
-    let modules = modules.iter().map(module).collect::<Vec<_>>().join(",");
-    let socket = erlang_string(&socket.to_string_lossy());
-    format!(
-        "try [begin {{ok,B}}=file:read_file(F),\
-         {{module,M}}=code:load_binary(M,atom_to_list(M)++\".beam\",B) end||{{M,F}}<-[{modules}]],\
-         ok=relupd_link:start({socket}) \
-         catch C:R -> logger:error(\"relupd cannot reach this VM: ~p\",[{{C,R}}]) end."
-    )
-}
-
-fn erlang_string(text: &str) -> String {
-    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }

@@ -5,12 +5,15 @@ mod arguments;
 pub(in crate::driver) mod ask;
 mod distribution;
 pub(in crate::driver) mod erlexec;
+mod managed;
+mod modules;
 #[cfg(any(test, feature = "testing"))]
 pub(super) mod proc;
 pub(in crate::driver) mod render;
 mod script;
 
 pub(super) use erlexec::SCRIPT_VARIABLES;
+pub(super) use managed::ADDRESS_FLAG;
 
 use super::layout::{Layout, boot_stem, read_pointer};
 use super::writable;
@@ -20,11 +23,13 @@ use crate::driver::files::{AtPath as _, PathError, read_optional};
 use crate::driver::launch::{LaunchError, PATH, choose_version, execute, io_error, set_default, there};
 use crate::driver::settings::SettingsFiles;
 use crate::service::{STATE_DIRECTORIES, user};
-use arguments::Comments;
-use erlexec::LinkCode;
+use arguments::{Comments, VmArguments};
+use distribution::INTERFACE;
+use modules::LinkCode;
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
 use relupd_release::pointer::StartErl;
 use script::{ErlexecTask, Handover, ScriptKind, StartScript};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
@@ -74,6 +79,34 @@ pub(super) fn gets_new_name(
     Ok(ScriptKind::of(&String::from_utf8_lossy(&script)) == Some(ScriptKind::Mix) && !has_name)
 }
 
+/// Whether a release's own files, with the app's variables, start plain distribution on all addresses.
+pub(super) fn opens_distribution(
+    layout: &Layout,
+    version: &ReleaseVersion,
+    environment: &BTreeMap<String, String>,
+) -> bool {
+    let own = layout.tree(version).release(version);
+    let read = |name: &str| {
+        ["", ".src"].map(|end| fs::read(own.join(format!("{name}{end}"))).unwrap_or_default()).join(&b'\n')
+    };
+    let variable = |name: &str| environment.get(name).map(String::as_str);
+    let mut words = arguments::words(&read("vm.args"), Comments::Skipped);
+    words.extend(
+        managed::FLAG_VARIABLES
+            .iter()
+            .flat_map(|name| arguments::of_variable(variable(name).map(Into::into))),
+    );
+    let has = |part: &str| words.iter().any(|word| word.to_string_lossy().contains(part));
+    let is_far = |node: &str| node.contains('@') && !node.contains("@127.") && !node.ends_with("@localhost");
+    let is_named = match variable("RELEASE_DISTRIBUTION") {
+        Some("none") => false,
+        Some("name") if variable("RELEASE_NODE").is_some_and(is_far) => true,
+        Some(_) | None => words.iter().any(|word| word == "-name" || word == "-sname"),
+    };
+    let is_bound = has(INTERFACE) || String::from_utf8_lossy(&read("sys.config")).contains(INTERFACE);
+    is_named && !is_bound && !has("_tls") && !has("-dist_listen")
+}
+
 fn update_shared_files(layout: &Layout, version: &ReleaseVersion, home: &Home) -> Result<(), LaunchError> {
     home.forget_removed(layout);
     writable::update_shared(layout, version, home.data())
@@ -88,10 +121,10 @@ fn launch_without_script(
     home: &Home,
 ) -> Result<Infallible, LaunchError> {
     let link = LinkCode::prepare();
-    let link = link.map_err(|source| io_error("prepare", Path::new("the link's modules"), source))?;
+    let mut link = link.map_err(|source| io_error("prepare", Path::new("the link's modules"), source))?;
     let is_whole = layout.tree(&pointer.release).is_whole(layout);
     let directory = if is_whole { home.directory() } else { layout.root() };
-    let mut command = direct_command(layout, pointer, directory, &link)?;
+    let mut command = direct_command(layout, pointer, directory, &mut link)?;
     dumps::direct(&mut command, &home.private());
     if is_whole {
         command.current_dir(home.directory()).env("HOME", home.variable());
@@ -103,7 +136,7 @@ fn direct_command(
     layout: &Layout,
     pointer: &StartErl,
     home: &Path,
-    link: &LinkCode,
+    link: &mut LinkCode,
 ) -> Result<Command, LaunchError> {
     let there = |path| there(&pointer.release, path);
     let tree = layout.tree(&pointer.release);
@@ -137,10 +170,10 @@ fn direct_command(
     for variable in ["ERTS_LIB_DIR", "RELEASE_LIB"] {
         command.args(["-boot_var", variable]).arg(tree.libraries());
     }
-    if vm_args.exists() {
-        command.arg("-args_file").arg(vm_args);
-    }
-    command.args(link.arguments(&layout.socket()));
+    let flags = if vm_args.exists() { vec!["-args_file".into(), vm_args.into()] } else { Vec::new() };
+    let own =
+        managed::take_over(VmArguments { flags, extra: Vec::new() }, &mut command, &layout.roster(), link)?;
+    command.args(link.arguments(&layout.socket())).args(own.into_vec());
     Ok(command)
 }
 

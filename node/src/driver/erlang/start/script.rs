@@ -78,6 +78,8 @@ pub(super) struct Handover {
     /// The directory where the release handler looks for RELEASES.
     pub(super) releases: PathBuf,
     pub(super) socket: PathBuf,
+    #[serde(default)]
+    pub(super) roster: PathBuf,
     /// The app's working directory.
     pub(super) home: PathBuf,
     /// The directory for files that only the app may read.
@@ -118,6 +120,7 @@ impl Handover {
             tree: real(layout.tree(&pointer.release).root())?,
             releases: layout.releases(),
             socket: layout.socket(),
+            roster: layout.roster(),
             home: home.directory().to_owned(),
             private: home.private(),
             given: std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned()).collect(),

@@ -219,7 +219,7 @@ pub(in super::super) fn tagged<'a>(term: &'a Term, tag: &str) -> Option<&'a Term
 }
 
 /// The value of an atom key in a map.
-pub(super) fn member<'a>(term: &'a Term, key: &str) -> Option<&'a Term> {
+pub(in super::super) fn member<'a>(term: &'a Term, key: &str) -> Option<&'a Term> {
     let Term::Map(pairs) = term else { return None };
     pairs.iter().find(|(name, _)| name.as_atom() == Some(key)).map(|(_, value)| value)
 }

@@ -285,6 +285,10 @@ query(reload_handler) ->
         false ->
             ok
     end;
+query(connections) ->
+    relupd_cluster:connections();
+query(exposure) ->
+    relupd_exposure:facts();
 query(paths) ->
     [unicode:characters_to_binary(filename:absname(Path), unicode, file:native_name_encoding())
      || Path <- [code:root_dir(), os:getenv("BINDIR", "/") | code:get_path()]];

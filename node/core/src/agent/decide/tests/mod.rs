@@ -140,6 +140,7 @@ impl Case {
                 history: vec![],
                 committed: vec![],
                 removal: None,
+                cluster: None,
                 secrets: BTreeMap::new(),
                 task: None,
             },

@@ -1,0 +1,3 @@
+import Config
+
+config :radio, pause: 50

@@ -1,0 +1,56 @@
+//! `relupctl app peers`.
+
+use crate::connection::{Session, answer};
+use crate::human;
+use crate::output::table;
+use relupd_proto::api::v1;
+
+/// More names than these are counted.
+const NAMED: usize = 4;
+
+pub(super) async fn run(app: String, session: &Session) -> anyhow::Result<()> {
+    let list = answer(session.apps().list_peers(v1::ListPeersRequest { app: app.clone() }).await)?;
+    session.format.print(&list, |list| peers_text(&app, list))?;
+    session.format.hint_unanswered(&list.unanswered);
+    Ok(())
+}
+
+fn peers_text(app: &str, list: &v1::ListPeersResponse) -> String {
+    let named = list.peers.iter().filter(|peer| !peer.name.is_empty()).count();
+    if list.peers.is_empty() {
+        return format!("no VM of {app} has answered");
+    } else if named == 0 {
+        return format!("{app} runs without distribution");
+    }
+    let mut table = table(&["node", "name", "listens on", "sees", "certificate until"]);
+    for peer in &list.peers {
+        let ways = [(&peer.sees_by_tls, "by TLS"), (&peer.sees_without_tls, "without TLS")];
+        let sees = ways
+            .iter()
+            .filter(|(seen, _)| !seen.is_empty())
+            .map(|(seen, how)| format!("{} {how}", names(seen)));
+        table.add_row([
+            peer.node_name.clone(),
+            human::or_dash(&peer.name),
+            human::or_dash(&peer.address),
+            human::or_dash(&sees.collect::<Vec<_>>().join("; ")),
+            human::clock_time(peer.certificate_until.as_ref()),
+        ]);
+    }
+    let apart = list.peers.iter().filter(|peer| !peer.misses.is_empty());
+    let apart: Vec<String> =
+        apart.map(|peer| format!("{} does not see {}", peer.name, names(&peer.misses))).collect();
+    let all = human::count(list.peers.len() + list.unanswered.len(), "node");
+    // Nodes with the same name miss nobody, and see nobody.
+    let sees_all = |peer: &&v1::AppPeer| {
+        !peer.name.is_empty()
+            && peer.misses.is_empty()
+            && peer.sees_by_tls.len() + peer.sees_without_tls.len() + 1 >= named
+    };
+    let whole = list.peers.iter().filter(sees_all).count();
+    format!("{app}: {whole} of {all} see all others that run\n\n{}\n\n{}", table.text(), apart.join("\n"))
+}
+
+fn names(names: &[String]) -> String {
+    if names.len() > NAMED { human::count(names.len(), "node") } else { names.join(", ") }
+}

@@ -1,0 +1,125 @@
+//! `[distribution]`: how the VMs of an app reach each other.
+
+use super::check::Unfit;
+use super::parse::check_text;
+use super::{AppSpec, DriverKind};
+use crate::toml_reader::Section;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// Tells `relupd launch` the mode. As a variable it is part of a pair, and comes back with it.
+pub const MODE_VARIABLE: &str = "RELUPD_DISTRIBUTION";
+
+const DAY: Duration = Duration::from_hours(24);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Distribution {
+    /// A setting. The rest counts as soon as it is applied.
+    pub mode: DistributionMode,
+    /// Of a node, with node variables.
+    pub name: Option<String>,
+    /// The next one is reserved, too. `None`: the cluster chooses.
+    pub port: Option<u16>,
+    pub certificate_lifetime: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DistributionMode {
+    /// As the release and its environment say.
+    Release,
+    /// `Release` and `Tls` side by side, on the way from the one to the other.
+    Both,
+    Tls,
+    Off,
+}
+
+const MODES: [(&str, DistributionMode); 4] = [
+    ("release", DistributionMode::Release),
+    ("both", DistributionMode::Both),
+    ("tls", DistributionMode::Tls),
+    ("off", DistributionMode::Off),
+];
+
+impl DistributionMode {
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        MODES[self as usize].0
+    }
+
+    #[must_use]
+    pub fn of_word(word: &str) -> Option<Self> {
+        MODES.into_iter().find(|(known, _)| *known == word).map(|(_, mode)| mode)
+    }
+
+    #[must_use]
+    pub const fn has_tls(self) -> bool {
+        matches!(self, Self::Both | Self::Tls)
+    }
+
+    /// Whether nothing of the release's own distribution is left.
+    #[must_use]
+    pub const fn is_closed(self) -> bool {
+        matches!(self, Self::Tls | Self::Off)
+    }
+}
+
+impl Default for Distribution {
+    fn default() -> Self {
+        Self { mode: DistributionMode::Release, name: None, port: None, certificate_lifetime: 30 * DAY }
+    }
+}
+
+impl Distribution {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl AppSpec {
+    /// The name that the spec gives its nodes, here or in the ways of OTP and mix.
+    pub(crate) fn node_name(&self) -> Option<&str> {
+        let flags = ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"]
+            .into_iter()
+            .filter_map(|name| self.environment.get(name));
+        let mut words = flags.flat_map(|flags| flags.split_whitespace());
+        let flagged = words.find(|word| ["-name", "-sname"].contains(word)).and_then(|_| words.next());
+        let flagged = flagged.map(|name| name.trim_matches(['"', '\'']));
+        self.distribution
+            .name
+            .as_deref()
+            .or(flagged)
+            .or(self.environment.get("RELEASE_NODE").map(String::as_str))
+    }
+}
+
+/// `NAME` or `NAME@HOST`, short enough for an atom with relupd's suffixes.
+pub(crate) fn is_node_name(text: &str) -> bool {
+    let is_of = |part: &str, signs: &str| {
+        !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || signs.contains(c))
+    };
+    let (name, host) = text.split_once('@').unwrap_or((text, "host"));
+    text.len() <= 240 && !text.starts_with('-') && is_of(name, "-_") && is_of(host, "-_.:")
+}
+
+pub(super) fn distribution(root: &mut Section<'_, '_>, driver: Option<&DriverKind>) -> Distribution {
+    let (mut section, default) = (root.section("distribution"), Distribution::default());
+    let mode = section.choice("mode", &MODES, default.mode);
+    if mode != default.mode && matches!(driver, Some(DriverKind::Restart { .. })) {
+        section
+            .reject("mode", "needs `driver = \"erlang\"`: relupd does not start the VM of another program");
+    }
+    let name = section.string("name");
+    if let Some(name) = &name {
+        check_text(&section, "name", name, |text| {
+            is_node_name(text).then_some(()).ok_or_else(|| Unfit::NodeName(name.clone()))
+        });
+    }
+    let port = section.has("port").then_some(section.integer("port", 1024..=u16::MAX - 1, 1024));
+    // The leader looks every ten seconds whether half of it is over.
+    let allowed = Duration::from_secs(30)..=365 * DAY;
+    let certificate_lifetime =
+        section.duration("certificate_lifetime", allowed, default.certificate_lifetime);
+    section.finish();
+    Distribution { mode, name, port, certificate_lifetime }
+}

@@ -1,0 +1,85 @@
+//! Keeps the roster of an app's Erlang cluster on this host as the state has it.
+
+use super::local_settings::NodeSettings;
+use crate::driver::ReleaseDriver;
+use crate::driver::erlang::roster::{AppRoster, RosterEntry};
+use crate::identity::seat_number;
+use relupd_core::chain;
+use relupd_core::ids::AppName;
+use relupd_core::state::ClusterState;
+use std::error::Error;
+use std::sync::Weak;
+use std::time::Duration;
+
+/// Somebody may have deleted the file.
+const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Also the least time between two rosters: a rollout changes the state many times a second.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Runs for as long as the app is open. A node that has lost its seat keeps its last roster, and nobody lets it in.
+pub(super) async fn keep_roster(node: NodeSettings, app: AppName, driver: Weak<dyn ReleaseDriver>) {
+    let (mut states, mut written, mut logged) = (node.cluster.states(), None, None);
+    loop {
+        let roster = roster_of(&node, &states.borrow_and_update().clone(), &app);
+        if let Some(roster) = roster.filter(|roster| Some(roster) != written.as_ref()) {
+            let failure = write(&node, &roster, &driver).await.err().map(|error| chain(&*error));
+            if failure.is_some() && failure != logged {
+                tracing::warn!(%app, error = failure, "cannot tell the app's VM about its peers; trying again");
+            }
+            (written, logged) = (failure.is_none().then_some(roster), failure);
+        }
+        let pause = if logged.is_some() { 10 * PAUSE } else { LOOK_INTERVAL };
+        match tokio::time::timeout(pause, states.changed()).await {
+            Ok(Ok(())) if written.is_some() => tokio::time::sleep(PAUSE).await,
+            Ok(Ok(())) => {}
+            Ok(Err(_)) => return,
+            Err(_) => written = None,
+        }
+    }
+}
+
+async fn write(
+    node: &NodeSettings,
+    roster: &AppRoster,
+    driver: &Weak<dyn ReleaseDriver>,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let secrets = node.secrets.open_pass(&roster.pass)?;
+    if let Some(erlang) = driver.upgrade().as_deref().and_then(ReleaseDriver::erlang) {
+        erlang.keep_roster(roster.encode(secrets.key(), &secrets.cookie())).await?;
+    }
+    Ok(())
+}
+
+fn roster_of(node: &NodeSettings, state: &ClusterState, app: &AppName) -> Option<AppRoster> {
+    let me = node.cluster.me();
+    let app = state.apps.get(app).filter(|app| !app.ends_on(me) && !state.leaves_root_alone(app, me))?;
+    let cluster = app.cluster.as_ref()?;
+    let (_, _, own) = state.seated(app).find(|(node, ..)| *node == me)?;
+    let peers = state.seated(app).flat_map(|(node, address, seat)| {
+        let first = RosterEntry {
+            name: seat.name.clone(),
+            address,
+            port: cluster.port,
+            seat: seat_number(node),
+            is_expected: true,
+        };
+        [
+            RosterEntry {
+                name: seat.second_name(),
+                port: cluster.port + 1,
+                is_expected: false,
+                ..first.clone()
+            },
+            first,
+        ]
+    });
+    Some(AppRoster {
+        name: own.name.clone(),
+        // After a move the state has the new address only once there is a quorum again.
+        address: node.node.listen.ip(),
+        authority: cluster.authority.clone(),
+        pass: own.pass.clone()?,
+        peers: peers.collect(),
+    })
+}

@@ -1,0 +1,74 @@
+//! `P16` and `P17`: who can reach the VM, and under which name.
+
+use super::WHAT;
+use crate::audit::{CLOSE_DISTRIBUTION, Opening, open_epmd};
+use crate::driver::checks::{self, check, failed};
+use crate::driver::erlang::roster::OwnSeat;
+use crate::driver::erlang::{ErlangDriver, start};
+use crate::driver::files::blocking;
+use crate::driver::{Check, CheckResult, DriverError, Transition};
+use relupd_core::chain;
+
+impl ErlangDriver {
+    /// Judges the VM that runs, and what the files of the target say about the next one.
+    pub(super) async fn exposure_checks(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
+        let (layout, to, environment) =
+            (self.layout.clone(), transition.to.clone(), self.settings.environment.clone());
+        let from = transition.from.clone();
+        let (opened, opens, seat) = blocking(WHAT, move || {
+            let opens = |version| start::opens_distribution(&layout, version, &environment);
+            Ok((from.as_ref().is_some_and(opens), opens(&to), OwnSeat::read(&layout.roster()).ok()))
+        })
+        .await?;
+        let unknown = |why: &str| CheckResult::Warning { reason: format!("not known: {why}") };
+        let (closed, private) = match self.app_vm().facts().await {
+            Ok(Some(facts)) => {
+                let mut open = facts.open_distribution();
+                let uses_epmd =
+                    facts.distribution.as_ref().map_or(facts.process.is_named, |told| !told.plain.is_empty());
+                open.extend(open_epmd(&facts.process.epmd).filter(|_| uses_epmd));
+                let untold =
+                    facts.distribution.as_ref().err().filter(|_| open.is_empty() && facts.process.is_named);
+                (
+                    untold.map_or_else(|| result_of(&open), |why| unknown(why)),
+                    Some(result_of(&facts.open_files())),
+                )
+            }
+            Ok(None) => (CheckResult::Passed, None),
+            Err(error) => (unknown(&chain(&error)), None),
+        };
+        let closed = match closed {
+            // If a closed VM runs from files that say the same, the host's own variables overrule them.
+            CheckResult::Passed if opens && (private.is_none() || !opened || seat.is_some()) => failed(
+                format!("{} starts distribution on all addresses, without TLS", transition.to),
+                CLOSE_DISTRIBUTION,
+            ),
+            result => result,
+        };
+        let private = private.map(|result| check(checks::PRIVATE, result));
+        Ok([check(Check::CLOSED, closed)]
+            .into_iter()
+            .chain(private)
+            .chain(self.check_kept_name(seat).await?)
+            .collect())
+    }
+
+    /// Mnesia's files belong to a node's name.
+    async fn check_kept_name(&self, seat: Option<OwnSeat>) -> Result<Option<Check>, DriverError> {
+        let Some(OwnSeat { name: next, .. }) = seat else { return Ok(None) };
+        let vm = self.app_vm();
+        let name = match vm.connections().await {
+            Ok(connections) => connections.name,
+            Err(_) => vm.argument(&["-name", "-sname"]).await?,
+        };
+        Ok(name.filter(|name| *name != next).map(|name| {
+            let reason = format!("{name} becomes {next}; if Mnesia or other nodes rely on the name, set `name` in [distribution] first");
+            check(Check::KEEPS_NAME, CheckResult::Warning { reason })
+        }))
+    }
+}
+
+fn result_of(open: &[Opening]) -> CheckResult {
+    let texts: Vec<&str> = open.iter().map(|opening| opening.text.as_str()).collect();
+    open.first().map_or(CheckResult::Passed, |first| failed(texts.join("; "), &first.remedy))
+}

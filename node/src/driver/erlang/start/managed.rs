@@ -1,0 +1,132 @@
+//! Distribution as `[distribution]` in the spec says, in place of the release's own.
+
+use super::arguments::{VmArguments, of_variable};
+use super::modules::LinkCode;
+use crate::driver::erlang::roster::OwnSeat;
+use crate::driver::launch::{LaunchError, io_error};
+use relupd_core::spec::{DistributionMode, MODE_VARIABLE};
+use std::env;
+use std::ffi::OsString;
+use std::path::Path;
+use std::process::Command;
+
+/// Means nothing to OTP. It tells a daemon that its host has moved since the VM started.
+pub(in crate::driver::erlang) const ADDRESS_FLAG: &str = "-relupd_address";
+
+/// `erlexec` puts the first before the arguments, and the others behind them.
+pub(super) const FLAG_VARIABLES: [&str; 3] = ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"];
+
+const REPLACED: [&str; 8] = [
+    "-name",
+    "-sname",
+    "-proto_dist",
+    "-epmd_module",
+    "-no_epmd",
+    "-dist_listen",
+    "-ssl_dist_opt",
+    "-ssl_dist_optfile",
+];
+
+/// They stay for as long as the release's own distribution does.
+const OF_PLAIN: [&str; 4] = ["-setcookie", "-nocookie", "-start_epmd", "-erl_epmd_port"];
+
+pub(super) fn mode() -> DistributionMode {
+    let mode = env::var(MODE_VARIABLE).ok().and_then(|word| DistributionMode::of_word(&word));
+    mode.unwrap_or(DistributionMode::Release)
+}
+
+/// Start scripts run VMs on the way, to learn the host's name for example. The epmd of one would stay for good.
+pub(super) fn for_helpers() -> &'static [&'static str] {
+    if mode().is_closed() { &["-start_epmd", "false", "-dist_listen", "false"] } else { &[] }
+}
+
+/// Returns the arguments for the VM that `command` starts.
+pub(super) fn take_over(
+    given: VmArguments,
+    command: &mut Command,
+    roster: &Path,
+    modules: &mut LinkCode,
+) -> Result<VmArguments, LaunchError> {
+    let mode = mode();
+    if mode == DistributionMode::Release {
+        return Ok(given);
+    }
+    let mut all = with_variables(given, command)?;
+    let seat = mode.has_tls().then(|| OwnSeat::read(roster)).transpose();
+    let seat = seat.map_err(|source| io_error("read", roster, source))?;
+    let plain =
+        format!("{}_dist", all.value("-proto_dist").map_or("inet_tcp".into(), |own| own.to_string_lossy()));
+    replace(&mut all, mode, seat.as_ref());
+    if let Some(seat) = seat {
+        let options = modules.tls_options(roster, (!mode.is_closed()).then_some(&plain));
+        all.set(
+            "-ssl_dist_optfile",
+            &options.map_err(|source| io_error("prepare TLS with", roster, source))?,
+        );
+        command.env("RELEASE_NODE", seat.name);
+    }
+    Ok(all)
+}
+
+/// Moves what `erlexec` would add by itself to where it can be changed.
+fn with_variables(given: VmArguments, command: &mut Command) -> Result<VmArguments, LaunchError> {
+    let mut read = |path: &Path| std::fs::read(path).map_err(|source| io_error("read", path, source));
+    let [before, after, last] = FLAG_VARIABLES.map(|name| {
+        command.env_remove(name);
+        of_variable(env::var_os(name))
+    });
+    let mut all = VmArguments::default();
+    for part in [before, given.into_vec(), after, last] {
+        let VmArguments { flags, extra } = VmArguments::expand(part, &mut read)?;
+        all.flags.extend(flags);
+        all.extra.extend(extra);
+    }
+    Ok(all)
+}
+
+/// PURE.
+fn replace(all: &mut VmArguments, mode: DistributionMode, seat: Option<&OwnSeat>) {
+    REPLACED.iter().chain(OF_PLAIN.iter().filter(|_| mode.is_closed())).for_each(|flag| all.remove_all(flag));
+    let mut add = |words: &[&str]| all.flags.extend(words.iter().map(OsString::from));
+    if mode.is_closed() {
+        add(&["-start_epmd", "false", "-nocookie"]);
+    }
+    // Without a protocol not even the app itself can start distribution.
+    let Some(OwnSeat { name, address }) = seat else { return add(&["-proto_dist", "none"]) };
+    add(&[if name.contains(['.', ':']) { "-name" } else { "-sname" }, name]);
+    add(&["-epmd_module", "relupd_cluster", ADDRESS_FLAG, &address.to_string()]);
+    add(&["-proto_dist", if address.is_ipv6() { "inet6_tls" } else { "inet_tls" }]);
+    if !mode.is_closed() {
+        // OTP asks the last protocol first.
+        add(&["relupd_plain"]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_mode_both_keeps_a_cookie_and_every_mode_keeps_other_flags() {
+        let replaced = |mode, name: &str, address: &str| {
+            let flags = of_variable(Some(
+                "-sname old -setcookie a@b x +S 2 -proto_dist inet6_tcp -setcookie y".into(),
+            ));
+            let mut all = VmArguments { flags, extra: Vec::new() };
+            let seat = address.parse().ok().map(|address| OwnSeat { name: name.to_owned(), address });
+            replace(&mut all, mode, seat.as_ref());
+            all.flags.join(" ".as_ref()).into_string().unwrap()
+        };
+        assert_eq!(
+            replaced(DistributionMode::Off, "", ""),
+            "+S 2 -start_epmd false -nocookie -proto_dist none"
+        );
+        let tls = replaced(DistributionMode::Tls, "shop@fd00::1", "fd00::1");
+        assert!(
+            tls.contains("-name shop@fd00::1") && tls.ends_with("inet6_tls") && !tls.contains("setcookie"),
+            "{tls}"
+        );
+        let both = replaced(DistributionMode::Both, "shop@web", "10.0.0.1");
+        assert!(both.starts_with("-setcookie a@b x +S 2 -setcookie y -sname shop@web"), "{both}");
+    }
+}

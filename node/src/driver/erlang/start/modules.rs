@@ -1,0 +1,86 @@
+//! The modules that relupd brings into each VM, and the expressions that load them.
+
+use rustix::fs::{MemfdFlags, SealFlags};
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::path::Path;
+
+/// Compiled from the sources beside them.
+const MODULES: [(&str, &[u8]); 6] = [
+    ("relupd_cluster", include_bytes!("../vm/relupd_cluster.beam")),
+    ("relupd_plain_dist", include_bytes!("../vm/relupd_plain_dist.beam")),
+    ("relupd_exposure", include_bytes!("../vm/relupd_exposure.beam")),
+    ("relupd_processes", include_bytes!("../vm/relupd_processes.beam")),
+    ("relupd_meter", include_bytes!("../vm/relupd_meter.beam")),
+    ("relupd_link", include_bytes!("../vm/relupd_link.beam")),
+];
+
+/// The link's modules, which connect the VM to the daemon. The VM inherits the open files and keeps them, because
+/// `init:restart` evaluates its command line again.
+pub(super) struct LinkCode {
+    modules: Vec<(&'static str, File)>,
+    tls_options: Option<File>,
+}
+
+impl LinkCode {
+    pub(super) fn prepare() -> io::Result<Self> {
+        let modules = MODULES.iter().map(|(name, code)| Ok((*name, sealed(name, code)?)));
+        Ok(Self { modules: modules.collect::<io::Result<_>>()?, tls_options: None })
+    }
+
+    /// The flags stand on the command line, not in ERL_FLAGS, so that VMs that the app starts do not inherit them.
+    /// They must come before any other `-eval`: Elixir's own does not return.
+    pub(super) fn arguments(&self, socket: &Path) -> [String; 2] {
+        ["-eval".to_owned(), link_expression(&self.modules, socket)]
+    }
+
+    /// The path of a `-ssl_dist_optfile`. OTP evaluates it right before distribution starts, long before any `-eval`, so it
+    /// loads the modules, too. `plain` is the module of the release's own distribution, if that stays.
+    pub(super) fn tls_options(&mut self, roster: &Path, plain: Option<&str>) -> io::Result<String> {
+        let (roster, plain) = (erlang_string(&roster.to_string_lossy()), plain.unwrap_or("none"));
+        let text = format!(
+            "%% coding: latin-1\nbegin {},relupd_cluster:boot(<<{roster}>>,'{plain}') end.\n",
+            loading(&self.modules)
+        );
+        Ok(path_of(self.tls_options.insert(sealed("relupd_tls_options", text.as_bytes())?)))
+    }
+}
+
+/// A module in a sealed memory file, which nobody can change. So there is nothing to install or clean up, and nothing
+/// to write for the app's user.
+fn sealed(name: &str, code: &[u8]) -> io::Result<File> {
+    let descriptor = rustix::fs::memfd_create(name, MemfdFlags::ALLOW_SEALING)?;
+    let mut file = File::from(descriptor);
+    file.write_all(code)?;
+    rustix::fs::fcntl_add_seals(
+        &file,
+        SealFlags::WRITE | SealFlags::GROW | SealFlags::SHRINK | SealFlags::SEAL,
+    )?;
+    Ok(file)
+}
+
+/// The expression that starts the link. If it fails, the app boots nevertheless.
+fn link_expression(modules: &[(&str, File)], socket: &Path) -> String {
+    let (loading, socket) = (loading(modules), erlang_string(&socket.to_string_lossy()));
+    format!(
+        "try {loading},ok=relupd_link:start({socket}) catch C:R -> logger:error(\"relupd cannot reach this VM: ~p\",[{{C,R}}]) end."
+    )
+}
+
+fn loading(modules: &[(&str, File)]) -> String {
+    let module = |(name, file): &(&str, File)| format!("{{{name},\"{}\"}}", path_of(file));
+    let modules = modules.iter().map(module).collect::<Vec<_>>().join(",");
+    format!(
+        "[begin {{ok,B}}=prim_file:read_file(F),{{module,M}}=code:load_binary(M,atom_to_list(M)++\".beam\",B) end\
+         ||{{M,F}}<-[{modules}],not erlang:module_loaded(M)]"
+    )
+}
+
+fn path_of(file: &File) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+fn erlang_string(text: &str) -> String {
+    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+}

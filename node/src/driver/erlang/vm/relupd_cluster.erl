@@ -1,0 +1,205 @@
+%% The app's own Erlang cluster, in each of its VMs. This module stands in for epmd (erl_epmd(3)), gives TLS distribution its
+%% certificates, and keeps the nodes connected.
+%%
+%% All that it knows comes from the roster, a file that the daemon replaces. So it works while no daemon runs.
+%%
+%% The process is a child of the kernel's net_sup, and its end would be the VM's: nothing in its loop may fail.
+-module(relupd_cluster).
+
+-export([boot/2, roster/0, verify/3, any_host/2, connections/0]).
+-export([start_link/0, init/0, register_node/2, register_node/3, listen_port_please/2, address_please/3,
+         port_please/2, port_please/3, names/0, names/1]).
+
+-define(TICK_MS, 250).
+%% A node that does not answer is dialled after 1, 2, 4 ticks and so on. One that comes back dials by itself.
+-define(LONGEST_PAUSE_TICKS, 8).
+-define(HOSTS_FILE, ".hosts.erlang").
+-define(HOSTS_ARE_OURS, "%% Written by relupd.\n").
+%% Of the distribution protocol, since OTP 23.
+-define(VERSION, 6).
+
+%% Evaluated as the VM's -ssl_dist_optfile, before distribution starts. Plain is the release's own protocol in the mode
+%% `both`, else none.
+boot(Path, Plain) ->
+    Roster = #{address := Address} = read(Path),
+    persistent_term:put(?MODULE, #{path => Path, roster => Roster}),
+    %% The process of each TLS connection, and the seat of the certificate that it has accepted.
+    ?MODULE = ets:new(?MODULE, [named_table, public]),
+    relupd_plain_dist:prepare(Plain),
+    ok = application:set_env(kernel, inet_dist_use_interface, Address),
+    options(Roster).
+
+read(Path) ->
+    {ok, Bytes} = prim_file:read_file(Path),
+    binary_to_term(Bytes).
+
+roster() ->
+    maps:get(roster, persistent_term:get(?MODULE)).
+
+%% ---- TLS
+
+options(#{authority := Authority, certificate := Certificate, key := Key}) ->
+    Both = [{cacerts, [Authority]}, {cert, Certificate}, {key, {'PrivateKeyInfo', Key}}, {versions, ['tlsv1.3']},
+            {verify, verify_peer}, {verify_fun, {fun ?MODULE:verify/3, []}}, {log_level, warning}],
+    [{server, [{fail_if_no_peer_cert, true} | Both]},
+     {client, [{customize_hostname_check, [{match_fun, fun ?MODULE:any_host/2}]} | Both]}].
+
+%% A node's name is no host's name. Its certificate is bound to its seat instead.
+any_host(_Wanted, _Presented) ->
+    true.
+
+%% The serial number ends in the seat, so a certificate is revoked as soon as its host has left the roster.
+verify(_Certificate, {bad_cert, _} = Reason, _State) ->
+    {fail, Reason};
+verify(_Certificate, {extension, _}, State) ->
+    {unknown, State};
+verify(_Certificate, valid, State) ->
+    {valid, State};
+verify({'OTPCertificate', Signed, _Algorithm, _Signature}, valid_peer, State) ->
+    Seat = element(3, Signed) band (1 bsl 64 - 1),
+    case [Node || {Node, #{seat := Own}} <- maps:to_list(maps:get(peers, roster())), Own =:= Seat] of
+        [] -> {fail, {bad_cert, {revoked, cessationOfOperation}}};
+        Nodes -> ets:insert(?MODULE, {self(), Seat}), relupd_plain_dist:meets_by_tls(Nodes), {valid, State}
+    end.
+
+%% ---- in place of epmd
+
+start_link() ->
+    {ok, proc_lib:spawn_link(?MODULE, init, [])}.
+
+register_node(Name, Port) ->
+    register_node(Name, Port, inet_tcp).
+
+register_node(Name, Port, Driver) ->
+    case relupd_plain_dist:is_opening() of
+        true -> erl_epmd:register_node(Name, Port, Driver);
+        %% net_kernel draws the creation.
+        false -> {ok, -1}
+    end.
+
+listen_port_please(Name, Host) ->
+    case relupd_plain_dist:is_opening() of
+        true -> erl_epmd:listen_port_please(Name, Host);
+        false -> {ok, maps:get(port, maps:get(node_name(Name, Host), maps:get(peers, roster())))}
+    end.
+
+address_please(Name, Host, Family) ->
+    Node = node_name(Name, Host),
+    case {relupd_plain_dist:is_chosen(Node), roster()} of
+        {true, _} -> erl_epmd:address_please(Name, Host, Family);
+        {false, #{peers := #{Node := #{address := Address, port := Port}}}} -> {ok, Address, Port, ?VERSION};
+        {false, _} -> {error, nxdomain}
+    end.
+
+%% Asked only about the nodes that address_please/3 has no port for.
+port_please(Name, Host) -> erl_epmd:port_please(Name, Host).
+port_please(Name, Host, Timeout) -> erl_epmd:port_please(Name, Host, Timeout).
+
+names() ->
+    names(host(node())).
+
+%% For net_adm:world/0 and libcluster.
+names(Host) when is_atom(Host) ->
+    names(atom_to_list(Host));
+names(Host) ->
+    {ok, [{hd(string:split(atom_to_list(Node), "@")), Port}
+          || {Node, #{port := Port, address := Address}} <- expected(), Host =:= host(Node) orelse Host =:= Address]}.
+
+node_name(Name, Host) ->
+    list_to_atom(lists:concat([Name, "@", Host])).
+
+host(Node) ->
+    lists:last(string:split(atom_to_list(Node), "@")).
+
+%% Without the names that are only reserved.
+expected() ->
+    [Peer || {_Node, #{is_expected := true}} = Peer <- maps:to_list(maps:get(peers, roster()))].
+
+%% ---- staying connected
+
+init() ->
+    process_flag(priority, high),
+    %% Applications wait for the kernel, and the kernel loads crypto's native code last.
+    await(fun erlang:is_alive/0),
+    true = relupd_plain_dist:is_on() orelse erlang:set_cookie(node(), maps:get(cookie, roster())),
+    _ = (catch write_hosts()),
+    await(fun() -> lists:keymember(kernel, 1, application:which_applications(infinity)) end),
+    loop(none, #{}).
+
+await(Condition) ->
+    Condition() orelse receive after 1 -> await(Condition) end.
+
+loop(Stamp, Missing) ->
+    {Now, Still} = try Followed = follow(Stamp), expel(), {Followed, dial(Missing)} catch _:_ -> {Stamp, Missing} end,
+    receive _Stray -> ok after ?TICK_MS -> ok end,
+    loop(Now, Still).
+
+%% A roster that cannot be read leaves the last one in force.
+follow(Stamp) ->
+    Known = #{path := Path, roster := Before} = persistent_term:get(?MODULE),
+    try
+        {ok, Info} = prim_file:read_file_info(Path, [{time, posix}]),
+        Now = {element(2, Info), element(6, Info), element(12, Info)},
+        %% Size, time and inode can be the same for two writes within a second.
+        case Now =:= Stamp andalso element(6, Info) < os:system_time(second) - 1 orelse read(Path) of
+            true -> ok;
+            Before -> ok;
+            Roster -> take(Known#{roster := Roster}, Before)
+        end,
+        Now
+    catch
+        _:_ -> Stamp
+    end.
+
+take(Known = #{roster := Roster = #{peers := Peers}}, #{peers := Before}) ->
+    %% OTP reads this table for each connection, and only its owner may write it.
+    Renew = fun(State) -> ets:insert(ssl_dist_opts, options(Roster)), State end,
+    _ = sys:replace_state(ets:info(ssl_dist_opts, owner), Renew),
+    persistent_term:put(?MODULE, Known),
+    Where = fun(Node, In) -> maps:with([seat, address], maps:get(Node, In, #{})) end,
+    [erlang:disconnect_node(Node)
+     || Node <- nodes(connected), is_map_key(Node, Before), Where(Node, Before) =/= Where(Node, Peers)],
+    write_hosts().
+
+%% By certificate, because a node may give any name. At each tick, because a handshake may outlast its seat.
+expel() ->
+    Seats = maps:from_keys([Seat || #{seat := Seat} <- maps:values(maps:get(peers, roster()))], taken),
+    [begin exit(Connection, kill), ets:delete(?MODULE, Connection) end
+     || {Connection, Seat} <- ets:tab2list(?MODULE), not (is_map_key(Seat, Seats) andalso is_process_alive(Connection))].
+
+dial(Missing) ->
+    IsStopping = element(1, init:get_status()) =:= stopping,
+    Nodes = [Node || not IsStopping, {Node, _} <- expected()] -- nodes([this, connected]),
+    maps:from_list([{Node, dial(Node, maps:get(Node, Missing, {0, 1}))} || Node <- Nodes]).
+
+dial(Node, {0, Pause}) ->
+    spawn(net_kernel, connect_node, [Node]),
+    {Pause - 1, min(2 * Pause, ?LONGEST_PAUSE_TICKS)};
+dial(_Node, {Left, Pause}) ->
+    {Left - 1, Pause}.
+
+%% A file of the app's own stays as it is.
+write_hosts() ->
+    Hosts = lists:usort([["'", host(Node), "'.\n"] || {Node, _} <- expected()]),
+    Write = fun() ->
+        ok = prim_file:write_file(?HOSTS_FILE ".new", [?HOSTS_ARE_OURS | Hosts]),
+        prim_file:rename(?HOSTS_FILE ".new", ?HOSTS_FILE)
+    end,
+    case prim_file:read_file(?HOSTS_FILE) of
+        {ok, Text} when Text =/= <<>> -> lists:prefix(?HOSTS_ARE_OURS, binary_to_list(Text)) andalso Write();
+        _NoneOrCutOff -> Write()
+    end.
+
+%% ---- for the daemon, in every mode
+
+%% This node, whom it is connected to and by which protocol, and the end of the certificate that it shows.
+connections() ->
+    Protocol = fun(Node) ->
+        case net_kernel:node_info(Node, address) of
+            {ok, {net_address, _Address, _Host, Name, _Family}} -> [{Node, Name}];
+            _GoneMeanwhile -> []
+        end
+    end,
+    #{node => node(),
+      peers => lists:flatmap(Protocol, lists:sort(nodes(connected))),
+      until => try maps:get(until, roster()) catch error:badarg -> none end}.
