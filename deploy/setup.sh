@@ -22,6 +22,7 @@ command -v rebar3 >/dev/null 2>&1 ||
 need mix elixir
 need sqlite3 sqlite3
 [ "${1:-}" = demo ] || need faketime faketime
+[ "${1:-}" = demo ] || need tmux tmux
 if [ -n "$missing" ]; then
     command -v apt-get >/dev/null 2>&1 || {
         echo "these Debian packages are missing, and there is no apt-get here:$missing" >&2

@@ -2,6 +2,7 @@
 //! TLS and fsync. Times are taken where things happen: from the daemons' logs, or right before this program
 //! kills something.
 
+mod console;
 mod costs;
 mod cuts;
 mod decisions;
@@ -16,7 +17,7 @@ use jiff::Timestamp;
 use std::path::PathBuf;
 
 /// In the order in which they are measured.
-pub const FIGURES: [&str; 26] = [
+pub const FIGURES: [&str; 28] = [
     costs::RSS,
     costs::CPU,
     decisions::OVERHEAD,
@@ -43,6 +44,8 @@ pub const FIGURES: [&str; 26] = [
     costs::FIRST,
     costs::PLACE,
     costs::DISK,
+    console::PROMPT,
+    console::RPC,
 ];
 
 #[derive(Debug)]
@@ -73,11 +76,14 @@ impl Benchmarks {
         if self.wants(&FIGURES[13..19]) {
             failed.extend(cuts::measure(self, report).await.err());
         }
-        if self.wants(&FIGURES[23..]) {
+        if self.wants(&FIGURES[23..26]) {
             failed.extend(costs::measure_large_release(self, report).await.err());
         }
         if self.wants(&FIGURES[19..23]) {
             failed.extend(ordinary::measure(self, report).await.err());
+        }
+        if self.wants(&[console::PROMPT, console::RPC]) {
+            failed.extend(console::measure(self, report).await.err());
         }
         failed
     }

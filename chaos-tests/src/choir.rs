@@ -1,6 +1,7 @@
 //! Drives the sample apps `choir` and `radio`, and judges their Erlang cluster by what their nodes hear of each other.
 
 use crate::artifacts::CHOIR_SOURCES;
+use crate::cluster::LocalCluster;
 use crate::ctl::Ctl;
 use crate::{http, wait};
 use anyhow::{Context as _, ensure};
@@ -41,6 +42,25 @@ pub struct Choir {
 }
 
 impl Choir {
+    /// `environment`: more lines of `[environment]`.
+    pub fn on(cluster: &LocalCluster, app: &'static str, environment: &str) -> anyhow::Result<Self> {
+        let directory = cluster.directory().to_owned();
+        let root = format!("{}/{{{{node.id}}}}/{app}", directory.display());
+        Ok(Self {
+            app,
+            ctl: cluster.ctl(0),
+            nodes: cluster
+                .apps_at(cluster.another_app_port()?)
+                .into_iter()
+                .map(|(_, address)| address)
+                .collect(),
+            head: format!(
+                "root = \"{root}\"\n[environment]\nLANG = \"C.UTF-8\"\nLISTEN_IP = \"{{{{node.address}}}}\"\n{environment}"
+            ),
+            directory,
+        })
+    }
+
     /// Pushes 1.0.0 and 1.1.0, and applies a spec with these lines of `[distribution]`.
     pub async fn prepare(&self, archives: &Path, distribution: &str) -> anyhow::Result<()> {
         let file = |name: String| archives.join(name).to_string_lossy().into_owned();

@@ -2,6 +2,7 @@
 //! Everything lives in namespaces that end with the program, however it ends. Needs root.
 
 pub mod ansible;
+pub mod audit;
 pub mod cells;
 pub mod chaos;
 pub mod checks;

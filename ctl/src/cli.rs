@@ -18,7 +18,7 @@ Exit codes:
   0  done
   1  an error, or the rollout was refused: no node has changed
   2  wrong usage
-  3  the rollout, or the upgrade of relupd, was held or reverted
+  3  the rollout, or the upgrade of relupd, was held or reverted; or an audit found something open
   4  the rollout, or a host, needs an operator
   5  relupctl stopped waiting and the rollout goes on, or not every host is upgraded yet";
 
@@ -140,6 +140,15 @@ pub(crate) enum Command {
     /// Use it to find out who did what, and when. Each node keeps some 10,000 steps of rollouts, and as many other events.
     #[command(after_long_help = "Example:\n  relupctl events --follow")]
     Events(status::EventsArgs),
+    /// Show what listens on the hosts, and what is open to strangers
+    ///
+    /// Use it before an app goes live, and regularly afterwards. It asks the kernels and the VMs, changes nothing, and exits
+    /// with 3 if something is open.
+    #[command(after_long_help = "Example:\n  relupctl audit shop")]
+    Audit {
+        /// Name of the app [default: all]
+        app: Option<String>,
+    },
     /// Print completions for a shell
     ///
     /// The Debian package has installed them already.
@@ -176,6 +185,7 @@ impl Command {
             // The cluster's state has to arrive, too.
             Self::Cluster(cluster::Command::Join { .. }) => Some(Duration::from_secs(120)),
             Self::Status
+            | Self::Audit { .. }
             | Self::Cluster(_)
             | Self::Operator(_)
             | Self::Node(_)

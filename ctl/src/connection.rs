@@ -305,6 +305,8 @@ clients! {
     rollouts: rollout_service_client::RolloutServiceClient,
     quarantines: quarantine_service_client::QuarantineServiceClient,
     events: event_service_client::EventServiceClient,
+    consoles: console_service_client::ConsoleServiceClient,
+    audits: audit_service_client::AuditServiceClient,
 }
 
 /// The answer itself, or the daemon's error.

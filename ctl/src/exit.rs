@@ -15,6 +15,10 @@ pub(crate) enum Exit {
     Refused,
     /// The rollout, or the upgrade of relupd, was held or reverted.
     Halted,
+    /// An audit has found something open.
+    Open,
+    /// Some node has failed, or has not answered. The output says which.
+    Incomplete,
     NeedsOperator,
     /// relupctl stopped waiting, and the rollout goes on; or not every host is upgraded yet.
     GoesOn,
@@ -40,8 +44,8 @@ impl Exit {
     const fn code(self) -> u8 {
         match self {
             Self::Done => 0,
-            Self::Refused => 1,
-            Self::Halted => 3,
+            Self::Refused | Self::Incomplete => 1,
+            Self::Halted | Self::Open => 3,
             Self::NeedsOperator => 4,
             Self::GoesOn => 5,
         }

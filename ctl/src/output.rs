@@ -113,3 +113,22 @@ pub(crate) fn fields(fields: &[(&str, String)]) -> String {
     let lines: Vec<String> = fields.iter().map(|(name, value)| format!("{name:<width$}  {value}")).collect();
     lines.join("\n")
 }
+
+/// As [`printable`], for what a shell prints: tabs and colours stay.
+pub(crate) fn with_colours(text: &str) -> String {
+    let is_colour = |rest: &str| {
+        rest.strip_prefix("\x1b[").is_some_and(|rest| {
+            rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';').starts_with('m')
+        })
+    };
+    let mut shown = String::with_capacity(text.len());
+    for (at, c) in text.char_indices() {
+        let rest = &text[at..];
+        if !c.is_control() || matches!(c, '\n' | '\t') || rest.starts_with("\r\n") || is_colour(rest) {
+            shown.push(c);
+        } else {
+            shown.extend(c.escape_debug());
+        }
+    }
+    shown
+}

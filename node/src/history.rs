@@ -1,9 +1,10 @@
-//! Events, for longer than the replicated state keeps them. Each node writes down what it sees. Steps of rollouts and mishaps of
-//! apps have files of their own, so that they push out nobody who joined, left or changed a spec.
+//! Events, for longer than the replicated state keeps them. Each node writes down what it sees. Steps of rollouts, mishaps of
+//! apps and visits to VMs have files of their own, so that they push out nobody who joined, left or changed a spec.
 
 use crate::durable::blocking;
 use relupd_core::format::Told;
 use relupd_core::state::ClusterState;
+use relupd_core::state::command::Actor;
 use relupd_core::state::event::{Event, Happened};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -13,7 +14,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// A full file is set aside, in place of the one before.
-const FILES: [&str; 3] = ["steps", "mishaps", "others"];
+const FILES: [&str; 5] = ["steps", "mishaps", "visits", "local-visits", "others"];
 
 /// Events in each file, so that twice as many are there at most.
 const FULL: usize = 10_000;
@@ -27,6 +28,10 @@ pub struct EventHistory {
 const fn file_of(event: &Event) -> &'static str {
     match event.what {
         Told::Fact(Happened::Mishap(_)) => "mishaps",
+        Told::Fact(Happened::Visit(_)) if matches!(event.actor, Actor::Local { uid: 1.., .. }) => {
+            "local-visits"
+        }
+        Told::Fact(Happened::Visit(_)) => "visits",
         _ if event.rollout.is_some() && event.node.is_some() => "steps",
         _ => "others",
     }

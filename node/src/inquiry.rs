@@ -18,7 +18,7 @@ const MESSAGE_LIMIT: usize = 4 << 20;
 const PATIENCE: Duration = Duration::from_secs(25);
 
 /// Nodes that are asked at the same time.
-const AT_ONCE: usize = 32;
+pub(crate) const AT_ONCE: usize = 32;
 
 pub type HostError = Box<dyn Error + Send + Sync>;
 
@@ -26,6 +26,9 @@ pub type HostError = Box<dyn Error + Send + Sync>;
 #[async_trait]
 pub trait AppHost: Send + Sync {
     async fn answer(&self, app: &AppName, inquiry: Inquiry) -> Result<AppAnswer, HostError>;
+
+    /// Of one app, or of all.
+    async fn audit(&self, app: Option<&AppName>) -> Result<AppAnswer, HostError>;
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +64,10 @@ impl Inquiries {
         app: &AppName,
         inquiry: Inquiry,
     ) -> Result<AppAnswer, InquiryError> {
-        let question = AppQuestion { app: app.to_string(), inquiry: Some(inquiry) };
+        self.put(node, AppQuestion { app: app.to_string(), inquiry: Some(inquiry) }).await
+    }
+
+    async fn put(&self, node: NodeId, question: AppQuestion) -> Result<AppAnswer, InquiryError> {
         let answer = if node == self.me {
             self.answer(question).await
         } else {
@@ -72,20 +78,23 @@ impl Inquiries {
         if answer.refused.is_empty() { Ok(answer) } else { Err(InquiryError::Refused(answer.refused)) }
     }
 
-    /// The answers come in the order of the questions.
+    /// The answers come in the order of the questions. Only an audit needs no app.
     pub async fn ask_each(
         &self,
-        app: &AppName,
+        app: Option<&AppName>,
         asked: Vec<(NodeId, Inquiry)>,
     ) -> Vec<(NodeId, Result<AppAnswer, InquiryError>)> {
-        let answers = stream::iter(asked)
-            .map(|(node, inquiry)| async move { (node, self.ask(node, app, inquiry).await) });
+        let answers = stream::iter(asked).map(|(node, inquiry)| async move {
+            let app = app.map(ToString::to_string).unwrap_or_default();
+            (node, self.put(node, AppQuestion { app, inquiry: Some(inquiry) }).await)
+        });
         answers.buffered(AT_ONCE).collect().await
     }
 
     async fn answer(&self, question: AppQuestion) -> AppAnswer {
         let answer = match (question.app.parse(), question.inquiry) {
             (Ok(app), Some(inquiry)) => self.host.answer(&app, inquiry).await,
+            (Err(_), Some(Inquiry::Audit(_))) => self.host.audit(None).await,
             _ => Err("this daemon does not know what it is asked; upgrade it".into()),
         };
         answer.unwrap_or_else(|error| AppAnswer { refused: chain(&*error), ..AppAnswer::default() })

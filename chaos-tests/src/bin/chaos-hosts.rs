@@ -10,7 +10,7 @@ use chaos_tests::hosts::image::{Image, Suite, build_root};
 use chaos_tests::hosts::sandbox::{self, Sandbox};
 use chaos_tests::hosts::walk::{self, WalkOptions};
 use chaos_tests::hosts::{
-    ContainerHosts, ansible, distribution, install, moves, recovery, servicing, smoke, upgrade,
+    ContainerHosts, ansible, audit, distribution, install, moves, recovery, servicing, smoke, upgrade,
 };
 use chaos_tests::report::{RunReport, Show};
 use clap::{Parser, Subcommand};
@@ -85,6 +85,8 @@ enum Scene {
         #[arg(long)]
         ipv6: bool,
     },
+    /// Plant openings on one host, and have the audit find them
+    Audit,
     /// Fetch a crash dump, drain the leader, and measure the disks after a hundred rollouts
     Servicing,
     /// Measure what an idle daemon uses after a rollout
@@ -195,6 +197,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Scene::Chaos { .. }
         | Scene::Moves
         | Scene::Distribution { .. }
+        | Scene::Audit
         | Scene::Servicing
         | Scene::Idle { .. }
         | Scene::Walk { .. }
@@ -247,6 +250,7 @@ async fn play(
         Scene::Distribution { ipv6, .. } => {
             report.extend(distribution::play(hosts, &arguments.choirs().await?, *ipv6, Show::Stdout).await?)
         }
+        Scene::Audit => report.extend(audit::play(hosts, &arguments.choirs().await?, Show::Stdout).await?),
         Scene::Recovery => report.extend(recovery::play(hosts, samples, Show::Stdout).await?),
         Scene::Upgrade { to } => {
             let today = Binaries::in_directory(to)?;

@@ -9,21 +9,6 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// `environment`: more lines of `[environment]`.
-pub(crate) fn choir(test: &TestCluster, app: &'static str, environment: &str) -> Choir {
-    let directory = test.cluster.directory().to_owned();
-    let root = format!("{}/{{{{node.id}}}}", directory.display());
-    Choir {
-        app,
-        ctl: test.ctl(),
-        nodes: ports(test, test.cluster.another_app_port().unwrap()),
-        head: format!(
-            "root = \"{root}/{app}\"\n[environment]\nLANG = \"C.UTF-8\"\nLISTEN_IP = \"{{{{node.address}}}}\"\n{environment}"
-        ),
-        directory,
-    }
-}
-
 /// Its release roots do not depend on the names of nodes.
 pub(crate) async fn cluster(size: u8) -> TestCluster {
     let mut test = TestCluster::prepared(size).await;
@@ -44,7 +29,7 @@ pub(crate) fn root_of(pid: u32) -> PathBuf {
 async fn erlang_nodes_stay_one_cluster_through_rollouts_and_renewals_and_let_nobody_else_in() {
     let test = cluster(3).await;
     let (port, epmd) = (test.cluster.another_app_port().unwrap(), test.cluster.another_app_port().unwrap());
-    let mut choir = choir(&test, "choir", &format!("ERL_EPMD_PORT = \"{epmd}\""));
+    let mut choir = Choir::on(&test.cluster, "choir", &format!("ERL_EPMD_PORT = \"{epmd}\"")).unwrap();
     choir.prepare(&choirs(None).await.unwrap(), "").await.unwrap();
     let warned = async || {
         Ok(choir.ctl.run(&["plan", "choir", "1.0.0"]).await?.stdout.contains("without TLS").then_some(()))
@@ -82,7 +67,8 @@ async fn erlang_nodes_stay_one_cluster_through_rollouts_and_renewals_and_let_nob
 #[tokio::test(flavor = "multi_thread")]
 async fn elixir_nodes_keep_their_names_when_a_host_is_renamed_and_moves() {
     let mut test = cluster(2).await;
-    let (mut radio, port) = (choir(&test, "radio", ""), test.cluster.another_app_port().unwrap());
+    let (mut radio, port) =
+        (Choir::on(&test.cluster, "radio", "").unwrap(), test.cluster.another_app_port().unwrap());
     radio.prepare(&choirs(None).await.unwrap(), &format!("mode = \"tls\"\nport = {port}")).await.unwrap();
     radio.roll(Some("1.0.0")).await.unwrap();
     radio.roll_around().await.unwrap();

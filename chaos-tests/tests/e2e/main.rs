@@ -5,6 +5,7 @@
 mod adopting;
 mod answers;
 mod apps;
+mod console;
 mod damage;
 mod distribution;
 mod drains;

@@ -1,8 +1,10 @@
 //! `relupctl app`.
 
+mod console;
 mod dumps;
 mod logs;
 mod peers;
+mod rpc;
 mod secret;
 mod settings;
 pub(crate) mod setup;
@@ -89,6 +91,17 @@ pub(crate) enum DaemonCommand {
         /// Name of the app
         app: String,
     },
+    /// Open a shell in the running VM of an app
+    ///
+    /// Use it to look into a node: IEx if Elixir runs there, else Erlang's shell. It needs neither distribution nor ssh, but
+    /// the console right. Ctrl-C ends an evaluation, and Ctrl-D leaves.
+    #[command(after_long_help = "Example:\n  relupctl app console shop --node web-2")]
+    Console(console::Arguments),
+    /// Evaluate an expression in the running VM of an app
+    ///
+    /// Use it in scripts, or to ask all nodes the same. It needs the console right, and is ended after --timeout.
+    #[command(after_long_help = "Example:\n  relupctl app rpc shop 'erlang:memory(total)' --all")]
+    Rpc(rpc::Arguments),
     /// Manage the secrets of an app, such as passwords
     ///
     /// The environment of the app's spec names them as {{secret.NAME}}. The cluster keeps them sealed, and shows their values
@@ -162,6 +175,8 @@ impl DaemonCommand {
             Self::Restart { watch: true, .. }
                 | Self::Adopt { watch: true, .. }
                 | Self::Logs(_)
+                | Self::Console(_)
+                | Self::Rpc(_)
                 | Self::Dumps(dumps::Arguments { fetch: Some(_), .. })
         )
     }
@@ -192,6 +207,8 @@ pub(crate) async fn run(command: DaemonCommand, session: Session) -> anyhow::Res
         DaemonCommand::Logs(arguments) => logs::run(arguments, &session).await?,
         DaemonCommand::Dumps(arguments) => dumps::run(arguments, &session).await?,
         DaemonCommand::Peers { app } => peers::run(app, &session).await?,
+        DaemonCommand::Console(arguments) => console::run(arguments, &session).await?,
+        DaemonCommand::Rpc(arguments) => return rpc::run(arguments, &session).await,
         DaemonCommand::Secret(command) => secret::run(command, &session).await?,
         DaemonCommand::Start { app } => {
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;

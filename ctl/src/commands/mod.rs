@@ -1,6 +1,7 @@
 //! The commands, one module per noun.
 
 pub(crate) mod app;
+mod audit;
 pub(crate) mod cluster;
 pub(crate) mod node;
 pub(crate) mod operator;
@@ -49,6 +50,7 @@ async fn dispatch(command: Command, global: Global) -> anyhow::Result<Exit> {
         Command::Rollback(args) => rollback::run(args, global.connect().await?).await,
         Command::Quarantine(command) => release::run_quarantine(command, &global.connect().await?).await,
         Command::Events(args) => status::run_events(args, &global.connect().await?).await,
+        Command::Audit { app } => audit::run(app.unwrap_or_default(), &global.connect().await?).await,
         Command::Upgrade(command) => upgrade::run(command, global.target.resolve(), global.output),
         Command::Completion { shell } => completion(shell),
         Command::Manual { directory } => manual(&directory),

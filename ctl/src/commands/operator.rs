@@ -33,6 +33,16 @@ pub(crate) enum Command {
     /// Look now and then: certificates of operators are not renewed.
     #[command(after_long_help = "Example:\n  relupctl operator list")]
     List,
+    /// Give an operator a right that no role includes
+    ///
+    /// Use it for those who may open consoles. They can then do whatever an app can, and read its secrets.
+    #[command(after_long_help = "Example:\n  relupctl operator allow ada console")]
+    Allow(RightArgs),
+    /// Take a right from an operator
+    ///
+    /// Use it when the work is done. The operator's open consoles end.
+    #[command(after_long_help = "Example:\n  relupctl operator deny ada console")]
+    Deny(RightArgs),
     /// Revoke the certificate of an operator
     ///
     /// Use it when somebody leaves, or when a key is lost. The certificate is refused from now on, and its open connections
@@ -54,6 +64,15 @@ pub(crate) enum RoleArg {
     Admin,
 }
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct RightArgs {
+    /// Name of the operator
+    name: String,
+    /// The right
+    #[arg(value_parser = ["console"])]
+    right: String,
+}
+
 impl From<RoleArg> for v1::Role {
     fn from(role: RoleArg) -> Self {
         match role {
@@ -73,6 +92,8 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
                 .format
                 .print(&list.operators, |all| operators_table(all, human::now(), session.verbose))?;
         }
+        Command::Allow(args) => set_right(session, args, true).await?,
+        Command::Deny(args) => set_right(session, args, false).await?,
         Command::Revoke { name } => {
             let request = v1::RevokeOperatorRequest { name: name.clone() };
             let revoked = answer(session.operators().revoke_operator(request).await)?;
@@ -80,6 +101,18 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
         }
     }
     Ok(Exit::Done)
+}
+
+async fn set_right(
+    session: &Session,
+    RightArgs { name, right }: RightArgs,
+    console: bool,
+) -> anyhow::Result<()> {
+    let request = v1::SetConsoleRightRequest { name: name.clone(), console };
+    let set = answer(session.operators().set_console_right(request).await)?;
+    session
+        .format
+        .print(&set, |_| format!("operator {name} has {} {right} right", if console { "the" } else { "no" }))
 }
 
 async fn add(session: &Session, name: String, role: RoleArg, out: Option<PathBuf>) -> anyhow::Result<()> {
@@ -127,7 +160,7 @@ fn operators_table(operators: &[v1::Operator], now: Timestamp, verbose: bool) ->
     for operator in operators {
         let mut row = vec![
             operator.name.clone(),
-            human::label(operator.role()),
+            human::label(operator.role()) + if operator.console { ", console" } else { "" },
             human::ago(operator.added_at.as_ref(), now),
             human::ago(operator.expires_at.as_ref(), now),
         ];

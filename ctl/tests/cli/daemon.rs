@@ -170,6 +170,7 @@ service! { OperatorService {
     add_operator(AddOperatorRequest) -> AddOperatorResponse,
     list_operators(ListOperatorsRequest) -> ListOperatorsResponse,
     revoke_operator(RevokeOperatorRequest) -> RevokeOperatorResponse,
+    set_console_right(SetConsoleRightRequest) -> SetConsoleRightResponse,
 }}
 
 service! { PlanService {

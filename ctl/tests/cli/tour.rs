@@ -163,6 +163,7 @@ async fn operators_come_and_go() {
         serial: "5f3a9c".to_owned(),
         added_at: ago(7_200),
         expires_at: in_days(365),
+        console: false,
     };
     let added = v1::AddOperatorResponse {
         operator: Some(ada.clone()),

@@ -26,7 +26,7 @@ impl Format {
 
     /// The newest format that this daemon reads; new clusters write it from the start. Raise it when an older
     /// daemon could not read what a newer one writes, or would apply it differently.
-    pub const NEWEST: Self = Self(9);
+    pub const NEWEST: Self = Self(10);
 
     /// Default for records of daemons that did not report a format yet.
     pub(crate) const fn first() -> Self {
@@ -69,6 +69,8 @@ pub enum Change {
     Mishaps,
     /// relupd sets up an app's Erlang cluster.
     Distribution,
+    /// Operators can have the console right, and events tell who has used a console.
+    Consoles,
 }
 
 impl Change {
@@ -82,6 +84,7 @@ impl Change {
             Self::Secrets => Format(7),
             Self::Drains | Self::Removals | Self::Mishaps => Format(8),
             Self::Distribution => Format(9),
+            Self::Consoles => Format(10),
         }
     }
 }
@@ -102,6 +105,7 @@ impl Command {
             Self::RemoveRelease { .. } => Change::Removals.since(),
             Self::ReportMishap { .. } => Change::Mishaps.since(),
             Self::Certify { .. } => Change::Distribution.since(),
+            Self::SetConsoleRight { .. } | Self::RecordVisit { .. } => Change::Consoles.since(),
             Self::ApplyApp { spec } => spec.since(),
             Self::SavePlan { runs_tasks: true, .. }
             | Self::SetSecret { .. }

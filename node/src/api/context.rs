@@ -58,6 +58,12 @@ pub(crate) enum Denied {
     Role { name: String, role: &'static str, needed: &'static str },
     #[error("this works only over the node's own socket: run relupctl on that host")]
     NotLocal,
+    #[error(
+        "operator {0} lacks the console right; an admin gives it with `relupctl operator allow {0} console`"
+    )]
+    Console(String),
+    #[error("only root and the app's own user may do this, not uid {0}")]
+    NotTheApps(u32),
 }
 
 /// Looks the peer up in the current state: a certificate that was revoked after the handshake no longer

@@ -11,4 +11,4 @@ mod server;
 mod service;
 mod view;
 
-pub use server::{ServeError, bind_unix, serve_tls, serve_unix};
+pub use server::{ServeError, bind_unix, serve_consoles, serve_tls, serve_unix};

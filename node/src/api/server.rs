@@ -1,10 +1,11 @@
-//! The two listeners. On the local socket the kernel proves who calls; on the cluster's network, a
+//! The listeners. On the local sockets the kernel proves who calls; on the cluster's network, a
 //! certificate does (mutual TLS).
 
 use super::context::{ApiContext, Peer};
 use super::control::ControlPlane;
-use super::service::routes;
+use super::service::{console_routes, routes};
 use rustls::ServerConfig;
+use std::collections::HashMap;
 use std::fs::{self, Permissions};
 use std::io::{self, IoSlice};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -15,11 +16,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
@@ -28,6 +30,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Concurrent handshakes. Each costs memory and a signature before the caller is known. The kernel keeps
 /// further callers waiting.
 const HANDSHAKES: usize = 64;
+
+/// Connections at a time, so that no user of the host takes all of the daemon's open files.
+const CONSOLES_OF_A_USER: usize = 32;
 
 /// Accepted connections that wait for the server.
 const PENDING: usize = 16;
@@ -54,6 +59,10 @@ pub enum ServeError {
 /// # Errors
 /// When something else than a socket has this path, or the file system refuses.
 pub fn bind_unix(path: &Path) -> Result<UnixListener, ServeError> {
+    bind_with_mode(path, 0o600)
+}
+
+fn bind_with_mode(path: &Path, mode: u32) -> Result<UnixListener, ServeError> {
     let bind = || {
         match fs::symlink_metadata(path) {
             Ok(found) if found.file_type().is_socket() => fs::remove_file(path)?,
@@ -67,7 +76,7 @@ pub fn bind_unix(path: &Path) -> Result<UnixListener, ServeError> {
             Err(error) => return Err(error),
         }
         let listener = UnixListener::bind(path)?;
-        fs::set_permissions(path, Permissions::from_mode(0o600))?;
+        fs::set_permissions(path, Permissions::from_mode(mode))?;
         Ok(listener)
     };
     bind().map_err(|source| ServeError::Bind { path: path.to_owned(), source })
@@ -83,8 +92,31 @@ pub async fn serve_unix(
     stop: CancellationToken,
 ) -> Result<(), ServeError> {
     let (sender, receiver) = mpsc::channel(PENDING);
-    let accepting = accept_unix(listener, sender);
-    serve(receiver, accepting, control, stop).await
+    let accepting = accept_unix(listener, sender, Semaphore::MAX_PERMITS);
+    serve(receiver, accepting, Server::builder(), routes, control, stop).await
+}
+
+/// Creates a socket that every user of the host can connect to. The future serves consoles there until `stop`.
+///
+/// # Errors
+/// As [`bind_unix`].
+pub fn serve_consoles(
+    path: &Path,
+    control: Arc<dyn ControlPlane>,
+    stop: CancellationToken,
+) -> Result<impl Future<Output = Result<(), ServeError>> + use<>, ServeError> {
+    let (sender, receiver) = mpsc::channel(PENDING);
+    let accepting = accept_unix(bind_with_mode(path, 0o666)?, sender, CONSOLES_OF_A_USER);
+    let serving = serve(
+        receiver,
+        accepting,
+        Server::builder().max_concurrent_streams(1),
+        console_routes,
+        control,
+        stop.clone(),
+    );
+    // The daemon does not wait for a stranger to hang up.
+    Ok(async move { stop.run_until_cancelled(serving).await.unwrap_or(Ok(())) })
 }
 
 /// Serves callers with a certificate of the cluster until `stop`. New connections use the newest
@@ -100,7 +132,7 @@ pub async fn serve_tls(
 ) -> Result<(), ServeError> {
     let (sender, receiver) = mpsc::channel(PENDING);
     let accepting = accept_tls(listener, tls, sender);
-    serve(receiver, accepting, control, stop).await
+    serve(receiver, accepting, Server::builder(), routes, control, stop).await
 }
 
 type Accepted<S> = Result<Connection<S>, io::Error>;
@@ -108,6 +140,8 @@ type Accepted<S> = Result<Connection<S>, io::Error>;
 async fn serve<S>(
     connections: mpsc::Receiver<Accepted<S>>,
     accepting: impl Future<Output = ()>,
+    server: Server,
+    routes: fn(&ApiContext) -> Routes,
     control: Arc<dyn ControlPlane>,
     stop: CancellationToken,
 ) -> Result<(), ServeError>
@@ -116,7 +150,7 @@ where
 {
     let own_uid = rustix::process::getuid().as_raw();
     let context = ApiContext::new(control, own_uid, stop.clone());
-    let serving = Server::builder()
+    let serving = server
         .http2_keepalive_interval(Some(KEEPALIVE))
         .add_routes(routes(&context))
         .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop.clone().cancelled_owned());
@@ -130,15 +164,26 @@ where
     Ok(served?)
 }
 
-async fn accept_unix(listener: UnixListener, connections: mpsc::Sender<Accepted<UnixStream>>) {
+async fn accept_unix(
+    listener: UnixListener,
+    connections: mpsc::Sender<Accepted<UnixStream>>,
+    of_a_user: usize,
+) {
+    let mut shares = HashMap::new();
     let mut is_failing = false;
     loop {
         let accepted = listener.accept().await.and_then(|(io, _)| {
-            let peer = Peer::Local { uid: io.peer_cred()?.uid() };
-            Ok(Connection { io, peer })
+            let uid = io.peer_cred()?.uid();
+            let share = Arc::clone(shares.entry(uid).or_insert_with(|| Arc::new(Semaphore::new(of_a_user))));
+            Ok(share.try_acquire_owned().ok().map(|permit| Connection {
+                io,
+                peer: Peer::Local { uid },
+                _share: Some(permit),
+            }))
         });
         match accepted {
-            Ok(connection) => {
+            Ok(None) => {}
+            Ok(Some(connection)) => {
                 is_failing = false;
                 if connections.send(Ok(connection)).await.is_err() {
                     return;
@@ -185,7 +230,7 @@ async fn handshake(acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<Conne
     let certificate = certificate.ok_or_else(|| io::Error::other("no client certificate"))?;
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(io::Error::other)?;
     let serial = data_encoding::HEXLOWER.encode(parsed.raw_serial());
-    Ok(Connection { peer: Peer::Certificate { serial: serial.into() }, io })
+    Ok(Connection { peer: Peer::Certificate { serial: serial.into() }, io, _share: None })
 }
 
 /// Most errors of `accept` concern a single connection. Others, such as too many open files, last for a
@@ -203,6 +248,7 @@ async fn pause_after(error: &io::Error, is_failing: &mut bool) {
 struct Connection<S> {
     io: S,
     peer: Peer,
+    _share: Option<OwnedSemaphorePermit>,
 }
 
 impl<S> Connected for Connection<S> {

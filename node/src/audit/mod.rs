@@ -2,9 +2,12 @@
 //! configuration intends. Judging them is PURE.
 
 mod process;
+mod report;
+mod runtime;
 mod sockets;
 
 pub use process::{InspectArgs, ProcessFacts, inspect};
+pub use report::of_host;
 pub use sockets::ListeningSocket;
 
 use std::collections::BTreeSet;

@@ -1,16 +1,22 @@
 //! Answers what operators ask about an app on this host.
 
 use super::agent_context::HostContext;
+use crate::audit;
 use crate::driver::CrashDump;
 use crate::driver::erlang::Connections;
 use crate::inquiry::{AppHost, HostError, Inquiry};
 use crate::service::logs;
 use async_trait::async_trait;
+use futures::future::join_all;
+use relupd_core::chain;
 use relupd_core::ids::AppName;
+use relupd_core::spec::DriverKind;
+use relupd_core::state::app::App;
 use relupd_proto::api::v1;
 use relupd_proto::peer::v1::AppAnswer;
 use std::net::SocketAddr;
 use std::time::SystemTime;
+use tokio::task::spawn_blocking;
 
 #[async_trait]
 impl AppHost for HostContext {
@@ -31,6 +37,12 @@ impl AppHost for HostContext {
                     vm.tls_address().await?.zip(port).map(SocketAddr::from),
                 ));
             }
+            Inquiry::Audit(_) => return self.audit(Some(app)).await,
+            Inquiry::Uid(_) => answer.uid = Some(self.vm(app)?.uid()),
+            Inquiry::Console(asked) => {
+                let step = asked.step.ok_or("this daemon does not know what it is asked; upgrade it")?;
+                answer.console = Some(self.vm(app)?.console(asked.handle, step).await?);
+            }
             Inquiry::Dumps(_) => {
                 let dump =
                     |CrashDump { name, size, slogan }| v1::Dump { name, size, slogan, ..Default::default() };
@@ -41,6 +53,30 @@ impl AppHost for HostContext {
             }
         }
         Ok(answer)
+    }
+
+    async fn audit(&self, only: Option<&AppName>) -> Result<AppAnswer, HostError> {
+        let node = self.node_settings();
+        let state = node.cluster.state();
+        let own = state.present(node.cluster.me())?;
+        let has_vm =
+            |app: &&App| app.instances.contains_key(&own.id) && app.spec.driver == DriverKind::Erlang;
+        let apps = state
+            .apps
+            .values()
+            .filter(has_vm)
+            .map(App::name)
+            .filter(|app| only.is_none_or(|only| only == *app));
+        let look = |app: AppName| async move {
+            let facts =
+                async { Ok::<_, HostError>(self.vm(&app)?.facts().await?.ok_or("it does not run")?) }.await;
+            (app, facts.map_err(|error| chain(&*error)))
+        };
+        let apps: Vec<AppName> = apps.cloned().collect();
+        let vms = join_all(apps.into_iter().map(look)).await;
+        let address = own.address.ip();
+        let audit = spawn_blocking(move || audit::of_host(address, &vms)).await??;
+        Ok(AppAnswer { audit: Some(audit), ..AppAnswer::default() })
     }
 }
 

@@ -26,6 +26,7 @@ pub mod upkeep;
 
 use crate::api::{self, ServeError};
 use crate::config::Settings;
+use crate::driver::erlang::layout::CONSOLE_SOCKET;
 use crate::identity::{DirectoryError, IdentityDirectory, KeyError, Stored};
 use crate::telemetry::{Metrics, metrics};
 use crate::transport::{BindError, Binding, api_server_config};
@@ -188,6 +189,9 @@ async fn serve(
         tasks.spawn(metrics::serve(listener, metrics.clone(), ending.clone()));
     }
     let (ends, mut ended) = mpsc::channel(1);
+    let consoles =
+        api::serve_consoles(&settings.run_dir.join(CONSOLE_SOCKET), control.clone(), ending.clone())?;
+    tasks.spawn(report(consoles, ends.clone()));
     tasks.spawn(report(api::serve_unix(socket, control.clone(), ending.clone()), ends.clone()));
     tasks.spawn(ending.clone().run_until_cancelled_owned(systemd::feed_watchdog(members.clone())));
     systemd::notify(NotifyState::Ready);

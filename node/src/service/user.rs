@@ -46,11 +46,21 @@ pub(crate) fn to_change_to(name: Option<&str>) -> Result<Option<User>, UserError
 
 /// The home directory of this process's user, according to /etc/passwd.
 pub(crate) fn own_home() -> Option<OsString> {
-    let (passwd, own) = (fs::read("/etc/passwd").ok()?, geteuid().as_raw().to_string());
+    name_and_home(geteuid().as_raw()).map(|(_, home)| home)
+}
+
+/// The number itself if /etc/passwd has no such user.
+pub(crate) fn name_of(uid: u32) -> String {
+    name_and_home(uid).map_or_else(|| uid.to_string(), |(name, _)| name)
+}
+
+fn name_and_home(uid: u32) -> Option<(String, OsString)> {
+    let (passwd, wanted) = (fs::read("/etc/passwd").ok()?, uid.to_string());
     passwd.split(|byte| *byte == b'\n').find_map(|line| {
         let fields: Vec<&[u8]> = line.split(|byte| *byte == b':').collect();
-        let [_, _, uid, _, _, home, ..] = fields.as_slice() else { return None };
-        (*uid == own.as_bytes()).then(|| OsString::from_vec(home.to_vec()))
+        let [name, _, uid, _, _, home, ..] = fields.as_slice() else { return None };
+        (*uid == wanted.as_bytes())
+            .then(|| (String::from_utf8_lossy(name).into_owned(), OsString::from_vec(home.to_vec())))
     })
 }
 

@@ -9,7 +9,7 @@ use crate::ids::{
 use crate::spec::AppSpec;
 use crate::state::app::{Order, Removal};
 use crate::state::app_cluster::Pass;
-use crate::state::event::Mishap;
+use crate::state::event::{Mishap, Visit};
 use crate::state::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, TokenRecord};
 use crate::state::release::{PairId, ReleaseId, ReleaseRecord};
 use crate::state::rollout::{
@@ -249,6 +249,16 @@ pub enum Command {
         node: NodeId,
         app: AppName,
         mishap: Mishap,
+    },
+    SetConsoleRight {
+        name: String,
+        console: bool,
+    },
+    /// Without a node it concerns all nodes of the app.
+    RecordVisit {
+        app: AppName,
+        node: Option<NodeId>,
+        visit: Visit,
     },
     /// Output and end of a task.
     ReportTask(TaskReport),

@@ -44,6 +44,11 @@ pub enum Happened {
         is_surplus: bool,
     },
     Mishap(Mishap),
+    Visit(Visit),
+    ConsoleRight {
+        name: String,
+        console: bool,
+    },
     AppCreated,
     SpecChanged,
     /// The app was ordered to end for good.
@@ -150,6 +155,15 @@ pub enum Happened {
     Orphaned {
         back: bool,
     },
+}
+
+/// Somebody runs code in an app's VM. Which code is recorded nowhere.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Visit {
+    /// Else it is one expression.
+    pub is_console: bool,
+    /// `None` at its beginning.
+    pub lasted: Option<Duration>,
 }
 
 /// What went wrong with an app on a node. The texts are quoted from there.

@@ -90,6 +90,9 @@ pub struct OperatorRecord {
     pub role: Role,
     pub certificate: Certificate,
     pub added_at: Timestamp,
+    /// May run code in the VMs of apps. No role includes that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub console: bool,
 }
 
 /// What an operator may do. Each role includes the ones before it.

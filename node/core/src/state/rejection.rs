@@ -372,6 +372,8 @@ impl Command {
             | Self::RaiseFormat { .. }
             | Self::AddOperator { .. }
             | Self::RevokeOperator { .. }
+            | Self::SetConsoleRight { .. }
+            | Self::RecordVisit { .. }
             | Self::RegisterRelease { .. }
             | Self::RemoveRelease { .. }
             | Self::ApplyApp { .. }

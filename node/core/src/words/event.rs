@@ -5,7 +5,7 @@ use crate::driver::{Condition, Observation, Running};
 use crate::format::Told;
 use crate::state::app::Order;
 use crate::state::command::{Actor, Spent};
-use crate::state::event::{Answer, Ending, Event, Happened, Mishap};
+use crate::state::event::{Answer, Ending, Event, Happened, Mishap, Visit};
 use crate::state::rollout::{AbortMode, Cause, Failure, Interruption, Stage};
 use crate::state::task::TaskEnd;
 use std::fmt::{self, Display};
@@ -30,6 +30,15 @@ fn happened(event: &Event, what: &Happened, names: &dyn Names) -> String {
         Happened::Mishap(Mishap::Dumped { name, slogan }) => {
             format!("app {app} wrote the crash dump {name}: {slogan}")
         }
+        Happened::Visit(Visit { is_console, lasted }) => {
+            let what = if *is_console { "console" } else { "rpc" };
+            let all = if event.node.is_none() { " on all nodes" } else { "" };
+            let how = lasted
+                .map_or_else(|| "began".to_owned(), |time| format!("ended after {}", whole_seconds(time)));
+            format!("{what} in app {app}{all} {how}")
+        }
+        Happened::ConsoleRight { name, console: true } => format!("operator {name} got the console right"),
+        Happened::ConsoleRight { name, console: false } => format!("operator {name} lost the console right"),
         Happened::AppCreated => format!("app {app} created"),
         Happened::SpecChanged => format!("spec of app {app} changed"),
         Happened::RemovalOrdered => format!("app {app} ordered to end for good"),

@@ -3,9 +3,8 @@
 use crate::api::context::ApiContext;
 use crate::api::control::ControlError;
 use crate::api::error::{costs_quorum, invalid, refused};
-use crate::api::resolve;
-use crate::api::view;
 use crate::api::view::cluster::StatusInput;
+use crate::api::{resolve, view};
 use crate::clock::wall;
 use crate::cluster::{CertificateSigner, unix_ms};
 use crate::identity::{
@@ -275,8 +274,13 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
             .signer
             .sign_operator(&state, &name, role, &request.certificate_request)
             .map_err(|error| self.0.status(ControlError::Unavailable(chain(&error))))?;
-        let record =
-            OperatorRecord { name: name.to_string(), role, certificate: issued.record, added_at: wall() };
+        let record = OperatorRecord {
+            name: name.to_string(),
+            role,
+            certificate: issued.record,
+            added_at: wall(),
+            console: false,
+        };
         self.0.propose(actor, Command::AddOperator { operator: record.clone() }).await?;
         let addresses = self.0.local_state()?;
         let addresses = addresses.present_nodes().map(|node| node.address.to_string()).collect();
@@ -307,6 +311,16 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
         let name = request.into_inner().name;
         self.0.propose(actor, Command::RevokeOperator { name }).await?;
         Ok(Response::new(v1::RevokeOperatorResponse {}))
+    }
+
+    async fn set_console_right(
+        &self,
+        request: Request<v1::SetConsoleRightRequest>,
+    ) -> Result<Response<v1::SetConsoleRightResponse>, Status> {
+        let actor = self.0.admit(&request, Role::Admin)?;
+        let v1::SetConsoleRightRequest { name, console } = request.into_inner();
+        self.0.propose(actor, Command::SetConsoleRight { name, console }).await?;
+        Ok(Response::new(v1::SetConsoleRightResponse {}))
     }
 }
 

@@ -13,7 +13,7 @@ use relupd_proto::api::v1;
 use relupd_proto::peer::v1::{AppAnswer, DumpQuestion, LogQuestion, Nothing};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tonic::Status;
+use tonic::{Request, Response, Status};
 
 /// How often to ask for new lines.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -38,7 +38,7 @@ pub(super) async fn send_logs(
     loop {
         let after = |node| known.get(node).cloned().unwrap_or_default().0;
         let asked = nodes.iter().map(|node| (*node, Inquiry::Log(LogQuestion { lines, after: after(node) })));
-        for (node, answer) in hosts.ask_each(&app, asked.collect()).await {
+        for (node, answer) in hosts.ask_each(Some(&app), asked.collect()).await {
             let (next, told) = known.entry(node).or_default();
             let (text, trouble) = match answer.map(|answer| answer.log.unwrap_or_default()) {
                 Ok(part) => {
@@ -85,11 +85,20 @@ struct Heard {
 async fn ask(context: &ApiContext, app: &str, node: &str, inquiry: Inquiry) -> Result<Heard, Status> {
     let state = context.local_state()?;
     let app = resolve::app(&state, app)?;
-    let mut nodes = nodes_of(&state, app, node)?;
+    ask_nodes(context, Some(app.name()), nodes_of(&state, app, node)?, inquiry).await
+}
+
+async fn ask_nodes(
+    context: &ApiContext,
+    app: Option<&AppName>,
+    mut nodes: Vec<NodeId>,
+    inquiry: Inquiry,
+) -> Result<Heard, Status> {
+    let state = context.local_state()?;
     nodes.sort_by_cached_key(|node| view::node_name(&state, *node));
     let asked = nodes.into_iter().map(|node| (node, inquiry.clone())).collect();
     let mut heard = Heard::default();
-    for (node, answer) in context.member()?.inquiries.ask_each(app.name(), asked).await {
+    for (node, answer) in context.member()?.inquiries.ask_each(app, asked).await {
         let node_name = view::node_name(&state, node);
         match answer {
             Ok(answer) => heard.answers.push((node_name, answer)),
@@ -140,4 +149,25 @@ pub(super) async fn list_peers(context: &ApiContext, app: &str) -> Result<v1::Li
         peer.misses = named.difference(&seen).cloned().collect();
     }
     Ok(v1::ListPeersResponse { peers, unanswered })
+}
+
+pub(super) struct AuditApi(pub(super) ApiContext);
+
+#[tonic::async_trait]
+impl v1::audit_service_server::AuditService for AuditApi {
+    async fn audit(&self, request: Request<v1::AuditRequest>) -> Result<Response<v1::AuditResponse>, Status> {
+        self.0.admit(&request, Role::Viewer)?;
+        let inquiry = Inquiry::Audit(Nothing {});
+        let Heard { answers, unanswered } = match request.get_ref().app.as_str() {
+            "" => {
+                let all = self.0.local_state()?.present_nodes().map(|node| node.id).collect();
+                ask_nodes(&self.0, None, all, inquiry).await?
+            }
+            app => ask(&self.0, app, "", inquiry).await?,
+        };
+        let hosts = answers
+            .into_iter()
+            .map(|(node_name, answer)| v1::HostAudit { node_name, ..answer.audit.unwrap_or_default() });
+        Ok(Response::new(v1::AuditResponse { hosts: hosts.collect(), unanswered }))
+    }
 }

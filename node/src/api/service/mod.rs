@@ -2,17 +2,21 @@
 
 mod app;
 mod cluster;
+mod console;
 mod event;
 mod inquiries;
 mod node;
 mod release;
 mod rollout;
+mod visit;
 
 use super::context::ApiContext;
 use relupd_proto::api::v1;
 use tonic::service::Routes;
 use v1::app_service_server::AppServiceServer;
+use v1::audit_service_server::AuditServiceServer;
 use v1::cluster_service_server::ClusterServiceServer;
+use v1::console_service_server::ConsoleServiceServer;
 use v1::event_service_server::EventServiceServer;
 use v1::node_service_server::NodeServiceServer;
 use v1::operator_service_server::OperatorServiceServer;
@@ -28,6 +32,9 @@ const MAX_MANIFEST_MESSAGE: usize = 16 << 20;
 /// Room for a backup: the state of a thousand nodes is 2 MB.
 const MAX_BACKUP_MESSAGE: usize = 64 << 20;
 
+/// It is read before its sender is admitted.
+const MAX_STRANGERS_MESSAGE: usize = 2 << 20;
+
 pub(crate) fn routes(context: &ApiContext) -> Routes {
     let releases = ReleaseServiceServer::new(release::ReleaseApi::new(context.clone()));
     let clusters = ClusterServiceServer::new(cluster::ClusterApi(context.clone()));
@@ -41,4 +48,14 @@ pub(crate) fn routes(context: &ApiContext) -> Routes {
         .add_service(QuarantineServiceServer::new(release::QuarantineApi(context.clone())))
         .add_service(EventServiceServer::new(event::EventApi(context.clone())))
         .add_service(UpgradeServiceServer::new(node::UpgradeApi(context.clone())))
+        .add_service(AuditServiceServer::new(inquiries::AuditApi(context.clone())))
+        .add_service(ConsoleServiceServer::new(console::ConsoleApi(context.clone(), visit::Scope::Cluster)))
+}
+
+/// For the socket that every user of the host can connect to.
+pub(crate) fn console_routes(context: &ApiContext) -> Routes {
+    Routes::new(
+        ConsoleServiceServer::new(console::ConsoleApi(context.clone(), visit::Scope::Host))
+            .max_decoding_message_size(MAX_STRANGERS_MESSAGE),
+    )
 }

@@ -162,6 +162,7 @@ pub(crate) fn operator(record: &OperatorRecord) -> v1::Operator {
         serial: record.certificate.serial.clone(),
         added_at: Some(time(record.added_at)),
         expires_at: Some(time(record.certificate.not_after)),
+        console: record.console,
     }
 }
 

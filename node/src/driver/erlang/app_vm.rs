@@ -55,6 +55,12 @@ impl ErlangDriver {
 }
 
 impl AppVm {
+    /// The user that it runs as.
+    #[must_use]
+    pub fn uid(&self) -> u32 {
+        self.link.uid()
+    }
+
     pub async fn connections(&self) -> Result<Connections, DriverError> {
         self.ask(Term::atom("connections"), PATIENCE, |answer| {
             let peer = |peer: &Term| match peer.as_tuple()? {
@@ -141,7 +147,7 @@ impl AppVm {
     }
 
     /// An error never quotes the answer.
-    async fn ask<T>(
+    pub(super) async fn ask<T>(
         &self,
         request: Term,
         limit: Duration,
@@ -154,6 +160,9 @@ impl AppVm {
         match self.link.request(request, limit).await {
             Ok(answer) => parse(&answer).ok_or_else(|| failed("its answer cannot be read".to_owned())),
             Err(LinkError::Absent) => Err(failed(format!("{} does not run, or is still booting", self.app))),
+            Err(LinkError::Failed(why)) if why == "ended" => {
+                Err(failed("the shell has ended, or the VM has restarted".to_owned()))
+            }
             Err(LinkError::Failed(why)) if why.contains("function_clause") => Err(failed(format!(
                 "an older relupd has started it; `relupctl app restart {}` helps",
                 self.app

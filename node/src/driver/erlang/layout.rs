@@ -18,6 +18,9 @@ use relupd_release::{ApplicationName, ApplicationVersion, ErtsVersion};
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// In the daemon's run directory. There the users of apps reach the consoles of their own VMs.
+pub const CONSOLE_SOCKET: &str = "console.sock";
+
 /// The paths of one app on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {

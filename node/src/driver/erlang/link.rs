@@ -116,6 +116,10 @@ impl Link {
         self.uid.store(uid, Ordering::Relaxed);
     }
 
+    pub(super) fn uid(&self) -> u32 {
+        self.uid.load(Ordering::Relaxed)
+    }
+
     /// Reports each change of the VM's liveness.
     #[must_use]
     pub fn liveness(&self) -> watch::Receiver<Liveness> {

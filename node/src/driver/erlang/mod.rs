@@ -7,6 +7,7 @@
 mod app_vm;
 mod commit;
 mod configuration;
+mod console;
 mod disk;
 mod gather;
 pub mod helper;

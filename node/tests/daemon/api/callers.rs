@@ -69,7 +69,13 @@ impl Remote {
         let added_at = Timestamp::UNIX_EPOCH;
         self.state
             .change(Command::AddOperator {
-                operator: OperatorRecord { name: name.to_owned(), role, certificate, added_at },
+                operator: OperatorRecord {
+                    name: name.to_owned(),
+                    role,
+                    certificate,
+                    added_at,
+                    console: false,
+                },
             })
             .await;
         pass

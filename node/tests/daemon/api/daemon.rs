@@ -332,6 +332,10 @@ struct NoApps;
 
 #[async_trait]
 impl AppHost for NoApps {
+    async fn audit(&self, _: Option<&AppName>) -> Result<AppAnswer, HostError> {
+        Err("no host".into())
+    }
+
     async fn answer(&self, _: &AppName, _: Inquiry) -> Result<AppAnswer, HostError> {
         Err("no app runs here".into())
     }

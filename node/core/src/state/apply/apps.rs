@@ -7,15 +7,16 @@ use crate::ids::{AppName, Digest, NodeId};
 use crate::spec::AppSpec;
 use crate::state::app::App;
 use crate::state::command::Noted;
-use crate::state::event::{Happened, Mishap};
+use crate::state::event::{Happened, Mishap, Visit};
 use crate::state::rejection::{Rejection, SpecLock};
 use crate::state::release::{PairId, ReleaseId};
 use crate::state::{ClusterState, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
 use std::sync::Arc;
 
-/// Among the state's events. One outage on a thousand nodes must not push out all others.
-const MISHAPS: usize = 200;
+/// Among the state's events. One outage on a thousand nodes, or a script that calls `rpc`, must not push out all others.
+const OF_ONE_KIND: usize = 200;
 
 impl ClusterState {
     pub(super) fn apply_app(&mut self, context: Context<'_>, spec: &AppSpec) -> Outcome {
@@ -164,13 +165,33 @@ impl ClusterState {
     ) -> Outcome {
         self.present(node)?;
         self.app(app)?;
-        let is_mishap = |at: &usize| matches!(self.events[*at].what, Told::Fact(Happened::Mishap(_)));
-        if let Some(oldest) = (0..self.events.len()).filter(is_mishap).nth_back(MISHAPS - 1) {
+        let about = About { app: Some(app), node: Some(node), rollout: None };
+        self.add_frequent_event(context, about, Happened::Mishap(mishap.clone()));
+        DONE
+    }
+
+    /// Its app and its node may be gone by the time that it ends.
+    pub(super) fn record_visit(
+        &mut self,
+        context: Context<'_>,
+        app: &AppName,
+        node: Option<NodeId>,
+        visit: Visit,
+    ) -> Outcome {
+        self.add_frequent_event(
+            context,
+            About { app: Some(app), node, rollout: None },
+            Happened::Visit(visit),
+        );
+        DONE
+    }
+
+    fn add_frequent_event(&mut self, context: Context<'_>, about: About<'_>, what: Happened) {
+        let is_alike = |at: &usize| matches!(&self.events[*at].what, Told::Fact(other) if discriminant(other) == discriminant(&what));
+        if let Some(oldest) = (0..self.events.len()).filter(is_alike).nth_back(OF_ONE_KIND - 1) {
             self.events.remove(oldest);
         }
-        let about = About { app: Some(app), node: Some(node), rollout: None };
-        self.add_event(context, about, Happened::Mishap(mishap.clone()));
-        DONE
+        self.add_event(context, about, what);
     }
 
     pub(super) fn touch_basis_of_release(&mut self, release: &crate::ids::ReleaseName) {

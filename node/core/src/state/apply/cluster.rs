@@ -211,6 +211,20 @@ impl ClusterState {
         DONE
     }
 
+    pub(super) fn set_console_right(&mut self, context: Context<'_>, name: &str, console: bool) -> Outcome {
+        let Some(operator) = Arc::make_mut(&mut self.authority).operators.get_mut(name) else {
+            return Err(Rejection::NoSuchOperator(name.to_owned()));
+        };
+        if std::mem::replace(&mut operator.console, console) != console {
+            self.add_event(
+                context,
+                About::CLUSTER,
+                Happened::ConsoleRight { name: name.to_owned(), console },
+            );
+        }
+        DONE
+    }
+
     pub(super) fn raise_format(&mut self, context: Context<'_>, to: Format) -> Outcome {
         self.refuse_raising(to)?;
         self.add_event(context, About::CLUSTER, Happened::FormatRaised { from: self.format, to });

@@ -27,6 +27,8 @@ pub(super) fn event(about: &About<'_>, what: &Happened) -> String {
         | Happened::DrainEnded
         | Happened::ReleaseRemoved { .. }
         | Happened::Mishap(_)
+        | Happened::Visit(_)
+        | Happened::ConsoleRight { .. }
         | Happened::SecretSet { .. }
         | Happened::SecretRemoved { .. }
         | Happened::TaskOrdered { .. }

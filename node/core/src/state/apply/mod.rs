@@ -78,6 +78,8 @@ impl ClusterState {
             Command::RaiseFormat { to } => self.raise_format(context, *to),
             Command::AddOperator { operator } => self.add_operator(context, operator),
             Command::RevokeOperator { name } => self.revoke_operator(context, name),
+            Command::SetConsoleRight { name, console } => self.set_console_right(context, name, *console),
+            Command::RecordVisit { app, node, visit } => self.record_visit(context, app, *node, *visit),
             Command::RegisterRelease { release, replaces } => {
                 self.register_release(context, release, *replaces)
             }

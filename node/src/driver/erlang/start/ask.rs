@@ -1,14 +1,20 @@
 //! `relupd ask`, which `ROOT/bin/NAME` runs: passes a command (`rpc`, `remote`, `eval`) on to the start script of the
 //! running version, with the name and the cookie of its VM. Only root and the app's user can use it, because the
 //! kernel shows the VM's environment to nobody else.
+//!
+//! Where the script could not reach the VM, `relupctl` does it through the link.
 
 use super::arguments::{self, of_variable};
 use super::erlexec::{PRIVATE, RESOLVER, SCRIPT_VARIABLES};
 use super::script::ScriptKind;
+use super::{ADDRESS_FLAG, by_link};
 use crate::driver::erlang::layout::{Layout, PointerFile, read_pointer};
 use crate::driver::launch::{LaunchError, execute, io_error};
 use crate::service::process::START_VARIABLES;
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::{Errno, retry_on_intr};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -20,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Commands that relupd does not pass on, with the command of `relupctl` to use instead.
-const DONE_BY_RELUPD: [(&str, &str); 17] = [
+const DONE_BY_RELUPD: [(&str, &str); 16] = [
     ("start", "app start"),
     ("start_iex", "app start"),
     ("daemon", "app start"),
@@ -29,7 +35,6 @@ const DONE_BY_RELUPD: [(&str, &str); 17] = [
     ("foreground", "app start"),
     ("console", "app start"),
     ("console_boot", "app start"),
-    ("stop", "app stop"),
     ("restart", "app stop"),
     ("reboot", "app stop"),
     ("unpack", "plan"),
@@ -63,37 +68,32 @@ pub(in crate::driver) fn ask(
     }
     let vm = RunningVm::find(layout)?;
     let version = running_version(layout, app)?;
-    match (what, &vm) {
-        ("version", _) => return say(&format!("{name} {version}")),
-        ("pid", Some(vm)) => return say(&vm.pid.to_string()),
-        (_, None) => {
-            return Err(LaunchError::Ask {
-                reason: format!("{app} does not run; run `relupctl app start {app}` to start it"),
-            });
-        }
-        (_, Some(_)) => {}
+    if what == "version" {
+        return say(&format!("{name} {version}"));
+    }
+    let vm = vm.ok_or_else(|| LaunchError::Ask {
+        reason: format!("{app} does not run; run `relupctl app start {app}` to start it"),
+    })?;
+    let environment = vm.environment(app)?;
+    match what {
+        "pid" => return say(&vm.pid.to_string()),
+        "stop" => return vm.stop(app),
+        _ => {}
     }
     let tree = layout.tree(&version);
     let script = match tree.is_whole(layout) {
         true => tree.root().join("bin").join(name.as_str()),
         false => layout.script_of(name, &version),
     };
-    // Elixir evaluates in a VM of its own, Erlang in the app's VM.
-    let evaluates_apart =
-        fs::read_to_string(&script).is_ok_and(|text| ScriptKind::of(&text) == Some(ScriptKind::Mix));
-    let mut command = Command::new(script);
-    command.args(asked);
-    if let Some(vm) = vm {
-        let needs_no_name = what == "eval" && evaluates_apart;
-        if !needs_no_name && !vm.has_name() {
-            let reason = format!(
-                "the VM of {app} has no name, so it cannot be reached: name it in its release, or set \
-                 `RELEASE_NODE` in [environment] of its spec"
-            );
-            return Err(LaunchError::Ask { reason });
-        }
-        vm.use_identity_of_vm(&mut command, app, &version)?;
+    let is_mix = fs::read_to_string(&script).is_ok_and(|text| ScriptKind::of(&text) == Some(ScriptKind::Mix));
+    let asked_text: Vec<_> = asked.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    if !vm.is_within_reach()
+        && let Some(words) = by_link::words(app, &asked_text, is_mix)?
+    {
+        return Err(execute(by_link::relupctl(layout)?.args(words)));
     }
+    let mut command = Command::new(script);
+    vm.use_identity_of_vm(command.args(asked), environment, &version);
     Err(execute(&mut command))
 }
 
@@ -138,33 +138,53 @@ impl RunningVm {
         Ok(None)
     }
 
-    fn has_name(&self) -> bool {
+    /// Whether it has the distribution that the release's script expects.
+    fn is_within_reach(&self) -> bool {
         ["-name", "-sname"].iter().any(|flag| self.argument(flag).is_some())
+            && self.argument(ADDRESS_FLAG).is_none()
+            && self.argument("-dist_listen").is_none_or(|listens| listens != "false")
+    }
+
+    /// A VM takes the signal for `init:stop()`. Like the release's script, this returns when the VM has ended.
+    fn stop(&self, app: &AppName) -> Result<(), LaunchError> {
+        let stop = || {
+            let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw).ok_or(Errno::SRCH)?;
+            let process = pidfd_open(pid, PidfdFlags::empty())?;
+            pidfd_send_signal(&process, Signal::TERM)?;
+            retry_on_intr(|| poll(&mut [PollFd::new(&process, PollFlags::IN)], None))
+        };
+        stop().map_err(|error| LaunchError::Ask { reason: format!("cannot stop {app}: {error}") })?;
+        say(&format!(
+            "{app} has stopped, and will be started again; `relupctl app stop` and `relupctl node drain` keep it stopped"
+        ))
     }
 
     fn argument(&self, flag: &str) -> Option<&OsStr> {
         arguments::value(&self.arguments, flag)
     }
 
-    /// Runs the script as the VM's user, in its environment, with its name and cookie.
-    fn use_identity_of_vm(
-        &self,
-        command: &mut Command,
-        app: &AppName,
-        version: &ReleaseVersion,
-    ) -> Result<(), LaunchError> {
+    fn environment(&self, app: &AppName) -> Result<BTreeMap<OsString, OsString>, LaunchError> {
         let path = PathBuf::from(format!("/proc/{}/environ", self.pid));
         let environment = fs::read(&path).map_err(|_hidden| LaunchError::Ask {
             reason: format!("only root and the user of {app} may ask it"),
         })?;
-        let mut environment: BTreeMap<OsString, OsString> = environment
+        Ok(environment
             .split(|byte| *byte == 0)
             .filter_map(|variable| {
                 let equals = variable.iter().position(|byte| *byte == b'=')?;
                 let text = |bytes: &[u8]| OsString::from_vec(bytes.to_vec());
                 Some((text(&variable[..equals]), text(&variable[equals + 1..])))
             })
-            .collect();
+            .collect())
+    }
+
+    /// Runs the script as the VM's user, in its environment, with its name and cookie.
+    fn use_identity_of_vm(
+        &self,
+        command: &mut Command,
+        mut environment: BTreeMap<OsString, OsString>,
+        version: &ReleaseVersion,
+    ) {
         environment
             .retain(|name, _| name != SCRIPT_VARIABLES && !START_VARIABLES.iter().any(|own| name == *own));
         for variable in ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"] {
@@ -200,7 +220,6 @@ impl RunningVm {
         if rustix::process::geteuid().is_root() {
             command.uid(self.user.0).gid(self.user.1);
         }
-        Ok(())
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod arguments;
 pub(in crate::driver) mod ask;
+mod by_link;
 mod distribution;
 pub(in crate::driver) mod erlexec;
 mod managed;

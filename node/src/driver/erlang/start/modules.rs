@@ -7,7 +7,9 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the sources beside them.
-const MODULES: [(&str, &[u8]); 6] = [
+const MODULES: [(&str, &[u8]); 8] = [
+    ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
+    ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
     ("relupd_cluster", include_bytes!("../vm/relupd_cluster.beam")),
     ("relupd_plain_dist", include_bytes!("../vm/relupd_plain_dist.beam")),
     ("relupd_exposure", include_bytes!("../vm/relupd_exposure.beam")),

@@ -289,6 +289,10 @@ query(connections) ->
     relupd_cluster:connections();
 query(exposure) ->
     relupd_exposure:facts();
+query({console, open, {Language, Work}}) ->
+    relupd_console:open(Language, Work);
+query({console, Handle, Request}) ->
+    relupd_console:call(Handle, Request);
 query(paths) ->
     [unicode:characters_to_binary(filename:absname(Path), unicode, file:native_name_encoding())
      || Path <- [code:root_dir(), os:getenv("BINDIR", "/") | code:get_path()]];

@@ -5,7 +5,7 @@
 -module(relupd_plain_dist).
 
 -export([prepare/1, is_on/0, is_opening/0, is_chosen/1, meets_by_tls/1]).
--export([childspecs/0, listen/2, select/1, setup/5, accept/1, accept_connection/5, close/1, address/0]).
+-export([listen/2, select/1, setup/5, accept/1, accept_connection/5, close/1, address/0]).
 
 %% net_kernel waits meanwhile. A host on the same network refuses or accepts far sooner.
 -define(KNOCK_MS, 200).
@@ -34,10 +34,9 @@ meets_by_tls(Nodes) ->
 plain() ->
     ets:lookup_element(?MODULE, module, 2).
 
-childspecs() ->
-    {ok, [{erl_epmd, {erl_epmd, start_link, []}, permanent, 2000, worker, [erl_epmd]}]}.
-
 listen(Name, Host) ->
+    %% OTP has asked for the children of each protocol before this module was loaded.
+    _ = erl_epmd:start_link(),
     OfTls = application:get_env(kernel, inet_dist_use_interface),
     use_interface(ets:lookup_element(?MODULE, interface, 2)),
     put(?MODULE, opening),

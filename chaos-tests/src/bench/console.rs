@@ -1,0 +1,35 @@
+//! How long somebody waits for a console or an answer, from the start of relupctl to its end.
+
+use super::{Benchmarks, Timings};
+use crate::artifacts::choirs;
+use crate::choir::Choir;
+use crate::cluster::LocalCluster;
+use crate::report::{Figure, RunReport};
+use relupd::clock::monotonic;
+
+pub(super) const PROMPT: &str = "console_first_prompt_ms";
+pub(super) const RPC: &str = "rpc_all_p50_ms";
+
+pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
+    let mut cluster = LocalCluster::prepare(&bench.directory.join("console"), bench.binaries.clone(), 3)?;
+    cluster.allow_roots_everywhere()?;
+    cluster.form().await?;
+    let radio = Choir::on(&cluster, "radio", "")?;
+    radio.prepare(&choirs(None).await?, "mode = \"off\"").await?;
+    radio.roll(Some("1.0.0")).await?;
+    // Without input a console ends at its first prompt.
+    let console = ["app", "console", "radio", "--node", "n3"];
+    for (figure, words, percentile, bound) in
+        [(PROMPT, console, 100, 300.0), (RPC, ["app", "rpc", "radio", "1 + 1", "--all"], 50, 20.0)]
+    {
+        let mut samples = Timings::default();
+        for _ in 0..100 {
+            let began = monotonic();
+            radio.ctl.run(&words).await?;
+            samples.push(monotonic().since(began).as_secs_f64() * 1e3);
+        }
+        report.push(Figure::at_most_ms(figure, samples.percentile(percentile), bound));
+        report.note(format!("{figure}: `relupctl {}`, Elixir; {}", words.join(" "), samples.describe()));
+    }
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! `relupctl app console`. Lines are edited here and sent whole, so typing does not wait for the network.
+
+mod terminal;
+
+use crate::connection::{Session, answer};
+use crate::exit::ServerError;
+use crate::output::{OutputFormat, with_colours};
+use anyhow::{Context as _, ensure};
+use relupd_proto::api::v1;
+use relupd_proto::api::v1::console_request::Action;
+use std::time::Duration;
+use terminal::{Terminal, Typed};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Streaming;
+
+/// Of one line or paste. The daemons take a little more.
+const LONGEST_INPUT: usize = 2_000_000;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Place {
+    /// Name of the app
+    pub(super) app: String,
+    /// The node, by name or id [default: the one that relupctl talks to if it has the app, else the first]
+    #[arg(long)]
+    pub(super) node: Option<String>,
+    /// Speak Erlang, even if Elixir runs in the VM
+    #[arg(long)]
+    pub(super) erlang: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    place: Place,
+    /// Edit lines with the keys of vi instead of Emacs
+    #[arg(long)]
+    vi: bool,
+    /// End when a prompt has waited this long, at most 12h
+    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = humantime::parse_duration)]
+    idle: Duration,
+}
+
+pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Result<()> {
+    ensure!(session.format == OutputFormat::Table, "a console prints no JSON; `relupctl app rpc` does");
+    let Arguments { place: Place { app, node, erlang }, vi, idle } = arguments;
+    let (requests, sent) = mpsc::unbounded_channel();
+    // The answers tell why the stream has ended.
+    let send = |action| drop(requests.send(v1::ConsoleRequest { action: Some(action) }));
+    send(Action::Open(v1::OpenConsole {
+        app: app.clone(),
+        node: node.unwrap_or_default(),
+        erlang,
+        idle: idle.try_into().ok(),
+    }));
+    let mut answers = answer(session.consoles().console(UnboundedReceiverStream::new(sent)).await)?;
+    let node = answers.message().await.map_err(ServerError::from)?.unwrap_or_default().node_name;
+    session.format.hint(&format!("{app} on {node}. Ctrl-D leaves; q() and halt() would stop the app"));
+    converse(Terminal::open(vi).context("cannot use the terminal")?, answers, send).await
+}
+
+async fn converse(
+    mut terminal: Terminal,
+    mut answers: Streaming<v1::ConsoleResponse>,
+    send: impl Fn(Action),
+) -> anyhow::Result<()> {
+    let (mut interrupted, mut terminated) =
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut quit = signal(SignalKind::quit())?;
+    loop {
+        let typed = tokio::select! {
+            typed = terminal.typed() => typed?,
+            _ = interrupted.recv() => if terminal.is_real() { Typed::Interrupt } else { anyhow::bail!("interrupted") },
+            _ = terminated.recv() => Typed::End,
+            _ = quit.recv() => Typed::End,
+            response = answers.message() => {
+                let Some(response) = response.map_err(ServerError::from)? else { return Ok(()) };
+                show(&mut terminal, response)?;
+                continue;
+            }
+        };
+        match typed {
+            Typed::Line(line) if line.len() > LONGEST_INPUT => {
+                terminal.print("more than 2 MB at once: nothing of it was sent\n".to_owned())?;
+                send(Action::Interrupt(true));
+            }
+            Typed::Line(line) => {
+                terminal.new_width().into_iter().map(Action::Columns).for_each(&send);
+                send(Action::Input(line + "\n"));
+            }
+            Typed::Tab(line) => send(Action::Complete(line)),
+            Typed::Interrupt => send(Action::Interrupt(true)),
+            Typed::End => return Ok(()),
+        }
+    }
+}
+
+fn show(terminal: &mut Terminal, response: v1::ConsoleResponse) -> anyhow::Result<()> {
+    terminal.print(with_colours(&response.text))?;
+    if let Some(completion) = response.completion {
+        terminal.complete(completion);
+    }
+    if let Some(prompt) = response.prompt {
+        terminal.read(with_colours(&prompt))?;
+    }
+    Ok(())
+}

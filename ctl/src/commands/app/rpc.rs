@@ -1,0 +1,55 @@
+//! `relupctl app rpc`.
+
+use super::console::Place;
+use crate::connection::{Session, answer};
+use crate::exit::Exit;
+use crate::output::{self, OutputFormat, with_colours};
+use anyhow::Context as _;
+use relupd_proto::api::v1;
+use std::io::{self, IsTerminal as _, Write as _};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    place: Place,
+    /// In Elixir if that runs in the VM, else in Erlang; - reads it from standard input
+    expression: String,
+    /// Ask all nodes of the app
+    #[arg(long, conflicts_with = "node")]
+    all: bool,
+    /// Print only what the expression prints, not its value; into a pipe, unchanged
+    #[arg(long, short)]
+    quiet: bool,
+}
+
+pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Result<Exit> {
+    let Arguments { place: Place { app, node, erlang }, mut expression, all, quiet } = arguments;
+    if expression == "-" {
+        expression = io::read_to_string(io::stdin()).context("cannot read the expression")?;
+    }
+    let limit = session.timeout.map(TryInto::try_into).transpose()?;
+    let request = v1::EvaluateRequest { app, node: node.unwrap_or_default(), all, erlang, expression, limit };
+    let heard = answer(session.consoles().max_decoding_message_size(usize::MAX).evaluate(request).await)?;
+    match session.format {
+        OutputFormat::Json => output::line(&serde_json::to_string_pretty(&heard)?)?,
+        OutputFormat::Table => heard.answers.iter().try_for_each(|answer| print(answer, all, quiet))?,
+    }
+    session.format.hint_unanswered(&heard.unanswered);
+    let is_whole = heard.unanswered.is_empty() && heard.answers.iter().all(|answer| !answer.failed);
+    Ok(if is_whole { Exit::Done } else { Exit::Incomplete })
+}
+
+fn print(answer: &v1::Evaluation, is_named: bool, is_quiet: bool) -> anyhow::Result<()> {
+    let node = if is_named { format!("{}: ", answer.node_name) } else { String::new() };
+    let named = |line| with_colours(&format!("{node}{line}"));
+    let value = answer.value.lines().filter(|_| !is_quiet && !answer.failed);
+    if is_quiet && !is_named && !io::stdout().is_terminal() {
+        io::stdout().write_all(answer.output.as_bytes())?;
+    } else {
+        answer.output.lines().chain(value).try_for_each(|line| output::line(&named(line)))?;
+    }
+    if answer.failed {
+        answer.value.lines().for_each(|line| eprintln!("{}", named(line)));
+    }
+    Ok(())
+}

@@ -1,0 +1,69 @@
+//! `relupctl audit`.
+
+use crate::connection::{Session, answer};
+use crate::exit::Exit;
+use crate::human;
+use crate::output::{one_line, table};
+use relupd_proto::api::v1::{self, FindingKind};
+use std::collections::BTreeMap;
+
+pub(super) async fn run(app: String, session: &Session) -> anyhow::Result<Exit> {
+    let mut client = session.audits().max_decoding_message_size(usize::MAX);
+    let audit = answer(client.audit(v1::AuditRequest { app }).await)?;
+    let count = |kind| {
+        audit.hosts.iter().flat_map(|host| &host.findings).filter(|found| found.kind() == kind).count()
+    };
+    let hosts = human::count(audit.hosts.len(), "host");
+    let (exit, verdict) =
+        match (count(FindingKind::Open), count(FindingKind::Unknown) + audit.unanswered.len()) {
+            (0, 0) => (Exit::Done, format!("{hosts} audited: nothing is open")),
+            (0, _) => (Exit::Incomplete, format!("{hosts} audited: not everything could be looked at")),
+            (open, _) => (Exit::Open, format!("{hosts} audited: {}", human::count(open, "opening"))),
+        };
+    session.format.print(&audit, |audit| {
+        format!("{}\n\n{}{verdict}", sockets_text(&audit.hosts), findings_text(&audit.hosts))
+    })?;
+    session.format.hint_unanswered(&audit.unanswered);
+    Ok(exit)
+}
+
+fn sockets_text(hosts: &[v1::HostAudit]) -> String {
+    let mut table = table(&["node", "listens on", "for", "user", "app"]);
+    for host in hosts {
+        for socket in &host.sockets {
+            let address = format!("{} {}", socket.protocol, socket.address);
+            table.add_row([
+                host.node_name.clone(),
+                address,
+                human::label(socket.reach()),
+                socket.user.clone(),
+                human::or_dash(&socket.app),
+            ]);
+        }
+    }
+    table.text()
+}
+
+/// What several hosts have in common stands once, and so does each remedy.
+fn findings_text(hosts: &[v1::HostAudit]) -> String {
+    let mut remedies = BTreeMap::<_, BTreeMap<_, Vec<&str>>>::new();
+    for host in hosts {
+        for found in &host.findings {
+            remedies
+                .entry((found.kind(), &found.remedy))
+                .or_default()
+                .entry((&found.app, &found.text))
+                .or_default()
+                .push(&host.node_name);
+        }
+    }
+    let mut text = String::new();
+    for ((kind, remedy), findings) in remedies {
+        for ((app, what), nodes) in findings {
+            let place = format!("{app} on {}", nodes.join(", "));
+            text += &format!("{}: {}: {}\n", human::label(kind), place.trim_start(), one_line(what));
+        }
+        text += &format!("  remedy: {}\n\n", one_line(remedy));
+    }
+    text
+}

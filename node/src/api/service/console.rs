@@ -1,0 +1,241 @@
+//! Relays a console or an expression between the caller and the host of the VM. Input and output never reach a log.
+
+use super::visit::{Scope, Visitor};
+use crate::api::context::{Answers, ApiContext, peer};
+use crate::api::error::{internal, invalid, refused, unavailable};
+use crate::inquiry::{AT_ONCE, Inquiry};
+use futures::{StreamExt as _, stream};
+use relupd_core::chain;
+use relupd_core::ids::NodeId;
+use relupd_core::words::whole_seconds;
+use relupd_proto::api::v1;
+use relupd_proto::api::v1::console_request::Action;
+use relupd_proto::peer::v1::console_question::Step;
+use relupd_proto::peer::v1::{ConsoleAnswer, ConsoleQuestion, Nothing};
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status, Streaming};
+
+/// Of an expression on all nodes together.
+const OUTPUT: usize = 16 << 20;
+
+const EVALUATION: Duration = Duration::from_secs(30);
+const LONGEST_IDLE: Duration = Duration::from_secs(12 * 3600);
+
+/// For the first request, and for closing.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// Between the parts of a flood, which leaves it 6 MB a second.
+const PACE: Duration = Duration::from_millis(10);
+
+type Screen = mpsc::Sender<Result<v1::ConsoleResponse, Status>>;
+
+pub(super) struct ConsoleApi(pub(super) ApiContext, pub(super) Scope);
+
+#[tonic::async_trait]
+impl v1::console_service_server::ConsoleService for ConsoleApi {
+    type ConsoleStream = Answers<v1::ConsoleResponse>;
+
+    async fn console(
+        &self,
+        request: Request<Streaming<v1::ConsoleRequest>>,
+    ) -> Result<Response<Self::ConsoleStream>, Status> {
+        let (peer, mut keys) = (peer(&request)?, request.into_inner());
+        let first = timeout(PATIENCE, keys.message()).await.unwrap_or(Ok(None))?;
+        let Some(Action::Open(open)) = first.and_then(|first| first.action) else {
+            return Err(invalid("the first request must open the console"));
+        };
+        let idle = open
+            .idle
+            .and_then(|idle| Duration::try_from(idle).ok())
+            .filter(|idle| !idle.is_zero() && *idle <= LONGEST_IDLE);
+        let idle = idle.ok_or_else(|| invalid("idle: must be longer than zero and at most 12 hours"))?;
+        let visitor = Visitor::admit(self.0.clone(), self.1, peer, &open.app, Some(&open.node)).await?;
+        let (screen, answers) = mpsc::channel(1);
+        tokio::spawn(async move {
+            if let Err(error) =
+                visitor.visit(true, Box::pin(relay(&visitor, open, idle, keys, &screen))).await
+            {
+                let _or_gone = screen.send(Err(error)).await;
+            }
+        });
+        Ok(Response::new(answers.into()))
+    }
+
+    async fn evaluate(
+        &self,
+        request: Request<v1::EvaluateRequest>,
+    ) -> Result<Response<v1::EvaluateResponse>, Status> {
+        let (peer, asked) = (peer(&request)?, request.into_inner());
+        let node = (!asked.all).then_some(asked.node.as_str());
+        let visitor = Visitor::admit(self.0.clone(), self.1, peer, &asked.app, node).await?;
+        let left = CancellationToken::new();
+        let _on_leaving = left.clone().drop_guard();
+        let heard = tokio::spawn(async move {
+            visitor.visit(false, async { Ok(evaluate_on_each(&visitor, &asked, &left).await) }).await
+        });
+        heard.await.map_err(|error| internal(error.to_string()))?.map(Response::new)
+    }
+}
+
+async fn evaluate_on_each(
+    visitor: &Visitor,
+    asked: &v1::EvaluateRequest,
+    left: &CancellationToken,
+) -> v1::EvaluateResponse {
+    let limit = asked.limit.and_then(|limit| limit.try_into().ok()).unwrap_or(EVALUATION);
+    let evaluate = |node| async move {
+        let evaluated = async {
+            let shell = RemoteShell::open(visitor, node, Step::Evaluate(asked.clone())).await?;
+            let mut answer =
+                v1::Evaluation { node_name: visitor.name_of(node), failed: true, ..Default::default() };
+            let collected = left.run_until_cancelled(timeout(limit, shell.collect(&mut answer))).await;
+            if answer.failed {
+                shell.close().await;
+            }
+            match collected {
+                Some(Ok(collected)) => collected?,
+                _ => {
+                    answer.value =
+                        format!("it was ended after {}; --timeout allows more", whole_seconds(limit))
+                }
+            }
+            Ok(answer)
+        };
+        evaluated.await.map_err(|error: Status| v1::Unanswered {
+            node_name: visitor.name_of(node),
+            reason: error.message().to_owned(),
+        })
+    };
+    let nodes = visitor.nodes.clone().into_iter().take_while(|_| !left.is_cancelled());
+    let (mut answers, mut heard) = (
+        stream::iter(nodes).map(evaluate).buffer_unordered(AT_ONCE).boxed(),
+        v1::EvaluateResponse::default(),
+    );
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(answer) => heard.answers.push(answer),
+            Err(unanswered) => heard.unanswered.push(unanswered),
+        }
+    }
+    heard.answers.sort_by(|one, other| one.node_name.cmp(&other.node_name));
+    heard
+}
+
+async fn relay(
+    visitor: &Visitor,
+    open: v1::OpenConsole,
+    idle: Duration,
+    keys: Streaming<v1::ConsoleRequest>,
+    screen: &Screen,
+) -> Result<(), Status> {
+    let (node, open) = (visitor.nodes[0], v1::ConsoleRequest { action: Some(Action::Open(open)) });
+    let shell = RemoteShell::open(visitor, node, Step::Request(open)).await?;
+    show(screen, Some(v1::ConsoleResponse { node_name: visitor.name_of(node), ..Default::default() })).await;
+    let ended = tokio::select! {
+        ended = shell.input(keys, screen) => ended,
+        ended = shell.output(screen) => ended,
+        why = shell.idle_for(idle) => Err(why),
+        () = screen.closed() => Ok(()),
+    };
+    shell.close().await;
+    ended
+}
+
+/// Waits for a slow reader, and so does the shell.
+async fn show(screen: &Screen, response: Option<v1::ConsoleResponse>) {
+    if let Some(response) = response {
+        let _or_gone = screen.send(Ok(response)).await;
+    }
+}
+
+/// A shell or an evaluation in the VM on some node.
+struct RemoteShell<'a> {
+    visitor: &'a Visitor,
+    node: NodeId,
+    handle: Vec<u8>,
+    is_at_prompt: watch::Sender<bool>,
+}
+
+impl<'a> RemoteShell<'a> {
+    async fn open(visitor: &'a Visitor, node: NodeId, step: Step) -> Result<Self, Status> {
+        visitor.check_again()?;
+        let shell = Self { visitor, node, handle: Vec::new(), is_at_prompt: watch::Sender::new(false) };
+        Ok(Self { handle: shell.ask(step).await?.handle, ..shell })
+    }
+
+    /// If this fails, it ends because nobody polls it.
+    async fn close(&self) {
+        let _closed = timeout(PATIENCE, self.ask(Step::Close(Nothing {}))).await;
+    }
+
+    async fn collect(&self, answer: &mut v1::Evaluation) -> Result<(), Status> {
+        while answer.output.len() <= OUTPUT / self.visitor.nodes.len() {
+            let ConsoleAnswer { response, end, failed, .. } = self.poll().await?;
+            answer.output += &response.unwrap_or_default().text;
+            if let Some(value) = end {
+                (answer.value, answer.failed) = (value, failed);
+                return Ok(());
+            }
+            sleep(PACE).await;
+        }
+        answer.value = "it printed too much, and was ended".into();
+        Ok(())
+    }
+
+    async fn input(&self, mut keys: Streaming<v1::ConsoleRequest>, screen: &Screen) -> Result<(), Status> {
+        while let Some(request) = keys.message().await? {
+            match request.action {
+                Some(Action::Open(_)) => return Err(invalid("the console is open already")),
+                Some(Action::Input(_)) => self.is_at_prompt.send_modify(|is| *is = false),
+                _ => {}
+            }
+            self.visitor.check_again()?;
+            show(screen, self.ask(Step::Request(request)).await?.response).await;
+        }
+        Ok(())
+    }
+
+    async fn output(&self, screen: &Screen) -> Result<(), Status> {
+        loop {
+            let ConsoleAnswer { response, end, failed, .. } = self.poll().await?;
+            let has_printed = response.as_ref().is_some_and(|response| !response.text.is_empty());
+            if response.as_ref().is_some_and(|response| response.prompt.is_some()) {
+                self.is_at_prompt.send_replace(true);
+            }
+            show(screen, response).await;
+            match end {
+                Some(why) if failed => return Err(refused(format!("the shell has ended: {why}"))),
+                Some(_) => return Ok(()),
+                None if has_printed => sleep(PACE).await,
+                None => {}
+            }
+        }
+    }
+
+    /// A shell that works is not idle.
+    async fn idle_for(&self, limit: Duration) -> Status {
+        let mut is_at_prompt = self.is_at_prompt.subscribe();
+        while timeout(limit, is_at_prompt.changed()).await.is_ok() || !*is_at_prompt.borrow() {}
+        refused(format!(
+            "the console has ended after {} without input; --idle allows more",
+            whole_seconds(limit)
+        ))
+    }
+
+    async fn poll(&self) -> Result<ConsoleAnswer, Status> {
+        tokio::select! {
+            answer = self.ask(Step::Poll(Nothing {})) => self.visitor.check_again().and(answer),
+            () = self.visitor.context.stopping() => Err(unavailable("the shell has ended: this daemon is stopping")),
+        }
+    }
+
+    async fn ask(&self, step: Step) -> Result<ConsoleAnswer, Status> {
+        let question = Inquiry::Console(ConsoleQuestion { handle: self.handle.clone(), step: Some(step) });
+        let inquiries = self.visitor.context.member()?.inquiries.clone();
+        let answer = Box::pin(inquiries.ask(self.node, &self.visitor.app, question)).await;
+        Ok(answer.map_err(|error| unavailable(chain(&error)))?.console.unwrap_or_default())
+    }
+}

@@ -1,0 +1,168 @@
+//! Who may run code in an app's VM, and the record of it.
+
+use super::inquiries::nodes_of;
+use crate::api::context::{ApiContext, Denied, Peer};
+use crate::api::error::refused;
+use crate::api::{resolve, view};
+use crate::clock::monotonic;
+use crate::inquiry::Inquiry;
+use relupd_core::format::Change;
+use relupd_core::ids::{AppName, NodeId};
+use relupd_core::state::command::{Actor, Command};
+use relupd_core::state::event::Visit;
+use relupd_core::state::node::Role;
+use relupd_proto::peer::v1::Nothing;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+/// Somebody on the host waits this long for the record. A console is needed most when the quorum is lost.
+const LOCAL_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The end is recorded late rather than never, for about an hour.
+const TRIES: usize = 240;
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// Ends that may wait for that. Further ones stand only in the log.
+static LATE: Semaphore = Semaphore::const_new(256);
+
+/// The VMs that a listener leads to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    Cluster,
+    Host,
+}
+
+/// A caller that was admitted to the VMs of an app on these nodes. There is at least one.
+#[derive(Clone)]
+pub(super) struct Visitor {
+    pub(super) context: ApiContext,
+    pub(super) app: AppName,
+    pub(super) nodes: Vec<NodeId>,
+    peer: Peer,
+    actor: Actor,
+}
+
+impl Visitor {
+    /// `node` is `None` for all, and empty for the nearest.
+    pub(super) async fn admit(
+        context: ApiContext,
+        scope: Scope,
+        peer: Peer,
+        app: &str,
+        node: Option<&str>,
+    ) -> Result<Self, Status> {
+        let me = context.control().me();
+        let actor = match (check_right(&context, &peer), &peer) {
+            (Err(_), &Peer::Local { uid }) if scope == Scope::Host => {
+                if uid_of(&context, app).await != Some(uid) {
+                    return Err(Denied::NotTheApps(uid).into());
+                }
+                Actor::Local { node: me, uid }
+            }
+            (checked, _) => checked?,
+        };
+        let state = context.local_state()?;
+        let app = resolve::app(&state, app)?;
+        let mut nodes = nodes_of(&state, app, node.unwrap_or_default())?;
+        nodes.sort_by_cached_key(|node| (*node != me, view::node_name(&state, *node)));
+        if node.is_some() {
+            nodes.truncate(1);
+        }
+        let app = app.name().clone();
+        if nodes.is_empty() {
+            return Err(refused(format!("app {app} is on no node; see `relupctl app show {app}`")));
+        } else if scope == Scope::Host && nodes != [me] {
+            return Err(refused("this socket leads only to the VMs of its own host"));
+        }
+        Ok(Self { context, app, nodes, peer, actor })
+    }
+
+    pub(super) fn name_of(&self, node: NodeId) -> String {
+        self.context.state().map(|state| view::node_name(&state, node)).unwrap_or_default()
+    }
+
+    /// An operator can lose the right at any time.
+    pub(super) fn check_again(&self) -> Result<(), Status> {
+        match self.peer {
+            Peer::Local { .. } => Ok(()),
+            Peer::Certificate { .. } => check_right(&self.context, &self.peer).map(drop),
+        }
+    }
+
+    /// Does the work between two events. Spawn it, so that a caller that leaves does not cancel the second one.
+    pub(super) async fn visit<T>(
+        &self,
+        is_console: bool,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let recorded = self.record(Visit { is_console, lasted: None });
+        match self.peer {
+            Peer::Local { .. } => drop(timeout(LOCAL_PATIENCE, recorded).await),
+            // Afterwards this node knows of every revocation before it.
+            Peer::Certificate { .. } => recorded.await?,
+        }
+        let began = monotonic();
+        tracing::info!(app = %self.app, by = ?self.actor, is_console, "a visit to a VM begins");
+        let done = work.await;
+        let lasted = monotonic().since(began);
+        tracing::info!(app = %self.app, by = ?self.actor, is_console, ?lasted, "a visit to a VM has ended");
+        let recorded = tokio::spawn(self.clone().record_end(Visit { is_console, lasted: Some(lasted) }));
+        // A daemon that stops waits for the console's stream.
+        if is_console {
+            let _or_later = timeout(LOCAL_PATIENCE, recorded).await;
+        }
+        done
+    }
+
+    async fn record_end(self, visit: Visit) {
+        if self.record(visit).await.is_ok() {
+            return;
+        }
+        let Ok(_place) = LATE.try_acquire() else { return };
+        let trying = async {
+            for _ in 0..TRIES {
+                if self.record(visit).await.is_ok() {
+                    break;
+                }
+                sleep(PAUSE).await;
+            }
+        };
+        tokio::select! {
+            () = trying => {}
+            () = self.context.stopping() => {}
+        }
+    }
+
+    async fn record(&self, visit: Visit) -> Result<(), Status> {
+        // Until then no operator has the right.
+        if !self.context.local_state()?.format.has(Change::Consoles) {
+            return Ok(());
+        }
+        let (app, node) = (self.app.clone(), (self.nodes.len() == 1).then(|| self.nodes[0]));
+        self.context.propose(self.actor.clone(), Command::RecordVisit { app, node, visit }).await.map(drop)
+    }
+}
+
+fn check_right(context: &ApiContext, peer: &Peer) -> Result<Actor, Status> {
+    let actor = context.admit_peer(peer, Role::Viewer)?;
+    if let Actor::Operator(name) = &actor
+        && !context.local_state()?.authority.operators.get(name).is_some_and(|operator| operator.console)
+    {
+        return Err(Denied::Console(name.clone()).into());
+    }
+    Ok(actor)
+}
+
+/// A stranger does not learn why there is none.
+async fn uid_of(context: &ApiContext, app: &str) -> Option<u32> {
+    context
+        .member()
+        .ok()?
+        .inquiries
+        .ask(context.control().me(), &app.parse().ok()?, Inquiry::Uid(Nothing {}))
+        .await
+        .ok()?
+        .uid
+}
