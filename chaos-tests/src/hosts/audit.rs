@@ -80,7 +80,10 @@ async fn plant_by_release(mut choir: Choir, host: &ContainerHost) -> anyhow::Res
     }
     choir.apply_with("", "checks.P16 = \"refuse\"").await?;
     let plan = choir.ctl.try_run(&["plan", "choir", "1.1.0"]).await?;
-    ensure!(plan.code == 1 && plan.stdout.contains("without TLS"), "P16 does not refuse: {plan:?}");
+    ensure!(
+        plan.stdout.contains("would be refused") && plan.stdout.contains("without TLS"),
+        "P16 does not refuse: {plan:?}"
+    );
     let public = host.public_address().to_string();
     choir.head +=
         &format!("\nERL_FLAGS = \"-kernel inet_dist_use_interface {{{}}}\"", public.replace('.', ","));

@@ -109,13 +109,16 @@ async fn a_shell_in_a_terminal_survives_loops_floods_and_pastes_and_ends_with_it
     let paste = choir.directory.join("paste");
     fs::write(&paste, format!("length(\"{}\").", format!("{}\n", "ä".repeat(99)).repeat(5100))).unwrap();
     screen.tmux(&["load-buffer", paste.to_str().unwrap()]);
+    // A paste is bracketed only while the editor has the terminal.
+    screen.keys(&["Pasted ="], "> Pasted =").await;
     screen.tmux(&["paste-buffer", "-p"]);
     screen.keys(&["Enter"], "\n510000\n").await;
 
     screen.enter("register(my_shell, self()).", "true").await;
     test.cluster.kill_daemon(0).unwrap();
     screen.shows("ended with 1").await;
-    screen.enter("echo the terminal is $((6 * 7))", "$((6 * 7))\nthe terminal is 42").await;
+    screen.enter("echo the terminal is $((6 * 7))", "the terminal is 42").await;
+    screen.shows("is $((6 * 7))").await;
     assert_eq!(script(&choir, &["rpc", "lists", "seq", "[1, 3]"]).await, "[1,2,3]\n", "without a quorum");
     test.cluster.start_daemon(0).await.unwrap();
     until_it_says(&choir, &["app", "rpc", "choir", "whereis(my_shell)", "--node", "n2"], &["undefined"])

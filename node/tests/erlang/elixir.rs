@@ -1,7 +1,7 @@
 //! The driver with releases made by mix, and with the layout that Distillery uses.
 
 use crate::support::{Host, transition, vsn};
-use relupd::driver::{CheckResult, Condition, Method, ReleaseDriver, Rung, StagedRelease, Transition};
+use relupd::driver::{Check, CheckResult, Condition, Method, ReleaseDriver, Rung, StagedRelease, Transition};
 use relupd_core::ids::Digest;
 use relupd_release::archive::{Discard, Limits, read};
 use std::fs::{self, File};
@@ -87,6 +87,14 @@ fn make_relup(release: &str, from: &Path, to: &Path) {
     assert!(made.unwrap().success());
 }
 
+/// The script of mix puts it on the command line. The cluster makes a warning of that.
+fn assert_only_the_cookie_is_open(checks: &[Check]) {
+    for check in checks.iter().filter(|check| check.result != CheckResult::Passed) {
+        let is_cookie = matches!(&check.result, CheckResult::Failed { reason, .. } if reason.to_lowercase().contains("cookie"));
+        assert!(check.key() == "P16" && is_cookie, "{check:#?}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_of_mix_with_no_library_of_ours_goes_by_restart() {
     let Some(samples) = samples() else { return };
@@ -101,7 +109,7 @@ async fn a_release_of_mix_with_no_library_of_ours_goes_by_restart() {
     assert!(hot.iter().any(|check| matches!(check.result, CheckResult::NotHot { .. })), "{hot:#?}");
     let restart = transition("0.1.0", "0.2.0", Method::Restart);
     let checks = host.driver.preflight(&restart).await.unwrap();
-    assert!(checks.iter().all(|check| check.result == CheckResult::Passed), "{checks:#?}");
+    assert_only_the_cookie_is_open(&checks);
 
     host.driver.install(&restart).await.unwrap();
     host.driver.verify(&restart).await.unwrap();
@@ -130,7 +138,7 @@ async fn a_release_of_mix_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_con
     place(&host, to, "0.2.0").await;
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     let checks = host.driver.preflight(&up).await.unwrap();
-    assert!(checks.iter().all(|check| check.result == CheckResult::Passed), "{checks:#?}");
+    assert_only_the_cookie_is_open(&checks);
 
     // If a configuration provider fails, nothing is installed. Its message may hold secrets, so it is not repeated.
     // The first two failures may not occur in another environment.
@@ -143,7 +151,8 @@ async fn a_release_of_mix_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_con
     ] {
         fs::write(&runtime, text).unwrap();
         let checks = host.driver.preflight(&up).await.unwrap();
-        let failed = checks.iter().find(|check| check.result != CheckResult::Passed).unwrap();
+        let failed =
+            checks.iter().find(|check| check.result != CheckResult::Passed && check.key() != "P16").unwrap();
         assert_eq!(failed.key(), key, "{failed:?}");
         let (CheckResult::Failed { reason, .. } | CheckResult::NotHot { reason, .. }) = &failed.result else {
             panic!("{failed:?}")
@@ -159,7 +168,8 @@ async fn a_release_of_mix_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_con
     let sound = fs::read(&protocol).unwrap();
     fs::copy(consolidated.join("Elixir.Inspect.beam"), &protocol).unwrap();
     let checks = host.driver.preflight(&up).await.unwrap();
-    let failed = checks.iter().find(|check| check.result != CheckResult::Passed).unwrap();
+    let failed =
+        checks.iter().find(|check| check.result != CheckResult::Passed && check.key() != "P16").unwrap();
     assert_eq!(failed.key(), "P4");
     assert!(matches!(&failed.result, CheckResult::NotHot { reason, .. } if reason.contains("String.Chars")));
     fs::write(&protocol, sound).unwrap();
@@ -219,7 +229,7 @@ async fn an_umbrella_goes_hot_where_each_of_its_applications_has_an_appup() {
 
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     let checks = host.driver.preflight(&up).await.unwrap();
-    assert!(checks.iter().all(|check| check.result == CheckResult::Passed), "{checks:#?}");
+    assert_only_the_cookie_is_open(&checks);
     host.driver.install(&up).await.unwrap();
     host.driver.verify(&up).await.unwrap();
     host.drained(&up).await;
@@ -255,7 +265,7 @@ async fn the_layout_of_distillery_boots_by_the_name_of_the_release() {
 async fn goes_by_restart(host: &Host) {
     let up = transition("0.1.0", "0.2.0", Method::Restart);
     let checks = host.driver.preflight(&up).await.unwrap();
-    assert!(checks.iter().all(|check| check.result == CheckResult::Passed), "{checks:#?}");
+    assert_only_the_cookie_is_open(&checks);
     host.driver.install(&up).await.unwrap();
     host.driver.verify(&up).await.unwrap();
     assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Trial);

@@ -163,7 +163,10 @@ async fn a_release_that_could_not_be_booted_as_it_is_configured_is_refused() {
         assert!(reason_of(&checks, "P5").contains(expected), "{checks:#?}");
         assert!(has_remedy(&checks));
     }
-    assert_eq!(verdict(&host.driver.preflight(&up).await.unwrap()), None);
+    // In this layout the configuration is as open as in the archive.
+    let mut checks = host.driver.preflight(&up).await.unwrap();
+    checks.retain(|check| check.key() != "P16");
+    assert_eq!(verdict(&checks), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
