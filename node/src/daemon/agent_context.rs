@@ -28,7 +28,7 @@ use relupd_core::state::command::{Actor, Command};
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::{ClusterState, Outcome};
 use relupd_release::manifest::Manifest;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -112,7 +112,11 @@ impl HostContext {
         let roster = keep_roster(self.node.clone(), app.name, Arc::downgrade(driver.versions()));
         tokio::spawn(open.clone().run_until_cancelled_owned(roster));
         let driver = Arc::new(driver.with_guard(open.drop_guard()));
-        let (changed, differs) = watch::channel(BTreeSet::new());
+        // What was reported holds until the next look. Any change of it makes the app's plans stale.
+        let state = self.cluster.state();
+        let instance = state.apps.get(&spec.name).and_then(|app| app.instances.get(&self.cluster.me()));
+        let (changed, differs) =
+            watch::channel(instance.map(|instance| instance.differs.clone()).unwrap_or_default());
         if local.has_numbers {
             tokio::spawn(follow_checks(Arc::clone(&local)));
             tokio::spawn(watch_variables(local, Arc::downgrade(&driver), changed));
