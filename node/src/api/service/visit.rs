@@ -20,7 +20,7 @@ use tonic::Status;
 /// Somebody on the host waits this long for the record. A console is needed most when the quorum is lost.
 const LOCAL_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The end is recorded late rather than never, for about an hour.
+/// The end is recorded late rather than never, for at least 40 minutes.
 const TRIES: usize = 240;
 const PAUSE: Duration = Duration::from_secs(10);
 
