@@ -2,7 +2,7 @@
 CARGO ?= cargo
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: crash-matrix sim-bugs all setup demo clean-demo test lint bench sim chaos distribution walk zoo upgrade rehearsals hosts programs deb link
+.PHONY: crash-matrix sim-bugs all setup demo clean-demo test lint bench sim chaos distribution overlap walk zoo upgrade rehearsals hosts programs deb link
 
 # What is installed.
 all:
@@ -88,6 +88,11 @@ zoo: setup hosts
 distribution: setup hosts
 	mkdir -p target/bench
 	$(HOSTS) --hosts 3 --report target/bench/report.json distribution $(if $(OTP),--otp $(OTP)) $(if $(IPV6),--ipv6)
+
+# Restarts without a gap on real systemd hosts, by a passed socket and by a redirect, under load. Needs root.
+overlap: setup hosts
+	mkdir -p target/bench
+	$(HOSTS) --hosts 3 --report target/bench/report.json overlap
 
 # A random walk over real systemd hosts: faults and orders drawn from a seed. SEED= walks the same way again.
 MINUTES ?= 10

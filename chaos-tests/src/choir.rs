@@ -1,7 +1,7 @@
 //! Drives the sample apps `choir` and `radio`, and judges their Erlang cluster by what their nodes hear of each other.
 
 use crate::artifacts::CHOIR_SOURCES;
-use crate::cluster::LocalCluster;
+use crate::cluster::{LocalCluster, listen_by_socket};
 use crate::ctl::Ctl;
 use crate::{http, wait};
 use anyhow::{Context as _, ensure};
@@ -39,6 +39,8 @@ pub struct Choir {
     pub directory: PathBuf,
     /// The spec's first lines, which end within `[environment]`.
     pub head: String,
+    /// Ports of two lives, if it takes its socket from relupd.
+    pub lives: Option<[u16; 2]>,
 }
 
 impl Choir {
@@ -58,6 +60,7 @@ impl Choir {
                 "root = \"{root}\"\n[environment]\nLANG = \"C.UTF-8\"\nLISTEN_IP = \"{{{{node.address}}}}\"\n{environment}"
             ),
             directory,
+            lives: None,
         })
     }
 
@@ -86,11 +89,13 @@ impl Choir {
         let (app, head, port) = (self.app, &self.head, self.nodes[0].port());
         let path = self.directory.join(format!("{app}.toml"));
         let quick = "[health]\ninterval = \"200ms\"\n[upgrade]\nbake = \"500ms\"";
+        let port = match self.lives {
+            None => format!("PORT = \"{port}\""),
+            Some(ports) => format!("PORT = \"{{{{app.port}}}}\"\n{}", listen_by_socket(port, ports)),
+        };
         std::fs::write(
             &path,
-            format!(
-                "name = \"{app}\"\n{head}\nPORT = \"{port}\"\n{quick}\n{upgrade}\n[distribution]\n{distribution}"
-            ),
+            format!("name = \"{app}\"\n{head}\n{port}\n{quick}\n{upgrade}\n[distribution]\n{distribution}"),
         )?;
         self.ctl.run(&["app", "apply", &path.to_string_lossy()]).await.map(drop)
     }

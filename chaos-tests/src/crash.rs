@@ -140,7 +140,12 @@ impl Matrix {
         let mut cells = Vec::new();
         for Passage { point, number, with_vm } in passages(transition, trace) {
             for fault in CrashFault::ALL {
-                if self.can_inject(fault) && (with_vm || !fault.needs_vm()) && fault.fits(&point) {
+                let has_target = transition.method == cell::OVERLAP || !fault.needs_two_lives();
+                if has_target
+                    && self.can_inject(fault)
+                    && (with_vm || !fault.needs_vm())
+                    && fault.fits(&point)
+                {
                     cells.push(CrashCell { transition, point: point.clone(), passage: number, fault });
                 }
             }

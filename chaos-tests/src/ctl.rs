@@ -354,6 +354,7 @@ impl SummaryJson {
 #[derive(Clone, Debug, Deserialize)]
 pub struct ProgressJson {
     pub node_name: String,
+    pub method: String,
     pub step: String,
     /// Whether the node has ever had an assignment.
     pub touched: bool,

@@ -16,6 +16,7 @@ pub mod install;
 pub mod isolation;
 pub mod moves;
 pub mod network;
+pub mod overlap;
 mod programs;
 pub mod recovery;
 pub mod sandbox;

@@ -1,4 +1,4 @@
-//! Small clients for the sample app: one GET per connection, and websockets.
+//! Small clients for the sample app: one GET per connection, connections that are kept alive, and websockets.
 
 use anyhow::{Context as _, bail, ensure};
 use futures::{SinkExt as _, StreamExt as _};
@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
@@ -71,6 +71,44 @@ fn parse(text: &str) -> Option<HttpResponse> {
     let (head, body) = text.split_once("\r\n\r\n")?;
     let status = head.split_whitespace().nth(1)?.parse().ok()?;
     Some(HttpResponse { status, body: body.to_owned() })
+}
+
+/// A client that keeps its connection until the server's answer says that it closes. It never asks twice, so a connection
+/// that is closed without warning costs a request.
+#[derive(Debug, Default)]
+pub(crate) struct KeptAlive(Option<BufReader<TcpStream>>);
+
+impl KeptAlive {
+    pub(crate) async fn get(
+        &mut self,
+        address: SocketAddr,
+        path: &str,
+        patience: Duration,
+    ) -> anyhow::Result<HttpResponse> {
+        let answer = timeout(patience, self.exchange(address, path)).await;
+        answer.with_context(|| format!("no answer from {address} within {patience:?}"))?
+    }
+
+    async fn exchange(&mut self, address: SocketAddr, path: &str) -> anyhow::Result<HttpResponse> {
+        let mut stream = match self.0.take() {
+            Some(stream) => stream,
+            None => BufReader::new(TcpStream::connect(address).await.context("cannot connect")?),
+        };
+        let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: keep-alive\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.context("cannot send the request")?;
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            ensure!(
+                stream.read_line(&mut head).await.context("cannot read the answer")? > 0,
+                "it was closed"
+            );
+        }
+        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        let mut body = vec![0; length.context("the answer has no length")?];
+        stream.read_exact(&mut body).await.context("cannot read the answer")?;
+        self.0 = (!head.contains("connection: close")).then_some(stream);
+        parse(&(head + &String::from_utf8_lossy(&body))).context("the answer is not HTTP")
+    }
 }
 
 /// Longer than any process is suspended.

@@ -12,6 +12,7 @@ pub mod history;
 pub mod hosts;
 pub mod http;
 pub mod load;
+pub mod overlap;
 pub mod report;
 pub mod scenes;
 pub mod variables;

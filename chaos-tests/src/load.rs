@@ -1,4 +1,4 @@
-//! A steady load on every node, with one connection per request. Everything said about requests follows from
+//! A steady load on every node. Everything said about requests follows from
 //! the log of their answers.
 
 mod record;
@@ -23,13 +23,21 @@ struct Pace {
     clients: u32,
     /// Between two requests of a client.
     each: Duration,
+    connections: Connections,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Connections {
+    /// One for each request.
+    New,
+    KeptAlive,
 }
 
 /// Several clients, so that one that waits does not hide what happens meanwhile.
-const BUSY: Pace = Pace { clients: 3, each: Duration::from_millis(15) };
+const BUSY: Pace = Pace { clients: 3, each: Duration::from_millis(15), connections: Connections::New };
 
 /// A hundred requests a second, for runs with many apps on one machine.
-const STEADY: Pace = Pace { clients: 1, each: Duration::from_millis(10) };
+const STEADY: Pace = Pace { clients: 1, each: Duration::from_millis(10), connections: Connections::New };
 
 #[derive(Debug)]
 pub struct LoadClient {
@@ -74,6 +82,16 @@ impl LoadClient {
         Self::start_at(STEADY, &[(name.to_owned(), vec![app])], log, patience)
     }
 
+    /// Two hundred requests a second for each node. Only what gets no answer at all counts as failed.
+    pub fn start_even(
+        apps: &[(String, SocketAddr)],
+        log: &Path,
+        connections: Connections,
+    ) -> anyhow::Result<Self> {
+        let pace = Pace { clients: 4, each: Duration::from_millis(20), connections };
+        Self::start_at(pace, &at_one_address(apps), log, 6 * http::PATIENCE)
+    }
+
     fn start_at(
         pace: Pace,
         apps: &[(String, Vec<SocketAddr>)],
@@ -86,7 +104,8 @@ impl LoadClient {
         for (node, addresses) in apps {
             for client in 0..pace.clients {
                 let offset = pace.each * client / pace.clients;
-                let addresses = NodeAddresses { all: addresses.clone(), last: 0 };
+                let kept = (pace.connections == Connections::KeptAlive).then(http::KeptAlive::default);
+                let addresses = NodeAddresses { all: addresses.clone(), last: 0, kept };
                 let (answers, stopped) = (answers.clone(), stopped.clone());
                 tokio::spawn(ask(node.clone(), addresses, [offset, pace.each], patience, answers, stopped));
             }
@@ -110,13 +129,18 @@ struct NodeAddresses {
     all: Vec<SocketAddr>,
     /// Index of the one that answered last.
     last: usize,
+    kept: Option<http::KeptAlive>,
 }
 
 impl NodeAddresses {
     async fn bump(&mut self, patience: Duration) -> RequestOutcome {
         let mut failed = RequestOutcome::Failed("there is no address to ask".to_owned());
         for _ in 0..self.all.len() {
-            let (ended, was_seen) = match http::get_within(self.all[self.last], "/bump", patience).await {
+            let answer = match &mut self.kept {
+                Some(kept) => kept.get(self.all[self.last], "/bump", patience).await,
+                None => http::get_within(self.all[self.last], "/bump", patience).await,
+            };
+            let (ended, was_seen) = match answer {
                 Ok(answer) => (outcome(&answer), true),
                 Err(error) => (RequestOutcome::Failed(format!("{error:#}")), !http::is_refused(&error)),
             };

@@ -48,6 +48,12 @@ file "$deploy/systemd/relupd.service" usr/lib/systemd/system/relupd.service
 file "$deploy/systemd/relupd-upgrade.service" usr/lib/systemd/system/relupd-upgrade.service
 file "$deploy/systemd/relupd-upgrade-resume.service" usr/lib/systemd/system/relupd-upgrade-resume.service
 file "$deploy/systemd/relupd-app@.service" usr/lib/systemd/system/relupd-app@.service
+# An app's second life has the same unit, but for its name in the journal. `relupctl app setup` gives it the same drop-ins.
+sed -e 's/^Description=.*/&, in its life b/' -e '/^\[Install\]/,$d' \
+    -e 's/^ExecStart=.*/&\nEnvironment=RELUPD_LIFE=b\nSyslogIdentifier=life-b/' \
+    "$deploy/systemd/relupd-app@.service" >"$work/relupd-app-b@.service"
+file "$work/relupd-app-b@.service" usr/lib/systemd/system/relupd-app-b@.service
+file "$deploy/systemd/relupd-redirect@.service" usr/lib/systemd/system/relupd-redirect@.service
 file "$deploy/systemd/relupd-run@.service" usr/lib/systemd/system/relupd-run@.service
 file "$deploy/systemd/relupd.sysusers" usr/lib/sysusers.d/relupd.conf
 file "$deploy/systemd/relupd.tmpfiles" usr/lib/tmpfiles.d/relupd.conf

@@ -22,6 +22,7 @@ pub mod peers;
 pub mod preflight;
 pub mod program;
 pub mod reconciler;
+pub mod redirect;
 pub mod releases;
 pub mod service;
 pub mod store;

@@ -8,7 +8,7 @@ use relupd::driver::launch::{
     RenderArgs, RunTaskArgs, TaskArgs,
 };
 use relupd::service::systemd::{commands, errands};
-use relupd::{audit, daemon, telemetry, upgrade};
+use relupd::{audit, daemon, redirect, telemetry, upgrade};
 use relupd_core::format::Format;
 use relupd_core::ids::AppName;
 use std::error::Error;
@@ -91,6 +91,11 @@ enum Command {
         #[arg(last = true)]
         arguments: Vec<OsString>,
     },
+    /// Redirect an app's address to the port of the life that serves. relupd-redirect@.service runs this as root
+    Redirect {
+        /// Name of the app
+        app: AppName,
+    },
     /// Install the relupd package that was ordered, and go back to the previous one if the new daemon is not
     /// healthy. relupd-upgrade.service runs this as root
     InstallPackage,
@@ -122,6 +127,9 @@ fn main() -> ExitCode {
         Some(Command::Postmortem(ref args)) => launch::postmortem(args).map_err(Into::into),
         Some(Command::Inspect(ref args)) => audit::inspect(args).map_err(Into::into),
         Some(Command::Erlexec { arguments }) => launch::erlexec(arguments).map_err(Into::into),
+        Some(Command::Redirect { ref app }) => {
+            redirect::run(app, Path::new("/run/relupd")).map_err(Into::into)
+        }
         Some(Command::InstallPackage) => install_package(&arguments),
         Some(Command::Manual { ref directory }) => write_manual(directory),
         None => run_daemon(arguments),
@@ -145,6 +153,7 @@ fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
             Some(
                 LaunchError::NotInstalled { .. }
                     | LaunchError::Stopped { .. }
+                    | LaunchError::OtherLife { .. }
                     | LaunchError::RunsAlready { .. }
             )
         );

@@ -10,7 +10,8 @@ use chaos_tests::hosts::image::{Image, Suite, build_root};
 use chaos_tests::hosts::sandbox::{self, Sandbox};
 use chaos_tests::hosts::walk::{self, WalkOptions};
 use chaos_tests::hosts::{
-    ContainerHosts, ansible, audit, distribution, install, moves, recovery, servicing, smoke, upgrade,
+    ContainerHosts, ansible, audit, distribution, install, moves, overlap, recovery, servicing, smoke,
+    upgrade,
 };
 use chaos_tests::report::{RunReport, Show};
 use clap::{Parser, Subcommand};
@@ -84,6 +85,12 @@ enum Scene {
         /// Give the cluster IPv6 addresses
         #[arg(long)]
         ipv6: bool,
+    },
+    /// Restart without a gap, under load: by a passed socket and by a redirect
+    Overlap {
+        /// Requests to send during the rollouts; 0 plays everything once, and measures no latency
+        #[arg(long, default_value_t = 100_000)]
+        requests: u64,
     },
     /// Plant openings on one host, and have the audit find them
     Audit,
@@ -197,6 +204,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Scene::Chaos { .. }
         | Scene::Moves
         | Scene::Distribution { .. }
+        | Scene::Overlap { .. }
         | Scene::Audit
         | Scene::Servicing
         | Scene::Idle { .. }
@@ -246,6 +254,9 @@ async fn play(
             None => report.extend(ansible::play(hosts, samples, Show::Stdout).await?),
         },
         Scene::Moves => report.extend(moves::play(hosts, samples, Show::Stdout).await?),
+        Scene::Overlap { requests } => {
+            report.extend(overlap::play(hosts, samples, *requests, Show::Stdout).await?)
+        }
         Scene::Servicing => report.extend(servicing::play(hosts, samples, Show::Stdout).await?),
         Scene::Distribution { ipv6, .. } => {
             report.extend(distribution::play(hosts, &arguments.choirs().await?, *ipv6, Show::Stdout).await?)

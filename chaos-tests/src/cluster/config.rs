@@ -51,6 +51,11 @@ pub struct SpecConfig {
     pub environment: &'static str,
     /// Port of the app, if it is another one than the cluster's.
     pub port: Option<u16>,
+    /// Ports of two lives: the app takes its socket from relupd, and its restarts overlap.
+    pub lives: Option<[u16; 2]>,
+    pub start_grace: Duration,
+    /// `revert` or `hold`.
+    pub on_failure: &'static str,
 }
 
 impl Default for SpecConfig {
@@ -66,12 +71,22 @@ impl Default for SpecConfig {
             traits: "",
             environment: "",
             port: None,
+            lives: None,
+            start_grace: Duration::from_secs(30),
+            on_failure: "revert",
         }
     }
 }
 
 impl SpecConfig {
     pub(super) fn text(&self, directory: &Path, port: u16) -> String {
+        let port = self.port.unwrap_or(port);
+        let (port, listen, restart) = match self.lives {
+            None => (port.to_string(), String::new(), ""),
+            Some(ports) => {
+                ("{{app.port}}".to_owned(), listen_by_socket(port, ports), "restart = \"overlap\"\n")
+            }
+        };
         format!(
             r#"name = "shop"
 root = "{directory}/{{{{node.name}}}}/opt/shop"
@@ -92,11 +107,11 @@ SHOP_SIDE_LOCK = "{directory}/side-{{{{node.name}}}}"
 SHOP_TRAITS = "{traits}"
 {environment}
 
-[health]
+{listen}[health]
 interval = "{interval}ms"
 healthy_after = 2
 unhealthy_after = 3
-start_grace = "30s"
+start_grace = "{start_grace}s"
 
 [[health.check]]
 name = "ready"
@@ -110,13 +125,14 @@ promote = "{promote}"
 max_in_flight = 1
 bake = "{bake}ms"
 permanent = "at-end"
-on_failure = "revert"
+on_failure = "{on_failure}"
 unreachable = "{unreachable}"
 progress_deadline = "{progress}ms"
-{upgrade}
+{restart}{upgrade}
 "#,
             directory = directory.display(),
-            port = self.port.unwrap_or(port),
+            start_grace = self.start_grace.as_secs(),
+            on_failure = self.on_failure,
             environment = self.environment,
             interval = self.interval.as_millis(),
             bake = self.bake.as_millis(),
@@ -128,6 +144,11 @@ progress_deadline = "{progress}ms"
             traits = self.traits,
         )
     }
+}
+
+/// The section `[listen]`, for clients at this port of each node.
+pub(crate) fn listen_by_socket(port: u16, lives: [u16; 2]) -> String {
+    format!("[listen]\naddress = \"{{{{node.address}}}}:{port}\"\nby = \"socket\"\nports = {lives:?}\n")
 }
 
 /// Below the ports that the kernel chooses from.

@@ -132,10 +132,14 @@ pub enum RevertedBy {
     Health,
     /// An operator: after a start, health checks would first wait for `start_grace`.
     Operator,
+    /// An operator, once the new life is the only one.
+    LateOperator,
 }
 
+pub(super) const OVERLAP: &str = "overlap";
+
 /// 0.1.0 and 0.2.0 have relups for each other, 0.3.0 has one for 0.2.0, and 0.4.0 has none.
-pub(super) const TRANSITIONS: [CellTransition; 13] = [
+pub(super) const TRANSITIONS: [CellTransition; 17] = [
     forward("first", None, "0.1.0", "first"),
     forward("hot-up", Some("0.1.0"), "0.2.0", "hot"),
     forward("hot-down", Some("0.2.0"), "0.1.0", "hot"),
@@ -148,6 +152,14 @@ pub(super) const TRANSITIONS: [CellTransition; 13] = [
     with_new_settings(forward("pair-up", Some("0.1.0"), "0.2.0", "restart")),
     with_new_settings(backward("pair-back", Some("0.2.0"), "restart", RevertedBy::Operator)),
     with_new_settings(forward("settings", Some("0.1.0"), "0.1.0", "restart")),
+    // With two lives: a new version, new settings, a second life that never serves, and the way back after it has.
+    forward("overlap-up", Some("0.2.0"), "0.4.0", OVERLAP),
+    with_new_settings(forward("overlap-settings", Some("0.1.0"), "0.1.0", OVERLAP)),
+    backward("overlap-given-up", Some("0.4.0"), OVERLAP, RevertedBy::Operator),
+    CellTransition {
+        to: "0.4.0",
+        ..backward("overlap-back", Some("0.2.0"), OVERLAP, RevertedBy::LateOperator)
+    },
     CellTransition {
         name: "push",
         from: None,
@@ -194,7 +206,9 @@ impl CellTransition {
 
     /// Releases that share a `lib/` lie in a cluster of format 2, where settings have no numbers and releases stay.
     pub(super) fn is_possible_with(&self, layout: ReleaseLayout) -> bool {
-        (self.settings == CellSettings::Old && self.direction != Direction::AfterRemoval)
+        (self.settings == CellSettings::Old
+            && self.direction != Direction::AfterRemoval
+            && self.method != OVERLAP)
             || layout != ReleaseLayout::Shared
     }
 
@@ -240,6 +254,9 @@ pub(super) const SNAPSHOTS: [Option<&str>; 4] = [None, Some("0.1.0"), Some("0.2.
 pub enum CrashFault {
     KillDaemon,
     KillVm,
+    /// Of two lives, the one that was started first, or last.
+    KillElder,
+    KillYounger,
     KillBoth,
     /// Kills daemon and VM, loses what was not on disk, and boots the host again.
     PowerCut,
@@ -264,9 +281,11 @@ const EACCES: i32 = 13;
 const EROFS: i32 = 30;
 
 impl CrashFault {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::KillDaemon,
         Self::KillVm,
+        Self::KillElder,
+        Self::KillYounger,
         Self::KillBoth,
         Self::PowerCut,
         Self::DiskFull,
@@ -283,6 +302,8 @@ impl CrashFault {
         match self {
             Self::KillDaemon => "kill-daemon",
             Self::KillVm => "kill-vm",
+            Self::KillElder => "kill-elder",
+            Self::KillYounger => "kill-younger",
             Self::KillBoth => "kill-both",
             Self::PowerCut => "power-cut",
             Self::DiskFull => "disk-full",
@@ -300,6 +321,8 @@ impl CrashFault {
         match self {
             Self::KillDaemon
             | Self::KillVm
+            | Self::KillElder
+            | Self::KillYounger
             | Self::KillBoth
             | Self::PowerCut
             | Self::FullFileSystem
@@ -321,6 +344,10 @@ impl CrashFault {
         matches!(self, Self::KillVm | Self::KillBoth | Self::Hang)
     }
 
+    pub(super) const fn needs_two_lives(self) -> bool {
+        matches!(self, Self::KillElder | Self::KillYounger)
+    }
+
     /// Whether the fault can happen at this point. The first word of a point names the operation.
     pub(super) fn fits(self, point: &str) -> bool {
         let operation = point.split(' ').next().unwrap_or_default();
@@ -329,6 +356,8 @@ impl CrashFault {
                 .contains(&operation);
         match self {
             Self::KillDaemon | Self::KillVm | Self::KillBoth | Self::PowerCut => operation != "lose",
+            // A life learns of the other one's end from no file.
+            Self::KillElder | Self::KillYounger => operation != "lose" && !on_disk,
             Self::DiskFull | Self::NoPermission | Self::ReadOnly => on_disk,
             // `DiskFull` is tried everywhere. These points show that it behaves like a full disk.
             Self::FullFileSystem => ["create", "move", "remove"].contains(&operation),

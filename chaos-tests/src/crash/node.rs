@@ -4,8 +4,8 @@ mod play;
 mod removal;
 
 use super::cell::{
-    CellPair, CellSettings, CellTransition, CellVerdict, CrashCell, Direction, PUSHED_LATER, ReleaseLayout,
-    RevertedBy, SNAPSHOTS, VERSIONS,
+    CellPair, CellSettings, CellTransition, CellVerdict, CrashCell, Direction, OVERLAP, PUSHED_LATER,
+    ReleaseLayout, RevertedBy, SNAPSHOTS, VERSIONS,
 };
 use super::disk::NodeDisk;
 use super::evidence::{ReleaseArchives, RunningCode};
@@ -49,6 +49,8 @@ pub(super) struct TestNode {
     disk: NodeDisk,
     points: FailPoints,
     boots: u64,
+    /// Ports of the app's two lives, for the transitions that have them.
+    lives: [u16; 2],
     /// Releases that share a `lib/` lie in a cluster of format 2, which has no tasks and hooks.
     has_programs: bool,
     running_code: BTreeMap<&'static str, RunningCode>,
@@ -74,7 +76,9 @@ impl TestNode {
         fs::write(cluster.sick_file(0), "")?;
         let has_programs = layout == ReleaseLayout::Whole;
         let running_code = BTreeMap::new();
-        let mut node = Self { cluster, disk, points, boots: 0, has_programs, running_code, samples, shipped };
+        let lives = [cluster.another_app_port()?, cluster.another_app_port()?];
+        let mut node =
+            Self { cluster, disk, points, boots: 0, lives, has_programs, running_code, samples, shipped };
         let (name, value) = node.points.variable();
         node.cluster.set_environment(&name, &value);
         if layout != ReleaseLayout::Whole {
@@ -112,19 +116,22 @@ impl TestNode {
         for version in VERSIONS {
             self.push(version).await?;
         }
-        self.apply(CellSettings::Old).await
+        self.apply(&self.spec(CellSettings::Old)).await
     }
 
-    async fn apply(&self, settings: CellSettings) -> anyhow::Result<()> {
-        let quick = SpecConfig {
+    fn spec(&self, settings: CellSettings) -> SpecConfig {
+        SpecConfig {
             bake: Duration::from_millis(300),
             interval: Duration::from_millis(100),
             progress_deadline: Duration::from_secs(15),
             environment: settings.environment(),
             upgrade: if self.has_programs { PROGRAMS } else { "" },
             ..SpecConfig::default()
-        };
-        let spec = self.cluster.write_spec(&quick)?;
+        }
+    }
+
+    async fn apply(&self, spec: &SpecConfig) -> anyhow::Result<()> {
+        let spec = self.cluster.write_spec(spec)?;
         self.ctl().run(&["app", "apply", &spec.to_string_lossy()]).await.map(drop)
     }
 
@@ -233,8 +240,16 @@ impl TestNode {
     }
 
     async fn plan(&self, transition: &CellTransition) -> anyhow::Result<PlanJson> {
-        if transition.settings == CellSettings::New {
-            self.apply(CellSettings::New).await?;
+        let lives = (transition.method == OVERLAP).then_some(self.lives);
+        if lives.is_some() {
+            // Only a VM that was started with `[listen]` can be overlapped.
+            self.apply(&SpecConfig { lives, ..self.spec(CellSettings::Old) }).await?;
+            self.ctl().carry_out(&self.ctl().plan_settings(APP).await?).await?;
+        }
+        if transition.direction == Direction::Backward(RevertedBy::LateOperator) {
+            self.apply(&SpecConfig { lives, bake: PEACE, ..self.spec(transition.settings) }).await?;
+        } else if transition.settings == CellSettings::New {
+            self.apply(&SpecConfig { lives, ..self.spec(CellSettings::New) }).await?;
         }
         let plan = if transition.from == Some(transition.to) {
             self.ctl().plan_settings(APP).await?
@@ -250,8 +265,13 @@ impl TestNode {
     async fn start(&self, transition: &CellTransition, plan: &PlanJson) -> anyhow::Result<String> {
         let ctl = self.ctl();
         let id = ctl.start(plan).await?;
-        if transition.direction == Direction::Backward(RevertedBy::Operator) {
-            let is_on_trial = |rollout: &RolloutJson| rollout.nodes.iter().all(|node| node.step == "baking");
+        if let Direction::Backward(by @ (RevertedBy::Operator | RevertedBy::LateOperator)) =
+            transition.direction
+        {
+            let is_on_trial = |rollout: &RolloutJson| {
+                rollout.nodes.iter().all(|node| node.step == "baking")
+                    && (by == RevertedBy::Operator || self.lives().len() == 1)
+            };
             ctl.wait_for_rollout(&id, "a trial", is_on_trial).await?;
             ctl.run(&["rollout", "abort", &id, "--revert"]).await?;
         }
@@ -276,6 +296,16 @@ impl TestNode {
     /// All processes of the app, recorded by the daemon or not.
     fn vms(&self) -> Vec<ProcessId> {
         witness::processes_below(&self.roots())
+    }
+
+    /// The app's VMs, the oldest first. Their command lines name relupd's link.
+    fn lives(&self) -> Vec<ProcessId> {
+        let line =
+            |vm: &ProcessId| witness::read_lossy(format!("/proc/{}/cmdline", vm.pid)).unwrap_or_default();
+        let mut lives: Vec<ProcessId> =
+            self.vms().into_iter().filter(|vm| line(vm).contains("relupd_link")).collect();
+        lives.sort_by_key(|vm| vm.start_time);
+        lives
     }
 
     fn roots(&self) -> PathBuf {

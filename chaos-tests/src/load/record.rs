@@ -100,6 +100,21 @@ impl LoadRecord {
         versions
     }
 
+    /// How many VMs have answered on a node.
+    #[must_use]
+    pub fn boots(&self, node: &str) -> usize {
+        self.bumps().filter(|bump| bump.0 == node).map(|(_, boot, _, _)| boot).collect::<BTreeSet<_>>().len()
+    }
+
+    /// The time within which 99 of 100 requests have ended.
+    #[must_use]
+    pub fn latency_p99(&self) -> Duration {
+        let mut latencies: Vec<Duration> =
+            self.answers.iter().map(|one| one.answered.since(one.asked)).collect();
+        latencies.sort_unstable();
+        latencies.get(latencies.len() * 99 / 100).copied().unwrap_or_default()
+    }
+
     /// When this version last answered on a node.
     #[must_use]
     pub fn last_of(&self, node: &str, wanted: &str) -> Option<Monotonic> {

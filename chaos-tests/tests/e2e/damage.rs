@@ -100,6 +100,22 @@ async fn a_node_without_a_way_back_is_named_with_the_command_to_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_broken_between_two_lives_keeps_exactly_one() {
+    play_cells(
+        ReleaseLayout::Whole,
+        &[
+            ("overlap-up", CrashFault::KillDaemon, "spawned shop.b", 1),
+            ("overlap-up", CrashFault::KillElder, "begin hand_over", 1),
+            ("overlap-up", CrashFault::KillYounger, "begin drain_beside", 1),
+            ("overlap-settings", CrashFault::PowerCut, "begin end_beside", 1),
+            ("overlap-given-up", CrashFault::KillDaemon, "remove shop/trial", 1),
+            ("overlap-back", CrashFault::KillDaemon, "begin hand_over", 1),
+        ],
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_broken_during_an_upgrade_ends_on_one_version() {
     play_cells(
         ReleaseLayout::Whole,

@@ -12,6 +12,7 @@ mod drains;
 mod elixir;
 mod long_running;
 mod membership;
+mod overlaps;
 mod planning;
 mod pushes;
 mod recovery;

@@ -198,7 +198,9 @@ pub(super) fn instances_text(
         .collect();
     let troubles = instances.iter().filter(|instance| !instance.trouble.is_empty());
     let troubles = troubles.map(|instance| format!("{}: {}", name_of(instance), instance.trouble));
-    let details: Vec<String> = details.into_iter().chain(troubles).collect();
+    let overlapping = instances.iter().filter(|instance| !instance.beside.is_empty());
+    let overlapping = overlapping.map(|instance| format!("{}: {}", name_of(instance), instance.beside));
+    let details: Vec<String> = details.into_iter().chain(overlapping).chain(troubles).collect();
     if !details.is_empty() {
         parts.push(details.join("\n"));
     }

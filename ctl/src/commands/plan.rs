@@ -202,6 +202,7 @@ fn methods(plan: &v1::Plan) -> String {
             v1::Method::Unspecified => continue,
             v1::Method::Hot => "hot",
             v1::Method::Restart => "by restart",
+            v1::Method::Overlap => "by restart, overlapping",
             v1::Method::First => "installed for the first time",
         };
         match methods.iter_mut().find(|(known, _)| *known == method) {
@@ -286,6 +287,7 @@ const fn way_back(rung: v1::Rung) -> &'static str {
         v1::Rung::Unspecified => "unknown",
         v1::Rung::RelupDown => "relup down",
         v1::Rung::Restart => "restart",
+        v1::Rung::Overlap => "overlap",
         v1::Rung::Unplace => "removal",
     }
 }
@@ -296,10 +298,17 @@ pub(super) fn node_name(name: &str, is_canary: bool) -> String {
 
 /// Why nodes are upgraded by restart; with `--verbose`, why each goes as it does.
 fn reasons_text(steps: &[v1::PlanStep], verbose: bool) -> Option<String> {
-    let told = steps.iter().filter(|step| verbose || step.method() == v1::Method::Restart);
+    let restarts = |step: &v1::PlanStep| matches!(step.method(), v1::Method::Restart | v1::Method::Overlap);
     let mut reasons = Grouped::default();
-    for step in told {
-        reasons.add(format!("{}: {}", human::label(step.method()), step.because), &step.node_name);
+    for step in steps.iter().filter(|step| verbose || restarts(step)) {
+        let method = if restarts(step) { v1::Method::Restart } else { step.method() };
+        reasons.add(format!("{}: {}", human::label(method), step.because), &step.node_name);
+    }
+    for step in steps.iter().filter(|step| step.method() == v1::Method::Overlap) {
+        let passed = checks_now(step).iter().filter(|check| check.result() == v1::CheckResult::Passed);
+        let figures =
+            passed.filter(|check| !check.reason.is_empty()).map(|check| format!("; {}", check.reason));
+        reasons.add(format!("restart, overlapping{}", figures.collect::<String>()), &step.node_name);
     }
     reasons.text()
 }

@@ -5,6 +5,7 @@
 //! changes settings, so what both need is generic.
 
 use crate::ids::{BootNonce, ReleaseVersion, SettingsId};
+use crate::lives::Beside;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::path::PathBuf;
@@ -20,6 +21,8 @@ pub enum Method {
     Restart,
     /// First installation.
     First,
+    /// Start a second life, judge it, hand the connections over, end the first. Since format 11.
+    Overlap,
 }
 
 impl fmt::Display for Method {
@@ -28,6 +31,7 @@ impl fmt::Display for Method {
             Self::Hot => "hot",
             Self::Restart => "restart",
             Self::First => "first",
+            Self::Overlap => "overlap",
         })
     }
 }
@@ -97,6 +101,9 @@ pub struct Observation<V = Pair> {
     pub running: Running<V>,
     /// What all sources together say.
     pub condition: Condition,
+    /// The app's other life, if it has two. All the rest is about the current one. Since format 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub beside: Option<Box<Beside>>,
 }
 
 impl<V> Observation<V> {
@@ -231,6 +238,8 @@ pub enum Rung {
     Restart,
     /// For a first installation: stop the app and delete its files.
     Unplace,
+    /// Make `from` the current life: the one that still runs it, else a new one beside. Since format 11.
+    Overlap,
 }
 
 impl Rung {
@@ -239,7 +248,7 @@ impl Rung {
     #[must_use]
     pub const fn tries(self) -> usize {
         match self {
-            Self::RelupDown => 1,
+            Self::RelupDown | Self::Overlap => 1,
             Self::Restart | Self::Unplace => 3,
         }
     }
@@ -251,6 +260,7 @@ impl fmt::Display for Rung {
             Self::RelupDown => "relup down",
             Self::Restart => "restart",
             Self::Unplace => "unplace",
+            Self::Overlap => "overlap",
         })
     }
 }
@@ -313,6 +323,8 @@ pub struct Check {
 impl Check {
     pub const CLOSED: &str = "P16 distribution is closed to strangers";
     pub const KEEPS_NAME: &str = "P17 the VM keeps its name under TLS";
+    pub const ROOM: &str = "P18 memory for a second life";
+    pub const SECOND_LIFE: &str = "P19 a port and a name for a second life";
 
     /// The key that policies use, e.g. `P3`.
     #[must_use]
@@ -377,6 +389,8 @@ pub struct Foreseen {
 pub enum Outlook {
     /// The result is known already.
     Known(CheckResult),
+    /// It passes, with figures that the plan shows.
+    Passes { note: String },
     /// Neither good nor bad.
     Unknown { reason: String },
     /// Not yet known: the release is on its way to the node.
@@ -386,6 +400,18 @@ pub enum Outlook {
 impl From<Check> for Foreseen {
     fn from(check: Check) -> Self {
         Self { name: check.name, outlook: Outlook::Known(check.result) }
+    }
+}
+
+impl From<Foreseen> for Check {
+    fn from(Foreseen { name, outlook }: Foreseen) -> Self {
+        let result = match outlook {
+            Outlook::Known(result) => result,
+            Outlook::Passes { .. } => CheckResult::Passed,
+            Outlook::Unknown { reason } => CheckResult::Warning { reason },
+            Outlook::Coming => CheckResult::Warning { reason: "the release is on its way".to_owned() },
+        };
+        Self { name, result }
     }
 }
 
@@ -454,7 +480,7 @@ mod tests {
     use crate::samples::{life, version};
 
     fn seen(running: Running, condition: Condition) -> Observation {
-        Observation { permanent: Some(version("0.1.0").into()), running, condition }
+        Observation { permanent: Some(version("0.1.0").into()), running, condition, beside: None }
     }
 
     #[test]

@@ -26,7 +26,7 @@ impl Format {
 
     /// The newest format that this daemon reads; new clusters write it from the start. Raise it when an older
     /// daemon could not read what a newer one writes, or would apply it differently.
-    pub const NEWEST: Self = Self(10);
+    pub const NEWEST: Self = Self(11);
 
     /// Default for records of daemons that did not report a format yet.
     pub(crate) const fn first() -> Self {
@@ -71,6 +71,8 @@ pub enum Change {
     Distribution,
     /// Operators can have the console right, and events tell who has used a console.
     Consoles,
+    /// An app may have two lives on a host.
+    Lives,
 }
 
 impl Change {
@@ -85,6 +87,7 @@ impl Change {
             Self::Drains | Self::Removals | Self::Mishaps => Format(8),
             Self::Distribution => Format(9),
             Self::Consoles => Format(10),
+            Self::Lives => Format(11),
         }
     }
 }
@@ -117,6 +120,7 @@ impl Command {
             Self::SavePlan { renews_settings, leaving, .. } if *renews_settings || !leaving.is_empty() => {
                 Format(6)
             }
+            Self::Observe { observation, .. } if observation.beside.is_some() => Change::Lives.since(),
             Self::Observe { differs, .. } if !differs.is_empty() => Format(6),
             Self::RemoveApp { .. } | Self::ReportGone { .. } => Format(6),
             Self::IssueToken { .. }
@@ -155,7 +159,9 @@ impl AppSpec {
     fn since(&self) -> Format {
         let checks = &self.upgrade.preflight.checks;
         // `{{secret.NAME}}` is plain text in earlier formats.
-        if !self.distribution.is_default() || checks.contains_key("P16") {
+        if self.listen.is_some() || checks.contains_key("P18") {
+            Change::Lives.since()
+        } else if !self.distribution.is_default() || checks.contains_key("P16") {
             Change::Distribution.since()
         } else if self.keep.is_some() {
             Change::Removals.since()

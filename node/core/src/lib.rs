@@ -8,6 +8,7 @@ pub mod driver;
 pub mod format;
 pub mod health;
 pub mod ids;
+pub mod lives;
 pub mod rollout;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;

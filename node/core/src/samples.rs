@@ -144,11 +144,13 @@ pub fn spec() -> AppSpec {
             orphan: Orphan::Hold,
             preflight: Box::default(),
             hot: Box::default(),
+            overlap: None,
         },
         paths: Box::default(),
         programs: Box::default(),
         keep: None,
         distribution: Box::default(),
+        listen: None,
         secrets: BTreeMap::new(),
     }
 }

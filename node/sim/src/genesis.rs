@@ -56,6 +56,10 @@ impl Shape {
         if format.has(Change::Secrets) {
             apps.iter_mut().for_each(|app| *app = with_tasks(app.clone(), &mut Random::new(seed, "tasks")));
         }
+        if format.has(Change::Lives) {
+            let mut random = Random::new(seed, "lives");
+            apps.iter_mut().for_each(|app| *app = with_overlap(app.clone(), &mut random));
+        }
         Self {
             hosts: 5,
             voters: if random.chance(700) { 5 } else { 3 },
@@ -157,6 +161,7 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
             rollout_deadline: seconds(pick(random, &[60, 240, 240, 600, 600])),
             revert_deadline: seconds(pick(random, &[60, 120])),
             hot: Box::default(),
+            overlap: None,
             preflight: Box::new(PreflightPolicy {
                 checks: pick(random, &[None, None, Some("P3"), Some("P9")])
                     .map(|key: &str| (key.to_owned(), CheckPolicy::Warn))
@@ -177,6 +182,7 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
         programs: Box::default(),
         keep: None,
         distribution: Box::default(),
+        listen: None,
         secrets: BTreeMap::new(),
     }
 }
@@ -191,6 +197,19 @@ pub fn with_tasks(mut app: AppSpec, random: &mut Random) -> AppSpec {
         if_unknown: pick(random, &[IfUnknown::Ask, IfUnknown::Again]),
     };
     app.programs.tasks = names.iter().map(task).collect();
+    app
+}
+
+/// Most apps that can restart by overlap do.
+#[must_use]
+pub fn with_overlap(mut app: AppSpec, random: &mut Random) -> AppSpec {
+    if random.chance(650) {
+        let address = "0.0.0.0:80".to_owned();
+        app.listen = Some(Box::new(Listen { address, by: ListenBy::Socket, ports: [8081, 8082] }));
+        app.health.checks[0].probe = Probe::Tcp { address: "127.0.0.1:{{app.port}}".to_owned() };
+        app.upgrade.overlap =
+            Some(Box::new(Overlap { drain: Duration::from_secs(pick(random, &[0, 5, 15])) }));
+    }
     app
 }
 
@@ -336,6 +355,7 @@ fn settle(state: &mut ClusterState, spec: &AppSpec, hosts: usize) {
                 permanent: Some(first.pair()),
                 running: Running::Down,
                 condition: Condition::Stopped,
+                beside: None,
             }),
             ..Instance::default()
         };

@@ -39,6 +39,7 @@ impl ActionExecutor {
             Attempt::Drain { transition, purge } => {
                 Ended::Drained(self.driver.drain(transition, *purge).await)
             }
+            Attempt::DrainBeside => Ended::Done(async { self.driver.lives()?.drain_beside().await }.await),
             Attempt::Report { generation, report } => {
                 let (node, app, report) = (self.node, self.app.clone(), report.clone());
                 self.propose(Command::Report { node, app, generation: *generation, report }).await
@@ -76,6 +77,9 @@ impl ActionExecutor {
             }
             Effect::RollBack { transition, rung, .. } => self.driver.roll_back(transition, *rung).await,
             Effect::Repair { decided, .. } => self.driver.repair(decided.as_ref()).await,
+            Effect::HandOver { .. } => async { self.driver.lives()?.hand_over().await }.await,
+            Effect::SwapLives => self.driver.swap_lives().await,
+            Effect::EndBeside => async { self.driver.lives()?.end_beside().await }.await,
             Effect::Start => self.start().await,
             Effect::Stop => self.stop().await,
             Effect::Retire { root } => self.driver.retire(*root).await,

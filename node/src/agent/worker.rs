@@ -293,6 +293,7 @@ fn target(effect: &Effect) -> Option<&Pair> {
         Effect::Install { transition, .. } | Effect::Commit { transition } => Some(&transition.to),
         Effect::RollBack { transition, .. } => transition.from.as_ref(),
         Effect::Repair { decided, .. } => decided.as_ref(),
+        Effect::HandOver { .. } | Effect::SwapLives | Effect::EndBeside => None,
         Effect::Start | Effect::Stop | Effect::Retire { .. } => None,
     }
 }

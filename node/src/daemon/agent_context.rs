@@ -5,6 +5,7 @@ use super::drivers::{Drivers, OpenedDriver};
 use super::local_settings::{LocalSettings, NodeSettings, follow_checks, watch_variables};
 use super::mishaps::MishapReporter;
 use super::preflight_responder::OpenDrivers;
+use super::redirects::keep_redirect;
 use super::rosters::keep_roster;
 use crate::agent::{AgentContext, ContextError, OpenedApp, Trouble};
 use crate::clock::{Monotonic, monotonic};
@@ -87,6 +88,7 @@ impl HostContext {
             spec: spec.clone(),
             has_numbers: self.cluster.state().format.has(Change::Pairs),
             liveness: driver.liveness(),
+            vm: driver.erlang().map(|erlang| Arc::new(erlang.app_vm())),
             metrics: self.metrics.clone(),
             health: RunningHealth::default(),
         });
@@ -109,6 +111,8 @@ impl HostContext {
         };
         let open = CancellationToken::new();
         tokio::spawn(open.clone().run_until_cancelled_owned(reporter.run()));
+        let redirect = keep_redirect(app.name.clone(), Arc::downgrade(driver.versions()), driver.liveness());
+        tokio::spawn(open.clone().run_until_cancelled_owned(redirect));
         let roster = keep_roster(self.node.clone(), app.name, Arc::downgrade(driver.versions()));
         tokio::spawn(open.clone().run_until_cancelled_owned(roster));
         let driver = Arc::new(driver.with_guard(open.drop_guard()));

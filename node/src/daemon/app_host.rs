@@ -30,8 +30,8 @@ impl AppHost for HostContext {
                 answer.log = Some(logs::read(&node.node.state_dir, spec, asked.lines, &asked.after).await?);
             }
             Inquiry::Peers(_) => {
-                let (vm, port) =
-                    (self.vm(app)?, state.app(app)?.cluster.as_ref().map(|cluster| cluster.port));
+                let (vm, cluster) = (self.vm(app)?, state.app(app)?.cluster.as_ref());
+                let port = cluster.map(|cluster| cluster.port + vm.life().of(&[0, 1]));
                 answer.peer = Some(peer(
                     vm.connections().await?,
                     vm.tls_address().await?.zip(port).map(SocketAddr::from),

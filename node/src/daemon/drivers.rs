@@ -9,6 +9,7 @@ use crate::driver::{AppHooks, AppUser, HostVariables, ReleaseDriver, TaskHost};
 use crate::program;
 use crate::service::beside::{BesideApp, ProgramRunner, Surroundings};
 use crate::service::child::ChildService;
+use crate::service::lives::{CurrentLife, LivesFile};
 use crate::service::systemd::{SystemBus, SystemdService};
 use crate::service::user::UserError;
 use crate::service::{Service, home};
@@ -53,7 +54,7 @@ impl Drivers {
             return Ok(OpenedDriver { driver: self.fake(app)?, runner, hooks: None });
         }
         let service = self.service(app)?;
-        let runner = BesideApp { service: Arc::clone(&service), app: app.name.to_string() };
+        let runner = BesideApp { service: self.current_life(app, &service), app: app.name.to_string() };
         let runner: Arc<dyn ProgramRunner> = Arc::new(runner);
         let mut hooks = app.programs.hooks.clone();
         for hook in [&mut hooks.before_stop, &mut hooks.after_start] {
@@ -76,7 +77,7 @@ impl Drivers {
     /// Where the tasks of this app run.
     pub(super) fn tasks(&self, app: &ResolvedSpec) -> Result<TaskHost, Box<dyn Error + Send + Sync>> {
         Ok(TaskHost {
-            service: self.service(app)?,
+            service: self.current_life(app, &self.service(app)?),
             app: app.name.clone(),
             root: app.root.clone(),
             home: home(&app.service, &app.name, &app.root),
@@ -155,6 +156,10 @@ impl Drivers {
             file: self.settings.app_variables.join(format!("{}.env", app.name)),
             kept: self.settings.state_dir.join("apps").join(format!("{}.variables", app.name)),
         })
+    }
+
+    fn current_life(&self, app: &ResolvedSpec, both: &Arc<dyn Service>) -> Arc<dyn Service> {
+        CurrentLife::of(Arc::clone(both), LivesFile::new(&self.settings.run_dir, &app.name))
     }
 
     fn service(&self, app: &ResolvedSpec) -> OpenResult<dyn Service> {

@@ -2,15 +2,20 @@
 
 use crate::cluster::{Cluster, SecretKeeper, node_variables};
 use crate::config::Settings;
+use crate::driver::erlang::AppVm;
 use crate::driver::{DriverError, Liveness, PairDriver, SettingsSource, StartSettings, Taken};
-use crate::health::{Monitor, RunningHealth};
+use crate::health::{Judged, Listener, Monitor, RunningHealth};
 use crate::service::beside::ProgramRunner;
 use crate::telemetry::Metrics;
 use jiff::Timestamp;
 use relupd_core::chain;
+use relupd_core::driver::{Observation, Running};
 use relupd_core::format::Change;
 use relupd_core::ids::SettingsId;
-use relupd_core::spec::{AppSpec, HealthPolicy, ResolveError, ResolvedSpec, resolve, secret_variables};
+use relupd_core::lives::{Life, Role};
+use relupd_core::spec::{
+    AppSpec, HealthPolicy, Listening, ResolveError, ResolvedSpec, resolve_for, secret_variables,
+};
 use relupd_core::state::rejection::Rejection;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -31,7 +36,11 @@ pub(super) struct NodeSettings {
 
 impl NodeSettings {
     pub(super) fn resolve(&self, spec: &AppSpec) -> Result<ResolvedSpec, ResolveError> {
-        resolve(spec, &node_variables(&self.node, &self.cluster.state(), self.cluster.me()))
+        self.resolve_for(Life::A, spec)
+    }
+
+    fn resolve_for(&self, life: Life, spec: &AppSpec) -> Result<ResolvedSpec, ResolveError> {
+        resolve_for(life, spec, &node_variables(&self.node, &self.cluster.state(), self.cluster.me()))
     }
 
     /// What a VM of this app is started with.
@@ -73,11 +82,17 @@ pub(super) struct LocalSettings {
     /// Whether settings had numbers then. A rollout ends in the format in which it began.
     pub(super) has_numbers: bool,
     pub(super) liveness: watch::Receiver<Liveness>,
+    /// `None` if the driver has no link to a VM.
+    pub(super) vm: Option<Arc<AppVm>>,
     pub(super) metrics: Metrics,
     pub(super) health: RunningHealth,
 }
 
 impl LocalSettings {
+    fn life(&self) -> Life {
+        self.vm.as_ref().map(|vm| vm.life()).unwrap_or_default()
+    }
+
     /// The app's spec with these settings; `None` in clusters where settings have no numbers.
     fn numbered(&self, settings: SettingsId) -> Option<AppSpec> {
         let state = self.node.cluster.state();
@@ -86,7 +101,7 @@ impl LocalSettings {
     }
 
     /// Has the running app judged by the spec's health checks, if it passes them. `offered` remembers those.
-    fn offer_new_checks(&self, offered: &mut Option<(SettingsId, HealthPolicy)>) {
+    fn offer_new_checks(&self, offered: &mut Option<((SettingsId, Life), HealthPolicy)>) {
         let state = self.node.cluster.state();
         // A rollout brings its own checks. On the way back they do not count.
         let Some(app) = state.apps.get(&self.spec.name).filter(|app| app.rollout.is_none()) else {
@@ -94,8 +109,8 @@ impl LocalSettings {
             *offered = None;
             return;
         };
-        let Some(settings) = self.health.settings() else { return };
-        let now = Some((settings, app.spec.health.clone()));
+        let Some(judged @ (settings, _)) = self.health.judged() else { return };
+        let now = Some((judged, app.spec.health.clone()));
         if *offered != now {
             let own = app.spec_with(settings);
             let is_changed = offered.is_some() || own.health != app.spec.health;
@@ -107,9 +122,12 @@ impl LocalSettings {
     }
 
     fn monitor(&self, spec: &AppSpec) -> Option<Monitor> {
-        let started = self.node.resolve(spec).map_err(|error| chain(&error)).and_then(|app| {
+        let life = self.life();
+        let started = self.node.resolve_for(life, spec).map_err(|error| chain(&error)).and_then(|app| {
+            let listener = Listening::of(&app.environment).zip(self.vm.clone());
+            let listener = listener.map(|(listening, vm)| Listener { life, listening, vm });
             let (liveness, metrics) = (self.liveness.clone(), self.metrics.clone());
-            Monitor::start(app.name, app.health, &self.runner, liveness, metrics)
+            Monitor::start(Judged { app: app.name, listener }, app.health, &self.runner, liveness, metrics)
                 .map_err(|error| chain(&error))
         });
         started
@@ -125,9 +143,17 @@ impl SettingsSource for LocalSettings {
     }
 
     fn runs_with(&self, settings: SettingsId) {
-        self.health.judge_by(settings, || {
+        self.health.judge_by((settings, self.life()), || {
             self.monitor(&self.numbered(settings).unwrap_or_else(|| self.spec.clone()))
         });
+    }
+
+    fn observed(&self, seen: &Observation) {
+        let current = (seen.running != Running::Down)
+            .then_some(seen.beside.as_ref().is_none_or(|other| other.role != Role::Serving));
+        let other = seen.beside.as_ref().map(|other| other.role == Role::Serving);
+        self.metrics.life_serves(&self.spec.name, self.life(), current);
+        self.metrics.life_serves(&self.spec.name, self.life().other(), other);
     }
 }
 

@@ -4,6 +4,7 @@ use super::app_troubles::{AppTroubles, Troubles, change};
 use crate::cluster::Cluster;
 use crate::driver::TaskHost;
 use crate::service::logs::read_journal;
+use crate::service::systemd::second_unit;
 use relupd_core::format::Change;
 use relupd_core::spec::{AppSpec, ServiceKind};
 use relupd_core::state::command::{Actor, Command};
@@ -76,7 +77,7 @@ impl MishapReporter {
             return Some(host.service.last_output(self.spec.name.as_str()).await);
         };
         sleep(AFTERMATH / 4).await;
-        let printed = read_journal(unit, "cat", LINES, "").await.ok()?;
+        let printed = read_journal(&[unit, &second_unit(&self.spec.name)], "cat", LINES, "").await.ok()?;
         // Only the app's user knows all that has to be masked.
         host.postmortem(&printed.text).await.ok()?.last_lines
     }

@@ -16,6 +16,7 @@ mod member;
 mod mishaps;
 mod preflight_responder;
 mod recovery;
+mod redirects;
 mod room;
 mod rosters;
 mod search;

@@ -4,7 +4,7 @@
 use crate::clock::{monotonic, wall};
 use crate::cluster::Cluster;
 use crate::driver::{
-    CheckResult, DriverError, Foreseen, Outlook, PlannedTransition, ReleaseDriver, Transition, Wanted,
+    CheckResult, DriverError, Foreseen, Method, Outlook, PlannedTransition, ReleaseDriver, Transition, Wanted,
 };
 use crate::preflight::{PATIENCE, PreflightAnswer, PreflightQuestion, Responder, with_policy};
 use crate::releases::{NodeReleases, StageError};
@@ -91,10 +91,8 @@ impl Responder for LocalResponder {
         // If the cluster does not know the release, the free space is enough to report.
         let size = state.release(&question.to.name, &question.to.version).map_or(0, |record| record.size);
         let planned = PlannedTransition { transition, manifest: question.to.manifest, description, size };
-        let check = async || {
-            let found = driver.foresee(&planned).await;
-            found.map_err(|error| format!("could not run the checks: {}", chain(&error)))
-        };
+        let cannot_check = |error: DriverError| format!("could not run the checks: {}", chain(&error));
+        let check = async || driver.foresee(&planned).await.map_err(cannot_check);
         let began = monotonic();
         let mut found = check().await?;
         // Other nodes may ask about any release. Only releases that the cluster knows are fetched.
@@ -113,6 +111,9 @@ impl Responder for LocalResponder {
                 }
                 Err(outlook) => report_missing(&mut found, &outlook),
             }
+        }
+        if let Some(erlang) = driver.erlang().filter(|_| question.method == Method::Overlap) {
+            found.extend(erlang.second_life_checks().await.map_err(cannot_check)?);
         }
         Ok(found.into_iter().map(|found| with_policy(&app.spec, found)).collect())
     }

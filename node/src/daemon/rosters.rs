@@ -6,6 +6,7 @@ use crate::driver::erlang::roster::{AppRoster, RosterEntry};
 use crate::identity::seat_number;
 use relupd_core::chain;
 use relupd_core::ids::AppName;
+use relupd_core::lives::Life;
 use relupd_core::state::ClusterState;
 use std::error::Error;
 use std::sync::Weak;
@@ -56,6 +57,7 @@ fn roster_of(node: &NodeSettings, state: &ClusterState, app: &AppName) -> Option
     let app = state.apps.get(app).filter(|app| !app.ends_on(me) && !state.leaves_root_alone(app, me))?;
     let cluster = app.cluster.as_ref()?;
     let (_, _, own) = state.seated(app).find(|(node, ..)| *node == me)?;
+    let has_two_lives = app.settings.values().any(|settings| settings.listen.is_some());
     let peers = state.seated(app).flat_map(|(node, address, seat)| {
         let first = RosterEntry {
             name: seat.name.clone(),
@@ -66,9 +68,9 @@ fn roster_of(node: &NodeSettings, state: &ClusterState, app: &AppName) -> Option
         };
         [
             RosterEntry {
-                name: seat.second_name(),
+                name: Life::B.node_name(&seat.name),
                 port: cluster.port + 1,
-                is_expected: false,
+                is_expected: has_two_lives,
                 ..first.clone()
             },
             first,

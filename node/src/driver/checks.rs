@@ -33,7 +33,7 @@ pub(super) fn stands_on_from(observed: &Observation, transition: &Transition) ->
             if observed.permanent.as_ref() == Some(from) =>
         {
             match transition.method {
-                Method::Restart => CheckResult::Passed,
+                Method::Restart | Method::Overlap => CheckResult::Passed,
                 Method::Hot | Method::First => {
                     not_hot("the app does not run", "start it: `relupctl app start APP`")
                 }

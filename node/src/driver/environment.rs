@@ -6,6 +6,7 @@ use super::host_variables::{Taken, Variables, all_kept, changed_since, keep, kno
 use super::launch::{ChangedArgs, KeepSecretsArgs, LaunchError, execute, io_error};
 use super::settings::{Environment, SETTINGS, SettingsFiles};
 use crate::service::child::MARK;
+use crate::service::lives::LIFE_VARIABLE;
 use crate::service::{STATE_DIRECTORIES, process};
 use relupd_core::ids::{AppName, ReleaseVersion, SettingsId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ use std::process::Command;
 const OF_SYSTEMD: [&str; 7] = ["HOME", "LANG", "LOGNAME", "PATH", "SHELL", "TERM", "USER"];
 
 /// Variables that say something about one start only.
-const OF_THIS_START: [&str; 21] = [
+const OF_THIS_START: [&str; 22] = [
     "CACHE_DIRECTORY",
     "CONFIGURATION_DIRECTORY",
     "CREDENTIALS_DIRECTORY",
@@ -34,6 +35,7 @@ const OF_THIS_START: [&str; 21] = [
     "MEMORY_PRESSURE_WRITE",
     "NOTIFY_SOCKET",
     "PIDFILE",
+    LIFE_VARIABLE,
     "RUNTIME_DIRECTORY",
     "STATE_DIRECTORY",
     "SYSTEMD_EXEC_PID",

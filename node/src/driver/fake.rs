@@ -128,7 +128,7 @@ impl ReleaseDriver for FakeDriver {
             (None, None, Some(_)) => Condition::Stopped,
             (None, None, None) => Condition::Absent,
         };
-        Ok(Observation { permanent: state.permanent.clone(), running, condition })
+        Ok(Observation { permanent: state.permanent.clone(), running, condition, beside: None })
     }
 
     async fn place(&self, release: &StagedRelease) -> Result<(), DriverError> {
@@ -202,8 +202,10 @@ impl ReleaseDriver for FakeDriver {
             inner.state.permanent.clone_from(&transition.from);
             match (&transition.from, rung) {
                 (Some(from), Rung::RelupDown) => switch_to(host, inner, true, from),
-                (Some(from), Rung::Restart | Rung::Unplace) => switch_to(host, inner, false, from),
-                (None, Rung::RelupDown | Rung::Restart | Rung::Unplace) => {
+                (Some(from), Rung::Restart | Rung::Overlap | Rung::Unplace) => {
+                    switch_to(host, inner, false, from)
+                }
+                (None, _) => {
                     inner.state.placed.remove(&transition.to);
                     host.down(inner);
                 }

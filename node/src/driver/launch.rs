@@ -10,10 +10,12 @@ pub use super::task_process::{
 use super::{environment, erlang, restart};
 use crate::service::foreign;
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion, SettingsId};
+use relupd_core::lives::Life;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fmt::Display;
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -107,6 +109,20 @@ pub enum LaunchError {
         "{app} is stopped here; `relupctl app start {app}` starts it, or `relupctl node undrain` if this host is drained"
     )]
     Stopped { app: AppName },
+    #[error(
+        "{app} runs as its life {current} now; `relupctl app restart {app}` restarts it, whichever life it is"
+    )]
+    OtherLife { app: AppName, current: Life },
+    #[error("cannot listen on {address}")]
+    Listen {
+        address: SocketAddr,
+        #[source]
+        source: io::Error,
+    },
+    #[error(
+        "the app's user may not listen on {address}; as root, add `--listen {address}` to `relupctl app setup`"
+    )]
+    LowPort { address: SocketAddr },
     #[error(
         "{path} does not name a version: {reason}; run `relupctl node repair NODE --app {app}` to restore it"
     )]

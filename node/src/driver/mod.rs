@@ -46,6 +46,7 @@ use pairs::Pointers;
 use relupd_core::agent::action::RootFate;
 use relupd_core::driver::Pair;
 use relupd_core::ids::{ReleaseVersion, SettingsId};
+use relupd_core::lives::Beside;
 use relupd_release::Digest;
 use relupd_release::manifest::Manifest;
 use relupd_release::verify::Difference;
@@ -101,6 +102,30 @@ pub trait SettingsStore: Send + Sync {
     async fn write_pointers(&self, pointers: &Pointers) -> Result<(), DriverError>;
 
     async fn write_trial(&self, trial: Option<&Pair>) -> Result<(), DriverError>;
+}
+
+/// The steps of a driver that can run two lives of an app. All its other steps work on the current life.
+#[async_trait]
+pub trait LifeSteps: Send + Sync {
+    async fn beside(&self) -> Result<Option<Beside>, DriverError>;
+
+    /// The only life, which runs this pair, goes on serving. The other one becomes current, and has no process yet.
+    async fn set_aside(&self, running: &Pair) -> Result<(), DriverError>;
+
+    /// The life beside becomes the current one, and no version is on trial any more. The same life serves as before.
+    async fn swap(&self, running: Option<&Pair>) -> Result<(), DriverError>;
+
+    /// Gives new connections to the current life.
+    async fn hand_over(&self) -> Result<(), DriverError>;
+
+    /// Returns when the life beside has no connections left.
+    async fn drain_beside(&self) -> Result<(), DriverError>;
+
+    /// Stops the life beside. Fails without that if it would still get connections.
+    async fn end_beside(&self) -> Result<(), DriverError>;
+
+    /// Stops the life beside, whoever gets the connections: the whole app is about to stop.
+    async fn stop_beside(&self) -> Result<(), DriverError>;
 }
 
 /// The steps that every driver offers. All of them are idempotent.

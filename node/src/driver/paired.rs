@@ -5,7 +5,7 @@ use super::checks::STARTS;
 use super::hooks::{Occasion, StepGuard};
 use super::pairs::{self, PairHost, Pointers, of_versions};
 use super::{
-    AppHooks, Check, CheckResult, Drained, DriverError, Liveness, Measured, Observation, Purge,
+    AppHooks, Check, CheckResult, Drained, DriverError, LifeSteps, Liveness, Measured, Observation, Purge,
     ReleaseDriver, Rung, StartSettings, Transition,
 };
 use jiff::Timestamp;
@@ -13,7 +13,8 @@ use relupd_core::agent::action::RootFate;
 use relupd_core::driver as core;
 use relupd_core::driver::{Condition, Method, Pair, Running};
 use relupd_core::ids::{ReleaseVersion, SettingsId};
-use relupd_core::spec::{DistributionMode, MODE_VARIABLE};
+use relupd_core::lives::Beside;
+use relupd_core::spec::{DistributionMode, Listening, MODE_VARIABLE};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{Mutex, MutexGuard, watch};
@@ -29,6 +30,9 @@ pub trait SettingsSource: Send + Sync {
 
     /// The app runs with these settings now, so their health checks judge it.
     fn runs_with(&self, settings: SettingsId);
+
+    /// What an observation has found.
+    fn observed(&self, _observation: &core::Observation) {}
 }
 
 /// The driver of one app, for its agent.
@@ -82,6 +86,7 @@ impl PairDriver {
         if let Some(pair) = observed.version() {
             self.settings.runs_with(pair.settings);
         }
+        self.settings.observed(&observed);
         if step_lock.is_ok() || !observed.condition.is_contradictory() {
             return Ok(observed);
         }
@@ -111,6 +116,14 @@ impl PairDriver {
             checks.push(Check { name: "settings work on this node".to_owned(), result });
         }
         let next = self.settings.start_settings(transition.to.settings).ok().flatten();
+        let listening = next.as_ref().and_then(|next| Listening::of(&next.environment));
+        if let Some((erlang, listening)) = self.versions.erlang().zip(listening) {
+            checks.extend(erlang.check_redirect(&listening));
+            // A hot upgrade may turn out to need a restart.
+            if matches!(transition.method, Method::Overlap | Method::Hot) {
+                checks.extend(erlang.second_life_checks().await?.into_iter().map(Check::from));
+            }
+        }
         let mode = next.and_then(|next| DistributionMode::of_word(next.environment.get(MODE_VARIABLE)?));
         if let Some(erlang) = self.versions.erlang().filter(|_| mode.is_some_and(DistributionMode::has_tls)) {
             checks.push(erlang.check_roster().await);
@@ -152,6 +165,20 @@ impl PairDriver {
         pairs::repair(self, decided).await
     }
 
+    pub async fn swap_lives(&self) -> Result<(), DriverError> {
+        let _step = self.enter(Occasion::Revert).await;
+        pairs::swap_lives(self).await
+    }
+
+    /// The steps between two lives that no settings matter to.
+    pub fn lives(&self) -> Result<&dyn LifeSteps, DriverError> {
+        self.versions.erlang().map(|erlang| erlang as &dyn LifeSteps).ok_or_else(|| DriverError::Refused {
+            what: "an overlap",
+            reason: "this app's driver runs one life only".to_owned(),
+            remedy: "leave `restart = \"overlap\"` out of its spec".to_owned(),
+        })
+    }
+
     pub async fn start(&self) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Start).await;
         pairs::start(self).await
@@ -159,18 +186,18 @@ impl PairDriver {
 
     pub async fn stop(&self) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Stop).await;
-        self.versions.stop().await
+        pairs::stop(self).await
     }
 
     pub async fn stop_to_drain(&self) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Drain).await;
-        self.versions.stop().await
+        pairs::stop(self).await
     }
 
     /// Before a way back on which an ill app would be in the way.
     pub async fn stop_to_revert(&self) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Revert).await;
-        self.versions.stop().await
+        pairs::stop(self).await
     }
 
     pub async fn stay_stopped(&self) -> Result<(), DriverError> {
@@ -207,6 +234,7 @@ impl PairDriver {
 
     pub async fn retire(&self, root: RootFate) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Stop).await;
+        self.stop_beside().await?;
         self.versions.retire(root).await
     }
 }
@@ -269,5 +297,27 @@ impl PairHost for PairDriver {
 
     async fn stop(&self) -> Result<(), DriverError> {
         self.versions.stop().await
+    }
+
+    async fn beside(&self) -> Result<Option<Beside>, DriverError> {
+        match self.lives() {
+            Ok(lives) => lives.beside().await,
+            Err(_) => Ok(None),
+        }
+    }
+
+    async fn set_aside(&self, running: &Pair) -> Result<(), DriverError> {
+        self.lives()?.set_aside(running).await
+    }
+
+    async fn swap(&self, running: Option<&Pair>) -> Result<(), DriverError> {
+        self.lives()?.swap(running).await
+    }
+
+    async fn stop_beside(&self) -> Result<(), DriverError> {
+        match self.lives() {
+            Ok(lives) => lives.stop_beside().await,
+            Err(_) => Ok(()),
+        }
     }
 }

@@ -5,6 +5,8 @@
 //! moves, and until then no boot uses them. A trial has its own pointer, which a reboot removes, as that of a version.
 //! So a new version and new settings take hold together, and are taken back together.
 //!
+//! An overlap is a restart in the other life: the life that runs is set aside first, so the restart finds nothing to stop.
+//!
 //! A hot upgrade keeps the VM, and with it what the VM was started with. Its settings count as the new ones then.
 
 use super::launch::LEFTOVER_TRIAL;
@@ -12,6 +14,7 @@ use super::{Condition, DriverError, Method, Observation, Rung, Running, Transiti
 use relupd_core::driver as pairs;
 use relupd_core::driver::Pair;
 use relupd_core::ids::{ReleaseVersion, SettingsId};
+use relupd_core::lives::Beside;
 use relupd_core::words::seen;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -97,7 +100,14 @@ pub trait PairHost {
     async fn roll_back(&self, transition: &Transition, rung: Rung) -> Result<(), DriverError>;
     async fn repair(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError>;
     async fn start(&self) -> Result<(), DriverError>;
+    /// Stops the current life.
     async fn stop(&self) -> Result<(), DriverError>;
+
+    // As in `LifeSteps`.
+    async fn beside(&self) -> Result<Option<Beside>, DriverError>;
+    async fn set_aside(&self, running: &Pair) -> Result<(), DriverError>;
+    async fn swap(&self, running: Option<&Pair>) -> Result<(), DriverError>;
+    async fn stop_beside(&self) -> Result<(), DriverError>;
 }
 
 /// The same step, as the driver of versions knows it.
@@ -115,7 +125,8 @@ pub fn of_versions(transition: &pairs::Transition) -> Transition {
 pub async fn observe<H: PairHost>(host: &H) -> Result<pairs::Observation, DriverError> {
     // The pointers are read first: a step that ends in between then looks unfinished, and is looked at again.
     let pointers = host.pointers().await?;
-    let Observation { permanent, running, condition } = host.observe().await?;
+    let beside = host.beside().await?.map(Box::new);
+    let Observation { permanent, running, condition, .. } = host.observe().await?;
     let running = match running {
         Running::Down => pairs::Running::Down,
         Running::Unknown { reason } => pairs::Running::Unknown { reason },
@@ -126,7 +137,7 @@ pub async fn observe<H: PairHost>(host: &H) -> Result<pairs::Observation, Driver
     };
     let permanent = permanent.as_ref().map(|version| pointers.pair(version));
     let condition = condition_of(&pointers, permanent.as_ref(), &running, condition);
-    Ok(pairs::Observation { permanent, running, condition })
+    Ok(pairs::Observation { permanent, running, condition, beside })
 }
 
 /// PURE. What the settings change in the condition that the versions are in.
@@ -172,23 +183,56 @@ pub async fn install<H: PairHost>(host: &H, transition: &pairs::Transition) -> R
             Ok(())
         };
     }
+    if observed.permanent != *from && (*method == Method::Overlap || !changes_version(transition)) {
+        return Err(DriverError::Refused {
+            what: "install by restart",
+            reason: format!("{to} was planned, but {}", seen(&observed)),
+            remedy: "make a new plan".to_owned(),
+        });
+    }
+    if *method == Method::Overlap {
+        make_room(host, &observed).await?;
+    }
     if changes_version(transition) {
         prepare(host, to.settings).await?;
         write_trial(host, Some(to)).await?;
         return host.install(&of_versions(transition)).await;
-    }
-    if observed.permanent != *from {
-        return Err(DriverError::Refused {
-            what: "install new settings",
-            reason: format!("{to} was planned, but {}", seen(&observed)),
-            remedy: "make a new plan".to_owned(),
-        });
     }
     // While the app runs, its host can keep what it was started with, if that has no number.
     prepare(host, to.settings).await?;
     host.stop().await?;
     write_trial(host, Some(to)).await?;
     host.start().await
+}
+
+/// Sets the life that runs aside, unless that is done. An app that is down has nothing to overlap with.
+async fn make_room<H: PairHost>(host: &H, observed: &pairs::Observation) -> Result<(), DriverError> {
+    match (&observed.running, &observed.beside) {
+        (pairs::Running::Up { version, .. }, None) => host.set_aside(version).await,
+        // It may well be serving.
+        (pairs::Running::Unknown { reason }, None) => Err(DriverError::Refused {
+            what: "start a second life",
+            reason: reason.clone(),
+            remedy: "plan again when the app answers".to_owned(),
+        }),
+        (pairs::Running::Down, None) | (_, Some(_)) => Ok(()),
+    }
+}
+
+/// Makes the life beside the current one again. No trial is left, so a restart of it leads to the permanent pair.
+pub async fn swap_lives<H: PairHost>(host: &H) -> Result<(), DriverError> {
+    let observed = observe(host).await?;
+    if observed.beside.is_none() {
+        return Ok(());
+    }
+    write_trial(host, None).await?;
+    host.swap(observed.version()).await
+}
+
+/// Stops all lives. The hook `before_stop` runs for the current one, so that goes first.
+pub async fn stop<H: PairHost>(host: &H) -> Result<(), DriverError> {
+    host.stop().await?;
+    host.stop_beside().await
 }
 
 /// New settings alone keep the version.
@@ -239,6 +283,15 @@ pub async fn roll_back<H: PairHost>(
         }
         point_at(host, from).await?;
         return write_trial(host, None).await;
+    }
+    if rung == Rung::Overlap {
+        let observed = observe(host).await?;
+        if observed.beside.as_ref().is_some_and(|beside| beside.still_runs(from)) {
+            return swap_lives(host).await;
+        }
+        make_room(host, &observed).await?;
+    } else if host.beside().await?.is_some() {
+        stop(host).await?;
     }
     prepare(host, from.settings).await?;
     if changes_version(transition) {

@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use relupd_core::driver::Pair;
 use relupd_core::ids::{ReleaseVersion, SettingsId};
+use relupd_core::spec::LISTEN_VARIABLE;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -129,6 +130,11 @@ impl AppSettings {
             reason: error.to_string(),
         })?;
         self.files.handed_over(needed).await
+    }
+
+    /// Whether the next start has `[listen]`.
+    pub(super) async fn listens(&self) -> bool {
+        self.next.lock().await.as_ref().is_some_and(|next| next.environment.contains_key(LISTEN_VARIABLE))
     }
 
     pub(super) async fn are_numbered(&self) -> bool {

@@ -9,6 +9,7 @@ pub mod probe;
 mod running;
 
 pub use after_start::after_start;
+pub use probe::Listener;
 pub use relupd_core::health::{Health, Verdict};
 pub use running::RunningHealth;
 
@@ -20,9 +21,17 @@ use futures::future::join_all;
 use probe::{PrepareCheckError, PreparedCheck};
 use relupd_core::health::{CheckFailure, Judge, Round};
 use relupd_core::ids::{AppName, BootNonce};
+use relupd_core::lives::Life;
 use relupd_core::spec::HealthPolicy;
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
+
+/// What a monitor judges.
+pub struct Judged {
+    pub app: AppName,
+    /// Of an app with `[listen]`.
+    pub listener: Option<Listener>,
+}
 
 /// Monitors the health of one app on this host. Its task ends when the last receiver is dropped.
 #[derive(Clone, Debug)]
@@ -34,18 +43,24 @@ pub struct Monitor {
 impl Monitor {
     /// Starts to monitor. `policy` contains no variables any more.
     pub fn start(
-        app: AppName,
-        policy: HealthPolicy,
+        Judged { app, listener }: Judged,
+        mut policy: HealthPolicy,
         runner: &Arc<dyn ProgramRunner>,
         liveness: watch::Receiver<Liveness>,
         metrics: Metrics,
     ) -> Result<Self, PrepareCheckError> {
-        let checks =
+        let mut checks: Vec<_> =
             policy.checks.iter().map(|check| PreparedCheck::new(check, runner)).collect::<Result<_, _>>()?;
+        let life = listener.as_ref().map(|listener| listener.life);
+        if let Some(listener) = listener {
+            // The judge must wait for rounds, also if the spec has no checks.
+            policy.checks.push(listener.as_check());
+            checks.push(listener.into());
+        }
         let (publish, health) = watch::channel(Health::UNKNOWN);
         let prompt = Arc::new(Notify::new());
         let watcher =
-            Watcher { app, policy, checks, liveness, publish, prompt: Arc::clone(&prompt), metrics };
+            Watcher { app, life, policy, checks, liveness, publish, prompt: Arc::clone(&prompt), metrics };
         tokio::spawn(watcher.run());
         Ok(Self { health, prompt })
     }
@@ -76,6 +91,7 @@ impl Prompt {
 
 struct Watcher {
     app: AppName,
+    life: Option<Life>,
     policy: HealthPolicy,
     checks: Vec<PreparedCheck>,
     liveness: watch::Receiver<Liveness>,
@@ -146,7 +162,7 @@ impl Watcher {
             .collect();
         for CheckFailure { check, reason } in &failures {
             tracing::debug!(app = %self.app, check, reason, "health check failed");
-            self.metrics.probe_failed(&self.app, check);
+            self.metrics.probe_failed(&self.app, self.life, check);
         }
         Round { began, failures }
     }
@@ -220,7 +236,14 @@ mod tests {
                 Arc::new(Surroundings { environment: Default::default(), directory: "/".into(), user: None });
             let (liveness, receiver) = watch::channel(Liveness::Unknown);
             let name = "shop".parse().expect("a name");
-            let monitor = Monitor::start(name, policy, &runner, receiver, Metrics::new()).expect("a monitor");
+            let monitor = Monitor::start(
+                Judged { app: name, listener: None },
+                policy,
+                &runner,
+                receiver,
+                Metrics::new(),
+            )
+            .expect("a monitor");
             Self { directory, liveness, monitor }
         }
 

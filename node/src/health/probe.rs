@@ -1,17 +1,20 @@
 //! Runs single health checks. The reason of a failure is short and exact: what was asked, what came, and what
 //! was expected.
 
+use crate::driver::DriverError;
+use crate::driver::erlang::AppVm;
 use crate::service::beside::ProgramRunner;
 use crate::service::errand::ErrandError;
 use regex::Regex;
-use relupd_core::spec::{HealthCheck, Probe};
+use relupd_core::lives::Life;
+use relupd_core::spec::{HealthCheck, ListenBy, Listening, Probe, SOCKET_VARIABLE};
 use relupd_release::saved::misleading;
 use reqwest::{Client, StatusCode};
 use std::borrow::Cow;
 use std::error::Error;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 use tokio::net::TcpStream;
 
 /// A health check that is ready to run, any number of times.
@@ -27,6 +30,43 @@ enum Kind {
     Http { client: reqwest::Client, url: String, status: u16, body: Option<Regex> },
     Tcp { address: String },
     Exec { command: Vec<String>, runner: Arc<dyn ProgramRunner> },
+    Listens(Listener),
+}
+
+/// relupd's own check of an app with `[listen]`: the VM takes what clients are sent to. A life that answers on its own
+/// port alone would pass all others, and leave its clients hanging.
+pub struct Listener {
+    pub life: Life,
+    pub listening: Listening,
+    pub vm: Arc<AppVm>,
+}
+
+impl Listener {
+    pub(super) fn as_check(&self) -> HealthCheck {
+        let probe = Probe::Tcp { address: self.listening.address.to_string() };
+        HealthCheck { name: "[listen]".to_owned(), timeout: Duration::from_secs(5), probe }
+    }
+
+    async fn ask(&self) -> Result<(), Mismatch> {
+        match (self.vm.listens(self.listening.port_of_clients(self.life)).await?, self.listening.by) {
+            (true, _) => Ok(()),
+            (false, ListenBy::Socket) => Err(Mismatch::SocketNotTaken),
+            (false, ListenBy::Redirect) => Err(Mismatch::PortNotTaken),
+        }
+    }
+}
+
+impl fmt::Debug for Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.listening.address.fmt(f)
+    }
+}
+
+impl From<Listener> for PreparedCheck {
+    fn from(listener: Listener) -> Self {
+        let HealthCheck { name, timeout, .. } = listener.as_check();
+        Self { name, timeout, kind: Kind::Listens(listener) }
+    }
 }
 
 /// The check cannot run at all.
@@ -65,6 +105,14 @@ enum Mismatch {
     Http(#[from] HttpError),
     #[error(transparent)]
     Exit(#[from] ExecError),
+    #[error(transparent)]
+    Vm(#[from] DriverError),
+    #[error(
+        "the app does not accept on the socket in {SOCKET_VARIABLE}; give it to its server as the option `fd`"
+    )]
+    SocketNotTaken,
+    #[error("the app does not listen on its own port; give it {{{{app.port}}}} in [environment]")]
+    PortNotTaken,
 }
 
 impl PreparedCheck {
@@ -102,6 +150,7 @@ impl PreparedCheck {
                 Kind::Tcp { address } => {
                     TcpStream::connect(address).await.map(drop).map_err(Mismatch::NoConnection)
                 }
+                Kind::Listens(listener) => listener.ask().await,
                 // The limit below ends it first.
                 Kind::Exec { command, runner } => {
                     Ok(run_program(&**runner, command, 2 * self.timeout).await?)
@@ -117,6 +166,7 @@ impl PreparedCheck {
         match &self.kind {
             Kind::Http { url, .. } => format!("GET {url}"),
             Kind::Tcp { address } => format!("connect to {address}"),
+            Kind::Listens(listener) => format!("clients of {}", listener.listening.address),
             // A script may have several lines.
             Kind::Exec { command, .. } => excerpt(command.join(" ").as_bytes()),
         }

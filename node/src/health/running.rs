@@ -3,6 +3,7 @@
 
 use super::{Health, Monitor, Verdict};
 use relupd_core::ids::SettingsId;
+use relupd_core::lives::Life;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +18,7 @@ pub struct RunningHealth {
 }
 
 struct Judging {
-    settings: SettingsId,
+    judged: (SettingsId, Life),
     own: Monitor,
     /// The monitor of newer checks, which the app may not pass.
     offered: watch::Sender<Option<Monitor>>,
@@ -43,16 +44,16 @@ impl RunningHealth {
         self.verdicts.published.closed().await;
     }
 
-    /// The settings whose checks count.
+    /// The settings whose checks count, and the life that they ask.
     #[must_use]
-    pub fn settings(&self) -> Option<SettingsId> {
-        self.judging.borrow().as_ref().map(|judging| judging.settings)
+    pub fn judged(&self) -> Option<(SettingsId, Life)> {
+        self.judging.borrow().as_ref().map(|judging| judging.judged)
     }
 
-    /// From now on only the checks of these settings count. After that no verdict of earlier ones appears any more.
-    pub fn judge_by(&self, settings: SettingsId, monitor: impl FnOnce() -> Option<Monitor>) {
+    /// From now on only the checks of these settings, for this life, count. After that no verdict of earlier ones appears any more.
+    pub fn judge_by(&self, judged: (SettingsId, Life), monitor: impl FnOnce() -> Option<Monitor>) {
         self.judging.send_if_modified(|judging| {
-            if judging.as_ref().is_some_and(|judging| judging.settings == settings) {
+            if judging.as_ref().is_some_and(|judging| judging.judged == judged) {
                 return false;
             }
             let turn = self.verdicts.next_turn();
@@ -60,7 +61,7 @@ impl RunningHealth {
                 let offered = watch::Sender::new(None);
                 let forwarding = forward(own.health(), offered.subscribe(), Arc::clone(&self.verdicts), turn);
                 let _forwarding = AbortOnDropHandle::new(tokio::spawn(forwarding));
-                Judging { settings, own, offered, _forwarding }
+                Judging { judged, own, offered, _forwarding }
             });
             true
         });
@@ -147,6 +148,7 @@ async fn change_of(offered: &mut Option<watch::Receiver<Health>>) -> Result<(), 
 mod tests {
     use super::*;
     use crate::driver::Liveness;
+    use crate::health::Judged;
     use crate::service::beside::{ProgramRunner, Surroundings};
     use crate::telemetry::Metrics;
     use relupd_core::ids::BootNonce;
@@ -168,8 +170,8 @@ mod tests {
         };
         let runner: Arc<dyn ProgramRunner> =
             Arc::new(Surroundings { environment: Default::default(), directory: "/".into(), user: None });
-        let name = "shop".parse().expect("a name");
-        Monitor::start(name, policy, &runner, liveness.subscribe(), Metrics::new()).expect("a monitor")
+        let judged = Judged { app: "shop".parse().expect("a name"), listener: None };
+        Monitor::start(judged, policy, &runner, liveness.subscribe(), Metrics::new()).expect("a monitor")
     }
 
     #[tokio::test]
@@ -183,14 +185,14 @@ mod tests {
             health.wait_for(|health| health.flag() == Some(healthy)).await.expect("it judges").clone()
         };
         std::fs::write(&old, "").expect("written");
-        running.judge_by(SettingsId(1), || Some(monitor(&old, &liveness)));
+        running.judge_by((SettingsId(1), Life::A), || Some(monitor(&old, &liveness)));
         until(true).await;
         running.offer(Some(monitor(&new, &liveness)));
         std::fs::remove_file(&old).expect("removed");
         until(false).await;
         std::fs::write(&new, "").expect("written");
         until(true).await;
-        running.judge_by(SettingsId(2), || None);
+        running.judge_by((SettingsId(2), Life::A), || None);
         assert_eq!(*running.health().borrow(), Health::UNKNOWN, "the checks of s1 do not count any more");
     }
 }

@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn questions_and_answers_arrive_as_they_were_sent() {
-        for method in [Method::Hot, Method::Restart, Method::First] {
+        for method in [Method::Hot, Method::Restart, Method::First, Method::Overlap] {
             let sent = question(method);
             assert_eq!(wire::question(&wire::request(&sent)), Ok(sent));
         }

@@ -101,6 +101,9 @@ pub(crate) fn with_policy(spec: &AppSpec, found: Foreseen) -> Foreseen {
         Foreseen { name, outlook: Outlook::Known(result) } => {
             apply_check_policy(spec, &Check { name, result }).into()
         }
-        unknown @ Foreseen { outlook: Outlook::Unknown { .. } | Outlook::Coming, .. } => unknown,
+        other @ Foreseen {
+            outlook: Outlook::Passes { .. } | Outlook::Unknown { .. } | Outlook::Coming,
+            ..
+        } => other,
     }
 }

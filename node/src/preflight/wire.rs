@@ -26,6 +26,7 @@ pub(super) fn request(question: &PreflightQuestion) -> Vec<u8> {
     let method = match question.method {
         Method::Hot => PreflightMethod::Hot,
         Method::Restart => PreflightMethod::Restart,
+        Method::Overlap => PreflightMethod::Overlap,
         Method::First => PreflightMethod::First,
     };
     PreflightRequest {
@@ -48,6 +49,7 @@ pub(super) fn question(request: &[u8]) -> Result<PreflightQuestion, NoAnswer> {
     let method = match request.method() {
         PreflightMethod::Hot => Method::Hot,
         PreflightMethod::Restart => Method::Restart,
+        PreflightMethod::Overlap => Method::Overlap,
         PreflightMethod::First => Method::First,
         PreflightMethod::Unspecified => return Err(unreadable(&"no method that is known here")),
     };
@@ -90,6 +92,7 @@ fn check(foreseen: Foreseen) -> PreflightCheck {
         Outlook::Known(CheckResult::NotHot { reason, remedy }) => (PreflightResult::NotHot, reason, remedy),
         Outlook::Known(CheckResult::Warning { reason }) => (PreflightResult::Warning, reason, String::new()),
         Outlook::Known(CheckResult::Failed { reason, remedy }) => (PreflightResult::Failed, reason, remedy),
+        Outlook::Passes { note } => (PreflightResult::Passed, note, String::new()),
         Outlook::Unknown { reason } => (PreflightResult::Unknown, reason, String::new()),
         Outlook::Coming => (PreflightResult::Unknown, COMING.to_owned(), String::new()),
     };
@@ -100,6 +103,7 @@ fn foreseen(check: PreflightCheck) -> Result<Foreseen, NoAnswer> {
     let result = check.result();
     let PreflightCheck { name, reason, remedy, coming, .. } = check;
     let outlook = match result {
+        PreflightResult::Passed if !reason.is_empty() => Outlook::Passes { note: reason },
         PreflightResult::Passed => Outlook::Known(CheckResult::Passed),
         PreflightResult::NotHot => Outlook::Known(CheckResult::NotHot { reason, remedy }),
         PreflightResult::Warning => Outlook::Known(CheckResult::Warning { reason }),

@@ -1,9 +1,12 @@
 //! Programs of an operator's that run beside an app, as its user and in its environment: health checks and hooks.
 
 use super::errand::{self, Errand, ErrandError};
+use super::lives::life_of;
 use super::user::{self, User};
 use super::{Launch, Service, ServiceState};
 use async_trait::async_trait;
+use relupd_core::lives::Life;
+use relupd_core::spec::Listening;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
@@ -34,7 +37,9 @@ impl BesideApp {
         let nobody = |reason: String| ErrandError::Nobody { reason };
         let launched =
             self.service.last_launch(&self.app).await.map_err(|error| nobody(error.to_string()))?;
-        if let Some(Launch { environment, directory, user, .. }) = launched {
+        if let Some(Launch { instance, mut environment, directory, user, .. }) = launched {
+            let listening = Listening::of(&environment).filter(|_| life_of(&instance) == Life::B);
+            environment.extend(listening.into_iter().flat_map(|listening| listening.of_b));
             return Surroundings { environment, directory, user }.errand(command);
         }
         // systemd has started the app. Only its own user can read its environment.

@@ -1,7 +1,10 @@
 //! What apps have printed on this host. The daemon's own apps print into a log file; systemd keeps the output of the others
 //! in its journal.
 
+use super::lives::instance;
+use super::systemd::second_unit;
 use crate::durable::blocking;
+use relupd_core::lives::Life;
 use relupd_core::spec::{AppSpec, ServiceKind};
 use relupd_proto::peer::v1::LogPart;
 use std::fs::File;
@@ -45,14 +48,39 @@ pub(crate) async fn read(
     after: &str,
 ) -> Result<LogPart, LogError> {
     match &app.service {
-        ServiceKind::Systemd { unit } => read_journal(unit, "short-iso", lines, after).await,
+        ServiceKind::Systemd { unit } => {
+            read_journal(&[unit, &second_unit(&app.name)], "short-iso", lines, after).await
+        }
         ServiceKind::Child => {
-            let path = state_dir.join("apps").join(format!("{}.log", app.name));
-            let (of, after) = (path.clone(), after.to_owned());
-            let read = blocking(move || read_file(&path, lines, &after)).await;
-            read.map_err(|source| LogError::File { path: of, source })
+            let log =
+                |life| state_dir.join("apps").join(format!("{}.log", instance(app.name.as_str(), life)));
+            let (paths, after) = (Life::BOTH.map(log), after.to_owned());
+            blocking(move || read_lives(&paths, lines, &after)).await
         }
     }
+}
+
+/// The logs of both lives, the one that was written last at the end. Lines say whose they are, if there are two.
+fn read_lives(paths: &[PathBuf; 2], lines: u32, after: &str) -> Result<LogPart, LogError> {
+    let cursors = after.split_once(' ').map_or([after, ""], |(a, b)| [a, b]);
+    let read = |life: Life| {
+        let path = life.of(paths);
+        // A log that has begun since the last part is read from its beginning.
+        let cursor =
+            if life.of(&cursors).is_empty() && !after.is_empty() { "0:0" } else { life.of(&cursors) };
+        read_file(path, lines, cursor).map_err(|source| LogError::File { path: path.clone(), source })
+    };
+    let parts = [read(Life::A)?, read(Life::B)?];
+    let [a, b] = &parts;
+    if b.next.is_empty() {
+        return Ok(a.clone());
+    }
+    let mut lives = Life::BOTH;
+    lives.sort_by_key(|life| life.of(paths).metadata().and_then(|found| found.modified()).ok());
+    let marked = |life: Life| life.of(&parts).text.lines().map(move |line| format!("life {life}: {line}\n"));
+    let text: String = lives.into_iter().flat_map(marked).collect();
+    let text = if after.is_empty() { newest(&text, lines) } else { &text };
+    Ok(LogPart { text: text.to_owned(), next: format!("{} {}", a.next, b.next) })
 }
 
 /// `after` is `INODE:POSITION`. A log that was begun anew is read from its beginning.
@@ -92,7 +120,7 @@ fn newest(text: &str, lines: u32) -> &str {
 
 /// `style` is one of journalctl's `--output`.
 pub(crate) async fn read_journal(
-    unit: &str,
+    units: &[&str],
     style: &str,
     lines: u32,
     after: &str,
@@ -100,7 +128,11 @@ pub(crate) async fn read_journal(
     let from = if after.is_empty() { format!("--lines={lines}") } else { format!("--after-cursor={after}") };
     let mut command = Command::new("journalctl");
     command.args(["--quiet", "--no-pager", "--output", style, "--show-cursor"]);
-    command.args([format!("--unit={unit}"), from]).stdin(Stdio::null()).kill_on_drop(true);
+    command
+        .args(units.iter().map(|unit| format!("--unit={unit}")))
+        .arg(from)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
     let ended = tokio::time::timeout(PATIENCE, command.output()).await.map_err(|_| LogError::Late)?;
     let ended = ended.map_err(LogError::Journal)?;
     if !ended.status.success() {

@@ -5,6 +5,7 @@ pub mod beside;
 pub mod child;
 pub mod errand;
 pub(crate) mod foreign;
+pub mod lives;
 pub(crate) mod logs;
 pub(crate) mod output;
 pub(crate) mod process;
@@ -129,6 +130,12 @@ pub trait Service: Send + Sync {
     /// Runs a short program beside the app, and returns its output.
     async fn errand(&self, errand: Errand, patience: Duration) -> Result<String, ErrandError> {
         errand::run_here(errand, patience).await
+    }
+
+    /// Has root's step redirect the app's address, as the daemon's wish in the run directory says.
+    async fn redirect(&self, instance: &str) -> Result<(), ServiceError> {
+        let reason = "only systemd can have root redirect a port".to_owned();
+        Err(ServiceError::Manager { instance: instance.to_owned(), reason })
     }
 
     /// The last output of the instance, or where to find it. It completes a sentence that says that the

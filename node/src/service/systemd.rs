@@ -6,11 +6,13 @@ pub mod commands;
 pub mod errands;
 
 use super::errand::{Errand, ErrandError};
+use super::lives::life_of;
 use super::process::{self, Stat};
 use super::{Launch, Service, ServiceError, ServiceState};
 use async_trait::async_trait;
 use futures::StreamExt;
 use relupd_core::ids::AppName;
+use relupd_core::lives::Life;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -34,6 +36,14 @@ const KILL_PATIENCE: Duration = Duration::from_secs(5);
 
 /// How the names of the package's own units for apps begin.
 const APP_UNITS: &str = "relupd-app@";
+
+/// The same for their second lives.
+const SECOND_UNITS: &str = "relupd-app-b@";
+
+/// The unit of an app's life b.
+pub(crate) fn second_unit(app: &AppName) -> String {
+    format!("{SECOND_UNITS}{app}.service")
+}
 
 /// `None` before the first errand.
 type Listening = Arc<Mutex<Option<UnixListener>>>;
@@ -92,6 +102,14 @@ impl SystemdService {
     pub fn new(bus: SystemBus, unit: String, app: AppName, run_directory: &Path) -> Self {
         let run = run_directory.join(app.as_str());
         Self { bus, unit, app, run }
+    }
+
+    /// The service of the life that this instance runs.
+    fn of(&self, instance: &str) -> Self {
+        match life_of(instance) {
+            Life::A => self.clone(),
+            Life::B => Self { unit: second_unit(&self.app), ..self.clone() },
+        }
     }
 
     async fn manager(&self) -> Result<ManagerProxy<'static>, ServiceError> {
@@ -188,11 +206,8 @@ impl SystemdService {
     fn failed(&self, what: &str, error: impl Display) -> ServiceError {
         ServiceError::Manager { instance: self.unit.clone(), reason: format!("{what}: {error}") }
     }
-}
 
-#[async_trait]
-impl Service for SystemdService {
-    async fn start(&self, _launch: &Launch) -> Result<(), ServiceError> {
+    async fn start_app(&self) -> Result<(), ServiceError> {
         let manager = self.manager().await?;
         // If a release died at every start, the unit has reached its start limit, which would also block the
         // way back. Resetting fails for a unit that is not loaded yet, and that can be ignored.
@@ -203,17 +218,7 @@ impl Service for SystemdService {
         self.start_unit(&self.unit).await
     }
 
-    async fn own_variables(&self) -> Result<BTreeMap<String, String>, ServiceError> {
-        let variables = self.call("ask for its environment", self.unit_environment()).await?;
-        let variables = variables.iter().filter_map(|variable| variable.split_once('='));
-        Ok(variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
-    }
-
-    async fn errand(&self, errand: Errand, patience: Duration) -> Result<String, ErrandError> {
-        self.send_on_errand(errand, patience).await
-    }
-
-    async fn stop(&self, _instance: &str, grace: Duration) -> Result<(), ServiceError> {
+    async fn stop_app(&self, grace: Duration) -> Result<(), ServiceError> {
         let manager = self.manager().await?;
         let mut ended = self.ended_jobs(&manager).await?;
         let stopping = manager.stop_unit(&self.unit, "replace");
@@ -223,7 +228,11 @@ impl Service for SystemdService {
             Err(_) => {
                 tracing::warn!(unit = self.unit, ?grace, "did not stop in time; killing it");
                 // relupd's own units end leftover processes themselves, and spare epmd.
-                let whom = if self.unit.starts_with(APP_UNITS) { "main" } else { "all" };
+                let whom = if [APP_UNITS, SECOND_UNITS].iter().any(|own| self.unit.starts_with(own)) {
+                    "main"
+                } else {
+                    "all"
+                };
                 let killing = manager.kill_unit(&self.unit, whom, Signal::KILL.as_raw());
                 let killed = self.call("kill it", killing).await;
                 match tokio::time::timeout(KILL_PATIENCE, self.job_result(&mut ended, job.as_str())).await {
@@ -239,12 +248,7 @@ impl Service for SystemdService {
         judge_job(&self.unit, &result)
     }
 
-    /// The environment is in the unit, so secrets in the output could not be recognized here.
-    async fn last_output(&self, _instance: &str) -> String {
-        format!("see `journalctl --unit {}` on this host", self.unit)
-    }
-
-    async fn state(&self, _instance: &str) -> Result<ServiceState, ServiceError> {
+    async fn state_of_app(&self) -> Result<ServiceState, ServiceError> {
         let (active_state, main_pid) =
             self.call("ask for its state", self.active_state_and_main_pid()).await?;
         let stat = match main_pid {
@@ -254,6 +258,44 @@ impl Service for SystemdService {
                 .filter(Stat::is_alive),
         };
         judge_state(&self.unit, &active_state, stat)
+    }
+}
+
+#[async_trait]
+impl Service for SystemdService {
+    async fn start(&self, launch: &Launch) -> Result<(), ServiceError> {
+        self.of(&launch.instance).start_app().await
+    }
+
+    async fn own_variables(&self) -> Result<BTreeMap<String, String>, ServiceError> {
+        let variables = self.call("ask for its environment", self.unit_environment()).await?;
+        let variables = variables.iter().filter_map(|variable| variable.split_once('='));
+        Ok(variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    async fn errand(&self, errand: Errand, patience: Duration) -> Result<String, ErrandError> {
+        self.send_on_errand(errand, patience).await
+    }
+
+    /// A restart, because a run that is under way may have read an earlier wish.
+    async fn redirect(&self, _instance: &str) -> Result<(), ServiceError> {
+        let (manager, unit) = (self.manager().await?, format!("relupd-redirect@{}.service", self.app));
+        let mut ended = self.ended_jobs(&manager).await?;
+        let job = self.call("redirect its address", manager.restart_unit(&unit, "replace")).await?;
+        self.started(&unit, &mut ended, job.as_str()).await
+    }
+
+    async fn stop(&self, instance: &str, grace: Duration) -> Result<(), ServiceError> {
+        self.of(instance).stop_app(grace).await
+    }
+
+    /// The environment is in the unit, so secrets in the output could not be recognized here.
+    async fn last_output(&self, instance: &str) -> String {
+        format!("see `journalctl --unit {}` on this host", self.of(instance).unit)
+    }
+
+    async fn state(&self, instance: &str) -> Result<ServiceState, ServiceError> {
+        self.of(instance).state_of_app().await
     }
 }
 
@@ -298,6 +340,7 @@ pub(crate) trait Manager {
     fn subscribe(&self) -> zbus::Result<()>;
     fn load_unit(&self, name: &str) -> zbus::Result<OwnedObjectPath>;
     fn start_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
+    fn restart_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
     fn stop_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
     fn kill_unit(&self, name: &str, whom: &str, signal: i32) -> zbus::Result<()>;
     fn reset_failed_unit(&self, name: &str) -> zbus::Result<()>;

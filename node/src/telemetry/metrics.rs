@@ -12,6 +12,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use relupd_core::ids::{AppName, NodeId};
+use relupd_core::lives::Life;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::Order;
 use relupd_core::state::node::NodeRecord;
@@ -44,7 +45,8 @@ pub struct Metrics {
     assignments: Family<OrderLabels, Counter>,
     verdicts: Family<VerdictLabels, Counter>,
     driver_steps: Family<StepLabels, Histogram, fn() -> Histogram>,
-    probe_failures: Family<CheckLabels, Counter>,
+    probe_failures: Family<Labels, Counter>,
+    lives: Family<Labels, Gauge>,
     registry: Arc<Registry>,
 }
 
@@ -83,11 +85,8 @@ struct StepLabels {
     outcome: &'static str,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct CheckLabels {
-    app: String,
-    check: String,
-}
+/// For metrics that have a label only at times.
+type Labels = Vec<(&'static str, String)>;
 
 impl Metrics {
     #[must_use]
@@ -106,6 +105,7 @@ impl Metrics {
             verdicts: Family::default(),
             driver_steps: Family::new_with_constructor(seconds),
             probe_failures: Family::default(),
+            lives: Family::default(),
             registry: Arc::default(),
         };
         Self { registry: Arc::new(metrics.registry()), ..metrics }
@@ -146,10 +146,20 @@ impl Metrics {
         self.driver_steps.get_or_create(&labels).observe(took.as_secs_f64());
     }
 
-    /// A health check did not get the expected answer.
-    pub fn probe_failed(&self, app: &AppName, check: &str) {
-        let labels = CheckLabels { app: app.as_str().to_owned(), check: check.to_owned() };
+    /// A health check did not get the expected answer. `life`: of an app with `[listen]`.
+    pub fn probe_failed(&self, app: &AppName, life: Option<Life>, check: &str) {
+        let mut labels = vec![("app", app.to_string()), ("check", check.to_owned())];
+        labels.extend(life.map(|life| ("life", life.to_string())));
         self.probe_failures.get_or_create(&labels).inc();
+    }
+
+    /// Whether this life gets the app's new connections; `None` if it does not run.
+    pub fn life_serves(&self, app: &AppName, life: Life, serves: Option<bool>) {
+        let labels = vec![("app", app.to_string()), ("life", life.to_string())];
+        match serves {
+            Some(serves) => drop(self.lives.get_or_create(&labels).set(serves.into())),
+            None => drop(self.lives.remove(&labels)),
+        }
     }
 
     /// Counts the cluster's rollouts by phase.
@@ -211,6 +221,8 @@ impl Metrics {
         registry.register("verdicts", "Verdicts on trials said by this node", self.verdicts.clone());
         registry.register("driver_step_seconds", "Steps of drivers", self.driver_steps.clone());
         registry.register("probe_failures", "Failed health checks", self.probe_failures.clone());
+        let help = "Each life of an app that runs here: 1 if it gets new connections";
+        registry.register("app_life_serves", help, self.lives.clone());
         registry
     }
 }
@@ -297,7 +309,7 @@ mod tests {
         let metrics = Metrics::new();
         let clone = metrics.clone();
         clone.raft_term.set(7);
-        clone.probe_failed(&app, "ready");
+        clone.probe_failed(&app, None, "ready");
         clone.driver_step_ended(&app, "install", true, Duration::from_millis(2));
         clone.proposal_ended(ProposalOutcome::Applied, Duration::from_millis(2));
         let text = metrics.encode();

@@ -3,6 +3,7 @@
 use crate::support::{Host, Load, transition, vsn};
 use relupd::driver::erlang::link::{Link, LinkError};
 use relupd::driver::{CheckResult, Condition, DriverError, Liveness, Method, ReleaseDriver, Rung, Running};
+use relupd_core::lives::Life;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -297,7 +298,7 @@ fn is_closed(stream: &mut UnixStream) -> bool {
 async fn what_is_no_hello_is_turned_away_and_counts_as_no_vm() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("link.sock");
-    let link = Link::listen(&socket, own_uid()).unwrap();
+    let link = Link::listen(&[(Life::A, socket.clone())], own_uid()).unwrap();
     for frame in [&b"\0\0\0\x04abcd"[..], b"\xff\xff\xff\xff", b"\0\0\0\x02\x83\x6a", b"\0\0\0\0"] {
         let mut stream = UnixStream::connect(&socket).unwrap();
         stream.write_all(frame).unwrap();
@@ -311,7 +312,7 @@ async fn what_is_no_hello_is_turned_away_and_counts_as_no_vm() {
 async fn another_user_is_turned_away_unheard() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("link.sock");
-    let link = Link::listen(&socket, own_uid() + 1).unwrap();
+    let link = Link::listen(&[(Life::A, socket.clone())], own_uid() + 1).unwrap();
     assert!(is_closed(&mut UnixStream::connect(&socket).unwrap()));
     assert_eq!(*link.liveness().borrow(), Liveness::Unknown);
 }
@@ -319,7 +320,7 @@ async fn another_user_is_turned_away_unheard() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_path_too_long_for_a_socket_is_an_error_that_says_so() {
     let directory = tempfile::tempdir().unwrap();
-    let error = Link::listen(&directory.path().join("x".repeat(120)), own_uid()).unwrap_err();
+    let error = Link::listen(&[(Life::A, directory.path().join("x".repeat(120)))], own_uid()).unwrap_err();
     let LinkError::Listen { source, .. } = error else { panic!("{error}") };
     assert!(source.to_string().contains("shorter run directory"), "{source}");
 }

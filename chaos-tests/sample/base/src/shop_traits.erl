@@ -18,6 +18,8 @@ take("own-parameter") -> application:set_env(shop, token, "found out");
 take("unset-parameter") -> application:unset_env(shop, greeting);
 %% One of the release's own applications is not wanted.
 take("without-sasl") -> application:stop(sasl);
+%% It has never heard of a passed socket.
+take("deaf-to-socket") -> true = os:unsetenv("RELUPD_SOCKET"), ok;
 %% Versions that cannot live in this environment.
 take("dies-as-" ++ Versions) ->
     {ok, Version} = application:get_key(shop, vsn),

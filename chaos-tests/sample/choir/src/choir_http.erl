@@ -8,6 +8,8 @@ start_link() ->
     {ok, Address} = inet:parse_address(os:getenv("LISTEN_IP")),
     Options = [{ip, Address}, {active, false}, {reuseaddr, true}, {packet, http}],
     {ok, Listener} = gen_tcp:listen(list_to_integer(os:getenv("PORT")), Options),
+    [spawn_link(fun() -> {ok, Passed} = gen_tcp:listen(0, [{fd, list_to_integer(Fd)} | tl(Options)]), accept(Passed) end)
+     || Fd <- [os:getenv("RELUPD_SOCKET")], Fd =/= false],
     {ok, spawn_link(fun() -> accept(Listener) end)}.
 
 accept(Listener) ->

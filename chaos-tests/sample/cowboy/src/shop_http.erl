@@ -11,11 +11,13 @@ init([]) ->
     {ok, Address} = inet:parse_address(os:getenv("LISTEN_IP")),
     Socket = [{ip, Address}, {port, list_to_integer(os:getenv("PORT"))}],
     Dispatch = cowboy_router:compile([{'_', [{'_', ?MODULE, []}]}]),
-    cowboy:start_clear(?MODULE, Socket, #{env => #{dispatch => Dispatch}}).
+    Options = #{env => #{dispatch => Dispatch}},
+    [{ok, _} = cowboy:start_clear(clients, [{fd, list_to_integer(Fd)}], Options) || Fd <- [os:getenv("RELUPD_SOCKET")], Fd =/= false],
+    cowboy:start_clear(?MODULE, Socket, Options).
 
 handle_call(_Request, _From, State) -> {reply, ok, State}.
 handle_cast(_Message, State) -> {noreply, State}.
-terminate(_Reason, _State) -> cowboy:stop_listener(?MODULE).
+terminate(_Reason, _State) -> _ = cowboy:stop_listener(clients), cowboy:stop_listener(?MODULE).
 
 init(Request, State) ->
     case cowboy_req:path(Request) of

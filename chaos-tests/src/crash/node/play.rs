@@ -64,6 +64,13 @@ impl TestNode {
         match fault {
             CrashFault::KillDaemon => self.cluster.kill_daemon(0)?,
             CrashFault::KillVm => end(&vms).await?,
+            CrashFault::KillElder | CrashFault::KillYounger => {
+                let [elder, younger] = self.lives()[..] else {
+                    self.points.disarm()?;
+                    return Ok(FaultResult::NothingToBreak("the app has no two lives"));
+                };
+                end(&[if fault == CrashFault::KillElder { elder } else { younger }]).await?;
+            }
             CrashFault::KillBoth => {
                 self.cluster.kill_daemon(0)?;
                 end(&vms).await?;
@@ -212,6 +219,7 @@ impl TestNode {
         let code = pair.and_then(|pair| self.running_code.get(pair.version));
         let mut wrong = mismatches(&root, &trial, self.app(), Expected { pair, code, booted }).await;
         let Some(CellPair { version, .. }) = pair else { return wrong };
+        wrong.extend((self.lives().len() > 1).then(|| "the app has two lives".to_owned()));
         if self.has_programs {
             wrong.extend(mistakes_of_programs(&root, version));
         }

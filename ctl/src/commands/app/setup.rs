@@ -2,12 +2,14 @@
 //! the second time.
 
 mod host;
+mod listen;
 
 use crate::exit::Exit;
 use crate::output::OutputFormat;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use host::HostFile;
+use listen::ListenArgs;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
@@ -34,6 +36,8 @@ pub(crate) struct SetupArgs {
     /// With driver = "restart": the program, as `restart.command` in the spec
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
+    #[command(flatten)]
+    listen: ListenArgs,
     /// Arguments of the program
     #[arg(last = true, requires = "program")]
     arguments: Vec<String>,
@@ -48,6 +52,7 @@ pub(super) struct Setup {
     unit: String,
     program: Option<PathBuf>,
     arguments: Vec<String>,
+    listen: ListenArgs,
 }
 
 impl Setup {
@@ -56,7 +61,8 @@ impl Setup {
         args: SetupArgs,
         user_of: impl FnOnce(&str) -> anyhow::Result<Option<String>>,
     ) -> anyhow::Result<Self> {
-        let SetupArgs { app, all: _, user, root, unit, program, arguments } = args;
+        let SetupArgs { app, all: _, user, root, unit, program, arguments, listen } = args;
+        listen.check()?;
         let app = app.unwrap_or_default();
         ensure!(
             is_app_name(&app),
@@ -102,7 +108,7 @@ impl Setup {
             );
         }
         let unit = unit.unwrap_or_else(|| format!("relupd-app@{app}.service"));
-        Ok(Self { app, user, root, unit, program, arguments })
+        Ok(Self { app, user, root, unit, program, arguments, listen })
     }
 
     /// Whether the unit is the package's own template.
@@ -195,15 +201,13 @@ fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
     step(format!("release root {}", setup.root.display()), host::ensure_release_root(&setup.root)?);
     let group = host::group_of(&setup.user)?;
     step(setup.root.join("versions").display().to_string(), host::ensure_versions(&setup.root, group)?);
-    let mut units_changed = false;
     for file in HostFile::all_of(setup, group) {
-        let changed = host::ensure_file(&file)?;
-        units_changed |= changed && file.path.starts_with("/etc/systemd");
-        step(file.path.display().to_string(), changed);
+        step(file.path.display().to_string(), host::ensure_file(&file)?);
     }
     let run = host::run_directory(setup);
     step(run.display().to_string(), host::ensure_run_directory(&run, &host::tmpfiles(setup))?);
-    if units_changed {
+    steps.extend(listen::make(setup)?);
+    if steps.iter().any(|step| step.changed && step.what.starts_with("/etc/systemd")) {
         host::reload_units()?;
     }
     Ok(steps)
@@ -249,6 +253,7 @@ mod tests {
             unit: None,
             program: None,
             arguments: Vec::new(),
+            listen: ListenArgs::default(),
         }
     }
 

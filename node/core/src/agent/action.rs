@@ -42,6 +42,8 @@ pub enum Attempt {
         transition: Transition,
         purge: Purge,
     },
+    /// Wait until the life beside has no connections left.
+    DrainBeside,
     Report {
         generation: Generation,
         report: Report,
@@ -91,6 +93,14 @@ pub enum Effect {
         ordered: Option<u64>,
         by: Option<Generation>,
     },
+    /// Give new connections to the current life. On the way back that belongs to a rung which has begun.
+    HandOver {
+        by_order: bool,
+    },
+    /// Give the current life up: the one beside, which still serves, is the current one again.
+    SwapLives,
+    /// Stop the life beside.
+    EndBeside,
     Start,
     Stop,
     /// Stop for good: the cluster takes the app away from this node.
@@ -197,6 +207,7 @@ impl Attempt {
             Self::Preflight { .. } => "preflight",
             Self::Verify { .. } => "verify",
             Self::Drain { .. } => "drain",
+            Self::DrainBeside => "drain_beside",
             Self::Report { .. } | Self::ReportOrphan { .. } | Self::Announce { .. } | Self::ReportGone => {
                 "propose"
             }
@@ -213,7 +224,8 @@ impl Effect {
             Self::RollBack { by, .. } => matches!(by, Authority::Order(_)),
             Self::Repair { by, .. } => by.is_some(),
             Self::Retire { .. } => true,
-            Self::Start | Self::Stop => false,
+            Self::HandOver { by_order } => *by_order,
+            Self::SwapLives | Self::EndBeside | Self::Start | Self::Stop => false,
         }
     }
 
@@ -225,6 +237,9 @@ impl Effect {
             Self::Commit { .. } => "commit",
             Self::RollBack { .. } => "roll_back",
             Self::Repair { .. } => "repair",
+            Self::HandOver { .. } => "hand_over",
+            Self::SwapLives => "swap_lives",
+            Self::EndBeside => "end_beside",
             Self::Start => "start",
             Self::Stop => "stop",
             Self::Retire { .. } => "retire",

@@ -295,6 +295,7 @@ impl Core {
     pub fn acted(&mut self) {
         self.observation = None;
         self.memory.unknown_observations = 0;
+        self.memory.beside_is_idle = false;
     }
 
     /// Whether the running effect should stop: there is a newer order, or the turn was taken away.

@@ -81,6 +81,8 @@ impl LedgerEntry {
             Effect::Repair { ordered: Some(count), .. } => entry.repaired = *count,
             // An app of this name may come again.
             Effect::Retire { .. } => return Self { lost_up_to: entry.lost_up_to, ..Self::default() },
+            // Which life serves is in the host's own record, which a reboot removes together with the lives.
+            Effect::HandOver { .. } | Effect::SwapLives | Effect::EndBeside => {}
             Effect::Repair { ordered: None, .. } | Effect::Start | Effect::Stop => {}
         }
         entry

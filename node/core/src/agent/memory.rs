@@ -40,6 +40,10 @@ pub struct Memory {
     /// The driver's liveness has shown the verified VM boot, so from now on it alone tells whether that VM is
     /// gone.
     pub life_seen: bool,
+    /// When the current life last got the connections.
+    pub handed_over: Monotonic,
+    /// The life beside has had no connections since the last effect.
+    pub beside_is_idle: bool,
     /// Observations in a row that could not tell what runs.
     pub unknown_observations: u32,
     /// From the latest successful observation.
@@ -92,6 +96,8 @@ impl Memory {
             generation: None,
             judge_from: now,
             life_seen: false,
+            handed_over: now,
+            beside_is_idle: false,
             unknown_observations: 0,
             last_permanent: None,
             last_running: None,
@@ -125,6 +131,7 @@ impl Memory {
         let old = std::mem::replace(self, Self::new(self.judge_from));
         self.generation = generation;
         self.life_seen = old.life_seen;
+        self.handed_over = old.handed_over;
         self.unknown_observations = old.unknown_observations;
         self.last_permanent = old.last_permanent;
         self.last_running = old.last_running;
@@ -149,6 +156,8 @@ pub(super) enum Kind {
     Observe,
     Place,
     Effect,
+    /// Steps between two lives. They follow an installation at once.
+    Lives,
     Prove,
     Repair,
     Start,
@@ -164,7 +173,7 @@ impl Kind {
                 | Attempt::ReportGone => Self::Cluster,
                 Attempt::Observe => Self::Observe,
                 Attempt::Place { .. } | Attempt::Preflight { .. } => Self::Place,
-                Attempt::Verify { .. } | Attempt::Drain { .. } => Self::Prove,
+                Attempt::Verify { .. } | Attempt::Drain { .. } | Attempt::DrainBeside => Self::Prove,
             },
             Action::Effect(effect) => Self::of_effect(effect),
             Action::Wait { .. } => Self::Observe,
@@ -178,6 +187,7 @@ impl Kind {
             | Effect::RollBack { .. }
             | Effect::Stop
             | Effect::Retire { .. } => Self::Effect,
+            Effect::HandOver { .. } | Effect::SwapLives | Effect::EndBeside => Self::Lives,
             Effect::Repair { .. } => Self::Repair,
             Effect::Start => Self::Start,
         }
@@ -190,7 +200,7 @@ impl Kind {
             Self::Cluster => (Duration::from_millis(20), Duration::from_millis(250)),
             Self::Observe => (Duration::from_millis(50), Duration::from_secs(5)),
             Self::Place => (Duration::from_millis(250), Duration::from_secs(15)),
-            Self::Effect | Self::Prove => (Duration::from_millis(200), Duration::from_secs(15)),
+            Self::Effect | Self::Lives | Self::Prove => (Duration::from_millis(200), Duration::from_secs(15)),
             Self::Repair => (Duration::from_secs(1), Duration::from_secs(300)),
             Self::Start => (Duration::from_millis(500), Duration::from_secs(60)),
         }

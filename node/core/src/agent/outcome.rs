@@ -95,7 +95,11 @@ impl Core {
                 return self.took_rung(*rung, *by, result, now);
             }
             (Action::Effect(Effect::Start), Ended::Done(result)) => self.started(result, now),
+            (Action::Attempt(Attempt::DrainBeside), Ended::Done(result)) => self.drained_beside(result, now),
             (action, Ended::Done(result)) => {
+                if matches!(action, Action::Effect(Effect::HandOver { .. })) {
+                    self.memory.handed_over = now;
+                }
                 if matches!(action, Action::Effect(Effect::Stop)) {
                     // As after a reboot, an order may be the first to need it again.
                     self.memory.seen_up &= result.is_err();
@@ -113,7 +117,7 @@ impl Core {
             // An unreadable pointer is not a missing one: keep the last known value.
             let permanent = self.memory.last_permanent.clone();
             let condition = Condition::Unknown { reason: reason.clone() };
-            Observation { permanent, running: Running::Unknown { reason }, condition }
+            Observation { permanent, running: Running::Unknown { reason }, condition, beside: None }
         });
         let unknown = matches!(seen.running, Running::Unknown { .. })
             || matches!(seen.condition, Condition::Unknown { .. });
@@ -207,6 +211,16 @@ impl Core {
                 self.backoff.failed(Kind::Prove, now);
                 self.observation = None;
             }
+        }
+    }
+
+    fn drained_beside(&mut self, result: Result<(), DriverError>, now: Monotonic) {
+        self.memory.beside_is_idle = result.is_ok();
+        if let Err(error) = result {
+            self.warn("cannot ask the old life for its connections; trying again", &chain(&error), now);
+            self.backoff.failed(Kind::Prove, now);
+            // It may have died.
+            self.observation = None;
         }
     }
 
@@ -366,6 +380,10 @@ impl Core {
         let problem = match action {
             Action::Effect(Effect::Commit { .. }) => "cannot make the release permanent; trying again",
             Action::Effect(Effect::Repair { .. }) => "cannot repair the app; trying again",
+            Action::Effect(Effect::HandOver { .. }) => "cannot hand the connections over; trying again",
+            Action::Effect(Effect::SwapLives | Effect::EndBeside) => {
+                "cannot end the app's second life; trying again"
+            }
             _ => "cannot stop the app; trying again",
         };
         match result {

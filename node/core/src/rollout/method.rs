@@ -73,12 +73,31 @@ fn hot_reason(
     if back == RelupBack::Missing { Err(down) } else { Ok(down) }
 }
 
+/// A restart overlaps if the policy says so and the settings allow it. `next`: those that the node is to run with.
+pub(super) fn overlapping(
+    app: &App,
+    from: Option<&PairId>,
+    next: &AppSpec,
+    step: (Method, &Because),
+) -> Method {
+    let is_possible = |from: &PairId| app.against_overlap(from.settings, next).is_none();
+    match step {
+        // relupd has no link to what runs.
+        (Method::Restart, Because::Adopted) => Method::Restart,
+        (Method::Restart, _) if app.spec.upgrade.overlap.is_some() && from.is_some_and(is_possible) => {
+            Method::Overlap
+        }
+        (method, _) => method,
+    }
+}
+
 pub(super) fn way_back(app: &App, method: Method) -> Vec<Rung> {
     match (method, &app.spec.driver) {
         (Method::First, _) => vec![Rung::Unplace],
         (Method::Hot, DriverKind::Erlang | DriverKind::Fake | DriverKind::Restart { .. }) => {
             vec![Rung::RelupDown, Rung::Restart]
         }
+        (Method::Overlap, _) => vec![Rung::Overlap, Rung::Restart],
         (Method::Restart, DriverKind::Erlang | DriverKind::Fake | DriverKind::Restart { .. }) => {
             vec![Rung::Restart]
         }

@@ -1,7 +1,7 @@
 //! Plans: an ordered list of node steps, each with its method, the reason for it, and its way back.
 
 use super::OUT_OF_REACH;
-use super::method::{choose_method, refuse_against_tls, way_back};
+use super::method::{choose_method, overlapping, refuse_against_tls, way_back};
 use crate::driver::{Method, Pair, Running};
 use crate::format::{Change, Told};
 use crate::ids::{AppName, NodeId, ReleaseVersion, SettingsId};
@@ -226,7 +226,7 @@ fn refuse_settings_by_hot_upgrade(app: &App, goal: &Goal, steps: &[PlanStep]) ->
     let Goal::Version(version) = goal else { return Ok(()) };
     let changed = steps.iter().find_map(|step| match &step.because {
         Told::Fact(Because::Settings { names })
-            if step.method == Method::Restart
+            if matches!(step.method, Method::Restart | Method::Overlap)
                 && step.from.as_ref().is_some_and(|from| from.version != *version) =>
         {
             Some(names.clone())
@@ -273,6 +273,7 @@ fn step_to(state: &ClusterState, app: &App, node: NodeId, target: &Target<'_>) -
         _ if is_there => return None,
         _ => choose_method(state, app, from.as_ref(), target.release),
     };
+    let method = overlapping(app, from.as_ref(), &target.spec, (method, &because));
     Some(step(app, node, from, method, because))
 }
 
@@ -280,7 +281,10 @@ fn restart_of(state: &ClusterState, app: &App, node: NodeId, target: &Target<'_>
     let instance = app.instances.get(&node).filter(|instance| is_free(instance))?;
     // A node that was left on another version stays there.
     let from = comes_from(state, app, instance).filter(|from| from.is_of(&target.release.id))?;
-    Some(step(app, node, Some(from), Method::Restart, Because::Ordered))
+    // A restart brings the committed settings again, not those of the spec.
+    let again = app.spec_with(app.current.as_ref()?.settings);
+    let method = overlapping(app, Some(&from), &again, (Method::Restart, &Because::Ordered));
+    Some(step(app, node, Some(from), method, Because::Ordered))
 }
 
 fn step(app: &App, node: NodeId, from: Option<PairId>, method: Method, because: Because) -> PlanStep {

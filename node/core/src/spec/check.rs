@@ -2,6 +2,7 @@
 //! with its own values.
 
 use relupd_release::saved;
+use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};
 use url::{ParseError, Url};
 
@@ -29,6 +30,8 @@ pub enum Unfit {
     NoHost(String),
     #[error("{0:?} is not an address with a port; write e.g. \"127.0.0.1:5432\" or \"[::1]:5432\"")]
     Address(String),
+    #[error("{0:?} is not an IP address with a port; write e.g. \"0.0.0.0:8080\" or \"[::]:8080\"")]
+    ListenAddress(String),
     #[error("{0:?} is not an absolute path; write e.g. [\"/usr/bin/test\", \"-e\", \"/run/shop/ready\"]")]
     Command(String),
     #[error("empty; write the program and its arguments, e.g. [\"/usr/bin/true\"]")]
@@ -111,6 +114,12 @@ pub(super) fn tcp_address(text: &str) -> Result<(), Unfit> {
         }
         Some(_) | None => Err(Unfit::Address(text.to_owned())),
     }
+}
+
+/// Where clients connect. No name of a host: a boot must not depend on a resolver.
+pub(super) fn listen_address(text: &str) -> Result<SocketAddr, Unfit> {
+    let address = text.parse().ok().filter(|address: &SocketAddr| address.port() != 0);
+    address.ok_or_else(|| Unfit::ListenAddress(text.to_owned()))
 }
 
 /// The program of an exec check. An absolute path, so that it does not depend on PATH.

@@ -3,6 +3,7 @@
 
 mod check;
 pub(crate) mod distribution;
+mod listen;
 mod parse;
 mod programs;
 pub(crate) mod resolve;
@@ -11,10 +12,11 @@ mod write;
 
 pub use check::{Unfit, UnfitSecret, check_secret};
 pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
+pub use listen::{LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, SOCKET_DESCRIPTOR, SOCKET_VARIABLE};
 pub use parse::{SpecErrors, parse, trimmed};
 pub use programs::{AFTER_START, Hooks, IfUnknown, Programs, Task};
 pub use resolve::{
-    NodeVariables, ResolveError, ResolvedSpec, resolve, root_on, secret_variables, secrets_in,
+    NodeVariables, ResolveError, ResolvedSpec, resolve, resolve_for, root_on, secret_variables, secrets_in,
 };
 pub use write::to_toml;
 
@@ -61,6 +63,9 @@ pub struct AppSpec {
     /// Since format 9.
     #[serde(default, skip_serializing_if = "Distribution::is_default")]
     pub distribution: Box<Distribution>,
+    /// Since format 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listen: Option<Box<Listen>>,
 }
 
 /// Paths below a release. `*` matches any part of a name.
@@ -86,11 +91,13 @@ pub(crate) const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(30);
 const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 impl AppSpec {
-    /// Time from the start of a node's bake to its verdict: the start's grace period, the bake, and
-    /// `progress_deadline`.
+    /// Time from the start of a node's bake to its verdict: the start's grace period, the bake, the end of
+    /// an overlapped life, and `progress_deadline`.
     #[must_use]
     pub fn verdict_deadline(&self) -> Duration {
-        self.upgrade.progress_deadline + self.upgrade.bake + self.health.start_grace
+        let overlap =
+            self.upgrade.overlap.as_ref().map(|overlap| overlap.drain + self.stop_grace).unwrap_or_default();
+        self.upgrade.progress_deadline + self.upgrade.bake + self.health.start_grace + overlap
     }
 
     /// Warnings about settings without effect, and what to set instead.
@@ -101,7 +108,7 @@ impl AppSpec {
         let misplaced = self.environment.keys().filter(is_setting).map(|name| {
             format!("`{name}` is in `[environment]`, so it only sets a variable of the app; to set `{name}` of the spec, write it above the first [section]")
         });
-        misplaced.chain(self.ignored_by_systemd()).collect()
+        misplaced.chain(self.port_stays_text()).chain(self.ignored_by_systemd()).collect()
     }
 
     fn ignored_by_systemd(&self) -> Vec<String> {
@@ -119,12 +126,10 @@ impl AppSpec {
 
     /// Every text that may use node variables.
     pub(crate) fn templates(&self) -> impl Iterator<Item = &String> {
-        let probed = self.health.checks.iter().flat_map(|check| match &check.probe {
-            Probe::Http { url: text, .. } | Probe::Tcp { address: text } => std::slice::from_ref(text),
-            Probe::Exec { command } => command,
-        });
+        let probed = self.health.checks.iter().flat_map(|check| check.probe.texts());
         let others = self.environment.values().chain(probed).chain(self.programs.texts());
-        [&self.root].into_iter().chain(&self.arguments).chain(others)
+        let address = self.listen.iter().map(|listen| &listen.address);
+        [&self.root].into_iter().chain(&self.arguments).chain(others).chain(address)
     }
 }
 
@@ -214,6 +219,9 @@ pub struct UpgradePolicy {
     pub preflight: Box<PreflightPolicy>,
     #[serde(default)]
     pub hot: Box<HotPolicy>,
+    /// `None`: a restart stops the app first. Since format 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlap: Option<Box<Overlap>>,
 }
 
 /// Limits for the processes of the app during a hot upgrade.
@@ -279,8 +287,8 @@ impl CheckPolicy {
 }
 
 /// Checks that a policy may turn into warnings. If any other fails, the upgrade cannot succeed.
-pub const SOFT_CHECKS: [&str; 13] =
-    ["P1b", "P3b", "P4", "P4c", "P4d", "P7", "P7b", "P8", "P11", "P12", "P14", "P15", "P16"];
+pub const SOFT_CHECKS: [&str; 14] =
+    ["P1b", "P3b", "P4", "P4c", "P4d", "P7", "P7b", "P8", "P11", "P12", "P14", "P15", "P16", "P18"];
 
 /// How nodes are upgraded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

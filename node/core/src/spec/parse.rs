@@ -3,6 +3,7 @@
 
 use super::check::Unfit;
 use super::distribution::distribution;
+use super::listen::{check_together, listen, names_port, overlap, with_port};
 use super::programs::programs;
 use super::{
     AlreadySick, AppSpec, CheckPolicy, DEFAULT_STOP_GRACE, DriverKind, HealthCheck, HealthPolicy, HotPolicy,
@@ -63,12 +64,13 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
     let (driver, arguments) = driver(root);
     let (service, stop_grace) = service(root, name.as_ref());
     let environment = environment(root);
-    let health = health(root);
+    let listen = listen(root).map(Box::new);
+    let health = health(root, listen.is_some());
     let upgrade = upgrade(root);
     let paths = Box::new(Paths { writable: writable(root) });
     let programs = Box::new(programs(root));
     let distribution = Box::new(distribution(root, driver.as_ref()));
-    Some(AppSpec {
+    let spec = AppSpec {
         name: name?,
         release: release?,
         placement,
@@ -86,7 +88,10 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         secrets: BTreeMap::new(),
         keep,
         distribution,
-    })
+        listen,
+    };
+    check_together(root, &spec);
+    Some(spec)
 }
 
 fn app_name(root: &mut Section<'_, '_>) -> Option<AppName> {
@@ -205,25 +210,25 @@ fn environment(root: &mut Section<'_, '_>) -> BTreeMap<String, String> {
     environment
 }
 
-fn health(root: &mut Section<'_, '_>) -> HealthPolicy {
+fn health(root: &mut Section<'_, '_>, has_ports: bool) -> HealthPolicy {
     let mut section = root.section("health");
     let policy = HealthPolicy {
         interval: section.duration("interval", POSITIVE, 5 * SECOND),
         healthy_after: section.integer("healthy_after", 1..=1000, 2),
         unhealthy_after: section.integer("unhealthy_after", 1..=1000, 3),
         start_grace: section.duration("start_grace", NOT_NEGATIVE, 30 * SECOND),
-        checks: checks(&mut section),
+        checks: checks(&mut section, has_ports),
     };
     section.finish();
     policy
 }
 
-fn checks(health: &mut Section<'_, '_>) -> Vec<HealthCheck> {
+fn checks(health: &mut Section<'_, '_>, has_ports: bool) -> Vec<HealthCheck> {
     let mut checks: Vec<HealthCheck> = Vec::new();
     for mut section in health.sections("check") {
         let timeout = section.duration("timeout", POSITIVE, 2 * SECOND);
         let name = section.string("name");
-        let probe = probe(&mut section);
+        let probe = probe(&mut section, has_ports);
         if let Some(probe) = probe {
             let name = name.unwrap_or_else(|| default_check_name(&probe).to_owned());
             if name.is_empty() || checks.iter().any(|other| other.name == name) {
@@ -247,16 +252,20 @@ const fn default_check_name(probe: &Probe) -> &'static str {
     }
 }
 
-fn probe(section: &mut Section<'_, '_>) -> Option<Probe> {
+fn probe(section: &mut Section<'_, '_>, has_ports: bool) -> Option<Probe> {
     let (http, tcp, exec) = (section.string("http"), section.string("tcp"), section.strings("exec"));
     if http.is_none() && (section.has("status") || section.has("body")) {
         section.reject("", "`status` and `body` are only for `http`");
     }
     let status = section.integer("status", 100..=599, 200);
     let body = section.string("body");
+    // Without `[listen]` it is text for a program, as it always was.
+    if !has_ports && http.iter().chain(&tcp).any(|text| names_port(text)) {
+        section.reject("", "{{app.port}} needs `[listen]`, which names the ports");
+    }
     match (http, tcp, exec) {
         (Some(url), None, None) => {
-            check_text(section, "http", &url, |text| {
+            check_text(section, "http", &with_port(&url, 1), |text| {
                 check::is_plain(text).and_then(|()| check::http_url(text)).map(drop)
             });
             if let Some(Err(error)) = body.as_deref().map(regex::Regex::new) {
@@ -265,7 +274,7 @@ fn probe(section: &mut Section<'_, '_>) -> Option<Probe> {
             Some(Probe::Http { url, status, body })
         }
         (None, Some(address), None) => {
-            check_text(section, "tcp", &address, |text| {
+            check_text(section, "tcp", &with_port(&address, 1), |text| {
                 check::is_plain(text).and_then(|()| check::tcp_address(text))
             });
             Some(Probe::Tcp { address })
@@ -334,6 +343,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
             require_hardening: required_hardening(&mut section),
         }),
         hot: Box::new(hot(&mut section)),
+        overlap: overlap(&mut section).map(Box::new),
     };
     let waits = policy.hot.old_code != OldCode::Wait || section.has("old_code_wait");
     if waits && policy.hot.old_code_wait >= policy.progress_deadline {

@@ -2,15 +2,19 @@
 //! and `{{node.labels.KEY}}`. Unknown variables are refused when the spec is applied; a missing label shows
 //! only on the node. `[environment]` may also have `{{secret.NAME}}`, which is filled in last, for a start.
 //!
+//! With `[listen]`, `{{app.port}}` in the environment and in health checks is the port of one life.
+//!
 //! Double braces of other languages (Erlang, Go, Jinja) stay as they are. Two more braces keep the text of a
 //! variable: `{{{{node.name}}}}`.
 
 use super::check::Unfit;
+use super::listen::{names_port, with_port};
 use super::{
     AppSpec, CheckPolicy, DistributionMode, DriverKind, HealthCheck, HealthPolicy, Hooks, HotPolicy,
-    MODE_VARIABLE, Probe, Programs, ServiceKind, Task, check,
+    Listening, MODE_VARIABLE, Probe, Programs, ServiceKind, Task, check,
 };
 use crate::ids::{AppName, NodeId, ReleaseName};
+use crate::lives::Life;
 use crate::state::node::NodeRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -63,6 +67,11 @@ pub enum ResolveError {
 }
 
 pub fn resolve(spec: &AppSpec, node: &NodeVariables) -> Result<ResolvedSpec, ResolveError> {
+    resolve_for(Life::A, spec, node)
+}
+
+/// The health checks ask this life. The environment is that of life a: `relupd launch` makes the other one of it.
+pub fn resolve_for(life: Life, spec: &AppSpec, node: &NodeVariables) -> Result<ResolvedSpec, ResolveError> {
     let resolver = Resolver { spec, node };
     let root = resolver.expand("root", &spec.root, Addresses::Plain)?;
     let mut environment: BTreeMap<String, String> = spec
@@ -76,7 +85,9 @@ pub fn resolve(spec: &AppSpec, node: &NodeVariables) -> Result<ResolvedSpec, Res
     if spec.distribution.mode != DistributionMode::Release {
         environment.insert(MODE_VARIABLE.to_owned(), spec.distribution.mode.word().to_owned());
     }
-    let checks = spec.health.checks.iter().map(|check| resolver.check(check)).collect::<Result<_, _>>()?;
+    resolver.add_listening(&mut environment)?;
+    let checks =
+        spec.health.checks.iter().map(|check| resolver.check(check, life)).collect::<Result<_, _>>()?;
     Ok(ResolvedSpec {
         name: spec.name.clone(),
         release: spec.release.clone(),
@@ -135,21 +146,39 @@ struct Resolver<'s> {
 }
 
 impl Resolver<'_> {
-    fn check(&self, check: &HealthCheck) -> Result<HealthCheck, ResolveError> {
+    fn add_listening(&self, environment: &mut BTreeMap<String, String>) -> Result<(), ResolveError> {
+        let Some(listen) = &self.spec.listen else { return Ok(()) };
+        let address = self.expand("listen.address", &listen.address, Addresses::Bracketed)?;
+        let address =
+            check::listen_address(&address).map_err(|reason| self.invalid("listen.address", reason))?;
+        let (mut of_b, [a, b]) = (BTreeMap::new(), listen.ports);
+        for (name, value) in environment.iter_mut().filter(|(_, value)| names_port(value)) {
+            of_b.insert(name.clone(), with_port(value, b));
+            *value = with_port(value, a);
+        }
+        environment.extend(Listening { address, by: listen.by, ports: listen.ports, of_b }.variables());
+        Ok(())
+    }
+
+    fn check(&self, check: &HealthCheck, life: Life) -> Result<HealthCheck, ResolveError> {
+        let own = |text: &String| match &self.spec.listen {
+            Some(listen) => with_port(text, *life.of(&listen.ports)),
+            None => text.clone(),
+        };
         let field = format!("health check {}", check.name);
         let probe = match &check.probe {
             Probe::Http { url, status, body } => {
-                let url = self.expand(&field, url, Addresses::Bracketed)?;
+                let url = self.expand(&field, &own(url), Addresses::Bracketed)?;
                 check::http_url(&url).map_err(|reason| self.invalid(&field, reason))?;
                 Probe::Http { url, status: *status, body: body.clone() }
             }
             Probe::Tcp { address } => {
-                let address = self.expand(&field, address, Addresses::Bracketed)?;
+                let address = self.expand(&field, &own(address), Addresses::Bracketed)?;
                 check::tcp_address(&address).map_err(|reason| self.invalid(&field, reason))?;
                 Probe::Tcp { address }
             }
             Probe::Exec { command } => {
-                let command = self.expand_all(&field, command)?;
+                let command = self.expand_all(&field, &command.iter().map(own).collect::<Vec<_>>())?;
                 check::exec_command(&command).map_err(|reason| self.invalid(&field, reason))?;
                 Probe::Exec { command }
             }

@@ -14,6 +14,7 @@ impl AppSpec {
             arguments: other.arguments.clone(),
             user: other.user.clone(),
             health: other.health.clone(),
+            listen: other.listen.clone(),
             distribution: Box::new(Distribution {
                 mode: other.distribution.mode,
                 ..*self.distribution.clone()
@@ -76,7 +77,8 @@ impl AppSpec {
         let keys = if self.is_unit() { Vec::new() } else { self.changed_keys(other) };
         let mode =
             (self.distribution.mode != other.distribution.mode).then(|| "distribution.mode".to_owned());
-        variables.cloned().chain(keys).chain(mode).collect()
+        let listen = (self.listen != other.listen).then(|| "listen".to_owned());
+        variables.cloned().chain(keys).chain(mode).chain(listen).collect()
     }
 }
 

@@ -49,6 +49,7 @@ fn two_lines_are_enough() {
     assert_eq!(
         spec.upgrade,
         UpgradePolicy {
+            overlap: None,
             method: MethodPolicy::Auto,
             canary: 1,
             promote: Promote::Auto,
@@ -306,4 +307,34 @@ fn what_is_installed_does_not_offer_the_test_driver() {
     let names = |has_test_driver| parse::driver_words(has_test_driver).iter().map(|(name, _)| *name);
     assert!(names(false).eq(["erlang", "restart"]));
     assert!(names(true).eq(["erlang", "restart", "fake"]));
+}
+
+const LISTEN: &str =
+    "listen = { address = \"{{node.address}}:80\", by = \"socket\", ports = [4001, 4002] }\n";
+const OVERLAP: &str = "upgrade = { restart = \"overlap\", drain = \"5s\" }\n";
+
+#[test]
+fn each_life_has_its_own_port() {
+    let own =
+        "environment.PORT = \"{{ app.port }}\"\nhealth.check = [{ tcp = \"localhost:{{app.port}}\" }]\n";
+    let spec = parse(&format!("{SMALLEST}{LISTEN}{OVERLAP}{own}")).expect("a spec that overlaps");
+    assert_eq!(parse(&to_toml(&spec)).expect("what relupd has written"), spec);
+    let of_b = resolve_for(crate::lives::Life::B, &spec, &node(&[])).expect("nothing is missing");
+    assert_eq!(of_b.health.checks[0].probe, Probe::Tcp { address: "localhost:4002".to_owned() });
+    let listening = Listening::of(&of_b.environment).expect("it listens");
+    assert_eq!(listening.address.to_string(), "10.0.0.7:80");
+    assert_eq!([&of_b.environment["PORT"], &listening.of_b["PORT"]], ["4001", "4002"]);
+}
+
+#[test]
+fn what_cannot_overlap_is_refused() {
+    one_problem(OVERLAP, "upgrade", &["needs `[listen]`"]);
+    one_problem("upgrade.drain = \"5s\"", "upgrade.drain", &["only with"]);
+    let common = "health.check = [{ name = \"front\", tcp = \"localhost:80\" }]\n";
+    one_problem(&format!("{LISTEN}{OVERLAP}{common}"), "health", &["\"front\" cannot tell", "{{app.port}}"]);
+    one_problem(&format!("{LISTEN}{}", OVERLAP.replace("5s", "5m")), "upgrade", &["revert_deadline"]);
+    one_problem(&LISTEN.replace("socket", "redirect"), "listen", &["systemd"]);
+    one_problem(&LISTEN.replace("4002", "4001"), "listen.ports", &["two different"]);
+    one_problem(&LISTEN.replace(":80", ":4001"), "listen.ports", &["not that of `address`"]);
+    one_problem(&LISTEN.replace("{{node.address}}", "localhost"), "listen.address", &[]);
 }

@@ -1,8 +1,8 @@
 //! Writes a spec as TOML, with all defaults.
 
 use super::{
-    AppSpec, Distribution, DriverKind, HealthCheck, HealthPolicy, Hooks, Orphan, Probe, ServiceKind, Task,
-    UpgradePolicy,
+    AppSpec, Distribution, DriverKind, HealthCheck, HealthPolicy, Hooks, Listen, Orphan, Probe, ServiceKind,
+    Task, UpgradePolicy,
 };
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -49,6 +49,13 @@ pub fn to_toml(spec: &AppSpec) -> String {
     }
     if !spec.distribution.is_default() {
         set(&mut root, "distribution", distribution(&spec.distribution));
+    }
+    if let Some(Listen { address, by, ports }) = spec.listen.as_deref() {
+        let mut listen = Table::new();
+        set(&mut listen, "address", address.as_str());
+        set(&mut listen, "by", word(by));
+        set(&mut listen, "ports", ports.map(u32::from).to_vec());
+        set(&mut root, "listen", listen);
     }
     root.to_string()
 }
@@ -133,6 +140,10 @@ fn hooks(hooks: &Hooks) -> Table {
 fn upgrade(policy: &UpgradePolicy) -> Table {
     let mut table = Table::new();
     set(&mut table, "method", word(policy.method));
+    if let Some(overlap) = &policy.overlap {
+        set(&mut table, "restart", "overlap");
+        set(&mut table, "drain", duration(overlap.drain));
+    }
     set(&mut table, "canary", policy.canary);
     set(&mut table, "promote", word(policy.promote));
     set(&mut table, "max_in_flight", policy.max_in_flight);

@@ -103,6 +103,15 @@ impl App {
         }
     }
 
+    /// Why a VM with the settings `from` cannot run beside one with `next`; `None` if it can.
+    #[must_use]
+    pub fn against_overlap(&self, from: SettingsId, next: &AppSpec) -> Option<&'static str> {
+        match self.settings.get(&from) {
+            Some(known) => known.against_overlap(next),
+            None => Some("the settings of the running VM are unknown"),
+        }
+    }
+
     /// Whether both pairs are the same but for their numbers, as after a restart.
     #[must_use]
     pub fn is_same(&self, one: &PairId, other: &PairId) -> bool {

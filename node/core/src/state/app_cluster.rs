@@ -40,14 +40,6 @@ pub struct Pass {
     pub until: Timestamp,
 }
 
-impl Seat {
-    /// The name of a second life of the app on this host.
-    #[must_use]
-    pub fn second_name(&self) -> String {
-        self.name.replacen('@', "_b@", 1)
-    }
-}
-
 impl App {
     /// Whether a VM with these settings could start on the node, as far as its certificate goes.
     pub(crate) fn is_certified_on(&self, node: NodeId, settings: SettingsId) -> bool {

@@ -153,6 +153,18 @@ impl<'t, 'p> Section<'t, 'p> {
             })
     }
 
+    /// `None` if the key is missing, or is no list of such numbers. The caller says what it expects.
+    pub fn integers(&mut self, key: &'static str, allowed: RangeInclusive<u16>) -> Option<Vec<u16>> {
+        let DeValue::Array(array) = self.take(key)? else { return None };
+        let number = |item: &DeValue<'_>| {
+            let number = item.as_integer()?;
+            u16::from_str_radix(number.as_str(), number.radix())
+                .ok()
+                .filter(|number| allowed.contains(number))
+        };
+        array.iter().map(|item| number(item.get_ref())).collect()
+    }
+
     /// `None` if the key is missing.
     pub fn strings(&mut self, key: &'static str) -> Option<Vec<String>> {
         let expected = "a list of texts, e.g. [\"a\", \"b\"]";

@@ -3,6 +3,7 @@
 use super::{Names, halt_reason, left_out, whole_seconds};
 use crate::driver::{Condition, Observation, Running};
 use crate::format::Told;
+use crate::lives::{Beside, Role};
 use crate::state::app::Order;
 use crate::state::command::{Actor, Spent};
 use crate::state::event::{Answer, Ending, Event, Happened, Mishap, Visit};
@@ -253,7 +254,19 @@ pub fn seen<V: Display>(seen: &Observation<V>) -> String {
         Running::Unknown { reason } => format!("it is unknown what runs: {reason}"),
     };
     let torn = torn(&seen.condition).map_or_else(String::new, |detail| format!(", {detail}"));
-    format!("{running}, {} is permanent{torn}", version(seen.permanent.as_ref()))
+    let beside = seen.beside.as_deref().map_or_else(String::new, |other| format!(", {}", beside(other)));
+    format!("{running}, {} is permanent{torn}{beside}", version(seen.permanent.as_ref()))
+}
+
+/// The second life of an app.
+#[must_use]
+pub fn beside(beside: &Beside) -> String {
+    let what = beside.pair.as_ref().map_or_else(|| "another life".to_owned(), ToString::to_string);
+    match beside.role {
+        Role::Serving => format!("{what} serves beside it"),
+        Role::Draining => format!("{what} finishes its connections beside it"),
+        Role::Ending => format!("{what} ends beside it"),
+    }
 }
 
 fn version<V: Display>(version: Option<&V>) -> String {

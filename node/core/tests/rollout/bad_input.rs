@@ -43,6 +43,7 @@ fn a_trial_must_end_before_the_next_plan() {
         permanent: Some(version("0.1.0").into()),
         running: Running::Up { version: version("0.2.0").into(), boot_nonce: BootNonce("b".to_owned()) },
         condition: Condition::Trial,
+        beside: None,
     };
     let seen = |observation| Command::Observe {
         node: node(2),

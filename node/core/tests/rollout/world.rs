@@ -326,11 +326,17 @@ impl World {
 
 pub fn observation(settled: Option<&PairId>) -> Observation {
     match settled {
-        None => Observation { permanent: None, running: Running::Down, condition: Condition::Absent },
+        None => Observation {
+            permanent: None,
+            running: Running::Down,
+            condition: Condition::Absent,
+            beside: None,
+        },
         Some(settled) => Observation {
             permanent: Some(settled.pair()),
             running: Running::Up { version: settled.pair(), boot_nonce: BootNonce("b".to_owned()) },
             condition: Condition::Clean,
+            beside: None,
         },
     }
 }

@@ -151,6 +151,7 @@ names! {
         Attempt::Preflight { .. } => "preflight",
         Attempt::Verify { .. } => "verify",
         Attempt::Drain { .. } => "drain",
+        Attempt::DrainBeside => "drain the life beside",
         Attempt::Report { .. } => "report",
         Attempt::ReportOrphan { .. } => "report an orphan",
         Attempt::Announce { .. } => "announce",
@@ -166,6 +167,12 @@ names! {
         Effect::RollBack { by: Authority::Orphan(_), rung: Rung::RelupDown, .. } => "relup down as an orphan",
         Effect::RollBack { by: Authority::Orphan(_), rung: Rung::Restart, .. } => "restart back as an orphan",
         Effect::RollBack { by: Authority::Orphan(_), rung: Rung::Unplace, .. } => "unplace as an orphan",
+        Effect::RollBack { by: Authority::Order(_), rung: Rung::Overlap, .. } => "overlap back by order",
+        Effect::RollBack { by: Authority::Orphan(_), rung: Rung::Overlap, .. } => "overlap back as an orphan",
+        Effect::HandOver { by_order: true } => "hand over",
+        Effect::HandOver { by_order: false } => "hand back",
+        Effect::SwapLives => "give a life up",
+        Effect::EndBeside => "end the life beside",
         Effect::Repair { ordered: None, .. } => "repair by itself",
         Effect::Repair { ordered: Some(_), .. } => "repair by order",
         Effect::Start => "start",
@@ -193,6 +200,7 @@ names! {
         Rung::RelupDown => "relup down",
         Rung::Restart => "restart",
         Rung::Unplace => "unplace",
+        Rung::Overlap => "overlap",
     }
     CheckResult as "check" {
         CheckResult::Passed => "passed",

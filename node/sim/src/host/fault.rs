@@ -5,6 +5,7 @@ use super::state::ProcessState;
 use super::{ChangeCause, ServiceManager, SimulatedApp};
 use relupd::driver::Liveness;
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::lives::Lives;
 use std::io;
 use std::time::Duration;
 
@@ -51,7 +52,9 @@ impl SimulatedApp {
             let mut state = self.state.borrow_mut();
             match fault {
                 HostFault::VmKilled => {
-                    if !matches!(state.process, ProcessState::None) {
+                    if state.beside().is_some() && state.random.chance(500) {
+                        state.other = ProcessState::None;
+                    } else if !matches!(state.process, ProcessState::None) {
                         state.process_ended();
                     }
                 }
@@ -144,7 +147,8 @@ impl SimulatedApp {
         self.state.borrow_mut().lose_unsynced();
         self.daemon_died(now);
         let mut state = self.state.borrow_mut();
-        state.process = ProcessState::None;
+        (state.process, state.other) = (ProcessState::None, ProcessState::None);
+        state.lives = Lives::default();
         state.restarts_at = None;
         state.disk.trial = FileContent::Absent;
         state.disk.settings_trial = None;

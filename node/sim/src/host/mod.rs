@@ -8,6 +8,7 @@ mod disk;
 mod driver;
 mod fault;
 mod health;
+mod lives;
 mod release;
 mod settings;
 mod state;
@@ -77,6 +78,10 @@ pub enum Operation {
     Commit(Transition),
     RollBack(Transition, Rung),
     Repair(Option<Pair>),
+    HandOver,
+    SwapLives,
+    DrainBeside,
+    EndBeside,
     Start,
     /// `stop`, then `stay_stopped`.
     Stop,
@@ -255,6 +260,8 @@ pub struct Truth {
     /// RELEASES, `start_erl.data` and script name the same version.
     pub pointers_agree: bool,
     pub process: ProcessTruth,
+    /// Whether a process beside that one gets the new connections; `None` if there is none.
+    pub beside: Option<bool>,
     /// relupd took it down, and it is not up again.
     pub down_by_us: bool,
 }
@@ -311,6 +318,8 @@ impl Truth {
                 .then(|| state.now.saturating_sub(state.pointer_torn_at)),
             pointers_agree: state.disk.agrees(),
             process,
+            beside: (!matches!(state.other, ProcessState::None))
+                .then(|| state.lives.serving() != state.lives.current),
             down_by_us: state.down_by_us,
         }
     }

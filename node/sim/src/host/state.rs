@@ -10,6 +10,7 @@ use crate::random::Random;
 use relupd::driver::Liveness;
 use relupd_core::driver::Pair;
 use relupd_core::ids::{BootNonce, ReleaseVersion, SettingsId};
+use relupd_core::lives::Lives;
 use relupd_core::spec::AppSpec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -56,12 +57,17 @@ pub(super) struct HostState {
     pub random: Random,
     pub disk: Disk,
     pub process: ProcessState,
+    /// The daemon's record of the two lives. `process` is the current one.
+    pub lives: Lives,
+    pub other: ProcessState,
+    /// When the life beside has no connections left.
+    pub idle_at: Duration,
     pub link: VmLink,
     /// Whether the service manager is asked to keep it running.
     pub wanted: bool,
     pub starts: u32,
     pub restarts_at: Option<Duration>,
-    pub lives: u64,
+    pub boots: u64,
     /// relupd took it down, and it is not up again.
     pub down_by_us: bool,
     /// relupd took it down since the last `take_fall`.
@@ -97,11 +103,14 @@ impl HostState {
             catalog,
             random,
             process: ProcessState::None,
+            lives: Lives::default(),
+            other: ProcessState::None,
+            idle_at: Duration::ZERO,
             link: VmLink { daemon_up: false, dials_at: None, connected: None, known: Liveness::Unknown },
             wanted: false,
             starts: 0,
             restarts_at: None,
-            lives: 0,
+            boots: 0,
             down_by_us: false,
             fell: false,
             cannot_boot: false,
@@ -144,7 +153,10 @@ impl HostState {
             ProcessState::Up(vm) => vm.next_due(self.now),
         };
         let alarm = self.alarms.first().copied();
-        [process, alarm, self.restarts_at, self.link.dials_at].into_iter().flatten().min()
+        [process, self.beside_ends_at(), alarm, self.restarts_at, self.link.dials_at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Does what is due now.
@@ -153,6 +165,9 @@ impl HostState {
             self.alarms.pop_first();
         }
         self.tick_process();
+        if self.beside_ends_at().is_some_and(|at| at <= self.now) {
+            self.other = ProcessState::None;
+        }
         if self.restarts_at.is_some_and(|at| at <= self.now) {
             self.restarts_at = None;
             if matches!(self.process, ProcessState::None) && self.wanted {
@@ -253,8 +268,8 @@ impl HostState {
     }
 
     fn come_up(&mut self, pair: Pair, cause: ChangeCause) {
-        self.lives += 1;
-        let nonce = BootNonce(format!("h{}-life{}", self.setup.host, self.lives));
+        self.boots += 1;
+        let nonce = BootNonce(format!("h{}-life{}", self.setup.host, self.boots));
         let handler = self.read_releases(&pair.version);
         let dies = self.dies_at(&pair.version);
         let vm = LivingVm::booted(nonce, pair.clone(), handler, self.now, dies);
@@ -333,7 +348,7 @@ impl HostState {
             ProcessState::Booting(boot) => boot.succeeds,
             ProcessState::Up(_) => true,
         };
-        if ours && serves {
+        if ours && serves && self.lives.serving() == self.lives.current {
             self.taken_down();
         }
         let at = Some(self.now + self.delay(100, 2500));
@@ -388,12 +403,12 @@ impl HostState {
         }
     }
 
-    const fn taken_down(&mut self) {
+    pub(super) const fn taken_down(&mut self) {
         self.fell |= !self.down_by_us;
         self.down_by_us = true;
     }
 
-    fn note_running(&mut self, pair: Pair, cause: ChangeCause) {
+    pub(super) fn note_running(&mut self, pair: Pair, cause: ChangeCause) {
         if self.last_running.as_ref() != Some(&pair) {
             let from = self.last_running.replace(pair.clone());
             let what = ChangedVersion::Runs { from, to: Some(pair) };

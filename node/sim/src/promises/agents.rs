@@ -44,10 +44,15 @@ impl BegunEffect {
             action::Effect::Install { trial, .. } => Some(trial.generation),
             action::Effect::RollBack { by: Authority::Order(generation), .. }
             | action::Effect::Repair { by: Some(generation), .. } => Some(*generation),
-            action::Effect::Commit { .. } => self.newest().map(|(generation, _)| generation),
+            action::Effect::Commit { .. } | action::Effect::HandOver { by_order: true } => {
+                self.newest().map(|(generation, _)| generation)
+            }
             action::Effect::RollBack { by: Authority::Orphan(_), .. }
             | action::Effect::Repair { by: None, .. }
             | action::Effect::Retire { .. }
+            | action::Effect::HandOver { by_order: false }
+            | action::Effect::SwapLives
+            | action::Effect::EndBeside
             | action::Effect::Start
             | action::Effect::Stop => None,
         }

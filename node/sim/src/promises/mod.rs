@@ -1,9 +1,10 @@
-//! The promises S1 to S13 as checks. Each is a function whose name states the promise. They compare
+//! The promises S1 to S14 as checks. Each is a function whose name states the promise. They compare
 //! replicated states, the truth about hosts, and history. [`Auditor`] keeps the history and calls each check
 //! whenever the promise could have been broken.
 
 mod agents;
 mod in_flight;
+mod lives;
 mod replicas;
 mod rollouts;
 mod settings;
@@ -246,6 +247,8 @@ impl Auditor {
         self.found.extend(an_app_ends_only_where_it_is_taken_away(effect));
         self.found.extend(only_an_orphan_goes_back_by_itself_and_never_after_the_decision(effect));
         self.found.extend(self.begun.an_installation_is_begun_once(effect));
+        self.found.extend(lives::a_life_gets_connections_only_after_it_has_passed_its_checks(effect));
+        self.found.extend(lives::the_life_that_serves_is_not_ended_beside_another(effect));
         self.unordered.note(&effect.app, effect.node, &effect.action, effect.truth.down_by_us);
         let key = (effect.node, effect.app.clone(), operation);
         self.purposes.insert(key, OperationPurpose::of(&effect.action));
@@ -259,6 +262,7 @@ impl Auditor {
     /// An agent is about to report to the cluster.
     pub fn reports(&mut self, report: &AgentReport) {
         self.found.extend(what_a_node_says_of_itself_is_so(report, &self.settings));
+        self.found.extend(lives::a_node_that_has_arrived_has_one_life(report));
     }
 
     /// A pair changed on a host.
@@ -315,6 +319,7 @@ impl Auditor {
             self.found.extend(self.acknowledged.nothing_acknowledged_is_lost(*node, *applied, &self.log));
             self.found.extend(every_rollout_has_ended(state));
             self.found.extend(no_survivor_still_has_to_go(state, survivors, hosts));
+            self.found.extend(lives::no_second_life_is_left(state, survivors, hosts));
             self.found.extend(a_mix_of_two_versions_is_known_and_repaired(state, hosts));
             self.found.extend(every_vm_has_the_settings_of_its_pair(state, hosts, &self.settings));
         }

@@ -324,6 +324,10 @@ fn command_for(
             // `basis` rises with each change, so every spec is another one.
             let basis = state.apps.get(app)?.basis;
             let spec = genesis::spec(app.as_str(), &mut Random::new(basis, "another policy"));
+            let spec = match state.format.has(Change::Lives) {
+                true => genesis::with_overlap(spec, &mut Random::new(basis, "lives")),
+                false => spec,
+            };
             let has_tasks = state.format.has(Change::Secrets);
             let with_tasks = || genesis::with_tasks(spec.clone(), &mut Random::new(basis, "tasks"));
             Command::ApplyApp { spec: if has_tasks { with_tasks() } else { spec } }

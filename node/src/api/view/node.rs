@@ -125,6 +125,10 @@ fn instance(
         differs: instance.differs.iter().cloned().collect(),
         trouble: seen.trouble(state, node, app).unwrap_or_default().to_owned(),
         drained,
+        beside: observed
+            .and_then(|seen| seen.beside.as_deref())
+            .map(relupd_core::words::beside)
+            .unwrap_or_default(),
     }
 }
 

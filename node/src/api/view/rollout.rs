@@ -76,12 +76,24 @@ fn plan_step(state: &ClusterState, plan: &Plan, order: u32, step: &PlanStep) -> 
         from: version_or_nothing(step),
         to: plan.to.version.to_string(),
         method: method(step.method).into(),
-        because: step.because.words(words::because),
+        because: because(state, plan, step),
         way_back: step.way_back.iter().map(|found| rung(*found).into()).collect(),
         canary: step.canary,
         checks: checked.map(|(_, checks)| checks.iter().map(check).collect()).unwrap_or_default(),
         checked_by: checked.map(|(rollout, _)| rollout.to_string()).unwrap_or_default(),
         preflight: None,
+    }
+}
+
+/// The reason for the method, and why a restart does not overlap where the spec asks for that.
+fn because(state: &ClusterState, plan: &Plan, step: &PlanStep) -> String {
+    let because = step.because.words(words::because);
+    let app = state.apps.get(&plan.app).filter(|app| app.spec.upgrade.overlap.is_some());
+    let against = app.zip(step.from.as_ref()).filter(|_| step.method == Method::Restart);
+    match against.and_then(|(app, from)| app.against_overlap(from.settings, &app.spec_with(plan.to.settings)))
+    {
+        Some(against) => format!("{because}; it cannot overlap this time, because {against}"),
+        None => because,
     }
 }
 
@@ -123,6 +135,7 @@ fn foreseen(found: &Foreseen) -> v1::Check {
     };
     match &found.outlook {
         Outlook::Known(result) => check(&Check { name: found.name.clone(), result: result.clone() }),
+        Outlook::Passes { note } => v1::Check { result: v1::CheckResult::Passed.into(), ..unknown(note) },
         Outlook::Unknown { reason } => unknown(reason),
         Outlook::Coming => unknown("the release is on its way to this node"),
     }
@@ -152,6 +165,7 @@ const fn method(method: Method) -> v1::Method {
     match method {
         Method::Hot => v1::Method::Hot,
         Method::Restart => v1::Method::Restart,
+        Method::Overlap => v1::Method::Overlap,
         Method::First => v1::Method::First,
     }
 }
@@ -160,6 +174,7 @@ const fn rung(rung: Rung) -> v1::Rung {
     match rung {
         Rung::RelupDown => v1::Rung::RelupDown,
         Rung::Restart => v1::Rung::Restart,
+        Rung::Overlap => v1::Rung::Overlap,
         Rung::Unplace => v1::Rung::Unplace,
     }
 }

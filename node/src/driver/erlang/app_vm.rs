@@ -3,7 +3,7 @@
 use super::ErlangDriver;
 use super::link::{Link, LinkError};
 use super::start::ADDRESS_FLAG;
-use super::vm::member;
+use super::vm::{VmClient, member};
 use crate::audit::{CookieStrength, DistributionFacts, VmFacts};
 use crate::driver::DriverError;
 use crate::service::errand::Errand;
@@ -11,6 +11,7 @@ use crate::service::{Service, ServiceState};
 use jiff::Timestamp;
 use relupd_core::chain;
 use relupd_core::ids::AppName;
+use relupd_core::lives::Life;
 use relupd_release::terms::Term;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -59,6 +60,17 @@ impl AppVm {
     #[must_use]
     pub fn uid(&self) -> u32 {
         self.link.uid()
+    }
+
+    /// The life that it is.
+    #[must_use]
+    pub fn life(&self) -> Life {
+        self.link.life()
+    }
+
+    /// Whether something in it listens on this port.
+    pub async fn listens(&self, port: u16) -> Result<bool, DriverError> {
+        VmClient::new(self.link.clone()).listens(port).await.map_err(|error| failed(error.to_string()))
     }
 
     pub async fn connections(&self) -> Result<Connections, DriverError> {

@@ -12,7 +12,9 @@
 //! permanent pointer is `ROOT/releases/start_erl.data`, which counts while there is no `current`.
 
 use crate::driver::launch;
+use crate::service::lives::LivesFile;
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
+use relupd_core::lives::Life;
 use relupd_release::pointer::StartErl;
 use relupd_release::{ApplicationName, ApplicationVersion, ErtsVersion};
 use std::io;
@@ -44,8 +46,18 @@ impl Layout {
         &self.run
     }
 
-    pub(super) fn socket(&self) -> PathBuf {
-        self.run.join("link.sock")
+    /// Where the VM of this life finds the link.
+    pub(super) fn socket(&self, life: Life) -> PathBuf {
+        self.run.join(life.of(&["link.sock", "b.sock"]))
+    }
+
+    /// Where a VM sends its listening socket when the daemon asks for it.
+    pub(super) fn lending(&self) -> PathBuf {
+        self.run.join("lend.sock")
+    }
+
+    pub(super) fn lives(&self) -> LivesFile {
+        LivesFile::within(&self.run)
     }
 
     pub(super) fn trial(&self) -> PathBuf {

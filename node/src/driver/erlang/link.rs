@@ -1,5 +1,5 @@
 //! The daemon's end of the link: a Unix socket that the app's VM connects to. The newest connection is the current
-//! one. When the kernel closes it, the daemon knows at once that the VM is gone.
+//! one. When the kernel closes it, the daemon knows at once that the VM is gone. Each life of an app has its own socket.
 
 use super::vm::{Facts, as_text, tagged};
 use crate::driver::Liveness;
@@ -7,6 +7,7 @@ use crate::fail_point;
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use relupd_core::ids::BootNonce;
+use relupd_core::lives::Life;
 use relupd_release::terms::{Term, external};
 use std::collections::HashMap;
 use std::io;
@@ -26,6 +27,7 @@ const PROTOCOL: u64 = 1;
 /// The largest answer holds the digests of all modules of a big app, some 100 bytes each.
 const MAX_FRAME: usize = 8 << 20;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+const END_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A `sockaddr_un` holds 108 bytes, including the terminating zero.
 const MAX_SOCKET_PATH: usize = 107;
@@ -71,11 +73,36 @@ struct Connection {
     requests: mpsc::Sender<Request>,
 }
 
-/// Sends requests to the VM. Cheap to clone. The socket closes when the last clone is dropped.
+/// The VMs of both lives.
+#[derive(Debug)]
+struct Vms {
+    current: Life,
+    each: [(Option<Connection>, Liveness); 2],
+}
+
+/// Holds the [`Vms`], and publishes the liveness of the current one with each change of them.
+#[derive(Clone, Debug)]
+struct Switchboard {
+    vms: watch::Sender<Vms>,
+    liveness: watch::Sender<Liveness>,
+}
+
+impl Switchboard {
+    fn change(&self, change: impl FnOnce(&mut Vms)) {
+        self.vms.send_modify(|vms| {
+            change(vms);
+            let (_, now) = vms.current.of(&vms.each);
+            self.liveness.send_if_modified(|known| std::mem::replace(known, now.clone()) != *now);
+        });
+    }
+}
+
+/// Sends requests to the VM of the current life. Cheap to clone. The sockets close when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Link {
-    current: watch::Receiver<Option<Connection>>,
-    liveness: watch::Sender<Liveness>,
+    board: Switchboard,
+    /// Another life than the current one to talk to.
+    pinned: Option<Life>,
     uid: Arc<AtomicU32>,
     _open: Arc<DropGuard>,
 }
@@ -87,23 +114,47 @@ impl std::fmt::Debug for Connection {
 }
 
 impl Link {
-    /// Listens on `path` for the VM of an app that runs as `uid`. Only relupd may write to the directory: anybody who
+    /// Listens for the VMs of an app that runs as `uid`. Only relupd may write to the directory: anybody who
     /// can put a socket there speaks for the daemon.
-    pub fn listen(path: &Path, uid: u32) -> Result<Self, LinkError> {
-        let listener = bind(path).map_err(|source| LinkError::Listen { path: path.to_owned(), source })?;
-        let (current, watched) = watch::channel(None);
-        let (liveness, _) = watch::channel(Liveness::Unknown);
+    pub fn listen(sockets: &[(Life, PathBuf)], uid: u32) -> Result<Self, LinkError> {
+        let vms = Vms { current: Life::A, each: Life::BOTH.map(|_| (None, Liveness::Unknown)) };
+        let board =
+            Switchboard { vms: watch::Sender::new(vms), liveness: watch::Sender::new(Liveness::Unknown) };
         let closed = CancellationToken::new();
+        let _open = Arc::new(closed.clone().drop_guard());
         let uid = Arc::new(AtomicU32::new(uid));
-        let acceptor = Acceptor {
-            uid: Arc::clone(&uid),
-            current,
-            liveness: liveness.clone(),
-            refused: watch::Sender::new(None),
-            closed: closed.clone(),
-        };
-        tokio::spawn(closed.clone().run_until_cancelled_owned(acceptor.accept(listener)));
-        Ok(Self { current: watched, liveness, uid, _open: Arc::new(closed.drop_guard()) })
+        for (life, path) in sockets {
+            let listener = bind(path).map_err(|source| LinkError::Listen { path: path.clone(), source })?;
+            let acceptor = Acceptor {
+                life: *life,
+                uid: Arc::clone(&uid),
+                board: board.clone(),
+                refused: watch::Sender::new(None),
+                closed: closed.clone(),
+            };
+            tokio::spawn(closed.clone().run_until_cancelled_owned(acceptor.accept(listener)));
+        }
+        Ok(Self { board, pinned: None, uid, _open })
+    }
+
+    /// This life is the current one from now on.
+    pub(super) fn follow(&self, life: Life) {
+        if self.board.vms.borrow().current != life {
+            self.board.change(|vms| vms.current = life);
+        }
+    }
+
+    /// A clone that talks to this life, whichever is current.
+    pub(super) fn of(&self, life: Life) -> Self {
+        Self { pinned: Some(life), ..self.clone() }
+    }
+
+    pub(super) fn life(&self) -> Life {
+        self.pinned.unwrap_or_else(|| self.board.vms.borrow().current)
+    }
+
+    fn connection<'v>(&self, vms: &'v Vms) -> Option<&'v Connection> {
+        self.pinned.unwrap_or(vms.current).of(&vms.each).0.as_ref()
     }
 
     /// A clone that does not keep the socket open.
@@ -120,27 +171,32 @@ impl Link {
         self.uid.load(Ordering::Relaxed)
     }
 
-    /// Reports each change of the VM's liveness.
+    /// Reports each change of the current life's liveness.
     #[must_use]
     pub fn liveness(&self) -> watch::Receiver<Liveness> {
-        self.liveness.subscribe()
+        self.board.liveness.subscribe()
     }
 
     /// The boot nonce of the connected VM.
     #[must_use]
     pub fn boot_nonce(&self) -> Option<BootNonce> {
-        self.current.borrow().as_ref().map(|connection| connection.boot_nonce.clone())
+        self.connection(&self.board.vms.borrow()).map(|connection| connection.boot_nonce.clone())
     }
 
     /// The service manager says that there is no process, so an unknown VM is down.
     pub fn no_process(&self) {
-        self.liveness.send_if_modified(|liveness| {
-            let unknown = *liveness == Liveness::Unknown;
-            if unknown {
+        let life = self.life();
+        self.board.change(|vms| {
+            if let (_, liveness @ Liveness::Unknown) = &mut vms.each[life as usize] {
                 *liveness = Liveness::Down;
             }
-            unknown
         });
+    }
+
+    /// Call this when the process is gone: the link's end of file is on its way. It does no harm if that comes late.
+    pub(super) async fn disconnected(&self) {
+        let mut vms = self.board.vms.subscribe();
+        let _late = timeout(END_TIMEOUT, vms.wait_for(|vms| self.connection(vms).is_none())).await.map(drop);
     }
 
     /// Waits until a VM with another boot nonce than `before` is connected.
@@ -149,11 +205,10 @@ impl Link {
         before: Option<&BootNonce>,
         limit: Duration,
     ) -> Result<BootNonce, LinkError> {
-        let mut current = self.current.clone();
-        let another =
-            current.wait_for(|connection| connection.as_ref().is_some_and(|c| Some(&c.boot_nonce) != before));
+        let mut vms = self.board.vms.subscribe();
+        let another = vms.wait_for(|vms| self.connection(vms).is_some_and(|c| Some(&c.boot_nonce) != before));
         match timeout(limit, another).await {
-            Ok(Ok(connection)) => connection.as_ref().map(|c| c.boot_nonce.clone()).ok_or(LinkError::Absent),
+            Ok(Ok(vms)) => self.connection(&vms).map(|c| c.boot_nonce.clone()).ok_or(LinkError::Absent),
             Ok(Err(_)) => Err(LinkError::Absent),
             Err(_) => Err(LinkError::TimedOut(limit)),
         }
@@ -163,7 +218,7 @@ impl Link {
     pub(super) async fn request(&self, term: Term, limit: Duration) -> Result<Term, LinkError> {
         let name = name_of(&term);
         fail_point::step("ask", &name).await;
-        let connection = self.current.borrow().clone().ok_or(LinkError::Absent)?;
+        let connection = self.connection(&self.board.vms.borrow()).cloned().ok_or(LinkError::Absent)?;
         let (answer, answered) = oneshot::channel();
         let asked = async {
             connection.requests.send(Request { term, answer }).await.map_err(|_| LinkError::Gone)?;
@@ -199,9 +254,9 @@ fn bind(path: &Path) -> io::Result<UnixListener> {
 
 #[derive(Clone)]
 struct Acceptor {
+    life: Life,
     uid: Arc<AtomicU32>,
-    current: watch::Sender<Option<Connection>>,
-    liveness: watch::Sender<Liveness>,
+    board: Switchboard,
     /// Why the last connection was refused.
     refused: watch::Sender<Option<String>>,
     closed: CancellationToken,
@@ -267,26 +322,23 @@ impl Acceptor {
         self.refused.send_replace(None);
         let (requests, received) = mpsc::channel(16);
         let connection = Connection { boot_nonce: facts.boot_nonce.clone(), requests: requests.clone() };
-        info!(boot_nonce = %facts.boot_nonce, os_pid = facts.os_pid, "link: the VM is connected");
-        self.current.send_replace(Some(connection));
-        self.liveness.send_replace(Liveness::Up { boot_nonce: facts.boot_nonce.clone() });
+        let (life, boot_nonce) = (self.life, facts.boot_nonce);
+        info!(%boot_nonce, os_pid = facts.os_pid, %life, "link: the VM is connected");
+        let up = Liveness::Up { boot_nonce: boot_nonce.clone() };
+        self.board.change(|vms| vms.each[life as usize] = (Some(connection), up));
 
         let end = exchange(frames, received).await;
 
         // A newer connection may have taken over while this one was ending.
         let mine = |connection: &Connection| connection.requests.same_channel(&requests);
-        let was_current = self.current.send_if_modified(|current| {
-            let ours = current.as_ref().is_some_and(mine);
-            if ours {
-                *current = None;
+        self.board.change(|vms| {
+            let vm = &mut vms.each[life as usize];
+            if vm.0.as_ref().is_some_and(mine) {
+                let (liveness, reason) = end.meaning();
+                info!(%boot_nonce, reason, %life, "link: the VM is disconnected");
+                *vm = (None, liveness);
             }
-            ours
         });
-        if was_current {
-            let (liveness, reason) = end.meaning();
-            info!(boot_nonce = %facts.boot_nonce, reason, "link: the VM is disconnected");
-            self.liveness.send_replace(liveness);
-        }
     }
 }
 

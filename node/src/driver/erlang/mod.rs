@@ -15,6 +15,7 @@ mod host_checks;
 mod install;
 pub mod layout;
 pub mod link;
+mod lives;
 mod observe;
 mod place;
 mod preflight;
@@ -24,6 +25,7 @@ pub mod roster;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulated;
 pub(super) mod start;
+mod steering;
 mod vm;
 mod writable;
 
@@ -41,6 +43,7 @@ use super::{
     AppUser, Check, Condition, Drained, DriverError, Foreseen, Liveness, Measured, Method, Observation,
     PlannedTransition, Purge, ReleaseDriver, Rung, Running, SettingsStore, StagedRelease, Transition, Wanted,
 };
+use crate::service::lives::{CurrentLife, LivesFile};
 use crate::service::process::START_VARIABLES;
 use crate::service::{Launch, PreviousLaunch, Service, ServiceState, foreign};
 use async_trait::async_trait;
@@ -49,6 +52,7 @@ use link::{Link, LinkError};
 use observe::VmState;
 use relupd_core::agent::action::RootFate;
 use relupd_core::ids::{AppName, BootNonce, ReleaseName, ReleaseVersion, SettingsId};
+use relupd_core::lives::Life;
 use relupd_core::words::torn;
 use relupd_release::Digest;
 use relupd_release::manifest::Manifest;
@@ -137,7 +141,12 @@ pub struct ErlangDriver {
     settings: ErlangSettings,
     layout: Layout,
     start_settings: AppSettings,
+    /// Like `link` and `vm`, it stands for the current life.
     service: Arc<dyn Service>,
+    both: Arc<dyn Service>,
+    record: LivesFile,
+    /// The life that the kernel was last told to give new connections to, if that is known.
+    steered: Mutex<Option<Life>>,
     link: Link,
     vm: VmClient,
     /// Digests of the modules in each `ebin` directory of a registered release. Those never change.
@@ -153,20 +162,27 @@ pub struct ErlangDriver {
 
 impl ErlangDriver {
     /// Opens the link's socket. If the app's VM runs, it connects within a second.
-    pub fn open(settings: ErlangSettings, service: Arc<dyn Service>) -> Result<Self, DriverError> {
+    pub fn open(settings: ErlangSettings, both: Arc<dyn Service>) -> Result<Self, DriverError> {
         let layout = Layout::new(&settings.root, &settings.run_directory, &settings.app);
+        let record = layout.lives();
+        let service = CurrentLife::of(Arc::clone(&both), record.clone());
         // The app may still run as another user than the spec says by now. The link must accept it.
         let planned = settings.user.as_ref();
         let runs_as = service.user(settings.app.as_str());
         let runs_as = runs_as.unwrap_or_else(|| planned.map(|user| user.name.clone()));
         let uid = prepare_run_directory(layout.run(), planned, runs_as.as_deref())?;
-        let link = Link::listen(&layout.socket(), uid).map_err(|error| from_link("open the link", error))?;
+        let link = Link::listen(&Life::BOTH.map(|life| (life, layout.socket(life))), uid);
+        let link = link.map_err(|error| from_link("open the link", error))?;
+        link.follow(record.current());
         let vm = VmClient::new(link.clone());
         Ok(Self {
             start_settings: AppSettings::new(layout.root(), layout.run(), settings.variables.clone()),
             settings,
             layout,
             service,
+            both,
+            record,
+            steered: Mutex::new(None),
             link,
             vm,
             beams: Mutex::new(HashMap::new()),
@@ -212,6 +228,9 @@ impl ErlangDriver {
             let remedy =
                 format!("{}. If it has come back, disable what starts it", found.remedy(self.instance()));
             return Err(DriverError::Refused { what, reason: found.reason(self.layout.root()), remedy });
+        }
+        if !self.start_settings.listens().await {
+            self.return_to_life_a().await?;
         }
         let mut launch =
             self.start_settings.launch(&*self.service, self.launch(), version, direction).await?;
@@ -285,10 +304,7 @@ impl ErlangDriver {
         }
         self.service.stop(self.instance(), self.settings.stop_grace).await?;
         self.link.no_process();
-        let mut liveness = self.link.liveness();
-        let gone = liveness.wait_for(|liveness| !matches!(liveness, Liveness::Up { .. }));
-        // The process is gone, so the link's end of file is on its way. It does no harm if that comes late.
-        let _ = tokio::time::timeout(Duration::from_secs(5), gone).await;
+        self.link.disconnected().await;
         Ok(())
     }
 }
@@ -399,7 +415,7 @@ impl ReleaseDriver for ErlangDriver {
         self.take_off_plan_list(&transition.to).await?;
         match transition.method {
             Method::Hot => self.install_hot(transition).await,
-            Method::Restart | Method::First => self.install_by_restart(transition).await,
+            Method::Restart | Method::Overlap | Method::First => self.install_by_restart(transition).await,
         }
     }
 
@@ -492,6 +508,10 @@ impl ReleaseDriver for ErlangDriver {
             return Err(DriverError::Refused { what: "purge", reason: told, remedy });
         }
         self.halt().await?;
+        // Another app may want the address.
+        if let Err(error) = self.redirect_to(None).await {
+            tracing::warn!(app = %self.settings.app, error = relupd_core::chain(&error), "the app's redirect stays");
+        }
         retire(self.layout.root(), &self.settings.app, root).await
     }
 }

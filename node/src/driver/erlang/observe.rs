@@ -111,7 +111,7 @@ pub(super) fn classify(sources: &Sources) -> Observation {
         }
         other => other,
     };
-    Observation { permanent, running, condition }
+    Observation { permanent, running, condition, beside: None }
 }
 
 fn permanent(disk: &DiskState) -> Option<ReleaseVersion> {

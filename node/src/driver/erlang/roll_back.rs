@@ -19,17 +19,21 @@ impl ErlangDriver {
     pub(super) async fn take_rung(&self, transition: &Transition, rung: Rung) -> Result<(), DriverError> {
         match (rung, &transition.from) {
             (Rung::RelupDown, Some(from)) => self.relup_down(transition, from).await,
-            (Rung::Restart, Some(from)) => self.restart_as("restart back", from, Direction::Back).await,
+            (Rung::Restart | Rung::Overlap, Some(from)) => {
+                self.restart_as("restart back", from, Direction::Back).await
+            }
             (Rung::Unplace, None) => self.unplace(&transition.to).await,
-            (Rung::RelupDown | Rung::Restart, None) | (Rung::Unplace, Some(_)) => Err(DriverError::Refused {
-                what: "roll back",
-                reason: format!(
-                    "the rung `{rung}` does not lead from {} to {}",
-                    transition.to,
-                    or_nothing(transition.from.as_ref())
-                ),
-                remedy: "use another rung".to_owned(),
-            }),
+            (Rung::RelupDown | Rung::Restart | Rung::Overlap, None) | (Rung::Unplace, Some(_)) => {
+                Err(DriverError::Refused {
+                    what: "roll back",
+                    reason: format!(
+                        "the rung `{rung}` does not lead from {} to {}",
+                        transition.to,
+                        or_nothing(transition.from.as_ref())
+                    ),
+                    remedy: "use another rung".to_owned(),
+                })
+            }
         }
     }
 

@@ -8,6 +8,7 @@ use crate::driver::checks::{check, failed};
 use crate::driver::files::{AtPath as _, blocking, read_optional, replace_durably};
 use crate::driver::{Check, CheckResult};
 use backon::{ConstantBuilder, Retryable as _};
+use relupd_core::lives::Life;
 use relupd_core::state::app_cluster::Pass;
 use relupd_release::terms::{Term, external};
 use std::io;
@@ -87,24 +88,33 @@ fn address_of(term: &Term) -> Option<IpAddr> {
 pub(super) struct OwnSeat {
     pub(super) name: String,
     pub(super) address: IpAddr,
+    pub(super) port: u16,
 }
 
 impl OwnSeat {
-    pub(super) fn read(path: &Path) -> io::Result<Self> {
+    pub(super) fn read(path: &Path, life: Life) -> io::Result<Self> {
         let roster = external::decode(&std::fs::read(path)?).ok();
         let seat = roster.and_then(|roster| {
-            let name = member(&roster, "name")?.as_atom()?.to_owned();
-            Some(Self { name, address: address_of(member(&roster, "address")?)? })
+            let name = life.node_name(member(&roster, "name")?.as_atom()?);
+            let Term::Map(peers) = member(&roster, "peers")? else { return None };
+            let (_, own) = peers.iter().find(|(node, _)| node.as_atom() == Some(&name))?;
+            let port = member(own, "port")?.as_u64()?.try_into().ok()?;
+            Some(Self { name, address: address_of(member(&roster, "address")?)?, port })
         });
         seat.ok_or_else(|| io::Error::other("it is damaged; relupd writes it anew within a minute"))
     }
 }
 
 impl ErlangDriver {
+    /// Where this life listens for its peers under TLS.
+    pub(super) fn distribution_port(&self, life: Life) -> Option<u16> {
+        OwnSeat::read(&self.layout.roster(), life).ok().map(|seat| seat.port)
+    }
+
     /// Fails if a VM with TLS could not start. The roster may be on its way to the disk just now.
     pub(in crate::driver) async fn check_roster(&self) -> Check {
         let path = self.layout.roster();
-        let read = (|| async { OwnSeat::read(&path) }).retry(ConstantBuilder::new()).await;
+        let read = (|| async { OwnSeat::read(&path, Life::A) }).retry(ConstantBuilder::new()).await;
         let remedy = "the log of this node's daemon says why it cannot write the file";
         let result = read.map_or_else(
             |error| failed(format!("{}: {error}", path.display()), remedy),

@@ -12,9 +12,10 @@ use answers::{
     HandlerRelease, InstallRecord, LinkRevision, Unsuspendable, atoms, environment_fault, handler_release,
     loaded_module, parse_list,
 };
+use relupd_core::spec::{LISTEN_VARIABLE, Listening, SOCKET_DESCRIPTOR};
 use relupd_release::terms::Term;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -267,6 +268,39 @@ impl VmClient {
     pub(super) async fn reload_handler(&self) -> Result<(), LinkError> {
         let answer = self.query(Term::atom("reload_handler")).await?;
         expect_ok("reload_handler", &answer)
+    }
+
+    /// The `[listen]` that the VM was started with.
+    pub(super) async fn listening(&self) -> Result<Option<Listening>, LinkError> {
+        let environment = match self.process_environment().await {
+            // The link of a VM that an older relupd started may not know this request.
+            Err(LinkError::Failed(_)) => return Ok(None),
+            answer => answer?,
+        };
+        Ok(environment.get(OsStr::new(LISTEN_VARIABLE)).and_then(|text| Listening::parse(text.to_str()?)))
+    }
+
+    /// Whether something in the VM listens on this port.
+    pub(super) async fn listens(&self, port: u16) -> Result<bool, LinkError> {
+        Ok(self.clients("listens", Term::Integer(port.into())).await?.as_atom() == Some("true"))
+    }
+
+    /// Tells the VM that it gets the new connections. It sends its listening socket to `inbox`, if there is one.
+    pub(super) async fn serve(&self, inbox: Option<&Path>) -> Result<(), LinkError> {
+        let by = inbox.map_or(Term::atom("redirect"), |inbox| {
+            let inbox = Term::Binary(inbox.as_os_str().as_encoded_bytes().to_vec());
+            Term::Tuple(vec![Term::atom("socket"), Term::Integer(SOCKET_DESCRIPTOR.into()), inbox])
+        });
+        expect_ok("serve", &self.clients("serve", by).await?)
+    }
+
+    /// Tells the VM that it gets no new connections. Returns whether it still has some on this port.
+    pub(super) async fn drain(&self, port: u16) -> Result<bool, LinkError> {
+        Ok(self.clients("drain", Term::Integer(port.into())).await?.as_atom() != Some("false"))
+    }
+
+    async fn clients(&self, function: &str, argument: Term) -> Result<Term, LinkError> {
+        self.query(Term::Tuple(vec![Term::atom("clients"), Term::atom(function), argument])).await
     }
 
     async fn query(&self, request: Term) -> Result<Term, LinkError> {

@@ -193,7 +193,7 @@ fn classify(disk: Disk, process: AppProcess) -> Observation {
         }
         (_, condition) => condition,
     };
-    Observation { permanent, running, condition }
+    Observation { permanent, running, condition, beside: None }
 }
 
 fn placed_name(version: &ReleaseVersion) -> String {

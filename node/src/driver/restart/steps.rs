@@ -87,7 +87,7 @@ impl RestartDriver {
         match (rung, &transition.from) {
             (Rung::Restart, Some(from)) => self.restart_as("restart back", from, Direction::Back).await,
             (Rung::Unplace, None) => self.unplace(&transition.to).await,
-            (Rung::RelupDown, _) | (Rung::Restart, None) | (Rung::Unplace, Some(_)) => {
+            (Rung::RelupDown | Rung::Overlap, _) | (Rung::Restart, None) | (Rung::Unplace, Some(_)) => {
                 Err(DriverError::Refused {
                     what: "roll back",
                     reason: format!(

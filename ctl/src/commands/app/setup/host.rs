@@ -57,7 +57,7 @@ impl HostFile {
         all
     }
 
-    fn ours(path: PathBuf, content: String) -> Self {
+    pub(super) fn ours(path: PathBuf, content: String) -> Self {
         Self { path, content, mode: 0o644, is_the_operators: false }
     }
 }
@@ -76,6 +76,7 @@ pub(super) fn recover(app: &str) -> anyhow::Result<Setup> {
         unit: format!("relupd-app@{app}.service"),
         program: None,
         arguments: Vec::new(),
+        listen: Default::default(),
     };
     let text = match read(&drop_in(&setup))? {
         Some(text) => text,
@@ -346,7 +347,7 @@ pub(super) fn ensure_enabled(unit: &str) -> anyhow::Result<bool> {
 }
 
 /// Runs a program that must succeed.
-fn output(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
+pub(super) fn output(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let ended = Command::new(program).args(arguments).output();
     let ended = ended.with_context(|| format!("cannot run {program}"))?;
     if !ended.status.success() {
@@ -368,6 +369,7 @@ mod tests {
             unit: "relupd-app@shop.service".to_owned(),
             program: None,
             arguments: Vec::new(),
+            listen: Default::default(),
         }
     }
 

@@ -2,7 +2,7 @@
 //! it installs `to` again in its turn. It reports only failed verdicts; the leader decides what follows.
 
 use super::{
-    Action, Attempt, Effect, Input, Ordered, STARTS, WaitingFor, is_hung, known, mendable, up, wait,
+    Action, Attempt, Effect, Input, Ordered, STARTS, WaitingFor, is_hung, known, mendable, overlap, up, wait,
 };
 use crate::agent::ledger::{Trial, TrialProgress};
 use crate::driver::{Condition, Method, Observation, Running};
@@ -18,6 +18,10 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     }
     if order.said_committed() && !order.is_live() {
         return None;
+    }
+    // An orphan's revert may have begun a second life.
+    if let Some(action) = overlap::settle(input, Some(order)) {
+        return Some(action);
     }
     let Some(seen) = known(input) else {
         // Until the repair nobody can tell which version runs, and the repair may restart the VM. A node that
@@ -163,7 +167,8 @@ fn install(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation) -> Action
     let hot = order.assignment.method == Method::Hot && life.is_some() && earlier.is_none();
     let method = match order.assignment.method {
         Method::Hot if hot => Method::Hot,
-        Method::Hot | Method::Restart => Method::Restart,
+        // After the decision nothing is judged beside the old version any more.
+        Method::Hot | Method::Restart | Method::Overlap => Method::Restart,
         Method::First => Method::First,
     };
     let what = format!("install-{attempt}");

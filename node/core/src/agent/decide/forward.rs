@@ -2,7 +2,8 @@
 //! trial until the next order. A dead VM is reported at once; an installation never begins twice.
 
 use super::{
-    Action, Attempt, Effect, Input, Ordered, STARTS, WaitingFor, announce, announcement, known, up, wait,
+    Action, Attempt, Effect, Input, Ordered, STARTS, WaitingFor, announce, announcement, known, overlap, up,
+    wait,
 };
 use crate::agent::ledger::{Trial, TrialProgress};
 use crate::clock::Monotonic;
@@ -18,7 +19,7 @@ use crate::words;
 
 /// Places and checks the release. Loads no code and changes nothing that runs.
 pub(super) fn prepare(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
-    if order.said_prepared() {
+    if order.said_prepared() || overlap::beside(input).is_some() {
         return None;
     }
     let Some(seen) = known(input) else { return Some(Attempt::Observe.into()) };
@@ -52,26 +53,36 @@ pub(super) fn prepare(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> 
             Attempt::Preflight { transition: order.transition(order.assignment.method, "preflight") }.into()
         }
         // The leader decides whether a sick node may take part, so it needs the latest observation first.
-        Some(checks) => announcement(input, seen).unwrap_or_else(|| order.report(report_of(order, checks))),
+        Some(checks) => {
+            announcement(input, seen).unwrap_or_else(|| order.report(report_of(input, order, checks)))
+        }
     })
 }
 
 /// The method that the checks allow, or a failure.
-fn report_of(order: &Ordered<'_>, checks: &[Check]) -> Report {
-    let checks: Vec<Check> = checks.iter().map(|check| apply_check_policy(order.spec, check)).collect();
-    let failed = checks.iter().any(|check| matches!(check.result, CheckResult::Failed { .. }));
+fn report_of(input: &Input<'_>, order: &Ordered<'_>, checks: &[Check]) -> Report {
+    let mut checks: Vec<Check> = checks.iter().map(|check| apply_check_policy(order.spec, check)).collect();
     let not_hot = checks.iter().any(|check| matches!(check.result, CheckResult::NotHot { .. }));
-    if failed {
-        return Report::PrepareFailed { checks };
+    let method = match (order.assignment.method, order.spec.upgrade.method) {
+        (Method::Hot, MethodPolicy::Hot) if not_hot => None,
+        (Method::Hot, _) if not_hot => Some(way_to_restart(input, order)),
+        (method, _) => Some(method),
+    };
+    // A node that was planned hot has checked for a second life, in case it needs one.
+    let is_moot = |check: &Check| [Check::ROOM, Check::SECOND_LIFE].contains(&check.name.as_str());
+    checks.retain(|check| method == Some(Method::Overlap) || !is_moot(check));
+    let failed = checks.iter().any(|check| matches!(check.result, CheckResult::Failed { .. }));
+    match method {
+        Some(method) if !failed => Report::Prepared { method, checks },
+        Some(_) | None => Report::PrepareFailed { checks },
     }
-    let method = order.assignment.method;
-    if method != Method::Hot || !not_hot {
-        return Report::Prepared { method, checks };
-    }
-    match order.spec.upgrade.method {
-        MethodPolicy::Auto | MethodPolicy::Restart => Report::Prepared { method: Method::Restart, checks },
-        MethodPolicy::Hot => Report::PrepareFailed { checks },
-    }
+}
+
+fn way_to_restart(input: &Input<'_>, order: &Ordered<'_>) -> Method {
+    let next = input.app.spec_with(order.to().settings);
+    let is_possible =
+        order.from().is_some_and(|from| input.app.against_overlap(from.settings, &next).is_none());
+    if is_possible && order.spec.upgrade.overlap.is_some() { Method::Overlap } else { Method::Restart }
 }
 
 /// The state keeps the checks of every node, and a reason could list a thousand modules.
@@ -283,6 +294,13 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, life: &BootNonce
         return verify_failed(order, cause);
     }
     let since = input.health.proves(life, judge_from).map(|since| since.max(judge_from));
+    if trial.method == Method::Overlap
+        && let Some(action) = overlap::forward(input, order, since.is_some())
+    {
+        return if matches!(action, Action::Effect(_)) { action } else { progress(order, action) };
+    }
+    // A bake counts while the version has clients.
+    let since = since.map(|since| since.max(overlap::serves_since(input)));
     if order.assignment.order == Order::Drain {
         return drain(input, order, life, since.is_some());
     }

@@ -4,6 +4,7 @@
 
 mod commit;
 mod forward;
+mod overlap;
 mod revert;
 #[cfg(test)]
 pub(super) mod tests;
@@ -226,7 +227,7 @@ impl<'a> Ordered<'a> {
     /// starting the app right now. So a node without a turn starts the app, which stops nothing, until it is
     /// clear that it does not stay up.
     fn in_turn_or_down(&self, input: &Input<'_>, seen: &Observation, action: Action) -> Action {
-        if seen.running != Running::Down {
+        if seen.running != Running::Down || seen.beside.is_some() {
             return self.in_turn(action);
         }
         let has_turn = self.step.and_then(Step::turn) == Some(Turn::Given);
@@ -311,6 +312,10 @@ fn decide_without_order(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Actio
             Some(Running::Down) => wait(WaitingFor::Nothing),
         };
     }
+    let is_to_stop = !input.app.running && input.app.rollout.is_none();
+    if let Some(action) = overlap::settle(input, order) {
+        return if is_to_stop { Effect::Stop.into() } else { action };
+    }
     let decided = decided_pair(input, order);
     let seen = known(input).or_else(|| mendable(input));
     // An ordered repair also goes ahead if the VM hangs.
@@ -324,7 +329,6 @@ fn decide_without_order(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Actio
     if seen.condition.is_torn() && decided.is_some() && !held && input.app.rollout.is_none() {
         return Effect::Repair { decided, ordered: None, by: None }.into();
     }
-    let is_to_stop = !input.app.running && input.app.rollout.is_none();
     match &seen.running {
         Running::Down if input.app.running && seen.permanent.is_some() => Effect::Start.into(),
         Running::Up { .. } if is_to_stop => Effect::Stop.into(),

@@ -1,4 +1,4 @@
-//! Reverting a node, one rung after the other: relup down, then restart. The observation decides which rungs
+//! Reverting a node, one rung after the other: relup down or overlap, then restart. The observation decides which rungs
 //! apply, above all the permanent version. Only the last rung is tried more than once. After a relup down the
 //! app must be as healthy as before the upgrade; after the last rung health does not matter.
 //!
@@ -10,6 +10,7 @@
 //! (`permanent = "per-node"`). Its report may already be on its way, and would hit a node that had gone
 //! forward again.
 
+use super::overlap::{self, WayBack};
 use super::{Action, Attempt, Effect, Input, Ordered, WaitingFor, is_hung, known, up, wait};
 use crate::agent::action::Authority;
 use crate::agent::ledger::{Ladder, TrialProgress};
@@ -31,6 +32,7 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     Some(match next_rung(input, order, &ladder, Authority::Order(order.generation())) {
         NextRung::Observe => Attempt::Observe.into(),
         NextRung::WaitForHealth { until } => wait_for_recovery(until),
+        NextRung::Finish(action) => *action,
         NextRung::Back => order.report(Report::Reverted { by: ladder.begun, tried: ladder.tried }),
         NextRung::Exhausted(tried) => order.report(Report::RevertFailed { tried }),
         NextRung::Take(action) => match known(input) {
@@ -49,6 +51,8 @@ enum NextRung {
     Back,
     /// Take this rung; the action contains the ladder to note first.
     Take(Box<Action>),
+    /// The node has two lives, and this leads to one.
+    Finish(Box<Action>),
     /// Every rung failed.
     Exhausted(Vec<TriedRung>),
 }
@@ -59,12 +63,16 @@ const fn wait_for_recovery(until: Monotonic) -> Action {
 
 fn next_rung(input: &Input<'_>, order: &Ordered<'_>, ladder: &Ladder, by: Authority) -> NextRung {
     let seen = known(input);
-    if seen.is_none() && !is_hung(input) {
-        return NextRung::Observe;
-    }
+    let failed_beside = match overlap::way_back(input, order, input.memory.judge_from + recovery_time(order))
+    {
+        Some(WayBack::Do(action)) => return NextRung::Finish(action),
+        Some(WayBack::Failed(reason)) => Some(reason),
+        None if seen.is_none() && !is_hung(input) => return NextRung::Observe,
+        Some(WayBack::TakeRung) | None => None,
+    };
     let stands = seen.filter(|seen| stands_on(order.from(), seen, input.app.running));
     let ill = match stands.filter(|_| !is_to_be_cleared(input, order, ladder)) {
-        None => None,
+        None => failed_beside,
         Some(seen) if may_be_stopping(input, order, ladder, seen) => {
             Some("what was cut off may have begun to stop it".to_owned())
         }
@@ -78,12 +86,13 @@ fn next_rung(input: &Input<'_>, order: &Ordered<'_>, ladder: &Ladder, by: Author
             }
         },
     };
-    let rungs = rungs(order, seen);
+    let rungs = rungs(input, order, ill.is_some());
     let mut noted = Ladder { begun: None, ended: false, tried: ladder.tried.clone() };
     if let Some(begun) = ladder.begun.filter(|begun| !ladder.is_spent(*begun)) {
-        // The last rung is worth another try after an interruption; any other leads to the next one.
-        let last = rungs.last() == Some(&begun);
-        if ladder.ended || !last {
+        // After an interruption the last rung is worth another try, and an overlap goes on where it was. A relup down
+        // leads to the next rung.
+        let goes_on = rungs.last() == Some(&begun) || (begun == Rung::Overlap && rungs.contains(&begun));
+        if ladder.ended || !goes_on {
             let how = if ladder.ended { "seemed to succeed" } else { "was interrupted" };
             let found = ill.clone().or_else(|| seen.map(words::seen));
             let found = found.unwrap_or_else(|| "it could not be observed".to_owned());
@@ -145,7 +154,7 @@ fn recovery_time(order: &Ordered<'_>) -> Duration {
 
 /// Whether the node has reached the target of the revert.
 fn stands_on(from: Option<&Pair>, seen: &Observation, should_run: bool) -> bool {
-    if seen.permanent.as_ref() != from || seen.condition.is_torn() {
+    if seen.permanent.as_ref() != from || seen.condition.is_torn() || seen.beside.is_some() {
         return false;
     }
     match (&seen.running, from) {
@@ -165,19 +174,21 @@ fn is_to_be_cleared(input: &Input<'_>, order: &Ordered<'_>, ladder: &Ladder) -> 
 }
 
 /// The rungs that fit the observation, gentlest first.
-fn rungs(order: &Ordered<'_>, seen: Option<&Observation>) -> Vec<Rung> {
+fn rungs(input: &Input<'_>, order: &Ordered<'_>, is_ill: bool) -> Vec<Rung> {
     if order.from().is_none() {
         return vec![Rung::Unplace];
     }
-    let whole = seen.is_some_and(|seen| {
+    let whole = known(input).is_some_and(|seen| {
         let orderly =
             matches!(seen.condition, Condition::Clean | Condition::Trial | Condition::Debris { .. });
         orderly && up(&seen.running).is_some_and(|(version, _)| version == order.to())
     });
-    if whole && order.assignment.method == Method::Hot {
-        vec![Rung::RelupDown, Rung::Restart]
-    } else {
-        vec![Rung::Restart]
+    match order.assignment.method {
+        Method::Hot if whole => vec![Rung::RelupDown, Rung::Restart],
+        Method::Overlap if !is_ill && (whole || overlap::beside(input).is_some()) => {
+            vec![Rung::Overlap, Rung::Restart]
+        }
+        Method::Hot | Method::Overlap | Method::Restart | Method::First => vec![Rung::Restart],
     }
 }
 
@@ -186,6 +197,7 @@ fn transition(order: &Ordered<'_>, by: Authority, rung: Rung) -> Transition {
         Rung::RelupDown => "relup-down",
         Rung::Restart => "restart",
         Rung::Unplace => "unplace",
+        Rung::Overlap => "overlap",
     };
     let what = match by {
         Authority::Order(_) => name.to_owned(),
@@ -217,7 +229,7 @@ pub(super) fn decide_as_orphan(input: &Input<'_>, order: &Ordered<'_>) -> Option
     let outcome = match next_rung(input, order, &ladder, Authority::Orphan(rollout)) {
         NextRung::Observe => return Some(Attempt::Observe.into()),
         NextRung::WaitForHealth { until } => return Some(wait_for_recovery(until)),
-        NextRung::Take(action) => return Some(*action),
+        NextRung::Take(action) | NextRung::Finish(action) => return Some(*action),
         NextRung::Back => OrphanOutcome::Back { version: order.from().cloned() },
         NextRung::Exhausted(tried) => OrphanOutcome::Stuck { tried },
     };

@@ -57,6 +57,8 @@ impl ClusterState {
             rollout.nodes.get(node).is_some_and(|progress| progress.method == Method::Hot)
         };
         let spec = &rollout.spec;
+        // Some apps cannot run twice, whatever their release.
+        let overlaps = |rollout: &Rollout| rollout.nodes.values().any(|one| one.method == Method::Overlap);
         let proves = |earlier: &Arc<Rollout>| {
             earlier.plan.app == rollout.plan.app
                 && matches!(earlier.phase, Phase::Completed)
@@ -66,6 +68,8 @@ impl ClusterState {
                 && earlier.spec.arguments == spec.arguments
                 && earlier.spec.user == spec.user
                 && earlier.spec.service == spec.service
+                && earlier.spec.listen == spec.listen
+                && (overlaps(earlier) || !overlaps(rollout))
         };
         let taken = |pair: &PairId| self.apps.get(&rollout.plan.app)?.variables.get(&pair.settings);
         let since = |pair: &PairId| taken(pair).map(|variables| variables.since);

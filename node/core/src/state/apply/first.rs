@@ -95,6 +95,7 @@ fn answer(answer: &Answer) -> String {
         Answer::Committed => "made permanent".to_owned(),
         Answer::Reverted { by: Some(Rung::RelupDown) } => "back by relup down".to_owned(),
         Answer::Reverted { by: Some(Rung::Restart) } => "back by restart".to_owned(),
+        Answer::Reverted { by: Some(Rung::Overlap) } => "back by overlap".to_owned(),
         Answer::Reverted { by: Some(Rung::Unplace) } => "back by unplace".to_owned(),
         Answer::Reverted { by: None } => "back".to_owned(),
         Answer::RevertFailed => "no way back was found".to_owned(),

@@ -100,7 +100,7 @@ impl Host {
             (running, permanent) if running == permanent => Condition::Clean,
             (Some(_), _) => Condition::Trial,
         };
-        Observation { permanent: self.permanent.clone(), running, condition }
+        Observation { permanent: self.permanent.clone(), running, condition, beside: None }
     }
 
     /// The host's next answer to its order, and the effect on the host.

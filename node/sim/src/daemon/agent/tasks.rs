@@ -161,6 +161,7 @@ impl Agent {
             Attempt::Preflight { transition } => Operation::Preflight(transition.clone()),
             Attempt::Verify { transition, .. } => Operation::Verify(transition.clone()),
             Attempt::Drain { transition, purge } => Operation::Drain(transition.clone(), *purge),
+            Attempt::DrainBeside => Operation::DrainBeside,
             Attempt::Place { release } if context.fetched.contains(&release.manifest) => {
                 return self.place(release.clone(), context);
             }
@@ -208,6 +209,9 @@ impl Agent {
             Effect::RollBack { ill: true, .. } => Operation::Restart,
             Effect::RollBack { transition, rung, .. } => Operation::RollBack(transition.clone(), *rung),
             Effect::Repair { decided, .. } => Operation::Repair(decided.clone()),
+            Effect::HandOver { .. } => Operation::HandOver,
+            Effect::SwapLives => Operation::SwapLives,
+            Effect::EndBeside => Operation::EndBeside,
             Effect::Start => Operation::Start,
             Effect::Stop => Operation::Stop,
             Effect::Retire { root } => Operation::Retire(*root),
@@ -301,7 +305,10 @@ pub(super) fn ended(action: &Action, result: OperationResult) -> Ended {
 
 pub(super) fn summary(ended: &Ended) -> String {
     match ended {
-        Ended::Observed(Ok(seen)) => format!("{:?} {:?}", seen.running, seen.condition),
+        Ended::Observed(Ok(seen)) => {
+            let beside = seen.beside.as_ref().map(|beside| format!(" {beside:?}")).unwrap_or_default();
+            format!("{:?} {:?}{beside}", seen.running, seen.condition)
+        }
         Ended::Answered(Ok(Ok(_))) => "ok".to_owned(),
         Ended::Answered(Ok(Err(rejection))) => format!("rejected: {rejection}"),
         Ended::Answered(Err(_)) => "no quorum".to_owned(),

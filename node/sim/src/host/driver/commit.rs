@@ -134,9 +134,9 @@ impl Driver {
     pub(super) async fn take_rung(&self, transition: &Transition, rung: Rung) -> Result<(), DriverError> {
         match (rung, &transition.from) {
             (Rung::RelupDown, Some(from)) => self.relup_down(transition, from).await,
-            (Rung::Restart, Some(from)) => self.restart_as("restart back", from).await,
+            (Rung::Restart | Rung::Overlap, Some(from)) => self.restart_as("restart back", from).await,
             (Rung::Unplace, None) => self.unplace(&transition.to).await,
-            (Rung::RelupDown | Rung::Restart, None) | (Rung::Unplace, Some(_)) => {
+            (Rung::RelupDown | Rung::Restart | Rung::Overlap, None) | (Rung::Unplace, Some(_)) => {
                 let reason = format!("the rung `{rung}` does not lead back from {}", transition.to);
                 Err(refused("roll back", reason, "take another rung"))
             }
@@ -216,6 +216,7 @@ impl Driver {
     pub(super) async fn end(&self, root: RootFate) -> Result<(), DriverError> {
         const WHAT: &str = "stop";
         self.halt(false).await?;
+        self.end_beside().await;
         if root == RootFate::Inherited {
             return Ok(());
         }

@@ -4,6 +4,7 @@
 
 mod commit;
 mod install;
+mod lives;
 mod settings;
 
 use super::disk::{FileContent, RegisteredVersions};
@@ -70,6 +71,7 @@ impl Driver {
                 let _lock = self.lock_step().await;
                 OperationResult::Drained(self.drain(&of_versions(&transition), purge).await)
             }
+            Operation::DrainBeside => OperationResult::Done(self.drain_beside().await),
             effect => {
                 let _lock = self.lock_step().await;
                 OperationResult::Done(self.effect(effect).await)
@@ -88,10 +90,16 @@ impl Driver {
             Operation::Commit(transition) => pairs::commit(self, &transition).await,
             Operation::RollBack(transition, rung) => pairs::roll_back(self, &transition, rung).await,
             Operation::Repair(decided) => pairs::repair(self, decided.as_ref()).await,
+            Operation::HandOver => self.hand_over().await,
+            Operation::SwapLives => pairs::swap_lives(self).await,
+            Operation::EndBeside => {
+                self.end_beside().await;
+                Ok(())
+            }
             Operation::Start => pairs::start(self).await,
             Operation::Stop => self.end(RootFate::Kept).await,
             Operation::Restart => {
-                self.halt(true).await?;
+                pairs::stop(self).await?;
                 pairs::start(self).await
             }
             Operation::Retire(root) => {
@@ -100,7 +108,11 @@ impl Driver {
                 self.with(|state| state.down_by_us = false);
                 Ok(())
             }
-            Operation::Observe | Operation::Preflight(_) | Operation::Verify(_) | Operation::Drain(..) => {
+            Operation::Observe
+            | Operation::Preflight(_)
+            | Operation::Verify(_)
+            | Operation::Drain(..)
+            | Operation::DrainBeside => {
                 unreachable!("not an effect")
             }
         }

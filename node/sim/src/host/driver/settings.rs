@@ -7,6 +7,7 @@ use relupd::driver::pairs::{self, PairHost, Pointers, of_versions};
 use relupd::driver::{DriverError, Method, Observation, Rung, Transition};
 use relupd_core::driver::{self as of_pairs, Condition, Pair, Running};
 use relupd_core::ids::{ReleaseVersion, SettingsId};
+use relupd_core::lives::{Beside, Role};
 
 impl Driver {
     /// While a step is at work, a contradiction means nothing.
@@ -69,7 +70,7 @@ impl PairHost for Driver {
     async fn install(&self, transition: &Transition) -> Result<(), DriverError> {
         match transition.method {
             Method::Hot => self.install_hot(transition).await,
-            Method::Restart | Method::First => self.install_by_restart(transition).await,
+            Method::Restart | Method::Overlap | Method::First => self.install_by_restart(transition).await,
         }
     }
 
@@ -91,5 +92,33 @@ impl PairHost for Driver {
 
     async fn stop(&self) -> Result<(), DriverError> {
         self.halt(true).await
+    }
+
+    async fn beside(&self) -> Result<Option<Beside>, DriverError> {
+        Ok(self.with(|state| state.beside()))
+    }
+
+    async fn set_aside(&self, running: &Pair) -> Result<(), DriverError> {
+        self.pause(1, 20).await;
+        self.connected_life().ok_or(DriverError::VmGone { what: "steer connections" })?;
+        self.with(|state| state.swap_lives(Some(running.clone()), self.id));
+        Ok(())
+    }
+
+    async fn swap(&self, running: Option<&Pair>) -> Result<(), DriverError> {
+        self.forget_trial()?;
+        self.pause(1, 3).await;
+        self.with(|state| state.swap_lives(running.cloned(), self.id));
+        Ok(())
+    }
+
+    async fn stop_beside(&self) -> Result<(), DriverError> {
+        self.with(|state| {
+            if state.beside().is_some_and(|beside| beside.role == Role::Serving) {
+                state.taken_down();
+            }
+        });
+        self.end_beside().await;
+        Ok(())
     }
 }

@@ -127,6 +127,7 @@ impl GroundTruth for Fleet {
 
 fn truth(permanent: &str, runs: &str) -> Truth {
     Truth {
+        beside: None,
         permanent: Some(version(permanent).into()),
         pointer_torn_for: None,
         pointers_agree: true,

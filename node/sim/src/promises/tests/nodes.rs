@@ -364,7 +364,7 @@ fn s5_a_node_that_says_what_it_saw_before_its_last_effect_is_found() {
     let saw = |boot_nonce| {
         let (old, new) = (Pair::from(version("1.0.0")), Pair::from(version("2.0.0")));
         let running = Running::Up { version: old.clone(), boot_nonce };
-        let seen = Observation { permanent: Some(old), running, condition: Condition::Clean };
+        let seen = Observation { permanent: Some(old), running, condition: Condition::Clean, beside: None };
         let cause = Cause::NotRunning { to: new, seemed_well: true, seen: Box::new(seen) };
         Report::Failed { failure: Failure::Verify { reason: Told::Fact(cause) } }
     };

@@ -342,6 +342,7 @@ fn s9_a_mix_that_lasts_is_found_unless_it_is_known_and_left_to_an_operator() {
             permanent: Some(version("1.0.0").into()),
             running: Running::Up { version: version("1.0.0").into(), boot_nonce: life() },
             condition: Condition::HalfEnvironment { detail: String::new() },
+            beside: None,
         });
         if waits {
             order(&mut end, 1, 1, Order::Drain);

@@ -61,6 +61,7 @@ fn s5_a_vm_with_other_settings_than_the_cluster_knows_or_has_decided_on_is_found
                 permanent: Some(new_pair(1)),
                 running: Running::Up { version: new_pair(1), boot_nonce: life() },
                 condition: Condition::Clean,
+                beside: None,
             });
         }
         let (end, fleet) = (Arc::new(end), fleet(1, started_with));

@@ -17,7 +17,11 @@ impl ErlangDriver {
         let from = transition.from.clone();
         let (opened, opens, seat) = blocking(WHAT, move || {
             let opens = |version| start::opens_distribution(&layout, version, &environment);
-            Ok((from.as_ref().is_some_and(opens), opens(&to), OwnSeat::read(&layout.roster()).ok()))
+            Ok((
+                from.as_ref().is_some_and(opens),
+                opens(&to),
+                OwnSeat::read(&layout.roster(), layout.lives().current()).ok(),
+            ))
         })
         .await?;
         let unknown = |why: &str| CheckResult::Warning { reason: format!("not known: {why}") };

@@ -3,6 +3,7 @@
 
 mod exposure;
 mod foresee;
+mod second_life;
 
 use super::configuration::{StartAttempt, StartOutcome, check_boot_files, check_vm_args};
 use super::disk::{RegisteredRelease, RegisteredReleases};

@@ -4,6 +4,7 @@
 
 use super::arguments::{self, VmArguments};
 use super::script::{NodeName, TEMPORARY_NAME};
+use relupd_core::lives::Life;
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::io::{Read as _, Write as _};
@@ -13,6 +14,7 @@ use std::time::Duration;
 const NAMES: [&str; 2] = ["-name", "-sname"];
 const COOKIE: &str = "-setcookie";
 pub(super) const INTERFACE: &str = "inet_dist_use_interface";
+pub(in crate::driver::erlang) const LOOPBACK: &str = "{127,0,0,1}";
 
 /// Everything that decides how a VM can be reached.
 pub(super) struct DistributionSettings<'a> {
@@ -25,6 +27,7 @@ pub(super) struct DistributionSettings<'a> {
     pub(super) cookie: Option<&'a str>,
     /// The content of the configuration that the VM boots with.
     pub(super) configuration: &'a [u8],
+    pub(super) life: Life,
 }
 
 /// PURE. Corrects the arguments, and returns whether the VM is reachable on this host alone. If only the script names
@@ -62,9 +65,14 @@ pub(super) fn set_distribution(
     let name =
         NAMES.iter().find_map(|flag| arguments.value(flag)).map(|name| name.to_string_lossy().into_owned());
     let Some(name) = name.filter(|_| by_script && !names_address(arguments, settings)) else { return false };
+    // No other host knows the name, so each life can have its own.
+    let name = settings.life.node_name(&name);
     let is_local = !is_taken(&name);
     if is_local {
-        arguments.flags.extend(["-kernel", INTERFACE, "{127,0,0,1}"].map(OsString::from));
+        if let Some(flag) = NAMES.iter().find(|flag| arguments.value(flag).is_some()) {
+            arguments.set(flag, &name);
+        }
+        arguments.flags.extend(["-kernel", INTERFACE, LOOPBACK].map(OsString::from));
     } else {
         NAMES.iter().for_each(|flag| arguments.remove(flag));
     }
@@ -177,6 +185,7 @@ mod tests {
             node: row.node.as_ref(),
             cookie: row.cookie,
             configuration: row.configuration.as_bytes(),
+            life: Life::A,
         };
         let is_local = set_distribution(&mut all, &settings, |name| name == "taken");
         let said: Vec<_> = all.flags.iter().map(|flag| flag.to_str().unwrap()).collect();

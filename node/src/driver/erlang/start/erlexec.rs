@@ -4,12 +4,13 @@
 
 use super::arguments::{self, VmArguments, of_variable};
 use super::distribution::{self, DistributionSettings, epmd_variables, is_name_taken};
-use super::managed;
 use super::modules::LinkCode;
 use super::render::{self, try_vm};
 use super::script::{ErlexecTask, HANDOVER, Handover, PROGRAM_VARIABLE, TEMPORARY_NAME};
+use super::{life, managed};
 use crate::driver::dumps;
 use crate::driver::launch::{LaunchError, execute, io_error};
+use crate::service::lives::LivesFile;
 use std::convert::Infallible;
 use std::env;
 use std::ffi::OsString;
@@ -81,6 +82,7 @@ fn become_app(
         node: handover.node.as_ref(),
         cookie: handover.cookie.as_deref(),
         configuration: &configuration,
+        life: life::own(),
     };
     let resolver = handover.private.join(RESOLVER);
     if !managed::mode().is_closed() && distribution::set_distribution(&mut all, &settings, is_name_taken) {
@@ -101,6 +103,8 @@ fn become_app(
     let mut link = link.map_err(|source| io_error("prepare", Path::new("the link's modules"), source))?;
     let all = managed::take_over(all, &mut command, &handover.roster, &mut link)?;
     command.args(link.arguments(&handover.socket)).args(all.into_vec()).current_dir(&handover.home);
+    let run = handover.socket.parent().unwrap_or(Path::new("/"));
+    let _inherited = life::open_socket(&LivesFile::within(run))?;
     Err(execute(&mut command))
 }
 

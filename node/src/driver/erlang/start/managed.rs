@@ -1,6 +1,7 @@
 //! Distribution as `[distribution]` in the spec says, in place of the release's own.
 
 use super::arguments::{VmArguments, of_variable};
+use super::life;
 use super::modules::LinkCode;
 use crate::driver::erlang::roster::OwnSeat;
 use crate::driver::launch::{LaunchError, io_error};
@@ -52,7 +53,7 @@ pub(super) fn take_over(
         return Ok(given);
     }
     let mut all = with_variables(given, command)?;
-    let seat = mode.has_tls().then(|| OwnSeat::read(roster)).transpose();
+    let seat = mode.has_tls().then(|| OwnSeat::read(roster, life::own())).transpose();
     let seat = seat.map_err(|source| io_error("read", roster, source))?;
     let plain =
         format!("{}_dist", all.value("-proto_dist").map_or("inet_tcp".into(), |own| own.to_string_lossy()));
@@ -92,7 +93,7 @@ fn replace(all: &mut VmArguments, mode: DistributionMode, seat: Option<&OwnSeat>
         add(&["-start_epmd", "false", "-nocookie"]);
     }
     // Without a protocol not even the app itself can start distribution.
-    let Some(OwnSeat { name, address }) = seat else { return add(&["-proto_dist", "none"]) };
+    let Some(OwnSeat { name, address, .. }) = seat else { return add(&["-proto_dist", "none"]) };
     add(&[if name.contains(['.', ':']) { "-name" } else { "-sname" }, name]);
     add(&["-epmd_module", "relupd_cluster", ADDRESS_FLAG, &address.to_string()]);
     add(&["-proto_dist", if address.is_ipv6() { "inet6_tls" } else { "inet_tls" }]);
@@ -113,7 +114,8 @@ mod tests {
                 "-sname old -setcookie a@b x +S 2 -proto_dist inet6_tcp -setcookie y".into(),
             ));
             let mut all = VmArguments { flags, extra: Vec::new() };
-            let seat = address.parse().ok().map(|address| OwnSeat { name: name.to_owned(), address });
+            let seat =
+                address.parse().ok().map(|address| OwnSeat { name: name.to_owned(), address, port: 7410 });
             replace(&mut all, mode, seat.as_ref());
             all.flags.join(" ".as_ref()).into_string().unwrap()
         };

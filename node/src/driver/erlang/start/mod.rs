@@ -6,6 +6,7 @@ pub(in crate::driver) mod ask;
 mod by_link;
 mod distribution;
 pub(in crate::driver) mod erlexec;
+pub(super) mod life;
 mod managed;
 mod modules;
 #[cfg(any(test, feature = "testing"))]
@@ -13,6 +14,7 @@ pub(super) mod proc;
 pub(in crate::driver) mod render;
 mod script;
 
+pub(super) use distribution::LOOPBACK;
 pub(super) use erlexec::SCRIPT_VARIABLES;
 pub(super) use managed::ADDRESS_FLAG;
 
@@ -40,9 +42,11 @@ use std::process::Command;
 
 /// Becomes the app's VM. Returns only if that fails.
 pub(in crate::driver) fn launch(layout: &Layout, app: &AppName) -> Result<Infallible, LaunchError> {
+    life::expect_current(&layout.lives(), app)?;
     let trial = (layout.trial(), read_pointer(&layout.trial()));
     let pointer = choose_version(app, [trial, (layout.start_erl(), layout.read_permanent())])?;
     start_with_settings(app, &SettingsFiles::new(layout.root(), layout.run()), &pointer.release)?;
+    life::start_with_own_port()?;
     let home = Home::find(layout.root(), app)?;
     if !layout.tree(&pointer.release).is_whole(layout) {
         return launch_without_script(layout, &pointer, &home);
@@ -130,6 +134,7 @@ fn launch_without_script(
     if is_whole {
         command.current_dir(home.directory()).env("HOME", home.variable());
     }
+    let _inherited = life::open_socket(&layout.lives())?;
     Err(execute(&mut command))
 }
 
@@ -174,12 +179,15 @@ fn direct_command(
     let flags = if vm_args.exists() { vec!["-args_file".into(), vm_args.into()] } else { Vec::new() };
     let own =
         managed::take_over(VmArguments { flags, extra: Vec::new() }, &mut command, &layout.roster(), link)?;
-    command.args(link.arguments(&layout.socket())).args(own.into_vec());
+    command.args(link.arguments(&layout.socket(life::own()))).args(own.into_vec());
     Ok(command)
 }
 
 /// For files that only the app may read, such as configurations with secrets.
 const PRIVATE: &str = ".release";
+
+/// Follows the version in the name of life b's directory there. Both lives may run the same version.
+const OF_LIFE_B: &str = "@b";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Home {
@@ -236,7 +244,8 @@ impl Home {
     fn forget_removed(&self, layout: &Layout) {
         for entry in fs::read_dir(self.private()).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let version = name.strip_suffix(".config").unwrap_or(&name);
+            let version =
+                [".config", OF_LIFE_B].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(&name);
             // relupd's other names here are words.
             let is_version = version.contains(|c: char| c.is_ascii_digit()) && !version.starts_with('.');
             if is_version && layout.releases().join(version).try_exists().is_ok_and(|is_placed| !is_placed) {

@@ -7,7 +7,8 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the sources beside them.
-const MODULES: [(&str, &[u8]); 8] = [
+const MODULES: [(&str, &[u8]); 9] = [
+    ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
     ("relupd_cluster", include_bytes!("../vm/relupd_cluster.beam")),

@@ -1,6 +1,6 @@
 //! A release's own start script, and what relupd hands through it to `relupd erlexec`.
 
-use super::Home;
+use super::{Home, OF_LIFE_B, life};
 use crate::driver::erlang::layout::{Layout, script_tree};
 use crate::driver::launch::{LaunchError, PATH, io_error, set_default};
 use relupd_core::ids::ReleaseVersion;
@@ -119,7 +119,7 @@ impl Handover {
             stand: real(&script_tree(&layout.release(&pointer.release)))?,
             tree: real(layout.tree(&pointer.release).root())?,
             releases: layout.releases(),
-            socket: layout.socket(),
+            socket: layout.socket(life::own()),
             roster: layout.roster(),
             home: home.directory().to_owned(),
             private: home.private(),
@@ -164,7 +164,9 @@ impl StartScript {
     pub(super) fn command(&self, home: &Home, handover: &Handover) -> Result<Command, LaunchError> {
         // Files of an earlier start are removed, but not those of the running VM.
         let private = match handover.task {
-            ErlexecTask::Boot => home.make_private(&handover.release)?,
+            ErlexecTask::Boot => {
+                home.make_private(&format!("{}{}", handover.release, life::own().of(&["", OF_LIFE_B])))?
+            }
             ErlexecTask::Render { .. } | ErlexecTask::Rehearse => home.make_private("render")?,
         };
         let relupd =

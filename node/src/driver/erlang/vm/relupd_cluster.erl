@@ -112,8 +112,14 @@ host(Node) ->
     lists:last(string:split(atom_to_list(Node), "@")).
 
 %% Without the names that are only reserved.
-expected() ->
+possible() ->
     [Peer || {_Node, #{is_expected := true}} = Peer <- maps:to_list(maps:get(peers, roster()))].
+
+%% A host has one life most of the time. So its other name is left out while one is connected: a second life dials by itself.
+expected() ->
+    Connected = nodes([this, connected]),
+    Taken = [Seat || {Node, #{seat := Seat}} <- possible(), lists:member(Node, Connected)],
+    [Peer || {Node, #{seat := Seat}} = Peer <- possible(), lists:member(Node, Connected) orelse not lists:member(Seat, Taken)].
 
 %% ---- staying connected
 
@@ -124,7 +130,12 @@ init() ->
     true = relupd_plain_dist:is_on() orelse erlang:set_cookie(node(), maps:get(cookie, roster())),
     _ = (catch write_hosts()),
     await(fun() -> lists:keymember(kernel, 1, application:which_applications(infinity)) end),
+    _ = (catch meet_other_life()),
     loop(none, #{}).
+
+meet_other_life() ->
+    #{seat := Own} = maps:get(node(), maps:get(peers, roster())),
+    [spawn(net_kernel, connect_node, [Node]) || {Node, #{seat := Seat}} <- possible(), Seat =:= Own, Node =/= node()].
 
 await(Condition) ->
     Condition() orelse receive after 1 -> await(Condition) end.

@@ -287,6 +287,8 @@ query(reload_handler) ->
     end;
 query(connections) ->
     relupd_cluster:connections();
+query({clients, Function, Argument}) ->
+    relupd_clients:Function(Argument);
 query(exposure) ->
     relupd_exposure:facts();
 query({console, open, {Language, Work}}) ->

@@ -13,6 +13,12 @@ defmodule Greeter.Http do
         ip: Application.get_env(:greeter, :ip, {127, 0, 0, 1})
       ])
 
+    # The socket that relupd has opened for the app's clients.
+    if fd = System.get_env("RELUPD_SOCKET") do
+      {:ok, passed} = :gen_tcp.listen(0, [:binary, active: false, backlog: 1024, fd: String.to_integer(fd)])
+      spawn_link(__MODULE__, :accept, [passed])
+    end
+
     accept(socket)
   end
 

@@ -3,6 +3,7 @@
 mod committed;
 mod forward;
 mod orphan;
+mod overlap;
 mod prepare;
 mod revert;
 
@@ -61,7 +62,7 @@ pub(in crate::agent) fn seen(running: Option<(&str, &str)>, permanent: Option<&s
         Some((running, nonce)) => Running::Up { version: version(running).into(), boot_nonce: life(nonce) },
         None => Running::Down,
     };
-    Observation { permanent: permanent.map(|at| version(at).into()), running, condition }
+    Observation { permanent: permanent.map(|at| version(at).into()), running, condition, beside: None }
 }
 
 pub(in crate::agent) fn torn(mut seen: Observation) -> Observation {

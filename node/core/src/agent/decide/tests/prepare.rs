@@ -151,6 +151,7 @@ fn damage_is_repaired_even_if_it_hides_the_running_version() {
         permanent: Some(version("0.1.0").into()),
         running: Running::Unknown { reason },
         condition: Condition::TornPointers { detail: "RELEASES cannot be read".to_owned() },
+        beside: None,
     };
     let mut case = Case::idle().sees(hidden);
     case.app.rollout = None;

@@ -1,0 +1,184 @@
+//! Restarts without a gap on real hosts: by a socket on port 80, then by a redirect of it.
+
+use super::host::ContainerHost;
+use super::{ContainerHosts, PUBLIC_PORT, checks, install};
+use crate::artifacts::Samples;
+use crate::cluster::APP;
+use crate::load::{Connections, LoadRecord};
+use crate::overlap::{ILL, Overlapping, VERSIONS};
+use crate::report::{Figure, Show};
+use crate::{http, wait};
+use anyhow::{Context as _, ensure};
+use relupd::clock::monotonic;
+use std::time::Duration;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+const PORTS: &str = "4001,4002";
+
+/// Requests of each host in a second.
+const RATE: u64 = 200;
+
+/// For how long latencies are measured before the first rollout.
+const CALM: Duration = Duration::from_secs(10);
+
+const LATENCY_RATIO: f64 = 3.0;
+
+/// On fresh hosts, two at least. Each way to listen is rolled up and back until it has had half of `requests`.
+pub async fn play(
+    hosts: &mut ContainerHosts,
+    samples: &Samples,
+    requests: u64,
+    show: Show,
+) -> anyhow::Result<Vec<Figure>> {
+    hosts.form().await?;
+    for version in VERSIONS.iter().chain([&ILL]) {
+        hosts.ctl(0)?.run(&["release", "push", &samples.archive(version).to_string_lossy()]).await?;
+    }
+    let (mut asked, mut lost, mut lost_back, mut ratios) = (0, 0, 0, Vec::new());
+    for (by, connections) in [("socket", Connections::KeptAlive), ("redirect", Connections::New)] {
+        install(hosts, by).await?;
+        let log = hosts.directory().join(format!("{by}.log"));
+        let app = Overlapping { ctl: hosts.ctl(0)?, apps: hosts.apps(), connections, log };
+        let (record, before) = measure(&app, requests / 2).await?;
+        let ratio = record.latency_p99().div_duration_f64(before);
+        hosts.all()[1].write(&install::sick_file(), "")?;
+        let back = app.way_back().await?;
+        checks::lift_quarantines(hosts).await?;
+        let failures = [record.failures(), back.failures()];
+        show.confirmed(&format!(
+            "by {by}: {} requests up and back, p99 {:.1?} after {before:.1?} before; failed: {failures:?}",
+            record.requests(),
+            record.latency_p99()
+        ));
+        ratios.push((format!("_by_{by}"), ratio));
+        asked += record.requests();
+        (lost, lost_back) = (lost + failures[0].len() as u64, lost_back + failures[1].len() as u64);
+        survive(hosts).await?;
+        show.confirmed(&format!(
+            "by {by}: life b outlives a crash and a reloaded firewall, and the host boots as life a"
+        ));
+    }
+    redirects_only_as_allowed(&hosts.all()[0]).await?;
+    show.confirmed("root's step takes nothing from the daemon but the name of a life");
+    let mut figures = vec![
+        Figure::at_least("overlap_requests", asked, requests),
+        Figure::exactly("overlap_requests_lost", lost, 0),
+        Figure::exactly("way_back_requests_lost", lost_back, 0),
+    ];
+    // A short run belongs to the test suite, where times do not decide.
+    if requests > 0 {
+        ratios.push((String::new(), ratios.iter().map(|(_, ratio)| *ratio).fold(0.0, f64::max)));
+        for (by, ratio) in ratios {
+            figures.push(Figure::at_most(
+                &format!("overlap_p99_latency_ratio{by}"),
+                ratio,
+                "times",
+                LATENCY_RATIO,
+            ));
+        }
+    }
+    Ok(figures)
+}
+
+/// The commands of the manual. The new `[listen]` comes by an ordinary restart.
+async fn install(hosts: &ContainerHosts, by: &str) -> anyhow::Result<()> {
+    let address = format!("0.0.0.0:{PUBLIC_PORT}");
+    for host in hosts.all() {
+        let redirect: &[&str] = if by == "redirect" { &["--redirect-to", PORTS] } else { &[] };
+        host.run(&[&["relupctl", "app", "setup", APP, "--listen", &address], redirect].concat()).await?;
+    }
+    hosts.apply(&spec(&address, by)).await?;
+    let rolled = hosts.ctl(0)?.roll(APP, VERSIONS[0]).await?.summary;
+    ensure!(rolled.phase == "completed", "by {by}: {}", rolled.reason);
+    checks::wait_until_serving(hosts, VERSIONS[0]).await
+}
+
+fn spec(address: &str, by: &str) -> String {
+    let sick = install::sick_file();
+    format!(
+        r#"name = "{APP}"
+root = "/opt/{APP}"
+user = "{APP}"
+service = {{ kind = "systemd", stop_grace = "5s" }}
+listen = {{ address = "{address}", by = "{by}", ports = [{PORTS}] }}
+environment = {{ LISTEN_IP = "0.0.0.0", PORT = "{{{{app.port}}}}", SHOP_SICK_FILE = "{sick}" }}
+
+[health]
+interval = "300ms"
+start_grace = "0s"
+check = [{{ name = "ready", http = "http://127.0.0.1:{{{{app.port}}}}/health", timeout = "20s" }}]
+
+[upgrade]
+restart = "overlap"
+bake = "1s"
+"#
+    )
+}
+
+/// Returns the requests during the rollouts, and the 99th percentile of latency before them.
+async fn measure(app: &Overlapping, requests: u64) -> anyhow::Result<(LoadRecord, Duration)> {
+    let load = app.load()?;
+    tokio::time::sleep(if requests == 0 { CALM / 20 } else { CALM }).await;
+    let before = load.stop().await?.latency_p99();
+    let (load, began) = (app.load()?, monotonic());
+    // A client that waits for an answer asks less often.
+    let enough = Duration::from_secs(requests * 21 / 20 / (RATE * app.apps.len() as u64));
+    app.up_and_back().await?;
+    while monotonic().since(began) < enough {
+        app.up_and_back().await?;
+    }
+    Ok((load.stop().await?, before))
+}
+
+/// What happens to hosts, to the last one while it runs life b.
+async fn survive(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
+    let (last, [a, b]) =
+        (hosts.all().len() - 1, ["relupd-app", "relupd-app-b"].map(|unit| format!("{unit}@{APP}")));
+    let is_active =
+        async |host: &ContainerHost, unit| anyhow::Ok(host.unit(unit, "ActiveState").await? == "active");
+    let host = &hosts.all()[last];
+    if is_active(host, &a).await? {
+        hosts.ctl(0)?.roll_by(&["app", "restart", APP, "--node", host.name()]).await?;
+    }
+    ensure!(is_active(host, &b).await? && !is_active(host, &a).await?, "life b is not the only one");
+    // Out of habit.
+    host.run(&["systemctl", "restart", &a]).await?;
+    wait::until("life a has declined", PATIENCE, async || Ok((!is_active(host, &a).await?).then_some(())))
+        .await?;
+    ensure!(host.journal(&a).await.contains("runs as its life b now"), "life a does not say why it ends");
+
+    let (before, _) = hosts.app_info(last).await?;
+    host.run(&["systemctl", "kill", "--signal=KILL", "--kill-whom=main", &b]).await?;
+    let is_back = async || Ok(hosts.app_info(last).await.ok().filter(|(now, _)| now.boot != before.boot));
+    wait::until("life b is back", PATIENCE, is_back).await?;
+    host.run(&["nft", "flush", "ruleset"]).await?;
+    wait::until("clients get through again", PATIENCE, async || Ok(hosts.app_info(last).await.ok())).await?;
+
+    let host = hosts.host_mut(last);
+    host.run(&["systemctl", "mask", "--quiet", "relupd"]).await?;
+    host.cut_power();
+    host.power_on()?;
+    host.wait_until_booted().await?;
+    wait::until("the app answers without a daemon", PATIENCE, async || Ok(hosts.app_info(last).await.ok()))
+        .await?;
+    let host = &hosts.all()[last];
+    ensure!(is_active(host, &a).await? && !is_active(host, &b).await?, "life a is not the only one");
+    host.run(&["systemctl", "stop", &a]).await?;
+    let refused =
+        http::get(hosts.apps()[last].1, "/info").await.err().context("it answers without a life")?;
+    ensure!(http::is_refused(&refused), "a client is not refused: {refused:#}");
+    host.run(&["systemctl", "unmask", "--quiet", "relupd"]).await?;
+    host.run(&["systemctl", "start", "relupd"]).await?;
+    hosts.wait_until_settled().await?;
+    checks::wait_until_serving(hosts, VERSIONS[0]).await
+}
+
+async fn redirects_only_as_allowed(host: &ContainerHost) -> anyhow::Result<()> {
+    let rules = async || host.run(&["nft", "list", "table", "inet", &format!("relupd-app-{APP}")]).await;
+    let before = rules().await?;
+    host.write(&format!("/run/relupd/{APP}/redirect"), "22")?;
+    let step = host.try_run(&["systemctl", "restart", &format!("relupd-redirect@{APP}")]).await?;
+    ensure!(step.code != 0 && rules().await? == before, "a wish for port 22 has changed the rules");
+    Ok(())
+}

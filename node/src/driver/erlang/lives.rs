@@ -1,0 +1,133 @@
+//! The steps between two lives. Each changes the host's record first, and then makes the kernel and the service manager
+//! follow it. So the next step, or the next daemon, can finish one that was cut off.
+
+use super::link::LinkError;
+use super::{ErlangDriver, from_link};
+use crate::driver::{DriverError, LifeSteps};
+use crate::durable::blocking;
+use crate::service::ServiceState;
+use crate::service::lives::instance;
+use async_trait::async_trait;
+use relupd_core::driver::Pair;
+use relupd_core::lives::{Beside, Life, Lives, Role};
+use std::time::Duration;
+
+/// A life is idle after two looks without a connection. Handshakes that began before the hand-over end meanwhile.
+const LOOK: Duration = Duration::from_millis(250);
+
+impl ErlangDriver {
+    /// The record, corrected by what runs.
+    pub(super) async fn lives(&self) -> Result<Lives, DriverError> {
+        let lives = self.record.read()?;
+        let other = lives.current.other();
+        self.link.follow(lives.current);
+        Ok(match &lives.beside {
+            None if self.link.of(other).boot_nonce().is_some() => {
+                Lives { beside: Some(Beside { pair: None, role: Role::Ending }), ..lives }
+            }
+            Some(_) if self.state_of(other).await? == ServiceState::Stopped => lives.with_role(Role::Ending),
+            Some(_) | None => lives,
+        })
+    }
+
+    pub(super) async fn state_of(&self, life: Life) -> Result<ServiceState, DriverError> {
+        Ok(self.both.state(&instance(self.instance(), life)).await?)
+    }
+
+    /// A failed write may have replaced the file all the same, so the link follows what is there.
+    async fn note(&self, lives: Lives) -> Result<(), DriverError> {
+        let record = self.record.clone();
+        let written = blocking(move || record.write(&lives)).await;
+        self.link.follow(self.record.current());
+        Ok(written?)
+    }
+
+    /// An app without `[listen]` has no use for the name and the unit of life b. Call this before a start.
+    pub(super) async fn return_to_life_a(&self) -> Result<(), DriverError> {
+        let is_b_alone = self.record.read()? == Lives { current: Life::B, beside: None };
+        if is_b_alone && self.state_of(Life::B).await? == ServiceState::Stopped {
+            self.note(Lives::default()).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes sure that the life beside gets no new connections. If the current one does not answer, it cannot take them
+    /// either, and the step goes on.
+    async fn steer_away(&self) -> Result<(), DriverError> {
+        match self.steer().await {
+            Err(DriverError::VmGone { .. } | DriverError::TimedOut { .. }) => Ok(()),
+            steered => steered,
+        }
+    }
+}
+
+#[async_trait]
+impl LifeSteps for ErlangDriver {
+    async fn beside(&self) -> Result<Option<Beside>, DriverError> {
+        Ok(self.lives().await?.beside)
+    }
+
+    async fn set_aside(&self, running: &Pair) -> Result<(), DriverError> {
+        let _lock = self.step_lock.lock().await;
+        // The kernel must prefer this life before the other one listens.
+        self.steer_anew().await?;
+        self.note(self.lives().await?.swapped(Some(running.clone()))).await
+    }
+
+    async fn swap(&self, running: Option<&Pair>) -> Result<(), DriverError> {
+        let _lock = self.step_lock.lock().await;
+        // The life beside is never a trial that is to go on.
+        self.forget_trial()?;
+        self.note(self.lives().await?.swapped(running.cloned())).await
+    }
+
+    async fn hand_over(&self) -> Result<(), DriverError> {
+        let _lock = self.step_lock.lock().await;
+        let before = self.lives().await?;
+        self.note(before.with_role(Role::Draining)).await?;
+        let steered = self.steer().await;
+        if steered.is_err() {
+            self.note(before).await?;
+        }
+        steered
+    }
+
+    async fn drain_beside(&self) -> Result<(), DriverError> {
+        const WHAT: &str = "drain the old life";
+        self.steer_away().await?;
+        let old = self.lives().await?.current.other();
+        let (vm, mut idle_looks) = (self.vm_of(old), 0);
+        let port = match vm.listening().await {
+            Ok(listening) => listening.map(|listening| listening.port_of_clients(old)),
+            // It has never come up, or has died.
+            Err(LinkError::Absent) if self.state_of(old).await? == ServiceState::Stopped => None,
+            Err(error) => return Err(from_link(WHAT, error)),
+        };
+        let Some(port) = port else { return Ok(()) };
+        while idle_looks < 2 {
+            tokio::time::sleep(LOOK).await;
+            let is_busy = vm.drain(port).await.map_err(|error| from_link(WHAT, error))?;
+            idle_looks = if is_busy { 0 } else { idle_looks + 1 };
+        }
+        Ok(())
+    }
+
+    async fn end_beside(&self) -> Result<(), DriverError> {
+        self.steer_away().await?;
+        self.stop_beside().await
+    }
+
+    async fn stop_beside(&self) -> Result<(), DriverError> {
+        let _lock = self.step_lock.lock().await;
+        let lives = self.lives().await?;
+        if lives.beside.is_none() {
+            return Ok(());
+        }
+        let old = lives.current.other();
+        self.note(lives.with_role(Role::Ending)).await?;
+        self.both.stop(&instance(self.instance(), old), self.settings.stop_grace).await?;
+        // A life that is still connected would look like one without a record.
+        self.link.of(old).disconnected().await;
+        self.note(lives.alone()).await
+    }
+}

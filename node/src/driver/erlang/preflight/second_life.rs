@@ -1,0 +1,161 @@
+//! `P18` and `P19`: whether a second life has memory, a port and a name beside the VM that runs.
+
+use crate::driver::checks::{check, failed};
+use crate::driver::erlang::start::{ADDRESS_FLAG, LOOPBACK};
+use crate::driver::erlang::{ErlangDriver, from_link};
+use crate::driver::{Check, CheckResult, DriverError, Foreseen, Outlook};
+use crate::redirect::Permit;
+use crate::service::ServiceState;
+use relupd_core::chain;
+use relupd_core::ids::AppName;
+use relupd_core::lives::Life;
+use relupd_core::spec::{ListenBy, Listening};
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
+
+const REDIRECT: &str = "P19 root has set the redirect up";
+
+impl ErlangDriver {
+    /// None if the app does not run: then nothing overlaps.
+    pub async fn second_life_checks(&self) -> Result<Vec<Foreseen>, DriverError> {
+        let ServiceState::Running { pid, .. } = self.service.state(self.instance()).await? else {
+            return Ok(Vec::new());
+        };
+        let listening = self.vm.listening().await.map_err(|error| from_link("preflight", error))?;
+        let Some(listening) = listening else { return Ok(Vec::new()) };
+        let life = self.lives().await?.current;
+        let line = String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default())
+            .into_owned();
+        let lacking = taken_port(*life.other().of(&listening.ports))
+            .or_else(|| lacks_name(&line.split('\0').collect::<Vec<_>>(), *life.of(&listening.ports)))
+            .or_else(|| self.taken_seat(&line, life));
+        let used = kilobytes(&format!("/proc/{pid}/status"), "VmRSS:");
+        let outlook = match used.zip(kilobytes("/proc/meminfo", "MemAvailable:")) {
+            Some((used, free)) => room(used, free),
+            None => Outlook::Unknown { reason: "/proc does not tell how much memory is in use".to_owned() },
+        };
+        let second = check(Check::SECOND_LIFE, lacking.unwrap_or(CheckResult::Passed));
+        Ok(vec![Foreseen { name: Check::ROOM.to_owned(), outlook }, second.into()])
+    }
+
+    /// Under TLS the second life has the second port of the app's Erlang cluster.
+    fn taken_seat(&self, line: &str, life: Life) -> Option<CheckResult> {
+        let port = line.contains(ADDRESS_FLAG).then(|| self.distribution_port(life.other()))??;
+        taken_port(port)
+    }
+
+    /// For settings that are to come, if they have a redirect.
+    #[must_use]
+    pub fn check_redirect(&self, next: &Listening) -> Option<Check> {
+        let app = &self.settings.app;
+        let permit = Permit::of(app).map_err(|error| chain(&error));
+        (next.by == ListenBy::Redirect).then(|| check(REDIRECT, permits(app, permit, next)))
+    }
+}
+
+/// PURE.
+fn permits(app: &AppName, permit: Result<Option<Permit>, String>, next: &Listening) -> CheckResult {
+    let Listening { address, ports: [a, b], .. } = next;
+    let reason = match permit {
+        Ok(Some(Permit { address, ports })) if (address, ports) == (next.address, next.ports) => {
+            return CheckResult::Passed;
+        }
+        Ok(Some(Permit { address, ports: [a, b] })) => {
+            format!("root has allowed {address} to {a} and {b} only")
+        }
+        Ok(None) => "root has allowed no redirect on this host".to_owned(),
+        Err(reason) => reason,
+    };
+    failed(
+        reason,
+        &format!(
+            "as root on this node, add `--listen {address} --redirect-to {a},{b}` to `relupctl app setup {app}`"
+        ),
+    )
+}
+
+fn taken_port(port: u16) -> Option<CheckResult> {
+    let is_taken =
+        |bound: std::io::Result<TcpListener>| bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
+    let is_taken = is_taken(TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))
+        || is_taken(TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)));
+    let remedy =
+        format!("end what listens there (`ss -tlpn sport = {port}` names it), or choose other ports");
+    is_taken.then(|| failed(format!("port {port}, which the second life needs, is taken"), &remedy))
+}
+
+/// PURE. relupd names the second life where it has named the first, or where no other host knows the name. Any other name
+/// is the operator's, and peers may depend on it.
+fn lacks_name(arguments: &[&str], port: u16) -> Option<CheckResult> {
+    let name = arguments.iter().skip_while(|word| !["-name", "-sname"].contains(word)).nth(1)?;
+    let is_ours = arguments.contains(&ADDRESS_FLAG) || arguments.contains(&LOOPBACK);
+    (!is_ours && !name.contains(&port.to_string())).then(|| {
+        failed(
+            format!("the VM is named {name}, and a second one cannot have that name"),
+            "set `mode = \"tls\"` or `\"off\"` in [distribution], or put {{app.port}} into the name; roll that out once \
+             with `restart = \"stop\"`",
+        )
+    })
+}
+
+/// PURE. In kB. The new VM is taken to grow as large as the old one, and a little more while it boots.
+fn room(used: u64, free: u64) -> Outlook {
+    let needed = used + used / 15;
+    let note = format!("needs {} beside the {} in use, {} are free", size(needed), size(used), size(free));
+    if needed <= free {
+        return Outlook::Passes { note };
+    }
+    let remedy = "free some memory, or set `restart = \"stop\"`; if a new VM needs less: `P18 = \"warn\"` in [upgrade.checks]";
+    Outlook::Known(failed(format!("a second life {note}"), remedy))
+}
+
+fn size(kilobytes: u64) -> String {
+    match kilobytes * 1024 / 1_000_000 {
+        megabytes @ ..1000 => format!("{megabytes} MB"),
+        megabytes => format!("{}.{} GB", megabytes / 1000, megabytes % 1000 / 100),
+    }
+}
+
+fn kilobytes(file: &str, key: &str) -> Option<u64> {
+    let text = String::from_utf8_lossy(&fs::read(file).ok()?).into_owned();
+    text.lines().find_map(|line| line.strip_prefix(key)?.trim().strip_suffix(" kB")?.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_life_needs_as_much_as_the_first_and_a_little_more() {
+        let note = "needs 309 MB beside the 290 MB in use, 1.9 GB are free".to_owned();
+        assert_eq!(room(283_300, 1_900_000), Outlook::Passes { note });
+        assert!(matches!(room(283_300, 290_000), Outlook::Known(CheckResult::Failed { .. })));
+    }
+
+    #[test]
+    fn a_name_that_other_hosts_know_is_not_changed() {
+        let lacks = |line: &str| lacks_name(&line.split(' ').collect::<Vec<_>>(), 8081).is_some();
+        assert!(lacks("beam -name shop@10.0.0.1") && lacks("beam -sname shop"));
+        for line in [
+            "beam -noshell",
+            "beam -name shop_8081@10.0.0.1",
+            "beam -sname shop -kernel inet_dist_use_interface {127,0,0,1}",
+            "beam -name shop@10.0.0.1 -relupd_address 10.0.0.1",
+        ] {
+            assert!(!lacks(line), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_redirect_needs_the_very_ports_that_root_has_allowed() {
+        let (app, address) = ("shop".parse().unwrap(), "0.0.0.0:80".parse().unwrap());
+        let next =
+            Listening { address, by: ListenBy::Redirect, ports: [4001, 4002], of_b: Default::default() };
+        let allowed =
+            |ports| permits(&app, Ok(Some(Permit { address, ports })), &next) == CheckResult::Passed;
+        assert!(allowed([4001, 4002]) && !allowed([4002, 4001]) && !allowed([4001, 22]));
+        let CheckResult::Failed { remedy, .. } = permits(&app, Ok(None), &next) else { panic!() };
+        assert!(remedy.contains("--listen 0.0.0.0:80 --redirect-to 4001,4002"), "{remedy}");
+    }
+}

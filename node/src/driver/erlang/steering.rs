@@ -1,0 +1,178 @@
+//! Has the kernel give new connections to the life that serves. relupd itself is never in their way.
+//!
+//! By socket: each life has a listening socket of its own on the same address (`SO_REUSEPORT`), and a one-line BPF program
+//! says which of them gets a connection (socket(7)). A life that is judged gets none, and one that drains keeps its queue.
+//! By redirect: root's step replaces a rule of nftables.
+
+use super::link::LinkError;
+use super::vm::VmClient;
+use super::{ErlangDriver, from_link};
+use crate::driver::DriverError;
+use crate::driver::files::{AtPath as _, blocking, replace_durably};
+use crate::redirect::{self, Permit};
+use crate::service::ServiceState;
+use nix::libc;
+use nix::sys::socket::{setsockopt, sockopt::AttachReusePortCbpf};
+use relupd_core::lives::Life;
+use relupd_core::spec::{ListenBy, Listening};
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use std::fs::{self, Permissions};
+use std::io::{self, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+use std::time::Duration;
+use tokio::net::TcpStream;
+
+const WHAT: &str = "steer connections";
+
+/// For a connection within this host.
+const KNOCK: Duration = Duration::from_secs(1);
+
+impl ErlangDriver {
+    pub(super) fn vm_of(&self, life: Life) -> VmClient {
+        VmClient::new(self.link.of(life))
+    }
+
+    /// Does nothing if this daemon has steered to that life last.
+    pub(super) async fn steer(&self) -> Result<(), DriverError> {
+        let mut steered = self.steered.lock().await;
+        let life = self.lives().await?.serving();
+        if *steered == Some(life) {
+            return Ok(());
+        }
+        *steered = None;
+        let (vm, asked) = (self.vm_of(life), |error| from_link(WHAT, error));
+        match vm.listening().await.map_err(asked)? {
+            Some(Listening { by: ListenBy::Socket, address, .. }) => {
+                self.redirect_to(None).await?;
+                self.prefer_socket(&vm, life, address).await?;
+            }
+            Some(Listening { by: ListenBy::Redirect, .. }) => {
+                self.redirect_to(Some(life)).await?;
+                vm.serve(None).await.map_err(asked)?;
+            }
+            None => self.redirect_to(None).await?,
+        }
+        *steered = Some(life);
+        Ok(())
+    }
+
+    /// Whatever was steered before: the VM, or the kernel's rules, may be others by now.
+    pub async fn steer_anew(&self) -> Result<(), DriverError> {
+        *self.steered.lock().await = None;
+        self.steer().await
+    }
+
+    /// Whether root has set a redirect up for the app.
+    #[must_use]
+    pub fn has_redirect(&self) -> bool {
+        !matches!(Permit::of(&self.settings.app), Ok(None))
+    }
+
+    /// Whether the serving life takes connections on its own port, and the app's address refuses them. Reloading a
+    /// firewall usually removes all rules.
+    pub async fn has_lost_redirect(&self) -> bool {
+        let (Ok(Some(Permit { address, ports })), Some(life)) =
+            (Permit::of(&self.settings.app), *self.steered.lock().await)
+        else {
+            return false;
+        };
+        let ip = match address.ip() {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+            ip => ip,
+        };
+        let opens = async |port| {
+            tokio::time::timeout(KNOCK, TcpStream::connect((ip, port))).await.is_ok_and(|made| made.is_ok())
+        };
+        !opens(address.port()).await && opens(*life.of(&ports)).await
+    }
+
+    pub(super) async fn redirect_to(&self, life: Option<Life>) -> Result<(), DriverError> {
+        if life.is_none() && !self.has_redirect() {
+            return Ok(());
+        }
+        let (path, wish) = redirect::wish(self.layout.run(), life);
+        blocking(WHAT, move || replace_durably(&path, wish.as_bytes(), 0o644).at(&path)).await?;
+        Ok(self.both.redirect(self.instance()).await?)
+    }
+
+    /// The kernel numbers the sockets of an address from 0, in the order in which they began to listen.
+    async fn prefer_socket(&self, vm: &VmClient, life: Life, address: SocketAddr) -> Result<(), DriverError> {
+        let is_younger = match (self.state_of(life).await?, self.state_of(life.other()).await?) {
+            (
+                ServiceState::Running { start_time: own, .. },
+                ServiceState::Running { start_time: other, .. },
+            ) => own > other,
+            (ServiceState::Stopped, _) | (_, ServiceState::Stopped) => false,
+        };
+        let path = self.layout.lending();
+        let io = |source| DriverError::Io { what: WHAT, path: path.clone(), source };
+        let inbox = open_inbox(&path).map_err(io)?;
+        vm.serve(Some(&path)).await.map_err(|error: LinkError| from_link(WHAT, error))?;
+        // The daemon's copy closes here. So the socket lives exactly as long as its VM.
+        prefer(&receive(&inbox, address).map_err(io)?, is_younger.into()).map_err(io)
+    }
+}
+
+/// Only the app's group can enter the directory.
+fn open_inbox(path: &Path) -> io::Result<UnixDatagram> {
+    let _earlier = fs::remove_file(path);
+    let inbox = UnixDatagram::bind(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o666))?;
+    Ok(inbox)
+}
+
+/// The VM has sent its socket before it answered.
+fn receive(inbox: &UnixDatagram, address: SocketAddr) -> io::Result<TcpListener> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(
+        inbox,
+        &mut [IoSliceMut::new(&mut [0])],
+        &mut control,
+        RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC,
+    )?;
+    let sent: Option<OwnedFd> = control.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
+        _ => None,
+    });
+    let socket =
+        sent.map(TcpListener::from).filter(|socket| socket.local_addr().is_ok_and(|own| own == address));
+    socket.ok_or_else(|| io::Error::other(format!("the app has closed its socket for {address}")))
+}
+
+/// The program belongs to all sockets of the address. If there is none with this number, the kernel picks any.
+fn prefer(socket: &TcpListener, number: u32) -> io::Result<()> {
+    const RETURN_CONSTANT: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
+    let mut program = [libc::sock_filter { code: RETURN_CONSTANT, jt: 0, jf: 0, k: number }];
+    Ok(setsockopt(socket, AttachReusePortCbpf, &libc::sock_fprog { len: 1, filter: program.as_mut_ptr() })?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::erlang::start::life::listen;
+
+    #[test]
+    fn only_the_preferred_socket_gets_connections_and_the_other_keeps_its_queue() {
+        let old = TcpListener::from(listen((Ipv4Addr::LOCALHOST, 0).into(), true).unwrap());
+        let address = old.local_addr().unwrap();
+        prefer(&old, 0).unwrap();
+        let new = TcpListener::from(listen(address, true).unwrap());
+        let connect = || [(); 20].map(|()| std::net::TcpStream::connect(address).unwrap());
+        let before = connect();
+        prefer(&new, 1).unwrap();
+        for (socket, clients) in [(&old, before), (&new, connect())] {
+            for client in &clients {
+                assert_eq!(socket.accept().unwrap().1, client.local_addr().unwrap());
+            }
+        }
+        drop((old, new));
+        assert!(std::net::TcpStream::connect(address).is_err(), "clients are refused, and not left hanging");
+    }
+}

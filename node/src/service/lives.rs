@@ -1,0 +1,150 @@
+//! The two lives of an app as a service manager sees them: two instances, and the record that says which is current.
+
+use super::errand::{Errand, ErrandError};
+use super::{Launch, PreviousLaunch, Service, ServiceError, ServiceState};
+use crate::durable;
+use async_trait::async_trait;
+use relupd_core::ids::{AppName, ReleaseVersion};
+use relupd_core::lives::{Life, Lives};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Tells a process which life it is. Life a may be without it.
+pub(crate) const LIFE_VARIABLE: &str = "RELUPD_LIFE";
+
+/// Ends the name of life b's instance. No app has a dot in its name.
+const OF_B: &str = ".b";
+
+/// The instance that runs this life of an app.
+pub(crate) fn instance(app: &str, life: Life) -> String {
+    match life {
+        Life::A => app.to_owned(),
+        Life::B => format!("{app}{OF_B}"),
+    }
+}
+
+pub(super) fn life_of(instance: &str) -> Life {
+    if instance.ends_with(OF_B) { Life::B } else { Life::A }
+}
+
+/// The record, in the app's run directory. An app that has only ever had life a has no file.
+#[derive(Clone, Debug)]
+pub struct LivesFile(PathBuf);
+
+impl LivesFile {
+    #[must_use]
+    pub fn new(run_directory: &Path, app: &AppName) -> Self {
+        Self::within(&run_directory.join(app.as_str()))
+    }
+
+    pub(crate) fn within(run: &Path) -> Self {
+        Self(run.join("lives"))
+    }
+
+    /// A damaged record counts as none. If life b runs then, it connects and is ended.
+    pub(crate) fn read(&self) -> Result<Lives, ServiceError> {
+        match std::fs::read(&self.0) {
+            Ok(text) => Ok(serde_json::from_slice(&text).unwrap_or_default()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Lives::default()),
+            Err(source) => Err(ServiceError::Io { path: self.0.clone(), source }),
+        }
+    }
+
+    /// For those who only look.
+    pub(crate) fn current(&self) -> Life {
+        self.read().unwrap_or_default().current
+    }
+
+    pub(crate) fn write(&self, lives: &Lives) -> Result<(), ServiceError> {
+        let text = serde_json::to_vec(lives).expect("it has only texts");
+        let written = match *lives == Lives::default() {
+            true => durable::remove(&self.0),
+            false => durable::replace(&self.0, &text, 0o644),
+        };
+        written.map_err(|source| ServiceError::Io { path: self.0.clone(), source })
+    }
+}
+
+/// A service whose instance is the app's current life. What ran before settings had numbers was always life a.
+pub struct CurrentLife {
+    both: Arc<dyn Service>,
+    record: LivesFile,
+}
+
+impl CurrentLife {
+    #[must_use]
+    pub fn of(both: Arc<dyn Service>, record: LivesFile) -> Arc<dyn Service> {
+        Arc::new(Self { both, record })
+    }
+
+    fn instance(&self, app: &str) -> Result<String, ServiceError> {
+        Ok(instance(app, self.record.read()?.current))
+    }
+}
+
+#[async_trait]
+impl Service for CurrentLife {
+    async fn start(&self, launch: &Launch) -> Result<(), ServiceError> {
+        let mut launch = Launch { instance: self.instance(&launch.instance)?, ..launch.clone() };
+        if life_of(&launch.instance) == Life::B {
+            launch.environment.insert(LIFE_VARIABLE.to_owned(), Life::B.to_string());
+        }
+        self.both.start(&launch).await
+    }
+
+    async fn stop(&self, app: &str, grace: Duration) -> Result<(), ServiceError> {
+        self.both.stop(&self.instance(app)?, grace).await
+    }
+
+    async fn save_previous(&self, version: &ReleaseVersion, planned: &Launch) -> Result<(), ServiceError> {
+        self.both.save_previous(version, planned).await
+    }
+
+    async fn save_found(&self, found: PreviousLaunch) -> Result<(), ServiceError> {
+        self.both.save_found(found).await
+    }
+
+    async fn previous(&self, app: &str) -> Result<Option<PreviousLaunch>, ServiceError> {
+        self.both.previous(app).await
+    }
+
+    async fn last_launch(&self, app: &str) -> Result<Option<Launch>, ServiceError> {
+        self.both.last_launch(&self.instance(app)?).await
+    }
+
+    async fn forget_previous(&self, app: &str) -> Result<(), ServiceError> {
+        self.both.forget_previous(app).await
+    }
+
+    async fn former_address(&self, app: &str) -> Result<Option<IpAddr>, ServiceError> {
+        self.both.former_address(&self.instance(app)?).await
+    }
+
+    fn user(&self, app: &str) -> Option<Option<String>> {
+        self.both.user(&instance(app, self.record.current()))
+    }
+
+    async fn own_variables(&self) -> Result<BTreeMap<String, String>, ServiceError> {
+        self.both.own_variables().await
+    }
+
+    async fn errand(&self, errand: Errand, patience: Duration) -> Result<String, ErrandError> {
+        self.both.errand(errand, patience).await
+    }
+
+    async fn redirect(&self, app: &str) -> Result<(), ServiceError> {
+        self.both.redirect(app).await
+    }
+
+    async fn last_output(&self, app: &str) -> String {
+        self.both.last_output(&instance(app, self.record.current())).await
+    }
+
+    async fn state(&self, app: &str) -> Result<ServiceState, ServiceError> {
+        self.both.state(&self.instance(app)?).await
+    }
+}
