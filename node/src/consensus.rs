@@ -239,7 +239,13 @@ fn run<S: StateMachine>(
     let mut next_tick = monotonic() + tick;
     loop {
         member.publish_status();
-        match inbox.recv_timeout(next_tick.since(monotonic())) {
+        let is_resting = member.is_resting();
+        let input = inbox.recv_timeout(if is_resting { Duration::MAX } else { next_tick.since(monotonic()) });
+        if is_resting {
+            let now = monotonic();
+            member.wake(now.since(next_tick), now)?;
+        }
+        match input {
             Ok(input) => take_batch(&mut member, inbox, input, monotonic()),
             Err(RecvTimeoutError::Timeout) => {}
             // Without a handle no message can arrive any more.

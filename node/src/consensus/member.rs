@@ -304,6 +304,23 @@ impl<S: StateMachine> RaftMember<S> {
         Ok(())
     }
 
+    /// Whether ticks can wait until the next input. They only count time for a learner that knows its leader
+    /// and has nothing to repeat or to write.
+    pub(super) fn is_resting(&self) -> bool {
+        let raft = &self.raft.raft;
+        let is_led = !raft.promotable() && raft.leader_id != raft::INVALID_ID;
+        let is_done = self.reads.unanswered().next().is_none() && !self.raft.store().has_newer_commit();
+        is_led && is_done && self.stop.is_none()
+    }
+
+    /// Makes up for the ticks of a rest. They end the lease of a leader that has been silent: a learner may be
+    /// asked for its vote before it has heard that it has one.
+    pub(super) fn wake(&mut self, rested: Duration, now: Monotonic) -> Result<(), MemberError> {
+        let missed =
+            rested.min(self.options.election_timeout()).as_nanos() / self.options.tick.as_nanos().max(1);
+        (0..missed).try_for_each(|_| self.tick(now))
+    }
+
     fn log_missing_leader(&mut self, now: Monotonic) {
         let leader = self.raft.raft.leader_id;
         if leader != raft::INVALID_ID {

@@ -205,6 +205,10 @@ impl Storage {
         self.commit_is_newer = true;
     }
 
+    pub(super) const fn has_newer_commit(&self) -> bool {
+        self.commit_is_newer
+    }
+
     /// Writes the commit index, if the disk has an older one. So after a restart without a quorum the node
     /// shows the same state as before.
     pub(super) fn flush_commit(&mut self) -> Result<(), StorageError> {

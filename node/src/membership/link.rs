@@ -2,16 +2,17 @@
 //! directions in a single loop. So sending must never wait: it queues a message or drops it. And receiving
 //! may be cancelled at any await without losing a message.
 
+use super::rounds::SHORTEST_ROUND;
 use crate::clock::{self, Monotonic};
 use async_trait::async_trait;
 use bytes::Bytes;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable as _, Serializable as _};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, mpsc, watch};
 
 /// A delta without content consists of its end mark only.
 const EMPTY_DELTA: usize = 1;
@@ -28,15 +29,24 @@ pub struct GossipLink {
     pub incoming: mpsc::Receiver<(SocketAddr, Bytes)>,
 }
 
+/// The peers of the present round.
+#[derive(Debug, Default)]
+pub(super) struct Contacts {
+    /// Only these are asked. chitchat would add others at random, and each would cost a connection.
+    pub(super) wanted: BTreeSet<SocketAddr>,
+    /// A message has come from these.
+    pub(super) answered: BTreeSet<SocketAddr>,
+}
+
 /// A [`GossipLink`] as chitchat's transport. It can be opened once.
 pub(super) struct LinkTransport {
     link: Mutex<Option<GossipLink>>,
-    interval: Duration,
+    contacts: watch::Sender<Contacts>,
 }
 
 impl LinkTransport {
-    pub(super) fn new(link: GossipLink, interval: Duration) -> Self {
-        Self { link: Mutex::new(Some(link)), interval }
+    pub(super) fn new(link: GossipLink, contacts: watch::Sender<Contacts>) -> Self {
+        Self { link: Mutex::new(Some(link)), contacts }
     }
 }
 
@@ -45,12 +55,14 @@ impl Transport for LinkTransport {
     async fn open(&self, _listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let link = self.link.lock().await.take();
         let link = link.ok_or_else(|| anyhow::anyhow!("the gossip link is in use already"))?;
-        Ok(Box::new(LinkSocket { link, exchanges: Exchanges::every(self.interval) }))
+        let (contacts, exchanges) = (self.contacts.clone(), Exchanges::every(SHORTEST_ROUND));
+        Ok(Box::new(LinkSocket { link, contacts, exchanges }))
     }
 }
 
 struct LinkSocket {
     link: GossipLink,
+    contacts: watch::Sender<Contacts>,
     exchanges: Exchanges,
 }
 
@@ -58,7 +70,9 @@ struct LinkSocket {
 impl Socket for LinkSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let counts = match &message {
-            ChitchatMessage::Syn { .. } => self.exchanges.is_due(to, clock::monotonic()),
+            ChitchatMessage::Syn { .. } => {
+                self.contacts.borrow().wanted.contains(&to) && self.exchanges.is_due(to, clock::monotonic())
+            }
             // The digests have already carried the heartbeats. If both sides know the same, this saves a
             // third of the exchange.
             ChitchatMessage::Ack { delta } => delta.serialized_len() > EMPTY_DELTA,
@@ -77,6 +91,7 @@ impl Socket for LinkSocket {
             let (from, bytes) = next.ok_or_else(|| anyhow::anyhow!("the gossip link was shut down"))?;
             match ChitchatMessage::deserialize(&mut bytes.as_ref()) {
                 Ok(message) => {
+                    self.contacts.send_modify(|contacts| contacts.answered.extend([from]));
                     if matches!(message, ChitchatMessage::Syn { .. }) {
                         self.exchanges.opened_by(from, clock::monotonic());
                     }
@@ -89,8 +104,8 @@ impl Socket for LinkSocket {
 }
 
 /// Remembers which peers have opened an exchange recently. One exchange tells both sides everything that
-/// either knows, so a peer that has just asked need not be asked in the same round. In a small cluster, where
-/// everybody meets everybody, that saves half of all gossip.
+/// either knows, so a peer that has just asked need not be asked in the same round. Among three nodes, where
+/// everybody asks everybody, that saves half of all gossip.
 struct Exchanges {
     fresh_for: Duration,
     opened: HashMap<SocketAddr, Monotonic>,
@@ -136,7 +151,11 @@ mod tests {
         let (sent, mut outgoing) = mpsc::unbounded_channel();
         let (_arrived, incoming) = mpsc::channel(1);
         let link = GossipLink { sender: Arc::new(Kept(sent)), incoming };
-        let mut socket = LinkSocket { link, exchanges: Exchanges::every(Duration::from_millis(250)) };
+        let mut socket = LinkSocket {
+            link,
+            contacts: watch::Sender::default(),
+            exchanges: Exchanges::every(SHORTEST_ROUND),
+        };
         let peer = SocketAddr::from(([127, 0, 0, 2], 1));
         let nothing = ChitchatMessage::deserialize(&mut ACK_OF_NOTHING.as_slice()).unwrap();
         assert!(matches!(nothing, ChitchatMessage::Ack { .. }));

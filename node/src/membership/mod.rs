@@ -8,6 +8,7 @@
 
 mod link;
 mod quic;
+mod rounds;
 mod service;
 mod settings;
 #[cfg(test)]

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 /// chitchat keeps its messages below a UDP datagram's 65,507 bytes.
 const LONGEST_MESSAGE: usize = 64 * 1024;
-/// A round of gossip in a cluster of a hundred nodes is some twenty messages.
+/// A hub gets a message from every node in each round.
 const INCOMING: usize = 256;
 const OUTGOING: usize = 256;
 /// Gossip older than a few rounds is worthless.
@@ -26,8 +26,8 @@ const OUTGOING_TO_ONE: usize = 8;
 /// Pause after a failed attempt to connect. A peer that returns connects by itself, so nothing waits for
 /// this.
 const RETRY: Duration = Duration::from_millis(500);
-/// A connection is closed if nothing has come on it for this long while another one is used. If both nodes
-/// close the other's connection, which can happen where they meet rarely, they dial once more.
+/// A connection is closed if nothing has come on it for this long: keeping it alive costs more than dialing
+/// again.
 const UNUSED_FOR: Duration = Duration::from_secs(10);
 
 type Message = (SocketAddr, Bytes);
@@ -76,7 +76,6 @@ impl Receiver {
             return;
         }
         loop {
-            // A timeout may cancel the receipt of a message; gossip repeats itself.
             match timeout(UNUSED_FOR, connection.receive(LONGEST_MESSAGE)).await {
                 Ok(Ok(message)) => {
                     self.connections.received_on(&connection).await;
@@ -92,8 +91,7 @@ impl Receiver {
                     tracing::debug!(%peer, %error, "a gossip connection has ended");
                     break;
                 }
-                Err(_) if self.connections.is_redundant(&connection).await => break,
-                Err(_) => {}
+                Err(_) => break,
             }
         }
         connection.close();
@@ -210,11 +208,6 @@ impl GossipConnections {
         if let Some(place) = connections.iter().position(|open| open.is_same(connection)) {
             connections[place..].rotate_left(1);
         }
-    }
-
-    /// Whether another connection is used for sending.
-    async fn is_redundant(&self, connection: &Connection) -> bool {
-        self.get(connection.node()).await.is_some_and(|open| !open.is_same(connection))
     }
 
     async fn remove(&self, connection: &Connection) {

@@ -1,11 +1,13 @@
 //! Runs gossip: gives chitchat this node's facts and the peers to contact, and turns what it observes into
-//! views. The decisions are in `view`.
+//! views. The decisions are in `rounds` and `view`.
 
-use super::link::{GossipLink, LinkTransport};
+use super::link::{Contacts, GossipLink, LinkTransport};
+use super::rounds::{self, Heartbeats, SHORTEST_ROUND};
 use super::settings::{GossipSettings, configuration};
 use super::view::{GossipView, Heard, NodeFacts, PeerLiveness, Roster};
 use crate::clock;
 use chitchat::{Chitchat, ChitchatHandle, ChitchatId, NodeState, spawn_chitchat};
+use rand::Rng as _;
 use relupd_core::ids::NodeId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,15 +15,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// chitchat contacts only the seeds that it was started with, and forgets nodes that stay dead. So silent
-/// nodes of the roster are contacted directly from time to time. That finds nodes that have moved, joined
-/// later or were away for long.
-const CONTACT_INTERVAL: Duration = Duration::from_secs(10);
-/// Each attempt to contact a host that is off costs a handshake that times out.
-const CONTACTS_AT_ONCE: usize = 8;
+/// A node with this key bears the long rounds of a large cluster. relupd 0.1.0 does not have it.
+const LONG_ROUNDS: &str = "gossip.long-rounds";
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot start gossip on {address}")]
@@ -47,19 +45,26 @@ impl Gossip {
         facts: NodeFacts,
         roster: watch::Receiver<Arc<Roster>>,
     ) -> Result<Self, GossipError> {
-        let config = configuration(&settings, &roster.borrow());
-        let key_values = facts.to_key_values().into_iter().collect();
-        let transport = LinkTransport::new(link, config.gossip_interval);
-        let chitchat = spawn_chitchat(config, key_values, &transport)
+        let contacts = watch::Sender::default();
+        let transport = LinkTransport::new(link, contacts.clone());
+        let told = key_values(&facts).into_iter().collect();
+        let chitchat = spawn_chitchat(configuration(&settings), told, &transport)
             .await
             .map_err(|error| GossipError { address: settings.address, source: error.into() })?;
-        let alive = chitchat.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
         let stop = CancellationToken::new();
         let (facts_sender, facts) = watch::channel(facts);
         let (views_sender, views) = watch::channel(Arc::new(GossipView::default()));
-        let service =
-            Service { me: settings.me, chitchat, alive, roster, facts, views: views_sender, round: 0 };
-        service.refresh();
+        let mut service = Service {
+            me: settings.me,
+            chitchat,
+            contacts,
+            asked: 0,
+            living: Living::default(),
+            roster,
+            facts,
+            views: views_sender,
+        };
+        service.observe(Duration::ZERO).await;
         let task = tokio::spawn(service.run(stop.clone()));
         Ok(Self { views, facts: facts_sender, task, stop: stop.drop_guard() })
     }
@@ -88,54 +93,85 @@ impl Gossip {
     }
 }
 
-type AliveNodes = BTreeMap<ChitchatId, NodeState>;
-
 struct Service {
     me: NodeId,
     chitchat: ChitchatHandle,
-    alive: watch::Receiver<AliveNodes>,
+    contacts: watch::Sender<Contacts>,
+    /// How many nodes were asked in the last round, apart from a dead one.
+    asked: usize,
+    living: Living,
     roster: watch::Receiver<Arc<Roster>>,
     facts: watch::Receiver<NodeFacts>,
     views: watch::Sender<Arc<GossipView>>,
-    round: usize,
 }
 
 impl Service {
     async fn run(mut self, stop: CancellationToken) {
-        let mut contacts = interval(CONTACT_INTERVAL);
-        contacts.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let ended = self.chitchat.termination_watcher();
-        tokio::pin!(ended);
+        let mut round = self.ask();
+        let (ended, over) = (self.chitchat.termination_watcher(), sleep(round));
+        tokio::pin!(ended, over);
         loop {
             // A closed channel means that the daemon is shutting down.
             tokio::select! {
                 () = stop.cancelled() => break,
                 end = &mut ended => return self.ended_unexpectedly(end),
-                change = self.alive.changed() => if change.is_err() { break },
                 change = self.roster.changed() => {
                     if change.is_err() { break }
                     self.refresh();
-                    self.contact_silent_nodes();
                 }
                 change = self.facts.changed() => {
                     if change.is_err() { break }
                     self.publish_facts().await;
                 }
-                _ = contacts.tick() => self.contact_silent_nodes(),
+                () = &mut over => {
+                    self.observe(round).await;
+                    round = self.ask();
+                    over.set(sleep(round));
+                }
             }
-            self.refresh();
         }
         if let Err(error) = self.chitchat.shutdown().await {
             tracing::debug!(%error, "gossip ended with its link");
         }
     }
 
+    /// Looks at what a round of this length has brought.
+    async fn observe(&mut self, round: Duration) {
+        let horizon = rounds::horizon(self.roster.borrow().len());
+        if self.chitchat.with_chitchat(|chitchat| self.living.observe(chitchat, round, horizon)).await {
+            self.refresh();
+        }
+    }
+
+    /// Begins a round, and returns its length.
+    fn ask(&mut self) -> Duration {
+        let (roster, view) = (self.roster.borrow(), self.views.borrow());
+        let (mut candidates, mut dead) = (Vec::new(), Vec::new());
+        for (node, address) in roster.iter().filter(|(node, _)| **node != self.me) {
+            match view.members.get(node).map(|peer| peer.liveness) {
+                Some(PeerLiveness::Dead { .. }) => dead.push(*address),
+                Some(PeerLiveness::Alive | PeerLiveness::Unknown) | None => candidates.push(*address),
+            }
+        }
+        let mut wanted = rounds::partners(&candidates, self.asked, &self.contacts.borrow().answered).to_vec();
+        self.asked = wanted.len();
+        // Together the living ask each dead node about once in a round, so a split cluster finds together.
+        wanted.extend(dead.get(rand::rng().random_range(0..dead.len().max(candidates.len() + 1))));
+        self.contacts
+            .send_replace(Contacts { wanted: wanted.iter().copied().collect(), ..Contacts::default() });
+        for address in wanted {
+            if self.chitchat.gossip(address).is_err() {
+                tracing::debug!(%address, "gossip has ended");
+            }
+        }
+        if self.living.needs_short_rounds { SHORTEST_ROUND } else { rounds::round(roster.len()) }
+    }
+
     fn refresh(&self) {
-        let heard = heard(&self.alive.borrow());
         let roster = self.roster.borrow();
         let now = clock::monotonic();
         self.views.send_if_modified(|view| {
-            let next = view.next(&roster, &heard, now);
+            let next = view.next(&roster, &self.living.heard, now);
             let changed = next != **view;
             if changed {
                 log_liveness(view, &next);
@@ -145,18 +181,8 @@ impl Service {
         });
     }
 
-    fn contact_silent_nodes(&mut self) {
-        let view = self.views.borrow();
-        for address in silent_nodes(&view, self.me, self.round) {
-            if self.chitchat.gossip(address).is_err() {
-                tracing::debug!(%address, "gossip has ended");
-            }
-        }
-        self.round = self.round.wrapping_add(CONTACTS_AT_ONCE);
-    }
-
     async fn publish_facts(&mut self) {
-        let told = self.facts.borrow_and_update().to_key_values();
+        let told = key_values(&self.facts.borrow_and_update());
         self.chitchat.with_chitchat(|chitchat| replace_key_values(chitchat, &told)).await;
     }
 
@@ -171,23 +197,46 @@ impl Service {
     }
 }
 
-/// If a node has restarted recently, gossip may report it twice. The later start counts.
-fn heard(alive: &AliveNodes) -> BTreeMap<NodeId, Heard> {
-    // Ordered by node id, then by generation, so the later start overwrites the earlier one.
-    let parsed = alive.iter().filter_map(|(id, state)| {
-        let node = id.node_id.parse().ok()?;
-        let facts = NodeFacts::from_key_values(state.key_values());
-        Some((node, Heard { address: id.gossip_advertise_addr, facts }))
-    });
-    parsed.collect()
+/// The nodes whose heartbeat advances, this one included, and what they tell.
+#[derive(Default)]
+struct Living {
+    heartbeats: Heartbeats<ChitchatId>,
+    /// Each with the version of its facts.
+    versions: Vec<(ChitchatId, u64)>,
+    heard: BTreeMap<NodeId, Heard>,
+    needs_short_rounds: bool,
 }
 
-/// The nodes to contact in this round: a window over all silent nodes that moves on each time.
-fn silent_nodes(view: &GossipView, me: NodeId, round: usize) -> Vec<SocketAddr> {
-    let silent = view.members.iter().filter(|(id, peer)| **id != me && peer.liveness != PeerLiveness::Alive);
-    let silent: Vec<_> = silent.map(|(_, peer)| peer.address).collect();
-    let count = silent.len().min(CONTACTS_AT_ONCE);
-    (0..count).map(|offset| silent[(round % silent.len() + offset) % silent.len()]).collect()
+impl Living {
+    /// Returns whether anything has changed.
+    fn observe(&mut self, chitchat: &Chitchat, round: Duration, horizon: Duration) -> bool {
+        let states = chitchat.node_states();
+        self.heartbeats
+            .observe(states.iter().map(|(id, state)| (id.clone(), state.heartbeat().into())), round);
+        self.heartbeats.expire(horizon);
+        let is_alive = |id: &ChitchatId| id == chitchat.self_chitchat_id() || self.heartbeats.is_alive(id);
+        let alive: Vec<_> = states.iter().filter(|(id, _)| is_alive(id)).collect();
+        let versions: Vec<_> = alive.iter().map(|(id, state)| ((*id).clone(), state.max_version())).collect();
+        if versions == self.versions {
+            return false;
+        }
+        self.versions = versions;
+        self.needs_short_rounds = alive.iter().any(|(_, state)| !state.contains_key(LONG_ROUNDS));
+        // A node that has just restarted is there twice. The later start comes last, and overwrites the other.
+        self.heard = alive.into_iter().filter_map(heard).collect();
+        true
+    }
+}
+
+fn heard((id, state): (&ChitchatId, &NodeState)) -> Option<(NodeId, Heard)> {
+    let facts = NodeFacts::from_key_values(state.key_values());
+    Some((id.node_id.parse().ok()?, Heard { address: id.gossip_advertise_addr, facts }))
+}
+
+fn key_values(facts: &NodeFacts) -> BTreeMap<String, String> {
+    let mut told = facts.to_key_values();
+    told.insert(LONG_ROUNDS.to_owned(), String::new());
+    told
 }
 
 fn replace_key_values(chitchat: &mut Chitchat, told: &BTreeMap<String, String>) {
@@ -214,25 +263,5 @@ fn log_liveness(before: &GossipView, after: &GossipView) {
         } else {
             tracing::info!(%node, %address, %liveness, "liveness by gossip");
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn all_silent_nodes_are_contacted_in_turn_and_this_node_never() {
-        let node = |number| NodeId::from_parts(number, 0);
-        let roster: Roster = (0..21_u16).map(|i| (node(i.into()), ([127, 0, 0, 1], i).into())).collect();
-        let view = GossipView::default().next(&roster, &BTreeMap::new(), clock::monotonic());
-        let rounds = (0..3).map(|round| silent_nodes(&view, node(0), round * CONTACTS_AT_ONCE));
-        let met: std::collections::BTreeSet<_> = rounds.flatten().map(|address| address.port()).collect();
-        assert_eq!(met, (1..21).collect());
-    }
-
-    #[test]
-    fn nobody_is_contacted_when_all_nodes_are_alive() {
-        assert!(silent_nodes(&GossipView::default(), NodeId::from_parts(0, 0), 7).is_empty());
     }
 }

@@ -1,27 +1,8 @@
-//! The configuration of gossip: how often nodes gossip, after how long a silent node counts as dead, and the
-//! number that tells one start of the daemon from the next.
+//! The configuration of chitchat, and the number that tells one start of the daemon from the next.
 //!
-//! chitchat's failure detector calls a node dead once `elapsed / mean > phi`. `elapsed` is the time since the
-//! last new heartbeat, and `mean = (sum + 5 * prior) / (n + 5)` over the last n gaps between heartbeats. With
-//! chitchat's defaults (window of 1000, prior of 5 s) the horizon `phi * mean` is 40 s for a new node. It
-//! shrinks to a fraction of a second for a node that is known for long, because its heartbeats also arrive
-//! through others. Neither will do: detection has to take the same time for both, and a daemon that got no
-//! CPU for some hundred milliseconds must not count as dead. So the window holds one gap, and the prior,
-//! which is the gossip interval, always has a weight of five sixths:
-//!
-//! ```text
-//! longest counted gap   2 * interval
-//! mean     from (0 + 5 * interval) / 6            = 0.83 * interval
-//!          to   (2 * interval + 5 * interval) / 6 = 1.17 * interval
-//! horizon  from phi * 0.83 = 3.5 * interval       =  875 ms at 250 ms
-//!          to   phi * 1.17 = 4.9 * interval       = 1225 ms at 250 ms
-//! ```
-//!
-//! Other nodes still pass on the last heartbeat of a dead node for some rounds (two with up to 16 nodes,
-//! because every node meets about six others per round), and the detector checks once per interval. Together
-//! that is at most 1225 + 500 + 250 = 1975 ms.
+//! chitchat carries heartbeats and facts. Whom to ask and who is alive is decided in `rounds`, so chitchat's
+//! own rounds and its failure detector only serve to forget nodes that have been dead for long.
 
-use super::view::Roster;
 use crate::durable;
 use chitchat::{ChitchatConfig, ChitchatId, FailureDetectorConfig};
 use jiff::Timestamp;
@@ -32,32 +13,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const SMALL_CLUSTER: u32 = 16;
-const SMALL_CLUSTER_INTERVAL: Duration = Duration::from_millis(250);
-/// A message grows by some 50 bytes per node. 500 ms with 100 nodes keep the traffic of a node below 60 kB/s.
-const FURTHER_NODE: Duration = Duration::from_millis(3);
-const PHI: f64 = 4.2;
+const HOUSEKEEPING: Duration = Duration::from_secs(2);
+
+/// chitchat gives a node up after some four times this silence, long after it is shown as dead.
+const USUAL_SILENCE: Duration = Duration::from_secs(10);
 
 /// After this time chitchat forgets an earlier start of a node, so that digests do not grow with every
 /// restart of a daemon. The view keeps the node.
 const DEAD_GENERATION_GRACE: Duration = Duration::from_secs(10 * 60);
-
-/// The time between two rounds of gossip. It is determined once, when the daemon starts. Nodes with different
-/// intervals still see each other, as long as the difference is smaller than the horizon.
-fn gossip_interval(nodes: usize) -> Duration {
-    let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
-    SMALL_CLUSTER_INTERVAL.saturating_add(FURTHER_NODE.saturating_mul(nodes.saturating_sub(SMALL_CLUSTER)))
-}
-
-fn failure_detector(interval: Duration) -> FailureDetectorConfig {
-    FailureDetectorConfig {
-        phi_threshold: PHI,
-        sampling_window_size: 1,
-        max_interval: interval * 2,
-        initial_interval: interval,
-        dead_node_grace_period: DEAD_GENERATION_GRACE,
-    }
-}
 
 /// How long the mark of a deleted key is kept. A node that was away for longer gets everything anew.
 const DELETED_KEY_GRACE: Duration = Duration::from_secs(60 * 60);
@@ -73,16 +36,20 @@ pub struct GossipSettings {
     pub generation: u64,
 }
 
-pub(super) fn configuration(settings: &GossipSettings, roster: &Roster) -> ChitchatConfig {
-    let interval = gossip_interval(roster.len());
-    let seeds = roster.iter().filter(|(id, _)| **id != settings.me);
+pub(super) fn configuration(settings: &GossipSettings) -> ChitchatConfig {
     ChitchatConfig {
         chitchat_id: ChitchatId::new(settings.me.to_string(), settings.generation, settings.address),
         cluster_id: settings.cluster.to_string(),
-        gossip_interval: interval,
+        gossip_interval: HOUSEKEEPING,
         listen_addr: settings.address,
-        seed_nodes: seeds.map(|(_, address)| address.to_string()).collect(),
-        failure_detector_config: failure_detector(interval),
+        seed_nodes: Vec::new(),
+        failure_detector_config: FailureDetectorConfig {
+            phi_threshold: 4.0,
+            sampling_window_size: 1,
+            max_interval: USUAL_SILENCE,
+            initial_interval: USUAL_SILENCE,
+            dead_node_grace_period: DEAD_GENERATION_GRACE,
+        },
         marked_for_deletion_grace_period: DELETED_KEY_GRACE,
         catchup_callback: None,
         extra_liveness_predicate: None,
@@ -122,36 +89,6 @@ fn next(kept: Option<u64>, wall_ms: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn horizon(interval: Duration, last_gap: Duration) -> Duration {
-        let settings = failure_detector(interval);
-        let mean = (last_gap.min(settings.max_interval) + settings.initial_interval * 5) / 6;
-        mean.mul_f64(settings.phi_threshold)
-    }
-
-    #[test]
-    fn a_dead_node_is_seen_within_two_seconds_up_to_sixteen_nodes() {
-        for nodes in 0..=16 {
-            let interval = gossip_interval(nodes);
-            let worst = horizon(interval, Duration::MAX) + interval * 2 + interval;
-            assert!(worst <= Duration::from_secs(2), "{nodes} nodes: {worst:?}");
-        }
-    }
-
-    #[test]
-    fn three_lost_rounds_do_not_count_as_death() {
-        for nodes in [3, 16, 100] {
-            let interval = gossip_interval(nodes);
-            assert!(horizon(interval, Duration::ZERO) > interval * 3);
-        }
-    }
-
-    #[test]
-    fn the_interval_grows_with_the_cluster() {
-        assert_eq!(gossip_interval(3), Duration::from_millis(250));
-        assert_eq!(gossip_interval(100), Duration::from_millis(502));
-        assert!(gossip_interval(usize::MAX) > gossip_interval(100));
-    }
 
     #[test]
     fn the_generation_rises_even_when_the_clock_was_set_back() {

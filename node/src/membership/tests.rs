@@ -146,15 +146,16 @@ async fn death_of_a_node_just_met_is_seen() {
 }
 
 #[tokio::test]
-async fn death_of_an_old_friend_is_seen() {
+async fn halves_that_took_each_other_for_dead_find_together() {
     let (network, roster) = (Network::default(), watch::Sender::new(roster(1..=3)));
-    let mut handles = cluster(&network, &roster).await;
+    let handles = cluster(&network, &roster).await;
     until_all_alive(&handles).await;
-    // Some twenty rounds of gossip, so that the failure detector has seen many heartbeats.
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    let whole = network.0.load_full();
     network.unplug(address(3));
-    handles.truncate(2);
-    until_dead(&handles, 3).await;
+    until_dead(&handles[..2], 3).await;
+    until(&handles[2], "it is alone", |view| view.alive().count() == 1).await;
+    network.0.store(whole);
+    until_all_alive(&handles).await;
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@
 
 use super::{RaftMember, reads};
 use crate::clock::Monotonic;
-use crate::consensus::StateMachine;
+use crate::consensus::{Options, StateMachine};
 use raft::eraftpb::{Message, MessageType};
 use relupd_core::ids::RaftId;
 use std::collections::BTreeMap;
@@ -40,11 +40,38 @@ impl<S: StateMachine> RaftMember<S> {
 
     /// For every linearizable read raft-rs sends a heartbeat to all peers, but counts only the answers of
     /// voters. With a thousand learners that would be a thousand messages per read, so learners get only the
-    /// periodic heartbeat.
+    /// periodic heartbeat, and not even each of these.
     fn is_needless_heartbeat(&self, message: &Message) -> bool {
-        let is_for_read = message.get_msg_type() == MessageType::MsgHeartbeat && !message.context.is_empty();
-        is_for_read && !self.is_heartbeat_tick && !self.raft.raft.prs().conf().voters().contains(message.to)
+        if message.get_msg_type() != MessageType::MsgHeartbeat
+            || self.raft.raft.prs().conf().voters().contains(message.to)
+        {
+            return false;
+        }
+        if self.is_heartbeat_tick { self.may_skip_heartbeat(message.to) } else { !message.context.is_empty() }
     }
+
+    /// A learner starts no election, so a heartbeat only tells the leader that it is there. One that lacks
+    /// entries gets every heartbeat, because raft sends entries again when it answers.
+    fn may_skip_heartbeat(&self, learner: u64) -> bool {
+        let raft = &self.raft.raft;
+        let has_all = raft.prs().get(learner).is_some_and(|peer| peer.matched == raft.raft_log.last_index());
+        let are_many = self.known_membership.learners.len() > FEW_LEARNERS;
+        are_many && has_all && !is_learners_turn(self.ticks, &self.options)
+    }
+}
+
+/// So many learners get every periodic heartbeat: with five voters, a cluster of sixteen.
+const FEW_LEARNERS: usize = 11;
+
+/// The longest time between two heartbeats to one of many learners. It is well below the two seconds after
+/// which a node is out of reach, and below the transport's keep-alive, which would cost as much.
+const LEARNERS_HEARTBEAT: Duration = Duration::from_millis(800);
+
+/// Whether the periodic heartbeat of this tick is one that all learners get.
+fn is_learners_turn(ticks: u64, options: &Options) -> bool {
+    let heartbeat_ticks = options.heartbeat_ticks as u128;
+    let every = LEARNERS_HEARTBEAT.as_nanos() / (options.tick.as_nanos() * heartbeat_ticks).max(1);
+    (u128::from(ticks) / heartbeat_ticks).is_multiple_of(every.max(1))
 }
 
 /// raft-rs 0.7 may join entries to an append message that still waits to be sent. If that message was empty
@@ -148,6 +175,15 @@ mod tests {
 
     fn at(millis: u64) -> Monotonic {
         Monotonic::default() + Duration::from_millis(millis)
+    }
+
+    #[test]
+    fn many_learners_get_every_fourth_heartbeat_and_all_if_these_are_slow() {
+        let turns = |first: u64, options: &Options| {
+            (first..first + 40).step_by(2).filter(|ticks| is_learners_turn(*ticks, options)).count()
+        };
+        assert_eq!([0, 1, 7].map(|first| turns(first, &Options::default())), [5; 3]);
+        assert_eq!(turns(1, &Options { tick: Duration::from_millis(500), ..Options::default() }), 20);
     }
 
     #[test]
