@@ -81,6 +81,11 @@ pub trait StateMachine: Send + 'static {
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError>;
 
     fn view(&self) -> Self::View;
+
+    /// Whether the state has ruled out a return to a relupd that knows no journal beside the state file.
+    fn allows_journal(&self) -> bool {
+        true
+    }
 }
 
 /// Carries raft messages and forwarded requests between members. It also knows the members' addresses.

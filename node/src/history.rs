@@ -11,6 +11,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// A full file is set aside, in place of the one before.
@@ -18,6 +19,10 @@ const FILES: [&str; 5] = ["steps", "mishaps", "visits", "local-visits", "others"
 
 /// Events in each file, so that twice as many are there at most.
 const FULL: usize = 10_000;
+
+/// After a write. Each write counts the lines of its file, which takes longer than a commit. The state keeps the events
+/// meanwhile.
+const PAUSE: Duration = Duration::from_millis(100);
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -83,6 +88,7 @@ impl EventHistory {
                     }
                     Err(_) => {}
                 }
+                tokio::time::sleep(PAUSE).await;
             }
             if states.changed().await.is_err() {
                 return;

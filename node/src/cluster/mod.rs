@@ -297,9 +297,12 @@ pub fn contact_interval(state: &ClusterState, me: NodeId) -> Duration {
 }
 
 /// The cluster state as the state machine that raft replicates. It is published as a shared pointer after
-/// each batch; applying copies the state only while somebody still holds the published one.
+/// each batch. The published one must not change, and to copy it takes far longer than to apply an entry. So two
+/// states take turns, and a copy is made only if somebody still holds the older one.
 pub struct Replicated {
     state: Arc<ClusterState>,
+    /// The state that was published before, and the entries that it lacks.
+    spare: Option<(Arc<ClusterState>, Vec<Entry>)>,
     reads: Format,
 }
 
@@ -313,9 +316,25 @@ impl Replicated {
     /// The same in a daemon that reads formats up to `reads`.
     #[must_use]
     pub fn reading(state: ClusterState, reads: Format) -> Self {
-        Self { state: Arc::new(state), reads }
+        Self { state: Arc::new(state), spare: None, reads }
+    }
+
+    /// Makes `state` one that nobody else holds, and keeps the present one as the spare.
+    fn take_turns(&mut self) {
+        let caught_up = self.spare.take().and_then(|(spare, missed)| {
+            let mut spare = Arc::into_inner(spare)?;
+            for entry in &missed {
+                let _answered_before = spare.apply(entry);
+            }
+            Some(spare)
+        });
+        let next = caught_up.unwrap_or_else(|| ClusterState::clone(&self.state));
+        self.spare = Some((std::mem::replace(&mut self.state, Arc::new(next)), Vec::new()));
     }
 }
+
+/// With more entries to catch up on, a copy is cheaper.
+const MAX_MISSED: usize = 16;
 
 impl StateMachine for Replicated {
     type View = Arc<ClusterState>;
@@ -329,7 +348,15 @@ impl StateMachine for Replicated {
     /// without it would make this node's state differ from theirs (S8).
     fn apply(&mut self, _index: u64, bytes: &[u8]) -> Result<Outcome, MachineError> {
         let entry = Entry::decode(bytes, self.reads)?;
-        Ok(Arc::make_mut(&mut self.state).apply(&entry))
+        if Arc::get_mut(&mut self.state).is_none() {
+            self.take_turns();
+        }
+        let outcome = Arc::make_mut(&mut self.state).apply(&entry);
+        match &mut self.spare {
+            Some((_, missed)) if missed.len() < MAX_MISSED => missed.push(entry),
+            Some(_) | None => self.spare = None,
+        }
+        Ok(outcome)
     }
 
     fn snapshot(&self) -> Bytes {
@@ -338,10 +365,48 @@ impl StateMachine for Replicated {
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError> {
         self.state = Arc::new(ClusterState::decode(snapshot, self.reads)?);
+        self.spare = None;
         Ok(())
     }
 
     fn view(&self) -> Arc<ClusterState> {
         Arc::clone(&self.state)
+    }
+
+    fn allows_journal(&self) -> bool {
+        self.state.format > Format::FIRST
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_core::samples;
+
+    #[test]
+    fn published_states_stay_as_they_are_and_no_entry_is_left_out() {
+        let mut expected = samples::genesis();
+        let node = expected.present_nodes().next().expect("the first node").id;
+        let mut machine = Replicated::new(expected.clone());
+        let mut held = Vec::new();
+        let mut number = 0;
+        // Entries in a batch, and how many published states are still held after it.
+        for (batch, kept) in
+            [(1, 1), (1, 1), (3, 1), (1, 2), (1, 2), (1, 1), (MAX_MISSED + 1, 1), (1, 0), (2, 1), (1, 1)]
+        {
+            for _ in 0..batch {
+                number += 1;
+                let command = Command::RenameNode { node, name: format!("n{number}") };
+                let entry = Entry { id: new_command_id(), actor: Actor::Agent(node), at: wall(), command };
+                let outcome = machine.apply(number, &entry.encode(expected.format)).expect("it is readable");
+                assert_eq!(outcome, expected.apply(&entry));
+            }
+            held.insert(0, (machine.view(), expected.clone()));
+            assert!(held.iter().all(|(published, then)| **published == *then));
+            held.truncate(kept);
+        }
+        let earlier = samples::genesis();
+        machine.restore(&earlier.encode()).expect("it is readable");
+        assert!(machine.spare.is_none());
     }
 }

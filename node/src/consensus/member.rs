@@ -371,6 +371,7 @@ impl<S: StateMachine> RaftMember<S> {
             self.snapshot_if_due()?;
         }
         self.send_held(now);
+        self.raft.mut_store().use_journal(self.machine.allows_journal())?;
         self.is_heartbeat_tick = false;
         Ok(())
     }
@@ -436,6 +437,8 @@ impl<S: StateMachine> RaftMember<S> {
 
     pub(super) fn finish(mut self) -> Result<(), MemberError> {
         self.raft.mut_store().flush_commit()?;
+        // The state file of a daemon that was stopped is complete by itself.
+        self.raft.mut_store().use_journal(false)?;
         tracing::info!(applied = self.applied.index, "consensus member stopped");
         Ok(())
     }

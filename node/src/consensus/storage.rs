@@ -5,6 +5,7 @@
 //! equal; after an error neither can be trusted, so the member stops.
 
 mod disk;
+mod journal;
 mod mirror;
 #[cfg(test)]
 pub(super) mod tests;
@@ -151,6 +152,11 @@ impl Storage {
         let (index, term) = (self.mirror.last() + leap, self.mirror.hard_state().term + 1);
         let hard_state = HardState { term, commit: index, ..HardState::default() };
         self.append(Some(&new_snapshot(index, term, membership, state)), &[], Some(hard_state))
+    }
+
+    /// See [`Disk::use_journal`].
+    pub(super) fn use_journal(&mut self, is_used: bool) -> Result<(), StorageError> {
+        self.disk.use_journal(is_used)
     }
 
     /// Whether raft-rs has asked for a newer snapshot since the last call.

@@ -16,6 +16,9 @@ use tokio::sync::watch;
 /// How often to look at the disks.
 const DISK_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Between two looks at the disks and the state. Gossip tells nobody more often, and commits come much faster.
+const PAUSE: Duration = Duration::from_millis(100);
+
 pub(super) struct HostFacts {
     pub(super) cluster: Cluster,
     pub(super) state_dir: PathBuf,
@@ -37,6 +40,7 @@ impl HostFacts {
             let disk = notes.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"));
             let facts = self.facts(&states.borrow_and_update().clone(), disk);
             gossip.publish(facts);
+            tokio::time::sleep(PAUSE).await;
             tokio::select! {
                 changed = states.changed() => if changed.is_err() { return },
                 Ok(()) = self.ailing.changed() => {}

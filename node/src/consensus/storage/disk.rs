@@ -2,8 +2,10 @@
 //! its own.
 //!
 //! redb stores log, hard state and snapshot in one database. Every batch is one synced transaction, so the
-//! three always agree after a crash.
+//! three always agree after a crash. While a journal is in use, batches that only append go there. The next
+//! transaction takes them in, and gives the journal a new key with the same sync.
 
+use super::journal::{self, Journal, Record};
 use crate::consensus::StorageError;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, HardState, Snapshot};
@@ -12,6 +14,7 @@ use relupd_core::ids::{ClusterId, NodeId, RaftId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::fs::File;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 /// The owner of a state file. It is written with the first transaction and compared at every start: otherwise
@@ -68,6 +71,11 @@ pub trait Disk: fmt::Debug + Send {
 
     /// Writes a batch and syncs it. After an error the content of the file is unknown.
     fn commit(&mut self, batch: &Batch<'_>) -> Result<(), StorageError>;
+
+    /// Begins or ends the use of a journal, if this disk has one. relupd 0.1.0 cannot open the file meanwhile.
+    fn use_journal(&mut self, _is_used: bool) -> Result<(), StorageError> {
+        Ok(())
+    }
 }
 
 impl Truncated {
@@ -95,36 +103,53 @@ const TRUNCATED: &str = "truncated";
 /// redb's page cache. Reads come from memory, so the cache serves writes only.
 const CACHE_BYTES: usize = 512 << 10;
 
-/// The layout of the file. Files with another number are refused.
-const FORMAT: u32 = 1;
+/// The layouts of the file. Files with another number are refused.
+const WHOLE: u32 = 1;
+const WITH_JOURNAL: u32 = 2;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Marker {
     format: u32,
     owner: Owner,
+    /// The key of the journal's records. The file is not complete without them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    journal: Option<u64>,
 }
 
 #[derive(Debug)]
 pub struct RedbDisk {
     path: PathBuf,
     database: Database,
+    /// With the owner, who is named in the same record as its key.
+    journal: Option<(Owner, Journal)>,
+    /// Not on the backend of a test.
+    has_directory: bool,
 }
 
 impl RedbDisk {
-    /// Opens the file, and creates it if it does not exist.
+    /// Opens the file, and creates it if it does not exist. Takes in the journal that a crash has left.
     pub(super) fn open(path: &Path) -> Result<Self, StorageError> {
         let failed = |source| StorageError::Open { path: path.to_owned(), source: Box::new(source) };
         let is_new = !path.exists();
         let database = Database::builder().set_cache_size(CACHE_BYTES).create(path).map_err(failed)?;
+        let disk = Self { path: path.to_owned(), database, journal: None, has_directory: true };
         if is_new {
-            // Syncing the file does not make its name durable.
-            let directory =
-                path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-            File::open(directory)
-                .and_then(|directory| directory.sync_all())
-                .map_err(|source| StorageError::SyncDirectory { path: path.to_owned(), source })?;
+            disk.sync_directory()?;
         }
-        Ok(Self { path: path.to_owned(), database })
+        if let Some(Marker { owner, journal: Some(key), format: _ }) = disk.marker()? {
+            let left =
+                journal::read(&Journal::beside(path), key).map_err(|error| disk.journal_error(error))?;
+            disk.write(&left.0, &Batch { marker: Some(owner), ..Batch::default() }, None)?;
+        }
+        Ok(disk)
+    }
+
+    /// Syncing a file does not make its name durable.
+    fn sync_directory(&self) -> Result<(), StorageError> {
+        let directory = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        File::open(directory.unwrap_or(Path::new(".")))
+            .and_then(|directory| directory.sync_all())
+            .map_err(|source| StorageError::SyncDirectory { path: self.path.clone(), source })
     }
 
     /// Uses the test's own backend, which may fail.
@@ -134,15 +159,45 @@ impl RedbDisk {
         let database = Database::builder()
             .create_with_backend(backend)
             .map_err(|source| StorageError::Open { path: path.clone(), source: Box::new(source) })?;
-        Ok(Self { path, database })
+        Ok(Self { path, database, journal: None, has_directory: false })
     }
 
-    fn write(&self, batch: &Batch<'_>) -> Result<(), redb::Error> {
-        let transaction = self.database.begin_write()?;
-        write_meta(&transaction, batch)?;
-        write_log(&transaction, batch)?;
-        transaction.commit()?;
+    /// One transaction: the journal's records, then the batch. Its marker gets the journal's `key`.
+    fn write(&self, records: &[Record], batch: &Batch<'_>, key: Option<u64>) -> Result<(), StorageError> {
+        let write = || {
+            let transaction = self.database.begin_write()?;
+            let earlier: Vec<_> = records.iter().map(Record::batch).collect();
+            write_meta(&transaction, earlier.iter().chain([batch]), key)?;
+            write_log(&transaction, earlier.iter().chain([batch]))?;
+            Ok(transaction.commit()?)
+        };
+        write().map_err(|source| self.write_error(source))
+    }
+
+    /// Writes a batch behind what the journal holds, and goes on with an empty journal or without one.
+    fn turn_over(&mut self, owner: Owner, batch: &Batch<'_>, goes_on: bool) -> Result<(), StorageError> {
+        let path = Journal::beside(&self.path);
+        let records = self.journal.as_ref().map(|(_, journal)| journal.records(&path)).transpose();
+        let records = records.map_err(|error| self.journal_error(error))?.unwrap_or_default();
+        let next = goes_on.then(|| Journal::begin(&path)).transpose();
+        let next = next.map_err(|error| self.write_error(error.into()))?;
+        if self.journal.is_none() {
+            self.sync_directory()?;
+        }
+        self.write(&records, &Batch { marker: Some(owner), ..*batch }, next.as_ref().map(Journal::key))?;
+        self.journal = next.map(|journal| (owner, journal));
         Ok(())
+    }
+
+    fn marker(&self) -> Result<Option<Marker>, StorageError> {
+        let transaction = self.database.begin_read().map_err(|error| self.read_error(error.into()))?;
+        let Some(bytes) = self.meta(&transaction, MARKER)? else { return Ok(None) };
+        let marker: Marker = ciborium::from_reader(&bytes[..])
+            .map_err(|error| self.damaged(format!("its marker: {error}")))?;
+        match marker.format {
+            WHOLE | WITH_JOURNAL => Ok(Some(marker)),
+            found => Err(StorageError::Format { path: self.path.clone(), found, known: WITH_JOURNAL }),
+        }
     }
 
     fn meta(&self, transaction: &ReadTransaction, key: &str) -> Result<Option<Vec<u8>>, StorageError> {
@@ -188,6 +243,18 @@ impl RedbDisk {
         StorageError::Read { path: self.path.clone(), source: Box::new(source) }
     }
 
+    fn write_error(&self, source: redb::Error) -> StorageError {
+        StorageError::Write { path: self.path.clone(), source: Box::new(source) }
+    }
+
+    fn journal_error(&self, error: io::Error) -> StorageError {
+        if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) {
+            self.damaged(format!("its journal {}: {error}", Journal::beside(&self.path).display()))
+        } else {
+            self.read_error(error.into())
+        }
+    }
+
     fn damaged(&self, what: String) -> StorageError {
         StorageError::Damaged { path: self.path.clone(), what }
     }
@@ -199,17 +266,9 @@ impl Disk for RedbDisk {
     }
 
     fn load(&self) -> Result<Option<Content>, StorageError> {
+        assert!(self.journal.is_none(), "the file is loaded before a journal is used");
+        let Some(marker) = self.marker()? else { return Ok(None) };
         let transaction = self.database.begin_read().map_err(|error| self.read_error(error.into()))?;
-        let Some(bytes) = self.meta(&transaction, MARKER)? else { return Ok(None) };
-        let marker: Marker = ciborium::from_reader(&bytes[..])
-            .map_err(|error| self.damaged(format!("its marker: {error}")))?;
-        if marker.format != FORMAT {
-            return Err(StorageError::Format {
-                path: self.path.clone(),
-                found: marker.format,
-                known: FORMAT,
-            });
-        }
         let truncated = match self.meta(&transaction, TRUNCATED)? {
             Some(bytes) => {
                 Truncated::decode(&bytes).ok_or_else(|| self.damaged("where its log begins".into()))?
@@ -226,45 +285,72 @@ impl Disk for RedbDisk {
     }
 
     fn commit(&mut self, batch: &Batch<'_>) -> Result<(), StorageError> {
-        self.write(batch)
-            .map_err(|source| StorageError::Write { path: self.path.clone(), source: Box::new(source) })
+        let Some((owner, journal)) = &mut self.journal else { return self.write(&[], batch, None) };
+        let owner = *owner;
+        match journal.append(batch) {
+            Ok(true) => Ok(()),
+            Ok(false) => self.turn_over(owner, batch, true),
+            Err(error) => Err(self.write_error(error.into())),
+        }
+    }
+
+    fn use_journal(&mut self, is_used: bool) -> Result<(), StorageError> {
+        if is_used == self.journal.is_some() || !self.has_directory {
+            return Ok(());
+        }
+        let marker = self.marker()?.ok_or_else(|| StorageError::Empty { path: self.path.clone() })?;
+        self.turn_over(marker.owner, &Batch::default(), is_used)
     }
 }
 
-fn write_meta(transaction: &WriteTransaction, batch: &Batch<'_>) -> Result<(), redb::Error> {
+fn write_meta<'a>(
+    transaction: &WriteTransaction,
+    batches: impl Iterator<Item = &'a Batch<'a>>,
+    journal: Option<u64>,
+) -> Result<(), redb::Error> {
     let mut meta = transaction.open_table(META)?;
-    if let Some(owner) = batch.marker {
-        let mut bytes = Vec::new();
-        ciborium::into_writer(&Marker { format: FORMAT, owner }, &mut bytes)
-            .expect("writing plain ids to memory cannot fail");
-        meta.insert(MARKER, &bytes[..])?;
+    let mut hard_state = None;
+    for batch in batches {
+        if let Some(owner) = batch.marker {
+            let format = if journal.is_some() { WITH_JOURNAL } else { WHOLE };
+            let mut bytes = Vec::new();
+            ciborium::into_writer(&Marker { format, owner, journal }, &mut bytes)
+                .expect("writing plain ids to memory cannot fail");
+            meta.insert(MARKER, &bytes[..])?;
+        }
+        if let Some(snapshot) = batch.snapshot {
+            meta.insert(SNAPSHOT, &encode(snapshot)[..])?;
+        }
+        if let Some(truncated) = batch.truncate {
+            meta.insert(TRUNCATED, &truncated.encode()[..])?;
+        }
+        hard_state = batch.hard_state.or(hard_state);
     }
-    if let Some(snapshot) = batch.snapshot {
-        meta.insert(SNAPSHOT, &encode(snapshot)[..])?;
-    }
-    if let Some(hard_state) = batch.hard_state {
+    if let Some(hard_state) = hard_state {
         meta.insert(HARD_STATE, &encode(hard_state)[..])?;
     }
-    if let Some(truncated) = batch.truncate {
-        meta.insert(TRUNCATED, &truncated.encode()[..])?;
-    }
     Ok(())
 }
 
-fn write_log(transaction: &WriteTransaction, batch: &Batch<'_>) -> Result<(), redb::Error> {
+fn write_log<'a>(
+    transaction: &WriteTransaction,
+    batches: impl Iterator<Item = &'a Batch<'a>>,
+) -> Result<(), redb::Error> {
     let mut log = transaction.open_table(LOG)?;
-    if let Some(last) = batch.drop_after {
-        log.retain_in(last + 1.., |_, _| false)?;
-    }
-    if let Some(truncated) = batch.truncate {
-        log.retain_in(..=truncated.index, |_, _| false)?;
-    }
-    for entry in batch.entries {
-        log.insert(entry.index, &encode(entry)[..])?;
+    for batch in batches {
+        if let Some(last) = batch.drop_after {
+            log.retain_in(last + 1.., |_, _| false)?;
+        }
+        if let Some(truncated) = batch.truncate {
+            log.retain_in(..=truncated.index, |_, _| false)?;
+        }
+        for entry in batch.entries {
+            log.insert(entry.index, &encode(entry)[..])?;
+        }
     }
     Ok(())
 }
 
-fn encode(message: &impl protobuf::Message) -> Vec<u8> {
+pub(super) fn encode(message: &impl protobuf::Message) -> Vec<u8> {
     message.write_to_bytes().expect("raft's messages have no required fields that could be missing")
 }

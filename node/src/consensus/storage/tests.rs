@@ -66,6 +66,95 @@ fn a_joiner_begins_with_nothing() {
     assert_eq!(storage.owner(), owner(1, 1));
 }
 
+impl File {
+    /// A new file whose appends go to the journal. Dropping the storage is a crash.
+    fn with_journal() -> (Self, Storage) {
+        let file = Self::new();
+        let mut storage = Storage::bootstrap(&file.path(), owner(1, 1), Vec::new()).expect("a new file");
+        storage.use_journal(true).expect("a good disk");
+        (file, storage)
+    }
+
+    fn journal(&self) -> std::path::PathBuf {
+        journal::Journal::beside(&self.path())
+    }
+
+    fn spoil_journal(&self, at: usize) {
+        let mut bytes = std::fs::read(self.journal()).expect("it was made");
+        bytes[at] ^= 1;
+        std::fs::write(self.journal(), bytes).expect("a good disk");
+    }
+
+    fn refusal(&self) -> String {
+        let Owner { cluster, node, raft: _ } = owner(1, 1);
+        Storage::open(&self.path(), cluster, node).expect_err("it is damaged").to_string()
+    }
+}
+
+fn append_each(storage: &mut Storage, indices: std::ops::RangeInclusive<u64>, term: u64) {
+    for index in indices {
+        storage.append(None, &entries(index..=index, term), Some(hard_state(term, 1))).expect("a good disk");
+    }
+}
+
+#[test]
+fn a_crash_loses_nothing_of_the_journal_and_brings_back_nothing_of_an_earlier_turn() {
+    for last in [3, 257, 258, 259, 300] {
+        let (file, mut storage) = File::with_journal();
+        append_each(&mut storage, 2..=last, 1);
+        append_each(&mut storage, last - 1..=last - 1, 2);
+        let expected = terms(&storage);
+        drop(storage);
+        let storage = file.open();
+        assert_eq!(terms(&storage), expected);
+        assert_eq!(storage.initial_state().expect("in memory").hard_state, hard_state(2, 1));
+    }
+}
+
+#[test]
+fn a_snapshot_and_a_batch_too_large_for_the_journal_keep_their_place_among_its_records() {
+    let (file, mut storage) = File::with_journal();
+    append_each(&mut storage, 2..=5, 1);
+    storage.set_commit(5);
+    storage.compact(4, ConfState::default(), Bytes::new(), 1).expect("a good disk");
+    append_each(&mut storage, 6..=6, 1);
+    let large = Entry { index: 7, term: 1, data: vec![7; 2 << 20].into(), ..Entry::default() };
+    storage.append(None, &[large], None).expect("a good disk");
+    let several_blocks = entries(8..=900, 1);
+    storage.append(None, &several_blocks, None).expect("a good disk");
+    append_each(&mut storage, 901..=901, 1);
+    drop(storage);
+    assert_eq!(terms(&file.open()), (4..=901).map(|index| (index, 1)).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_torn_last_record_is_left_out_and_a_bad_earlier_one_is_damage() {
+    let (file, mut storage) = File::with_journal();
+    append_each(&mut storage, 2..=4, 1);
+    drop(storage);
+    file.spoil_journal(4096 + 24);
+    assert!(file.refusal().contains("at byte 4096 is gone"));
+    file.spoil_journal(4096 + 24);
+    file.spoil_journal(2 * 4096 + 24);
+    assert_eq!(terms(&file.open()), [(2, 1), (3, 1)]);
+}
+
+#[test]
+fn the_journal_is_needed_after_a_crash_and_not_after_a_stop() {
+    for is_stopped in [false, true] {
+        let (file, mut storage) = File::with_journal();
+        append_each(&mut storage, 2..=2, 1);
+        storage.use_journal(!is_stopped).expect("a good disk");
+        drop(storage);
+        std::fs::remove_file(file.journal()).expect("it was made");
+        if is_stopped {
+            assert_eq!(terms(&file.open()), [(2, 1)]);
+        } else {
+            assert!(file.refusal().contains("raft.journal"));
+        }
+    }
+}
+
 #[test]
 fn the_log_is_the_same_after_a_restart() {
     let file = File::new();
