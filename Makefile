@@ -2,7 +2,7 @@
 CARGO ?= cargo
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: crash-matrix sim-bugs all setup demo clean-demo test lint bench sim chaos distribution overlap walk zoo upgrade rehearsals hosts programs deb link
+.PHONY: crash-matrix sim-bugs all setup demo clean-demo test lint bench compare sim chaos distribution overlap walk zoo upgrade rehearsals hosts programs deb link
 
 # What is installed.
 all:
@@ -93,6 +93,15 @@ distribution: setup hosts
 overlap: setup hosts
 	mkdir -p target/bench
 	$(HOSTS) --hosts 3 --report target/bench/report.json overlap
+
+# relupd beside Ansible, a script, Docker Swarm, etcd and serf; prints the tables of README.md. Needs root. Parts that are named
+# go alone: make compare ONLY="hot commits". PROFILE=release spares the long build of the package's programs.
+PROFILE ?= dist
+compare:
+	./deploy/setup.sh compare
+	$(CARGO) build --profile $(PROFILE) -p relupd -p relupctl
+	$(CARGO) build --release -p chaos-tests --bin chaos-compare
+	PATH=$(CURDIR)/target/tools/usr/bin:$$PATH ./target/release/chaos-compare --programs target/$(PROFILE) $(addprefix --only ,$(ONLY))
 
 # A random walk over real systemd hosts: faults and orders drawn from a seed. SEED= walks the same way again.
 MINUTES ?= 10

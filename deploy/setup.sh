@@ -1,9 +1,10 @@
 #!/bin/sh
-# setup.sh [demo]: installs what is missing on Debian: a C compiler and linker for the crates that need one; Erlang, rebar3,
+# setup.sh [demo|compare]: installs what is missing on Debian: a C compiler and linker for the crates that need one; Erlang, rebar3,
 # Elixir and SQLite for the sample releases; for the tests libfaketime, too. Does nothing where all of it is there.
 #
 # Debian's rebar3 depends on all of Erlang, and so on GTK. It is a single file that needs a tenth of it, so its package is
-# unpacked into target/tools, and the libraries that it does need are installed.
+# unpacked into target/tools, and the libraries that it does need are installed. So are etcd and serf for `make compare`,
+# because etcd's package would start a server.
 set -eu
 cd "$(dirname "$0")/.."
 tools=target/tools/usr/bin
@@ -23,6 +24,16 @@ need mix elixir
 need sqlite3 sqlite3
 [ "${1:-}" = demo ] || need faketime faketime
 [ "${1:-}" = demo ] || need tmux tmux
+if [ "${1:-}" = compare ]; then
+    need ansible-playbook ansible-core
+    need ssh openssh-client
+    need curl curl
+    need debootstrap debootstrap
+    need systemd-nspawn systemd-container
+    need nft nftables
+    need ip iproute2
+    need dpkg-shlibdeps dpkg-dev
+fi
 if [ -n "$missing" ]; then
     command -v apt-get >/dev/null 2>&1 || {
         echo "these Debian packages are missing, and there is no apt-get here:$missing" >&2
@@ -35,8 +46,14 @@ if [ -n "$missing" ]; then
     # shellcheck disable=SC2086 # a list of words
     $run env DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends $missing >/dev/null
 fi
-if ! command -v rebar3 >/dev/null 2>&1; then
-    echo "unpacking rebar3 into target/tools"
+unpack() { # unpack COMMAND PACKAGE
+    command -v "$1" >/dev/null 2>&1 && return
+    echo "unpacking $2 into target/tools"
     mkdir -p target/tools
-    (cd target/tools && apt-get download -qq -o APT::Sandbox::User=root rebar3 && dpkg -x rebar3_*.deb . && rm rebar3_*.deb)
+    (cd target/tools && apt-get download -qq -o APT::Sandbox::User=root "$2" && dpkg -x "$2"_*.deb . && rm "$2"_*.deb)
+}
+unpack rebar3 rebar3
+if [ "${1:-}" = compare ]; then
+    unpack etcd etcd-server
+    unpack serf serf
 fi

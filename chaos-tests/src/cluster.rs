@@ -28,6 +28,9 @@ const START_PATIENCE: Duration = Duration::from_secs(60);
 
 const STOP_PATIENCE: Duration = Duration::from_secs(60);
 
+/// The default of `raft.max_voters`.
+const MAX_VOTERS: usize = 5;
+
 /// Sockets below a longer directory would exceed the limit for their paths.
 const MAX_RUN_DIRECTORY: usize = 48;
 
@@ -304,10 +307,10 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Waits until every node sees all of them alive, a leader, and the largest odd number of voters.
+    /// Waits until every node sees all of them alive, a leader, and as many voters as there can be.
     pub async fn wait_until_settled(&self) -> anyhow::Result<StatusJson> {
         let size = self.members.len();
-        let voters = if size.is_multiple_of(2) { size - 1 } else { size };
+        let voters = if size.is_multiple_of(2) { size - 1 } else { size }.min(MAX_VOTERS);
         let what = format!("every node sees {size} nodes, {voters} of them voters");
         wait::until(&what, START_PATIENCE, async || {
             let mut seen = None;

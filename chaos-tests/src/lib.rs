@@ -6,6 +6,7 @@ pub mod artifacts;
 pub mod bench;
 pub mod choir;
 pub mod cluster;
+pub mod compare;
 pub mod crash;
 pub mod ctl;
 pub mod history;

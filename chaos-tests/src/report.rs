@@ -46,6 +46,12 @@ impl Figure {
         Self::new(name, value as f64, "", None, true)
     }
 
+    /// Has no bound.
+    #[must_use]
+    pub fn measured(name: &str, value: f64, unit: &str) -> Self {
+        Self::new(name, value, unit, None, true)
+    }
+
     #[must_use]
     pub fn seconds(name: &str, value: Duration, bound: Option<Duration>) -> Self {
         let ok = bound.is_none_or(|bound| value <= bound);
@@ -133,6 +139,11 @@ impl RunReport {
     }
 
     #[must_use]
+    pub fn value(&self, name: &str) -> Option<f64> {
+        self.figures.iter().find(|figure| figure.name == name).map(|figure| figure.value)
+    }
+
+    #[must_use]
     pub fn within_bounds(&self) -> bool {
         self.figures.iter().all(|figure| figure.ok)
     }
@@ -151,15 +162,19 @@ impl RunReport {
     /// Merges into the report of earlier runs: replaces figures of the same names, and notes on the same
     /// subjects.
     pub fn write_into(mut self, path: &Path) -> anyhow::Result<()> {
-        let before = match fs::read_to_string(path) {
-            Ok(text) => {
-                serde_json::from_str(&text).with_context(|| format!("{} is not a report", path.display()))?
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => Self::default(),
-            Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
-        };
-        self.take_over(before);
+        self.take_over(Self::read(path)?);
         self.write(path)
+    }
+
+    /// Empty if there is no such file.
+    pub fn read(path: &Path) -> anyhow::Result<Self> {
+        match fs::read_to_string(path) {
+            Ok(text) => {
+                serde_json::from_str(&text).with_context(|| format!("{} is not a report", path.display()))
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
+            Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+        }
     }
 
     fn take_over(&mut self, before: Self) {
@@ -187,6 +202,9 @@ impl RunReport {
             };
             let value = match figure.unit.as_str() {
                 "count" => figure.value.to_string(),
+                unit if figure.value.fract() != 0.0 && figure.value < 2.0 => {
+                    format!("{:.2} {unit}", figure.value)
+                }
                 unit => format!("{:.1} {unit}", figure.value),
             };
             table.add_row([
@@ -198,6 +216,20 @@ impl RunReport {
         }
         table.trim_fmt()
     }
+}
+
+/// A note on where the figures are measured.
+#[must_use]
+pub fn machine() -> String {
+    let cpus = std::thread::available_parallelism().map_or(0, usize::from);
+    let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let model = info.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
+    let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    let load = load.split_whitespace().next().unwrap_or("unknown").to_owned();
+    format!(
+        "machine: {cpus} CPUs ({}), load average {load} at the start",
+        model.map_or("unknown", |(_, name)| name)
+    )
 }
 
 fn subject(note: &str) -> &str {

@@ -4,7 +4,7 @@ use anyhow::{Context as _, bail};
 use chaos_tests::artifacts::Binaries;
 use chaos_tests::bench::{Benchmarks, FIGURES};
 use chaos_tests::cluster;
-use chaos_tests::report::RunReport;
+use chaos_tests::report::{RunReport, machine};
 use clap::Parser;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -91,16 +91,4 @@ fn remove_earlier_run(directory: &Path) -> anyhow::Result<()> {
         }
     }
     Ok(fs::create_dir_all(directory)?)
-}
-
-fn machine() -> String {
-    let cpus = std::thread::available_parallelism().map_or(0, usize::from);
-    let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let model = info.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
-    let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    let load = load.split_whitespace().next().unwrap_or("unknown").to_owned();
-    format!(
-        "machine: {cpus} CPUs ({}), load average {load} at the start",
-        model.map_or("unknown", |(_, name)| name)
-    )
 }

@@ -55,6 +55,19 @@ pub async fn play(hosts: &ContainerHosts, samples: &Samples, show: Show) -> anyh
     ])
 }
 
+/// Makes a key, and lets root in with it on every host.
+pub(crate) async fn open_ssh(hosts: &ContainerHosts, key: &Path) -> anyhow::Result<()> {
+    sandbox::run_tool("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f", &key.to_string_lossy()])?;
+    let public = fs::read_to_string(key.with_extension("pub"))?;
+    for host in hosts.all() {
+        host.run(&["mkdir", "-p", "-m", "700", "/root/.ssh"]).await?;
+        host.write("/root/.ssh/authorized_keys", &public)?;
+        host.run(&["chmod", "600", "/root/.ssh/authorized_keys"]).await?;
+        host.run(&["systemctl", "start", "ssh"]).await?;
+    }
+    Ok(())
+}
+
 #[derive(Debug)]
 struct AnsibleRun {
     directory: PathBuf,
@@ -68,14 +81,7 @@ impl AnsibleRun {
         let directory = hosts.directory().join("ansible");
         fs::create_dir(&directory)?;
         let key = directory.join("key");
-        sandbox::run_tool("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f", &key.to_string_lossy()])?;
-        let public = fs::read_to_string(key.with_extension("pub"))?;
-        for host in hosts.all() {
-            host.run(&["mkdir", "-p", "-m", "700", "/root/.ssh"]).await?;
-            host.write("/root/.ssh/authorized_keys", &public)?;
-            host.run(&["chmod", "600", "/root/.ssh/authorized_keys"]).await?;
-            host.run(&["systemctl", "start", "ssh"]).await?;
-        }
+        open_ssh(hosts, &key).await?;
         let identity = directory.join("deploy");
         let inventory = directory.join("inventory.json");
         fs::write(&inventory, inventory_of(hosts, &key, &identity).to_string())?;

@@ -149,7 +149,7 @@ impl ContainerHosts {
 }
 
 /// While this file exists, release 0.3.0 fails its health checks.
-pub(super) fn sick_file() -> String {
+pub(crate) fn sick_file() -> String {
     format!("/var/lib/relupd-app/{APP}/sick")
 }
 

@@ -1,0 +1,99 @@
+//! relupd beside the tools that a team would use instead, on the same work and the same machine. Each part
+//! measures all its contestants by the same code, and from outside.
+
+mod agents;
+mod commits;
+mod members;
+mod over_ssh;
+mod relupd;
+mod swarm;
+mod table;
+mod upgrades;
+
+pub use table::markdown;
+
+use crate::artifacts::{Binaries, Samples};
+use crate::hosts::ContainerHosts;
+use crate::report::RunReport;
+use anyhow::bail;
+use over_ssh::{Deployer, OverSsh};
+use std::path::Path;
+
+/// What can be measured alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Part {
+    /// relupd, by hot upgrade
+    Hot,
+    /// relupd, by restart
+    Restart,
+    /// relupd, by a restart that overlaps
+    Overlap,
+    /// Ansible, one host at a time
+    Ansible,
+    /// A shell script over ssh
+    Script,
+    /// Docker Swarm, if this machine is a swarm of one node
+    Swarm,
+    /// The latency of a commit, beside etcd
+    Commits,
+    /// Fifty idle daemons and the death of some, beside serf
+    Members,
+}
+
+impl Part {
+    /// Its value for `--only`, and the beginning of its figures' names.
+    #[must_use]
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    #[must_use]
+    pub const fn needs_hosts(self) -> bool {
+        match self {
+            Self::Hot | Self::Restart | Self::Overlap | Self::Ansible | Self::Script => true,
+            Self::Swarm | Self::Commits | Self::Members => false,
+        }
+    }
+
+    /// Plays on hosts that have just booted.
+    pub async fn play_on(self, hosts: &ContainerHosts, samples: &Samples) -> anyhow::Result<RunReport> {
+        let log = hosts.directory().join("load.log");
+        let by_relupd = async |way| {
+            upgrades::play(self, &relupd::Relupd::install(hosts, samples, way).await?, &log).await
+        };
+        let over_ssh = async |deployer| {
+            upgrades::play(self, &OverSsh::install(hosts, samples, deployer).await?, &log).await
+        };
+        match self {
+            Self::Hot => by_relupd(relupd::HOT).await,
+            Self::Restart => by_relupd(relupd::RESTART).await,
+            Self::Overlap => by_relupd(relupd::OVERLAP).await,
+            Self::Ansible => over_ssh(Deployer::Ansible).await,
+            Self::Script => over_ssh(Deployer::Script).await,
+            Self::Swarm | Self::Commits | Self::Members => bail!("{} needs no hosts", self.name()),
+        }
+    }
+
+    /// Plays on this machine's loopback addresses, with its files in `directory`.
+    pub async fn play_here(self, binaries: &Binaries, directory: &Path) -> anyhow::Result<RunReport> {
+        match self {
+            Self::Swarm => swarm::play(directory).await,
+            Self::Commits => commits::play(binaries, directory).await,
+            Self::Members => members::play(binaries, directory).await,
+            Self::Hot | Self::Restart | Self::Overlap | Self::Ansible | Self::Script => {
+                bail!("{} needs hosts", self.name())
+            }
+        }
+    }
+}
+
+/// The playbook, the script and the other files of the contestants.
+const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compare");
+
+/// Percentile by nearest rank. Not a number without samples, so that no bound holds.
+fn percentile(samples: &[f64], percent: usize) -> f64 {
+    let mut sorted = samples.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    let rank = (sorted.len() * percent).div_ceil(100).max(1);
+    sorted.get(rank - 1).copied().unwrap_or(f64::NAN)
+}

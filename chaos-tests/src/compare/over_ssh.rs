@@ -1,0 +1,112 @@
+//! The contestants without a daemon: a playbook and a shell script. Both switch a link and restart a unit.
+
+use super::FILES;
+use super::upgrades::{Contestant, FIRST, SICK_HOST, apps_on};
+use crate::artifacts::Samples;
+use crate::hosts::host::ContainerHost;
+use crate::hosts::{APP_PORT, ContainerHosts, ansible};
+use anyhow::{Context as _, ensure};
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+use tokio::process::Command;
+
+const SICK_FILE: &str = "/var/lib/shop/sick";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Deployer {
+    Ansible,
+    Script,
+}
+
+pub(super) struct OverSsh<'a> {
+    hosts: &'a ContainerHosts,
+    samples: &'a Samples,
+    deployer: Deployer,
+    ssh_config: PathBuf,
+}
+
+impl<'a> OverSsh<'a> {
+    pub(super) async fn install(
+        hosts: &'a ContainerHosts,
+        samples: &'a Samples,
+        deployer: Deployer,
+    ) -> anyhow::Result<Self> {
+        let key = hosts.directory().join("key");
+        ansible::open_ssh(hosts, &key).await?;
+        let ssh_config = hosts.directory().join("ssh_config");
+        fs::write(&ssh_config, ssh_settings(&key))?;
+        for host in hosts.all() {
+            set_up(host).await?;
+        }
+        let tool = Self { hosts, samples, deployer, ssh_config };
+        let first = tool.run(FIRST).await?;
+        ensure!(first.status.success(), "cannot install {FIRST}: {first:?}");
+        hosts.all()[SICK_HOST].write(SICK_FILE, "")?;
+        Ok(tool)
+    }
+
+    async fn run(&self, version: &str) -> anyhow::Result<Output> {
+        let archive = self.samples.archive(version);
+        let addresses = self.hosts.all().iter().map(|host| host.cluster_address().to_string());
+        let mut command = match self.deployer {
+            Deployer::Script => {
+                let mut command = Command::new(Path::new(FILES).join("deploy.sh"));
+                command.arg(&self.ssh_config).arg(archive).arg(version).args(addresses);
+                command
+            }
+            Deployer::Ansible => {
+                let mut command = self.playbook();
+                command.arg("--inventory").arg(addresses.collect::<Vec<_>>().join(","));
+                let variables = serde_json::json!({ "archive": archive, "version": version });
+                command.arg("--extra-vars").arg(variables.to_string());
+                command
+            }
+        };
+        command.stdin(Stdio::null()).kill_on_drop(true);
+        command.output().await.with_context(|| format!("cannot run {:?}", self.deployer))
+    }
+
+    /// With what makes Ansible fast: pipelining, connections that stay, and no search for Python.
+    fn playbook(&self) -> Command {
+        let home = self.hosts.directory();
+        let ssh = format!("-F {} -o ControlMaster=auto -o ControlPersist=60s", self.ssh_config.display());
+        let mut command = Command::new("ansible-playbook");
+        command.arg(Path::new(FILES).join("deploy.yml"));
+        command.env("HOME", home).env("ANSIBLE_HOME", home.join(".ansible")).env("LC_ALL", "C.UTF-8");
+        command.env("ANSIBLE_PIPELINING", "True").env("ANSIBLE_PYTHON_INTERPRETER", "/usr/bin/python3");
+        command.env("ANSIBLE_SSH_ARGS", ssh).env("ANSIBLE_SSH_CONTROL_PATH_DIR", home);
+        command
+    }
+}
+
+impl Contestant for OverSsh<'_> {
+    fn apps(&self) -> Vec<(String, SocketAddr)> {
+        apps_on(self.hosts)
+    }
+
+    async fn upgrade(&self, version: &str) -> anyhow::Result<bool> {
+        Ok(self.run(version).await?.status.success())
+    }
+}
+
+fn ssh_settings(key: &Path) -> String {
+    format!(
+        "User root\nIdentityFile \"{}\"\nIdentitiesOnly yes\nBatchMode yes\nLogLevel ERROR\n\
+         StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\n",
+        key.display()
+    )
+}
+
+/// What is done once for a host, and not measured.
+async fn set_up(host: &ContainerHost) -> anyhow::Result<()> {
+    host.run(&["useradd", "--system", "--home-dir", "/var/lib/shop", "shop"]).await?;
+    host.write(
+        "/etc/shop.env",
+        &format!("LISTEN_IP=0.0.0.0\nPORT={APP_PORT}\nSHOP_SICK_FILE={SICK_FILE}\n"),
+    )?;
+    host.copy(&Path::new(FILES).join("shop.service"), "/etc/systemd/system/shop.service")?;
+    host.copy(&Path::new(FILES).join("start.sh"), "/usr/local/bin/start-shop")?;
+    host.run(&["systemctl", "daemon-reload"]).await.map(drop)
+}
