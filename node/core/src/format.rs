@@ -73,6 +73,8 @@ pub enum Change {
     Consoles,
     /// An app may have two lives on a host.
     Lives,
+    /// The state file has a journal beside it, without which it is incomplete after a crash.
+    Journal,
 }
 
 impl Change {
@@ -87,7 +89,7 @@ impl Change {
             Self::Drains | Self::Removals | Self::Mishaps => Format(8),
             Self::Distribution => Format(9),
             Self::Consoles => Format(10),
-            Self::Lives => Format(11),
+            Self::Lives | Self::Journal => Format(11),
         }
     }
 }

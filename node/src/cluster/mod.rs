@@ -20,7 +20,7 @@ use crate::telemetry::Metrics;
 use crate::telemetry::metrics::ProposalOutcome;
 use async_trait::async_trait;
 use bytes::Bytes;
-use relupd_core::format::Format;
+use relupd_core::format::{Change, Format};
 use relupd_core::ids::{CommandId, NodeId, RaftId};
 use relupd_core::spec::NodeVariables;
 use relupd_core::state::command::{Actor, Command, Entry};
@@ -374,7 +374,7 @@ impl StateMachine for Replicated {
     }
 
     fn allows_journal(&self) -> bool {
-        self.state.format > Format::FIRST
+        self.state.format.has(Change::Journal)
     }
 }
 

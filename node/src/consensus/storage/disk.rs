@@ -72,7 +72,7 @@ pub trait Disk: fmt::Debug + Send {
     /// Writes a batch and syncs it. After an error the content of the file is unknown.
     fn commit(&mut self, batch: &Batch<'_>) -> Result<(), StorageError>;
 
-    /// Begins or ends the use of a journal, if this disk has one. relupd 0.1.0 cannot open the file meanwhile.
+    /// Begins or ends the use of a journal, if this disk has one. An older relupd cannot open the file meanwhile.
     fn use_journal(&mut self, _is_used: bool) -> Result<(), StorageError> {
         Ok(())
     }
