@@ -127,9 +127,7 @@ fn main() -> ExitCode {
         Some(Command::Postmortem(ref args)) => launch::postmortem(args).map_err(Into::into),
         Some(Command::Inspect(ref args)) => audit::inspect(args).map_err(Into::into),
         Some(Command::Erlexec { arguments }) => launch::erlexec(arguments).map_err(Into::into),
-        Some(Command::Redirect { ref app }) => {
-            redirect::run(app, Path::new("/run/relupd")).map_err(Into::into)
-        }
+        Some(Command::Redirect { ref app }) => redirect::run(app).map_err(Into::into),
         Some(Command::InstallPackage) => install_package(&arguments),
         Some(Command::Manual { ref directory }) => write_manual(directory),
         None => run_daemon(arguments),

@@ -1,10 +1,11 @@
 //! `relupd redirect APP`, which runs as root: has the kernel send an app's new connections to the port of one life.
 //! Connections that exist keep their way, because the kernel tracks them.
 //!
-//! Address and ports come from a file that only root can write. All that the daemon can say is which life.
+//! Address and ports come from a file that only root can write. The daemon can only choose among them.
 
 use relupd_core::ids::AppName;
 use relupd_core::lives::Life;
+use relupd_core::spec::Listening;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr};
@@ -13,15 +14,14 @@ use std::process::{Command, Stdio};
 
 const NFT: &str = "/usr/sbin/nft";
 
-/// In place of a life: the app listens on the address itself, or has ended.
-const NONE: &str = "none";
-
 #[derive(Debug, thiserror::Error)]
 pub enum RedirectError {
-    #[error("{0} is not `ADDRESS PORT PORT`; `relupctl app setup --listen` writes it anew")]
+    #[error("a line of {0} is not `ADDRESS PORT PORT`; correct or remove it")]
     Permit(PathBuf),
-    #[error("{0} names no life; restart relupd, which writes it anew")]
-    Wish(PathBuf),
+    #[error(
+        "relupd asks for a redirect that root has not allowed; run `relupctl app setup {0}` with `--listen` and `--redirect-to` as in its spec"
+    )]
+    Wish(AppName),
     #[error("cannot read {path}")]
     Read {
         path: PathBuf,
@@ -34,7 +34,7 @@ pub enum RedirectError {
     Refused,
 }
 
-/// What root has allowed with `relupctl app setup`.
+/// A line of root's file, which `relupctl app setup` has written. Earlier ones stay, because a revert may need them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Permit {
     pub(crate) address: SocketAddr,
@@ -42,40 +42,61 @@ pub(crate) struct Permit {
 }
 
 impl Permit {
-    pub(crate) fn of(app: &AppName) -> Result<Option<Self>, RedirectError> {
+    pub(crate) fn all(app: &AppName) -> Result<Vec<Self>, RedirectError> {
         let path = PathBuf::from(format!("/etc/relupd/apps/{app}.redirect"));
-        read(&path)?.map(|text| Self::parse(&text).ok_or(RedirectError::Permit(path))).transpose()
+        let text = read(&path)?.unwrap_or_default();
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        lines.map(Self::parse).collect::<Option<_>>().ok_or(RedirectError::Permit(path))
     }
 
-    fn parse(text: &str) -> Option<Self> {
-        let line = text.lines().find(|line| !line.starts_with('#'))?;
+    fn parse(line: &str) -> Option<Self> {
         let [address, a, b] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
         Some(Self { address: address.parse().ok()?, ports: [a.parse().ok()?, b.parse().ok()?] })
     }
 }
 
-/// The daemon's wish: its file in the app's run directory, and its content.
-pub(crate) fn wish(run: &Path, life: Option<Life>) -> (PathBuf, &'static str) {
-    (run.join("redirect"), life.map_or(NONE, Life::word))
+impl From<&Listening> for Permit {
+    fn from(listening: &Listening) -> Self {
+        Self { address: listening.address, ports: listening.ports }
+    }
+}
+
+/// The daemon's wish is two files. Which permit it uses survives a reboot, and which life serves does not.
+fn wish_files(app: &AppName) -> [PathBuf; 2] {
+    [format!("/var/lib/relupd/{app}.redirect"), format!("/run/relupd/{app}/redirect")].map(PathBuf::from)
+}
+
+/// The files of a wish, with their content.
+pub(crate) fn wish(app: &AppName, to: Option<(Permit, Life)>) -> impl Iterator<Item = (PathBuf, String)> {
+    let permit = to.map(|(Permit { address, ports: [a, b] }, _)| format!("{address} {a} {b}"));
+    let life = to.map(|(_, life)| life).unwrap_or_default();
+    wish_files(app).into_iter().zip([permit.unwrap_or_default(), life.to_string()])
 }
 
 /// # Errors
-/// If a file is damaged, or nftables fails. The rules stay as they were then.
-pub fn run(app: &AppName, run_directory: &Path) -> Result<(), RedirectError> {
-    let (path, _) = wish(&run_directory.join(app.as_str()), None);
-    let life = match read(&path)?.as_deref() {
-        // The host boots.
-        None => Some(Life::A),
-        Some(NONE) => None,
-        // The text is never printed: the file may be a link to one of root's.
-        Some(word) => Some(Life::of_word(word).ok_or(RedirectError::Wish(path))?),
-    };
-    load(&rules(app, Permit::of(app)?.zip(life)))
+/// If the wish is not allowed, a file is damaged, or nftables fails. The rules stay as they were then.
+pub fn run(app: &AppName) -> Result<(), RedirectError> {
+    let [permit, life] = wish_files(app).map(|path| read(&path));
+    let to = grant(&Permit::all(app)?, &permit?.unwrap_or_default(), life?.as_deref());
+    load(&rules(app, to.map_err(|NotAllowed| RedirectError::Wish(app.clone()))?))
+}
+
+/// It holds no text: a wish may be a link to a file of root's.
+#[derive(Debug, PartialEq, Eq)]
+struct NotAllowed;
+
+/// PURE. No permit is wished for an app that listens on the address itself, or has ended; no life while the host boots.
+fn grant(allowed: &[Permit], permit: &str, life: Option<&str>) -> Result<Option<(Permit, Life)>, NotAllowed> {
+    if permit.is_empty() || allowed.is_empty() {
+        return Ok(None);
+    }
+    let permit = Permit::parse(permit).filter(|permit| allowed.contains(permit));
+    permit.zip(life.map_or(Some(Life::A), Life::of_word)).map(Some).ok_or(NotAllowed)
 }
 
 fn read(path: &Path) -> Result<Option<String>, RedirectError> {
     let mut text = String::new();
-    match File::open(path).and_then(|file| file.take(1024).read_to_string(&mut text)) {
+    match File::open(path).and_then(|file| file.take(64 * 1024).read_to_string(&mut text)) {
         Ok(_) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(RedirectError::Read { path: path.to_owned(), source }),
@@ -116,7 +137,7 @@ mod tests {
     #[test]
     fn the_rule_has_the_ports_that_root_wrote_down() {
         let (app, permit) = ("shop".parse().unwrap(), |text| Permit::parse(text).unwrap());
-        let to_b = rules(&app, Some((permit("# a note\n0.0.0.0:80 4001 4002\n"), Life::B)));
+        let to_b = rules(&app, Some((permit("0.0.0.0:80 4001 4002"), Life::B)));
         assert_eq!(
             to_b.matches("ipv4 fib daddr type local tcp dport 80 dnat to :4002;").count(),
             2,
@@ -125,6 +146,23 @@ mod tests {
         let to_a = rules(&app, Some((permit("[fd00::1]:443 4001 4002"), Life::A)));
         assert!(to_a.contains("ip6 daddr fd00::1 tcp dport 443 dnat to :4001;"), "{to_a}");
         assert_eq!(rules(&app, None), "table inet relupd-app-shop\ndelete table inet relupd-app-shop\n");
+    }
+
+    #[test]
+    fn the_daemon_chooses_among_what_root_has_allowed() {
+        let (old, new) = ("0.0.0.0:80 4001 4002", "0.0.0.0:80 5001 5002");
+        let allowed = [old, new].map(|line| Permit::parse(line).unwrap());
+        assert_eq!(grant(&allowed, new, Some("b")), Ok(Some((allowed[1], Life::B))));
+        assert_eq!(
+            grant(&allowed, old, None),
+            Ok(Some((allowed[0], Life::A))),
+            "after a revert and a reboot"
+        );
+        assert_eq!(grant(&allowed, "", None), Ok(None), "the app was removed, or has yet to come");
+        assert_eq!(grant(&[], old, Some("a")), Ok(None), "root has withdrawn it");
+        for (permit, life) in [("0.0.0.0:22 4001 4002", "a"), ("0.0.0.0:80 4001 22", "b"), (old, "22")] {
+            assert_eq!(grant(&allowed, permit, Some(life)), Err(NotAllowed), "{permit} {life}");
+        }
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub async fn play(
         ));
     }
     redirects_only_as_allowed(&hosts.all()[0]).await?;
-    show.confirmed("root's step takes nothing from the daemon but the name of a life");
+    show.confirmed("root's step accepts only the ports that root has written down");
     let mut figures = vec![
         Figure::at_least("overlap_requests", asked, requests),
         Figure::exactly("overlap_requests_lost", lost, 0),
@@ -177,7 +177,8 @@ async fn survive(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
 async fn redirects_only_as_allowed(host: &ContainerHost) -> anyhow::Result<()> {
     let rules = async || host.run(&["nft", "list", "table", "inet", &format!("relupd-app-{APP}")]).await;
     let before = rules().await?;
-    host.write(&format!("/run/relupd/{APP}/redirect"), "22")?;
+    let wish = format!("echo -n 0.0.0.0:{PUBLIC_PORT} 22 22 >/var/lib/relupd/{APP}.redirect");
+    host.run(&["sh", "-c", &wish]).await?;
     let step = host.try_run(&["systemctl", "restart", &format!("relupd-redirect@{APP}")]).await?;
     ensure!(step.code != 0 && rules().await? == before, "a wish for port 22 has changed the rules");
     Ok(())

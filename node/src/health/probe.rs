@@ -49,7 +49,10 @@ impl Listener {
 
     async fn ask(&self) -> Result<(), Mismatch> {
         match (self.vm.listens(self.listening.port_of_clients(self.life)).await?, self.listening.by) {
-            (true, _) => Ok(()),
+            (true, ListenBy::Socket) => Ok(()),
+            (true, ListenBy::Redirect) => {
+                self.vm.redirect_failure().map(Mismatch::NotRedirected).map_or(Ok(()), Err)
+            }
             (false, ListenBy::Socket) => Err(Mismatch::SocketNotTaken),
             (false, ListenBy::Redirect) => Err(Mismatch::PortNotTaken),
         }
@@ -113,6 +116,8 @@ enum Mismatch {
     SocketNotTaken,
     #[error("the app does not listen on its own port; give it {{{{app.port}}}} in [environment]")]
     PortNotTaken,
+    #[error("its address is not redirected: {0}")]
+    NotRedirected(String),
 }
 
 impl PreparedCheck {

@@ -181,7 +181,9 @@ fn refuse_root_in_use(setup: &Setup) -> anyhow::Result<()> {
     for app in host::apps()?.iter().filter(|app| **app != setup.app) {
         let Ok(other) = host::recover(app) else { continue };
         let loses_access = other.root == setup.root && other.user != setup.user;
-        if loses_access && host::is_active(&other.unit)? {
+        if loses_access
+            && (host::is_active(&other.unit)? || host::is_active(&format!("relupd-app-b@{app}.service"))?)
+        {
             bail!(
                 "app {app} runs from {} on this host, as user {}. Stop it first with `relupctl app stop {app}`, or choose another --root",
                 setup.root.display(),

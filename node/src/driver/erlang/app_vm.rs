@@ -17,6 +17,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 const PATIENCE: Duration = Duration::from_secs(3);
 
@@ -28,6 +29,7 @@ pub struct AppVm {
     user: Option<(u32, u32)>,
     link: Link,
     service: Arc<dyn Service>,
+    redirect_failure: watch::Receiver<Option<String>>,
 }
 
 /// Whom a VM sees.
@@ -51,11 +53,18 @@ impl ErlangDriver {
             user: self.errands_user(),
             link: self.link.borrowed(),
             service: Arc::clone(&self.service),
+            redirect_failure: self.redirect_failure.subscribe(),
         }
     }
 }
 
 impl AppVm {
+    /// Why the kernel may not send clients to it.
+    #[must_use]
+    pub fn redirect_failure(&self) -> Option<String> {
+        self.redirect_failure.borrow().clone()
+    }
+
     /// The user that it runs as.
     #[must_use]
     pub fn uid(&self) -> u32 {

@@ -147,6 +147,8 @@ pub struct ErlangDriver {
     record: LivesFile,
     /// The life that the kernel was last told to give new connections to, if that is known.
     steered: Mutex<Option<Life>>,
+    /// Why root's step has failed the last time, if it has.
+    redirect_failure: watch::Sender<Option<String>>,
     link: Link,
     vm: VmClient,
     /// Digests of the modules in each `ebin` directory of a registered release. Those never change.
@@ -183,6 +185,7 @@ impl ErlangDriver {
             both,
             record,
             steered: Mutex::new(None),
+            redirect_failure: watch::Sender::new(None),
             link,
             vm,
             beams: Mutex::new(HashMap::new()),

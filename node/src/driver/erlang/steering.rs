@@ -13,6 +13,7 @@ use crate::redirect::{self, Permit};
 use crate::service::ServiceState;
 use nix::libc;
 use nix::sys::socket::{setsockopt, sockopt::AttachReusePortCbpf};
+use relupd_core::chain;
 use relupd_core::lives::Life;
 use relupd_core::spec::{ListenBy, Listening};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
@@ -51,8 +52,10 @@ impl ErlangDriver {
                 self.redirect_to(None).await?;
                 self.prefer_socket(&vm, life, address).await?;
             }
-            Some(Listening { by: ListenBy::Redirect, .. }) => {
-                self.redirect_to(Some(life)).await?;
+            Some(listening @ Listening { by: ListenBy::Redirect, .. }) => {
+                let redirected = self.redirect_to(Some((Permit::from(&listening), life))).await;
+                self.redirect_failure.send_replace(redirected.as_ref().err().map(|error| chain(error)));
+                redirected?;
                 vm.serve(None).await.map_err(asked)?;
             }
             None => self.redirect_to(None).await?,
@@ -70,14 +73,15 @@ impl ErlangDriver {
     /// Whether root has set a redirect up for the app.
     #[must_use]
     pub fn has_redirect(&self) -> bool {
-        !matches!(Permit::of(&self.settings.app), Ok(None))
+        !Permit::all(&self.settings.app).is_ok_and(|allowed| allowed.is_empty())
     }
 
-    /// Whether the serving life takes connections on its own port, and the app's address refuses them. Reloading a
-    /// firewall usually removes all rules.
+    /// Whether the last try has failed, or the serving life takes connections on its own port while the app's address
+    /// refuses them. Reloading a firewall usually removes all rules.
     pub async fn has_lost_redirect(&self) -> bool {
-        let (Ok(Some(Permit { address, ports })), Some(life)) =
-            (Permit::of(&self.settings.app), *self.steered.lock().await)
+        let Some(life) = *self.steered.lock().await else { return true };
+        let Ok(Some(Listening { by: ListenBy::Redirect, address, ports, .. })) =
+            self.vm_of(life).listening().await
         else {
             return false;
         };
@@ -92,12 +96,18 @@ impl ErlangDriver {
         !opens(address.port()).await && opens(*life.of(&ports)).await
     }
 
-    pub(super) async fn redirect_to(&self, life: Option<Life>) -> Result<(), DriverError> {
-        if life.is_none() && !self.has_redirect() {
+    pub(super) async fn redirect_to(&self, to: Option<(Permit, Life)>) -> Result<(), DriverError> {
+        if to.is_none() && !self.has_redirect() {
             return Ok(());
         }
-        let (path, wish) = redirect::wish(self.layout.run(), life);
-        blocking(WHAT, move || replace_durably(&path, wish.as_bytes(), 0o644).at(&path)).await?;
+        for (path, wish) in redirect::wish(&self.settings.app, to) {
+            // A full disk must not keep a hand-over from writing what lies in memory.
+            let write = move || match fs::read(&path) {
+                Ok(found) if found == wish.as_bytes() => Ok(()),
+                Ok(_) | Err(_) => replace_durably(&path, wish.as_bytes(), 0o644).at(&path),
+            };
+            blocking(WHAT, write).await?;
+        }
         Ok(self.both.redirect(self.instance()).await?)
     }
 

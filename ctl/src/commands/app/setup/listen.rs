@@ -11,9 +11,12 @@ use std::path::{Path, PathBuf};
 
 const UNITS: &str = "/etc/systemd/system";
 
+const LOW_PORTS: &str =
+    "[Service]\nCapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n";
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(super) struct ListenArgs {
-    /// `address` in the spec's [listen], if its port is below 1024 or is redirected; replaces what was allowed before
+    /// `address` in the spec's [listen], if its port is below 1024 or is redirected; adds to what was allowed before
     #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["all", "unit", "program"])]
     listen: Option<SocketAddr>,
     /// With by = "redirect": the spec's `ports`, the only ones that relupd may redirect the address to
@@ -40,47 +43,44 @@ impl ListenArgs {
         );
         Ok(())
     }
-
-    /// The files that these flags decide about, each with its content if it is to exist.
-    fn files(&self, setup: &Setup) -> Vec<(PathBuf, Option<String>)> {
-        let Some(address) = self.listen else { return Vec::new() };
-        let written = format!("# Written by `relupctl app setup {} --listen`.\n", setup.app);
-        let low_port = (address.port() < 1024 && self.redirect_to.is_none()).then(|| {
-            format!("{written}[Service]\nCapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n")
-        });
-        let redirect = self.redirect_to.map(|[a, b]| format!("{written}{address} {a} {b}\n"));
-        vec![
-            (Path::new(UNITS).join(format!("{}.d/20-listen.conf", setup.unit)), low_port),
-            (PathBuf::from(format!("/etc/relupd/apps/{}.redirect", setup.app)), redirect),
-        ]
-    }
 }
 
-/// No redirect begins here: the app that runs may listen on the address itself. The daemon begins it, with the first VM that
-/// expects it.
+/// It only adds to what was allowed before, because a revert brings the earlier `[listen]` back. No redirect begins here:
+/// the app that runs may listen on the address itself. The daemon begins it, with the first VM that expects it.
 pub(super) fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
     let mut steps = Vec::new();
     if setup.is_template() {
         steps.push(share_drop_ins(setup)?);
     }
-    let unit = format!("relupd-redirect@{}.service", setup.app);
-    for (path, content) in setup.listen.files(setup) {
-        let (what, is_redirect) = (path.display().to_string(), !path.starts_with(UNITS));
-        let changed = match content {
-            Some(content) => host::ensure_file(&HostFile::ours(path, content))?,
-            None => remove(&path)?,
-        };
-        if is_redirect && changed && setup.listen.redirect_to.is_none() {
-            // Without its file the unit removes the rule.
-            host::output("systemctl", &["restart", &unit])?;
-            host::output("systemctl", &["disable", "--quiet", &unit])?;
+    let written = format!("# Written by `relupctl app setup {} --listen`.\n", setup.app);
+    let ensure = |path: PathBuf, content| {
+        let what = path.display().to_string();
+        anyhow::Ok(Step { what, changed: host::ensure_file(&HostFile::ours(path, content))? })
+    };
+    match (setup.listen.listen, setup.listen.redirect_to) {
+        (Some(address), Some([a, b])) => {
+            let path = PathBuf::from(format!("/etc/relupd/apps/{}.redirect", setup.app));
+            let allowed = match fs::read_to_string(&path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => written,
+                read => read.with_context(|| format!("cannot read {}", path.display()))?,
+            };
+            steps.push(ensure(path, with_line(&allowed, &format!("{address} {a} {b}")))?);
+            let unit = format!("relupd-redirect@{}.service", setup.app);
+            steps
+                .push(Step { what: format!("{unit} starts at boot"), changed: host::ensure_enabled(&unit)? });
         }
-        steps.push(Step { what, changed });
-    }
-    if setup.listen.redirect_to.is_some() {
-        steps.push(Step { what: format!("{unit} starts at boot"), changed: host::ensure_enabled(&unit)? });
+        (Some(address), None) if address.port() < 1024 => {
+            let path = Path::new(UNITS).join(format!("{}.d/20-listen.conf", setup.unit));
+            steps.push(ensure(path, format!("{written}{LOW_PORTS}"))?);
+        }
+        _ => {}
     }
     Ok(steps)
+}
+
+fn with_line(text: &str, line: &str) -> String {
+    let is_new = text.lines().all(|known| known != line);
+    text.lines().chain(is_new.then_some(line)).flat_map(|line| [line, "\n"]).collect()
 }
 
 /// What an operator sets for the app by `systemctl edit` counts for both of its lives.
@@ -96,16 +96,16 @@ fn share_drop_ins(setup: &Setup) -> anyhow::Result<Step> {
     Ok(Step { what, changed })
 }
 
-fn remove(path: &Path) -> anyhow::Result<bool> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        removed => removed.map(|()| true).with_context(|| format!("cannot remove {}", path.display())),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_was_allowed_stays_and_is_written_once() {
+        let both = with_line("# a note\n0.0.0.0:80 4001 4002", "0.0.0.0:80 5001 5002");
+        assert_eq!(both, "# a note\n0.0.0.0:80 4001 4002\n0.0.0.0:80 5001 5002\n");
+        assert_eq!(with_line(&both, "0.0.0.0:80 4001 4002"), both);
+    }
 
     #[test]
     fn a_redirect_leads_to_two_ports_that_the_apps_user_may_open() {

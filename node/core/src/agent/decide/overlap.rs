@@ -3,6 +3,7 @@
 
 use super::{Action, Attempt, Effect, Input, Ordered, WaitingFor, announce, is_hung, known, up, wait};
 use crate::clock::Monotonic;
+use crate::driver::Running;
 use crate::health::Verdict;
 use crate::lives::{Beside, Role};
 
@@ -28,10 +29,15 @@ pub(super) fn forward(input: &Input<'_>, order: &Ordered<'_>, is_healthy: bool) 
     })
 }
 
-/// Nobody judges the current life any more, so the one that serves stays.
+/// Nobody judges the current life any more, so the one that serves stays. If that has died, the permanent version beside it
+/// serves again.
 pub(super) fn settle(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Option<Action> {
-    match beside(input)?.role {
+    let (seen, beside) = (input.observation?, beside(input)?);
+    match beside.role {
         Role::Serving => Some(Effect::SwapLives.into()),
+        Role::Draining if seen.running == Running::Down && beside.pair == seen.permanent => {
+            Some(Effect::SwapLives.into())
+        }
         Role::Draining | Role::Ending => finish(input, order),
     }
 }

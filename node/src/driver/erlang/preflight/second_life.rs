@@ -49,22 +49,17 @@ impl ErlangDriver {
     #[must_use]
     pub fn check_redirect(&self, next: &Listening) -> Option<Check> {
         let app = &self.settings.app;
-        let permit = Permit::of(app).map_err(|error| chain(&error));
+        let permit = Permit::all(app).map_err(|error| chain(&error));
         (next.by == ListenBy::Redirect).then(|| check(REDIRECT, permits(app, permit, next)))
     }
 }
 
 /// PURE.
-fn permits(app: &AppName, permit: Result<Option<Permit>, String>, next: &Listening) -> CheckResult {
+fn permits(app: &AppName, permit: Result<Vec<Permit>, String>, next: &Listening) -> CheckResult {
     let Listening { address, ports: [a, b], .. } = next;
     let reason = match permit {
-        Ok(Some(Permit { address, ports })) if (address, ports) == (next.address, next.ports) => {
-            return CheckResult::Passed;
-        }
-        Ok(Some(Permit { address, ports: [a, b] })) => {
-            format!("root has allowed {address} to {a} and {b} only")
-        }
-        Ok(None) => "root has allowed no redirect on this host".to_owned(),
+        Ok(allowed) if allowed.contains(&next.into()) => return CheckResult::Passed,
+        Ok(_) => format!("root has allowed no redirect from {address} to {a} and {b} on this host"),
         Err(reason) => reason,
     };
     failed(
@@ -153,9 +148,9 @@ mod tests {
         let next =
             Listening { address, by: ListenBy::Redirect, ports: [4001, 4002], of_b: Default::default() };
         let allowed =
-            |ports| permits(&app, Ok(Some(Permit { address, ports })), &next) == CheckResult::Passed;
+            |ports| permits(&app, Ok(vec![Permit { address, ports }]), &next) == CheckResult::Passed;
         assert!(allowed([4001, 4002]) && !allowed([4002, 4001]) && !allowed([4001, 22]));
-        let CheckResult::Failed { remedy, .. } = permits(&app, Ok(None), &next) else { panic!() };
+        let CheckResult::Failed { remedy, .. } = permits(&app, Ok(Vec::new()), &next) else { panic!() };
         assert!(remedy.contains("--listen 0.0.0.0:80 --redirect-to 4001,4002"), "{remedy}");
     }
 }

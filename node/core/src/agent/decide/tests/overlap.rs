@@ -87,4 +87,6 @@ fn without_an_order_the_life_that_serves_stays() {
     let left = |role| overlapping(Case::idle()).sees(two_lives(Some("0.2.0"), "0.1.0", role)).name();
     assert_eq!(left(Role::Serving), "swaplives");
     assert_eq!(left(Role::Draining), "drainbeside");
+    let died = overlapping(Case::idle()).sees(two_lives(None, "0.1.0", Role::Draining));
+    assert_eq!(died.name(), "swaplives", "the only VM that lives is not ended");
 }
