@@ -178,7 +178,7 @@ impl ContainerHosts {
     pub async fn journals(&self) -> String {
         let mut text = String::new();
         for host in self.hosts.iter().filter(|host| host.is_on()) {
-            for unit in ["relupd", "relupd-app@shop"] {
+            for unit in ["relupd", "relupd-app@shop", "relupd-app-b@shop"] {
                 text += &format!("-- {} {unit}\n{}\n", host.name(), host.journal(unit).await);
             }
         }

@@ -142,6 +142,9 @@ async fn survive(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
         hosts.ctl(0)?.roll_by(&["app", "restart", APP, "--node", host.name()]).await?;
     }
     ensure!(is_active(host, &b).await? && !is_active(host, &a).await?, "life b is not the only one");
+    host.write(&format!("/etc/systemd/system/{a}.service.d/override.conf"), "[Service]\nTasksMax=4321\n")?;
+    host.run(&["systemctl", "daemon-reload"]).await?;
+    ensure!(host.unit(&b, "TasksMax").await? == "4321", "life b lacks what was set for the app's unit");
     // Out of habit.
     host.run(&["systemctl", "restart", &a]).await?;
     wait::until("life a has declined", PATIENCE, async || Ok((!is_active(host, &a).await?).then_some(())))

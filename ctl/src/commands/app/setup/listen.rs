@@ -4,9 +4,11 @@ use super::host::{self, HostFile};
 use super::{Setup, Step};
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use std::ffi::OsString;
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 const UNITS: &str = "/etc/systemd/system";
@@ -49,9 +51,6 @@ impl ListenArgs {
 /// the app that runs may listen on the address itself. The daemon begins it, with the first VM that expects it.
 pub(super) fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
     let mut steps = Vec::new();
-    if setup.is_template() {
-        steps.push(share_drop_ins(setup)?);
-    }
     let written = format!("# Written by `relupctl app setup {} --listen`.\n", setup.app);
     let ensure = |path: PathBuf, content| {
         let what = path.display().to_string();
@@ -75,6 +74,9 @@ pub(super) fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
         }
         _ => {}
     }
+    if setup.is_template() {
+        steps.push(share_drop_ins(setup)?);
+    }
     Ok(steps)
 }
 
@@ -83,17 +85,27 @@ fn with_line(text: &str, line: &str) -> String {
     text.lines().chain(is_new.then_some(line)).flat_map(|line| [line, "\n"]).collect()
 }
 
-/// What an operator sets for the app by `systemctl edit` counts for both of its lives.
+/// The drop-ins of an app count for both of its lives, also the one that `systemctl edit` has yet to write. Each has a link of
+/// its own, because systemd 252 ignores a linked directory.
 fn share_drop_ins(setup: &Setup) -> anyhow::Result<Step> {
-    let link = Path::new(UNITS).join(format!("relupd-app-b@{}.service.d", setup.app));
-    let (what, target) = (link.display().to_string(), PathBuf::from(format!("{}.d", setup.unit)));
-    let changed = !fs::read_link(&link).is_ok_and(|found| found == target);
-    if changed {
-        std::os::unix::fs::symlink(&target, &link).with_context(|| {
-            format!("cannot link {what} to {}; move what it holds there, and remove it", target.display())
-        })?;
-    }
-    Ok(Step { what, changed })
+    let of_a = Path::new(UNITS).join(format!("{}.d", setup.unit));
+    let of_b = Path::new(UNITS).join(format!("relupd-app-b@{}.service.d", setup.app));
+    let link = || {
+        fs::create_dir_all(&of_b)?;
+        let names = fs::read_dir(&of_a)?.map(|entry| Ok(entry?.file_name()));
+        names.chain([Ok("override.conf".into())]).try_fold(false, |changed, name: io::Result<OsString>| {
+            let name = name?;
+            match symlink(of_a.join(&name), of_b.join(&name)) {
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(changed),
+                linked => linked.map(|()| true),
+            }
+        })
+    };
+    let what = of_b.display().to_string();
+    Ok(Step {
+        changed: link().with_context(|| format!("cannot link the drop-ins of {} into {what}", setup.unit))?,
+        what,
+    })
 }
 
 #[cfg(test)]
