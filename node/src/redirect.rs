@@ -66,6 +66,12 @@ fn wish_files(app: &AppName) -> [PathBuf; 2] {
     [format!("/var/lib/relupd/{app}.redirect"), format!("/run/relupd/{app}/redirect")].map(PathBuf::from)
 }
 
+/// Whether the daemon's last wish was for a redirect. Its rule may still be there, whatever root allows now.
+pub(crate) fn is_wished(app: &AppName) -> bool {
+    let [permit, _life] = wish_files(app);
+    permit.metadata().is_ok_and(|file| file.len() > 0)
+}
+
 /// The files of a wish, with their content.
 pub(crate) fn wish(app: &AppName, to: Option<(Permit, Life)>) -> impl Iterator<Item = (PathBuf, String)> {
     let permit = to.map(|(Permit { address, ports: [a, b] }, _)| format!("{address} {a} {b}"));

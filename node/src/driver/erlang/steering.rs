@@ -70,10 +70,11 @@ impl ErlangDriver {
         self.steer().await
     }
 
-    /// Whether root has set a redirect up for the app.
+    /// Whether root has set a redirect up for the app, or the app has had one.
     #[must_use]
     pub fn has_redirect(&self) -> bool {
-        !Permit::all(&self.settings.app).is_ok_and(|allowed| allowed.is_empty())
+        let app = &self.settings.app;
+        redirect::is_wished(app) || !Permit::all(app).is_ok_and(|allowed| allowed.is_empty())
     }
 
     /// Whether the last try has failed, or the serving life takes connections on its own port while the app's address
@@ -100,7 +101,20 @@ impl ErlangDriver {
         if to.is_none() && !self.has_redirect() {
             return Ok(());
         }
-        for (path, wish) in redirect::wish(&self.settings.app, to) {
+        let app = &self.settings.app;
+        if let Some((permit @ Permit { address, ports: [a, b] }, _)) = to
+            && Permit::all(app).is_ok_and(|allowed| !allowed.contains(&permit))
+        {
+            let remedy = format!(
+                "as root, add `--listen {address} --redirect-to {a},{b}` to `relupctl app setup {app}`"
+            );
+            return Err(DriverError::Refused {
+                what: WHAT,
+                reason: "root has not allowed it".to_owned(),
+                remedy,
+            });
+        }
+        for (path, wish) in redirect::wish(app, to) {
             // A full disk must not keep a hand-over from writing what lies in memory.
             let write = move || match fs::read(&path) {
                 Ok(found) if found == wish.as_bytes() => Ok(()),
