@@ -30,8 +30,8 @@
           ansible.builtin.uri: { url: "http://127.0.0.1:4000/health", timeout: 2 }
           register: health
           until: health.status == 200
-          retries: 7
-          delay: 1
+          retries: 25
+          delay: 0
       rescue:
         - name: Point to the release before
           ansible.builtin.file: { src: "{{ before.stat.lnk_target }}", dest: /opt/shop/current, state: link }
