@@ -63,7 +63,7 @@ chaos: setup hosts
 	$(HOSTS) --hosts 5 --report target/chaos/report.json moves
 	$(HOSTS) --hosts 3 --report target/chaos/report.json servicing
 	$(HOSTS) --hosts 1 --report target/chaos/report.json audit
-	$(if $(FULL),$(MAKE) distribution upgrade rehearsals)
+	$(if $(FULL),$(MAKE) distribution overlap upgrade rehearsals)
 
 # relupd itself, rolled over real systemd hosts that serve an app: from the released version to today's and back, one that
 # does not start, and a power cut in the middle. Needs root.

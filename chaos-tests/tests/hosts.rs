@@ -27,13 +27,6 @@ fn a_package_becomes_a_cluster_that_rolls_an_app_hot() {
     }
 }
 
-#[test]
-fn restarts_overlap_by_a_socket_and_by_a_redirect() {
-    if can_boot() {
-        play(env!("CARGO_BIN_EXE_chaos-hosts"), &["--hosts", "2", "overlap", "--requests", "0"]);
-    }
-}
-
 /// `make zoo` plays the others.
 #[test]
 fn ordinary_releases_are_taken_as_they_are() {

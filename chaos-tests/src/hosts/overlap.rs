@@ -66,7 +66,7 @@ pub async fn play(
         Figure::exactly("overlap_requests_lost", lost, 0),
         Figure::exactly("way_back_requests_lost", lost_back, 0),
     ];
-    // A short run belongs to the test suite, where times do not decide.
+    // A short run has too few requests for a 99th percentile.
     if requests > 0 {
         ratios.push((String::new(), ratios.iter().map(|(_, ratio)| *ratio).fold(0.0, f64::max)));
         for (by, ratio) in ratios {

@@ -47,7 +47,7 @@ pub struct Recovery<S> {
 }
 
 impl<S: StateMachine> Recovery<S> {
-    /// Reads this node's state file without changing it. No member may run on it.
+    /// Reads this node's state file, and changes nothing of what it holds. No member may run on it.
     pub fn read(
         path: &Path,
         cluster: ClusterId,
