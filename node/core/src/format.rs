@@ -5,7 +5,7 @@
 //! node reads the next one.
 
 use crate::ids::{CommandId, Digest};
-use crate::spec::resolve::reads_the_same_before_format_5;
+use crate::spec::template::reads_the_same_before_format_5;
 use crate::spec::{AppSpec, Programs};
 use crate::state::ClusterState;
 use crate::state::command::{Command, Entry};

@@ -8,6 +8,7 @@ mod parse;
 mod programs;
 pub(crate) mod resolve;
 mod settings;
+pub(crate) mod template;
 mod write;
 
 pub use check::{Unfit, UnfitSecret, check_secret};
@@ -15,9 +16,8 @@ pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
 pub use listen::{LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, SOCKET_DESCRIPTOR, SOCKET_VARIABLE};
 pub use parse::{SpecErrors, parse, trimmed};
 pub use programs::{AFTER_START, Hooks, IfUnknown, Programs, Task};
-pub use resolve::{
-    NodeVariables, ResolveError, ResolvedSpec, resolve, resolve_for, root_on, secret_variables, secrets_in,
-};
+pub use resolve::{ResolveError, ResolvedSpec, resolve, resolve_for, root_on, secret_variables};
+pub use template::{NodeVariables, secrets_in};
 pub use write::to_toml;
 
 use crate::ids::{AppName, ReleaseName};

@@ -8,7 +8,7 @@ use super::programs::programs;
 use super::{
     AlreadySick, AppSpec, CheckPolicy, DEFAULT_STOP_GRACE, DriverKind, HealthCheck, HealthPolicy, HotPolicy,
     MethodPolicy, OldCode, OnFailure, Orphan, Paths, Permanent, PreflightPolicy, Probe, Promote, SOFT_CHECKS,
-    ServiceKind, Unreachable, UpgradePolicy, check, resolve,
+    ServiceKind, Unreachable, UpgradePolicy, check, template,
 };
 use crate::ids::{AppName, ReleaseName};
 use crate::toml_reader::{self, NOT_NEGATIVE, POSITIVE, Problem, Section};
@@ -203,7 +203,7 @@ fn environment(root: &mut Section<'_, '_>) -> BTreeMap<String, String> {
         if let Err(error) = check::environment_name(name) {
             root.reject("environment", error);
         }
-        if let Err(error) = resolve::check_variables(value) {
+        if let Err(error) = template::check_variables(value) {
             root.reject("environment", format_args!("{name}: {error}"));
         }
     }
@@ -425,10 +425,10 @@ pub(super) fn check_text(
     text: &str,
     check: impl FnOnce(&str) -> Result<(), Unfit>,
 ) {
-    if let Some(secret) = resolve::secrets_in(text).first() {
+    if let Some(secret) = template::secrets_in(text).first() {
         return section.reject(key, format_args!("only `[environment]` can hold the secret {secret}"));
     }
-    match resolve::with_sample_values(text).map(|text| check(&text)) {
+    match template::with_sample_values(text).map(|text| check(&text)) {
         Ok(Ok(())) => {}
         Ok(Err(unfit)) => section.reject(key, unfit),
         Err(error) => section.reject(key, error),

@@ -19,9 +19,11 @@ mod lives;
 mod observe;
 mod place;
 mod preflight;
+mod process;
 mod relup_checks;
 mod roll_back;
 pub mod roster;
+mod settings;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulated;
 pub(super) mod start;
@@ -30,28 +32,26 @@ mod vm;
 mod writable;
 
 pub use app_vm::{AppVm, Connections};
+pub use settings::{ErlangSettings, Timeouts};
 
 #[cfg(any(test, feature = "testing"))]
 pub use start::proc::StartedVm;
 
-use super::hooks::AppHooks;
-use super::host_variables::HostVariables;
 use super::removal::{PlacedReleases, Removal, placed_in};
 use super::settings::{AppSettings, SETTINGS, StartSettings, started_version};
-use super::start::{Direction, clear_stopped, foreign_vm, mark_stopped, prepare_run_directory, retire};
+use super::start::{Direction, clear_stopped, mark_stopped, prepare_run_directory, retire};
 use super::{
-    AppUser, Check, Condition, Drained, DriverError, Foreseen, Liveness, Measured, Method, Observation,
+    Check, Condition, Drained, DriverError, Foreseen, Liveness, Measured, Method, Observation,
     PlannedTransition, Purge, ReleaseDriver, Rung, Running, SettingsStore, StagedRelease, Transition, Wanted,
 };
 use crate::service::lives::{CurrentLife, LivesFile};
-use crate::service::process::START_VARIABLES;
-use crate::service::{Launch, PreviousLaunch, Service, ServiceState, foreign};
+use crate::service::{Service, ServiceState};
 use async_trait::async_trait;
 use layout::Layout;
 use link::{Link, LinkError};
 use observe::VmState;
 use relupd_core::agent::action::RootFate;
-use relupd_core::ids::{AppName, BootNonce, ReleaseName, ReleaseVersion, SettingsId};
+use relupd_core::ids::{ReleaseVersion, SettingsId};
 use relupd_core::lives::Life;
 use relupd_core::words::torn;
 use relupd_release::Digest;
@@ -60,81 +60,11 @@ use relupd_release::verify::Difference;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 use tokio::sync::{Mutex, RwLock, watch};
 use vm::{Md5, VmClient, explain};
-
-/// The settings of the driver of one app.
-#[derive(Clone, Debug)]
-pub struct ErlangSettings {
-    pub app: AppName,
-    /// The name in the `.rel` files of its releases.
-    pub release: ReleaseName,
-    /// The release root, absolute.
-    pub root: PathBuf,
-    /// The absolute directory below which the app gets its own one, for the link's socket and the trial file.
-    pub run_directory: PathBuf,
-    /// The program that has the command `launch`: relupd itself.
-    pub relupd: PathBuf,
-    pub environment: BTreeMap<String, String>,
-    /// The user that the app runs as, if it is not the daemon's own.
-    pub user: Option<AppUser>,
-    /// How long the app may take to stop before it is killed.
-    pub stop_grace: Duration,
-    pub timeouts: Timeouts,
-    /// The app's working directory, the same for all its versions.
-    pub home: PathBuf,
-    /// The paths that the app writes within its release (`[paths] writable`).
-    pub writable: BTreeSet<String>,
-    /// The hardening that programs and NIFs must have (`upgrade.require_hardening`).
-    pub required_hardening: BTreeSet<String>,
-    /// Whether a hot upgrade may leave new children to the next restart (`P4c = "warn"`).
-    pub may_leave_children: bool,
-    /// The host's own variables for the app; `None` if systemd adds them.
-    pub variables: Option<HostVariables>,
-    pub hooks: Option<Arc<AppHooks>>,
-}
-
-/// How long the driver waits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timeouts {
-    /// For a started VM to boot and connect to the link.
-    pub start: Duration,
-    /// For each process to suspend, and for each to migrate its state. If a migration takes longer, OTP restarts the
-    /// VM.
-    pub code_change: Duration,
-    /// For each process to answer before an installation begins, if `max_suspend` is set.
-    pub suspend: Option<Duration>,
-    /// For a whole installation.
-    pub install: Duration,
-    /// For the last process to leave old code, in one attempt to drain.
-    pub drain: Duration,
-    /// For the last process to leave old code before a relup down, which kills the others.
-    pub way_back: Duration,
-    /// For a supervised process to answer a system message.
-    pub answer: Duration,
-    /// For all requests of one observation together, so that a VM that hangs is noticed in time. The release handler
-    /// does not answer while it installs.
-    pub observe: Duration,
-}
-
-impl Default for Timeouts {
-    fn default() -> Self {
-        Self {
-            start: Duration::from_secs(60),
-            code_change: Duration::from_secs(30),
-            suspend: None,
-            install: Duration::from_secs(300),
-            drain: Duration::from_secs(1),
-            way_back: Duration::from_secs(30),
-            answer: Duration::from_secs(5),
-            observe: Duration::from_secs(20),
-        }
-    }
-}
 
 /// The driver of one app.
 pub struct ErlangDriver {
@@ -198,117 +128,6 @@ impl ErlangDriver {
 
     fn instance(&self) -> &str {
         self.settings.app.as_str()
-    }
-
-    fn launch(&self) -> Launch {
-        let text = |path: &Path| path.to_string_lossy().into_owned();
-        Launch {
-            instance: self.instance().to_owned(),
-            program: self.settings.relupd.clone(),
-            arguments: vec![
-                "launch".to_owned(),
-                self.instance().to_owned(),
-                "--root".to_owned(),
-                text(&self.settings.root),
-                "--run-directory".to_owned(),
-                text(&self.settings.run_directory),
-            ],
-            environment: self.settings.environment.clone(),
-            directory: self.settings.root.clone(),
-            user: self.settings.user.as_ref().map(|user| user.name.clone()),
-        }
-    }
-
-    /// Starts the app's process and waits for its VM to connect.
-    async fn boot(
-        &self,
-        what: &'static str,
-        version: Option<&ReleaseVersion>,
-        direction: Direction,
-    ) -> Result<BootNonce, DriverError> {
-        let state = self.service.state(self.instance()).await?;
-        if let Some(found) = foreign_vm(self.layout.root(), &state).await? {
-            let remedy =
-                format!("{}. If it has come back, disable what starts it", found.remedy(self.instance()));
-            return Err(DriverError::Refused { what, reason: found.reason(self.layout.root()), remedy });
-        }
-        if !self.start_settings.listens().await {
-            self.return_to_life_a().await?;
-        }
-        let mut launch =
-            self.start_settings.launch(&*self.service, self.launch(), version, direction).await?;
-        if self.start_settings.are_numbered().await && !launch.environment.contains_key(SETTINGS) {
-            // What a VM really had contains variables that its start script has set, for that version.
-            launch.environment.retain(|name, _| {
-                let is_own = self.settings.environment.contains_key(name);
-                is_own || !START_VARIABLES.contains(&name.as_str())
-            });
-        }
-        let planned = self.settings.user.as_ref();
-        self.link.admit(prepare_run_directory(self.layout.run(), planned, launch.user.as_deref())?);
-        clear_stopped(self.layout.root(), &self.settings.app).await?;
-        if let Some(hooks) = &self.settings.hooks {
-            hooks.owe().await?;
-        }
-        self.service.start(&launch).await?;
-        self.wait_until_connected(what).await
-    }
-
-    /// Waits for a VM that boots, or that restarts within its process.
-    async fn wait_until_connected(&self, what: &'static str) -> Result<BootNonce, DriverError> {
-        let limit = self.settings.timeouts.start;
-        let waiting = self.link.connected(None, limit);
-        tokio::pin!(waiting);
-        // A VM that dies while it boots is reported at once, not after the timeout.
-        let mut look = tokio::time::interval(Duration::from_millis(100));
-        loop {
-            tokio::select! {
-                connected = &mut waiting => return connected.map_err(|error| from_link(what, error)),
-                _ = look.tick() => {
-                    if self.service.state(self.instance()).await? == ServiceState::Stopped {
-                        let words = self.service.last_output(self.instance()).await;
-                        let reason = format!("the VM ended while it booted; its own output says why: {words}");
-                        return Err(DriverError::Failed { what, reason });
-                    }
-                }
-            }
-        }
-    }
-
-    /// Ends a VM that relupd has not started, and keeps its environment for the way back.
-    async fn end_foreign(&self, what: &'static str) -> Result<(), DriverError> {
-        if self.link.boot_nonce().is_some() {
-            return Ok(());
-        }
-        let sources = self.sources().await?;
-        let VmState::Foreign { found, .. } = sources.process else { return Ok(()) };
-        if let (Some(pointer), Ok(mut environment)) = (sources.disk.permanent.target(), found.environment()) {
-            environment.retain(|name, _| !START_VARIABLES.contains(&name.as_str()));
-            let (version, instead_of) = (pointer.release.clone(), self.launch());
-            let launch = Launch { environment, ..instead_of.clone() };
-            self.service.save_found(PreviousLaunch { version, launch, instead_of, addresses: None }).await?;
-        }
-        if self.service.state(self.instance()).await? != ServiceState::Stopped {
-            // It is an adopted unit, which `halt` ends.
-            return Ok(());
-        }
-        let stopped = foreign::stop(&found, self.settings.stop_grace).await;
-        stopped.map_err(|error| DriverError::Refused {
-            what,
-            reason: relupd_core::chain(&error),
-            remedy: found.remedy(self.instance()),
-        })
-    }
-
-    /// Stops the app and waits until the link has noticed.
-    async fn halt(&self) -> Result<(), DriverError> {
-        if let Some(hooks) = &self.settings.hooks {
-            hooks.before_stop(&*self.service, self.instance()).await?;
-        }
-        self.service.stop(self.instance(), self.settings.stop_grace).await?;
-        self.link.no_process();
-        self.link.disconnected().await;
-        Ok(())
     }
 }
 

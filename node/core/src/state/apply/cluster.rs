@@ -3,7 +3,7 @@
 use super::{About, Context, DONE, first};
 use crate::format::{Change, Format};
 use crate::ids::{NodeId, RaftId, TokenId};
-use crate::spec::resolve;
+use crate::spec::template;
 use crate::state::app::App;
 use crate::state::command::{Admission, Applied};
 use crate::state::event::Happened;
@@ -155,7 +155,7 @@ impl ClusterState {
         // Its release root depends on the node's name.
         let is_named = |app: &&App| {
             let is_there = app.instances.get(&node).is_some_and(|instance| !instance.is_empty());
-            is_there && resolve::names_node(&app.spec.root)
+            is_there && template::names_node(&app.spec.root)
         };
         if let Some(app) = self.apps.values().find(is_named) {
             return Err(Rejection::RootNamesNode(app.name().clone()));

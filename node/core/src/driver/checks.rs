@@ -1,0 +1,119 @@
+//! The checks of a transition: what a node found before it acts, and what a plan foresees of that.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Check {
+    /// E.g. `P3 relup leads there`. The first word is its key.
+    pub name: String,
+    pub result: CheckResult,
+}
+
+impl Check {
+    pub const CLOSED: &str = "P16 distribution is closed to strangers";
+    pub const KEEPS_NAME: &str = "P17 the VM keeps its name under TLS";
+    pub const ROOM: &str = "P18 memory for a second life";
+    pub const SECOND_LIFE: &str = "P19 a port and a name for a second life";
+
+    /// The key that policies use, e.g. `P3`.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        self.name.split(' ').next().unwrap_or(&self.name)
+    }
+
+    /// The form that is kept with the rollout: a passed check keeps only its key.
+    #[must_use]
+    pub fn in_brief(&self) -> Self {
+        let name = if self.result == CheckResult::Passed { self.key() } else { &self.name };
+        Self { name: name.to_owned(), result: self.result.clone() }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CheckResult {
+    Passed,
+    /// Passed for `restart`, not for `hot`.
+    NotHot {
+        reason: String,
+        #[serde(default)]
+        remedy: String,
+    },
+    /// Failed, but the app's policy only warns.
+    Warning {
+        reason: String,
+    },
+    Failed {
+        reason: String,
+        remedy: String,
+    },
+}
+
+impl CheckResult {
+    /// Cuts reasons and remedies to this many characters.
+    #[must_use]
+    pub fn bounded(self, longest: usize) -> Self {
+        let cut = |text: String| match text.char_indices().nth(longest) {
+            Some((end, _)) => format!("{} ...", &text[..end]),
+            None => text,
+        };
+        match self {
+            Self::Passed => Self::Passed,
+            Self::NotHot { reason, remedy } => Self::NotHot { reason: cut(reason), remedy: cut(remedy) },
+            Self::Warning { reason } => Self::Warning { reason: cut(reason) },
+            Self::Failed { reason, remedy } => Self::Failed { reason: cut(reason), remedy: cut(remedy) },
+        }
+    }
+}
+
+/// A check of a planned transition, before the release may have reached the node. Never part of the
+/// replicated state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Foreseen {
+    pub name: String,
+    pub outlook: Outlook,
+}
+
+/// What is known about a check before its release is on the node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outlook {
+    /// The result is known already.
+    Known(CheckResult),
+    /// It passes, with figures that the plan shows.
+    Passes { note: String },
+    /// Neither good nor bad.
+    Unknown { reason: String },
+    /// Not yet known: the release is on its way to the node.
+    Coming,
+}
+
+impl From<Check> for Foreseen {
+    fn from(check: Check) -> Self {
+        Self { name: check.name, outlook: Outlook::Known(check.result) }
+    }
+}
+
+impl From<Foreseen> for Check {
+    fn from(Foreseen { name, outlook }: Foreseen) -> Self {
+        let result = match outlook {
+            Outlook::Known(result) => result,
+            Outlook::Passes { .. } => CheckResult::Passed,
+            Outlook::Unknown { reason } => CheckResult::Warning { reason },
+            Outlook::Coming => CheckResult::Warning { reason: "the release is on its way".to_owned() },
+        };
+        Self { name, result }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_passed_check_keeps_only_its_key() {
+        let check = |result| Check { name: "P3 relup leads there".to_owned(), result };
+        let passed = check(CheckResult::Passed).in_brief();
+        assert_eq!(passed, Check { name: "P3".to_owned(), result: CheckResult::Passed });
+        let warned = check(CheckResult::Warning { reason: "it is long".to_owned() });
+        assert_eq!(warned.in_brief(), warned);
+    }
+}

@@ -1,0 +1,290 @@
+//! The variables in a spec: `{{node.name}}`, `{{node.id}}`, `{{node.address}}` and `{{node.labels.KEY}}`. Unknown
+//! variables are refused when the spec is applied; a missing label shows only on the node. `[environment]` may also
+//! have `{{secret.NAME}}`, which is filled in last, for a start.
+//!
+//! Double braces of other languages (Erlang, Go, Jinja) stay as they are. Two more braces keep the text of a
+//! variable: `{{{{node.name}}}}`.
+
+use super::check;
+use crate::ids::NodeId;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+/// Values of the variables on one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeVariables {
+    pub id: NodeId,
+    pub name: String,
+    /// The address without the port.
+    pub address: IpAddr,
+    pub labels: BTreeMap<String, String>,
+}
+
+impl NodeVariables {
+    /// Sample values, to check a spec without a node. Labels become a number, because they may stand for a
+    /// port.
+    pub(super) fn sample() -> Self {
+        Self {
+            id: NodeId::from_parts(0, 0),
+            name: "node".to_owned(),
+            address: IpAddr::from([192, 0, 2, 1]),
+            labels: BTreeMap::new(),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TemplateError {
+    /// The closing braces are missing.
+    #[error("`{{{{` without `}}}}` in {text:?}")]
+    Unclosed { text: String },
+    #[error(
+        "unknown variable `{variable}`; use node.name, node.id, node.address or node.labels.KEY. To keep the braces as text, write `{{{{{{{{{variable}}}}}}}}}`"
+    )]
+    UnknownVariable { variable: String },
+    #[error(
+        "`{{{{secret.` without the name of a secret in {text:?}; a name has A-Z a-z 0-9 _, and no digit at its beginning"
+    )]
+    SecretName { text: String },
+    #[error(
+        "node {node} has no label {label:?}, which the spec uses; set it in its relupd.toml, or select the nodes that have it by `nodes.labels`"
+    )]
+    NoSuchLabel { node: String, label: String },
+}
+
+/// How to write an IPv6 address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Addresses {
+    /// `2001:db8::1`
+    Plain,
+    /// `[2001:db8::1]`, because a port may follow.
+    Bracketed,
+}
+
+enum Piece<'t> {
+    Text(&'t str),
+    Name,
+    Id,
+    Address,
+    Label(&'t str),
+    Secret { name: &'t str, written: &'t str },
+}
+
+pub(super) fn check_variables(text: &str) -> Result<(), TemplateError> {
+    // Texts of formats before 7 may have anything there, so only new ones are checked.
+    let is_mistyped = |(start, braces): (usize, &str)| {
+        let (before, inner) = (&text[..start], &text[start + braces.len()..]);
+        let is_secret = inner.trim_start().starts_with("secret.") && !before.ends_with(braces);
+        is_secret && secret_name(inner).is_none()
+    };
+    if text.match_indices("{{").any(is_mistyped) {
+        return Err(TemplateError::SecretName { text: text.to_owned() });
+    }
+    pieces(text).map(drop)
+}
+
+/// The text with sample values.
+pub(super) fn with_sample_values(text: &str) -> Result<String, TemplateError> {
+    let sample = NodeVariables::sample();
+    let pieces = pieces(text)?;
+    Ok(pieces
+        .iter()
+        .map(|piece| match piece {
+            Piece::Label(_) => "1".to_owned(),
+            Piece::Text(text) | Piece::Secret { written: text, .. } => (*text).to_owned(),
+            Piece::Name => sample.name.clone(),
+            Piece::Id => sample.id.to_string(),
+            Piece::Address => sample.address.to_string(),
+        })
+        .collect())
+}
+
+/// Secrets stay as they are written.
+pub(super) fn expand(
+    text: &str,
+    node: &NodeVariables,
+    addresses: Addresses,
+) -> Result<String, TemplateError> {
+    expand_with(text, node, addresses, |_| None)
+}
+
+pub(super) fn expand_with(
+    text: &str,
+    node: &NodeVariables,
+    addresses: Addresses,
+    open: impl Fn(&str) -> Option<String>,
+) -> Result<String, TemplateError> {
+    pieces(text)?
+        .iter()
+        .map(|piece| match (piece, addresses, node.address) {
+            (Piece::Text(text), ..) => Ok((*text).to_owned()),
+            (Piece::Name, ..) => Ok(node.name.clone()),
+            (Piece::Id, ..) => Ok(node.id.to_string()),
+            (Piece::Address, Addresses::Bracketed, IpAddr::V6(address)) => Ok(format!("[{address}]")),
+            (Piece::Address, Addresses::Bracketed | Addresses::Plain, address) => Ok(address.to_string()),
+            (Piece::Label(label), ..) => node.labels.get(*label).cloned().ok_or_else(|| {
+                TemplateError::NoSuchLabel { node: node.name.clone(), label: (*label).to_owned() }
+            }),
+            (Piece::Secret { name, written }, ..) => Ok(open(name).unwrap_or_else(|| (*written).to_owned())),
+        })
+        .collect()
+}
+
+/// Names of the secrets in this text.
+#[must_use]
+pub fn secrets_in(text: &str) -> Vec<&str> {
+    let secret = |piece| if let Piece::Secret { name, .. } = piece { Some(name) } else { None };
+    pieces(text).unwrap_or_default().into_iter().filter_map(secret).collect()
+}
+
+fn pieces(text: &str) -> Result<Vec<Piece<'_>>, TemplateError> {
+    let mut pieces = Vec::new();
+    let mut rest = text;
+    while let Some((start, opened)) = next_variable(rest) {
+        let braces = &rest[start..];
+        let Some((variable, _)) = braces[opened..].split_once("}}") else {
+            return Err(TemplateError::Unclosed { text: text.to_owned() });
+        };
+        let end = opened + variable.len() + 2;
+        pieces.push(Piece::Text(&rest[..start]));
+        match braces[end..].strip_prefix("}}").filter(|_| opened == 4) {
+            Some(after) => {
+                pieces.push(Piece::Text(&braces[2..end]));
+                rest = after;
+            }
+            None if opened == 4 => return Err(TemplateError::Unclosed { text: text.to_owned() }),
+            None => {
+                pieces.push(match secret_name(&braces[opened..]) {
+                    Some(name) => Piece::Secret { name, written: &braces[..end] },
+                    None => variable_of(variable.trim())?,
+                });
+                rest = &braces[end..];
+            }
+        }
+    }
+    pieces.push(Piece::Text(rest));
+    Ok(pieces)
+}
+
+/// The next variable: its position, and its number of opening braces (two, or four to keep the text).
+fn next_variable(text: &str) -> Option<(usize, usize)> {
+    let is_ours = |inner: &str| inner.trim_start().starts_with("node.") || secret_name(inner).is_some();
+    text.match_indices('{').find_map(|(start, _)| {
+        let opened =
+            ["{{{{", "{{"].into_iter().find(|braces| text[start..].strip_prefix(braces).is_some_and(is_ours));
+        Some((start, opened?.len()))
+    })
+}
+
+/// The secret whose name stands before the next closing braces.
+fn secret_name(inner: &str) -> Option<&str> {
+    let (variable, _) = inner.split_once("}}")?;
+    variable.trim().strip_prefix("secret.").filter(|name| check::environment_name(name).is_ok())
+}
+
+/// Whether the text depends on the node's name.
+pub(crate) fn names_node(text: &str) -> bool {
+    pieces(text).is_ok_and(|pieces| pieces.iter().any(|piece| matches!(piece, Piece::Name)))
+}
+
+/// Whether a daemon from before format 5 reads this text in the same way. For those, all double braces were
+/// variables.
+pub(crate) fn reads_the_same_before_format_5(text: &str) -> bool {
+    let mut rest = text;
+    while let Some((_, after)) = rest.split_once("{{") {
+        match after.split_once("}}") {
+            Some((variable, after)) if variable_of(variable.trim()).is_ok() => rest = after,
+            _ => return false,
+        }
+    }
+    true
+}
+
+fn variable_of(variable: &str) -> Result<Piece<'_>, TemplateError> {
+    match variable {
+        "node.name" => Ok(Piece::Name),
+        "node.id" => Ok(Piece::Id),
+        "node.address" => Ok(Piece::Address),
+        other => match other.strip_prefix("node.labels.") {
+            Some(label) if !label.is_empty() => Ok(Piece::Label(label)),
+            Some(_) | None => Err(TemplateError::UnknownVariable { variable: other.to_owned() }),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(address: &str) -> NodeVariables {
+        NodeVariables {
+            id: NodeId::from_parts(1, 2),
+            name: "web-1".to_owned(),
+            address: address.parse().expect("an address"),
+            labels: BTreeMap::from([("rack".to_owned(), "r7".to_owned())]),
+        }
+    }
+
+    #[test]
+    fn replaces_every_variable() {
+        let node = node("10.0.0.7");
+        let text = "{{node.name}}/{{ node.address }}/{{node.labels.rack}}/{{node.id}}/{x}";
+        let expected = format!("web-1/10.0.0.7/r7/{}/{{x}}", node.id);
+        assert_eq!(expand(text, &node, Addresses::Plain), Ok(expected));
+    }
+
+    #[test]
+    fn writes_ipv6_in_brackets_where_a_port_may_follow() {
+        let node = node("2001:db8::7");
+        let text = "http://{{node.address}}:80/";
+        assert_eq!(expand(text, &node, Addresses::Bracketed), Ok("http://[2001:db8::7]:80/".to_owned()));
+        assert_eq!(expand("{{node.address}}", &node, Addresses::Plain), Ok("2001:db8::7".to_owned()));
+    }
+
+    #[test]
+    fn names_a_label_that_the_node_lacks() {
+        let error = expand("{{node.labels.zone}}", &node("10.0.0.7"), Addresses::Plain);
+        assert_eq!(
+            error,
+            Err(TemplateError::NoSuchLabel { node: "web-1".to_owned(), label: "zone".to_owned() })
+        );
+    }
+
+    #[test]
+    fn refuses_unknown_and_unclosed_variables() {
+        assert!(matches!(check_variables("{{node.port}}"), Err(TemplateError::UnknownVariable { .. })));
+        assert!(matches!(check_variables("{{node.labels.}}"), Err(TemplateError::UnknownVariable { .. })));
+        assert!(matches!(check_variables("a {{node.name"), Err(TemplateError::Unclosed { .. })));
+        assert!(matches!(check_variables("a {{{{node.name}} b"), Err(TemplateError::Unclosed { .. })));
+        for text in ["{{secret.db-password}}", "{{ secret.1 }}", "{{secret.}}", "{{secret.A"] {
+            assert!(matches!(check_variables(text), Err(TemplateError::SecretName { .. })), "{text}");
+        }
+        assert_eq!(check_variables("{{{{secret.A}}}} {{secret.A}} {{ secret \"a\" }}"), Ok(()));
+        let error = check_variables("{{node.port}}").unwrap_err().to_string();
+        assert!(error.ends_with("`{{{{node.port}}}}`"), "{error}");
+    }
+
+    #[test]
+    fn braces_of_other_languages_stay() {
+        let node = node("10.0.0.7");
+        for text in [
+            "{{127,0,0,1},8080}",
+            "Hello {{name}}",
+            "{{.State.Status}}",
+            "{{",
+            "}} {{ x",
+            "{{{{1}}}}",
+            "{{ secret \"db/password\" }}",
+            "{{secret.db-password}}",
+            "{{ secret.PASSWORD }}",
+            "{{.node.name}}",
+        ] {
+            assert_eq!(expand(text, &node, Addresses::Plain).as_deref(), Ok(text));
+            assert!(!reads_the_same_before_format_5(text), "{text}");
+        }
+        let mixed =
+            expand("{{{node.address}},{{{{node.name}}}},{{{{ node.port }}}}", &node, Addresses::Plain);
+        assert_eq!(mixed.as_deref(), Ok("{10.0.0.7,{{node.name}},{{ node.port }}"));
+        assert!(reads_the_same_before_format_5("{{node.name}} }} {x}"));
+    }
+}
