@@ -127,6 +127,8 @@ pub struct Options {
     pub snapshot_retry: Duration,
     /// How long a leader that shuts down waits for its successor.
     pub handover_timeout: Duration,
+    /// How long the news of a commit waits for another entry to carry it to the peers.
+    pub notice_delay: Duration,
 }
 
 impl Default for Options {
@@ -141,6 +143,7 @@ impl Default for Options {
             read_timeout: Duration::from_secs(5),
             snapshot_retry: Duration::from_secs(10),
             handover_timeout: Duration::from_secs(2),
+            notice_delay: Duration::from_millis(2),
         }
     }
 }
@@ -245,7 +248,8 @@ fn run<S: StateMachine>(
     loop {
         member.publish_status();
         let is_resting = member.is_resting();
-        let input = inbox.recv_timeout(if is_resting { Duration::MAX } else { next_tick.since(monotonic()) });
+        let due = member.notices_due().map_or(next_tick, |due| due.min(next_tick));
+        let input = inbox.recv_timeout(if is_resting { Duration::MAX } else { due.since(monotonic()) });
         if is_resting {
             let now = monotonic();
             member.wake(now.since(next_tick), now)?;

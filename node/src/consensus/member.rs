@@ -7,6 +7,7 @@
 
 mod apply;
 mod lead;
+mod notices;
 mod proposals;
 mod reads;
 mod sending;
@@ -15,6 +16,7 @@ pub(super) use self::proposals::{AppliedEntry, Lost, Waiter};
 pub(super) use self::reads::ReadWaiter;
 
 use self::lead::PeerTracker;
+use self::notices::Notices;
 use self::proposals::Proposals;
 use self::reads::Reads;
 use self::sending::{Pacing, is_misjoined};
@@ -26,7 +28,7 @@ use super::storage::Storage;
 use super::{Options, StateMachine, raft_logger};
 use crate::clock::Monotonic;
 use crate::transport::FailureLog;
-use raft::eraftpb::{ConfState, Message};
+use raft::eraftpb::{ConfState, EntryType, Message};
 use raft::{Config, RawNode, ReadOnlyOption, StateRole};
 use relupd_core::ids::RaftId;
 use std::collections::BTreeMap;
@@ -125,6 +127,7 @@ pub(super) struct RaftMember<S: StateMachine> {
     /// `membership` as it is published.
     known_membership: Arc<RaftMembership>,
     pacing: Pacing,
+    notices: Notices,
     life: u64,
     last_number: u64,
     ticks: u64,
@@ -173,6 +176,7 @@ impl<S: StateMachine> RaftMember<S> {
             machine,
             outbox,
             published,
+            notices: Notices::new(options.notice_delay),
             options,
             proposals: Proposals::new(applied),
             reads: Reads::default(),
@@ -351,10 +355,16 @@ impl<S: StateMachine> RaftMember<S> {
             }
             // A leader may send before its own disk has synced: it counts itself only after that.
             self.send(ready.take_messages());
-            self.apply(ready.take_committed_entries())?;
+            let mut committed = ready.take_committed_entries();
+            // First what somebody waits for: proposers for a leader's outcomes, the leader for a follower's disk.
+            // A change of the configuration always comes after `persist`, which takes its commit index.
+            if self.is_leader() && committed.iter().all(|entry| entry.entry_type == EntryType::EntryNormal) {
+                self.apply(std::mem::take(&mut committed))?;
+            }
             self.restore(ready.snapshot())?;
             self.raft.mut_store().persist(&ready)?;
             self.send(ready.take_persisted_messages());
+            self.apply(committed)?;
             for read in ready.take_read_states() {
                 if let Some(id) = reads::request_of(&read.request_ctx) {
                     self.reads.answer(id, read.index);
@@ -424,7 +434,7 @@ impl<S: StateMachine> RaftMember<S> {
     fn begin_stop(&mut self, now: Monotonic) {
         if self.stop.is_none() {
             let deadline = now + self.options.handover_timeout;
-            self.stop = Some(Stop { deadline, handing_over: self.hand_over() });
+            self.stop = Some(Stop { deadline, handing_over: self.hand_over(now) });
         }
     }
 
@@ -436,6 +446,7 @@ impl<S: StateMachine> RaftMember<S> {
     }
 
     pub(super) fn finish(mut self) -> Result<(), MemberError> {
+        self.send_notices_now();
         self.raft.mut_store().flush_commit()?;
         // The state file of a daemon that was stopped is complete by itself.
         self.raft.mut_store().use_journal(false)?;

@@ -12,6 +12,7 @@ use crate::clock::Monotonic;
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use relupd_core::ids::{NodeId, RaftId};
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 pub struct SteppedMember<S: StateMachine> {
@@ -101,6 +102,8 @@ impl<S: StateMachine> SteppedMember<S> {
         options: Options,
         life: u64,
     ) -> Result<Self, MemberStartError> {
+        // The caller has no timer finer than a tick, so notices leave at once.
+        let options = Options { notice_delay: Duration::ZERO, ..options };
         let (member, published) = new_member(storage, machine, outbox, options, life)?;
         Ok(Self { member, published, has_work: true })
     }

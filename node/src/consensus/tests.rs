@@ -1,5 +1,6 @@
 //! Whole clusters in one process: real members, real state files, and links that can be cut.
 
+mod by_hand;
 mod faults;
 mod over_quic;
 mod promises;

@@ -105,9 +105,13 @@ pub(crate) async fn follow(mut states: watch::Receiver<Arc<ClusterState>>, addre
     let mut moved = addresses.moved.subscribe();
     loop {
         moved.borrow_and_update();
-        addresses.learn(&states.borrow_and_update());
+        let nodes = {
+            let state = states.borrow_and_update();
+            addresses.learn(&state);
+            state.nodes.clone()
+        };
         tokio::select! {
-            changed = states.changed() => if changed.is_err() { return },
+            is_open = async { states.wait_for(|state| state.nodes != nodes).await.is_ok() } => if !is_open { return },
             changed = moved.changed() => if changed.is_err() { return },
         }
     }

@@ -132,7 +132,7 @@ impl Core {
     pub fn spec_changed(&self, state: &ClusterState) -> bool {
         let differs = |app: &App| match state.format.has(Change::Pairs) {
             // Settings come with a rollout.
-            true => app.spec.with_settings_of(&self.spec) != self.spec,
+            true => app.spec != self.spec && app.spec.with_settings_of(&self.spec) != self.spec,
             false => app.spec != self.spec,
         };
         state.apps.get(&self.app).is_some_and(|app| app.rollout.is_none() && differs(app))

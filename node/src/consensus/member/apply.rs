@@ -24,12 +24,17 @@ impl<S: StateMachine> RaftMember<S> {
             outcomes.extend(waiter.zip(outcome));
         }
         if changed {
-            self.published.views.send_replace(self.machine.view());
+            // The view is there for whoever looks. Those who watch it wake after the proposers, who are in a hurry.
+            self.published.views.send_if_modified(|view| {
+                *view = self.machine.view();
+                false
+            });
         }
         for (waiter, outcome) in outcomes {
             // The proposer may have given up.
             let _ = waiter.send(Ok(outcome));
         }
+        self.published.views.send_if_modified(|_| changed);
         Ok(())
     }
 
@@ -67,6 +72,8 @@ impl<S: StateMachine> RaftMember<S> {
         // After a restart the member must not fall back to the old configuration: its quorum may no longer
         // exist. So the commit index is on disk before the new configuration decides anything.
         self.raft.mut_store().flush_commit()?;
+        // A new voter that does not know of its vote would ignore a hand-over.
+        self.send_notices_now();
         let membership = RaftMembership::clone(&self.known_membership);
         tracing::info!(%membership, "the raft configuration has changed");
         self.step_down_if_removed();

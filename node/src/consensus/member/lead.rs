@@ -22,6 +22,7 @@ impl<S: StateMachine> RaftMember<S> {
         if self.stop.is_some() {
             return Reply::Busy;
         }
+        self.notices.proposed_by(id.origin);
         let appended = match payload {
             Payload::Command(command) if command.is_empty() => {
                 return Reply::Refused("an empty entry cannot be applied".to_owned());
@@ -87,20 +88,17 @@ impl<S: StateMachine> RaftMember<S> {
 
     /// Starts to hand leadership to the most up-to-date voter among those heard from recently. Returns
     /// whether there is one.
-    pub(super) fn hand_over(&mut self) -> bool {
+    pub(super) fn hand_over(&mut self, now: Monotonic) -> bool {
         if !self.is_leader() {
             return false;
         }
-        let this = self.raft.raft.id;
-        let successor = self
-            .raft
-            .raft
-            .prs()
-            .iter()
-            .filter(|(id, peer)| {
-                **id != this && peer.recent_active && self.membership.get_voters().contains(id)
-            })
-            .max_by_key(|(id, peer)| (peer.matched, **id))
+        let raft = &self.raft.raft;
+        // Not raft's `recent_active`: each check of the quorum clears it until the next heartbeat is answered.
+        let is_there = |id: u64| now.since(self.peers.last_contact(id)) <= self.options.election_timeout();
+        let others = raft.prs().iter().filter(|(id, _)| **id != raft.id);
+        let successor = others
+            .filter(|(id, _)| self.membership.get_voters().contains(id) && is_there(**id))
+            .max_by_key(|(id, peer)| (peer.matched, self.peers.last_contact(**id)))
             .map(|(id, _)| *id);
         if let Some(to) = successor {
             tracing::info!(to, "handing over leadership before stopping");

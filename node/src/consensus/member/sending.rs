@@ -22,7 +22,8 @@ impl<S: StateMachine> RaftMember<S> {
                 continue;
             }
             let to_learner = self.known_membership.learners.contains(&RaftId(message.to));
-            if let Some(message) = self.pacing.take(message, to_learner) {
+            let unpaced = self.pacing.take(message, to_learner);
+            if let Some(message) = unpaced.and_then(|message| self.notices.take(message)) {
                 (self.outbox)(message);
             }
         }
@@ -33,9 +34,18 @@ impl<S: StateMachine> RaftMember<S> {
             // Appends of a former leader are worthless.
             self.pacing.clear();
         }
-        for message in self.pacing.due(now) {
+        for message in self.notices.release(now).into_iter().chain(self.pacing.due(now)) {
             (self.outbox)(message);
         }
+    }
+
+    pub(super) fn send_notices_now(&mut self) {
+        self.notices.release_all().into_iter().for_each(&mut self.outbox);
+    }
+
+    /// When `process_ready` has to be called without any input, if that is before the next tick.
+    pub(in crate::consensus) const fn notices_due(&self) -> Option<Monotonic> {
+        self.notices.due()
     }
 
     /// For every linearizable read raft-rs sends a heartbeat to all peers, but counts only the answers of
