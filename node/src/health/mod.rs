@@ -170,11 +170,12 @@ impl Watcher {
     fn say(&self, health: &Health) {
         let before = self.publish.borrow().flag();
         if before != health.flag() {
+            let life = self.life.map(tracing::field::display);
             match &health.verdict {
                 Verdict::Unknown => {}
-                Verdict::Healthy { .. } => tracing::info!(app = %self.app, "healthy"),
+                Verdict::Healthy { .. } => tracing::info!(app = %self.app, life, "healthy"),
                 Verdict::Unhealthy { check, reason } => {
-                    tracing::warn!(app = %self.app, check, reason, "unhealthy");
+                    tracing::warn!(app = %self.app, life, check, reason, "unhealthy");
                 }
             }
         }
