@@ -70,8 +70,8 @@ impl Samples {
     }
 
     /// The sample app behind Cowboy, in versions 1.0.0 and 1.1.0.
-    pub async fn behind_cowboy(directory: &Path) -> anyhow::Result<Self> {
-        build(COWBOY_SOURCES, directory).await.map(Self)
+    pub async fn behind_cowboy() -> anyhow::Result<Self> {
+        build(COWBOY_SOURCES, &Path::new(SHARED).join("cowboy")).await.map(Self)
     }
 
     #[must_use]

@@ -93,7 +93,7 @@ async fn measure_plans(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Re
 
 async fn measure_websockets(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
     let cluster = cluster(bench, "websockets", NODES).await?;
-    let releases = Samples::behind_cowboy(&bench.directory.join("samples-cowboy")).await?;
+    let releases = Samples::behind_cowboy().await?;
     install(&cluster, &releases, ["1.0.0", "1.1.0"], &SpecConfig::default()).await?;
     let apps = cluster.apps();
     let clients = apps.iter().flat_map(|(_, app)| (0..WEBSOCKETS).map(|_| *app));

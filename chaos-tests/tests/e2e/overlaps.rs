@@ -2,7 +2,7 @@
 
 use crate::distribution::cluster;
 use crate::support::{TestCluster, assert_says, quick};
-use chaos_tests::artifacts::{ElixirSamples, choirs};
+use chaos_tests::artifacts::{ElixirSamples, Samples, choirs};
 use chaos_tests::choir::Choir;
 use chaos_tests::cluster::{APP, SpecConfig};
 use chaos_tests::http::{self, TakenAddress};
@@ -61,6 +61,29 @@ async fn no_request_is_lost_up_or_back_and_an_ill_release_meets_no_client() {
     app.ctl.run(&["app", "stop", APP]).await.unwrap();
     let is_refused = async || Ok(std::net::TcpStream::connect(app.apps[0].1).err());
     wait::until("clients are refused, and not left hanging", PATIENCE, is_refused).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cowboy_takes_the_socket_and_lets_its_keep_alive_clients_go() {
+    let mut test = TestCluster::formed(1).await;
+    test.samples = Samples::behind_cowboy().await.unwrap();
+    let lives = Some([(); 2].map(|()| test.cluster.another_app_port().unwrap()));
+    // Longer than the test may take: the old life must end because its clients have left.
+    let spec = SpecConfig { lives, upgrade: "drain = \"4m\"", ..quick() };
+    test.install(&["1.0.0"], &spec).await;
+    let (ctl, apps, log) = (test.ctl(), test.cluster.apps(), test.path().join("load.log"));
+    let app = Overlapping { ctl, apps, connections: Connections::KeptAlive, log };
+
+    let load = app.load().unwrap();
+    for _ in 0..2 {
+        let rolled = app.ctl.roll_by(&["app", "restart", APP]).await.unwrap();
+        assert_eq!(
+            (rolled.summary.phase.as_str(), rolled.nodes[0].method.as_str()),
+            ("completed", "overlap")
+        );
+    }
+    let record = load.stop().await.unwrap();
+    assert_eq!((record.failures(), record.boots("n1")), (Vec::new(), 3));
 }
 
 #[tokio::test(flavor = "multi_thread")]

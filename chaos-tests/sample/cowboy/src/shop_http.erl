@@ -25,8 +25,11 @@ init(Request, State) ->
             {cowboy_websocket, Request, State};
         Path ->
             {Status, Body} = shop_routes:respond(Path),
-            {ok, cowboy_req:reply(Status, #{}, Body, Request), State}
+            {ok, cowboy_req:reply(Status, leaving(), Body, Request), State}
     end.
+
+%% A life that drains lets its keep-alive clients go. Their next connection reaches the other life.
+leaving() -> maps:from_list([{<<"connection">>, <<"close">>} || persistent_term:get(relupd_draining, false)]).
 
 websocket_handle({text, Frame}, State) -> {[{text, Frame}], State};
 websocket_handle(_Other, State) -> {[], State}.
