@@ -2,7 +2,7 @@
 CARGO ?= cargo
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: crash-matrix sim-bugs all setup demo clean-demo test lint bench compare sim chaos distribution overlap walk zoo upgrade rehearsals hosts programs deb link
+.PHONY: crash-matrix sim-bugs all setup demo clean-demo test lint bench compare sim chaos distribution overlap walk zoo upgrade rehearsals harness hosts programs deb link
 
 # What is installed.
 all:
@@ -31,8 +31,11 @@ lint: setup
 	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
 	./deploy/deny.sh
 
-bench: setup
+# The programs that play and measure. Always with the same packages, so that cargo compiles each library once.
+harness:
 	$(CARGO) build --release -p relupd -p relupctl -p chaos-tests
+
+bench: setup harness
 	./target/release/chaos-bench --directory target/bench
 
 # The seeded simulator over the daemon's own code; its figures go to target/sim/report.json. Memory that is freed stays
@@ -49,8 +52,7 @@ sim-bugs:
 
 # What real hosts are made to install, the very programs of the package, and what plays on them.
 HOSTS = ./target/release/chaos-hosts --programs target/dist
-hosts: programs
-	$(CARGO) build --release -p chaos-tests --bin chaos-hosts --bin chaos-zoo
+hosts: programs harness
 
 # What the package holds.
 programs:
@@ -95,13 +97,10 @@ overlap: setup hosts
 	$(HOSTS) --hosts 3 --report target/bench/report.json overlap
 
 # relupd beside Ansible, a script, Docker Swarm, etcd and serf; prints the tables of README.md. Needs root. Parts that are named
-# go alone: make compare ONLY="hot commits". PROFILE=release spares the long build of the package's programs.
-PROFILE ?= dist
-compare:
+# go alone: make compare ONLY="hot commits".
+compare: setup hosts
 	./deploy/setup.sh compare
-	$(CARGO) build --profile $(PROFILE) -p relupd -p relupctl
-	$(CARGO) build --release -p chaos-tests --bin chaos-compare
-	PATH=$(CURDIR)/target/tools/usr/bin:$$PATH ./target/release/chaos-compare --programs target/$(PROFILE) $(addprefix --only ,$(ONLY))
+	PATH=$(CURDIR)/target/tools/usr/bin:$$PATH ./target/release/chaos-compare --programs target/dist $(addprefix --only ,$(ONLY))
 
 # A random walk over real systemd hosts: faults and orders drawn from a seed. SEED= walks the same way again.
 MINUTES ?= 10

@@ -186,7 +186,8 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         ContainerHosts::boot(sandbox, &image, &package, binaries, arguments.hosts, Disks::Small).await?;
     let played = play(arguments, &mut hosts, &samples).await;
     if let Err(error) = &played {
-        eprintln!("{}", hosts.consoles());
+        // Also before the logs: a reader who gets only their beginning must see why.
+        eprintln!("failed: {error:#}\n{}", hosts.consoles());
         eprintln!("{}", hosts.journals().await);
         if arguments.keep {
             return Err(anyhow::anyhow!("{error:#}; the run's files are in {}", hosts.directory().display()));
