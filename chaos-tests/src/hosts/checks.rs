@@ -79,6 +79,9 @@ pub(super) async fn wait_until_serving_one_of<'a>(
         for (index, host) in hosts.all().iter().enumerate() {
             let (info, _) = hosts.app_info(index).await?;
             ensure!(info.version == version, "{} serves {}", host.name(), info.version);
+            // relupd notices a deleted release at its next look, which may be half a minute away.
+            let has_files = host.path(&format!("/opt/{APP}/releases/{version}"))?.exists();
+            ensure!(has_files, "{} lacks the files of {version}", host.name());
             let instance = status.instance(host.name(), APP)?;
             let is_current = instance.running == version && instance.permanent == version;
             let is_healthy = instance.health == "healthy" && instance.condition == "clean";

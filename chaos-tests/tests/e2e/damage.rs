@@ -8,6 +8,7 @@ use chaos_tests::crash::{CellTransition, CellVerdict, CrashCell, CrashFault, Mat
 use chaos_tests::ctl::RolloutJson;
 use chaos_tests::report::Show;
 use chaos_tests::wait;
+use chaos_tests::witness::AppSnapshot;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -56,6 +57,32 @@ async fn missing_release_files_are_restored_and_changed_ones_refuse_the_rollout(
     let (rollout, text) = roll_and_show(&test, "0.2.0").await;
     assert_eq!(rollout.summary.phase, "completed", "{text}");
     assert!(missing.exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_that_is_deleted_while_it_runs_is_put_back_without_a_restart() {
+    let test = TestCluster::installed(1, &["0.1.0", "0.2.0"]).await;
+    let (_, app) = test.cluster.apps().remove(0);
+    let before = AppSnapshot::take(app).await.unwrap();
+    for (version, next, deleted) in
+        [("0.1.0", "0.2.0", &["releases", "versions"][..]), ("0.2.0", "0.1.0", &["releases"])]
+    {
+        let deleted = deleted.iter().map(|directory| placed_file(&test, &format!("{directory}/{version}")));
+        let deleted: Vec<PathBuf> = deleted.collect();
+        deleted.iter().try_for_each(fs::remove_dir_all).unwrap();
+        // The node looks when it is asked to prepare.
+        let (rollout, text) = roll_and_show(&test, next).await;
+        assert_eq!(rollout.summary.phase, "refused", "{text}");
+        wait::until("the release is back", PATIENCE, async || {
+            let is_clean = test.ctl().status().await?.instance("n1", APP)?.condition == "clean";
+            Ok((is_clean && deleted.iter().all(|directory| directory.exists())).then_some(()))
+        })
+        .await
+        .unwrap();
+        let (rollout, text) = roll_and_show(&test, next).await;
+        assert_eq!(rollout.summary.phase, "completed", "{text}");
+    }
+    assert!(AppSnapshot::take(app).await.unwrap().is_same_vm(&before));
 }
 
 #[tokio::test(flavor = "multi_thread")]

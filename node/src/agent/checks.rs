@@ -9,7 +9,6 @@ use super::executor::ActionExecutor;
 use crate::driver::{Check, CheckResult, DriverError, Method};
 use relupd_core::chain;
 use relupd_core::driver::Transition;
-use relupd_core::ids::ReleaseVersion;
 use relupd_core::state::release::ReleaseId;
 use relupd_release::diff::{Rebuilt, ReleaseDiff};
 use relupd_release::verify::{Difference, DifferenceKind};
@@ -38,8 +37,8 @@ pub(super) async fn preflight(
     transition: &Transition,
 ) -> Result<Vec<Check>, DriverError> {
     let mut checks = Vec::new();
-    let from = transition.from.as_ref().and_then(|from| in_catalog(executor, &from.version));
-    let to = in_catalog(executor, &transition.to.version);
+    let from = transition.from.as_ref().and_then(|from| executor.in_catalog(&from.version));
+    let to = executor.in_catalog(&transition.to.version);
     let compared = match (&from, &to, transition.method) {
         (Some(from), Some(to), Method::Hot) => executor.context.compared(from, to).await,
         _ => Vec::new(),
@@ -70,12 +69,6 @@ async fn damage_after_restoring(executor: &ActionExecutor, release: &ReleaseId) 
             found
         }
     }
-}
-
-fn in_catalog(executor: &ActionExecutor, version: &ReleaseVersion) -> Option<ReleaseId> {
-    let state = executor.context.state().borrow().clone();
-    let app = state.apps.get(&executor.app)?;
-    state.release(&app.spec.release, version).ok().map(|record| record.id.clone())
 }
 
 /// Finds no damage if this host does not have the manifest.

@@ -8,9 +8,9 @@ use crate::telemetry::Metrics;
 use relupd_core::agent::action::{Action, Attempt, Effect};
 use relupd_core::agent::ledger::Trial;
 use relupd_core::agent::outcome::{Ended, PlaceError};
-use relupd_core::driver::Transition;
+use relupd_core::driver::{Pair, Transition};
 use relupd_core::format::Change;
-use relupd_core::ids::{AppName, NodeId};
+use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
 use relupd_core::state::command::{Command, Report};
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::release::ReleaseId;
@@ -76,7 +76,7 @@ impl ActionExecutor {
                 }
             }
             Effect::RollBack { transition, rung, .. } => self.driver.roll_back(transition, *rung).await,
-            Effect::Repair { decided, .. } => self.driver.repair(decided.as_ref()).await,
+            Effect::Repair { decided, .. } => self.repair(decided.as_ref()).await,
             Effect::HandOver { .. } => async { self.driver.lives()?.hand_over().await }.await,
             Effect::SwapLives => self.driver.swap_lives().await,
             Effect::EndBeside => async { self.driver.lives()?.end_beside().await }.await,
@@ -104,17 +104,27 @@ impl ActionExecutor {
         }
     }
 
-    /// Starts the app. If it does not start because files of the decided version are missing, this places
-    /// them again, as for a rollout, and starts the app once more.
     async fn start(&self) -> Result<(), DriverError> {
         let Err(failed) = self.driver.start().await else { return Ok(()) };
-        let Some(release) = self.settled() else { return Err(failed) };
+        if self.put_back(self.settled()).await { self.driver.start().await } else { Err(failed) }
+    }
+
+    async fn repair(&self, decided: Option<&Pair>) -> Result<(), DriverError> {
+        let Err(failed) = self.driver.repair(decided).await else { return Ok(()) };
+        let release = decided.and_then(|decided| self.in_catalog(&decided.version));
+        if self.put_back(release).await { self.driver.repair(decided).await } else { Err(failed) }
+    }
+
+    /// Places a release again, as for a rollout, if it was deleted. Returns whether that has happened, so that a
+    /// step which failed without it is worth another try.
+    async fn put_back(&self, release: Option<ReleaseId>) -> bool {
+        let Some(release) = release else { return false };
         let placed = self.driver.versions().is_placed(&release.version, &release.manifest).await;
         if placed.unwrap_or(true) || self.place(&release).await.is_err() {
-            return Err(failed);
+            return false;
         }
         tracing::warn!(app = %self.app, %release, "files of the release were missing; they were placed again");
-        self.driver.start().await
+        true
     }
 
     async fn stop(&self) -> Result<(), DriverError> {
@@ -132,6 +142,12 @@ impl ActionExecutor {
         let state = self.context.state().borrow().clone();
         let instance = state.apps.get(&self.app)?.instances.get(&self.node)?;
         Some(instance.settled.as_ref()?.release())
+    }
+
+    pub(super) fn in_catalog(&self, version: &ReleaseVersion) -> Option<ReleaseId> {
+        let state = self.context.state().borrow().clone();
+        let app = state.apps.get(&self.app)?;
+        state.release(&app.spec.release, version).ok().map(|record| record.id.clone())
     }
 
     async fn place(&self, release: &ReleaseId) -> Result<(), PlaceError> {

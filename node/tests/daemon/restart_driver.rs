@@ -339,3 +339,12 @@ async fn other_content_never_replaces_what_is_in_use() {
     host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
     host.end().await;
 }
+
+#[tokio::test]
+async fn a_release_that_was_deleted_while_in_use_can_be_placed_again() {
+    let host = Host::running("0.1.0").await;
+    fs::remove_dir_all(host.directory.path().join("root/versions/0.1.0")).unwrap();
+    host.place("0.1.0").await;
+    host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
+    host.end().await;
+}

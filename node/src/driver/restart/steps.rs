@@ -272,7 +272,9 @@ impl RestartDriver {
         }
         let observed = self.observation().await?;
         let in_use = [observed.permanent.as_ref(), observed.version()];
-        if in_use.contains(&Some(&release.version)) {
+        let directory = self.layout.version(&release.version);
+        // One that was deleted has no content to lose.
+        if in_use.contains(&Some(&release.version)) && blocking(WHAT, move || exists(&directory)).await? {
             return Err(DriverError::Refused {
                 what: WHAT,
                 reason: format!("{} is placed with other content, and in use", release.version),

@@ -2,8 +2,8 @@
 //! trial until the next order. A dead VM is reported at once; an installation never begins twice.
 
 use super::{
-    Action, Attempt, Effect, Input, Ordered, STARTS, WaitingFor, announce, announcement, known, overlap, up,
-    wait,
+    Action, Attempt, Effect, Input, Ordered, STARTS, WaitingFor, announce, announcement, known, mendable,
+    overlap, up, wait,
 };
 use crate::agent::ledger::{Trial, TrialProgress};
 use crate::clock::Monotonic;
@@ -22,7 +22,8 @@ pub(super) fn prepare(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> 
     if order.said_prepared() || overlap::beside(input).is_some() {
         return None;
     }
-    let Some(seen) = known(input) else { return Some(Attempt::Observe.into()) };
+    // Nothing is repaired during a rollout, so waiting would not make damage go away.
+    let Some(seen) = known(input).or_else(|| mendable(input)) else { return Some(Attempt::Observe.into()) };
     // After a reboot of the host, this daemon may have to start the app.
     let fresh = !input.memory.seen_up && input.memory.start_failures == 0;
     if fresh && seen.running == Running::Down && seen.permanent.is_some() && input.app.running {

@@ -56,6 +56,17 @@ fn prepare_places_checks_and_answers_with_the_method_that_is_left() {
 }
 
 #[test]
+fn damage_that_hides_what_runs_refuses_at_once_and_silence_does_not() {
+    let mut hidden = torn(seen(None, Some("0.1.0")));
+    hidden.running = Running::Unknown { reason: "its modules cannot be read".to_owned() };
+    let mut case = Case::ordered(Order::Prepare).sees(hidden);
+    case.liveness = Liveness::Up { boot_nonce: super::life("a") };
+    assert_eq!(case.name(), "PrepareFailed");
+    case.liveness = Liveness::Unknown;
+    assert_eq!(case.name(), "observe");
+}
+
+#[test]
 fn a_failed_fetch_is_reported_once_and_retried() {
     let mut case = Case::ordered(Order::Prepare);
     case.memory.cannot_fetch = Some("no peer has it".to_owned());
