@@ -2,8 +2,8 @@
 # The whole test suite: with cargo-nextest where it is installed, else with cargo test.
 set -eu
 : "${CARGO:=cargo}"
-# End-to-end tests start the real programs, so these are built first.
-$CARGO build --workspace --all-features
+# End-to-end tests start the real programs. In one build with the tests, no core waits for the daemon's library.
+$CARGO build --workspace --all-features --all-targets
 # So that no test has to, while others wait for it.
 ./chaos-tests/sample/build.sh target/samples
 if $CARGO nextest --version >/dev/null 2>&1; then
