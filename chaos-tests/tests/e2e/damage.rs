@@ -59,30 +59,54 @@ async fn missing_release_files_are_restored_and_changed_ones_refuse_the_rollout(
     assert!(missing.exists());
 }
 
+/// Deletes the version from these directories, and returns what is gone.
+fn delete(test: &TestCluster, version: &str, directories: &[&str]) -> Vec<PathBuf> {
+    let deleted = directories.iter().map(|directory| placed_file(test, &format!("{directory}/{version}")));
+    deleted.inspect(|directory| fs::remove_dir_all(directory).unwrap()).collect()
+}
+
+async fn wait_until_back(test: &TestCluster, deleted: &[PathBuf]) {
+    wait::until("the release is back", PATIENCE, async || {
+        let is_clean = test.ctl().status().await?.instance("n1", APP)?.condition == "clean";
+        Ok((is_clean && deleted.iter().all(|directory| directory.exists())).then_some(()))
+    })
+    .await
+    .unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_that_is_deleted_while_it_runs_is_put_back_without_a_restart() {
     let test = TestCluster::installed(1, &["0.1.0", "0.2.0"]).await;
     let (_, app) = test.cluster.apps().remove(0);
     let before = AppSnapshot::take(app).await.unwrap();
-    for (version, next, deleted) in
-        [("0.1.0", "0.2.0", &["releases", "versions"][..]), ("0.2.0", "0.1.0", &["releases"])]
-    {
-        let deleted = deleted.iter().map(|directory| placed_file(&test, &format!("{directory}/{version}")));
-        let deleted: Vec<PathBuf> = deleted.collect();
-        deleted.iter().try_for_each(fs::remove_dir_all).unwrap();
-        // The node looks when it is asked to prepare.
-        let (rollout, text) = roll_and_show(&test, next).await;
-        assert_eq!(rollout.summary.phase, "refused", "{text}");
-        wait::until("the release is back", PATIENCE, async || {
-            let is_clean = test.ctl().status().await?.instance("n1", APP)?.condition == "clean";
-            Ok((is_clean && deleted.iter().all(|directory| directory.exists())).then_some(()))
-        })
-        .await
-        .unwrap();
-        let (rollout, text) = roll_and_show(&test, next).await;
-        assert_eq!(rollout.summary.phase, "completed", "{text}");
-    }
-    assert!(AppSnapshot::take(app).await.unwrap().is_same_vm(&before));
+
+    // The node looks when it is asked to prepare.
+    let deleted = delete(&test, "0.1.0", &["releases", "versions"]);
+    let (rollout, text) = roll_and_show(&test, "0.2.0").await;
+    assert_eq!(rollout.summary.phase, "refused", "{text}");
+    wait_until_back(&test, &deleted).await;
+
+    // The way back from a hot trial that a rollout has left.
+    test.apply(&bakes_for_long()).await;
+    let ctl = test.ctl();
+    let id = ctl.start(&ctl.plan(APP, "0.2.0").await.unwrap()).await.unwrap();
+    ctl.wait_for_rollout(&id, "the node bakes", |rollout| rollout.nodes[0].step == "baking").await.unwrap();
+    ctl.run(&["rollout", "abort", &id, "--hold"]).await.unwrap();
+    ctl.watch_to_end(&id).await.unwrap();
+    let deleted = delete(&test, "0.1.0", &["versions"]);
+    ctl.run(&["node", "repair", "n1", "--app", APP]).await.unwrap();
+    wait_until_back(&test, &deleted).await;
+
+    // What was not deleted stays.
+    let written = placed_file(&test, "versions/0.1.0/written-by-the-app");
+    fs::write(&written, "").unwrap();
+    let deleted = delete(&test, "0.1.0", &["releases"]);
+    ctl.run(&["node", "repair", "n1", "--app", APP]).await.unwrap();
+    wait_until_back(&test, &deleted).await;
+    assert!(written.exists());
+
+    let after = AppSnapshot::take(app).await.unwrap();
+    assert!(after.is_same_vm(&before) && after.info.version == "0.1.0", "{after:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

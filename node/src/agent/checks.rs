@@ -58,6 +58,9 @@ pub(super) async fn preflight(
 /// Lists what is wrong with a release's files after missing ones were restored. That changes no existing
 /// file. So it is also done for the running version, which the next boot needs complete.
 async fn damage_after_restoring(executor: &ActionExecutor, release: &ReleaseId) -> DamageResult {
+    if let Err(error) = executor.put_back(release).await {
+        tracing::warn!(app = %executor.app, %release, %error, "cannot put a deleted release back");
+    }
     let found = damage(executor, release).await;
     if !found.as_ref().is_ok_and(|found| lacks_only(found)) {
         return found;

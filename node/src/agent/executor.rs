@@ -8,6 +8,7 @@ use crate::telemetry::Metrics;
 use relupd_core::agent::action::{Action, Attempt, Effect};
 use relupd_core::agent::ledger::Trial;
 use relupd_core::agent::outcome::{Ended, PlaceError};
+use relupd_core::chain;
 use relupd_core::driver::{Pair, Transition};
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
@@ -104,27 +105,41 @@ impl ActionExecutor {
         }
     }
 
+    /// Starts the app. If it does not start because files of the decided version are missing, this places
+    /// them again, as for a rollout, and starts the app once more.
     async fn start(&self) -> Result<(), DriverError> {
         let Err(failed) = self.driver.start().await else { return Ok(()) };
-        if self.put_back(self.settled()).await { self.driver.start().await } else { Err(failed) }
-    }
-
-    async fn repair(&self, decided: Option<&Pair>) -> Result<(), DriverError> {
-        let Err(failed) = self.driver.repair(decided).await else { return Ok(()) };
-        let release = decided.and_then(|decided| self.in_catalog(&decided.version));
-        if self.put_back(release).await { self.driver.repair(decided).await } else { Err(failed) }
-    }
-
-    /// Places a release again, as for a rollout, if it was deleted. Returns whether that has happened, so that a
-    /// step which failed without it is worth another try.
-    async fn put_back(&self, release: Option<ReleaseId>) -> bool {
-        let Some(release) = release else { return false };
+        let Some(release) = self.settled() else { return Err(failed) };
         let placed = self.driver.versions().is_placed(&release.version, &release.manifest).await;
-        if placed.unwrap_or(true) || self.place(&release).await.is_err() {
-            return false;
+        if placed.unwrap_or(true) || self.place_again(&release).await.is_err() {
+            return Err(failed);
         }
+        self.driver.start().await
+    }
+
+    /// A repair may end a VM that still serves, so it begins only with a version that can boot.
+    async fn repair(&self, decided: Option<&Pair>) -> Result<(), DriverError> {
+        if let Some(release) = decided.and_then(|decided| self.in_catalog(&decided.version)) {
+            self.put_back(&release).await.map_err(|error| DriverError::Refused {
+                what: "repair",
+                reason: format!("{release} was deleted here, and cannot be placed again: {}", chain(&error)),
+                remedy: "correct that; if no node has the release any more, push the same build again"
+                    .to_owned(),
+            })?;
+        }
+        self.driver.repair(decided).await
+    }
+
+    /// Places the release again if somebody has deleted it.
+    pub(super) async fn put_back(&self, release: &ReleaseId) -> Result<(), PlaceError> {
+        let is_deleted = self.driver.versions().is_deleted(&release.version).await.unwrap_or(false);
+        if is_deleted { self.place_again(release).await } else { Ok(()) }
+    }
+
+    async fn place_again(&self, release: &ReleaseId) -> Result<(), PlaceError> {
+        self.place(release).await?;
         tracing::warn!(app = %self.app, %release, "files of the release were missing; they were placed again");
-        true
+        Ok(())
     }
 
     async fn stop(&self) -> Result<(), DriverError> {

@@ -193,6 +193,11 @@ pub trait ReleaseDriver: Send + Sync {
         self.place(release).await
     }
 
+    /// For a version that was placed: whether one of its directories is gone.
+    async fn is_deleted(&self, _version: &ReleaseVersion) -> Result<bool, DriverError> {
+        Ok(false)
+    }
+
     /// Whether this version is registered, with this manifest, and all of its directories exist.
     async fn is_placed(&self, version: &ReleaseVersion, manifest: &Digest) -> Result<bool, DriverError>;
 

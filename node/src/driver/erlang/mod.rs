@@ -211,6 +211,10 @@ impl ReleaseDriver for ErlangDriver {
         Ok(self.placed(version, manifest).await? && self.handler_knows(version).await.unwrap_or(true))
     }
 
+    async fn is_deleted(&self, version: &ReleaseVersion) -> Result<bool, DriverError> {
+        self.deleted(version).await
+    }
+
     async fn damage(
         &self,
         version: &ReleaseVersion,

@@ -149,9 +149,6 @@ impl ErlangDriver {
             sources = self.sources().await?;
             observed = classify(&sources);
         }
-        if observed.condition.is_torn() {
-            self.expect_files(WHAT, &sources.disk, decided).await?;
-        }
         match &observed.condition {
             Condition::Clean | Condition::Stopped | Condition::Absent => Ok(()),
             Condition::Trial => self.end_trial(&observed, decided).await,
@@ -174,27 +171,6 @@ impl ErlangDriver {
             Condition::HalfEnvironment { .. } | Condition::MixedCode { .. } | Condition::Unknown { .. } => {
                 self.restart_as(WHAT, decided, Direction::Forward).await
             }
-        }
-    }
-
-    /// Refuses if the version was deleted. A VM that still serves must not be ended for one that cannot boot.
-    async fn expect_files(
-        &self,
-        what: &'static str,
-        disk: &DiskState,
-        version: &ReleaseVersion,
-    ) -> Result<(), DriverError> {
-        let ReleasesFile::Read(registered) = &disk.registered else { return Ok(()) };
-        let Some(entry) = registered.entry(version).cloned() else { return Ok(()) };
-        let (layout, version) = (self.layout.clone(), version.clone());
-        match blocking(what, move || missing(&layout, &version, &entry)).await? {
-            None => Ok(()),
-            Some(directory) => Err(DriverError::Refused {
-                what,
-                reason: format!("{} is missing", directory.display()),
-                remedy: "relupd puts it back from any node that has the release; if none has, push it again"
-                    .to_owned(),
-            }),
         }
     }
 

@@ -17,16 +17,26 @@ pub(super) const LIST: &str = "writable";
 /// In the app's own directory.
 const SHARED: &str = "shared";
 
+/// The links in a placed tree whose list is lost.
+pub(super) fn find_links(tree: &Path, patterns: &BTreeSet<String>) -> Result<Vec<PathBuf>, PathError> {
+    Ok(all_matches(tree, patterns)?.into_iter().filter(|path| tree.join(path).is_symlink()).collect())
+}
+
+fn all_matches(tree: &Path, patterns: &BTreeSet<String>) -> Result<BTreeSet<PathBuf>, PathError> {
+    let mut paths = BTreeSet::new();
+    for pattern in patterns {
+        paths.extend(find_matches(tree, pattern)?);
+    }
+    Ok(paths)
+}
+
 /// Replaces these paths by links, in a tree that is about to be placed. Returns the paths.
 pub(super) fn link_to_shared(
     tree: &Path,
     patterns: &BTreeSet<String>,
     home: &Path,
 ) -> Result<Vec<PathBuf>, PathError> {
-    let mut paths = BTreeSet::new();
-    for pattern in patterns {
-        paths.extend(find_matches(tree, pattern)?);
-    }
+    let paths = all_matches(tree, patterns)?;
     for path in &paths {
         let (here, kept) = (tree.join(path), tree.join(SHIPPED).join(unversioned(path)));
         // Each directory gets its mode on its own, so that the app can read it whatever the daemon's umask.

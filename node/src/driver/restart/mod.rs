@@ -195,6 +195,11 @@ impl ReleaseDriver for RestartDriver {
         self.placed(version, manifest).await
     }
 
+    async fn is_deleted(&self, version: &ReleaseVersion) -> Result<bool, DriverError> {
+        let directory = self.layout.version(version);
+        blocking("look at the placed release", move || Ok(!exists(&directory)?)).await
+    }
+
     async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
         self.preflight_checks(transition).await
     }

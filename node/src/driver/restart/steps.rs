@@ -10,7 +10,8 @@ use crate::driver::files::{
 use crate::driver::removal::{MARKER, Remains, Removal, marker, set_aside};
 use crate::driver::start::Direction;
 use crate::driver::{
-    Condition, DriverError, Method, Observation, Rung, Running, StagedRelease, Transition, Wanted,
+    Condition, DriverError, Method, Observation, ReleaseDriver as _, Rung, Running, StagedRelease,
+    Transition, Wanted,
 };
 use relupd_core::ids::{BootNonce, ReleaseVersion};
 use relupd_core::words::seen;
@@ -272,9 +273,8 @@ impl RestartDriver {
         }
         let observed = self.observation().await?;
         let in_use = [observed.permanent.as_ref(), observed.version()];
-        let directory = self.layout.version(&release.version);
         // One that was deleted has no content to lose.
-        if in_use.contains(&Some(&release.version)) && blocking(WHAT, move || exists(&directory)).await? {
+        if in_use.contains(&Some(&release.version)) && !self.is_deleted(&release.version).await? {
             return Err(DriverError::Refused {
                 what: WHAT,
                 reason: format!("{} is placed with other content, and in use", release.version),

@@ -52,6 +52,14 @@ impl ErlangDriver {
         .await
     }
 
+    pub(super) async fn deleted(&self, version: &ReleaseVersion) -> Result<bool, DriverError> {
+        let ReleasesFile::Read(registered) = self.read_disk().await?.registered else { return Ok(false) };
+        let Some(entry) = registered.entry(version).cloned() else { return Ok(false) };
+        let (layout, version) = (self.layout.clone(), version.clone());
+        blocking("look at the placed release", move || Ok(missing(&layout, &version, &entry)?.is_some()))
+            .await
+    }
+
     /// Compares the release's own directories with its manifest. Leaves out what is completed or made on this node
     /// (the configuration and the relup).
     pub(super) async fn damaged_files(
@@ -123,16 +131,21 @@ impl ErlangDriver {
                 return Err(refused(format!("RELEASES cannot be read: {reason}"), "repair the node first"));
             }
         };
-        self.expect_no_trial().await?;
+        // The release handler knows a deleted release still, so it need not read RELEASES again.
+        if !self.deleted(&release.version).await? {
+            self.expect_no_trial().await?;
+        }
         let rel = self.staged_rel(release).await?;
         let entry = RegisteredRelease::unpacked(&rel);
         // Somebody else may have unpacked it here. Then it has no marker, and needs its own start script as before.
         let view = self.layout.release(&release.version);
         let is_ours = exists_at(&view.join(MARKER)) || script_tree(&view).is_dir();
-        let is_registered = is_ours && registered.entry(&release.version).is_some();
+        let is_there = exists_at(&view);
+        // A version that has been permanent never gets other content, so its tree counts without the marker.
+        let is_known = |entry: &RegisteredRelease| is_ours || (!is_there && !entry.is_unpacked());
+        let is_registered = registered.entry(&release.version).is_some_and(is_known);
         // A release that shares its libraries continues to do so. If it was lost completely, nothing shows how it was
         // placed.
-        let is_there = exists_at(&self.layout.release(&release.version));
         let stays = is_registered && is_there && !self.layout.tree(&release.version).is_whole(&self.layout);
         if release.whole && !stays {
             // A version that was never permanent may have got other content, by `--replace` or after its removal.

@@ -98,7 +98,12 @@ impl WholePlacement {
         let relup = staged_relup(&release.tree, &release.version)?;
         let tree = layout.whole(&release.version);
         let writable = if is_registered && exists(tree.root())? {
-            let linked_paths = writable::linked_paths(&layout.release(&release.version))?;
+            let view = layout.release(&release.version);
+            let linked_paths = if exists(&view)? {
+                writable::linked_paths(&view)?
+            } else {
+                writable::find_links(tree.root(), &self.writable)?
+            };
             linked_paths.iter().try_for_each(|path| remove_tree(&release.tree.join(path)))?;
             sync_tree(&release.tree)?;
             fill(&release.tree, tree.root())?;
