@@ -149,6 +149,14 @@ impl ErlangDriver {
             sources = self.sources().await?;
             observed = classify(&sources);
         }
+        // The agent puts back what the cluster has. For anything else a VM that still serves is all that is left.
+        if observed.condition.is_torn() && self.deleted(decided).await? {
+            return Err(DriverError::Refused {
+                what: WHAT,
+                reason: format!("directories of {decided} were deleted"),
+                remedy: "restore them from the release's archive, then repair the node again".to_owned(),
+            });
+        }
         match &observed.condition {
             Condition::Clean | Condition::Stopped | Condition::Absent => Ok(()),
             Condition::Trial => self.end_trial(&observed, decided).await,

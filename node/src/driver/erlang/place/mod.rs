@@ -131,18 +131,21 @@ impl ErlangDriver {
                 return Err(refused(format!("RELEASES cannot be read: {reason}"), "repair the node first"));
             }
         };
-        // The release handler knows a deleted release still, so it need not read RELEASES again.
-        if !self.deleted(&release.version).await? {
-            self.expect_no_trial().await?;
-        }
+        let is_trial = match self.expect_no_trial().await {
+            Ok(()) => false,
+            // The release handler knows a deleted release still, so it need not read RELEASES again.
+            Err(_) if self.deleted(&release.version).await? => true,
+            Err(error) => return Err(error),
+        };
         let rel = self.staged_rel(release).await?;
         let entry = RegisteredRelease::unpacked(&rel);
         // Somebody else may have unpacked it here. Then it has no marker, and needs its own start script as before.
         let view = self.layout.release(&release.version);
         let is_ours = exists_at(&view.join(MARKER)) || script_tree(&view).is_dir();
         let is_there = exists_at(&view);
-        // A version that has been permanent never gets other content, so its tree counts without the marker.
-        let is_known = |entry: &RegisteredRelease| is_ours || (!is_there && !entry.is_unpacked());
+        // A version that has run never gets other content, so its tree counts without the marker.
+        let is_known =
+            |entry: &RegisteredRelease| is_ours || (!is_there && (is_trial || !entry.is_unpacked()));
         let is_registered = registered.entry(&release.version).is_some_and(is_known);
         // A release that shares its libraries continues to do so. If it was lost completely, nothing shows how it was
         // placed.
