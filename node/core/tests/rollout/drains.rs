@@ -96,9 +96,9 @@ fn a_drain_ends_at_its_own_time_only() {
 #[test]
 fn a_cluster_of_an_earlier_format_drains_nothing() {
     let mut world = World::settled(1, spec());
-    world.state.format = Format(7);
+    world.state.format = Format::FIRST;
     assert_eq!(
         drain(&mut world, 1, false),
-        Err(Rejection::FormatNotRaised { needs: Format(8), format: Format(7) })
+        Err(Rejection::FormatNotRaised { needs: Format(8), format: Format::FIRST })
     );
 }

@@ -6,10 +6,13 @@
 
 mod applying;
 mod bad_input;
+mod bookkeeping;
 mod drains;
 mod limits;
 mod placement;
 mod planning;
+mod recorded;
+mod recorder;
 mod remembered;
 mod removals;
 mod script;

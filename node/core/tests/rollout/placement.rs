@@ -145,7 +145,7 @@ fn before_format_6_the_end_of_a_rollout_places_nothing() {
     let mut placed = AppSpec { placement: labels("web"), ..spec() };
     placed.upgrade.unreachable = Unreachable::Skip;
     let deadline = placed.upgrade.progress_deadline;
-    let mut world = World::with_releases(Format(5), spec(), &[Some(version("0.1.0")), None]);
+    let mut world = World::with_releases(Format::FIRST, spec(), &[Some(version("0.1.0")), None]);
     world.observe_all();
     label(&mut world, 1, "web");
     label(&mut world, 2, "web");
@@ -249,9 +249,9 @@ fn an_app_gets_another_name_while_it_is_stopped() {
     assert_eq!(world.state.apps.keys().collect::<Vec<_>>(), [&webshop]);
 }
 
-/// shop and staging have shared a root since before format 6.
+/// shop and staging have shared a root since format 1.
 fn sharing(staging: &AppName) -> World {
-    let mut world = World::with_releases(Format(5), spec(), &[Some(version("0.1.0"))]);
+    let mut world = World::with_releases(Format::FIRST, spec(), &[Some(version("0.1.0"))]);
     world.observe_all();
     world.apply(Command::ApplyApp { spec: copy(staging) }).unwrap();
     raise_format(&mut world, Format::NEWEST);

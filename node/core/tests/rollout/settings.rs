@@ -276,18 +276,18 @@ fn settings_that_have_changed_on_a_host_are_planned_for_that_host() {
     assert_eq!(world.catch_up(), None);
 }
 
-fn in_format_5() -> World {
+fn in_format_1() -> World {
     let versions = ["0.1.0"; 2].map(|text| Some(version(text)));
-    let mut world = World::with_releases(Format(5), with_port("80"), &versions);
+    let mut world = World::with_releases(Format::FIRST, with_port("80"), &versions);
     world.observe_all();
     world
 }
 
 #[test]
-fn before_format_6_settings_have_no_numbers() {
-    let mut world = in_format_5();
+fn in_format_1_settings_have_no_numbers() {
+    let mut world = in_format_1();
     apply_port(&mut world, "81");
-    let refused = || Rejection::FormatNotRaised { needs: Format(6), format: Format(5) };
+    let refused = || Rejection::FormatNotRaised { needs: Format(6), format: Format::FIRST };
     for goal in [Goal::Settings, Goal::Restart { only: None }, Goal::Earlier] {
         assert_eq!(draft(&world, &goal), Err(refused()), "{goal:?}");
     }
@@ -304,7 +304,7 @@ fn before_format_6_settings_have_no_numbers() {
 
 #[test]
 fn what_runs_when_the_format_is_raised_is_the_first_pair() {
-    let mut world = in_format_5();
+    let mut world = in_format_1();
     raise_format(&mut world, Format::NEWEST);
     assert_eq!(history(&world), ["0.1.0 at port 80"]);
     assert_eq!(draft(&world, &Goal::Settings), nothing_to_do("0.1.0"));

@@ -11,6 +11,7 @@ use relupd_core::state::command::Command;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::rollout::Phase;
 use relupd_core::state::secret::SealedFor;
+use relupd_core::state::task::{Printed, TaskEnd, TaskReport};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +60,7 @@ fn tasks_run_on_the_way_forward_to_another_release() {
 #[test]
 fn what_ran_before_the_format_was_raised_is_a_way_back() {
     let running = Some(version("0.2.0"));
-    let mut world = World::with_releases(Format(4), spec(), &[running.clone(), running]);
+    let mut world = World::with_releases(Format::FIRST, spec(), &[running.clone(), running]);
     world.push("0.3.0", &[]);
     let releases = Arc::make_mut(&mut world.state.releases).values_mut().flat_map(BTreeMap::values_mut);
     for (release, seconds) in releases.zip(1..) {
@@ -129,6 +130,25 @@ fn a_node_that_joins_waits_for_the_secrets() {
     };
     let versions = world.state.apps[&app()].secrets["PASSWORD"].keys().copied().collect::<Vec<_>>();
     world.apply(seal(node(2), versions[0])).unwrap();
+    world.run(rollout);
+    assert_eq!(world.rollout(rollout).phase, Phase::Completed);
+}
+
+#[test]
+fn an_operator_repeats_or_accepts_a_task_whose_end_is_unknown() {
+    let mut world = World::empty(1, with_task());
+    let rollout = start(&mut world, &to("0.1.0"));
+    for again in [true, false] {
+        world.run_until(rollout, |rollout| rollout.tasks.iter().any(|run| run.end.is_none()));
+        let task = world.rollout(rollout).tasks[0].id;
+        let settle = Command::SettleTask { rollout, task, again };
+        assert_eq!(world.apply(settle.clone()), Err(Rejection::NoOpenTask { rollout }), "it still runs");
+        let (printed, end) = (Printed::default(), Some(TaskEnd::Unknown));
+        world
+            .apply(Command::ReportTask(TaskReport { node: node(1), app: app(), id: task, printed, end }))
+            .unwrap();
+        world.apply(settle).unwrap();
+    }
     world.run(rollout);
     assert_eq!(world.rollout(rollout).phase, Phase::Completed);
 }

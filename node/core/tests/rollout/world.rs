@@ -1,8 +1,9 @@
 //! A cluster with the real state and decisions, and simulated nodes.
 
+use crate::recorder::Recorder;
 use jiff::Timestamp;
 use relupd_core::driver::{Condition, Method, Observation, Running};
-use relupd_core::format::Format;
+use relupd_core::format::{Change, Format};
 use relupd_core::ids::{
     BootNonce, CommandId, NodeId, PlanId, ReleaseVersion, RolloutId, SettingsId, TokenId,
 };
@@ -34,6 +35,7 @@ pub struct World {
     /// How nodes react to orders that they do not simply obey.
     pub misbehave: BTreeMap<(NodeId, &'static str), Misbehaviour>,
     commands: u128,
+    recorder: Option<Recorder>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +68,7 @@ impl World {
         Self::in_format(Format::NEWEST, nodes, spec)
     }
 
-    fn in_format(format: Format, nodes: u64, spec: AppSpec) -> Self {
+    pub fn in_format(format: Format, nodes: u64, spec: AppSpec) -> Self {
         let mut world = Self {
             state: ClusterState { format, ..samples::genesis() },
             silence: BTreeMap::new(),
@@ -74,6 +76,7 @@ impl World {
             stalled: BTreeMap::new(),
             misbehave: BTreeMap::new(),
             commands: 0,
+            recorder: Recorder::from_environment(),
         };
         // Daemons of that format: the state contains what each node reads.
         world.state.nodes.values_mut().for_each(|node| Arc::make_mut(node).reads = format);
@@ -101,7 +104,12 @@ impl World {
                 world.push(version.as_str(), &[]);
             }
         }
-        let settled = |version: &Option<ReleaseVersion>| version.as_ref().map(|at| pair(at.as_str()));
+        let settings = match versions.first() {
+            Some(Some(first)) if format.has(Change::Pairs) => world.install(first),
+            _ => SettingsId::FOUND,
+        };
+        let settled =
+            |version: &Option<ReleaseVersion>| version.as_ref().map(|at| release(at.as_str()).with(settings));
         let app = world.state.apps.get_mut(&app()).unwrap();
         app.current = versions.first().and_then(settled);
         for (instance, version) in app.instances.values_mut().zip(versions) {
@@ -113,6 +121,18 @@ impl World {
             }
         }
         world
+    }
+
+    /// Runs the app's first rollout, whatever its policy would wait for. Returns the settings that it brought.
+    fn install(&mut self, version: &ReleaseVersion) -> SettingsId {
+        let wanted = self.state.apps[&app()].spec.clone();
+        self.apply(Command::ApplyApp { spec: AppSpec { upgrade: spec().upgrade, ..wanted.clone() } })
+            .unwrap();
+        let rollout = self.start(version.as_str());
+        self.run(rollout);
+        assert_eq!(self.rollout(rollout).phase, Phase::Completed);
+        self.apply(Command::ApplyApp { spec: wanted }).unwrap();
+        self.state.apps[&app()].current.as_ref().unwrap().pair().settings
     }
 
     pub fn issue_token(&mut self, number: u64) -> TokenId {
@@ -149,7 +169,10 @@ impl World {
             at,
             command: command.written_in(&self.state),
         };
-        let outcome = self.state.apply(&entry);
+        let outcome = match &mut self.recorder {
+            Some(recorder) => recorder.apply(&mut self.state, &entry),
+            None => self.state.apply(&entry),
+        };
         assert_eq!(self.state.violations(), vec![]);
         outcome
     }

@@ -38,15 +38,14 @@ pub enum Fault {
 }
 
 impl Host {
-    pub fn on(version: Option<ReleaseVersion>) -> Self {
-        let version = version.map(Pair::from);
+    pub fn on(pair: Option<Pair>) -> Self {
         Self {
-            permanent: version.clone(),
-            running: version,
+            started_with: pair.as_ref().map_or(SettingsId::FOUND, |pair| pair.settings),
+            permanent: pair.clone(),
+            running: pair,
             healthy: Some(true),
             reachable: true,
             faults: BTreeMap::new(),
-            started_with: SettingsId::FOUND,
             environments: BTreeMap::new(),
             orphaned: false,
             life: 1,

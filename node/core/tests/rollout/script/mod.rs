@@ -7,35 +7,34 @@ mod hosts;
 mod player;
 mod transcript;
 
-use flate2::read::GzDecoder;
-use player::{Played, Player};
+use player::{Origin, Played, Player};
 use relupd_core::format::Format;
-use relupd_core::state::ClusterState;
-use relupd_core::state::command::Entry;
 use std::fmt::Write as _;
-use std::io::Read as _;
 
 /// `each MOMENT` runs a script once for each of these.
 const MOMENTS: [&str; 8] =
     ["preparing", "canary", "batch", "draining", "ready", "decided", "halted", "reverting"];
 
 /// Plays the script, once per moment if it says so.
-fn play_all(name: &str, script: &str, format: Format) -> Vec<(Option<&'static str>, Played)> {
+fn play_all(name: &str, script: &str, origin: Origin) -> Vec<(Option<&'static str>, Played)> {
     if !script.lines().any(|line| line.trim() == "each MOMENT") {
-        return vec![(None, Player::play(name, script, format))];
+        return vec![(None, Player::play(name, script, origin))];
     }
     let of = |moment: &'static str| {
         let script = script.replace("each MOMENT\n", "").replace("MOMENT", moment);
-        (Some(moment), Player::play(name, &script, format))
+        (Some(moment), Player::play(name, &script, origin))
     };
     MOMENTS.into_iter().map(of).collect()
 }
 
 fn play(name: &str, script: &str) {
-    let played = play_all(name, script, Format::NEWEST).into_iter().map(|(moment, played)| match moment {
-        Some(moment) => format!("######## {moment}\n\n{}", played.transcript),
-        None => played.transcript,
-    });
+    let played =
+        play_all(name, script, Origin::RaisedTo(Format::NEWEST)).into_iter().map(|(moment, played)| {
+            match moment {
+                Some(moment) => format!("######## {moment}\n\n{}", played.transcript),
+                None => played.transcript,
+            }
+        });
     let golden = played.collect::<Vec<_>>().join("\n\n");
     let mut settings = insta::Settings::clone_current();
     settings.set_snapshot_path("../scenarios");
@@ -122,47 +121,28 @@ scenarios! {
     rollback_twice
 }
 
-/// The log of every scenario, with the digest that 0.1.0 computed at its end. Each frame is a letter, the
-/// length in four bytes, and the content: `S` an initial state, `E` an entry, `D` the digest after the last
-/// entry.
-const LOGS: &[u8] = include_bytes!("../format-1.log.gz");
-
-#[test]
-fn in_format_1_the_state_is_that_of_0_1_0() {
-    let mut logs = Vec::new();
-    GzDecoder::new(LOGS).read_to_end(&mut logs).unwrap();
-    let (mut rest, mut state, mut played) = (logs.as_slice(), None, 0);
-    while let [letter, a, b, c, d, after @ ..] = rest {
-        let (content, next) = after.split_at(u32::from_be_bytes([*a, *b, *c, *d]) as usize);
-        rest = next;
-        match (letter, &mut state) {
-            (b'S', _) => state = Some(ClusterState::decode(content, Format::FIRST).unwrap()),
-            (b'E', Some(state)) => drop(state.apply(&Entry::decode(content, Format::FIRST).unwrap())),
-            (b'D', Some(state)) => {
-                played += 1;
-                assert_eq!(
-                    state.digest().to_string().as_bytes(),
-                    content,
-                    "log {played}: {:#?}",
-                    state.events
-                );
-            }
-            (letter, _) => panic!("{letter}"),
+/// The state that each scenario ends in. The digests of a released format never change.
+fn assert_digests(snapshot: &str, origin: Origin) {
+    let mut digests = String::new();
+    for (name, script) in SCENARIOS {
+        for (moment, played) in play_all(name, script, origin) {
+            writeln!(digests, "{name} {} {}", moment.unwrap_or("-"), played.end.digest()).unwrap();
         }
     }
-    assert_eq!(played, 80);
+    insta::assert_snapshot!(snapshot, digests);
 }
 
-/// The digests of a released format never change.
 #[test]
-fn in_later_formats_the_state_holds_no_wording() {
-    for format in 2..=7 {
-        let mut digests = String::new();
-        for (name, script) in SCENARIOS {
-            for (moment, played) in play_all(name, script, Format(format)) {
-                writeln!(digests, "{name} {} {}", moment.unwrap_or("-"), played.end.digest()).unwrap();
-            }
-        }
-        insta::assert_snapshot!(format!("format_{format}"), digests);
-    }
+fn scenarios_keep_their_digests_in_format_1() {
+    assert_digests("format_1", Origin::CreatedIn(Format::FIRST));
+}
+
+#[test]
+fn scenarios_keep_their_digests_in_format_11() {
+    assert_digests("format_11", Origin::CreatedIn(Format(11)));
+}
+
+#[test]
+fn scenarios_keep_their_digests_after_a_raise_to_format_11() {
+    assert_digests("format_1_raised_to_11", Origin::RaisedTo(Format(11)));
 }

@@ -5,12 +5,13 @@ use super::transcript::Transcript;
 use crate::settings::raise_format;
 use crate::world::{World, app, node, spec, version};
 use relupd_core::clock::Monotonic;
-use relupd_core::format::{Change, Format};
+use relupd_core::format::Format;
 use relupd_core::rollout::plan::{self, Goal};
 use relupd_core::rollout::reconciler::{Review, Timers};
 use relupd_core::spec::{self, AppSpec};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Applied, Command};
+use relupd_core::state::release::PairId;
 use relupd_core::state::rollout::{AbortMode, NodeProgress, Phase, Rollout, Stage, Step};
 use relupd_core::words;
 use std::collections::BTreeMap;
@@ -28,8 +29,15 @@ pub struct Player {
     /// Nodes that the leader does not hear, and since when.
     unheard: BTreeMap<u64, Monotonic>,
     transcript: Transcript,
-    /// The format that the cluster writes.
-    format: Format,
+    origin: Origin,
+}
+
+/// How the cluster came to the format that it writes.
+#[derive(Clone, Copy)]
+pub enum Origin {
+    CreatedIn(Format),
+    /// Created in format 1 and raised after the app was installed, so the app runs with the settings `s0`.
+    RaisedTo(Format),
 }
 
 pub struct Played {
@@ -38,7 +46,7 @@ pub struct Played {
 }
 
 impl Player {
-    pub fn play(name: &str, script: &str, format: Format) -> Played {
+    pub fn play(name: &str, script: &str, origin: Origin) -> Played {
         let mut player = Self {
             world: World::empty(1, spec()),
             hosts: BTreeMap::new(),
@@ -48,7 +56,7 @@ impl Player {
             now: Monotonic::default(),
             unheard: BTreeMap::new(),
             transcript: Transcript::default(),
-            format,
+            origin,
         };
         player.transcript.forget(&player.world);
         for (number, line) in (1..).zip(script.lines()) {
@@ -158,15 +166,15 @@ impl Player {
         let parsed: AppSpec = spec::parse(&text).unwrap_or_else(|errors| panic!("{errors}"));
         let spec = AppSpec { upgrade: parsed.upgrade, environment: self.environment.clone(), ..spec() };
         let versions: Vec<_> = versions.iter().map(|text| parse(text)).collect();
-        if self.format.has(Change::Pairs) {
-            // What ran before settings had numbers.
-            self.world = World::with_releases(Format(5), spec, &versions);
-            raise_format(&mut self.world, self.format);
-        } else {
-            self.world = World::with_releases(self.format, spec, &versions);
+        match self.origin {
+            Origin::CreatedIn(format) => self.world = World::with_releases(format, spec, &versions),
+            Origin::RaisedTo(format) => {
+                self.world = World::with_releases(Format::FIRST, spec, &versions);
+                raise_format(&mut self.world, format);
+            }
         }
-        for (number, version) in (1..).zip(versions) {
-            self.hosts.insert(number, Host::on(version));
+        for (number, instance) in (1..).zip(self.world.state.apps[&app()].instances.values()) {
+            self.hosts.insert(number, Host::on(instance.settled.as_ref().map(PairId::pair)));
         }
         answer_all(&mut self.world, &mut self.hosts);
         self.transcript.forget(&self.world);

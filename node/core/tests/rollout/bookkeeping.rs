@@ -1,0 +1,44 @@
+//! Commands that only keep a record: names, keys, rights and events.
+
+use super::world::{World, app, node, spec};
+use jiff::Timestamp;
+use relupd_core::state::command::Command;
+use relupd_core::state::event::{Mishap, Visit};
+use relupd_core::state::node::{Certificate, OperatorRecord, Role};
+use std::time::Duration;
+
+#[test]
+fn a_node_keeps_its_name_its_request_and_its_copy_of_the_ca_key() {
+    let mut world = World::settled(2, spec());
+    world.apply(Command::RenameNode { node: node(2), name: "db-1".to_owned() }).unwrap();
+    world.apply(Command::RequestCertificate { node: node(2), request: vec![1, 2] }).unwrap();
+    world.apply(Command::SealAuthorityKey { node: node(2), sealed: vec![3, 4] }).unwrap();
+    assert_eq!(world.state.present(node(2)).unwrap().name, "db-1");
+    assert_eq!(world.state.authority.sealed_keys[&node(2)], [3, 4]);
+}
+
+#[test]
+fn consoles_and_crashes_become_events() {
+    let mut world = World::settled(1, spec());
+    let (name, added_at) = ("ann".to_owned(), Timestamp::UNIX_EPOCH);
+    let certificate = Certificate { serial: name.clone(), not_after: Timestamp::MAX };
+    let operator =
+        OperatorRecord { name: name.clone(), role: Role::Admin, certificate, added_at, console: false };
+    world.apply(Command::AddOperator { operator }).unwrap();
+    let visit = |lasted| {
+        let visit = Visit { is_console: true, lasted };
+        Command::RecordVisit { app: app(), node: Some(node(1)), visit }
+    };
+    let report = |mishap| Command::ReportMishap { node: node(1), app: app(), mishap };
+    for command in [
+        Command::SetConsoleRight { name, console: true },
+        visit(None),
+        visit(Some(Duration::from_secs(90))),
+        report(Mishap::Ill { why: "the VM is not running".to_owned() }),
+        report(Mishap::Dumped { name: "erl_crash.dump".to_owned(), slogan: "out of memory".to_owned() }),
+    ] {
+        let events = world.state.events.len();
+        world.apply(command.clone()).unwrap();
+        assert_eq!(world.state.events.len(), events + 1, "{command:?}");
+    }
+}
