@@ -6,7 +6,7 @@ simulator=$(realpath "$1")
 cd "$(dirname "$0")/../../.."
 logs=$PWD/target/sim/logs
 rm -rf "$logs"
-"$simulator" --books "$logs" --seeds "${2:-500}"
+"$simulator" --logs "$logs" --seeds "${2:-500}"
 
 released=$(./deploy/released.sh)
 install -D node/sim/released/replay.rs "$released/node/core/examples/replay.rs"

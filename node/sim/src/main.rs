@@ -4,6 +4,7 @@
 use anyhow::Context as _;
 use clap::Parser;
 use relupd::clock::monotonic;
+use relupd_core::format::Format;
 use relupd_sim::report::{Figure, SimReport, bug_figures, thousand_node_figures};
 use relupd_sim::run::{Case, RunSummary, run, run_seeds, shrink};
 use std::fmt::{self, Display, Formatter};
@@ -73,9 +74,12 @@ struct Arguments {
     /// Number of simulations that run in parallel
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Only write the logs of clusters of format 1 to this folder, for the released relupd to replay
+    /// Only write the logs of the clusters to this folder, for a released relupd to replay
     #[arg(long, value_name = "FOLDER")]
-    books: Option<PathBuf>,
+    logs: Option<PathBuf>,
+    /// The newest format that this released relupd reads
+    #[arg(long, default_value_t = 1, requires = "logs")]
+    reads: u16,
     /// Write the report to this file, as JSON
     #[arg(long)]
     report: Option<PathBuf>,
@@ -95,8 +99,9 @@ struct Arguments {
 
 fn main() -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse();
-    if let Some(folder) = &arguments.books {
-        return write_entry_logs(folder, arguments.from..arguments.from + arguments.seeds);
+    if let Some(folder) = &arguments.logs {
+        let seeds = arguments.from..arguments.from + arguments.seeds;
+        return write_entry_logs(folder, seeds, Format(arguments.reads));
     }
     if let Some(seed) = arguments.seed {
         return Ok(one(seed, &arguments));
@@ -117,7 +122,7 @@ fn one(seed: u64, arguments: &Arguments) -> ExitCode {
         seed,
         keep: keep.as_ref().map(|keep| keep.0.clone()),
         keep_lines: true,
-        keep_entry_log: false,
+        entry_log_for: None,
     });
     print!("{}", ended.lines);
     println!("digest {:016x}, {} events, {:?}", ended.digest, ended.events, ended.virtual_time);
@@ -133,10 +138,10 @@ fn one(seed: u64, arguments: &Arguments) -> ExitCode {
     }
 }
 
-fn write_entry_logs(folder: &Path, seeds: Range<u64>) -> anyhow::Result<ExitCode> {
+fn write_entry_logs(folder: &Path, seeds: Range<u64>, reads: Format) -> anyhow::Result<ExitCode> {
     std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
     for seed in seeds {
-        let entry_log = run(&Case { keep_entry_log: true, ..Case::of(seed) }).entry_log;
+        let entry_log = run(&Case { entry_log_for: Some(reads), ..Case::of(seed) }).entry_log;
         if !entry_log.is_empty() {
             std::fs::write(folder.join(format!("{seed}.log")), entry_log).context("cannot write a log")?;
         }

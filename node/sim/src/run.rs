@@ -7,6 +7,7 @@ use crate::rare_cases::RareCase;
 use crate::schedule::Schedule;
 use crate::trace::{EntryLog, Trace};
 use crate::world::World;
+use relupd_core::format::Format;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -32,13 +33,13 @@ pub struct Case {
     /// Indexes of the schedule's entries to play; `None` for all.
     pub keep: Option<Vec<usize>>,
     pub keep_lines: bool,
-    /// Record the entries that a cluster of format 1 applies.
-    pub keep_entry_log: bool,
+    /// Record the entries that a relupd of this format can read.
+    pub entry_log_for: Option<Format>,
 }
 
 impl Case {
     pub fn of(seed: u64) -> Self {
-        Self { seed, keep: None, keep_lines: false, keep_entry_log: false }
+        Self { seed, keep: None, keep_lines: false, entry_log_for: None }
     }
 
     /// The seed's cluster, with policies under which its rare case can happen.
@@ -72,10 +73,13 @@ pub struct RunResult {
 }
 
 pub fn run(case: &Case) -> RunResult {
-    let shape = case.shape();
-    let schedule = case.schedule();
+    run_schedule(case, case.shape(), case.schedule())
+}
+
+/// Runs a cluster and a schedule that were written by hand. The seed still decides delays and timeouts.
+pub fn run_schedule(case: &Case, shape: Shape, schedule: Schedule) -> RunResult {
     let mut world = World::new(case.seed, shape, schedule, Trace::new(case.keep_lines));
-    world.witness.entry_log = case.keep_entry_log.then(|| EntryLog::new(world.witness.state()));
+    world.witness.entry_log = case.entry_log_for.map(|reads| EntryLog::new(world.witness.state(), reads));
     // A panic in a daemon breaks a promise, too. The lines up to then are worth reading.
     let ran = catch_unwind(AssertUnwindSafe(|| play(&mut world)));
     if let Err(panic) = ran {

@@ -91,8 +91,8 @@ impl WallTimes {
 /// The digest of a whole state costs more than applying a hundred entries.
 const DIGEST_EVERY: u32 = 50;
 
-/// The entries that a cluster of format 1 applied. `released/run.sh` has the released relupd apply them, too,
-/// and the states must be equal (S8).
+/// The entries that a cluster applied while a released relupd could read them. `released/run.sh` has that relupd
+/// apply them, too, and the states must be equal (S8).
 ///
 /// The log is a sequence of frames: a letter, the content's length in four bytes (big endian), the content. `S`
 /// is the state at the beginning, `E` an entry, and `D` the digest of the state after it, as text.
@@ -100,13 +100,15 @@ const DIGEST_EVERY: u32 = 50;
 pub struct EntryLog {
     frames: Vec<u8>,
     entries: u32,
-    /// The format was raised, so the released relupd cannot read further entries.
+    /// The newest format that the released relupd reads.
+    reads: Format,
+    /// The format was raised beyond that, so it cannot read further entries.
     closed: bool,
 }
 
 impl EntryLog {
-    pub fn new(begin: &ClusterState) -> Self {
-        let mut log = Self { frames: Vec::new(), entries: 0, closed: begin.format > Format::FIRST };
+    pub fn new(begin: &ClusterState, reads: Format) -> Self {
+        let mut log = Self { frames: Vec::new(), entries: 0, reads, closed: begin.format > reads };
         if !log.closed {
             log.frame(b'S', &begin.encode());
         }
@@ -118,18 +120,18 @@ impl EntryLog {
             return;
         }
         // The released relupd cannot read this entry either.
-        self.closed = after.format > Format::FIRST;
+        self.closed = after.format > self.reads;
         if self.closed {
             return;
         }
-        self.frame(b'E', &entry.encode(Format::FIRST));
+        self.frame(b'E', &entry.encode(after.format));
         self.entries += 1;
         if self.entries.is_multiple_of(DIGEST_EVERY) {
             self.digest(after);
         }
     }
 
-    /// The whole log; empty if the cluster never had format 1.
+    /// The whole log; empty if the cluster began in a newer format.
     pub fn end(mut self, state: &ClusterState) -> Vec<u8> {
         if !self.closed {
             self.digest(state);
