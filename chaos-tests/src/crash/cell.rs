@@ -58,7 +58,7 @@ pub struct CellOutcome {
 pub enum ReleaseLayout {
     /// Each release on its own
     Whole,
-    /// Releases that share a lib/, as in formats 1 and 2
+    /// Releases that share a lib/, as in format 1
     Shared,
     /// 0.1.0 in the shared layout, all others on their own
     Mixed,
@@ -204,7 +204,7 @@ impl CellTransition {
         TRANSITIONS.into_iter().find(|transition| transition.name == name)
     }
 
-    /// Releases that share a `lib/` lie in a cluster of format 2, where settings have no numbers and releases stay.
+    /// Releases that share a `lib/` lie in a cluster of format 1, where settings have no numbers and releases stay.
     pub(super) fn is_possible_with(&self, layout: ReleaseLayout) -> bool {
         (self.settings == CellSettings::Old
             && self.direction != Direction::AfterRemoval

@@ -51,7 +51,7 @@ pub(super) struct TestNode {
     boots: u64,
     /// Ports of the app's two lives, for the transitions that have them.
     lives: [u16; 2],
-    /// Releases that share a `lib/` lie in a cluster of format 2, which has no tasks and hooks.
+    /// Releases that share a `lib/` lie in a cluster of format 1, which has no tasks and hooks.
     has_programs: bool,
     running_code: BTreeMap<&'static str, RunningCode>,
     samples: Samples,
@@ -82,7 +82,7 @@ impl TestNode {
         let (name, value) = node.points.variable();
         node.cluster.set_environment(&name, &value);
         if layout != ReleaseLayout::Whole {
-            node.cluster.set_environment("RELUPD_FORMAT", "2");
+            node.cluster.set_environment("RELUPD_FORMAT", "1");
         }
         node.points.reboot(0)?;
         node.form().await?;

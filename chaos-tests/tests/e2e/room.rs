@@ -77,7 +77,7 @@ async fn keep_makes_room_also_on_a_host_that_was_away_and_spares_what_is_not_the
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_that_shares_its_libraries_takes_only_its_own_along() {
     let mut test = TestCluster::prepared(1).await;
-    test.cluster.set_environment("RELUPD_FORMAT", "2");
+    test.cluster.set_environment("RELUPD_FORMAT", "1");
     test.cluster.form().await.unwrap();
     test.install(&["0.1.0", "0.4.0"], &quick()).await;
     roll(&test, "0.4.0").await;

@@ -42,7 +42,7 @@ impl fmt::Display for Method {
 }
 
 /// A version of the release, with the settings that it runs with. Stored as a text, which is the version alone for
-/// settings from before format 6.
+/// settings from before format 11.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Pair {

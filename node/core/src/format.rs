@@ -5,7 +5,7 @@
 //! node reads the next one.
 
 use crate::ids::{CommandId, Digest};
-use crate::spec::template::reads_the_same_before_format_5;
+use crate::spec::template::reads_the_same_in_format_1;
 use crate::spec::{AppSpec, Programs};
 use crate::state::ClusterState;
 use crate::state::command::{Command, Entry};
@@ -21,12 +21,25 @@ use std::marker::PhantomData;
 pub struct Format(pub u16);
 
 impl Format {
-    /// Every daemon reads this one.
+    /// The format of 0.1.0. Every daemon reads it.
     pub const FIRST: Self = Self(1);
 
-    /// The newest format that this daemon reads; new clusters write it from the start. Raise it when an older
-    /// daemon could not read what a newer one writes, or would apply it differently.
-    pub const NEWEST: Self = Self(11);
+    /// The format of 0.2.0.
+    pub const OF_0_2: Self = Self(11);
+
+    /// The newest format that this daemon reads; new clusters write it from the start. All changes share it until
+    /// it is released. After that, the first change that an older daemon would misread begins the next one.
+    pub const NEWEST: Self = Self(12);
+
+    /// Formats that only development builds wrote. Their rules no longer exist.
+    const fn was_never_released(self) -> bool {
+        Self::FIRST.0 < self.0 && self.0 < Self::OF_0_2.0
+    }
+
+    /// The newest format that a cluster can write if its oldest daemon reads this one.
+    pub(crate) const fn writable(self) -> Self {
+        if self.was_never_released() { Self::FIRST } else { self }
+    }
 
     /// Default for records of daemons that did not report a format yet.
     pub(crate) const fn first() -> Self {
@@ -80,16 +93,21 @@ pub enum Change {
 impl Change {
     pub const fn since(self) -> Format {
         match self {
-            Self::Facts | Self::Blame => Format(2),
-            Self::WholeReleases => Format(3),
-            Self::WholeUpgrades => Format(4),
-            Self::AnyCase | Self::Runs => Format(5),
-            Self::Pairs => Format(6),
-            Self::Secrets => Format(7),
-            Self::Drains | Self::Removals | Self::Mishaps => Format(8),
-            Self::Distribution => Format(9),
-            Self::Consoles => Format(10),
-            Self::Lives | Self::Journal => Format(11),
+            Self::Facts
+            | Self::Blame
+            | Self::WholeReleases
+            | Self::WholeUpgrades
+            | Self::AnyCase
+            | Self::Runs
+            | Self::Pairs
+            | Self::Secrets
+            | Self::Drains
+            | Self::Removals
+            | Self::Mishaps
+            | Self::Distribution
+            | Self::Consoles
+            | Self::Lives
+            | Self::Journal => Format::OF_0_2,
         }
     }
 }
@@ -105,26 +123,32 @@ impl Command {
     /// The first format with this command.
     #[must_use]
     pub fn since(&self) -> Format {
+        if self.fits_format_1() { Format::FIRST } else { Format::OF_0_2 }
+    }
+
+    fn fits_format_1(&self) -> bool {
         match self {
-            Self::DrainNode { .. } | Self::UndrainNode { .. } => Change::Drains.since(),
-            Self::RemoveRelease { .. } => Change::Removals.since(),
-            Self::ReportMishap { .. } => Change::Mishaps.since(),
-            Self::Certify { .. } => Change::Distribution.since(),
-            Self::SetConsoleRight { .. } | Self::RecordVisit { .. } => Change::Consoles.since(),
-            Self::ApplyApp { spec } => spec.since(),
-            Self::SavePlan { runs_tasks: true, .. }
+            Self::DrainNode { .. }
+            | Self::UndrainNode { .. }
+            | Self::RenameNode { .. }
+            | Self::RemoveRelease { .. }
+            | Self::ReportMishap { .. }
+            | Self::Certify { .. }
+            | Self::SetConsoleRight { .. }
+            | Self::RecordVisit { .. }
             | Self::SetSecret { .. }
             | Self::RemoveSecret { .. }
             | Self::SealSecrets { .. }
             | Self::ReportTask(_)
-            | Self::SettleTask { .. } => Format(7),
-            Self::RenameNode { .. } | Self::RegisterRelease { replaces: true, .. } => Format(5),
-            Self::SavePlan { renews_settings, leaving, .. } if *renews_settings || !leaving.is_empty() => {
-                Format(6)
+            | Self::SettleTask { .. }
+            | Self::RemoveApp { .. }
+            | Self::ReportGone { .. } => false,
+            Self::ApplyApp { spec } => spec.fits_format_1(),
+            Self::RegisterRelease { replaces, .. } => !replaces,
+            Self::SavePlan { runs_tasks, renews_settings, leaving, .. } => {
+                !runs_tasks && !renews_settings && leaving.is_empty()
             }
-            Self::Observe { observation, .. } if observation.beside.is_some() => Change::Lives.since(),
-            Self::Observe { differs, .. } if !differs.is_empty() => Format(6),
-            Self::RemoveApp { .. } | Self::ReportGone { .. } => Format(6),
+            Self::Observe { observation, differs, .. } => observation.beside.is_none() && differs.is_empty(),
             Self::IssueToken { .. }
             | Self::AdmitNode { .. }
             | Self::DescribeNode { .. }
@@ -135,9 +159,7 @@ impl Command {
             | Self::RaiseFormat { .. }
             | Self::AddOperator { .. }
             | Self::RevokeOperator { .. }
-            | Self::RegisterRelease { .. }
             | Self::SetRunning { .. }
-            | Self::SavePlan { .. }
             | Self::StartRollout { .. }
             | Self::Pause { .. }
             | Self::Resume { .. }
@@ -147,37 +169,25 @@ impl Command {
             | Self::RepairNode { .. }
             | Self::Decide { .. }
             | Self::Report { .. }
-            | Self::Observe { .. }
-            | Self::ReportOrphan { .. } => Format::FIRST,
+            | Self::ReportOrphan { .. } => true,
         }
     }
 }
 
-/// Keys of `[upgrade.checks]`.
-const CHECKS_OF_FORMAT_4: [&str; 2] = ["P4c", "P4d"];
+/// Keys of `[upgrade.checks]` that 0.1.0 does not know.
+const CHECKS_OF_FORMAT_11: [&str; 4] = ["P4c", "P4d", "P16", "P18"];
 
 impl AppSpec {
-    /// The first format that supports every key and value of this spec.
-    fn since(&self) -> Format {
+    /// Whether format 1 supports every key and value of this spec.
+    fn fits_format_1(&self) -> bool {
         let checks = &self.upgrade.preflight.checks;
-        // `{{secret.NAME}}` is plain text in earlier formats.
-        if self.listen.is_some() || checks.contains_key("P18") {
-            Change::Lives.since()
-        } else if !self.distribution.is_default() || checks.contains_key("P16") {
-            Change::Distribution.since()
-        } else if self.keep.is_some() {
-            Change::Removals.since()
-        } else if *self.programs != Programs::default() {
-            Format(7)
-        } else if !self.templates().all(|text| reads_the_same_before_format_5(text)) {
-            Format(5)
-        } else if CHECKS_OF_FORMAT_4.iter().any(|check| checks.contains_key(*check)) {
-            Format(4)
-        } else if !self.paths.writable.is_empty() {
-            Format(3)
-        } else {
-            Format::FIRST
-        }
+        self.listen.is_none()
+            && self.distribution.is_default()
+            && self.keep.is_none()
+            && *self.programs == Programs::default()
+            && self.paths.writable.is_empty()
+            && self.templates().all(|text| reads_the_same_in_format_1(text))
+            && !CHECKS_OF_FORMAT_11.iter().any(|check| checks.contains_key(*check))
     }
 }
 
@@ -260,6 +270,11 @@ pub enum DecodeError {
     /// Written by a newer daemon.
     #[error("{what} has format {found}, this daemon reads up to {reads}; install the newer relupd again")]
     NewerFormat { what: &'static str, found: Format, reads: Format },
+    #[error(
+        "{what} has format {found}, which only development builds of relupd 0.2.0 wrote; with relupd 0.2.0, run \
+         `relupctl cluster raise-format` and `relupctl cluster backup`, then restore that backup"
+    )]
+    UnreleasedFormat { what: &'static str, found: Format },
     #[error("{what} is damaged")]
     Damaged {
         what: &'static str,
@@ -282,6 +297,9 @@ fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8], reads: Format) 
     if found > reads {
         return Err(DecodeError::NewerFormat { what, found, reads });
     }
+    if found.was_never_released() {
+        return Err(DecodeError::UnreleasedFormat { what, found });
+    }
     ciborium::from_reader(body).map_err(|source| DecodeError::Damaged { what, source })
 }
 
@@ -298,7 +316,7 @@ impl Entry {
     ///
     /// # Errors
     ///
-    /// If the entry has a newer format or is damaged.
+    /// If the entry has a newer or an unreleased format, or is damaged.
     pub fn decode(bytes: &[u8], reads: Format) -> Result<Self, DecodeError> {
         decode("a log entry", bytes, reads)
     }
@@ -314,7 +332,7 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// If the snapshot has a newer format or is damaged.
+    /// If the snapshot has a newer or an unreleased format, or is damaged.
     pub fn decode(bytes: &[u8], reads: Format) -> Result<Self, DecodeError> {
         decode("a snapshot", bytes, reads)
     }
@@ -336,18 +354,63 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::samples::{admission, genesis};
-    use crate::spec::CheckPolicy;
+    use crate::state::command::Actor;
+    use std::sync::Arc;
 
     #[test]
-    fn a_spec_needs_the_format_of_its_newest_key() {
-        let mut spec = crate::samples::spec();
-        assert_eq!(spec.since(), Format::FIRST);
-        spec.upgrade.preflight.checks.insert("P4".to_owned(), CheckPolicy::Warn);
-        assert_eq!(spec.since(), Format::FIRST);
-        spec.upgrade.preflight.checks.insert("P4d".to_owned(), CheckPolicy::Refuse);
-        assert_eq!(spec.since(), Format(4));
-        spec.environment.insert("BIND".to_owned(), "{{0,0,0,0},8080}".to_owned());
-        assert_eq!(spec.since(), Format(5));
+    fn each_key_that_0_1_0_does_not_know_needs_format_11() {
+        let since = |lines: &str| {
+            let spec = crate::spec::parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{lines}")).unwrap();
+            Command::ApplyApp { spec }.since()
+        };
+        for lines in ["", "[upgrade.checks]\nP4 = \"warn\"", "[environment]\nNAME = \"{{node.name}}\""] {
+            assert_eq!(since(lines), Format::FIRST, "{lines}");
+        }
+        for lines in [
+            "keep = 5",
+            "[listen]\naddress = \"0.0.0.0:80\"\nby = \"socket\"\nports = [8081, 8082]",
+            "[distribution]\nmode = \"tls\"",
+            "[[task]]\nrun = [\"bin/migrate\"]",
+            "[paths]\nwritable = [\"data\"]",
+            "[environment]\nBIND = \"{{0,0,0,0},8080}\"",
+            "[upgrade.checks]\nP4c = \"warn\"",
+            "[upgrade.checks]\nP4d = \"refuse\"",
+            "[upgrade.checks]\nP16 = \"refuse\"",
+            "[upgrade.checks]\nP18 = \"warn\"",
+        ] {
+            assert_eq!(since(lines), Format::OF_0_2, "{lines}");
+        }
+    }
+
+    #[test]
+    fn formats_that_were_never_released_are_refused_by_name() {
+        let mut state = genesis();
+        let entry = Entry {
+            id: CommandId::from_parts(0, 1),
+            actor: Actor::Operator("ann".to_owned()),
+            at: jiff::Timestamp::UNIX_EPOCH,
+            command: Command::RemoveNode { node: admission(1).id },
+        };
+        for format in (1..=12).map(Format) {
+            state.format = format;
+            let errors = [
+                ClusterState::decode(&state.encode(), Format::NEWEST).err(),
+                Entry::decode(&entry.encode(format), Format::NEWEST).err(),
+            ];
+            for error in errors.map(|error| error.map(|error| error.to_string())) {
+                let named = format!("has format {format}, which only development builds");
+                assert_eq!(error.map(|error| error.contains(&named)), (2..=10).contains(&format.0).then_some(true));
+            }
+        }
+    }
+
+    #[test]
+    fn a_cluster_is_never_raised_to_a_format_that_was_never_released() {
+        let mut state = ClusterState { format: Format::FIRST, ..genesis() };
+        for (reads, next) in [(1, None), (2, None), (10, None), (11, Some(11)), (12, Some(12))] {
+            state.nodes.values_mut().for_each(|node| Arc::make_mut(node).reads = Format(reads));
+            assert_eq!(state.next_format(), next.map(Format), "the only node reads {reads}");
+        }
     }
 
     #[test]

@@ -129,7 +129,7 @@ numbered_id!(
 );
 numbered_id!(
     /// The settings of an app, numbered by the plan that brought them: plan p12 brings s12. What an app was started
-    /// with before format 6 is s0.
+    /// with before format 11 is s0.
     SettingsId,
     "an id of settings",
     "s",

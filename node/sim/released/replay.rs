@@ -17,9 +17,9 @@ fn main() {
             let (content, next) = after.split_at(u32::from_be_bytes([*a, *b, *c, *d]) as usize);
             rest = next;
             match (letter, &mut state) {
-                (b'S', _) => state = Some(ClusterState::decode(content, Format::FIRST).expect("a state")),
+                (b'S', _) => state = Some(ClusterState::decode(content, Format::NEWEST).expect("a state")),
                 (b'E', Some(state)) => {
-                    let entry = Entry::decode(content, Format::FIRST).expect("an entry that it reads");
+                    let entry = Entry::decode(content, Format::NEWEST).expect("an entry that it reads");
                     let _outcome = state.apply(&entry);
                     entries += 1;
                 }

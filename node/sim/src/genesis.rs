@@ -52,7 +52,8 @@ impl Shape {
         if random.chance(500) {
             apps.push(spec("cart", &mut random));
         }
-        let format = if random.chance(500) { Format::FIRST } else { Format::NEWEST };
+        let later = pick(&mut Random::new(seed, "format"), &[Format::OF_0_2, Format::NEWEST]);
+        let format = if random.chance(500) { Format::FIRST } else { later };
         if format.has(Change::Secrets) {
             apps.iter_mut().for_each(|app| *app = with_tasks(app.clone(), &mut Random::new(seed, "tasks")));
         }

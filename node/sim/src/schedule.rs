@@ -6,7 +6,7 @@ use crate::host::{HostFault, VALUES};
 use crate::intervention::{CertificateFlaw, Intervention, MessageFaults, OperatorOrder, Trigger};
 use crate::random::Random;
 use crate::rare_cases::RareCase;
-use relupd_core::format::Format;
+use relupd_core::format::{Change, Format};
 use relupd_core::rollout::plan::Goal;
 use relupd_core::state::app::Removal;
 use relupd_core::state::rollout::AbortMode;
@@ -139,12 +139,12 @@ fn operator_orders(random: &mut Random, shape: &Shape, faults_end_at: Duration) 
     entries
 }
 
-/// In clusters of the newest format many plans also bring other settings. Some bring nothing else, restart the
+/// In clusters of format 11 or later many plans also bring other settings. Some bring nothing else, restart the
 /// app, or lead back.
 fn change_settings(seed: u64, shape: &Shape, entries: &mut Vec<ScheduleEntry>) {
     let mut random = Random::new(seed, "settings");
     let random = &mut random;
-    if shape.format < Format::NEWEST {
+    if !shape.format.has(Change::Pairs) {
         return;
     }
     let mut applied = Vec::new();
@@ -172,11 +172,11 @@ fn change_settings(seed: u64, shape: &Shape, entries: &mut Vec<ScheduleEntry>) {
     entries.extend(applied);
 }
 
-/// In some clusters of the newest format an app ends for good, and one of the same name begins later.
+/// In some clusters of format 11 or later an app ends for good, and one of the same name begins later.
 fn removals(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
     let mut random = Random::new(seed, "removals");
     let random = &mut random;
-    if shape.format < Format::NEWEST || !random.chance(150) {
+    if !shape.format.has(Change::Pairs) || !random.chance(150) {
         return Vec::new();
     }
     let spec = random.pick(&shape.apps).cloned().expect("there is an app");
@@ -193,12 +193,12 @@ fn removals(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEn
     entries
 }
 
-/// In some clusters of the newest format hosts are serviced, often while rollouts go on without them.
+/// In some clusters of format 11 or later hosts are serviced, often while rollouts go on without them.
 fn drains(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
     let mut random = Random::new(seed, "drains");
     let random = &mut random;
     let mut entries = Vec::new();
-    if shape.format < Format::NEWEST || !random.chance(250) {
+    if !shape.format.has(Change::Drains) || !random.chance(250) {
         return entries;
     }
     for _ in 0..random.between(1, 3) {
@@ -222,7 +222,7 @@ fn drains(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntr
     entries
 }
 
-/// In a cluster that begins with the previous relupd, usually upgrades each host while everything else
+/// In a cluster that begins with a released relupd, usually upgrades each host while everything else
 /// continues. Some orders that need the new format come too early.
 fn daemon_upgrades(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
     let mut random = Random::new(seed, "the next relupd");

@@ -215,7 +215,7 @@ pub(crate) enum BackupError {
     Newer(u32),
     #[error("the backup is damaged: its content does not match its digest; use another copy")]
     Damaged,
-    #[error("the backup's state cannot be read: was it made by a newer relupd?")]
+    #[error("the backup's state cannot be read")]
     State(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("the backup's identity cannot be used")]
     Identity(#[from] DirectoryError),

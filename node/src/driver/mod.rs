@@ -65,7 +65,7 @@ pub struct StagedRelease {
     /// The complete, verified tree, outside the release root and on the same file system where possible. The driver
     /// moves it away and deletes what is left.
     pub tree: PathBuf,
-    /// Whether it gets a directory of its own, as from format 3 on.
+    /// Whether it gets a directory of its own, as from format 11 on.
     pub whole: bool,
 }
 

@@ -1,4 +1,4 @@
-//! How releases lie on disk: in directories of their own from format 3 on, with shared libraries before; and upgrades
+//! How releases lie on disk: in directories of their own from format 11 on, with shared libraries before; and upgrades
 //! between the two.
 
 use crate::support::{Host, get, transition, vsn};

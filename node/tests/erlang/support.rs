@@ -84,7 +84,7 @@ pub(crate) struct Host {
     pub(crate) service: Arc<TestService>,
     pub(crate) port: u16,
     environment: BTreeMap<String, String>,
-    /// Whether releases get directories of their own, as from format 3 on.
+    /// Whether releases get directories of their own, as from format 11 on.
     pub(crate) whole: bool,
 }
 
@@ -147,7 +147,7 @@ impl Host {
         host
     }
 
-    /// The same, with a release of format 1 or 2.
+    /// The same, with a release of format 1.
     pub(crate) async fn running_shared(version: &str) -> Self {
         let host = Self { whole: false, ..Self::new() };
         host.first(version).await;

@@ -51,16 +51,16 @@ pub struct AppSpec {
     /// Paths with special rules.
     #[serde(default, skip_serializing_if = "Paths::is_empty")]
     pub paths: Box<Paths>,
-    /// Since format 7.
+    /// Since format 11.
     #[serde(default, skip_serializing_if = "Programs::is_empty")]
     pub programs: Box<Programs>,
-    /// The newest version of each secret that the app has. The cluster sets it; no operator writes it. Since format 7.
+    /// The newest version of each secret that the app has. The cluster sets it; no operator writes it. Since format 11.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, u64>,
-    /// How many of its releases stay; `None`: all. Since format 8.
+    /// How many of its releases stay; `None`: all. Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<u32>,
-    /// Since format 9.
+    /// Since format 11.
     #[serde(default, skip_serializing_if = "Distribution::is_default")]
     pub distribution: Box<Distribution>,
     /// Since format 11.

@@ -187,9 +187,8 @@ pub(crate) fn names_node(text: &str) -> bool {
     pieces(text).is_ok_and(|pieces| pieces.iter().any(|piece| matches!(piece, Piece::Name)))
 }
 
-/// Whether a daemon from before format 5 reads this text in the same way. For those, all double braces were
-/// variables.
-pub(crate) fn reads_the_same_before_format_5(text: &str) -> bool {
+/// Whether relupd 0.1.0, which takes all double braces for variables, reads this text in the same way.
+pub(crate) fn reads_the_same_in_format_1(text: &str) -> bool {
     let mut rest = text;
     while let Some((_, after)) = rest.split_once("{{") {
         match after.split_once("}}") {
@@ -280,11 +279,11 @@ mod tests {
             "{{.node.name}}",
         ] {
             assert_eq!(expand(text, &node, Addresses::Plain).as_deref(), Ok(text));
-            assert!(!reads_the_same_before_format_5(text), "{text}");
+            assert!(!reads_the_same_in_format_1(text), "{text}");
         }
         let mixed =
             expand("{{{node.address}},{{{{node.name}}}},{{{{ node.port }}}}", &node, Addresses::Plain);
         assert_eq!(mixed.as_deref(), Ok("{10.0.0.7,{{node.name}},{{ node.port }}"));
-        assert!(reads_the_same_before_format_5("{{node.name}} }} {x}"));
+        assert!(reads_the_same_in_format_1("{{node.name}} }} {x}"));
     }
 }

@@ -30,30 +30,30 @@ pub struct App {
     pub rollout: Option<RolloutId>,
     /// One per node that runs the app or should run it.
     pub instances: BTreeMap<NodeId, Arc<Instance>>,
-    /// The specs whose settings some node runs with, or that a way back may need. Since format 6.
+    /// The specs whose settings some node runs with, or that a way back may need. Since format 11.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<SettingsId, Arc<AppSpec>>,
-    /// Which of the hosts' own variables belong to these settings. Since format 6.
+    /// Which of the hosts' own variables belong to these settings. Since format 11.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub variables: BTreeMap<SettingsId, HostVariables>,
     /// The pairs that `relupctl rollback` leads back through, oldest first. The last one is `current`. Since
-    /// format 6.
+    /// format 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<Past>,
-    /// The app is to end on every node, for good. Since format 6.
+    /// The app is to end on every node, for good. Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removal: Option<Removal>,
-    /// Since format 7.
+    /// Since format 11.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: Secrets,
     /// Versions in the order in which the app was first committed to them. It tells a way forward from a way back. Since
-    /// format 7.
+    /// format 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub committed: Vec<ReleaseVersion>,
-    /// The task that runs, or may still be running. Since format 7.
+    /// The task that runs, or may still be running. Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<TaskOrder>,
-    /// Since format 9.
+    /// Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Arc<AppCluster>>,
 }
@@ -173,10 +173,10 @@ pub struct Instance {
     pub catch_up_failed: Option<PairId>,
     /// Rises with every `node repair`; the agent repairs once for each.
     pub repair: u64,
-    /// From its agent: settings that have changed on the host since the VM started. Since format 6.
+    /// From its agent: settings that have changed on the host since the VM started. Since format 11.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub differs: BTreeSet<String>,
-    /// The app is to end on this node, which the spec no longer matches. Since format 6.
+    /// The app is to end on this node, which the spec no longer matches. Since format 11.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaves: bool,
 }

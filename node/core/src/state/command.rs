@@ -30,7 +30,7 @@ pub struct Entry {
     pub id: CommandId,
     pub actor: Actor,
     /// By the proposer's clock. For people; only the expiry of tokens and the list of revoked certificates depend on it,
-    /// and since format 6 it names sets of the hosts' own variables.
+    /// and since format 11 it names sets of the hosts' own variables.
     pub at: Timestamp,
     pub command: Command,
 }
@@ -167,13 +167,13 @@ pub enum Command {
         to: PairId,
         steps: Vec<PlanStep>,
         purpose: Purpose,
-        /// The pair gets the settings of the spec, under this plan's number. Since format 6.
+        /// The pair gets the settings of the spec, under this plan's number. Since format 11.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         renews_settings: bool,
-        /// Nodes that lose the app when the rollout completes. Since format 6.
+        /// Nodes that lose the app when the rollout completes. Since format 11.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         leaving: Vec<NodeId>,
-        /// Whether the app's tasks run before any node changes. Since format 7.
+        /// Whether the app's tasks run before any node changes. Since format 11.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         runs_tasks: bool,
     },
@@ -233,7 +233,7 @@ pub enum Command {
         healthy: Option<bool>,
         #[serde(default)]
         noted: Option<Box<Noted>>,
-        /// Settings that have changed on the host since the VM started. Since format 6.
+        /// Settings that have changed on the host since the VM started. Since format 11.
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         differs: BTreeSet<String>,
     },

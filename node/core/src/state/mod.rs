@@ -46,7 +46,7 @@ pub struct ClusterState {
     /// applied during a read, and an entry changes little of it.
     pub nodes: BTreeMap<NodeId, Arc<NodeRecord>>,
     pub releases: Arc<BTreeMap<ReleaseName, BTreeMap<ReleaseVersion, ReleaseRecord>>>,
-    /// Since format 8.
+    /// Since format 11.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removed: Arc<BTreeMap<ReleaseName, BTreeMap<ReleaseVersion, RemovedRelease>>>,
     /// Releases that no rollout may use, by manifest.

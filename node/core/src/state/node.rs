@@ -34,7 +34,7 @@ pub struct NodeRecord {
     pub reads: Format,
     pub joined_at: Timestamp,
     pub membership: Membership,
-    /// Since format 8.
+    /// Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<Drain>,
 }

@@ -29,7 +29,7 @@ pub struct PairId {
     pub name: ReleaseName,
     pub version: ReleaseVersion,
     pub manifest: Digest,
-    /// Stored since format 6.
+    /// Stored since format 11.
     #[serde(default, skip_serializing_if = "SettingsId::is_found")]
     pub settings: SettingsId,
 }
@@ -87,7 +87,7 @@ pub struct ReleaseRecord {
     /// Set if the cluster generated the release's relup.
     #[serde(default)]
     pub made_from: Option<Box<MadeFrom>>,
-    /// Whether a rollout has installed it. From then on its content cannot change. Known since format 5.
+    /// Whether a rollout has installed it. From then on its content cannot change. Known since format 11.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_run: bool,
 }

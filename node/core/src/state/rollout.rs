@@ -30,10 +30,10 @@ pub struct Plan {
     pub purpose: Purpose,
     pub made_by: Told<Actor>,
     pub made_at: Timestamp,
-    /// Nodes that lose the app when the rollout completes. Since format 6.
+    /// Nodes that lose the app when the rollout completes. Since format 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaving: Vec<NodeId>,
-    /// Whether the app's tasks run before any node changes. Since format 7.
+    /// Whether the app's tasks run before any node changes. Since format 11.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runs_tasks: bool,
 }
@@ -71,7 +71,7 @@ pub enum Because {
         from: Option<String>,
         to: Option<String>,
     },
-    /// A library changes that TLS distribution runs on. Since format 9.
+    /// A library changes that TLS distribution runs on. Since format 11.
     CarriesTls {
         library: String,
     },
@@ -122,7 +122,7 @@ pub enum Purpose {
     Roll,
     /// The cluster brings one node to the app's committed release.
     CatchUp,
-    /// An operator goes back to an earlier pair. Sick nodes are what this is for. Since format 6.
+    /// An operator goes back to an earlier pair. Sick nodes are what this is for. Since format 11.
     Return,
 }
 
@@ -148,7 +148,7 @@ pub struct Rollout {
     pub started_at: Timestamp,
     /// When it reached a terminal phase.
     pub ended_at: Option<Timestamp>,
-    /// Those that have begun, in their order. Since format 7.
+    /// Those that have begun, in their order. Since format 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<TaskRun>,
 }

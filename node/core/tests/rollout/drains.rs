@@ -99,6 +99,6 @@ fn a_cluster_of_an_earlier_format_drains_nothing() {
     world.state.format = Format::FIRST;
     assert_eq!(
         drain(&mut world, 1, false),
-        Err(Rejection::FormatNotRaised { needs: Format(8), format: Format::FIRST })
+        Err(Rejection::FormatNotRaised { needs: Format::OF_0_2, format: Format::FIRST })
     );
 }

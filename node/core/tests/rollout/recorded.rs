@@ -53,7 +53,7 @@ fn in_format_1_the_state_is_that_of_0_1_0() {
 /// Recorded from this crate's tests and from ten seeds of the simulator. Some of the logs begin in format 1.
 #[test]
 fn in_format_11_the_state_is_that_of_0_2_0() {
-    let replayed = replay(include_bytes!("format-11.log.gz"), Format(11));
+    let replayed = replay(include_bytes!("format-11.log.gz"), Format::OF_0_2);
     assert_eq!(replayed.logs, 389);
     assert_eq!(replayed.commands.len(), 40, "0.2.0 has 40 commands: {:?}", replayed.commands);
 }

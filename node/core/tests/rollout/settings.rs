@@ -287,7 +287,7 @@ fn in_format_1() -> World {
 fn in_format_1_settings_have_no_numbers() {
     let mut world = in_format_1();
     apply_port(&mut world, "81");
-    let refused = || Rejection::FormatNotRaised { needs: Format(6), format: Format::FIRST };
+    let refused = || Rejection::FormatNotRaised { needs: Format::OF_0_2, format: Format::FIRST };
     for goal in [Goal::Settings, Goal::Restart { only: None }, Goal::Earlier] {
         assert_eq!(draft(&world, &goal), Err(refused()), "{goal:?}");
     }

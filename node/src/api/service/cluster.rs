@@ -11,6 +11,7 @@ use crate::identity::{
     JoinToken, OperatorName, TokenSecret, api_server_name, certificate_digest, pem, random,
 };
 use jiff::{SignedDuration, Timestamp};
+use relupd_core::format::Format;
 use relupd_core::chain;
 use relupd_core::ids::TokenId;
 use relupd_core::state::ClusterState;
@@ -190,8 +191,8 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let state = self.0.fresh_state().await?;
         // The state refuses a format that some nodes do not read, and names them. If there is nothing to
         // raise, it says so.
-        let newest = state.present_nodes().map(|record| record.reads).max();
-        let to = state.next_format().or(newest).unwrap_or(state.format);
+        let newest = state.present_nodes().map(|record| record.reads).fold(Format::NEWEST, Format::max);
+        let to = state.next_format().unwrap_or(newest);
         self.0.propose(actor, Command::RaiseFormat { to }).await?;
         Ok(Response::new(v1::RaiseFormatResponse { format: to.0.into() }))
     }

@@ -134,7 +134,7 @@ mod tests {
         change(state.apps.get_mut(&samples::app()).unwrap());
         let notes = app_notes(&state);
         assert!(notes.len() == 1 && notes[0].contains("`relupctl plan shop`"), "{notes:?}");
-        state.format = Format(5);
+        state.format = Format::FIRST;
         assert_eq!(app_notes(&state), Vec::<String>::new());
         notes.concat()
     }

@@ -18,7 +18,7 @@ use toml::{Table, Value};
 /// Section of the labels that a node needs to run the app.
 const PLACEMENT: &str = "nodes.labels";
 
-/// Warnings about settings without effect. Since format 6 the environment of the spec counts with systemd, too.
+/// Warnings about settings without effect. Since format 11 the environment of the spec counts with systemd, too.
 pub(crate) fn ignored(spec: &AppSpec, format: Format) -> Vec<String> {
     if !format.has(Change::Pairs) {
         return spec.ignored_settings();
@@ -28,12 +28,12 @@ pub(crate) fn ignored(spec: &AppSpec, format: Format) -> Vec<String> {
     [as_child.ignored_settings(), without_environment.ignored_settings()].concat()
 }
 
-/// The number of settings. Before format 6 there is none.
+/// The number of settings. Before format 11 there is none.
 pub(crate) fn number(state: &ClusterState, settings: SettingsId) -> String {
     if state.format.has(Change::Pairs) { settings.to_string() } else { String::new() }
 }
 
-/// The spec whose settings the app is committed to; `None` before the first rollout, and before format 6.
+/// The spec whose settings the app is committed to; `None` before the first rollout, and before format 11.
 pub(crate) fn running_spec(app: &App) -> Option<&AppSpec> {
     app.settings.get(&app.current.as_ref()?.settings).map(Arc::as_ref)
 }
@@ -274,13 +274,13 @@ mod tests {
     }
 
     #[test]
-    fn systemd_takes_the_environment_of_the_spec_from_format_6_on() {
+    fn systemd_takes_the_environment_of_the_spec_from_format_11_on() {
         let service = ServiceKind::Systemd { unit: "relupd-app@shop.service".to_owned() };
         let mut spec = AppSpec { service, ..with_port("80") };
         spec.environment.insert("user".to_owned(), "www".to_owned());
         let told = |format| ignored(&spec, Format(format)).join("\n");
-        assert!(told(5).contains("`[environment]` has no effect") && told(5).contains("`user` is in"));
-        assert!(!told(6).contains("has no effect") && told(6).contains("`user` is in"), "{}", told(6));
+        assert!(told(1).contains("`[environment]` has no effect") && told(1).contains("`user` is in"));
+        assert!(!told(11).contains("has no effect") && told(11).contains("`user` is in"), "{}", told(11));
     }
 
     #[test]

@@ -175,7 +175,7 @@ enum RenderMode {
     Try,
 }
 
-/// Makes the release handler's configuration a link to the completed one. Releases of formats 1 and 2 have their own
+/// Makes the release handler's configuration a link to the completed one. Releases of format 1 have their own
 /// configuration in this place, which is kept beside the link.
 fn link_configuration(layout: &Layout, version: &ReleaseVersion, completed: &Path) -> Result<(), PathError> {
     let release = layout.release(version);

@@ -8,7 +8,7 @@
 //! ROOT/current -> versions/VSN   the permanent pointer
 //! ```
 //!
-//! Releases of formats 1 and 2 share `ROOT/lib` with each other and have their own files in `ROOT/releases/VSN`. Their
+//! Releases of format 1 share `ROOT/lib` with each other and have their own files in `ROOT/releases/VSN`. Their
 //! permanent pointer is `ROOT/releases/start_erl.data`, which counts while there is no `current`.
 
 use crate::driver::launch;
@@ -78,7 +78,7 @@ impl Layout {
         ReleaseTree { root: self.versions().join(version.as_str()) }
     }
 
-    /// The tree that releases of formats 1 and 2 share.
+    /// The tree that releases of format 1 share.
     pub(super) fn shared(&self) -> ReleaseTree {
         ReleaseTree { root: self.root.clone() }
     }
@@ -192,7 +192,7 @@ impl ReleaseTree {
     }
 }
 
-/// The shipped configuration of a release of format 1 or 2, in the release's own directory.
+/// The shipped configuration of a release of format 1, in the release's own directory.
 pub(super) const SHIPPED: &str = ".relupd-shipped-sys.config";
 
 /// Names the runtime system of a release, in the release's own directory.

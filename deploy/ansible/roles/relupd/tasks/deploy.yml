@@ -35,7 +35,7 @@
   register: relupd_shown
   changed_when: false
 
-# Clusters before format 6 refuse to answer: there, no rollout changes settings.
+# Clusters before format 11 refuse to answer: there, no rollout changes settings.
 - name: Look whether its settings have changed
   ansible.builtin.command:
     argv: "{{ relupd_ctl + ['app', 'diff', relupd_app] }}"

@@ -79,7 +79,7 @@ impl ClusterState {
         is_hot(&node, rollout) || (!is_new && self.rollouts.values().any(proves))
     }
 
-    /// Whether the version before has passed these health checks. Since format 6 new ones come with a rollout.
+    /// Whether the version before has passed these health checks. Since format 11 new ones come with a rollout.
     fn checks_are_proven(&self, rollout: &Rollout, failure: &Failure) -> bool {
         let app = self.apps.get(&rollout.plan.app);
         let known =

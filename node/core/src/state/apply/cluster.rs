@@ -167,7 +167,7 @@ impl ClusterState {
         DONE
     }
 
-    /// Since format 5, names that differ only in case count as the same, as in DNS.
+    /// Since format 11, names that differ only in case count as the same, as in DNS.
     fn refuse_taken(&self, name: &str, by: Option<NodeId>) -> Result<(), Rejection> {
         let is_one = |other: &str| match self.format.has(Change::AnyCase) {
             true => other.eq_ignore_ascii_case(name),
@@ -268,7 +268,7 @@ impl ClusterState {
     /// The newest format that every node reads, if it is newer than the current one.
     #[must_use]
     pub fn next_format(&self) -> Option<Format> {
-        let common = self.present_nodes().map(|record| record.reads).min()?;
+        let common = self.present_nodes().map(|record| record.reads).min()?.writable();
         (common > self.format).then_some(common)
     }
 }

@@ -1,4 +1,4 @@
-//! Gives the nodes of an app their places in its Erlang cluster. Since format 9.
+//! Gives the nodes of an app their places in its Erlang cluster. Since format 11.
 
 use super::DONE;
 use crate::ids::{AppName, NodeId};

@@ -1,4 +1,4 @@
-//! Keeps the settings that apps run with, and the pairs that a rollback leads to. Since format 6.
+//! Keeps the settings that apps run with, and the pairs that a rollback leads to. Since format 11.
 
 use super::Context;
 use crate::format::{Change, Told};
@@ -44,7 +44,7 @@ impl ClusterState {
         }
     }
 
-    /// What ran before format 7, as far as it is known: the history, and before it what was pushed before the current
+    /// What ran before format 11, as far as it is known: the history, and before it what was pushed before the current
     /// version.
     pub(super) fn begin_order(&mut self) {
         for app in self.apps.values_mut() {

@@ -139,10 +139,10 @@ fn scenarios_keep_their_digests_in_format_1() {
 
 #[test]
 fn scenarios_keep_their_digests_in_format_11() {
-    assert_digests("format_11", Origin::CreatedIn(Format(11)));
+    assert_digests("format_11", Origin::CreatedIn(Format::OF_0_2));
 }
 
 #[test]
 fn scenarios_keep_their_digests_after_a_raise_to_format_11() {
-    assert_digests("format_1_raised_to_11", Origin::RaisedTo(Format(11)));
+    assert_digests("format_1_raised_to_11", Origin::RaisedTo(Format::OF_0_2));
 }

@@ -1,4 +1,4 @@
-//! Places releases of formats 1 and 2, whose libraries all lie in one `lib`. Existing directories must match to the
+//! Places releases of format 1, whose libraries all lie in one `lib`. Existing directories must match to the
 //! last byte. Missing ones are renamed into place.
 
 use super::MARKER;

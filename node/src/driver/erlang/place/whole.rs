@@ -1,4 +1,4 @@
-//! Places releases in directories of their own, as from format 3 on, and makes two more directories for each. One is
+//! Places releases in directories of their own, as from format 11 on, and makes two more directories for each. One is
 //! for the release handler: most of it are links, and relupd's own files in it replace shipped ones without changing
 //! them. The other, within it, is the tree that the release's start script sees.
 

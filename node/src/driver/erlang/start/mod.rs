@@ -68,7 +68,7 @@ pub(super) fn completes_configuration(layout: &Layout, version: &ReleaseVersion)
             .is_ok_and(|script| script.is_some_and(|script| script.completes_configuration()))
 }
 
-/// Whether a release of format 1 or 2, which relupd started without a name, has a script that gives its VM one.
+/// Whether a release of format 1, which relupd started without a name, has a script that gives its VM one.
 pub(super) fn gets_new_name(
     layout: &Layout,
     name: &ReleaseName,
@@ -118,7 +118,7 @@ fn update_shared_files(layout: &Layout, version: &ReleaseVersion, home: &Home) -
         .map_err(|PathError { path, source }| io_error("update", &path, source))
 }
 
-/// Runs `erlexec` directly, for a release without a script that relupd knows. Releases of formats 1 and 2 have none
+/// Runs `erlexec` directly, for a release without a script that relupd knows. Releases of format 1 have none
 /// either: their script would start another version and write below the root. They also run there, not in `home`.
 fn launch_without_script(
     layout: &Layout,

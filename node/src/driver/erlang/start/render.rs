@@ -80,7 +80,7 @@ const FAILED: &str = "\nrelupd: providers failed\n";
 enum Mode {
     /// Uses it as it is, because the VM's variables are still those of the version that it was started as.
     Booted,
-    /// Completes it again, for releases of formats 1 and 2, which boot with this very file.
+    /// Completes it again, for releases of format 1, which boot with this very file.
     AsShipped,
 }
 
