@@ -360,7 +360,8 @@ mod tests {
     #[test]
     fn each_key_that_0_1_0_does_not_know_needs_format_11() {
         let since = |lines: &str| {
-            let spec = crate::spec::parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{lines}")).unwrap();
+            let spec =
+                crate::spec::parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{lines}")).unwrap();
             Command::ApplyApp { spec }.since()
         };
         for lines in ["", "[upgrade.checks]\nP4 = \"warn\"", "[environment]\nNAME = \"{{node.name}}\""] {
@@ -399,7 +400,10 @@ mod tests {
             ];
             for error in errors.map(|error| error.map(|error| error.to_string())) {
                 let named = format!("has format {format}, which only development builds");
-                assert_eq!(error.map(|error| error.contains(&named)), (2..=10).contains(&format.0).then_some(true));
+                assert_eq!(
+                    error.map(|error| error.contains(&named)),
+                    (2..=10).contains(&format.0).then_some(true)
+                );
             }
         }
     }

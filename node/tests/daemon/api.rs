@@ -7,5 +7,5 @@ mod errors;
 mod push;
 mod rollouts;
 #[path = "../../core/tests/rollout/world.rs"]
-#[allow(dead_code, unreachable_pub, reason = "shared with the scenarios of the rollout core")]
+#[allow(dead_code, unreachable_pub, unused_imports, reason = "shared with the scenarios of the rollout core")]
 mod world;

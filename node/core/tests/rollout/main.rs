@@ -12,7 +12,6 @@ mod limits;
 mod placement;
 mod planning;
 mod recorded;
-mod recorder;
 mod remembered;
 mod removals;
 mod script;

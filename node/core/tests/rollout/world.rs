@@ -1,7 +1,11 @@
 //! A cluster with the real state and decisions, and simulated nodes.
 
-use crate::recorder::Recorder;
+// The daemon's tests include this file by its path, too.
+#[path = "recorder.rs"]
+mod recorder;
+
 use jiff::Timestamp;
+use recorder::Recorder;
 use relupd_core::driver::{Condition, Method, Observation, Running};
 use relupd_core::format::{Change, Format};
 use relupd_core::ids::{
