@@ -1,198 +1,151 @@
-//! Disks written by clusters of 0.1.0 (`chaos-tests/released`) can be read completely.
+//! Disks written by released versions (`chaos-tests/released`) open completely, and their apps keep working.
 
-use chaos_tests::artifacts::Binaries;
+mod answers;
+mod disks;
+
+use crate::support::assert_says;
+use answers::expect_recorded_answers;
+use chaos_tests::choir::Choir;
 use chaos_tests::ctl::Ctl;
 use chaos_tests::wait;
+use chaos_tests::witness::AppSnapshot;
+use disks::{Disks, FOLDER};
 use serde_json::Value;
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::process::{Child, Command};
 
-const DISKS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released/0.1.0.tar.gz");
+const PATIENCE: Duration = Duration::from_secs(120);
 
-/// The configurations on the disks contain this path.
-const FOLDER: &str = "/tmp/relupd-released";
+/// Lists that depend only on the replicated state, so a backup has them, too.
+const LISTS: [&str; 4] = ["operator list", "quarantine list", "release list", "rollout list"];
 
-/// A time at which the certificates were valid.
-const CERTIFICATES_VALID: &str = "@2026-12-18 12:00:00";
+const LIVE_VIEWS: [&str; 3] = ["app show shop", "events", "node list"];
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const LISTS_SINCE_0_2_0: [&str; 2] = ["app secret list shop", "app show shop --history"];
 
-/// Asked and recorded with 0.1.0.
-const QUESTIONS: [&str; 7] = [
-    "app show shop",
-    "events",
-    "node list",
-    "operator list",
-    "quarantine list",
-    "release list",
-    "rollout list",
-];
-
-/// Fields that may differ: the answering daemon, the leader, and nodes last heard of.
-const CHANGES: [&str; 4] = ["daemon_version", "leader", "liveness", "liveness_since"];
-
-fn start(cluster: &str, number: u8) -> Child {
-    let folder = Path::new(FOLDER).join(cluster).join(number.to_string());
-    fs::create_dir_all(folder.join("run")).unwrap();
-    let library = libfaketime().expect("libfaketime: ./deploy/setup.sh installs it");
-    Command::new(Binaries::of_this_build().unwrap().relupd)
-        .arg("--config")
-        .arg(folder.join("relupd.toml"))
-        .env("LD_PRELOAD", library)
-        .envs([("FAKETIME", CERTIFICATES_VALID), ("FAKETIME_DONT_FAKE_MONOTONIC", "1"), ("TZ", "UTC")])
-        .stdin(Stdio::null())
-        .stderr(fs::File::create(folder.join("log")).unwrap())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap()
+fn of_0_1_0(cluster: &str) -> Disks {
+    Disks::unpack("0.1.0.tar.gz", cluster, "2026-12-18T12:00:00Z")
 }
 
-async fn end(daemons: Vec<Child>) {
-    for mut daemon in daemons {
-        daemon.kill().await.unwrap();
+fn of_0_2_0(cluster: &str) -> Disks {
+    let disks = Disks::unpack("0.2.0.tar.xz", cluster, "2026-12-26T06:30:00Z");
+    disks.set_clock_of("choir");
+    disks
+}
+
+/// Retries a command that a daemon refuses while it is still starting.
+async fn run_when_ready(ctl: &Ctl, arguments: &[&str]) {
+    wait::until(&arguments.join(" "), PATIENCE, async || ctl.run(arguments).await.map(Some)).await.unwrap();
+}
+
+async fn wait_for_phase(ctl: &Ctl, rollout: &str, phase: &str) -> Value {
+    let what = format!("{rollout} is {phase}");
+    let ended = wait::until(&what, PATIENCE, async || {
+        let summary = ctl.json::<Value>(&["rollout", "show", rollout]).await?["summary"].take();
+        anyhow::ensure!(summary["phase"] == phase, "{summary}");
+        Ok(Some(summary))
+    });
+    ended.await.unwrap()
+}
+
+/// All hosts are lost, and a new one is restored from the backup.
+async fn restore_backup(disks: &mut Disks) {
+    disks.kill_all();
+    fs::remove_dir_all(disks.node(1).join("state")).unwrap();
+    disks.start(1);
+    let ctl = disks.ctl();
+    run_when_ready(&ctl, &["cluster", "restore", &format!("{FOLDER}/three/backup")]).await;
+    let leads = async || Ok((!ctl.status().await?.cluster.leader.is_empty()).then_some(()));
+    wait::until("the node leads", PATIENCE, leads).await.unwrap();
+    expect_recorded_answers(&ctl, &LISTS).await;
+}
+
+fn address(node: u8, port: u16) -> SocketAddr {
+    ([127, 0, 91, node], port).into()
+}
+
+/// Asks the kernel, not relupd, what the VM that serves clients was started with.
+async fn expect_shop(nodes: &[u8], version: &str, password: &str) {
+    for node in nodes {
+        let vm = AppSnapshot::wait_for_version(address(*node, 18080), version, PATIENCE).await.unwrap();
+        assert_eq!(vm.process.environment()["PASSWORD"], password, "on web-{node}");
     }
 }
 
-fn libfaketime() -> Option<PathBuf> {
-    let folders = fs::read_dir("/usr/lib").ok()?.filter_map(Result::ok);
-    folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1")).find(|library| library.is_file())
-}
-
-fn ctl(cluster: &str, number: u8) -> Ctl {
-    let socket = Path::new(FOLDER).join(cluster).join(number.to_string()).join("run/relupd.sock");
-    Ctl::new(&Binaries::of_this_build().unwrap().relupctl, &socket)
-}
-
-/// One JSON value, or one a line.
-fn parsed(text: &str) -> Vec<Value> {
-    let values: Result<_, _> = serde_json::Deserializer::from_str(text).into_iter().collect();
-    let mut values: Vec<Value> = values.unwrap();
-    values.iter_mut().for_each(forget_changes);
-    values
-}
-
-fn forget_changes(value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            fields.retain(|name, _| !CHANGES.contains(&name.as_str()));
-            fields.values_mut().for_each(forget_changes);
-        }
-        Value::Array(values) => values.iter_mut().for_each(forget_changes),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
-    }
-}
-
-/// Drops the fields that 0.1.0 did not have.
-fn forget_new_fields(now: &mut Value, before: &Value) {
-    match (now, before) {
-        (Value::Object(now), Value::Object(before)) => {
-            now.retain(|name, _| before.contains_key(name));
-            now.iter_mut().for_each(|(name, value)| forget_new_fields(value, &before[name]));
-        }
-        (Value::Array(now), Value::Array(before)) => {
-            now.iter_mut().zip(before).for_each(|(now, before)| forget_new_fields(now, before));
-        }
-        _ => {}
-    }
-}
-
-/// Waits until every answer equals that of 0.1.0. A restarted daemon needs some health checks before it
-/// reports the app's health.
-async fn expect_recorded_answers(ctl: &Ctl, questions: &[&str]) {
-    for question in questions {
-        let file = format!("{FOLDER}/three/expected-{}.json", question.replace(' ', "-"));
-        let expected = parsed(&fs::read_to_string(file).unwrap());
-        let mut last = None;
-        let same = wait::until("the answer equals the recorded one", PATIENCE, async || {
-            let (before, now) = answer(ctl, question, expected.clone()).await?;
-            let is_same = before == now;
-            last = Some((before, now));
-            Ok(is_same.then_some(()))
-        });
-        if let Err(error) = same.await {
-            let (before, now) = last.expect("no answer yet");
-            assert_eq!(before, now, "relupctl {question}: {error}");
-        }
-    }
-}
-
-/// The recorded answer and the current one. New events may have come since.
-async fn answer(
-    ctl: &Ctl,
-    question: &str,
-    mut before: Vec<Value>,
-) -> anyhow::Result<(Vec<Value>, Vec<Value>)> {
-    let words: Vec<&str> = question.split(' ').chain(["--output", "json"]).collect();
-    let mut now = parsed(&ctl.run(&words).await?.stdout);
-    if question == "events" {
-        // Each new event has pushed out the oldest one.
-        let last = before.last().map(|event| event["number"].as_u64());
-        now.retain(|event| Some(event["number"].as_u64()) <= last);
-        anyhow::ensure!(now.len() > before.len() / 2, "events were lost");
-        before.drain(..before.len() - now.len());
-    }
-    now.iter_mut().zip(&before).for_each(|(now, before)| forget_new_fields(now, before));
-    Ok((before, now))
+async fn expect_tls_peers(disks: &Disks, nodes: &[u8]) {
+    let choir = Choir {
+        app: "choir",
+        ctl: disks.ctl(),
+        nodes: nodes.iter().map(|node| address(*node, 18090)).collect(),
+        directory: FOLDER.into(),
+        head: String::new(),
+        lives: None,
+    };
+    choir.in_tune().await.unwrap();
+    let peers = choir.ctl.run(&["app", "peers", "choir"]).await.unwrap().stdout;
+    assert_says(&peers, &[&format!("choir@web-{} by TLS", nodes.len())]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn disks_of_0_1_0_are_read_completely_in_both_formats() {
-    let _ = fs::remove_dir_all(FOLDER);
-    fs::create_dir_all(FOLDER).unwrap();
-    let unpacked = Command::new("tar").args(["-xzf", DISKS, "-C", FOLDER]).status().await.unwrap();
-    assert!(unpacked.success());
+async fn disks_of_0_1_0_are_read_completely_before_and_after_the_raise() {
+    let mut disks = of_0_1_0("three");
+    let ctl = disks.start_all().await;
+    let questions = [&LISTS[..], &LIVE_VIEWS].concat();
+    expect_recorded_answers(&ctl, &questions).await;
+    run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
+    expect_recorded_answers(&ctl, &questions).await;
+    restore_backup(&mut disks).await;
+}
 
-    // All three lost their power during a rollout, and their apps are gone.
-    let daemons: Vec<Child> = (1..=3).map(|number| start("midway", number)).collect();
-    let rollout = wait::until("the rollout has ended", PATIENCE, async || {
-        let shown = ctl("midway", 1).try_run(&["rollout", "show", "r4", "--output", "json"]).await?;
-        let shown =
-            serde_json::from_str::<Value>(&shown.stdout).ok().map(|mut shown| shown["summary"].take());
-        Ok(shown.filter(|summary| summary["phase"] == "needs_operator"))
-    })
-    .await
-    .unwrap();
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollout_that_0_1_0_left_unfinished_ends() {
+    let mut disks = of_0_1_0("midway");
+    // The archive has no releases, so the node cannot roll back.
+    let rollout = wait_for_phase(&disks.start_all().await, "r4", "needs_operator").await;
     let began = ["version", "started_by", "started_at"].map(|field| rollout[field].as_str().unwrap());
     assert_eq!(began, ["0.1.0", "uid 0 (local)", "2026-12-18T03:34:00.765230877Z"]);
-    assert!(rollout["reason"].as_str().unwrap().contains("the host rebooted"), "{rollout}");
-    end(daemons).await;
+    assert_says(rollout["reason"].as_str().unwrap(), &["the host rebooted"]);
+}
 
-    let daemons: Vec<Child> = (1..=3).map(|number| start("three", number)).collect();
-    let ctl = ctl("three", 1);
-    let alive = async || {
-        let status = ctl.status().await?.cluster;
-        let alive = status.nodes.iter().filter(|node| node.liveness == "alive").count();
-        Ok((alive == 3 && !status.leader.is_empty()).then_some(()))
+#[tokio::test(flavor = "multi_thread")]
+async fn disks_of_0_2_0_keep_their_lists_secrets_and_tls_peers() {
+    let mut disks = of_0_2_0("three");
+    let ctl = disks.start_all().await;
+    let questions = [&LISTS[..], &LIVE_VIEWS, &LISTS_SINCE_0_2_0].concat();
+    expect_recorded_answers(&ctl, &questions).await;
+    // web-3 is drained.
+    expect_shop(&[1, 2], "0.2.0", "second-password").await;
+    expect_tls_peers(&disks, &[1, 2]).await;
+    assert!(AppSnapshot::take(address(3, 18080)).await.is_err(), "the drained node runs its app");
+
+    let rollback = ctl.roll_by(&["rollback", "shop"]).await.unwrap().summary;
+    assert_eq!(rollback.phase, "completed", "{}", rollback.reason);
+    expect_shop(&[1, 2], "0.2.0", "first-password").await;
+
+    run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
+    expect_recorded_answers(&ctl, &["operator list", "quarantine list", "release list"]).await;
+    restore_backup(&mut disks).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollout_that_0_2_0_left_unfinished_ends_and_can_be_repeated() {
+    let mut disks = of_0_2_0("midway");
+    let ctl = disks.start_all().await;
+    // The power failed while the canary baked, and a reboot fails a trial.
+    let rollout = wait_for_phase(&ctl, "r6", "reverted").await;
+    assert_eq!(rollout["started_at"], "2026-12-26T06:00:38.626104070Z");
+    assert_says(rollout["reason"].as_str().unwrap(), &["the host rebooted"]);
+    expect_shop(&[1, 2, 3], "0.2.0", "second-password").await;
+    expect_tls_peers(&disks, &[1, 2, 3]).await;
+
+    let healthy = async || {
+        let status = ctl.status().await?;
+        let is_healthy = |node| status.instance(node, "shop").is_ok_and(|shop| shop.health == "healthy");
+        Ok(["web-1", "web-2", "web-3"].into_iter().all(is_healthy).then_some(()))
     };
-    wait::until("three nodes are alive", PATIENCE, alive).await.unwrap();
-    expect_recorded_answers(&ctl, &QUESTIONS).await;
-    wait::until("all nodes support the next format", PATIENCE, async || {
-        Ok((ctl.try_run(&["cluster", "raise-format", "--yes"]).await?.code == 0).then_some(()))
-    })
-    .await
-    .unwrap();
-    expect_recorded_answers(&ctl, &QUESTIONS).await;
-    end(daemons).await;
-
-    // All hosts are lost, and a new one is restored from the backup.
-    fs::remove_dir_all(Path::new(FOLDER).join("three/1/state")).unwrap();
-    let fresh = start("three", 1);
-    wait::until("the backup is restored", PATIENCE, async || {
-        let restored = ctl.try_run(&["cluster", "restore", &format!("{FOLDER}/three/backup")]).await?;
-        Ok((restored.code == 0).then_some(()))
-    })
-    .await
-    .unwrap();
-    wait::until("the node leads", PATIENCE, async || {
-        Ok((!ctl.status().await?.cluster.leader.is_empty()).then_some(()))
-    })
-    .await
-    .unwrap();
-    expect_recorded_answers(&ctl, &["operator list", "quarantine list", "release list", "rollout list"])
-        .await;
-    end(vec![fresh]).await;
-    fs::remove_dir_all(FOLDER).unwrap();
+    wait::until("shop is healthy", PATIENCE, healthy).await.unwrap();
+    let repeated = ctl.roll("shop", "0.4.0").await.unwrap().summary;
+    assert_eq!(repeated.phase, "completed", "{}", repeated.reason);
+    expect_shop(&[1, 2, 3], "0.4.0", "second-password").await;
 }

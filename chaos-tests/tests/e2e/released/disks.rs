@@ -1,0 +1,122 @@
+//! Unpacks the disks of a released version, and runs today's daemons on them.
+
+use super::PATIENCE;
+use chaos_tests::artifacts::Binaries;
+use chaos_tests::ctl::Ctl;
+use chaos_tests::{cluster, wait};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+/// The configurations on the disks contain this path.
+pub(super) const FOLDER: &str = "/tmp/relupd-released";
+
+/// Dropping it ends every daemon and VM.
+pub(super) struct Disks {
+    /// `three` or `midway`.
+    cluster: PathBuf,
+    /// The variables that set a process's clock back to a time at which the certificates were valid.
+    clock: [(&'static str, String); 3],
+    daemons: Vec<Child>,
+    /// All disks name the same folder and addresses, so only one test can use them at a time.
+    _lock: File,
+}
+
+impl Disks {
+    pub(super) fn unpack(archive: &str, cluster: &str, now: &str) -> Self {
+        let lock = File::create(format!("{FOLDER}.lock")).unwrap();
+        lock.lock().unwrap();
+        // A run that was killed leaves its VMs behind.
+        for earlier in ["three", "midway"] {
+            cluster::clean_up(&Path::new(FOLDER).join(earlier));
+        }
+        let _absent = fs::remove_dir_all(FOLDER);
+        fs::create_dir(FOLDER).unwrap();
+        let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(archive);
+        let unpacked = Command::new("tar").arg("-xf").arg(archive).args(["-C", FOLDER, cluster]).status();
+        assert!(unpacked.unwrap().success());
+        let offset = now.parse::<Timestamp>().unwrap().duration_since(relupd::clock::wall()).as_secs();
+        let clock = [
+            ("LD_PRELOAD", libfaketime().to_string_lossy().into_owned()),
+            ("FAKETIME", format!("{offset:+}")),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+        ];
+        Self { cluster: Path::new(FOLDER).join(cluster), clock, daemons: Vec::new(), _lock: lock }
+    }
+
+    pub(super) fn node(&self, number: u8) -> PathBuf {
+        self.cluster.join(number.to_string())
+    }
+
+    /// Gives an app's VMs the daemons' clock, because they check certificates, too. A daemon passes none of its
+    /// own variables on, so these are added to the ones that each host has stored for the app.
+    pub(super) fn set_clock_of(&self, app: &str) {
+        for number in 1..=3 {
+            let path = self.node(number).join(format!("state/apps/{app}.variables"));
+            let mut stored: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+            for variables in stored.as_object_mut().unwrap().values_mut() {
+                for (name, value) in &self.clock {
+                    variables["given"][name] = json!(value);
+                }
+            }
+            fs::write(path, stored.to_string()).unwrap();
+        }
+    }
+
+    pub(super) fn start(&mut self, number: u8) {
+        let node = self.node(number);
+        fs::create_dir_all(node.join("run")).unwrap();
+        let mut daemon = Command::new(Binaries::of_this_build().unwrap().relupd);
+        daemon.arg("--config").arg(node.join("relupd.toml")).envs(self.clock.clone());
+        daemon.stdin(Stdio::null()).stderr(File::create(node.join("log")).unwrap());
+        self.daemons.push(daemon.spawn().unwrap());
+    }
+
+    /// Returns relupctl on the first node, once all three are alive and have a leader.
+    pub(super) async fn start_all(&mut self) -> Ctl {
+        (1..=3).for_each(|number| self.start(number));
+        let ctl = self.ctl();
+        let alive = async || {
+            let status = ctl.status().await?.cluster;
+            let alive = status.nodes.iter().filter(|node| node.liveness == "alive").count();
+            Ok((alive == 3 && !status.leader.is_empty()).then_some(()))
+        };
+        wait::until("three nodes are alive", PATIENCE, alive).await.unwrap();
+        ctl
+    }
+
+    pub(super) fn ctl(&self) -> Ctl {
+        Ctl::new(&Binaries::of_this_build().unwrap().relupctl, &self.node(1).join("run/relupd.sock"))
+    }
+
+    pub(super) fn kill_all(&mut self) {
+        for mut daemon in self.daemons.drain(..) {
+            // It may have exited already.
+            let _killed = daemon.kill();
+            let _reaped = daemon.wait();
+        }
+        cluster::clean_up(&self.cluster);
+    }
+}
+
+impl Drop for Disks {
+    fn drop(&mut self) {
+        self.kill_all();
+        if std::thread::panicking() {
+            for number in 1..=3 {
+                let log = fs::read_to_string(self.node(number).join("log")).unwrap_or_default();
+                eprintln!("log of node {number}:\n{log}");
+            }
+        }
+        // The next run removes whatever is left.
+        let _removed = fs::remove_dir_all(FOLDER);
+    }
+}
+
+fn libfaketime() -> PathBuf {
+    let folders = fs::read_dir("/usr/lib").unwrap().flatten();
+    let mut libraries = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
+    libraries.find(|library| library.is_file()).expect("libfaketime is missing: run `make setup`")
+}
