@@ -1,10 +1,16 @@
 #!/bin/sh
-# released.sh [programs]: unpacks the sources of the released relupd below target/released, and prints that folder; or
+# released.sh VERSION [programs]: unpacks the sources of a released relupd below target/released, and prints that folder; or
 # builds its programs there, and prints theirs. What is released stays: it is tried beside today's.
+# released.sh alone prints the released versions.
 set -eu
 cd "$(dirname "$0")/.."
-commit=3e72431
-folder=target/released/$commit
+case ${1:-} in
+'') echo 0.1.0 0.2.0; exit ;;
+0.1.0) commit=3e72431 ;;
+0.2.0) commit=b74681a ;;
+*) echo "relupd $1 was never released" >&2; exit 2 ;;
+esac
+folder=target/released/$1
 if [ ! -e "$folder/Cargo.toml" ]; then
     git cat-file -e "$commit^{commit}" 2>/dev/null || {
         echo "commit $commit is not here: fetch the whole history with \`git fetch --unshallow\`" >&2
@@ -15,6 +21,13 @@ if [ ! -e "$folder/Cargo.toml" ]; then
     git archive "$commit" | tar -x -C "$folder.new"
     mv "$folder.new" "$folder"
 fi
-[ "${1:-}" = programs ] || { echo "$folder"; exit; }
-(cd "$folder" && CARGO_TARGET_DIR=target cargo build --release -p relupd -p relupctl >&2)
-echo "$folder/target/release"
+[ "${2:-}" = programs ] || { echo "$folder"; exit; }
+if [ ! -d "$folder/programs" ]; then
+    # Unoptimised, and with libraries that all versions share: no figure is taken from these programs.
+    target=$PWD/target/released/target
+    (cd "$folder" && CARGO_TARGET_DIR=$target CARGO_PROFILE_DEV_DEBUG=false cargo build --locked -p relupd -p relupctl >&2)
+    mkdir -p "$folder/programs.new"
+    cp "$target/debug/relupd" "$target/debug/relupctl" "$folder/programs.new"
+    mv "$folder/programs.new" "$folder/programs"
+fi
+echo "$folder/programs"

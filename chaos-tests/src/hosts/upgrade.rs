@@ -1,4 +1,4 @@
-//! Rolls relupd itself over hosts that serve an app: from the released version to today's and back, also
+//! Rolls relupd itself over hosts that serve an app: from a released version to today's and back, also
 //! during a rollout, with a daemon that does not start, and with a power cut. Finally raises the format.
 
 use super::{ContainerHosts, checks, figures, install};
@@ -18,6 +18,7 @@ use std::time::Duration;
 /// The installer's record on a host.
 const PROGRESS: &str = "/var/lib/relupd-upgrade/progress.json";
 
+/// Labels of the packages. `OLD` contains whichever released version the hosts began with.
 const OLD: &str = "0.1.0-2";
 const NEXT: &str = "0.1.0-3";
 const BROKEN: &str = "0.1.0-4";
@@ -293,8 +294,8 @@ async fn back_during_a_rollout(
     Ok(())
 }
 
-/// Raising the format cannot be undone. New releases then lie in directories of their own, so this rolls hot
-/// out of the shared layout and back into it.
+/// Raising the format cannot be undone. After format 1, new releases get directories of their own, so this
+/// also rolls hot out of the shared layout and back into it.
 async fn raise_format(
     hosts: &ContainerHosts,
     samples: &Samples,

@@ -8,6 +8,9 @@ use relupd_core::state::command::Entry;
 use std::process::exit;
 
 fn main() {
+    if std::env::args().nth(1).as_deref() == Some("--format") {
+        return println!("{}", Format::NEWEST);
+    }
     let (mut entries, mut digests) = (0_u64, 0_u64);
     for path in std::env::args().skip(1) {
         let book = std::fs::read(&path).expect("a log of the simulator");

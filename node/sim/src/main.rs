@@ -168,7 +168,7 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     }
     for Figure { name, value, unit, bound, ok } in &figures {
         let bound = bound.as_deref().unwrap_or("reported");
-        println!("{name} {value:.1} {unit} ({bound}){}", if *ok { "" } else { " NOT MET" });
+        println!("{name} {value:.1} {unit} ({bound}){}", if *ok { "" } else { " MISSED" });
     }
     let report = SimReport::new(&summary, figures);
     for name in &report.never_reached {
