@@ -26,7 +26,7 @@ flock 9
 unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS ERL_LIBS
 
 stamp() {
-    { find "$source_dir" \( -path "$source_dir/elixir" -o -path "$source_dir/cowboy" -o -path "$source_dir/guestbook" -o -path "$source_dir/choir" \) -prune -o -type f -print | LC_ALL=C sort | xargs sha256sum; rebar3 version; } | sed "s|$source_dir/||" | sha256sum
+    { find "$source_dir" \( -path "$source_dir/elixir" -o -path "$source_dir/cowboy" -o -path "$source_dir/guestbook" -o -path "$source_dir/choir" \) -prune -o -type f -print | LC_ALL=C sort | xargs sha256sum; stat -Lc "%s %Y" "$(command -v rebar3)" "$(command -v erl)"; } | sed "s|$source_dir/||" | sha256sum
 }
 
 # build VERSION FROM OVERLAY...: FROM is `-` where there is no relup.

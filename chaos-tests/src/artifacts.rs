@@ -42,9 +42,6 @@ const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sample");
 
 const ELIXIR_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sample/elixir");
 
-/// Shared by all tests.
-const ELIXIR_SHARED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/samples-elixir");
-
 /// The sample app behind Cowboy.
 const COWBOY_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sample/cowboy");
 
@@ -59,14 +56,9 @@ const SHARED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/samples");
 pub struct Samples(PathBuf);
 
 impl Samples {
-    /// Builds what is missing.
-    pub async fn build(directory: &Path) -> anyhow::Result<Self> {
-        build(SOURCES, directory).await.map(Self)
-    }
-
-    /// The archives that all tests share.
+    /// The archives that the demo and all tests share. Builds them if necessary.
     pub async fn shared() -> anyhow::Result<Self> {
-        Self::build(Path::new(SHARED)).await
+        build(SOURCES, Path::new(SHARED)).await.map(Self)
     }
 
     /// The sample app behind Cowboy, in versions 1.0.0 and 1.1.0.
@@ -92,7 +84,7 @@ pub struct ElixirSamples(PathBuf);
 impl ElixirSamples {
     /// The archives that all tests share.
     pub async fn shared() -> anyhow::Result<Self> {
-        build(ELIXIR_SOURCES, Path::new(ELIXIR_SHARED)).await.map(Self)
+        build(ELIXIR_SOURCES, &Path::new(SHARED).join("elixir")).await.map(Self)
     }
 
     /// With sasl, which hot upgrades need.
@@ -126,6 +118,41 @@ async fn build(sources: &str, into: &Path) -> anyhow::Result<PathBuf> {
         bail!("{} failed:\n{}", script.display(), String::from_utf8_lossy(&built.stderr));
     }
     Ok(std::path::absolute(into)?)
+}
+
+/// The smallest release that relupd accepts, for apps with the fake driver.
+pub fn stub_release(directory: &Path, name: &str, version: &str) -> anyhow::Result<PathBuf> {
+    let root = directory.join(format!("release-{version}"));
+    let rel = format!(
+        "{{release,{{\"{name}\",\"{version}\"}},{{erts,\"13.1.5\"}},\
+         [{{kernel,\"8.5.3\"}},{{sasl,\"4.2\"}},{{{name},\"{version}\",permanent}}]}}.\n"
+    );
+    let files = [
+        (format!("bin/{name}"), "#!/bin/sh\n"),
+        ("erts-13.1.5/bin/erlexec".to_owned(), "erlexec"),
+        ("lib/kernel-8.5.3/ebin/kernel.app".to_owned(), "kernel"),
+        ("lib/sasl-4.2/ebin/sasl.app".to_owned(), "sasl"),
+        (format!("lib/{name}-{version}/ebin/{name}.app"), name),
+        (format!("releases/{version}/{name}.rel"), &rel),
+        (format!("releases/{version}/start.boot"), "boot"),
+        (format!("releases/{version}/sys.config"), "[].\n"),
+    ];
+    for (file, content) in &files {
+        let path = root.join(file);
+        fs::create_dir_all(path.parent().context("the file has no directory")?)?;
+        fs::write(path, content)?;
+    }
+    let archive = directory.join(format!("{name}-{version}.tar.gz"));
+    let packed = std::process::Command::new("tar")
+        .args(["--owner=0", "--group=0", "--mode=755", "-czf"])
+        .arg(&archive)
+        .arg("-C")
+        .arg(&root)
+        .args(["bin", "erts-13.1.5", "lib", "releases"])
+        .status()
+        .context("cannot run tar")?;
+    ensure!(packed.success(), "tar failed");
+    Ok(archive)
 }
 
 /// As many releases of the sample app as a test needs: 1.1, 1.2 and so on, each a hot upgrade of the one before. They differ

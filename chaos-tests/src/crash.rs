@@ -12,6 +12,7 @@ mod points;
 pub use cell::{
     CellOutcome, CellPair, CellSettings, CellTransition, CellVerdict, CrashCell, CrashFault, ReleaseLayout,
 };
+pub(crate) use disk::cannot_mount;
 pub use disk::unmount;
 pub use points::FailPoints;
 
@@ -63,8 +64,7 @@ impl Matrix {
     }
 
     /// Whether this machine allows the fault.
-    #[must_use]
-    pub const fn can_inject(&self, fault: CrashFault) -> bool {
+    const fn can_inject(&self, fault: CrashFault) -> bool {
         !fault.needs_mount() || self.node.is_mounted()
     }
 
@@ -189,7 +189,7 @@ impl Matrix {
                 CrashFault::ALL.iter().filter(|fault| fault.needs_mount()).map(|fault| fault.name());
             let left_out: Vec<_> = left_out.collect();
             report.note(format!(
-                "cannot mount a file system, which takes root; left out: {}",
+                "SKIPPED: {}, because no file system can be mounted, which takes root",
                 left_out.join(", ")
             ));
         }

@@ -13,6 +13,7 @@ pub mod history;
 pub mod hosts;
 pub mod http;
 pub mod load;
+pub mod needs;
 pub mod overlap;
 pub mod report;
 pub mod scenes;

@@ -68,6 +68,11 @@ impl Figure {
         Self::new(name, value, unit, Some(bound), value <= bound)
     }
 
+    /// Whether it measures time, memory or CPU.
+    fn is_cost(&self) -> bool {
+        matches!(self.unit.as_str(), "ms" | "s" | "times" | "MB" | "%" | "% of a core")
+    }
+
     /// Adds up the same count over two parts of a run. Its bound is zero, or a minimum.
     fn plus(&self, more: &Self) -> Self {
         let value = self.value + more.value;
@@ -148,10 +153,10 @@ impl RunReport {
         self.figures.iter().all(|figure| figure.ok)
     }
 
-    /// Ignores times, which depend on the machine: they are shown against their bounds, but do not decide.
+    /// Ignores costs, which depend on the machine: they are shown against their bounds, but do not decide.
     #[must_use]
     pub fn observed(&self) -> bool {
-        self.figures.iter().all(|figure| figure.ok || matches!(figure.unit.as_str(), "ms" | "s"))
+        self.figures.iter().all(|figure| figure.ok || figure.is_cost())
     }
 
     pub fn write(&self, path: &Path) -> anyhow::Result<()> {
@@ -211,7 +216,12 @@ impl RunReport {
                 figure.name.clone(),
                 value,
                 must_be,
-                if figure.ok { "ok" } else { "NO" }.to_owned(),
+                match (figure.ok, figure.is_cost()) {
+                    (true, _) => "ok",
+                    (false, true) => "MISSED",
+                    (false, false) => "NO",
+                }
+                .to_owned(),
             ]);
         }
         table.trim_fmt()

@@ -2,13 +2,17 @@
 
 use anyhow::bail;
 use relupd::clock::monotonic;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Between two looks.
-const INTERVAL: Duration = Duration::from_millis(50);
+/// Between two looks. Most start a process, so a long wait looks less often.
+const INTERVAL: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_millis(200);
 
 /// For cheap looks, if the next step must not be late.
-const SHORT_INTERVAL: Duration = Duration::from_millis(3);
+const SHORT_INTERVAL: RangeInclusive<Duration> = Duration::from_millis(3)..=Duration::from_millis(3);
+
+/// The pause grows to this fraction of the time waited, which bounds its share of a measured time.
+const PAUSE_DIVISOR: u32 = 20;
 
 /// Waits until `look` returns something. After `patience` it fails with `what`, and with the error of the
 /// last look.
@@ -30,7 +34,7 @@ pub async fn closely<T>(
 }
 
 async fn every<T>(
-    interval: Duration,
+    interval: RangeInclusive<Duration>,
     what: &str,
     patience: Duration,
     mut look: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
@@ -41,12 +45,13 @@ async fn every<T>(
         if let Ok(Some(found)) = last {
             return Ok(found);
         }
-        if monotonic().since(start) > patience {
+        let waited = monotonic().since(start);
+        if waited > patience {
             match last {
                 Err(error) => return Err(error.context(format!("waited {patience:?} for: {what}"))),
                 Ok(_) => bail!("waited {patience:?} for: {what}"),
             }
         }
-        tokio::time::sleep(interval).await;
+        tokio::time::sleep((waited / PAUSE_DIVISOR).clamp(*interval.start(), *interval.end())).await;
     }
 }

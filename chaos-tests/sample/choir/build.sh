@@ -10,7 +10,7 @@ exec 9>.lock
 flock 9
 export MIX_ENV=prod LC_ALL=C.UTF-8
 
-now=$({ find "$source_dir" -type f | sort | xargs cat; mix --version; } | sha256sum)
+now=$({ find "$source_dir" -type f | sort | xargs cat; stat -Lc "%s %Y" "$(command -v mix)" "$(command -v erl)"; } | sha256sum)
 [ "$(cat stamp 2>/dev/null)" != "$now" ] || exit 0
 for version in 1.0.0 1.1.0; do
     rm -rf .build

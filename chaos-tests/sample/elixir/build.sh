@@ -17,7 +17,7 @@ unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS ERL_LIBS
 export MIX_ENV=prod LC_ALL=C.UTF-8
 
 stamp() {
-    { find "$source_dir" -type f | LC_ALL=C sort | xargs sha256sum; mix --version; } | sed "s|$source_dir/||" | sha256sum
+    { find "$source_dir" -type f | LC_ALL=C sort | xargs sha256sum; stat -Lc "%s %Y" "$(command -v mix)" "$(command -v erl)"; } | sed "s|$source_dir/||" | sha256sum
 }
 
 # build VERSION NAME WITH_SASL [PROJECT RELEASE]

@@ -17,7 +17,7 @@ flock 9
 unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS ERL_LIBS
 export MIX_ENV=prod LC_ALL=C.UTF-8
 
-now=$({ find "$source_dir" -type f | LC_ALL=C sort | xargs sha256sum; mix --version; } | sed "s|$source_dir/||" | sha256sum)
+now=$({ find "$source_dir" -type f | LC_ALL=C sort | xargs sha256sum; stat -Lc "%s %Y" "$(command -v mix)" "$(command -v erl)"; } | sed "s|$source_dir/||" | sha256sum)
 if [ -f "$out/stamp" ] && [ "$(cat "$out/stamp")" = "$now" ]; then exit 0; fi
 rm -f "$out/stamp"
 for number in 1 2 3; do

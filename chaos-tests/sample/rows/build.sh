@@ -16,7 +16,7 @@ exec 9>"$out/.lock"
 flock 9
 unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS ERL_LIBS
 
-now=$({ find "$here" "$here/../base" -type f | LC_ALL=C sort | xargs sha256sum; rebar3 version; } | sed "s|$here/||" | sha256sum)
+now=$({ find "$here" "$here/../base" -type f | LC_ALL=C sort | xargs sha256sum; stat -Lc "%s %Y" "$(command -v rebar3)" "$(command -v erl)"; } | sed "s|$here/||" | sha256sum)
 if [ -f "$out/stamp" ] && [ "$(cat "$out/stamp")" = "$now" ]; then exit 0; fi
 rm -rf "$work" "$out/stamp"
 mkdir -p "$work/package" "$work/libraries"

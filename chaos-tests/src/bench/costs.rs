@@ -75,7 +75,7 @@ const VERSIONS: usize = 10;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(super) async fn measure_large_release(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
-    let samples = Samples::build(&bench.directory.join("samples")).await?;
+    let samples = Samples::shared().await?;
     let directory = bench.directory.join("large");
     let archives = archives(&samples, &directory.join("archives")).await?;
     let disk = ReflinkDisk::mount(&directory.join("disk")).await;

@@ -33,7 +33,7 @@ const SUSPEND_BOUND: f64 = 50.0;
 const CLIENTS: usize = 8;
 
 pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
-    let releases = Samples::build(&bench.directory.join("samples")).await?;
+    let releases = Samples::shared().await?;
     let mut cluster = LocalCluster::prepare(&bench.directory.join("cuts"), bench.binaries.clone(), 1)?;
     cluster.form().await?;
     let ctl = cluster.ctl(0);

@@ -3,12 +3,12 @@
 
 use super::Benchmarks;
 use super::logs::{self, DaemonLogs};
+use crate::artifacts::stub_release;
 use crate::cluster::LocalCluster;
 use anyhow::{Context as _, bail, ensure};
 use relupd_proto::api::v1;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
@@ -34,7 +34,7 @@ impl FakeCluster {
         cluster.configure(logs::SETTINGS)?;
         cluster.form().await?;
         for version in VERSIONS {
-            let archive = make_release(cluster.directory(), version)?;
+            let archive = stub_release(cluster.directory(), RELEASE, version)?;
             cluster.ctl(0).run(&["release", "push", path_str(&archive)?]).await?;
         }
         let apis =
@@ -90,38 +90,6 @@ impl FakeCluster {
 
 pub(super) fn path_str(path: &Path) -> anyhow::Result<&str> {
     path.to_str().context("the path is not UTF-8")
-}
-
-/// The smallest release that relupd accepts.
-fn make_release(directory: &Path, version: &str) -> anyhow::Result<PathBuf> {
-    let root = directory.join(format!("release-{version}"));
-    let rel = format!(
-        "{{release,{{\"{RELEASE}\",\"{version}\"}},{{erts,\"13.1.5\"}},\
-         [{{kernel,\"8.5.3\"}},{{sasl,\"4.2\"}},{{{RELEASE},\"{version}\",permanent}}]}}.\n"
-    );
-    let files = [
-        (format!("bin/{RELEASE}"), "#!/bin/sh\n"),
-        ("erts-13.1.5/bin/erlexec".to_owned(), "erlexec"),
-        ("lib/kernel-8.5.3/ebin/kernel.app".to_owned(), "kernel"),
-        ("lib/sasl-4.2/ebin/sasl.app".to_owned(), "sasl"),
-        (format!("lib/{RELEASE}-{version}/ebin/{RELEASE}.app"), "bench"),
-        (format!("releases/{version}/{RELEASE}.rel"), &rel),
-        (format!("releases/{version}/start.boot"), "boot"),
-        (format!("releases/{version}/sys.config"), "[].\n"),
-    ];
-    for (name, content) in &files {
-        let path = root.join(name);
-        fs::create_dir_all(path.parent().context("the file has no directory")?)?;
-        fs::write(path, content)?;
-    }
-    let archive = directory.join(format!("{RELEASE}-{version}.tar.gz"));
-    let packed = Command::new("tar")
-        .args(["--owner=0", "--group=0", "--mode=755", "-czf", path_str(&archive)?, "-C", path_str(&root)?])
-        .args(["bin", "erts-13.1.5", "lib", "releases"])
-        .status()
-        .context("cannot run tar")?;
-    ensure!(packed.success(), "tar failed");
-    Ok(archive)
 }
 
 /// A daemon without a quorum may keep a caller waiting. Trying again is then more useful.

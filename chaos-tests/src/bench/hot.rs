@@ -45,7 +45,7 @@ pub(super) const NEW: &str = "0.2.0";
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(super) async fn measure_cluster(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
-    let releases = Samples::build(&bench.directory.join("samples")).await?;
+    let releases = Samples::shared().await?;
     let mut cluster = LocalCluster::prepare(&bench.directory.join("real"), bench.binaries.clone(), 3)?;
     cluster.configure(logs::SETTINGS)?;
     cluster.form().await?;
@@ -170,7 +170,7 @@ const DRIVER_BOUND: f64 = 500.0;
 const HOSTS: usize = 15;
 
 pub(super) async fn measure_driver(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
-    let releases = Samples::build(&bench.directory.join("samples")).await?;
+    let releases = Samples::shared().await?;
     let (mut upgrades, mut downgrades) = (Timings::default(), Timings::default());
     let mut preflights = Timings::default();
     for number in 0..HOSTS {

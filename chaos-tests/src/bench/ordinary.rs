@@ -74,7 +74,7 @@ async fn roll(cluster: &LocalCluster, app: &str, version: &str) -> anyhow::Resul
 
 async fn measure_plans(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
     let cluster = cluster(bench, "looks", NODES).await?;
-    let releases = Samples::build(&bench.directory.join("samples")).await?;
+    let releases = Samples::shared().await?;
     let spec = SpecConfig { traits: "gen-top self-top deaf-top", ..SpecConfig::default() };
     install(&cluster, &releases, ["0.1.0", "0.2.0"], &spec).await?;
     let before = AppSnapshot::take_all(&cluster.apps()).await?;

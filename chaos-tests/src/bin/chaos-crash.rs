@@ -30,6 +30,9 @@ struct Arguments {
     /// Play at most this many hanging VMs in addition; each takes as long as the timeouts
     #[arg(long, value_name = "COUNT", default_value_t = 5)]
     hangs: usize,
+    /// Also fail if a target for time is missed; needs an idle machine
+    #[arg(long)]
+    measure: bool,
     /// Directory of relupd and relupctl, built with the feature relupd/testing [default: beside this program]
     #[arg(long, value_name = "DIR")]
     bin_dir: Option<PathBuf>,
@@ -69,7 +72,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     for note in report.notes() {
         println!("{note}");
     }
-    Ok(report.within_bounds())
+    Ok(if arguments.measure { report.within_bounds() } else { report.observed() })
 }
 
 async fn interrupted() -> anyhow::Result<()> {

@@ -15,9 +15,6 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Pushed in this order. The first is installed first.
 const VERSIONS: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0"];
 
-/// Kept from run to run: building the sample app takes longer than the demo.
-const SAMPLES: &str = "samples";
-
 /// Marks the directory as the demo's own.
 const MARKER: &str = "made-by-chaos-demo";
 
@@ -77,7 +74,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     };
     remove_earlier_run(&directory)?;
     show.say("building five versions of the sample app with rebar3, unless they are there already");
-    let samples = Samples::build(&directory.join(SAMPLES)).await?;
+    let samples = Samples::shared().await?;
     let cluster = LocalCluster::prepare(&directory, binaries, 3)?;
     let mut context = SceneContext { cluster, samples, show };
     let mut report = RunReport::default();
@@ -122,8 +119,7 @@ async fn play(context: &mut SceneContext, report: &mut RunReport) -> anyhow::Res
     Ok(())
 }
 
-/// Ends an earlier run and removes its files, except the built samples. Refuses a directory that no demo has
-/// made.
+/// Ends an earlier run and removes its files. Refuses a directory that no demo has made.
 fn remove_earlier_run(directory: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(directory).with_context(|| format!("cannot make {}", directory.display()))?;
     let marker = directory.join(MARKER);
@@ -136,7 +132,7 @@ fn remove_earlier_run(directory: &Path) -> anyhow::Result<()> {
     }
     fs::write(&marker, "made by chaos-demo, which removes everything here when it runs again\n")?;
     cluster::clean_up(directory);
-    for entry in entries.iter().filter(|entry| entry.file_name() != SAMPLES && entry.file_name() != MARKER) {
+    for entry in entries.iter().filter(|entry| entry.file_name() != MARKER) {
         let path = entry.path();
         let removed =
             if entry.file_type()?.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };

@@ -13,6 +13,7 @@ use chaos_tests::hosts::{
     ContainerHosts, ansible, audit, distribution, install, moves, overlap, recovery, servicing, smoke,
     upgrade,
 };
+use chaos_tests::needs;
 use chaos_tests::report::{RunReport, Show};
 use clap::{Parser, Subcommand};
 use std::path::{Path, PathBuf};
@@ -34,6 +35,9 @@ struct Arguments {
     /// Keep the run's files if it fails
     #[arg(long, global = true)]
     keep: bool,
+    /// Also fail if a target for time, memory or CPU is missed; needs an idle machine
+    #[arg(long, global = true)]
+    measure: bool,
     /// Write the figures to this file
     #[arg(long, global = true, value_name = "FILE")]
     report: Option<PathBuf>,
@@ -44,10 +48,14 @@ struct Arguments {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Scene {
-    /// Check whether this machine can boot hosts
+    /// List what this machine lacks for the tests: a module of tests and the reason on each line
     Check,
     /// Install relupd, form a cluster, roll an app hot, restart daemons and hosts
-    Smoke,
+    Smoke {
+        /// Also roll settings and an Elixir app, run tasks, drain a host, and trip the watchdog
+        #[arg(long)]
+        full: bool,
+    },
     /// Run both phases of the Ansible role, each of them twice
     Ansible,
     /// Recover from a lost quorum and a lost cluster, as documented; works with two hosts, too
@@ -136,10 +144,9 @@ impl Arguments {
 fn main() -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse();
     if matches!(arguments.scene, Scene::Check) {
-        Show::Stdout.say(&match sandbox::missing() {
-            Some(why) => format!("SKIPPED: {why}"),
-            None => "hosts can be booted here".to_owned(),
-        });
+        for (module, why) in needs::unmet() {
+            Show::Stdout.say(&format!("{module} {}", why.replace('\n', " ")));
+        }
         return Ok(ExitCode::SUCCESS);
     }
     if !sandbox::is_inside() {
@@ -159,7 +166,8 @@ fn main() -> anyhow::Result<ExitCode> {
 
 /// Needs the machine's own network, so it runs before the sandbox is entered.
 fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
-    if let Some(why) = sandbox::missing() {
+    let for_ansible = || ansible::missing().filter(|_| matches!(arguments.scene, Scene::Ansible));
+    if let Some(why) = sandbox::missing().or_else(for_ansible) {
         bail!("{why}");
     }
     std::fs::create_dir_all(HOSTS)?;
@@ -199,19 +207,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if let Some(path) = &arguments.report {
         report.clone().write_into(path).context("cannot write the report")?;
     }
-    let good = match arguments.scene {
-        // These run in the test suite, where times do not decide.
-        Scene::Check | Scene::Smoke | Scene::Ansible | Scene::Recovery => report.observed(),
-        Scene::Chaos { .. }
-        | Scene::Moves
-        | Scene::Distribution { .. }
-        | Scene::Overlap { .. }
-        | Scene::Audit
-        | Scene::Servicing
-        | Scene::Idle { .. }
-        | Scene::Walk { .. }
-        | Scene::Upgrade { .. } => report.within_bounds(),
-    };
+    let good = if arguments.measure { report.within_bounds() } else { report.observed() };
     Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -250,10 +246,7 @@ async fn play(
             let walk_options = WalkOptions { seed, limit, only: *leg, from: from.clone(), histories };
             return walk::play(hosts, samples, walk_options, Show::Stdout).await;
         }
-        Scene::Ansible => match ansible::missing() {
-            Some(why) => Show::Stdout.say(&format!("SKIPPED: {why}")),
-            None => report.extend(ansible::play(hosts, samples, Show::Stdout).await?),
-        },
+        Scene::Ansible => report.extend(ansible::play(hosts, samples, Show::Stdout).await?),
         Scene::Moves => report.extend(moves::play(hosts, samples, Show::Stdout).await?),
         Scene::Overlap { requests } => {
             report.extend(overlap::play(hosts, samples, *requests, Show::Stdout).await?)
@@ -268,7 +261,7 @@ async fn play(
             let today = Binaries::in_directory(to)?;
             report.extend(upgrade::play(hosts, samples, &today, Show::Stdout).await?);
         }
-        Scene::Smoke => report.extend(smoke::play(hosts, samples, Show::Stdout).await?),
+        Scene::Smoke { full } => report.extend(smoke::play(hosts, samples, *full, Show::Stdout).await?),
     }
     Ok(report)
 }

@@ -35,6 +35,18 @@ pub fn unmount(node: &Path) -> anyhow::Result<()> {
     if mounted { run("umount", arguments) } else { Ok(()) }
 }
 
+/// Returns why no file system can be mounted here, if so.
+pub(crate) fn cannot_mount() -> Option<String> {
+    let mount = || {
+        let at = tempfile::tempdir()?;
+        let disk = NodeDisk::make(at.path())?;
+        if disk.is_mounted() { Ok(()) } else { disk.format() }
+    };
+    mount()
+        .err()
+        .map(|error: anyhow::Error| format!("mounting a file system needs root and loop devices: {error:#}"))
+}
+
 #[derive(Debug)]
 pub(super) struct NodeDisk {
     /// Mount point.

@@ -17,7 +17,13 @@ pub(super) const JOIN_BOUND_S: f64 = 5.0;
 /// The watchdog's two seconds, and a busy machine.
 const WATCHDOG_PATIENCE: Duration = Duration::from_secs(30);
 
-pub async fn play(hosts: &mut ContainerHosts, samples: &Samples, show: Show) -> anyhow::Result<Vec<Figure>> {
+/// `full` adds settings, an Elixir app, tasks, secrets, a crash, a drain and the watchdog.
+pub async fn play(
+    hosts: &mut ContainerHosts,
+    samples: &Samples,
+    full: bool,
+    show: Show,
+) -> anyhow::Result<Vec<Figure>> {
     let mut figures = Vec::new();
     unconfigured(hosts).await?;
     show.confirmed("the package is installed; nothing runs without a configuration");
@@ -45,24 +51,28 @@ pub async fn play(hosts: &mut ContainerHosts, samples: &Samples, show: Show) -> 
         "relupd can stop only the units of its apps, and starts none outside a unit; \
                     the app cannot write below its root",
     );
-    figures.extend(settings::play(hosts, "0.2.0", show).await?);
-    elixir::hot(hosts, show).await?;
-    programs::play(hosts, show).await?;
+    if full {
+        figures.extend(settings::play(hosts, "0.2.0", show).await?);
+        elixir::hot(hosts, show).await?;
+        programs::play(hosts, show).await?;
+    }
     restarted_daemon(hosts).await?;
     show.confirmed(
         "the daemon was killed, then stopped as leader: it handed over leadership and came back, \
          and the app kept running",
     );
-    rebooted(hosts).await?;
+    rebooted(hosts, full).await?;
     show.confirmed(
         "after a power cut the app starts without the daemon, with its settings, and the node comes back",
     );
-    servicing::crash(hosts, show).await?;
-    figures.extend(servicing::drain(hosts, show).await?);
     upgraded(hosts).await?;
     show.confirmed("the package was upgraded: the daemon restarted, the VM did not");
-    watched(hosts).await?;
-    show.confirmed("the disk of the daemon's state hung: systemd's watchdog restarted the daemon");
+    if full {
+        servicing::crash(hosts, show).await?;
+        figures.extend(servicing::drain(hosts, show).await?);
+        watched(hosts).await?;
+        show.confirmed("the disk of the daemon's state hung: systemd's watchdog restarted the daemon");
+    }
     purged(hosts).await?;
     show.confirmed("removed from the cluster and purged, a host keeps no files of relupd");
     Ok(figures)
@@ -119,7 +129,7 @@ async fn restarted_daemon(hosts: &ContainerHosts) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn rebooted(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
+async fn rebooted(hosts: &mut ContainerHosts, has_secrets: bool) -> anyhow::Result<()> {
     let last = hosts.all().len() - 1;
     let host = hosts.host_mut(last);
     host.run(&["systemctl", "mask", "--quiet", "relupd"]).await?;
@@ -131,7 +141,9 @@ async fn rebooted(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
     })
     .await?;
     settings::check_environment(hosts, last, install::COLOUR).await?;
-    programs::check_boot(hosts, last).await?;
+    if has_secrets {
+        programs::check_boot(hosts, last).await?;
+    }
     let host = &hosts.all()[last];
     ensure!(host.unit("relupd", "ActiveState").await? == "inactive", "the masked daemon is running");
     host.run(&["systemctl", "unmask", "--quiet", "relupd"]).await?;

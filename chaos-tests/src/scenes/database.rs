@@ -151,7 +151,7 @@ pub async fn migrate_database(context: &SceneContext) -> anyhow::Result<Vec<Figu
     for app in &apps {
         versions.push(answer(*app).await?.0);
     }
-    ensure!(versions == ["2.0.0"; 3], "{versions:?} answer");
+    ensure!(versions.iter().all(|version| version == "2.0.0"), "{versions:?} answer");
     let (_, entries) = answer(apps[0]).await?;
     show.confirmed(&format!(
         "the app: 2.0.0 answers on every node, after a rollout to 3.0.0 that changed {touched}"

@@ -123,6 +123,7 @@ async fn boots(test: &TestCluster) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn an_app_without_a_top_supervisor_survives_a_plan_and_is_upgraded() {
     let traits = with_traits("gen-top self-top deaf-top");
     let test = TestCluster::installed_as(1, &["0.1.0", "0.2.0"], &traits).await;

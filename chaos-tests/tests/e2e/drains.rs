@@ -10,7 +10,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_is_drained_misses_a_rollout_and_catches_up() {
-    let mut test = TestCluster::installed(3, &["0.1.0", "0.2.0"]).await;
+    let mut test = TestCluster::without_vms(3).await;
     let node = test.ctl().status().await.unwrap().leader().unwrap().to_owned();
     let index = test.cluster.index_of(&node).unwrap();
     let ctl = test.cluster.ctl((index + 1) % 3);

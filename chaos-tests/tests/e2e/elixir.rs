@@ -85,6 +85,7 @@ async fn a_release_of_mix_is_rolled_hot_with_a_relup_that_the_cluster_made() {
 const COMPLETING: [&str; 2] = ["link 0.2.0/sys.config", "rename 0.2.0/sys.config"];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_configuration_is_completed_after_a_fault_while_writing_it() {
     let samples = ElixirSamples::shared().await.unwrap();
     let mut test = TestCluster::prepared(1).await;

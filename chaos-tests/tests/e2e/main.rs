@@ -6,6 +6,7 @@ mod adopting;
 mod answers;
 mod apps;
 mod console;
+mod crash_cells;
 mod damage;
 mod distribution;
 mod drains;

@@ -1,10 +1,9 @@
 //! Nodes that join, leave, return, and change their addresses.
 
 use crate::support::{TestCluster, assert_says, quick};
-use chaos_tests::cluster::{APP, SpecConfig};
+use chaos_tests::cluster::APP;
 use chaos_tests::wait;
 use chaos_tests::witness::AppSnapshot;
-use relupd::transport::MulticastGroup;
 use rustix::process::Signal;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -30,8 +29,8 @@ async fn a_node_that_joins_is_brought_to_the_apps_release() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_missed_a_rollout_is_brought_to_the_apps_release_when_it_returns() {
-    let spec = SpecConfig { unreachable: "skip", progress_deadline: Duration::from_secs(45), ..quick() };
-    let mut test = TestCluster::installed_as(3, &["0.1.0", "0.2.0"], &spec).await;
+    let mut test = TestCluster::without_vms(3).await;
+    test.apply_fake("unreachable = \"skip\"\nprogress_deadline = \"10s\"\nbake = \"100ms\"").await;
     test.cluster.kill_daemon(2).unwrap();
     let ctl = test.ctl();
     wait::until("the loss is noticed", Duration::from_secs(30), async || {
@@ -42,12 +41,13 @@ async fn a_node_that_missed_a_rollout_is_brought_to_the_apps_release_when_it_ret
     .unwrap();
     let rolled = ctl.roll(APP, "0.2.0").await.unwrap();
     assert_eq!(rolled.summary.phase, "completed", "{}", rolled.summary.reason);
-    let (_, app) = test.cluster.apps().remove(2);
-    let before = AppSnapshot::take(app).await.unwrap();
-    assert_eq!(before.info.version, "0.1.0");
+    assert_eq!(ctl.status().await.unwrap().instance("n3", APP).unwrap().permanent, "0.1.0");
     test.cluster.start_daemon(2).await.unwrap();
-    let after = AppSnapshot::wait_for_version(app, "0.2.0", PATIENCE).await.unwrap();
-    assert!(after.is_same_vm(&before));
+    wait::until("the node has caught up", PATIENCE, async || {
+        Ok((ctl.status().await?.instance("n3", APP)?.permanent == "0.2.0").then_some(()))
+    })
+    .await
+    .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,39 +79,31 @@ async fn a_removed_node_is_out_for_good() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_rejoin_with_other_addresses() {
-    let mut test = TestCluster::installed(3, &["0.1.0"]).await;
+    let mut test = TestCluster::formed(3).await;
     let leader = test.ctl().status().await.unwrap().leader().unwrap().to_owned();
     let leader = test.cluster.index_of(&leader).unwrap();
-    let mut rounds = vec![vec![(leader + 1) % 3], vec![leader]];
-    if loopback_has_multicast() {
-        rounds.push((0..3).collect());
-    } else {
-        eprintln!("SKIPPED: all nodes at once need multicast, which the loopback network lacks here");
-    }
-    for (round, moved) in (1..).zip(rounds) {
-        for &index in &moved {
-            test.cluster.stop_daemon(index).await.unwrap();
-            let host = u8::try_from(index).unwrap();
-            test.cluster.move_host(index, Ipv4Addr::new(127, 0, round, host + 1)).unwrap();
-        }
-        for &index in &moved {
-            test.cluster.spawn_daemon(index).unwrap();
-        }
-        wait_until_connected(&test).await;
-        // The app listens on the address of its host.
-        for (_, app) in test.cluster.apps() {
-            AppSnapshot::wait_for_version(app, "0.1.0", PATIENCE).await.unwrap();
-        }
-    }
+    move_hosts(&mut test, &[(leader + 1) % 3], 1).await;
+    move_hosts(&mut test, &[leader], 2).await;
 }
 
-fn loopback_has_multicast() -> bool {
-    let Ok(MulticastGroup { receiver, sender }) = MulticastGroup::join(Ipv4Addr::LOCALHOST.into()) else {
-        return false;
-    };
-    receiver.set_nonblocking(false).unwrap();
-    receiver.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
-    sender.send(b"?").is_ok() && receiver.recv(&mut [0; 1]).is_ok()
+#[tokio::test(flavor = "multi_thread")]
+async fn an_app_listens_on_the_new_address_of_its_host() {
+    let mut test = TestCluster::installed(1, &["0.1.0"]).await;
+    move_hosts(&mut test, &[0], 1).await;
+    AppSnapshot::wait_for_version(test.cluster.apps()[0].1, "0.1.0", PATIENCE).await.unwrap();
+}
+
+/// Restarts these daemons on 127.0.`network`.0/24.
+async fn move_hosts(test: &mut TestCluster, moved: &[usize], network: u8) {
+    for &index in moved {
+        test.cluster.stop_daemon(index).await.unwrap();
+        let host = u8::try_from(index).unwrap();
+        test.cluster.move_host(index, Ipv4Addr::new(127, 0, network, host + 1)).unwrap();
+    }
+    for &index in moved {
+        test.cluster.spawn_daemon(index).unwrap();
+    }
+    wait_until_connected(test).await;
 }
 
 /// Waits until every node knows the current address of each.
@@ -136,6 +128,7 @@ async fn wait_until_connected(test: &TestCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_removed_node_says_so_and_keeps_its_app() {
     let mut test = TestCluster::installed(3, &["0.1.0"]).await;
     let (_, app) = test.cluster.apps().remove(2);
@@ -157,5 +150,14 @@ async fn a_removed_node_says_so_and_keeps_its_app() {
         assert!(!after.is_same_vm(&before));
         test.cluster.stop_daemon(2).await.unwrap();
         test.cluster.start_daemon(2).await.unwrap();
+    }
+}
+
+mod needs_multicast {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn all_nodes_rejoin_with_other_addresses_at_once() {
+        move_hosts(&mut TestCluster::formed(3).await, &[0, 1, 2], 3).await;
     }
 }

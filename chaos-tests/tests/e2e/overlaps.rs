@@ -64,6 +64,7 @@ async fn no_request_is_lost_up_or_back_and_an_ill_release_meets_no_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn cowboy_takes_the_socket_and_lets_its_keep_alive_clients_go() {
     let mut test = TestCluster::formed(1).await;
     test.samples = Samples::behind_cowboy().await.unwrap();
@@ -131,6 +132,7 @@ async fn a_second_life_needs_its_port_and_has_to_take_the_socket() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn an_elixir_app_gets_its_socket_by_one_ordinary_restart_and_answers_its_script_in_either_life() {
     let test = TestCluster::formed(1).await;
     let (ctl, address) = (test.ctl(), test.cluster.apps()[0].1);
@@ -171,6 +173,7 @@ async fn an_elixir_app_gets_its_socket_by_one_ordinary_restart_and_answers_its_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn second_lives_join_the_apps_cluster_under_names_of_their_own() {
     let test = cluster(2).await;
     let [a, b, port, _second] = [(); 4].map(|()| test.cluster.another_app_port().unwrap());

@@ -149,12 +149,12 @@ fn run(command: &mut Command) {
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// None if mounting is not allowed, as for root in many containers.
-    fn mount(path: &Path, size: &str) -> Option<Self> {
+    fn mount(path: &Path, size: &str) -> Self {
         DirBuilder::new().recursive(true).mode(0o700).create(path).unwrap();
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o"]).arg(format!("size={size}")).arg("tmpfs").arg(path);
-        mount.status().unwrap().success().then(|| Self(path.to_owned()))
+        run(&mut mount);
+        Self(path.to_owned())
     }
 
     fn grow(&self, size: &str) {
@@ -169,24 +169,25 @@ impl Drop for SmallDisk {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_push_onto_a_full_disk_is_refused_by_name_and_works_once_there_is_space() {
-    let mut test = TestCluster::prepared(1).await;
-    let store = test.cluster.members()[0].state_dir().join("store");
-    let Some(disk) = SmallDisk::mount(&store, "4m") else {
-        eprintln!("SKIPPED: cannot mount a small file system, which takes root");
-        return;
-    };
-    test.cluster.form().await.unwrap();
-    let ctl = test.ctl();
-    let archive = test.samples.archive("0.1.0").to_string_lossy().into_owned();
+mod needs_mounts {
+    use super::*;
 
-    let output = ctl.expect_refusal(&["release", "push", &archive]).await.unwrap();
-    assert_says(&output, &["space", &store.to_string_lossy()]);
-    let releases: Vec<serde_json::Value> = ctl.json(&["release", "list"]).await.unwrap();
-    assert!(releases.is_empty(), "{releases:?}");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_push_onto_a_full_disk_is_refused_by_name_and_works_once_there_is_space() {
+        let mut test = TestCluster::prepared(1).await;
+        let store = test.cluster.members()[0].state_dir().join("store");
+        let disk = SmallDisk::mount(&store, "4m");
+        test.cluster.form().await.unwrap();
+        let ctl = test.ctl();
+        let archive = test.samples.archive("0.1.0").to_string_lossy().into_owned();
 
-    disk.grow("256m");
-    ctl.run(&["release", "push", &archive]).await.unwrap();
-    ctl.run(&["release", "show", "0.1.0"]).await.unwrap();
+        let output = ctl.expect_refusal(&["release", "push", &archive]).await.unwrap();
+        assert_says(&output, &["space", &store.to_string_lossy()]);
+        let releases: Vec<serde_json::Value> = ctl.json(&["release", "list"]).await.unwrap();
+        assert!(releases.is_empty(), "{releases:?}");
+
+        disk.grow("256m");
+        ctl.run(&["release", "push", &archive]).await.unwrap();
+        ctl.run(&["release", "show", "0.1.0"]).await.unwrap();
+    }
 }

@@ -34,6 +34,7 @@ async fn wait_until_it_leads(ctl: &Ctl) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_survivor_recovers_with_apps_and_releases_and_accepts_new_nodes() {
     let mut test = TestCluster::prepared(4).await;
     for index in 0..3 {

@@ -10,6 +10,7 @@ use std::process::Command;
 const APPUP: &str = "{\"0.4.0\", [{\"0.2.0\", [{load_module, shop_routes}]}], [{<<\"0\\\\.2\\\\..*\">>, [{load_module, shop_routes}]}]}.\n";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_relup_made_by_the_cluster_upgrades_hot_both_ways() {
     let test = TestCluster::installed(1, &["0.2.0", "0.4.0"]).await;
     let ctl = test.ctl();

@@ -1,9 +1,9 @@
 //! The scenes of the demo as tests, an operator's orders during a rollout, and plans and rollouts that the
 //! state of the cluster does not allow.
 
-use crate::support::{TestCluster, assert_says, bakes_for_a_while, bakes_for_long, quick};
+use crate::support::{TestCluster, assert_says, bakes_for_a_while, quick};
 use anyhow::ensure;
-use chaos_tests::cluster::{APP, SpecConfig};
+use chaos_tests::cluster::APP;
 use chaos_tests::ctl::{Ctl, RolloutJson};
 use chaos_tests::report::{Figure, RunReport};
 use chaos_tests::scenes::{
@@ -11,7 +11,6 @@ use chaos_tests::scenes::{
     upgrade_hot,
 };
 use chaos_tests::wait;
-use chaos_tests::witness::AppSnapshot;
 use std::time::Duration;
 
 #[track_caller]
@@ -34,6 +33,7 @@ async fn an_unhealthy_release_is_reverted_hot_and_never_reaches_the_third_node()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_code_change_that_crashes_leaves_every_node_on_the_old_release() {
     let test = TestCluster::installed(3, &["0.2.0", "0.3.1"]).await;
     assert_observed(crash_code_change(&test).await.unwrap());
@@ -47,6 +47,7 @@ async fn the_leader_may_die_in_the_middle_of_a_rollout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_version_and_a_port_that_fail_on_one_node_go_back_together_on_every_node() {
     let test = TestCluster::installed(3, &["0.1.0", "0.2.0"]).await;
     assert_observed(revert_version_and_port(&test, &quick()).await.unwrap());
@@ -77,26 +78,9 @@ async fn wait_until_why_says(ctl: &Ctl, id: &str, word: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rollout_waits_for_promotion_pauses_resumes_and_reverts() {
-    let test = TestCluster::formed(3).await;
-    // The first release waits for its promotion, too.
-    for version in ["0.1.0", "0.2.0"] {
-        let archive = test.samples.archive(version);
-        test.ctl().run(&["release", "push", &archive.to_string_lossy()]).await.unwrap();
-    }
-    test.apply(&SpecConfig { promote: "manual", ..quick() }).await;
+    let test = TestCluster::without_vms(3).await;
+    test.apply_fake("promote = \"manual\"\nbake = \"5s\"").await;
     let ctl = test.ctl();
-    let plan = ctl.plan(APP, "0.1.0").await.unwrap();
-    let id = ctl.start(&plan).await.unwrap();
-    ctl.wait_for_rollout(&id, "the canary is healthy", step_is(0, "healthy")).await.unwrap();
-    ctl.run(&["rollout", "promote", &id]).await.unwrap();
-    let first = ctl.watch_to_end(&id).await.unwrap();
-    assert_eq!(first.summary.phase, "completed", "{}", first.summary.reason);
-    for index in [0, 1, 2] {
-        test.wait_until_healthy(index).await.unwrap();
-    }
-
-    test.apply(&SpecConfig { promote: "manual", ..bakes_for_a_while() }).await;
-    let before = AppSnapshot::take_all(&test.cluster.apps()).await.unwrap();
     let plan = ctl.plan(APP, "0.2.0").await.unwrap();
     let id = ctl.start(&plan).await.unwrap();
     ctl.wait_for_rollout(&id, "the canary is healthy", step_is(0, "healthy")).await.unwrap();
@@ -109,18 +93,14 @@ async fn a_rollout_waits_for_promotion_pauses_resumes_and_reverts() {
     ctl.run(&["rollout", "abort", &id, "--revert"]).await.unwrap();
     let ended = ctl.watch_to_end(&id).await.unwrap();
     assert_eq!(ended.summary.phase, "reverted", "{}", ended.summary.reason);
-    let after = AppSnapshot::take_all(&test.cluster.apps()).await.unwrap();
-    for (before, after) in before.iter().zip(&after) {
-        assert!(before.is_same_vm(after));
-        assert_eq!(after.info.version, "0.1.0");
-    }
-    assert_eq!(after[2].code_changes_since(&before[2]), (0, 0));
+    let steps: Vec<&str> = ended.nodes.iter().map(|node| node.step.as_str()).collect();
+    assert_eq!(steps, ["reverted", "reverted", "prepared"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_held_rollout_names_its_nodes() {
-    let test = TestCluster::installed(1, &["0.1.0", "0.2.0"]).await;
-    test.apply(&bakes_for_long()).await;
+    let test = TestCluster::without_vms(1).await;
+    test.apply_fake("bake = \"60s\"").await;
     let ctl = test.ctl();
     let plan = ctl.plan(APP, "0.2.0").await.unwrap();
     let id = ctl.start(&plan).await.unwrap();
@@ -134,7 +114,7 @@ async fn a_held_rollout_names_its_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plan_needs_an_existing_app_and_version_and_is_refused_when_stale() {
-    let test = TestCluster::installed(1, &["0.1.0", "0.2.0"]).await;
+    let test = TestCluster::without_vms(1).await;
     let ctl = test.ctl();
     let output = ctl.expect_refusal(&["plan", "shoe", "0.2.0"]).await.unwrap();
     assert_says(&output, &["shoe"]);

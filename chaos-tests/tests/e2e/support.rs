@@ -1,6 +1,6 @@
 //! Clusters and specs for the tests.
 
-use chaos_tests::artifacts::{Binaries, Samples};
+use chaos_tests::artifacts::{Binaries, Samples, stub_release};
 use chaos_tests::cluster::{APP, LocalCluster, SpecConfig};
 use chaos_tests::ctl::Ctl;
 use chaos_tests::report::Show;
@@ -44,6 +44,32 @@ impl TestCluster {
         let test = Self::formed(size).await;
         install_first(&test.stage, spec, versions).await.unwrap();
         test
+    }
+
+    /// A running cluster for tests that are not about the app: 0.1.0 and 0.2.0 are pushed, 0.1.0 is installed, and
+    /// the fake driver stands in for the VMs.
+    pub(crate) async fn without_vms(size: u8) -> Self {
+        let test = Self::formed(size).await;
+        for version in ["0.1.0", "0.2.0"] {
+            let archive = stub_release(test.path(), APP, version).unwrap();
+            test.ctl().run(&["release", "push", &archive.to_string_lossy()]).await.unwrap();
+        }
+        test.apply_fake("bake = \"100ms\"").await;
+        let rolled = test.ctl().roll(APP, "0.1.0").await.unwrap().summary;
+        assert_eq!(rolled.phase, "completed", "{}", rolled.reason);
+        test.wait_until_app_is_healthy(APP).await;
+        test
+    }
+
+    /// Applies the spec of [`Self::without_vms`], with these lines of `[upgrade]`.
+    pub(crate) async fn apply_fake(&self, upgrade: &str) {
+        let (path, directory) = (self.path().join("fake.toml"), self.cluster.directory().display());
+        let spec = format!(
+            "name = \"{APP}\"\ndriver = \"fake\"\nroot = \"{directory}/{{{{node.name}}}}/opt/{APP}\"\n\
+             [health]\ninterval = \"200ms\"\n[upgrade]\ncanary = 1\n{upgrade}\n"
+        );
+        std::fs::write(&path, spec).unwrap();
+        self.ctl().run(&["app", "apply", &path.to_string_lossy()]).await.unwrap();
     }
 
     /// Pushes these releases and installs the first of them, on the nodes there are.
@@ -126,7 +152,7 @@ pub(crate) fn bakes_for_long() -> SpecConfig {
 
 /// Bakes long enough to be met, and still ends within the test.
 pub(crate) fn bakes_for_a_while() -> SpecConfig {
-    SpecConfig { bake: Duration::from_secs(12), ..quick() }
+    SpecConfig { bake: Duration::from_secs(6), ..quick() }
 }
 
 /// Kills the VM of a node, and waits until the next one serves.

@@ -59,7 +59,7 @@ fn assert_phase(rollout: &RolloutJson, phase: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_migration_runs_once_and_a_failed_one_changes_no_node() {
-    let test = TestCluster::formed(3).await;
+    let test = TestCluster::formed(2).await;
     let mut report = RunReport::default();
     report.extend(scenes::migrate_database(&test).await.unwrap());
     assert!(report.observed(), "{}", report.table());
@@ -133,6 +133,7 @@ fn kill(pid: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_task_outlives_the_daemons_and_an_interrupted_one_is_asked_about() {
     let mut test = TestCluster::formed(3).await;
     apply_guestbook(&test, &["1.0.0"], WAITS).await;

@@ -59,7 +59,7 @@ fn the_same_tree_is_the_same_release_however_it_was_packed() {
 
 #[test]
 fn a_release_that_otp_packed_is_accepted() {
-    let Some(packed) = erlang::systools_archive() else { return };
+    let packed = erlang::systools_archive();
     let archive = accept(&packed);
     assert_eq!(archive.info.version.as_str(), "1.0.0");
     assert!(archive.info.has_sasl);

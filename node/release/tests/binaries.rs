@@ -1,7 +1,9 @@
 //! Compiled modules and ELF binaries. The installed Erlang and Debian's own tools make or confirm what is
-//! read from them. Without these, the tests that need them pass.
+//! read from them.
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
+mod erlang;
 
 use relupd_release::beam::{Beam, Function};
 use relupd_release::elf::{ElfFile, Finding, Hardening, HostLibraries, is_elf};
@@ -10,13 +12,22 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-fn compile(source: &str, options: &[&str]) -> Option<Beam> {
+/// Where `make setup` unpacks programs.
+const TOOLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/usr/bin");
+
+fn compile(source: &str, options: &[&str]) -> Beam {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("sample_sup.erl");
     fs::write(&file, source).unwrap();
-    let erlc = Command::new("erlc").args(options).arg("-o").arg(directory.path()).arg(&file).output().ok()?;
+    let erlc = Command::new("erlc")
+        .args(options)
+        .arg("-o")
+        .arg(directory.path())
+        .arg(&file)
+        .output()
+        .expect("erlc is missing: run `make setup`");
     assert!(erlc.status.success(), "{}", String::from_utf8_lossy(&erlc.stdout));
-    Some(Beam::parse(&fs::read(directory.path().join("sample_sup.beam")).unwrap()).unwrap())
+    Beam::parse(&fs::read(directory.path().join("sample_sup.beam")).unwrap()).unwrap()
 }
 
 fn supervisor(children: &str, more: &str) -> String {
@@ -31,34 +42,34 @@ const OLD_STYLE: &str = "{web, {web, start_link, []}, permanent, 5000, worker, [
 
 #[test]
 fn the_code_is_the_same_whatever_line_it_stands_on_and_whatever_was_stripped() {
-    let Some(plain) = compile(&supervisor(COUNTER, ""), &[]) else { return };
-    let with_information = compile(&supervisor(COUNTER, ""), &["+debug_info"]).unwrap();
-    let compressed = compile(&supervisor(COUNTER, ""), &["+compressed"]).unwrap();
-    let other = compile(&supervisor(OLD_STYLE, ""), &[]).unwrap();
+    let plain = compile(&supervisor(COUNTER, ""), &[]);
+    let with_information = compile(&supervisor(COUNTER, ""), &["+debug_info"]);
+    let compressed = compile(&supervisor(COUNTER, ""), &["+compressed"]);
+    let other = compile(&supervisor(OLD_STYLE, ""), &[]);
     assert_eq!(plain.module, "sample_sup");
     assert_eq!(plain.code, with_information.code);
     assert_eq!(plain.code, compressed.code);
     assert_ne!(plain.code, other.code);
     assert!(plain.is_supervisor() && !plain.loads_nif);
     let nif = "-export([load/0]).\nload() -> erlang:load_nif(\"x\", 0).\n";
-    assert!(compile(&supervisor("", nif), &[]).unwrap().loads_nif);
+    assert!(compile(&supervisor("", nif), &[]).loads_nif);
 }
 
 /// The function that starts the children. The module is stripped of everything but what the VM runs.
-fn starts(source: &str) -> Option<Function> {
-    Some(compile(source, &[])?.starts.unwrap())
+fn starts(source: &str) -> Function {
+    compile(source, &[]).starts.unwrap()
 }
 
 #[test]
 fn children_of_a_supervisor_are_told_from_its_code_alone() {
-    let Some(before) = starts(&supervisor(COUNTER, "")) else { return };
-    let after = starts(&supervisor(&format!("{COUNTER}, {OLD_STYLE}"), "")).unwrap();
+    let before = starts(&supervisor(COUNTER, ""));
+    let after = starts(&supervisor(&format!("{COUNTER}, {OLD_STYLE}"), ""));
     assert_eq!(before.children.iter().collect::<Vec<_>>(), ["counter"]);
     assert_eq!(after.children.iter().collect::<Vec<_>>(), ["counter", "web"]);
     assert_ne!(before.code, after.code);
     let more =
         "-export([f/1]).\nf(X) -> [{Y, other, \"text\"} || Y <- X, Y > 1.5, is_atom(element(1, Y))].\n";
-    let moved = starts(&supervisor(COUNTER, more)).unwrap();
+    let moved = starts(&supervisor(COUNTER, more));
     assert_eq!(before.code, moved.code, "only its place is another");
 }
 
@@ -72,9 +83,9 @@ fn where_something_stands_and_which_text_is_beside_it_changes_nothing() {
         );
         starts(&supervisor("#{id => greet(<<>>), start => {a, b, []}}", &more))
     };
-    let Some(before) = logs("ab", "hello") else { return };
-    assert_eq!(before, logs("abcdef", "hello").unwrap());
-    assert_ne!(before.code, logs("ab", "hallo").unwrap().code);
+    let before = logs("ab", "hello");
+    assert_eq!(before, logs("abcdef", "hello"));
+    assert_ne!(before.code, logs("ab", "hallo").code);
 }
 
 #[test]
@@ -86,18 +97,18 @@ fn whoever_starts_another_child_names_its_module() {
             "",
         ))
     };
-    let Some(before) = child("cart") else { return };
+    let before = child("cart");
     assert!(before.names.contains("cart") && before.children.is_empty(), "{before:?}");
-    assert!(!child("shop").unwrap().names.contains("cart"));
+    assert!(!child("shop").names.contains("cart"));
 }
 
 #[test]
 fn who_can_be_a_child_exports_how_it_is_started() {
-    let exporting = |more: &str| compile(&supervisor("", more), &[]).map(|beam| beam.can_be_child);
-    let Some(plain) = exporting("") else { return };
+    let exporting = |more: &str| compile(&supervisor("", more), &[]).can_be_child;
+    let plain = exporting("");
     assert!(!plain);
     for name in ["start_link", "child_spec"] {
-        assert_eq!(exporting(&format!("-export([{name}/0]).\n{name}() -> ok.\n")), Some(true));
+        assert!(exporting(&format!("-export([{name}/0]).\n{name}() -> ok.\n")));
     }
 }
 
@@ -113,9 +124,9 @@ fn what_a_function_reaches_in_its_module_belongs_to_it() {
                 .replace("[init/1]", "[init/1, unused/0]"),
         )
     };
-    let Some(before) = helper("5000") else { return };
-    assert_eq!(before, helper("5000").unwrap());
-    assert_ne!(before.code, helper("6000").unwrap().code);
+    let before = helper("5000");
+    assert_eq!(before, helper("5000"));
+    assert_ne!(before.code, helper("6000").code);
 }
 
 #[test]
@@ -126,20 +137,15 @@ fn whom_an_application_starts_is_told_too() {
              start(_, _) -> supervisor:start_link(sample, [{child}]).\nstop(_) -> ok.\n"
         )
     };
-    let Some(before) = starts(&application(COUNTER)) else { return };
-    assert_ne!(before.code, starts(&application(OLD_STYLE)).unwrap().code);
+    let before = starts(&application(COUNTER));
+    assert_ne!(before.code, starts(&application(OLD_STYLE)).code);
 }
 
 #[test]
 fn all_that_starts_others_in_otp_can_be_told() {
-    let Ok(output) = Command::new("erl")
-        .args(["-noshell", "-eval", "[io:put_chars([D, 10]) || D <- code:get_path(), D =/= \".\"], halt()."])
-        .output()
-    else {
-        return;
-    };
+    let output = erlang::eval("[io:put_chars([D, 10]) || D <- code:get_path(), D =/= \".\"], halt().", &[]);
     let mut told = 0;
-    for directory in String::from_utf8(output.stdout).unwrap().lines() {
+    for directory in output.lines() {
         for file in fs::read_dir(directory).into_iter().flatten().flatten() {
             let Ok(beam) = Beam::parse(&fs::read(file.path()).unwrap_or_default()) else { continue };
             if beam.is_supervisor() || beam.is_application() {
@@ -192,13 +198,8 @@ fn modules_that_would_cost_more_than_they_weigh_are_errors() {
 
 #[test]
 fn damaged_modules_are_errors_and_no_panics() {
-    let Ok(output) = Command::new("erl")
-        .args(["-noshell", "-eval", "io:put_chars(code:which(supervisor)), halt()."])
-        .output()
-    else {
-        return;
-    };
-    let sound = fs::read(String::from_utf8(output.stdout).unwrap()).unwrap();
+    let output = erlang::eval("io:put_chars(code:which(supervisor)), halt().", &[]);
+    let sound = fs::read(output).unwrap();
     assert_eq!(Beam::parse(&sound).unwrap().module, "supervisor");
     assert!(Beam::parse(b"").is_err() && Beam::parse(b"FOR1\0\0\0\0BEAM").is_err());
     for length in (0..sound.len()).step_by(97) {
@@ -234,26 +235,20 @@ fn parse(path: &PathBuf) -> ElfFile {
 }
 
 /// Its answers, by question.
-fn hardening_check(path: &PathBuf) -> Option<BTreeMap<String, String>> {
-    let output = Command::new("hardening-check").arg(path).output().ok()?;
+fn hardening_check(path: &PathBuf) -> BTreeMap<String, String> {
+    let search = format!("{}:{TOOLS}", std::env::var("PATH").unwrap());
+    let output = Command::new("hardening-check").arg(path).env("PATH", search).output();
+    let output = output.expect("hardening-check is missing: run `make setup`");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    Some(
-        text.lines()
-            .skip(1)
-            .filter_map(|line| line.trim().split_once(": "))
-            .map(|(q, a)| (q.to_owned(), a.to_owned()))
-            .collect(),
-    )
+    let answers = text.lines().skip(1).filter_map(|line| line.trim().split_once(": "));
+    answers.map(|(question, answer)| (question.to_owned(), answer.to_owned())).collect()
 }
 
 #[test]
 fn agrees_with_debians_hardening_check() {
     let mut compared = 0;
     for path in binaries() {
-        let Some(theirs) = hardening_check(&path) else {
-            eprintln!("hardening-check is not installed (apt-get install devscripts): nothing compared");
-            return;
-        };
+        let theirs = hardening_check(&path);
         let Hardening { pie, stack_protector, fortify, relro, immediate_binding, control_flow } =
             parse(&path).hardening;
         for (question, ours) in [
@@ -281,7 +276,11 @@ fn agrees_with_debians_hardening_check() {
 #[test]
 fn what_a_binary_needs_is_what_readelf_says() {
     for path in binaries() {
-        let Ok(output) = Command::new("readelf").args(["-dVW"]).arg(&path).output() else { return };
+        let output = Command::new("readelf")
+            .arg("-dVW")
+            .arg(&path)
+            .output()
+            .expect("readelf is missing: run `make setup`");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let file = parse(&path);
         let needed: Vec<&str> = text

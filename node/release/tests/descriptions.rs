@@ -89,7 +89,7 @@ fn releases_are_written_as_they_were_read() {
 #[test]
 fn otp_reads_the_releases_that_are_written() {
     let releases = Releases::parse(RELEASES.as_bytes()).unwrap();
-    let Some(printed) = erlang::reprint(&releases.to_string()) else { return };
+    let printed = erlang::reprint(&releases.to_string());
     assert_eq!(Releases::parse(printed.as_bytes()), Ok(releases));
 }
 

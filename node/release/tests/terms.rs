@@ -132,7 +132,7 @@ fn hostile_nesting_is_an_error_and_not_a_stack_overflow() {
 
 #[test]
 fn agrees_with_otp_on_its_own_files() {
-    let Some(files) = erlang::term_files("/usr/lib/erlang") else { return };
+    let files = erlang::term_files("/usr/lib/erlang");
     let verdicts = erlang::consult_verdicts(&files);
     for (file, otp_reads_it) in files.iter().zip(verdicts) {
         let ours = consult(&std::fs::read(file).unwrap());
@@ -158,7 +158,7 @@ fn otp_reads_back_what_is_written() {
         Term::Map(vec![(Term::Integer(1), Term::List(vec![])), (Term::Binary(vec![]), Term::Tuple(vec![]))]),
         Term::Fun { module: "a b".into(), name: "c".into(), arity: 3 },
     ];
-    let Some(printed) = erlang::reprint(&to_file(&terms)) else { return };
+    let printed = erlang::reprint(&to_file(&terms));
     let again = consult(printed.as_bytes()).unwrap();
     assert_eq!(again.len(), terms.len());
     for (again, term) in again.iter().zip(&terms) {

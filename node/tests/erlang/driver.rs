@@ -343,27 +343,6 @@ fn modules() -> PathBuf {
 }
 
 #[test]
-fn the_link_modules_are_what_their_sources_compile_to() {
-    let otp = Command::new("erl")
-        .args(["-noshell", "-eval", "io:put_chars(erlang:system_info(otp_release)), halt()."])
-        .output()
-        .expect("erl is installed (apt-get install erlang-nox)");
-    if otp.stdout != b"25" {
-        eprintln!("skipped: another compiler gives other bytes than OTP 25's");
-        return;
-    }
-    let (source, out) = (modules(), tempfile::tempdir().unwrap());
-    let built = Command::new(source.join("build.sh")).arg(out.path()).status().unwrap();
-    assert!(built.success());
-    for entry in out.path().read_dir().unwrap() {
-        let name = &entry.unwrap().file_name().into_string().unwrap();
-        let (committed, compiled) = (source.join(name), out.path().join(name));
-        let same = std::fs::read(committed).unwrap() == std::fs::read(compiled).unwrap();
-        assert!(same, "{name}: run {}/build.sh and commit the modules", source.display());
-    }
-}
-
-#[test]
 fn nobody_ends_because_he_was_asked() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/erlang/misbehaving.erl");
     let out = tempfile::tempdir().unwrap();
@@ -377,4 +356,22 @@ fn nobody_ends_because_he_was_asked() {
         .unwrap();
     let said = String::from_utf8_lossy(&asked.stdout);
     assert!(asked.status.success() && said.contains("all of them live"), "{said}");
+}
+
+mod needs_otp_25 {
+    use super::*;
+
+    /// Another compiler gives other bytes.
+    #[test]
+    fn the_link_modules_are_what_their_sources_compile_to() {
+        let (source, out) = (modules(), tempfile::tempdir().unwrap());
+        let built = Command::new(source.join("build.sh")).arg(out.path()).status().unwrap();
+        assert!(built.success());
+        for entry in out.path().read_dir().unwrap() {
+            let name = &entry.unwrap().file_name().into_string().unwrap();
+            let (committed, compiled) = (source.join(name), out.path().join(name));
+            let same = std::fs::read(committed).unwrap() == std::fs::read(compiled).unwrap();
+            assert!(same, "{name}: run {}/build.sh and commit the modules", source.display());
+        }
+    }
 }

@@ -9,16 +9,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Builds the archives of the Elixir sample if necessary; `None` without mix.
-pub(crate) fn samples() -> Option<PathBuf> {
-    if Command::new("mix").arg("--version").stdout(Stdio::null()).status().is_err() {
-        eprintln!("mix is not installed (apt-get install elixir): nothing tested");
-        return None;
-    }
-    let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join("elixir");
+/// Builds the archives of the Elixir sample if necessary. The end-to-end tests use the same ones.
+pub(crate) fn samples() -> PathBuf {
+    let out = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/samples/elixir");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../chaos-tests/sample/elixir/build.sh");
     assert!(Command::new(script).arg(&out).stdout(Stdio::null()).status().unwrap().success());
-    Some(out)
+    out
 }
 
 fn host(release: &str) -> Host {
@@ -97,7 +93,7 @@ fn assert_only_the_cookie_is_open(checks: &[Check]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_of_mix_with_no_library_of_ours_goes_by_restart() {
-    let Some(samples) = samples() else { return };
+    let samples = samples();
     let host = host("greeter");
     let [from, to] = ["0.1.0", "0.2.0"].map(|v| unpack(&host, &samples.join(format!("plain-{v}.tar.gz")), v));
     place(&host, from, "0.1.0").await;
@@ -123,7 +119,7 @@ async fn a_release_of_mix_with_no_library_of_ours_goes_by_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_of_mix_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_configuration() {
-    let Some(samples) = samples() else { return };
+    let samples = samples();
     let host = host("greeter");
     let [from, to] =
         ["0.1.0", "0.2.0"].map(|v| unpack(&host, &samples.join(format!("greeter-{v}.tar.gz")), v));
@@ -199,7 +195,7 @@ async fn a_release_of_mix_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_con
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_umbrella_is_a_release_like_any_other() {
-    let Some(samples) = samples() else { return };
+    let samples = samples();
     let [from, to] = ["0.1.0", "0.2.0"].map(|v| samples.join(format!("umbrella-{v}.tar.gz")));
     let read = read(File::open(&from).unwrap(), Limits::default(), &mut Discard).unwrap();
     let names: Vec<&str> = read.info.applications.iter().map(|one| one.name.as_str()).collect();
@@ -212,8 +208,9 @@ async fn an_umbrella_is_a_release_like_any_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn an_umbrella_goes_hot_where_each_of_its_applications_has_an_appup() {
-    let Some(samples) = samples() else { return };
+    let samples = samples();
     let host = host("umbrella");
     let [from, to] =
         ["0.1.0", "0.2.0"].map(|v| unpack(&host, &samples.join(format!("umbrella-{v}.tar.gz")), v));

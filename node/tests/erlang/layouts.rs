@@ -108,7 +108,7 @@ async fn an_app_goes_by_restart_out_of_the_old_layout_and_back_into_it() {
 /// By default these libraries write in the app's working directory.
 #[tokio::test(flavor = "multi_thread")]
 async fn mnesia_and_sqlite_keep_every_row_up_and_back_and_after_a_restart() {
-    let samples = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rows");
+    let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/samples/rows");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../chaos-tests/sample/rows/build.sh");
     let built = Command::new(script).arg(&samples).output().unwrap();
     assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));

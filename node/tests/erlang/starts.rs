@@ -201,7 +201,7 @@ async fn releases_of_relx_start_as_their_own_script_starts_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn releases_of_mix_start_as_their_own_script_starts_them() {
-    let Some(samples) = samples() else { return };
+    let samples = samples();
     for (name, change) in OF_MIX {
         compare(name, "start", &samples.join("plain-0.1.0.tar.gz"), change).await;
     }

@@ -1,4 +1,4 @@
-//! Asks the installed Erlang. The tests pass without one: it only confirms what they check.
+//! Asks the installed Erlang. `make setup` installs it.
 
 #![allow(dead_code, reason = "each test binary asks its own questions")]
 
@@ -6,25 +6,24 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-fn eval(code: &str, arguments: &[&OsStr]) -> Option<String> {
+pub(crate) fn eval(code: &str, arguments: &[&OsStr]) -> String {
     let output = Command::new("erl")
         .args(["-noshell", "-noinput", "-eval", code, "-extra"])
         .args(arguments)
         .env("HOME", "/")
         .output()
-        .ok()?;
+        .expect("erl is missing: run `make setup`");
     assert!(output.status.success(), "erl: {}", String::from_utf8_lossy(&output.stdout));
-    Some(String::from_utf8(output.stdout).expect("the script prints UTF-8"))
+    String::from_utf8(output.stdout).expect("the script prints UTF-8")
 }
 
-/// The files of terms below an OTP installation; `None` if Erlang is not installed.
-pub(crate) fn term_files(root: &str) -> Option<Vec<PathBuf>> {
-    Command::new("erl").arg("-version").output().ok()?;
+/// The files of terms below an OTP installation.
+pub(crate) fn term_files(root: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     let mut directories = vec![PathBuf::from(root)];
     while let Some(directory) = directories.pop() {
-        for entry in std::fs::read_dir(&directory).ok()? {
-            let path = entry.ok()?.path();
+        for entry in std::fs::read_dir(&directory).expect("OTP is installed") {
+            let path = entry.expect("readable").path();
             if path.is_dir() && !path.is_symlink() {
                 directories.push(path);
             } else if is_term_file(&path) && path.is_file() {
@@ -33,7 +32,8 @@ pub(crate) fn term_files(root: &str) -> Option<Vec<PathBuf>> {
         }
     }
     files.sort();
-    Some(files)
+    assert!(!files.is_empty(), "no files of terms below {root}");
+    files
 }
 
 fn is_term_file(path: &Path) -> bool {
@@ -47,13 +47,13 @@ fn is_term_file(path: &Path) -> bool {
 pub(crate) fn consult_verdicts(files: &[PathBuf]) -> Vec<bool> {
     let code = "[io:put_chars(case file:consult(F) of {ok,_} -> \"y\"; _ -> \"n\" end) || F <- init:get_plain_arguments()], halt().";
     let arguments: Vec<&OsStr> = files.iter().map(|file| file.as_os_str()).collect();
-    let verdicts = eval(code, &arguments).expect("Erlang was there a moment ago");
+    let verdicts = eval(code, &arguments);
     assert_eq!(verdicts.len(), files.len());
     verdicts.bytes().map(|verdict| verdict == b'y').collect()
 }
 
-/// Reads `content` with `file:consult/1` and prints the terms again; `None` if Erlang is not installed.
-pub(crate) fn reprint(content: &str) -> Option<String> {
+/// Reads `content` with `file:consult/1` and prints the terms again.
+pub(crate) fn reprint(content: &str) -> String {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let file = directory.path().join("terms");
     std::fs::write(&file, content).expect("writable");
@@ -61,8 +61,8 @@ pub(crate) fn reprint(content: &str) -> Option<String> {
     eval(code, &[file.as_os_str()])
 }
 
-/// A release archive that `systools:make_tar/2` has made; `None` if Erlang is not installed.
-pub(crate) fn systools_archive() -> Option<Vec<u8>> {
+/// A release archive that `systools:make_tar/2` has made.
+pub(crate) fn systools_archive() -> Vec<u8> {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let code = r#"
         [Dir] = init:get_plain_arguments(), ok = file:set_cwd(Dir),
@@ -76,6 +76,6 @@ pub(crate) fn systools_archive() -> Option<Vec<u8>> {
         {ok, _} = file:copy("start.boot", "tiny.boot"),
         ok = systools:make_tar("tiny", []),
         halt()."#;
-    eval(code, &[directory.path().as_os_str()])?;
-    Some(std::fs::read(directory.path().join("tiny.tar.gz")).expect("systools wrote it"))
+    eval(code, &[directory.path().as_os_str()]);
+    std::fs::read(directory.path().join("tiny.tar.gz")).expect("systools wrote it")
 }

@@ -11,8 +11,8 @@ use crate::identity::{
     JoinToken, OperatorName, TokenSecret, api_server_name, certificate_digest, pem, random,
 };
 use jiff::{SignedDuration, Timestamp};
-use relupd_core::format::Format;
 use relupd_core::chain;
+use relupd_core::format::Format;
 use relupd_core::ids::TokenId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Actor, Command};

@@ -156,8 +156,16 @@ async fn a_certificate_that_the_cluster_did_not_record_is_refused() {
 async fn a_certificate_of_a_foreign_authority_gets_no_connection() {
     let remote = Remote::start().await;
     let pass = remote.sign(&authority(cluster()), "eve", Role::Admin);
-    // A TLS 1.3 client learns of the refusal when it first reads.
-    let Ok(channel) = remote.connect(&pass).await else { return };
-    let answer = ClusterServiceClient::new(channel).get_status(v1::GetStatusRequest::default()).await;
-    assert_eq!(answer.unwrap_err().metadata().get("relupd-code"), None);
+    let ask = async |pass: &Pass| -> anyhow::Result<()> {
+        let mut client = ClusterServiceClient::new(remote.connect(pass).await?);
+        client.get_status(v1::GetStatusRequest::default()).await?;
+        Ok(())
+    };
+    // A TLS 1.3 client learns of the refusal when it first reads, which may be before or after it has connected.
+    let error = ask(&pass).await.unwrap_err();
+    let answer =
+        error.downcast_ref::<tonic::Status>().and_then(|status| status.metadata().get("relupd-code"));
+    assert_eq!(answer, None, "the request reached the API: {error:?}");
+    // The same request succeeds with the cluster's own certificate, so the certificate was the cause.
+    ask(&remote.operator("eve", Role::Admin).await).await.unwrap();
 }

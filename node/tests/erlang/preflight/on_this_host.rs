@@ -80,47 +80,15 @@ async fn what_the_apps_user_cannot_read_or_others_can_write_is_refused() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_host_without_room_is_refused_before_it_runs_full() {
-    let host = Host::new();
-    fs::create_dir(host.root()).unwrap();
-    let Some(disk) = SmallDisk::mount(host.root(), "512m") else { return };
-    host.place("0.1.0").await;
-    let first = Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
-    assert_eq!(verdict(&host.driver.preflight(&first).await.unwrap()), None);
-    fs::write(host.root().join("filler"), vec![0; 32 << 20]).unwrap();
-    disk.resize("64m");
-    let checks = host.driver.preflight(&first).await.unwrap();
-    assert_eq!(verdict(&checks), Some(("P8", false)), "{checks:#?}");
-    assert!(reason_of(&checks, "P8").contains("left"), "{checks:#?}");
-    // A plan reports it as well, for a release that is not on the node.
-    let other = Transition { from: None, ..transition("0.2.0", "0.2.0", Method::First) };
-    let space = async |size| {
-        let (transition, manifest) = (other.clone(), Digest::of(b"0.2.0"));
-        let planned = PlannedTransition { transition, manifest, description: None, size };
-        let foreseen = host.driver.foresee(&planned).await.unwrap();
-        foreseen.into_iter().find(|found| found.name.starts_with("P8")).unwrap().outlook
-    };
-    assert!(matches!(space(0).await, Outlook::Known(CheckResult::Failed { .. })));
-    // The release's size counts, too: there is enough space for the running app, but not for another release.
-    disk.resize("256m");
-    assert_eq!(space(0).await, Outlook::Known(CheckResult::Passed));
-    assert!(matches!(space(256 << 20).await, Outlook::Known(CheckResult::Failed { .. })));
-}
-
 /// A file system in memory, unmounted on drop.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Returns `None` if it cannot be mounted, as in many containers.
-    fn mount(path: PathBuf, size: &str) -> Option<Self> {
+    fn mount(path: PathBuf, size: &str) -> Self {
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o"]).arg(format!("size={size},mode=755")).arg("tmpfs").arg(&path);
-        let mounted = mount.status().is_ok_and(|status| status.success());
-        if !mounted {
-            eprintln!("SKIPPED: no small file system can be mounted here; that takes root");
-        }
-        mounted.then_some(Self(path))
+        assert!(mount.status().unwrap().success());
+        Self(path)
     }
 
     fn resize(&self, size: &str) {
@@ -181,4 +149,36 @@ async fn native_code_for_another_processor_is_no_fault_of_a_release_that_has_its
     let checks = host.driver.preflight(&first).await.unwrap();
     assert_eq!(verdict(&checks), Some(("P7", false)), "{checks:#?}");
     assert!(reason_of(&checks, "P7").contains("bin/epmd was built for another processor"), "{checks:#?}");
+}
+
+mod needs_mounts {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_host_without_room_is_refused_before_it_runs_full() {
+        let host = Host::new();
+        fs::create_dir(host.root()).unwrap();
+        let disk = SmallDisk::mount(host.root(), "512m");
+        host.place("0.1.0").await;
+        let first = Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
+        assert_eq!(verdict(&host.driver.preflight(&first).await.unwrap()), None);
+        fs::write(host.root().join("filler"), vec![0; 32 << 20]).unwrap();
+        disk.resize("64m");
+        let checks = host.driver.preflight(&first).await.unwrap();
+        assert_eq!(verdict(&checks), Some(("P8", false)), "{checks:#?}");
+        assert!(reason_of(&checks, "P8").contains("left"), "{checks:#?}");
+        // A plan reports it as well, for a release that is not on the node.
+        let other = Transition { from: None, ..transition("0.2.0", "0.2.0", Method::First) };
+        let space = async |size| {
+            let (transition, manifest) = (other.clone(), Digest::of(b"0.2.0"));
+            let planned = PlannedTransition { transition, manifest, description: None, size };
+            let foreseen = host.driver.foresee(&planned).await.unwrap();
+            foreseen.into_iter().find(|found| found.name.starts_with("P8")).unwrap().outlook
+        };
+        assert!(matches!(space(0).await, Outlook::Known(CheckResult::Failed { .. })));
+        // The release's size counts, too: there is enough space for the running app, but not for another release.
+        disk.resize("256m");
+        assert_eq!(space(0).await, Outlook::Known(CheckResult::Passed));
+        assert!(matches!(space(256 << 20).await, Outlook::Known(CheckResult::Failed { .. })));
+    }
 }

@@ -1,0 +1,45 @@
+//! What some tests need and no package can provide. Such a test is in a module named after the need, and fails
+//! without it. `deploy/test.sh` asks what this machine lacks, and leaves those modules out by name.
+
+use crate::crash::cannot_mount;
+use crate::hosts::sandbox;
+use relupd::transport::MulticastGroup;
+use std::net::Ipv4Addr;
+use std::process::Command;
+use std::time::Duration;
+
+/// The modules whose tests cannot run on this machine, each with the reason.
+#[must_use]
+pub fn unmet() -> Vec<(&'static str, String)> {
+    [
+        ("needs_hosts", sandbox::missing()),
+        ("needs_mounts", cannot_mount()),
+        ("needs_multicast", no_multicast()),
+        ("needs_otp_25", other_otp()),
+    ]
+    .into_iter()
+    .filter_map(|(module, why)| Some((module, why?)))
+    .collect()
+}
+
+fn no_multicast() -> Option<String> {
+    let echo = || -> anyhow::Result<usize> {
+        let MulticastGroup { receiver, sender } = MulticastGroup::join(Ipv4Addr::LOCALHOST.into())?;
+        receiver.set_nonblocking(false)?;
+        receiver.set_read_timeout(Some(Duration::from_secs(1)))?;
+        sender.send(b"?")?;
+        Ok(receiver.recv(&mut [0; 1])?)
+    };
+    echo().err().map(|error| format!("the loopback network has no multicast: {error:#}"))
+}
+
+fn other_otp() -> Option<String> {
+    let ask = "io:put_chars(erlang:system_info(otp_release)), halt().";
+    match Command::new("erl").args(["-noshell", "-eval", ask]).output() {
+        Ok(output) if output.stdout == b"25" => None,
+        Ok(output) => {
+            Some(format!("OTP {} is installed, not OTP 25", String::from_utf8_lossy(&output.stdout)))
+        }
+        Err(error) => Some(format!("cannot run erl: {error}")),
+    }
+}
