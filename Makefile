@@ -1,8 +1,16 @@
 # What a user runs. Each target does its own set-up.
 CARGO ?= cargo
 export CARGO_TERM_COLOR ?= auto
+# Incremental compilation adds half to a first build. Set it to 1 if you edit and run `make test` by turns.
+export CARGO_INCREMENTAL ?= 0
+# Where deploy/setup.sh puts what it does not install.
+export PATH := $(PATH):$(CURDIR)/target/tools/usr/bin
 
-.PHONY: crash-matrix sim-bugs all setup demo clean-demo test lint bench compare sim chaos distribution overlap walk zoo upgrade rehearsals harness hosts programs deb link
+.PHONY: all setup demo clean-demo test test-slow test-all lint debug harness bench sim sim-bugs hosts programs chaos upgrade \
+	rehearsals zoo distribution overlap compare walk crash-matrix deb link
+
+# A suite also fails if it misses a target for time, memory or CPU. With MEASURE= it only reports that.
+MEASURE ?= --measure
 
 # What is installed.
 all:
@@ -16,20 +24,34 @@ setup:
 demo:
 	@./deploy/setup.sh demo
 	@echo "compiling relupd, relupctl and the demo: some four minutes the first time"
-	$(CARGO) build --workspace --exclude relupd-sim --all-features
+	./deploy/samples.sh guestbook & \
+		$(CARGO) build --workspace --all-features --bin relupd --bin relupctl --bin chaos-demo && wait $$!
 	./target/debug/chaos-demo --directory target/demo $(if $(KEEP),--keep)
 
 # Ends the cluster that `make demo KEEP=1` has left running.
 clean-demo:
 	./target/debug/chaos-demo --directory target/demo --stop
 
+# What every change must pass.
 test: setup
 	./deploy/test.sh
 
-lint: setup
-	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
-	./deploy/deny.sh
+# The tests that are marked as slow.
+test-slow: setup
+	./deploy/test.sh slow
+
+# Everything else; takes hours, and resumes where it was stopped. Some suites alone: make test-all SUITES="sim zoo"
+test-all:
+	./deploy/setup.sh test-all
+	./deploy/test-all.sh $(SUITES)
+
+# Some lints alone: make lint LINTS="format shell"
+lint:
+	./deploy/setup.sh lint
+	./deploy/lint.sh $(LINTS)
+
+debug:
+	$(CARGO) build --workspace --all-features
 
 # The programs that play and measure. Always with the same packages, so that cargo compiles each library once.
 harness:
@@ -41,18 +63,22 @@ bench: setup harness
 # The seeded simulator over the daemon's own code; its figures go to target/sim/report.json. Memory that is freed stays
 # with the process: a thousand nodes take the same pages again and again.
 SEEDS ?= 1000
+FIRST_SEED ?= 1
 sim:
 	$(CARGO) build --profile simulation -p relupd-sim
-	./node/sim/released/run.sh target/simulation/relupd-sim
-	MIMALLOC_PURGE_DELAY=-1 ./target/simulation/relupd-sim --seeds $(SEEDS) --report target/sim/report.json
+	./node/sim/released/run.sh target/simulation/relupd-sim 250 $(FIRST_SEED)
+	MIMALLOC_PURGE_DELAY=-1 ./target/simulation/relupd-sim --from $(FIRST_SEED) --seeds $(SEEDS) \
+		--report target/sim/report.json
 
 # Each deliberate bug in node/sim/bugs must break a promise; before `make sim`, whose report takes the figures.
 sim-bugs:
 	./node/sim/bugs/run.sh $(BUGS)
 
 # What real hosts are made to install, the very programs of the package, and what plays on them.
-HOSTS = ./target/release/chaos-hosts --programs target/dist
-hosts: programs harness
+# Only a run that measures needs an optimised harness.
+HARNESS = ./target/$(if $(MEASURE),release,debug)
+HOSTS = $(HARNESS)/chaos-hosts --programs target/dist
+hosts: programs $(if $(MEASURE),harness,debug)
 
 # What the package holds.
 programs:
@@ -61,21 +87,25 @@ programs:
 # Real systemd hosts, broken in many ways; needs root. All of it: make chaos FULL=1; where that was stopped, GO_ON=1 goes on.
 chaos: setup hosts
 	mkdir -p target/chaos
-	$(HOSTS) --hosts 5 --report target/chaos/report.json chaos $(if $(FULL),--full) $(if $(GO_ON),--go-on)
-	$(HOSTS) --hosts 5 --report target/chaos/report.json moves
-	$(HOSTS) --hosts 3 --report target/chaos/report.json servicing
-	$(HOSTS) --hosts 1 --report target/chaos/report.json audit
+	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json chaos $(if $(FULL),--full) $(if $(GO_ON),--go-on)
+	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json moves
+	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json servicing
+	$(HOSTS) $(MEASURE) --hosts 1 --report target/chaos/report.json audit
 	$(if $(FULL),$(MAKE) distribution overlap upgrade rehearsals)
 
-# relupd itself, rolled over real systemd hosts that serve an app: from the released version to today's and back, one that
+# relupd itself, rolled over real systemd hosts that serve an app: from each released version to today's and back, one that
 # does not start, and a power cut in the middle. Needs root.
+RELEASED ?= $(shell ./deploy/released.sh)
 upgrade: setup hosts
 	mkdir -p target/chaos
-	released=$$(./deploy/released.sh programs) && ./target/release/chaos-hosts --programs $$released --hosts 4 \
-		--report target/chaos/upgrade.json upgrade --to target/dist
+	for version in $(RELEASED); do \
+		released=$$(./deploy/released.sh $$version programs) && $(HARNESS)/chaos-hosts $(MEASURE) --programs $$released \
+			--hosts 4 --report target/chaos/upgrade-$$version.json upgrade --to target/dist || exit 1; \
+	done
 
 # What operations.md tells an administrator to do, done: lost quorums, a lost cluster, the Ansible role. Needs root.
-rehearsals: setup hosts
+rehearsals: hosts
+	./deploy/setup.sh test-all
 	$(HOSTS) --hosts 3 recovery
 	$(HOSTS) --hosts 2 recovery
 	$(HOSTS) --hosts 3 ansible
@@ -83,40 +113,39 @@ rehearsals: setup hosts
 # Ordinary releases, each rolled through everything on a real systemd host while it is used. Needs root. OTP=27 and OTP=29
 # build and run them on the Debian that has it; those that are named go alone: make zoo RELEASES="mnesia umlauts"
 zoo: setup hosts
-	./target/release/chaos-zoo --programs target/dist --report target/zoo/report.json $(if $(OTP),--otp $(OTP)) $(RELEASES)
+	$(HARNESS)/chaos-zoo --programs target/dist --report target/zoo/report.json $(if $(OTP),--otp $(OTP)) $(RELEASES)
 
 # The Erlang clusters of two apps on real systemd hosts: from plain distribution to TLS, faults, strangers. Needs root.
 # OTP=27 or OTP=29 as for the zoo; IPV6=1 gives the cluster such addresses.
 distribution: setup hosts
 	mkdir -p target/bench
-	$(HOSTS) --hosts 3 --report target/bench/report.json distribution $(if $(OTP),--otp $(OTP)) $(if $(IPV6),--ipv6)
+	$(HOSTS) $(MEASURE) --hosts 3 --report target/bench/report.json distribution $(if $(OTP),--otp $(OTP)) $(if $(IPV6),--ipv6)
 
 # Restarts without a gap on real systemd hosts, by a passed socket and by a redirect, under load. Needs root.
 overlap: setup hosts
 	mkdir -p target/bench
-	$(HOSTS) --hosts 3 --report target/bench/report.json overlap
+	$(HOSTS) $(MEASURE) --hosts 3 --report target/bench/report.json overlap
 
 # relupd beside Ansible, a script, Docker Swarm, etcd and serf; prints the tables of README.md. Needs root. Parts that are named
 # go alone: make compare ONLY="hot commits".
-compare: setup hosts
+compare: setup programs harness
 	./deploy/setup.sh compare
-	PATH=$(CURDIR)/target/tools/usr/bin:$$PATH ./target/release/chaos-compare --programs target/dist $(addprefix --only ,$(ONLY))
+	./target/release/chaos-compare --programs target/dist $(addprefix --only ,$(ONLY))
 
 # A random walk over real systemd hosts: faults and orders drawn from a seed. SEED= walks the same way again.
 MINUTES ?= 10
 walk: setup hosts
 	mkdir -p target/chaos
-	$(HOSTS) --hosts 5 --report target/chaos/report.json walk --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
+	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json walk --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
 
 # A node broken at every point of every way from one version to another and back, with real VMs; power cuts take root.
 # Three layouts of releases: whole, with the shared lib/ of 0.1.0, and from this to whole.
 # Everything there is takes hours: make crash-matrix CELLS=
 LAYOUTS ?= whole shared mixed
 CELLS ?= 160
-crash-matrix: setup
-	$(CARGO) build -p relupd -p relupctl -p chaos-tests --all-features
+crash-matrix: setup debug
 	ended=0; for layout in $(LAYOUTS); do \
-		./target/debug/chaos-crash --layout $$layout --directory target/crash-matrix/$$layout \
+		./target/debug/chaos-crash $(MEASURE) --layout $$layout --directory target/crash-matrix/$$layout \
 			$(if $(CELLS),--cells $(CELLS),--hangs 100) || ended=1; \
 	done; exit $$ended
 

@@ -1,10 +1,10 @@
 #!/bin/sh
-# setup.sh [demo|compare]: installs what is missing on Debian: a C compiler and linker for the crates that need one; Erlang, rebar3,
-# Elixir and SQLite for the sample releases; for the tests libfaketime, too. Does nothing where all of it is there.
+# setup.sh [demo|test|test-all|compare|lint|dialyzer]: installs what is missing on Debian for that purpose; the default is test.
+# Does nothing where all of it is there.
 #
 # Debian's rebar3 depends on all of Erlang, and so on GTK. It is a single file that needs a tenth of it, so its package is
-# unpacked into target/tools, and the libraries that it does need are installed. So are etcd and serf for `make compare`,
-# because etcd's package would start a server.
+# unpacked into target/tools, and the libraries that it does need are installed. So is devscripts, for hardening-check, and so are
+# etcd and serf for `make compare`, because etcd's package would start a server. What Debian lacks goes to target/tools, too.
 set -eu
 cd "$(dirname "$0")/.."
 tools=target/tools/usr/bin
@@ -17,22 +17,40 @@ need() { # need COMMAND PACKAGE...
     command -v "$command" >/dev/null 2>&1 || missing="$missing $*"
 }
 need cc gcc libc6-dev
-need erlc erlang-base
-command -v rebar3 >/dev/null 2>&1 ||
-    missing="$missing erlang-crypto erlang-eunit erlang-inets erlang-parsetools erlang-ssl erlang-syntax-tools erlang-tools"
-need mix elixir
-need sqlite3 sqlite3
-[ "${1:-}" = demo ] || need faketime faketime
-[ "${1:-}" = demo ] || need tmux tmux
-if [ "${1:-}" = compare ]; then
+purpose=${1:-test}
+is_for() { # is_for PURPOSE...
+    case " $* " in *" $purpose "*) ;; *) return 1 ;; esac
+}
+is_for demo test test-all compare lint dialyzer || { echo "usage: $0 [demo|test|test-all|compare|lint|dialyzer]" >&2; exit 2; }
+if ! is_for lint; then
+    need erlc erlang-base
+    command -v rebar3 >/dev/null 2>&1 ||
+        missing="$missing erlang-crypto erlang-eunit erlang-inets erlang-parsetools erlang-ssl erlang-syntax-tools erlang-tools"
+    need mix elixir
+    need sqlite3 sqlite3
+fi
+! is_for lint || need shellcheck shellcheck
+! is_for dialyzer || need dialyzer erlang-dialyzer
+if is_for test test-all compare; then
+    need faketime faketime
+    need tmux tmux
+    need readelf binutils
+    need xz xz-utils
+    # Only root can boot hosts and mount disks. For others, `make test` lists those tests as skipped.
+    if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null 2>&1; then
+        need debootstrap debootstrap
+        need systemd-nspawn systemd-container
+        need nft nftables
+        need ip iproute2
+        need dpkg-shlibdeps dpkg-dev
+        need mkfs.ext4 e2fsprogs
+    fi
+fi
+if is_for test-all compare; then
     need ansible-playbook ansible-core
     need ssh openssh-client
     need curl curl
-    need debootstrap debootstrap
-    need systemd-nspawn systemd-container
-    need nft nftables
-    need ip iproute2
-    need dpkg-shlibdeps dpkg-dev
+    need patch patch
 fi
 if [ -n "$missing" ]; then
     command -v apt-get >/dev/null 2>&1 || {
@@ -50,10 +68,31 @@ unpack() { # unpack COMMAND PACKAGE
     command -v "$1" >/dev/null 2>&1 && return
     echo "unpacking $2 into target/tools"
     mkdir -p target/tools
-    (cd target/tools && apt-get download -qq -o APT::Sandbox::User=root "$2" && dpkg -x "$2"_*.deb . && rm "$2"_*.deb)
+    download="apt-get download -qq -o APT::Sandbox::User=root $2"
+    (cd target/tools && { $download || { apt-get update -qq && $download; }; } && dpkg -x "$2"_*.deb . && rm "$2"_*.deb)
 }
-unpack rebar3 rebar3
-if [ "${1:-}" = compare ]; then
+from_conda() { # from_conda COMMAND: succeeds if the command is there afterwards
+    command -v "$1" >/dev/null 2>&1 && return
+    command -v micromamba >/dev/null 2>&1 || return 1
+    echo "installing $1 from conda-forge into target/tools"
+    mkdir -p "$tools"
+    micromamba create --quiet --yes --override-channels --channel conda-forge --prefix "$PWD/target/tools/conda/$1" "$1" >/dev/null &&
+        ln -sf "../../conda/$1/bin/$1" "$tools/$1"
+}
+cargo_tool() { # cargo_tool COMMAND: a binary takes seconds, a build several minutes
+    from_conda "$1" || "${CARGO:-cargo}" install --locked --root target/tools/usr "$1"
+}
+is_for lint || unpack rebar3 rebar3
+if is_for test test-all; then
+    unpack hardening-check devscripts
+    cargo_tool cargo-nextest
+fi
+if is_for lint; then
+    cargo_tool cargo-deny
+    # `make lint` says so if it is missing.
+    from_conda actionlint || true
+fi
+if is_for compare; then
     unpack etcd etcd-server
     unpack serf serf
 fi

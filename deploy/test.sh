@@ -1,15 +1,37 @@
-#!/bin/sh
-# The whole test suite: with cargo-nextest where it is installed, else with cargo test.
-set -eu
+#!/usr/bin/env bash
+# test.sh [slow]: runs the tests that every change must pass, or the slow ones that `make test-all` adds.
+# The time of each test is written to target/nextest/default/junit.xml.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+# shellcheck source=deploy/skips.sh
+. deploy/skips.sh
 : "${CARGO:=cargo}"
-# End-to-end tests start the real programs. In one build with the tests, no core waits for the daemon's library.
-$CARGO build --workspace --all-features --all-targets
-# So that no test has to, while others wait for it.
-./chaos-tests/sample/build.sh target/samples
-if $CARGO nextest --version >/dev/null 2>&1; then
-    $CARGO nextest run --workspace --all-features
-else
-    $CARGO test --workspace --all-features
-fi
-# One of the tests boots real systemd hosts, where it can.
-echo "real systemd hosts: $(./target/debug/chaos-hosts check)"
+selection=(--workspace --all-features)
+[ "${1:-}" != slow ] || selection+=(--run-ignored only)
+
+# The samples use the core that is idle while the daemon's library compiles.
+./deploy/samples.sh elixir guestbook choir rows &
+samples=$!
+# End-to-end tests start the real programs, so those are built, too.
+"$CARGO" build --workspace --all-features --all-targets
+wait "$samples"
+
+# See chaos-tests/src/needs.rs.
+unmet=$(./target/debug/chaos-hosts check)
+filter="all()"
+while read -r module why; do
+    [ -n "$module" ] || continue
+    filter+=" & !test($module::)"
+    tests=$("$CARGO" nextest list --cargo-quiet "${selection[@]}" --message-format oneline -E "test($module::)")
+    while read -r _binary test; do
+        [ -z "$test" ] || skip "$test" "$why"
+    done <<<"$tests"
+done <<<"$unmet"
+# In CI a skip fails the run anyway, so fail before the tests.
+[ "${CI:-}" != true ] || report_skips
+
+status=0
+"$CARGO" nextest run "${selection[@]}" -E "$filter" || status=$?
+[ "${1:-}" = slow ] || echo "The tests that are marked as slow are left to \`make test-all\`."
+report_skips
+exit "$status"

@@ -1,0 +1,102 @@
+#!/usr/bin/env bash
+# Runs every lint, and lists the ones that failed or could not run.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+# shellcheck source=deploy/skips.sh
+. deploy/skips.sh
+: "${CARGO:=cargo}"
+
+# The files that git tracks or would track, without those in unlinted.txt.
+checked_files() {
+    git ls-files --cached --others --exclude-standard -- "$@" | grep -vxFf deploy/unlinted.txt |
+        while IFS= read -r file; do [ ! -f "$file" ] || echo "$file"; done || true
+}
+
+lint_format() {
+    "$CARGO" fmt --all --check
+}
+
+lint_planted_bugs() {
+    local patch status=0
+    for patch in node/sim/bugs/*.patch; do
+        git apply --check "$patch" || {
+            echo "$patch no longer applies: rewrite it for the current code" >&2
+            status=1
+        }
+    done
+    return "$status"
+}
+
+lint_shell() {
+    local scripts
+    mapfile -t scripts < <({
+        checked_files '*.sh'
+        checked_files | xargs -d '\n' awk 'FNR == 1 && /^#!.*[ \/](ba|da)?sh( |$)/ { print FILENAME } { nextfile }'
+    } | sort -u)
+    shellcheck --external-sources "${scripts[@]}"
+}
+
+lint_erlang() {
+    local modules earlier out=target/dialyzer
+    mapfile -t modules < <(checked_files 'node/*.erl' 'ctl/*.erl' ':!*/tests/*')
+    [ ${#modules[@]} -gt 0 ] || return 0
+    ./deploy/setup.sh dialyzer || return
+    rm -rf "$out/new" "$out/earlier"
+    mkdir -p "$out/new" "$out/earlier"
+    mapfile -t earlier < <(grep '\.erl$' deploy/unlinted.txt)
+    erlc +debug_info -o "$out/earlier" "${earlier[@]}" || return
+    erlc +debug_info -Werror +warn_missing_spec -o "$out/new" "${modules[@]}" || return
+    # Exit code 2 means warnings, here about code that is not ours to check.
+    [ -f "$out/otp.plt" ] || dialyzer --quiet --build_plt --output_plt "$out/otp.plt" \
+        --apps erts kernel stdlib sasl crypto public_key ssl >/dev/null || [ $? = 2 ] || return
+    dialyzer --quiet --add_to_plt --plt "$out/otp.plt" --output_plt "$out/all.plt" "$out/earlier" >/dev/null ||
+        [ $? = 2 ] || return
+    dialyzer --quiet --plt "$out/all.plt" -Werror_handling "$out/new"
+}
+
+lint_workflows() {
+    if command -v actionlint >/dev/null; then
+        actionlint
+    else
+        skip "actionlint" "it is not installed, and neither is micromamba, which would install it"
+    fi
+}
+
+lint_dependencies() {
+    "$CARGO" deny --all-features check licenses bans sources
+}
+
+# The database is a git repository, which a machine behind a package mirror cannot reach. That is no failure, even in CI.
+lint_advisories() {
+    if timeout 60 "$CARGO" deny fetch db 2>target/advisories.log; then
+        "$CARGO" deny --all-features check advisories
+    else
+        unreachable_advisories=true
+    fi
+}
+
+lint_clippy() {
+    "$CARGO" clippy --workspace --all-targets --all-features -- -D warnings
+}
+
+lints=("$@")
+[ $# -gt 0 ] || lints=(format planted_bugs shell erlang workflows dependencies advisories clippy)
+mkdir -p target
+failed=()
+unreachable_advisories=false
+for lint in "${lints[@]}"; do
+    declare -F "lint_$lint" >/dev/null || {
+        echo "there is no lint named $lint; choose from: $(compgen -A function lint_ | cut -c6- | xargs)" >&2
+        exit 2
+    }
+    echo "lint: $lint"
+    "lint_$lint" || failed+=("$lint")
+done
+if $unreachable_advisories; then
+    echo "SKIPPED advisories: their database is not reachable (see target/advisories.log)"
+fi
+report_skips || failed+=(skipped)
+[ ${#failed[@]} = 0 ] || {
+    echo "failed lints: ${failed[*]}" >&2
+    exit 1
+}

@@ -1,0 +1,90 @@
+#!/usr/bin/env bash
+# test-all.sh [SUITE ...]: runs the suites that are too long for `make test`, and prints one table of their results.
+#
+# Without arguments it runs each suite that has not passed at this commit, so an interrupted run resumes. Named suites
+# run in any case. The table and the logs are in target/test-all.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+# shellcheck source=deploy/skips.sh
+. deploy/skips.sh
+
+# Each is a target of the Makefile.
+all=(test-slow sim upgrade rehearsals distribution overlap zoo chaos crash-matrix sim-bugs)
+without_hosts=" test-slow sim crash-matrix sim-bugs "
+out=target/test-all
+
+for suite in "$@"; do
+    [[ " ${all[*]} " == *" $suite "* ]] || {
+        echo "there is no suite named $suite; choose from: ${all[*]}" >&2
+        exit 2
+    }
+done
+
+# Uncommitted changes make it a different commit.
+current_commit() {
+    local changes
+    changes=$(git diff HEAD --binary && git ls-files -z --others --exclude-standard | xargs -0 -r sha256sum)
+    echo "$(git rev-parse --short HEAD)${changes:++$(sha256sum <<<"$changes" | cut -c1-6)}"
+}
+
+# record SUITE RESULT SECONDS
+record() {
+    printf '%s\t%s\t%dm %02ds\n' "$commit" "$2" $(($3 / 60)) $(($3 % 60)) >"$out/$1.result"
+}
+
+has_passed() {
+    local at result
+    [ -f "$out/$1.result" ] && IFS=$'\t' read -r at result _ <"$out/$1.result" &&
+        [[ $at == "$commit" && $result == passed* && $result != *skipped* ]]
+}
+
+run() {
+    local suite=$1 log=$out/$1.log began=$SECONDS result=passed missed left_out
+    # This stays if the run is killed.
+    record "$suite" interrupted 0
+    echo "$suite: running; the log is $log"
+    # Seeds that no earlier run has had. The suites do not judge speed: that takes an idle machine and `make bench`.
+    make "$suite" FIRST_SEED="$(date +%s)000" MEASURE= >"$log" 2>&1 </dev/null || result=FAILED
+    missed=$(grep -c ' MISSED *$' "$log") || true
+    [ "$missed" = 0 ] || result+=", $missed speed or size targets missed"
+    left_out=$(sed -n 's/^ *SKIPPED:\? //p' "$log" | sort -u)
+    if [ -n "$left_out" ]; then
+        result+=", parts skipped"
+        while IFS= read -r line; do skip "$suite" "$line"; done <<<"$left_out"
+    fi
+    record "$suite" "$result" $((SECONDS - began))
+    echo "$suite: $result"
+    [[ $result == passed* ]] || {
+        tail -n 30 "$log"
+        status=1
+    }
+}
+
+table() {
+    local suite at result duration
+    echo "| suite | commit | result | duration |"
+    echo "|---|---|---|---|"
+    for suite in "${all[@]}"; do
+        at=- result="not run" duration=-
+        [ ! -f "$out/$suite.result" ] || IFS=$'\t' read -r at result duration <"$out/$suite.result"
+        echo "| $suite | $at | $result | $duration |"
+    done
+}
+
+mkdir -p "$out"
+commit=$(current_commit)
+trap 'echo; table | tee "$out/results.md"; echo "interrupted; run it again to resume"; exit 130' INT TERM
+status=0
+for suite in "${@:-${all[@]}}"; do
+    if [ $# = 0 ] && has_passed "$suite"; then
+        echo "$suite: already passed at $commit"
+    elif [[ $without_hosts != *" $suite "* && $(id -u) != 0 ]]; then
+        record "$suite" skipped 0
+        skip "$suite" "hosts need root"
+    else
+        run "$suite"
+    fi
+done
+table | tee "$out/results.md"
+report_skips
+exit "$status"
