@@ -5,7 +5,7 @@ use relupd::clock::monotonic;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Between two looks. Most start a process, so a long wait looks less often.
+/// Between two polls. Most start a process, so long waits poll less often.
 const INTERVAL: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_millis(200);
 
 /// For cheap looks, if the next step must not be late.

@@ -19,7 +19,7 @@ mod needs_hosts {
 
     #[test]
     #[ignore = "slow: make test-all runs it"]
-    fn settings_tasks_drains_and_the_watchdog_work_under_systemd() {
+    fn host_variables_hooks_crashes_and_drains_work_under_systemd() {
         play(env!("CARGO_BIN_EXE_chaos-hosts"), &["--hosts", "3", "smoke", "--full"]);
     }
 

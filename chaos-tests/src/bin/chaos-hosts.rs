@@ -52,7 +52,7 @@ enum Scene {
     Check,
     /// Install relupd, form a cluster, roll an app hot, restart daemons and hosts
     Smoke {
-        /// Also roll settings and an Elixir app, run tasks, drain a host, and trip the watchdog
+        /// Also roll a host's own variables and an Elixir app, run hooks, crash an app, and drain a host
         #[arg(long)]
         full: bool,
     },

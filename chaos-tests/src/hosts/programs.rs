@@ -1,7 +1,8 @@
 //! What runs beside an app that systemd starts: tasks, hooks and `exec` health checks, as the app's user and with its
-//! secrets. The app is the one in Elixir.
+//! secrets.
 
-use super::{ContainerHosts, elixir};
+use super::{ContainerHosts, elixir, install};
+use crate::cluster::APP;
 use crate::ctl::RolloutJson;
 use crate::report::Show;
 use crate::{wait, witness};
@@ -13,6 +14,9 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// What the programs have written, in the app's working directory.
 const NOTES: &str = "/var/lib/relupd-app/greeter/notes";
+
+/// The sample app in Elixir.
+pub(super) const GREETER: &str = "greeter";
 
 const OLD: &str = "correct-horse";
 const NEW: &str = "battery-staple";
@@ -41,9 +45,22 @@ after_start = ["/bin/sh", "-c", "{note}", "in"]
     elixir::spec("greeter", "") + &programs
 }
 
+/// The short form of [`play`]: gives the Erlang sample app a secret.
+pub(super) async fn give_secret(hosts: &ContainerHosts, show: Show) -> anyhow::Result<()> {
+    let ctl = hosts.ctl(0)?;
+    set_secret(hosts, APP, OLD).await?;
+    let environment = format!("{}\nTOKEN = \"{{{{secret.TOKEN}}}}\"", hosts.environment());
+    hosts.apply(&install::spec("auto", install::SHORT_INTERVAL, &environment)).await?;
+    completed(&ctl.carry_out(&ctl.plan_settings(APP).await?).await?)?;
+    check_secret(hosts, APP, OLD).await?;
+    show.confirmed("the app has its secret, in a file that only its user can read");
+    Ok(())
+}
+
+/// Uses the app in Elixir, which must be installed.
 pub(super) async fn play(hosts: &ContainerHosts, show: Show) -> anyhow::Result<()> {
     let ctl = hosts.ctl(0)?;
-    set_secret(hosts, OLD).await?;
+    set_secret(hosts, GREETER, OLD).await?;
     let path = hosts.directory().join("greeter.toml");
     fs::write(&path, spec())?;
     ctl.run(&["app", "apply", &path.to_string_lossy()]).await?;
@@ -53,7 +70,7 @@ pub(super) async fn play(hosts: &ContainerHosts, show: Show) -> anyhow::Result<(
         expect_notes(hosts, name, &format!("out restart greeter {name}\nin restart greeter {name}\n"))
             .await?;
     }
-    check_secret(hosts, OLD).await?;
+    check_secret(hosts, GREETER, OLD).await?;
     show.confirmed("hooks and `exec` checks run as the app's user, with its variables and its secret");
 
     ensure!(ctl.roll("greeter", "0.1.0").await?.tasks.is_empty(), "a task has run on a way back");
@@ -71,12 +88,12 @@ pub(super) async fn play(hosts: &ContainerHosts, show: Show) -> anyhow::Result<(
         "a task has run on one host, with the variables of that host, and its output shows no secret",
     );
 
-    set_secret(hosts, NEW).await?;
-    check_secret(hosts, OLD).await?;
+    set_secret(hosts, GREETER, NEW).await?;
+    check_secret(hosts, GREETER, OLD).await?;
     completed(&ctl.carry_out(&ctl.plan_settings("greeter").await?).await?)?;
-    check_secret(hosts, NEW).await?;
+    check_secret(hosts, GREETER, NEW).await?;
     completed(&ctl.roll_by(&["rollback", "greeter"]).await?)?;
-    check_secret(hosts, OLD).await?;
+    check_secret(hosts, GREETER, OLD).await?;
     show.confirmed("a new secret waits for a plan, and a rollback brings the old one");
     Ok(())
 }
@@ -87,8 +104,8 @@ fn completed(rollout: &RolloutJson) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn set_secret(hosts: &ContainerHosts, value: &str) -> anyhow::Result<()> {
-    hosts.ctl(0)?.run_with_input(&["app", "secret", "set", "greeter", "TOKEN", "-"], value).await.map(drop)
+async fn set_secret(hosts: &ContainerHosts, app: &str, value: &str) -> anyhow::Result<()> {
+    hosts.ctl(0)?.run_with_input(&["app", "secret", "set", app, "TOKEN", "-"], value).await.map(drop)
 }
 
 /// Waits until the programs have written this, and deletes it.
@@ -102,9 +119,9 @@ async fn expect_notes(hosts: &ContainerHosts, host: &str, expected: &str) -> any
 }
 
 /// Checks what every VM was started with, and that nobody but the app's user can read what its host keeps.
-async fn check_secret(hosts: &ContainerHosts, expected: &str) -> anyhow::Result<()> {
+async fn check_secret(hosts: &ContainerHosts, app: &str, expected: &str) -> anyhow::Result<()> {
     for index in 0..hosts.all().len() {
-        check_secret_on(hosts, index, expected).await?;
+        check_secret_on(hosts, index, app, expected).await?;
     }
     Ok(())
 }
@@ -112,10 +129,11 @@ async fn check_secret(hosts: &ContainerHosts, expected: &str) -> anyhow::Result<
 pub(super) async fn check_secret_on(
     hosts: &ContainerHosts,
     index: usize,
+    app: &str,
     expected: &str,
 ) -> anyhow::Result<()> {
     let host = &hosts.all()[index];
-    let pid = host.unit("relupd-app@greeter", "MainPID").await?;
+    let pid = host.unit(&format!("relupd-app@{app}"), "MainPID").await?;
     let environment = fs::read(host.path(&format!("/proc/{pid}/environ"))?)?;
     let found = witness::parse_environment(&environment).remove("TOKEN").unwrap_or_default();
     ensure!(found == expected, "the app on {} has the secret {found:?}, not {expected:?}", host.name());
@@ -132,7 +150,7 @@ pub(super) async fn check_secret_on(
             "%m %u\n",
         ])
         .await?;
-    ensure!(readers.trim() == "600 greeter", "on {}: {readers}", host.name());
+    ensure!(readers.trim() == format!("600 {app}"), "on {}: {readers}", host.name());
     let told =
         host.try_run(&["grep", "-rlF", expected, "/etc", "/opt", "/var/log", "/var/lib/relupd"]).await?;
     ensure!(told.stdout.is_empty(), "the secret is in {} on {}", told.stdout.trim(), host.name());
@@ -140,6 +158,6 @@ pub(super) async fn check_secret_on(
 }
 
 /// Checks the app after its host has booted without the daemon.
-pub(super) async fn check_boot(hosts: &ContainerHosts, index: usize) -> anyhow::Result<()> {
-    check_secret_on(hosts, index, OLD).await
+pub(super) async fn check_boot(hosts: &ContainerHosts, index: usize, app: &str) -> anyhow::Result<()> {
+    check_secret_on(hosts, index, app, OLD).await
 }

@@ -17,7 +17,7 @@ pub(super) const JOIN_BOUND_S: f64 = 5.0;
 /// The watchdog's two seconds, and a busy machine.
 const WATCHDOG_PATIENCE: Duration = Duration::from_secs(30);
 
-/// `full` adds settings, an Elixir app, tasks, secrets, a crash, a drain and the watchdog.
+/// `full` adds a host's own variables, an Elixir app with hooks and a changing secret, a crash and a drain.
 pub async fn play(
     hosts: &mut ContainerHosts,
     samples: &Samples,
@@ -55,13 +55,15 @@ pub async fn play(
         figures.extend(settings::play(hosts, "0.2.0", show).await?);
         elixir::hot(hosts, show).await?;
         programs::play(hosts, show).await?;
+    } else {
+        programs::give_secret(hosts, show).await?;
     }
     restarted_daemon(hosts).await?;
     show.confirmed(
         "the daemon was killed, then stopped as leader: it handed over leadership and came back, \
          and the app kept running",
     );
-    rebooted(hosts, full).await?;
+    rebooted(hosts, if full { programs::GREETER } else { APP }).await?;
     show.confirmed(
         "after a power cut the app starts without the daemon, with its settings, and the node comes back",
     );
@@ -70,9 +72,9 @@ pub async fn play(
     if full {
         servicing::crash(hosts, show).await?;
         figures.extend(servicing::drain(hosts, show).await?);
-        watched(hosts).await?;
-        show.confirmed("the disk of the daemon's state hung: systemd's watchdog restarted the daemon");
     }
+    watched(hosts).await?;
+    show.confirmed("the disk of the daemon's state hung: systemd's watchdog restarted the daemon");
     purged(hosts).await?;
     show.confirmed("removed from the cluster and purged, a host keeps no files of relupd");
     Ok(figures)
@@ -129,7 +131,7 @@ async fn restarted_daemon(hosts: &ContainerHosts) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn rebooted(hosts: &mut ContainerHosts, has_secrets: bool) -> anyhow::Result<()> {
+async fn rebooted(hosts: &mut ContainerHosts, app_with_secret: &str) -> anyhow::Result<()> {
     let last = hosts.all().len() - 1;
     let host = hosts.host_mut(last);
     host.run(&["systemctl", "mask", "--quiet", "relupd"]).await?;
@@ -141,9 +143,7 @@ async fn rebooted(hosts: &mut ContainerHosts, has_secrets: bool) -> anyhow::Resu
     })
     .await?;
     settings::check_environment(hosts, last, install::COLOUR).await?;
-    if has_secrets {
-        programs::check_boot(hosts, last).await?;
-    }
+    programs::check_boot(hosts, last, app_with_secret).await?;
     let host = &hosts.all()[last];
     ensure!(host.unit("relupd", "ActiveState").await? == "inactive", "the masked daemon is running");
     host.run(&["systemctl", "unmask", "--quiet", "relupd"]).await?;

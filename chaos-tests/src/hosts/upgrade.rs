@@ -1,7 +1,7 @@
 //! Rolls relupd itself over hosts that serve an app: from a released version to today's and back, also
 //! during a rollout, with a daemon that does not start, and with a power cut. Finally raises the format.
 
-use super::{ContainerHosts, checks, figures, install};
+use super::{ContainerHosts, checks, figures, install, sandbox};
 use crate::artifacts::{Binaries, Samples};
 use crate::cluster::APP;
 use crate::ctl::CommandOutput;
@@ -34,7 +34,10 @@ pub async fn play(
     show: Show,
 ) -> anyhow::Result<Vec<Figure>> {
     let packages = Packages::make(hosts, next)?;
-    hosts.without_environment();
+    // relupd 0.1.0 knows neither settings nor tasks.
+    if sandbox::run_tool(&hosts.binaries().relupd.to_string_lossy(), &["--version"])?.contains(" 0.1.0") {
+        hosts.without_environment();
+    }
     hosts.form().await?;
     hosts.set_up_app().await?;
     hosts.install_app(samples, &["0.1.0"]).await?;

@@ -1,4 +1,4 @@
-//! A few cells of the crash matrix: each transition and most faults once. `make crash-matrix` plays the others.
+//! A few cells of the crash matrix, chosen by hand. `make crash-matrix` derives and plays the others.
 
 use chaos_tests::artifacts::Binaries;
 use chaos_tests::crash::{CellTransition, CellVerdict, CrashCell, CrashFault, Matrix, ReleaseLayout};
@@ -24,7 +24,7 @@ mod needs_mounts {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_node_recovers_from_each_kind_of_fault() {
+    async fn a_node_recovers_from_kills_power_cuts_and_full_disks() {
         play_cells(
             ReleaseLayout::Whole,
             &[
@@ -34,6 +34,9 @@ mod needs_mounts {
                 ("hot-down", CrashFault::LostReply, "lose run", 1),
                 ("restart-up", CrashFault::KillBoth, "create releases/RELEASES", 1),
                 ("overlap-up", CrashFault::KillDaemon, "spawned shop.b", 1),
+                // The version's own pointer and that of its settings cannot move in one step.
+                ("pair-up", CrashFault::PowerCut, "rename versions/.settings", 1),
+                ("push", CrashFault::DiskFull, "write store/incoming", 2),
             ],
         )
         .await;
@@ -68,12 +71,10 @@ mod needs_mounts {
                 ("hot-back", CrashFault::PowerCut, "rename releases/RELEASES", 1),
                 ("restart-back", CrashFault::KillVm, "begin observe", 1),
                 // The version's own pointer and that of its settings cannot move in one step.
-                ("pair-up", CrashFault::PowerCut, "rename versions/.settings", 1),
                 ("pair-up", CrashFault::PowerCut, "rename shop/current", 1),
                 ("pair-back", CrashFault::KillDaemon, "remove shop/settings", 1),
                 ("settings", CrashFault::PowerCut, "rename shop/settings", 1),
                 ("settings", CrashFault::KillBoth, "remove shop/settings", 1),
-                ("push", CrashFault::DiskFull, "write store/incoming", 2),
                 ("push", CrashFault::PowerCut, "rename store/content", 1),
             ],
         )

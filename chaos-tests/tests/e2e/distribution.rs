@@ -26,7 +26,7 @@ pub(crate) fn root_of(pid: u32) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn erlang_nodes_form_one_cluster_and_let_nobody_else_in() {
+async fn erlang_nodes_stay_one_cluster_through_rollouts_and_renewals_and_let_nobody_else_in() {
     let test = cluster(3).await;
     let (port, epmd) = (test.cluster.another_app_port().unwrap(), test.cluster.another_app_port().unwrap());
     let mut choir = Choir::on(&test.cluster, "choir", &format!("ERL_EPMD_PORT = \"{epmd}\"")).unwrap();
@@ -36,10 +36,13 @@ async fn erlang_nodes_form_one_cluster_and_let_nobody_else_in() {
     };
     wait::until("the plan warns of the release's own distribution", PATIENCE, warned).await.unwrap();
 
-    choir.apply(&format!("mode = \"tls\"\nport = {port}")).await.unwrap();
+    let tls = format!("mode = \"tls\"\nport = {port}\n");
+    choir.apply(&format!("{tls}certificate_lifetime = \"40s\"")).await.unwrap();
     choir.roll(Some("1.0.0")).await.unwrap();
-    choir.in_tune().await.unwrap();
+    choir.roll_around().await.unwrap();
     assert_eq!([choir.ask(0, "/world").await.unwrap(), choir.ask(0, "/mnesia").await.unwrap()], ["3", "3"]);
+    choir.outlive_certificates().await.unwrap();
+    choir.apply(&tls).await.unwrap();
     assert_says(
         &choir.ctl.run(&["app", "peers", "choir"]).await.unwrap().stdout,
         &["3 of 3", "choir@n2, choir@n3 by TLS"],
@@ -59,20 +62,6 @@ async fn erlang_nodes_form_one_cluster_and_let_nobody_else_in() {
     for how in [Path::new("plain"), Path::new("anonymous"), &roster] {
         assert_eq!(let_in(how, &roster, &doors[..2]).await.unwrap(), 0, "{how:?}");
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: make test-all runs it"]
-async fn erlang_nodes_stay_one_cluster_through_rollouts_and_renewals() {
-    let test = cluster(3).await;
-    let (choir, port) =
-        (Choir::on(&test.cluster, "choir", "").unwrap(), test.cluster.another_app_port().unwrap());
-    let tls = format!("mode = \"tls\"\nport = {port}\ncertificate_lifetime = \"40s\"");
-    choir.prepare(&choirs(None).await.unwrap(), &tls).await.unwrap();
-    choir.roll(Some("1.0.0")).await.unwrap();
-    choir.roll_around().await.unwrap();
-    assert_eq!([choir.ask(0, "/world").await.unwrap(), choir.ask(0, "/mnesia").await.unwrap()], ["3", "3"]);
-    choir.outlive_certificates().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

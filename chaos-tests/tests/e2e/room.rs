@@ -32,7 +32,6 @@ async fn roll(test: &TestCluster, version: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: make test-all runs it"]
 async fn keep_makes_room_also_on_a_host_that_was_away_and_spares_what_is_not_the_releases() {
     let spec =
         SpecConfig { bake: Duration::from_millis(200), upgrade: "[paths]\nwritable = [\"log\"]", ..quick() };
