@@ -67,15 +67,14 @@ FIRST_SEED ?= 1
 sim:
 	$(CARGO) build --profile simulation -p relupd-sim
 	./node/sim/released/run.sh target/simulation/relupd-sim 250 $(FIRST_SEED)
-	MIMALLOC_PURGE_DELAY=-1 ./target/simulation/relupd-sim --from $(FIRST_SEED) --seeds $(SEEDS) \
+	MIMALLOC_PURGE_DELAY=-1 ./target/simulation/relupd-sim $(MEASURE) --from $(FIRST_SEED) --seeds $(SEEDS) \
 		--report target/sim/report.json
 
 # Each deliberate bug in node/sim/bugs must break a promise; before `make sim`, whose report takes the figures.
 sim-bugs:
 	./node/sim/bugs/run.sh $(BUGS)
 
-# What real hosts are made to install, the very programs of the package, and what plays on them.
-# Only a run that measures needs an optimised harness.
+# The packaged programs and the test harness. Only a run that measures needs an optimised harness.
 HARNESS = ./target/$(if $(MEASURE),release,debug)
 HOSTS = $(HARNESS)/chaos-hosts --programs target/dist
 hosts: programs $(if $(MEASURE),harness,debug)
@@ -95,10 +94,9 @@ chaos: setup hosts
 
 # relupd itself, rolled over real systemd hosts that serve an app: from each released version to today's and back, one that
 # does not start, and a power cut in the middle. Needs root.
-RELEASED ?= $(shell ./deploy/released.sh)
 upgrade: setup hosts
 	mkdir -p target/chaos
-	for version in $(RELEASED); do \
+	for version in $(or $(RELEASED),$$(./deploy/released.sh)); do \
 		released=$$(./deploy/released.sh $$version programs) && $(HARNESS)/chaos-hosts $(MEASURE) --programs $$released \
 			--hosts 4 --report target/chaos/upgrade-$$version.json upgrade --to target/dist || exit 1; \
 	done

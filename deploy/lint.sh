@@ -5,11 +5,14 @@ cd "$(dirname "$0")/.."
 # shellcheck source=deploy/skips.sh
 . deploy/skips.sh
 : "${CARGO:=cargo}"
+advisories=https://github.com/RustSec/advisory-db
 
 # The files that git tracks or would track, without those in unlinted.txt.
 checked_files() {
-    git ls-files --cached --others --exclude-standard -- "$@" | grep -vxFf deploy/unlinted.txt |
-        while IFS= read -r file; do [ ! -f "$file" ] || echo "$file"; done || true
+    local file
+    git ls-files -z --cached --others --exclude-standard -- "$@" | while IFS= read -r -d '' file; do
+        [ ! -f "$file" ] || grep -qxF -- "$file" deploy/unlinted.txt || echo "$file"
+    done
 }
 
 lint_format() {
@@ -51,7 +54,7 @@ lint_erlang() {
         --apps erts kernel stdlib sasl crypto public_key ssl >/dev/null || [ $? = 2 ] || return
     dialyzer --quiet --add_to_plt --plt "$out/otp.plt" --output_plt "$out/all.plt" "$out/earlier" >/dev/null ||
         [ $? = 2 ] || return
-    dialyzer --quiet --plt "$out/all.plt" -Werror_handling "$out/new"
+    dialyzer --quiet --plt "$out/all.plt" -Werror_handling -Wunknown "$out/new"
 }
 
 lint_workflows() {
@@ -68,7 +71,7 @@ lint_dependencies() {
 
 # The database is a git repository, which a machine behind a package mirror cannot reach. That is no failure, even in CI.
 lint_advisories() {
-    if timeout 60 "$CARGO" deny fetch db 2>target/advisories.log; then
+    if GIT_TERMINAL_PROMPT=0 timeout 60 git ls-remote "$advisories" HEAD >/dev/null 2>target/advisories.log; then
         "$CARGO" deny --all-features check advisories
     else
         unreachable_advisories=true
@@ -81,6 +84,14 @@ lint_clippy() {
 
 lints=("$@")
 [ $# -gt 0 ] || lints=(format planted_bugs shell erlang workflows dependencies advisories clippy)
+git rev-parse --git-dir >/dev/null || {
+    echo "the lints need a git checkout, to know which files to check" >&2
+    exit 2
+}
+[ "$(grep -vc '^#' deploy/unlinted.txt)" -le 30 ] || {
+    echo "deploy/unlinted.txt has grown: new files must pass the lints" >&2
+    exit 1
+}
 mkdir -p target
 failed=()
 unreachable_advisories=false

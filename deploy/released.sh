@@ -1,6 +1,6 @@
 #!/bin/sh
 # released.sh VERSION [programs]: unpacks the sources of a released relupd below target/released, and prints that folder; or
-# builds its programs there, and prints theirs. What is released stays: it is tried beside today's.
+# builds its programs there, and prints theirs.
 # released.sh alone prints the released versions.
 set -eu
 cd "$(dirname "$0")/.."

@@ -88,9 +88,12 @@ if is_for test test-all; then
     cargo_tool cargo-nextest
 fi
 if is_for lint; then
+    # Outside CI, `make lint` lists it as skipped.
+    from_conda actionlint || [ "${CI:-}" != true ] || {
+        echo "actionlint is missing, and with CI=true no lint may be skipped: install it, or micromamba" >&2
+        exit 1
+    }
     cargo_tool cargo-deny
-    # `make lint` says so if it is missing.
-    from_conda actionlint || true
 fi
 if is_for compare; then
     unpack etcd etcd-server

@@ -14,7 +14,7 @@ without_hosts=" test-slow sim crash-matrix sim-bugs "
 out=target/test-all
 
 for suite in "$@"; do
-    [[ " ${all[*]} " == *" $suite "* ]] || {
+    printf '%s\n' "${all[@]}" | grep -qxF -- "$suite" || {
         echo "there is no suite named $suite; choose from: ${all[*]}" >&2
         exit 2
     }
@@ -22,14 +22,16 @@ done
 
 # Uncommitted changes make it a different commit.
 current_commit() {
-    local changes
+    local head changes
+    head=$(git rev-parse --short HEAD) || return
     changes=$(git diff HEAD --binary && git ls-files -z --others --exclude-standard | xargs -0 -r sha256sum)
-    echo "$(git rev-parse --short HEAD)${changes:++$(sha256sum <<<"$changes" | cut -c1-6)}"
+    echo "$head${changes:++$(sha256sum <<<"$changes" | cut -c1-6)}"
 }
 
 # record SUITE RESULT SECONDS
 record() {
     printf '%s\t%s\t%dm %02ds\n' "$commit" "$2" $(($3 / 60)) $(($3 % 60)) >"$out/$1.result"
+    table >"$out/results.md"
 }
 
 has_passed() {
@@ -39,14 +41,18 @@ has_passed() {
 }
 
 run() {
-    local suite=$1 log=$out/$1.log began=$SECONDS result=passed missed left_out
+    local suite=$1 log=$out/$1.log began=$SECONDS result=passed missed left_out options=()
+    [ "$suite" != sim ] || options=(SEEDS=10000 FIRST_SEED="$(date +%s)0000")
     # This stays if the run is killed.
     record "$suite" interrupted 0
     echo "$suite: running; the log is $log"
-    # Seeds that no earlier run has had. The suites do not judge speed: that takes an idle machine and `make bench`.
-    make "$suite" FIRST_SEED="$(date +%s)000" MEASURE= >"$log" 2>&1 </dev/null || result=FAILED
+    # A result stands for the whole suite, so variables that narrow one are dropped. From 10,000 seeds on the simulator
+    # also checks its coverage. Speed is reported and not judged: that takes an idle machine.
+    env -u MAKEFLAGS -u BUGS -u CELLS -u LAYOUTS -u RELEASED -u RELEASES -u SEEDS \
+        make "$suite" MEASURE= "${options[@]}" >"$log" 2>&1 </dev/null 9>&- || result=FAILED
+    [ "$(current_commit)" = "$commit" ] || commit+=" (edited during the run)"
     missed=$(grep -c ' MISSED *$' "$log") || true
-    [ "$missed" = 0 ] || result+=", $missed speed or size targets missed"
+    [ "$missed" = 0 ] || result+=", performance targets missed: $missed"
     left_out=$(sed -n 's/^ *SKIPPED:\? //p' "$log" | sort -u)
     if [ -n "$left_out" ]; then
         result+=", parts skipped"
@@ -72,10 +78,15 @@ table() {
 }
 
 mkdir -p "$out"
-commit=$(current_commit)
-trap 'echo; table | tee "$out/results.md"; echo "interrupted; run it again to resume"; exit 130' INT TERM
+exec 9>"$out/lock"
+flock --nonblock 9 || {
+    echo "another run is using $out; wait for it, or stop it" >&2
+    exit 1
+}
+trap 'echo; table; echo "interrupted; run it again to resume"; exit 130' INT TERM
 status=0
 for suite in "${@:-${all[@]}}"; do
+    commit=$(current_commit)
     if [ $# = 0 ] && has_passed "$suite"; then
         echo "$suite: already passed at $commit"
     elif [[ $without_hosts != *" $suite "* && $(id -u) != 0 ]]; then
@@ -85,6 +96,6 @@ for suite in "${@:-${all[@]}}"; do
         run "$suite"
     fi
 done
-table | tee "$out/results.md"
+table
 report_skips
 exit "$status"

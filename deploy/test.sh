@@ -7,7 +7,14 @@ cd "$(dirname "$0")/.."
 . deploy/skips.sh
 : "${CARGO:=cargo}"
 selection=(--workspace --all-features)
-[ "${1:-}" != slow ] || selection+=(--run-ignored only)
+case ${1:-} in
+'') ;;
+slow) selection+=(--run-ignored only) ;;
+*)
+    echo "usage: $0 [slow]" >&2
+    exit 2
+    ;;
+esac
 
 # The samples use the core that is idle while the daemon's library compiles.
 ./deploy/samples.sh elixir guestbook choir rows &
@@ -23,9 +30,7 @@ while read -r module why; do
     [ -n "$module" ] || continue
     filter+=" & !test($module::)"
     tests=$("$CARGO" nextest list --cargo-quiet "${selection[@]}" --message-format oneline -E "test($module::)")
-    while read -r _binary test; do
-        [ -z "$test" ] || skip "$test" "$why"
-    done <<<"$tests"
+    skip "$module" "$why${tests:+$'\n'  ${tests//$'\n'/$'\n'  }}"
 done <<<"$unmet"
 # In CI a skip fails the run anyway, so fail before the tests.
 [ "${CI:-}" != true ] || report_skips

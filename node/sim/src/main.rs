@@ -92,6 +92,9 @@ struct Arguments {
     /// Print how often each phase, step, decision and fault was reached
     #[arg(long)]
     table: bool,
+    /// Also fail if a target for speed is missed; needs an idle machine
+    #[arg(long)]
+    measure: bool,
     /// Also measure a rollout over this many nodes; 0 to skip it
     #[arg(long, default_value_t = 1000)]
     nodes: usize,
@@ -162,13 +165,21 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         println!("{}", summary.coverage.table());
     }
     let mut figures = figures(&summary, took);
-    figures.extend(bug_figures(&arguments.patches, &arguments.bugs));
+    // Only a complete report needs them; `make sim-bugs` judges them by itself.
+    if arguments.measure {
+        figures.extend(bug_figures(&arguments.patches, &arguments.bugs));
+    }
     if arguments.nodes > 0 {
         figures.extend(thousand_node_figures(arguments.nodes));
     }
-    for Figure { name, value, unit, bound, ok } in &figures {
+    for figure @ Figure { name, value, unit, bound, ok } in &figures {
         let bound = bound.as_deref().unwrap_or("reported");
-        println!("{name} {value:.1} {unit} ({bound}){}", if *ok { "" } else { " MISSED" });
+        let mark = match (ok, figure.is_speed()) {
+            (true, _) => "",
+            (false, true) => " MISSED",
+            (false, false) => " NOT MET",
+        };
+        println!("{name} {value:.1} {unit} ({bound}){mark}");
     }
     let report = SimReport::new(&summary, figures);
     for name in &report.never_reached {
@@ -182,7 +193,7 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     }
     let complete = report.never_reached.is_empty()
         && report.unknown_changes.is_empty()
-        && report.figures.iter().all(|figure| figure.ok);
+        && report.figures.iter().all(|figure| figure.ok || figure.is_speed() && !arguments.measure);
     let sound = summary.broken.is_empty() && (complete || summary.seeds < REACHES_EVERYTHING);
     Ok(if sound { ExitCode::SUCCESS } else { ExitCode::from(3) })
 }

@@ -54,6 +54,11 @@ impl Figure {
     pub fn reported(name: &'static str, value: f64, unit: &'static str) -> Self {
         Self { name, value, unit, bound: None, ok: true }
     }
+
+    /// Whether it depends on the machine.
+    pub fn is_speed(&self) -> bool {
+        matches!(self.unit, "s" | "us" | "1/s")
+    }
 }
 
 impl SimReport {
