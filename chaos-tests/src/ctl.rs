@@ -258,6 +258,9 @@ pub struct NodeJson {
 #[derive(Clone, Debug, Deserialize)]
 pub struct InstanceJson {
     pub app: String,
+    /// Version of the last rollout that the node completed. Unknown to relupd 0.1.0.
+    #[serde(default)]
+    pub settled: String,
     /// Version that the host boots.
     pub permanent: String,
     pub running: String,

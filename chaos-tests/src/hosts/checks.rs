@@ -92,9 +92,15 @@ pub(super) async fn wait_until_serving_one_of<'a>(
     .await
 }
 
-/// Waits until no rollout brings nodes up to date any more.
-pub(super) async fn wait_until_caught_up(ctl: &Ctl) -> anyhow::Result<()> {
+/// Waits until every node has caught up to this version. They do so one at a time, so a moment without a rollout
+/// proves nothing.
+pub(super) async fn wait_until_caught_up(ctl: &Ctl, version: &str) -> anyhow::Result<()> {
     wait::until("all nodes are up to date", SERVING_PATIENCE, async || {
+        let status = ctl.status().await?;
+        for node in &status.cluster.nodes {
+            let settled = &status.instance(&node.name, APP)?.settled;
+            ensure!(settled == version, "{} is settled on {settled:?}", node.name);
+        }
         let rollouts: Vec<SummaryJson> = ctl.json(&["rollout", "list", APP]).await?;
         Ok(rollouts.iter().all(SummaryJson::is_over).then_some(()))
     })

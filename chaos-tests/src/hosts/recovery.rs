@@ -102,6 +102,7 @@ async fn lost_quorum(
     }
     hosts.wait_until_settled().await?;
     checks::wait_until_serving(hosts, VERSIONS[1]).await?;
+    checks::wait_until_caught_up(&ctl, VERSIONS[1]).await?;
     show.confirmed("hosts with empty disks replace the lost ones, the first by a token made before");
     Ok(vec![
         Figure::seconds("lost_quorum_to_decisions_s", took, None),
@@ -152,7 +153,7 @@ async fn lost_cluster(
         ctl.run(&["release", "push", &samples.archive(version).to_string_lossy()]).await?;
     }
     checks::wait_until_serving(hosts, VERSIONS[1]).await?;
-    checks::wait_until_caught_up(&ctl).await?;
+    checks::wait_until_caught_up(&ctl, VERSIONS[1]).await?;
     let rollout = ctl.roll(APP, VERSIONS[0]).await?;
     ensure!(
         rollout.summary.phase == "completed",
@@ -286,7 +287,7 @@ async fn replace_lost_host(hosts: &mut ContainerHosts, version: &str, show: Show
     let (new, _) = id_of(&hosts.wait_until_settled().await?).context("the host has not joined")?;
     ensure!(new != old, "{name} still has its old id");
     checks::wait_until_serving(hosts, version).await?;
-    checks::wait_until_caught_up(&ctl).await?;
+    checks::wait_until_caught_up(&ctl, version).await?;
     show.confirmed(&format!("{name} joins as a new node, and is brought to {version}"));
     Ok(())
 }
