@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # first-look.sh [REPOSITORY]: what a newcomer waits for. Clones this repository, plays `make demo`, then runs `make test`, and
-# writes target/first-look.json: seconds from the clone until the first hot rollout has been seen on the screen, and seconds of
-# the tests after the demo, each beside the CPU seconds that the whole machine spent meanwhile, as machines differ.
+# writes target/first-look.json: seconds from the clone until the first hot rollout has been seen on the screen and until the
+# demo has ended, and seconds of the tests after it. Machines differ, so the CPU seconds of the whole machine are given, too.
 #
 # Crates are fetched anew. Debian packages that are there already cannot be missed: for their share take a new machine.
 set -euo pipefail
@@ -32,6 +32,8 @@ while IFS= read -r line; do
     printf '%s\n' "$line"
     case $line in *'4. 0.3.0 fails its health checks'*) seen="$SECONDS $(($(cpu_s) - cpu))" ;; esac
 done < <(make demo 2>&1)
+wait $!
+demo=$SECONDS
 read -r first first_cpu <<<"${seen:?the demo has shown no hot rollout}"
 
 SECONDS=0 cpu=$(cpu_s)
@@ -40,7 +42,9 @@ tests=$SECONDS tests_cpu=$(($(cpu_s) - cpu))
 
 {
     printf '{"figures": [\n  '
-    figure first_look_s "$first" 360
+    figure first_look_s "$first"
+    printf ',\n  '
+    figure demo_s "$demo" 360
     printf ',\n  '
     figure first_look_cpu_s "$first_cpu"
     printf ',\n  '
