@@ -23,8 +23,8 @@ setup:
 # Compiled as for the tests, which then have most of it. What is not needed for a first look is left out.
 demo:
 	@./deploy/setup.sh demo
-	@echo "compiling relupd, relupctl and the demo: some four minutes the first time"
-	./deploy/samples.sh guestbook & \
+	@echo "compiling relupd, relupctl and the demo: some five minutes the first time"
+	nice -n 19 ./deploy/samples.sh guestbook & \
 		$(CARGO) build --workspace --all-features --bin relupd --bin relupctl --bin chaos-demo && wait $$!
 	./target/debug/chaos-demo --directory target/demo $(if $(KEEP),--keep)
 

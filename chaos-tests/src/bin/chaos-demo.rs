@@ -10,6 +10,7 @@ use clap::Parser;
 use std::fs::{self, DirEntry};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Pushed in this order. The first is installed first.
@@ -99,10 +100,11 @@ async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
 
 async fn play(context: &mut SceneContext, report: &mut RunReport) -> anyhow::Result<()> {
     let show = context.show;
+    let quick = SpecConfig { bake: Duration::from_secs(1), ..SpecConfig::default() };
     show.heading("1. Three daemons become a cluster");
     scenes::form_cluster(context).await.context("scene 1")?;
     show.heading("2. Five releases are pushed, 0.1.0 is installed and started");
-    scenes::install_first(context, &SpecConfig::default(), &VERSIONS).await.context("scene 2")?;
+    scenes::install_first(context, &quick, &VERSIONS).await.context("scene 2")?;
     show.heading("3. 0.2.0 is rolled hot, under load");
     report.extend(scenes::upgrade_hot(context).await.context("scene 3")?);
     show.heading("4. 0.3.0 fails its health checks on the second node");
@@ -110,10 +112,12 @@ async fn play(context: &mut SceneContext, report: &mut RunReport) -> anyhow::Res
     show.heading("5. The code_change of 0.3.1 crashes");
     report.extend(scenes::crash_code_change(context).await.context("scene 5")?);
     show.heading("6. The leader's daemon is killed during a hot rollout back to 0.1.0");
+    // The leader must die while a node bakes, so this scene bakes longer.
+    let slower = context.cluster.write_spec(&SpecConfig::default())?;
+    context.cluster.ctl(0).run(&["app", "apply", &slower.to_string_lossy()]).await.context("scene 6")?;
     report.extend(scenes::kill_leader(context).await.context("scene 6")?);
     show.heading("7. 0.2.0 comes with another port, and fails on the second node");
-    let spec = SpecConfig::default();
-    report.extend(scenes::revert_version_and_port(context, &spec).await.context("scene 7")?);
+    report.extend(scenes::revert_version_and_port(context, &quick).await.context("scene 7")?);
     show.heading("8. An Elixir app migrates its database, and a migration fails");
     report.extend(scenes::migrate_database(context).await.context("scene 8")?);
     Ok(())
