@@ -1,7 +1,7 @@
 # What a user runs. Each target does its own set-up.
 CARGO ?= cargo
 export CARGO_TERM_COLOR ?= auto
-# Incremental compilation adds half to a first build. Set it to true if you edit and run `make test` by turns.
+# Incremental compilation adds half to a first build. Set it to true if you run `make test` after each edit.
 export CARGO_PROFILE_DEV_INCREMENTAL ?= false
 # Where deploy/setup.sh puts what it does not install.
 export PATH := $(PATH):$(CURDIR)/target/tools/usr/bin

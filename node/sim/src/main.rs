@@ -165,7 +165,7 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         println!("{}", summary.coverage.table());
     }
     let mut figures = figures(&summary, took);
-    // Only a complete report needs them; `make sim-bugs` judges them by itself.
+    // Only the full report needs these figures; `make sim-bugs` fails if it misses a bug.
     if arguments.measure {
         figures.extend(bug_figures(&arguments.patches, &arguments.bugs));
     }
