@@ -249,7 +249,8 @@ fn run<S: StateMachine>(
         member.publish_status();
         let is_resting = member.is_resting();
         let due = member.notices_due().map_or(next_tick, |due| due.min(next_tick));
-        let input = inbox.recv_timeout(if is_resting { Duration::MAX } else { due.since(monotonic()) });
+        let wait = if is_resting { member.silence_limit() } else { due.since(monotonic()) };
+        let input = inbox.recv_timeout(wait);
         if is_resting {
             let now = monotonic();
             member.wake(now.since(next_tick), now)?;

@@ -31,13 +31,13 @@ fn app(name: &str) -> AppSpec {
     }
 }
 
-/// Every host gets a new address, then two voters restart one after the other. The learner n5 stops receiving
-/// entries and never catches up.
+/// Every host gets a new address, and the command that would record the learner's is lost because no daemon runs. Then
+/// the voters restart one after the other, and forget where they found the learner. It must announce itself again.
 ///
-/// This is an open bug, first seen with `relupd-sim --seed 7111822 --keep 3,4,19,30`. It needs a certain order of
-/// messages, so the test also fails if another change merely hides it. Once it is fixed, expect no violation.
+/// First seen with `relupd-sim --seed 7111822 --keep 3,4,19,30` at b74681a. As every voter restarts, it does not matter
+/// which of them leads.
 #[test]
-fn a_learner_is_left_behind_after_all_addresses_change() {
+fn a_learner_that_moved_is_found_again_after_the_voters_restart() {
     let shape = Shape {
         hosts: 5,
         voters: 3,
@@ -47,17 +47,18 @@ fn a_learner_is_left_behind_after_all_addresses_change() {
         format: Format::FIRST,
         shares_states: false,
     };
-    let entries = [
-        (11_366, Intervention::ChangeAddresses { hosts: vec![0, 1, 2, 3, 4], down: ms(1559) }),
-        (11_964, Intervention::Order(OperatorOrder::Describe { host: 4 })),
-        (80_902, Intervention::Upgrade { host: 0, down: ms(7447) }),
-        (172_508, Intervention::DamageLedger { host: 1, app: app("cart").name }),
+    let mut entries = vec![
+        (11_000, Intervention::ChangeAddresses { hosts: vec![0, 1, 2, 3, 4], down: ms(2000) }),
+        (12_000, Intervention::Order(OperatorOrder::Describe { host: 3 })),
+        (12_000, Intervention::Order(OperatorOrder::Describe { host: 4 })),
     ];
-    let entries = entries.map(|(at, intervention)| ScheduleEntry { at: ms(at), intervention }).into();
-    let schedule = Schedule { entries, faults_end_at: ms(223_000) };
+    let restarts = [(40_000, 0), (60_000, 1), (80_000, 2)];
+    entries.extend(restarts.map(|(at, host)| (at, Intervention::KillDaemon { host, down: ms(5000) })));
+    let entries = entries.into_iter().map(|(at, intervention)| ScheduleEntry { at: ms(at), intervention });
+    let schedule = Schedule { entries: entries.collect(), faults_end_at: ms(100_000) };
 
-    let result = run_schedule(&Case::of(7_111_822), shape, schedule);
-    let broken = result.broken.expect("the bug is fixed or hidden: find out which");
-    assert_eq!(broken.promise, "S11", "{}", broken.detail);
-    assert!(broken.detail.contains(&format!("{} has applied", genesis::node_id(4))), "{}", broken.detail);
+    for seed in 1..=4 {
+        let result = run_schedule(&Case::of(seed), shape.clone(), schedule.clone());
+        assert!(result.broken.is_none(), "seed {seed}: {:?}", result.broken);
+    }
 }

@@ -19,7 +19,7 @@ use self::lead::PeerTracker;
 use self::notices::Notices;
 use self::proposals::Proposals;
 use self::reads::Reads;
-use self::sending::{Pacing, is_misjoined};
+use self::sending::{LEARNERS_HEARTBEAT, Pacing, is_misjoined};
 use super::error::{MemberError, MemberStartError};
 use super::handle::{Leadership, MemberStatus, RaftRole};
 use super::membership::RaftMembership;
@@ -135,6 +135,8 @@ pub(super) struct RaftMember<S: StateMachine> {
     is_heartbeat_tick: bool,
     /// The tick at which the status of the peers was last published.
     peers_published: u64,
+    /// When the last message of the leader arrived.
+    leader_heard: Monotonic,
     leaderless: FailureLog<()>,
     stop: Option<Stop>,
 }
@@ -190,6 +192,7 @@ impl<S: StateMachine> RaftMember<S> {
             ticks: 0,
             is_heartbeat_tick: false,
             peers_published: 0,
+            leader_heard: Monotonic::default(),
             leaderless: FailureLog::new(LONG_WITHOUT_LEADER),
             stop: None,
         };
@@ -253,6 +256,9 @@ impl<S: StateMachine> RaftMember<S> {
             // E.g. from a peer that was just removed. The sender repeats what still matters.
             tracing::debug!(from, ?kind, %error, "raft dropped a message");
         }
+        if from == self.raft.raft.leader_id {
+            self.leader_heard = now;
+        }
     }
 
     fn propose(&mut self, payload: Payload, routed: oneshot::Sender<Route>, waiter: Waiter<S::Outcome>) {
@@ -301,6 +307,7 @@ impl<S: StateMachine> RaftMember<S> {
         if self.is_leader() {
             self.tick_leader(now);
         }
+        self.forget_silent_leader(now);
         self.log_missing_leader(now);
         if self.ticks.is_multiple_of(FLUSH_TICKS) {
             self.raft.mut_store().flush_commit()?;
@@ -308,7 +315,21 @@ impl<S: StateMachine> RaftMember<S> {
         Ok(())
     }
 
-    /// Whether ticks can wait until the next input. They only count time for a learner that knows its leader
+    /// A voter gives up on its leader by starting an election, but raft-rs lets a learner keep its leader for ever. Only
+    /// a node without a leader announces its address, so a learner that has moved would never be found.
+    fn forget_silent_leader(&mut self, now: Monotonic) {
+        let is_silent = now.since(self.leader_heard) >= self.silence_limit();
+        if is_silent && !self.raft.raft.promotable() && !self.is_leader() {
+            self.raft.raft.leader_id = raft::INVALID_ID;
+        }
+    }
+
+    /// How long a learner waits for a message from its leader.
+    pub(super) fn silence_limit(&self) -> Duration {
+        2 * (LEARNERS_HEARTBEAT + self.options.election_timeout())
+    }
+
+    /// Whether ticks can wait until the next input or the silence limit. They only count time for a learner that knows its leader
     /// and has nothing to repeat or to write.
     pub(super) fn is_resting(&self) -> bool {
         let raft = &self.raft.raft;

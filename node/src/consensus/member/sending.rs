@@ -75,7 +75,7 @@ const FEW_LEARNERS: usize = 11;
 
 /// The longest time between two heartbeats to one of many learners. It is well below the two seconds after
 /// which a node is out of reach, and below the transport's keep-alive, which would cost as much.
-const LEARNERS_HEARTBEAT: Duration = Duration::from_millis(800);
+pub(super) const LEARNERS_HEARTBEAT: Duration = Duration::from_millis(800);
 
 /// Whether the periodic heartbeat of this tick is one that all learners get.
 fn is_learners_turn(ticks: u64, options: &Options) -> bool {

@@ -85,6 +85,18 @@ async fn a_snapshot_that_got_lost_is_sent_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_has_no_leader_while_it_hears_none() {
+    let (leader, learner) = (RaftId(1), RaftId(2));
+    let mut cluster = Cluster::of(1, fast()).await;
+    cluster.join(learner).await;
+    cluster.until(learner, |status| status.leader == Some(leader)).await;
+    cluster.network.partition(&[leader], &[learner]);
+    cluster.until(learner, |status| status.leader.is_none()).await;
+    cluster.network.heal();
+    cluster.until(learner, |status| status.leader == Some(leader)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_that_makes_no_sense_is_refused_with_its_reason() {
     let cluster = Cluster::of(3, fast()).await;
     let everybody =
