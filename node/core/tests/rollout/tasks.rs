@@ -7,9 +7,9 @@ use relupd_core::ids::NodeId;
 use relupd_core::rollout::Waiting;
 use relupd_core::rollout::plan::Goal;
 use relupd_core::spec::{IfUnknown, Task};
-use relupd_core::state::command::Command;
+use relupd_core::state::command::{Command, Report};
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::rollout::Phase;
+use relupd_core::state::rollout::{AbortMode, Phase, Step};
 use relupd_core::state::secret::SealedFor;
 use relupd_core::state::task::{Printed, TaskEnd, TaskReport};
 use std::collections::BTreeMap;
@@ -151,4 +151,29 @@ fn an_operator_repeats_or_accepts_a_task_whose_end_is_unknown() {
     }
     world.run(rollout);
     assert_eq!(world.rollout(rollout).phase, Phase::Completed);
+}
+
+#[test]
+fn a_task_waits_until_that_of_an_aborted_rollout_has_ended() {
+    let mut world = World::empty(1, with_task());
+    let aborted = start(&mut world, &to("0.1.0"));
+    world.run_until(aborted, |rollout| !rollout.tasks.is_empty());
+    let id = world.rollout(aborted).tasks[0].id;
+    world.apply(Command::Abort { rollout: aborted, mode: AbortMode::Revert }).unwrap();
+    world.run_until(aborted, |rollout| rollout.phase.is_terminal());
+
+    let next = start(&mut world, &to("0.1.0"));
+    world.run_until(next, |rollout| matches!(rollout.nodes[&node(1)].step, Step::Preparing { .. }));
+    // By hand, because the node of `World` would also end the task.
+    let order = world.state.apps[&app()].instances[&node(1)].assignment.clone().unwrap();
+    let report = Report::Prepared { method: order.method, checks: Vec::new() };
+    world.apply(Command::Report { node: node(1), app: app(), generation: order.generation, report }).unwrap();
+    let assessment = world.look(next);
+    assert_eq!(assessment.waiting, [Waiting::EarlierTask { node: node(1), rollout: aborted }]);
+    assert!(assessment.decisions.is_empty());
+
+    let end = Some(TaskEnd::Failed { reason: "it was killed".to_owned() });
+    let report = TaskReport { node: node(1), app: app(), id, printed: Printed::default(), end };
+    world.apply(Command::ReportTask(report)).unwrap();
+    world.run_until(next, |rollout| !rollout.tasks.is_empty());
 }
