@@ -20,7 +20,9 @@ seeds=${SEEDS:-300}
 patience=${PATIENCE:-600}
 # One for all bugs, and apart from the workspace's: cargo takes a copy's crates for the workspace's own, stale ones included.
 export CARGO_TARGET_DIR=$work/target
-quick=(--config profile.dev.incremental=true --config 'profile.dev.package."*".opt-level=2')
+# Seeds spend most of their time in relupd-core. To optimise the daemon too would add two minutes to each build.
+quick=(--config profile.dev.incremental=true --config profile.dev.package.relupd-core.opt-level=1
+    --config 'profile.dev.package."*".opt-level=2')
 
 mkdir -p "$tree"
 # Only what differs is written, so that cargo builds what a patch touches and nothing else.
