@@ -39,7 +39,8 @@ impl Unordered {
         }
     }
 
-    /// Removes apps that are up again.
+    /// Removes apps that are up again. During the effect that does not count: a service manager may start an app that
+    /// the effect is about to stop.
     pub(super) fn look(&mut self, hosts: &dyn GroundTruth) {
         self.0.retain(|(app, node), known| {
             let was = std::mem::replace(known, EffectState::Down);
@@ -47,7 +48,7 @@ impl Unordered {
             if !is_down {
                 *known = EffectState::Begun;
             }
-            is_down || was == EffectState::Begun
+            is_down || was == EffectState::Begun || hosts.is_changing(*node, app)
         });
     }
 }

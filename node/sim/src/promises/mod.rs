@@ -73,6 +73,9 @@ pub trait GroundTruth {
         self.truth(node, app).is_some_and(|truth| truth.down_by_us)
     }
 
+    /// Whether the node's agent is in the middle of an effect.
+    fn is_changing(&self, node: NodeId, app: &AppName) -> bool;
+
     /// Whether the node's agent has time to observe, and contact to the cluster.
     fn could_tell(&self, node: NodeId, app: &AppName) -> bool;
 

@@ -77,6 +77,11 @@ impl GroundTruth for LiveHosts<'_> {
         !self.taken_down.is_empty() && self.app(node, app).is_some_and(SimulatedApp::is_down_by_us)
     }
 
+    fn is_changing(&self, node: NodeId, app: &AppName) -> bool {
+        let daemon = self.place(node).and_then(|place| self.nodes[place].daemon.as_ref());
+        daemon.and_then(|daemon| daemon.agent(app)).is_some_and(|agent| agent.is_changing())
+    }
+
     fn could_tell(&self, node: NodeId, app: &AppName) -> bool {
         let Some(place) = self.place(node).filter(|place| self.disturbed[*place] < self.now) else {
             return false;

@@ -96,13 +96,14 @@ fn reverting() -> Step {
 struct Fleet {
     truths: BTreeMap<NodeId, Truth>,
     cut_off: BTreeSet<NodeId>,
+    changing: BTreeSet<NodeId>,
 }
 
 impl Fleet {
     /// Three hosts with these versions.
     fn on(permanent: &str, runs: &str) -> Self {
         let truths = (1..=3).map(|number| (node(number), truth(permanent, runs))).collect();
-        Self { truths, cut_off: BTreeSet::new() }
+        Self { truths, cut_off: BTreeSet::new(), changing: BTreeSet::new() }
     }
 
     fn change(mut self, number: u64, change: impl FnOnce(&mut Truth)) -> Self {
@@ -114,6 +115,10 @@ impl Fleet {
 impl GroundTruth for Fleet {
     fn truth(&self, node: NodeId, _app: &AppName) -> Option<Truth> {
         self.truths.get(&node).cloned()
+    }
+
+    fn is_changing(&self, node: NodeId, _app: &AppName) -> bool {
+        self.changing.contains(&node)
     }
 
     fn could_tell(&self, node: NodeId, _app: &AppName) -> bool {
