@@ -6,6 +6,7 @@ use crate::host::{HostFault, ReleaseOdds};
 use crate::intervention::{Intervention, OperatorOrder, RolloutMoment, Trigger};
 use crate::random::Random;
 use relupd_core::ids::AppName;
+use relupd_core::rollout::plan::Goal;
 use relupd_core::spec::{AppSpec, MethodPolicy, OnFailure, Orphan, Permanent, Promote, UpgradePolicy};
 use relupd_core::state::rollout::AbortMode;
 use std::time::Duration;
@@ -37,6 +38,10 @@ enum Kind {
     RevertIsCutOff,
     /// A host joins, and its first snapshot is lost.
     SnapshotIsLost,
+    /// A host begins a read while the answer to an earlier one is on its way, and entries are committed in between.
+    ReadsOverlap,
+    /// A node needs more passed rounds of checks than fit into its bake.
+    BakeIsShort,
 }
 
 /// Steps in which a node may run a trial that it reverts without contact.
@@ -78,6 +83,8 @@ impl RareCase {
             380..=419 => Kind::DiesUnseen,
             420..=459 => Kind::RevertIsCutOff,
             460..=499 => Kind::SnapshotIsLost,
+            500..=539 => Kind::ReadsOverlap,
+            540..=559 => Kind::BakeIsShort,
             _ => return None,
         };
         Some(Self { kind, random })
@@ -116,7 +123,12 @@ impl RareCase {
                 app.upgrade.revert_deadline = Duration::from_secs(60);
             }
             Kind::DiesUnseen | Kind::RevertIsCutOff => app.upgrade.method = MethodPolicy::Restart,
+            Kind::BakeIsShort => {
+                let second = Duration::from_secs(1);
+                (app.health.interval, app.health.healthy_after, app.upgrade.bake) = (second, 4, second);
+            }
             Kind::FailedIsRemoved
+            | Kind::ReadsOverlap
             | Kind::StuckIsRemoved
             | Kind::HaltedIsAborted
             | Kind::FailsCommitting
@@ -189,6 +201,8 @@ impl RareCase {
                 let interventions = vec![Intervention::LoseSnapshots, join];
                 self.trigger(RolloutMoment::Preparing, 100_000_000, interventions)
             }
+            Kind::ReadsOverlap => self.read_and_write(&apps),
+            Kind::BakeIsShort => Intervention::Together(Vec::new()),
         }
     }
 
@@ -208,6 +222,21 @@ impl RareCase {
 
     fn remove_node(&mut self, moment: RolloutMoment, within_us: u64) -> Intervention {
         self.trigger(moment, within_us, vec![Intervention::Order(OperatorOrder::Remove { host: 0 })])
+    }
+
+    /// Operators ask random daemons for some seconds, while one host's messages are slow. A plan begins with a read.
+    fn read_and_write(&mut self, apps: &[AppName]) -> Intervention {
+        let moment = RolloutMoment::Preparing;
+        let (by, lasts) = (Duration::from_secs(1), Duration::from_secs(10));
+        let mut all = vec![self.trigger(moment, 1, vec![Intervention::SlowNetwork { host: 0, by, lasts }])];
+        for app in apps.iter().cycle().take(40) {
+            let read =
+                OperatorOrder::Roll { app: app.clone(), goal: Goal::Settings, start_after: Duration::ZERO };
+            for order in [read, OperatorOrder::Push { app: app.clone() }] {
+                all.push(self.trigger(moment, 6_000_000, vec![Intervention::Order(order)]));
+            }
+        }
+        Intervention::Together(all)
     }
 
     fn slow_disks(&mut self, lasts: Duration) -> Intervention {
