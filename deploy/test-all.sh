@@ -13,6 +13,10 @@ all=(test-slow sim upgrade rehearsals distribution overlap zoo chaos crash-matri
 without_hosts=" test-slow sim crash-matrix sim-bugs "
 out=target/test-all
 
+if [[ ${1:-} == -h || ${1:-} == --help ]]; then
+    echo "usage: $0 [SUITE ...]; the suites are: ${all[*]}"
+    exit
+fi
 for suite in "$@"; do
     printf '%s\n' "${all[@]}" | grep -qxF -- "$suite" || {
         echo "there is no suite named $suite; choose from: ${all[*]}" >&2
@@ -48,8 +52,13 @@ run() {
     echo "$suite: running; the log is $log"
     # A result stands for the whole suite, so variables that narrow one are dropped. From 10,000 seeds on the simulator
     # also checks its coverage. Speed is reported and not judged: that takes an idle machine.
+    set -m
     env -u MAKEFLAGS -u BUGS -u CELLS -u LAYOUTS -u RELEASED -u RELEASES -u SEEDS \
-        make "$suite" MEASURE= "${options[@]}" >"$log" 2>&1 </dev/null 9>&- || result=FAILED
+        make "$suite" MEASURE= "${options[@]}" >"$log" 2>&1 </dev/null 9>&- &
+    set +m
+    running=$!
+    wait "$running" || result=FAILED
+    running=
     [ "$(current_commit)" = "$commit" ] || commit+=" (edited during the run)"
     missed=$(grep -c ' MISSED *$' "$log") || true
     [ "$missed" = 0 ] || result+=", performance targets missed: $missed"
@@ -64,6 +73,15 @@ run() {
         tail -n 30 "$log"
         status=1
     }
+}
+
+# The suite has a process group of its own, so that it also stops when only this script gets the signal.
+interrupt() {
+    if [ -n "${running:-}" ] && kill -INT -- "-$running"; then wait "$running" || true; fi
+    echo
+    table
+    echo "interrupted; run it again to resume"
+    exit 130
 }
 
 table() {
@@ -83,7 +101,7 @@ flock --nonblock 9 || {
     echo "another run is using $out; wait for it, or stop it" >&2
     exit 1
 }
-trap 'echo; table; echo "interrupted; run it again to resume"; exit 130' INT TERM
+trap interrupt INT TERM HUP
 status=0
 for suite in "${@:-${all[@]}}"; do
     commit=$(current_commit)
