@@ -19,6 +19,7 @@ pub(super) struct Unordered(BTreeMap<(AppName, NodeId), EffectState>);
 enum EffectState {
     Begun,
     Down,
+    UpAgain,
 }
 
 impl Unordered {
@@ -43,12 +44,12 @@ impl Unordered {
     /// the effect is about to stop.
     pub(super) fn look(&mut self, hosts: &dyn GroundTruth) {
         self.0.retain(|(app, node), known| {
-            let was = std::mem::replace(known, EffectState::Down);
-            let is_down = hosts.is_down_by_us(*node, app);
-            if !is_down {
-                *known = EffectState::Begun;
-            }
-            is_down || was == EffectState::Begun || hosts.is_changing(*node, app)
+            *known = match (hosts.is_down_by_us(*node, app), *known) {
+                (true, _) => EffectState::Down,
+                (false, EffectState::Begun) => EffectState::Begun,
+                (false, EffectState::Down | EffectState::UpAgain) => EffectState::UpAgain,
+            };
+            *known != EffectState::UpAgain || hosts.is_changing(*node, app)
         });
     }
 }

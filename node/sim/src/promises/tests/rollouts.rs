@@ -162,14 +162,14 @@ fn s2_an_orphan_on_its_way_back_does_not_count_and_anybody_else_does() {
     let ordered = goes_back(Authority::Order(Generation(4)));
     assert_eq!(found(&rolling, &down(1), ordered), BTreeSet::from(["S2"]));
 
-    // The service manager starts the app, and the orphan's restart stops it again. That is no longer its own doing once
-    // the restart has ended.
+    // The service manager starts the app. A stop is excused during the orphan's restart, and not after it.
     for (changing, broken) in [([node(1)].into(), [].into()), (BTreeSet::new(), BTreeSet::from(["S2"]))] {
         let up = Fleet { changing, ..Fleet::on("1.0.0", "1.0.0") };
         let comes_up = |auditor: &mut Auditor| {
             auditor.applied(AT, node(1), 1, None, &Arc::new(rolling.clone()), &up);
             goes_back(Authority::Orphan(ROLLOUT))(auditor);
             auditor.after_event(&down(1));
+            auditor.after_event(&Fleet { changing: [node(1)].into(), ..Fleet::on("1.0.0", "1.0.0") });
             auditor.after_event(&up);
         };
         assert_eq!(found(&rolling, &down(1), comes_up), broken);
