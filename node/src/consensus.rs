@@ -249,8 +249,8 @@ fn run<S: StateMachine>(
         member.publish_status();
         let is_resting = member.is_resting();
         let due = member.notices_due().map_or(next_tick, |due| due.min(next_tick));
-        let wait = if is_resting { member.silence_limit() } else { due.since(monotonic()) };
-        let input = inbox.recv_timeout(wait);
+        let due = if is_resting { member.leader_expires().max(next_tick) } else { due };
+        let input = inbox.recv_timeout(due.since(monotonic()));
         if is_resting {
             let now = monotonic();
             member.wake(now.since(next_tick), now)?;

@@ -31,14 +31,8 @@ fn app(name: &str) -> AppSpec {
     }
 }
 
-/// Every host gets a new address, and the command that would record the learner's is lost because no daemon runs. Then
-/// the voters restart one after the other, and forget where they found the learner. It must announce itself again.
-///
-/// First seen with `relupd-sim --seed 7111822 --keep 3,4,19,30` at b74681a. As every voter restarts, it does not matter
-/// which of them leads.
-#[test]
-fn a_learner_that_moved_is_found_again_after_the_voters_restart() {
-    let shape = Shape {
+fn three_voters_and_two_learners() -> Shape {
+    Shape {
         hosts: 5,
         voters: 3,
         apps: vec![app("shop"), app("cart")],
@@ -46,7 +40,15 @@ fn a_learner_that_moved_is_found_again_after_the_voters_restart() {
         options: genesis::options(),
         format: Format::FIRST,
         shares_states: false,
-    };
+    }
+}
+
+/// Every host gets a new address, and the command that would record the learner's is lost because no daemon runs. Then
+/// the voters restart one after the other, and forget where they found the learner. It must announce itself again.
+///
+/// As every voter restarts, it does not matter which of them leads.
+#[test]
+fn a_learner_that_moved_is_found_again_after_the_voters_restart() {
     let mut entries = vec![
         (11_000, Intervention::ChangeAddresses { hosts: vec![0, 1, 2, 3, 4], down: ms(2000) }),
         (12_000, Intervention::Order(OperatorOrder::Describe { host: 3 })),
@@ -58,7 +60,23 @@ fn a_learner_that_moved_is_found_again_after_the_voters_restart() {
     let schedule = Schedule { entries: entries.collect(), faults_end_at: ms(100_000) };
 
     for seed in 1..=4 {
-        let result = run_schedule(&Case::of(seed), shape.clone(), schedule.clone());
+        let result = run_schedule(&Case::of(seed), three_voters_and_two_learners(), schedule.clone());
         assert!(result.broken.is_none(), "seed {seed}: {:?}", result.broken);
     }
+}
+
+/// The schedule that first showed it: `relupd-sim --seed 7111822 --keep 3,4,19,30` at b74681a.
+#[test]
+fn a_learner_catches_up_after_all_addresses_change() {
+    let entries = [
+        (11_366, Intervention::ChangeAddresses { hosts: vec![0, 1, 2, 3, 4], down: ms(1559) }),
+        (11_964, Intervention::Order(OperatorOrder::Describe { host: 4 })),
+        (80_902, Intervention::Upgrade { host: 0, down: ms(7447) }),
+        (172_508, Intervention::DamageLedger { host: 1, app: app("cart").name }),
+    ];
+    let entries = entries.map(|(at, intervention)| ScheduleEntry { at: ms(at), intervention }).into();
+    let schedule = Schedule { entries, faults_end_at: ms(223_000) };
+
+    let result = run_schedule(&Case::of(7_111_822), three_voters_and_two_learners(), schedule);
+    assert!(result.broken.is_none(), "{:?}", result.broken);
 }

@@ -1,4 +1,4 @@
-//! Linearizable reads: each costs a message to every voter and none to learners.
+//! Heartbeats and linearizable reads: a read costs a message to every voter and none to learners.
 
 use raft::eraftpb::{Message, MessageType};
 use relupd::clock::Monotonic;
@@ -121,6 +121,24 @@ fn an_old_acknowledgement_does_not_answer_a_newer_read() {
     hear(&mut members[0], &acknowledgements[1], now);
     say(&mut members[0], now);
     assert!(newer.poll().is_none(), "nobody was asked since");
+}
+
+/// So many learners get only some of the heartbeats.
+#[test]
+fn idle_learners_keep_their_leader() {
+    let mut shape = Shape::draw(1);
+    (shape.hosts, shape.voters) = (16, VOTERS);
+    let settings = genesis::settings(1, &shape);
+    let mut members: Vec<_> = (0..shape.hosts).map(|place| member(place, &settings, &shape)).collect();
+    let mut now = lead(&mut members, &settings);
+    for _ in 0..20 * settings.options.election_ticks {
+        now = now + settings.options.tick;
+        for one in &mut members {
+            one.member.tick(settings.options.election_ticks, now).expect("its disk works");
+        }
+        settle(&mut members, now);
+        assert!(members.iter().all(|one| one.member.leadership().leader.is_some()), "at {now:?}");
+    }
 }
 
 /// Makes the first member the leader.

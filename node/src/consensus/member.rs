@@ -107,7 +107,8 @@ const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 /// With more than this uncommitted, further proposals are refused instead of kept in memory.
 const MAX_UNCOMMITTED_BYTES: u64 = 16 << 20;
 
-/// An election takes about a second. Longer than this without a leader means that there is no quorum.
+/// An election takes about a second. Longer than this without a leader means that there is no quorum, or that this
+/// node is cut off.
 const LONG_WITHOUT_LEADER: Duration = Duration::from_secs(10);
 
 /// Queues a message to another member. It must not block.
@@ -318,19 +319,18 @@ impl<S: StateMachine> RaftMember<S> {
     /// A voter gives up on its leader by starting an election, but raft-rs lets a learner keep its leader for ever. Only
     /// a node without a leader announces its address, so a learner that has moved would never be found.
     fn forget_silent_leader(&mut self, now: Monotonic) {
-        let is_silent = now.since(self.leader_heard) >= self.silence_limit();
-        if is_silent && !self.raft.raft.promotable() && !self.is_leader() {
+        if now >= self.leader_expires() && !self.raft.raft.promotable() && !self.is_leader() {
             self.raft.raft.leader_id = raft::INVALID_ID;
         }
     }
 
-    /// How long a learner waits for a message from its leader.
-    pub(super) fn silence_limit(&self) -> Duration {
-        2 * (LEARNERS_HEARTBEAT + self.options.election_timeout())
+    /// When a learner gives up on its leader, unless a message from it arrives first.
+    pub(super) fn leader_expires(&self) -> Monotonic {
+        self.leader_heard + 2 * (LEARNERS_HEARTBEAT + self.options.election_timeout())
     }
 
-    /// Whether ticks can wait until the next input or the silence limit. They only count time for a learner that knows its leader
-    /// and has nothing to repeat or to write.
+    /// Whether ticks can wait until the next input or until the leader expires. That holds for a learner that knows its
+    /// leader and has nothing to repeat or to write.
     pub(super) fn is_resting(&self) -> bool {
         let raft = &self.raft.raft;
         let is_led = !raft.promotable() && raft.leader_id != raft::INVALID_ID;
@@ -354,7 +354,7 @@ impl<S: StateMachine> RaftMember<S> {
             }
         } else if self.leaderless.failed((), "no leader", now) {
             tracing::warn!(
-                "no raft leader for {}: a majority of the voters must reach each other. See `relupctl cluster status`",
+                "no raft leader for {}: this node must reach the voters, and a majority of them each other. See `relupctl cluster status`",
                 humantime::format_duration(LONG_WITHOUT_LEADER)
             );
         }

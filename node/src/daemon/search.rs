@@ -149,14 +149,38 @@ const HINT_INTERVAL: Duration = Duration::from_secs(1);
 /// Longer than any hint.
 const MAX_DATAGRAM: usize = 256;
 
-/// Calls the voters while there is no leader. Runs until dropped.
-pub(super) async fn call_voters(cluster: Cluster, transport: Transport, book: Arc<AddressBook>) {
+/// Learners of a large cluster slow down until together they announce themselves this often per interval.
+const LEARNERS_PER_INTERVAL: usize = 25;
+
+/// Waits until this node has no leader and is due to announce itself. `round` counts the announcements so far.
+async fn until_announcement(cluster: &Cluster, round: &mut u32) {
+    let mut waited = 0;
     loop {
         sleep(HINT_INTERVAL).await;
+        waited += 1;
         let status = cluster.raft_status();
+        let learners = &status.membership.learners;
+        let others = if learners.contains(&status.id) { learners.len() } else { 0 };
         if status.leader.is_some() {
-            continue;
+            (*round, waited) = (0, 0);
+        } else if waited >= intervals_before(*round, others) {
+            *round = round.saturating_add(1);
+            return;
         }
+    }
+}
+
+/// PURE. When the quorum is lost, all learners announce themselves at once, and must not flood the voters.
+fn intervals_before(round: u32, learners: usize) -> usize {
+    2_usize.saturating_pow(round).min(learners.div_ceil(LEARNERS_PER_INTERVAL))
+}
+
+/// Calls the voters while there is no leader. Runs until dropped.
+pub(super) async fn call_voters(cluster: Cluster, transport: Transport, book: Arc<AddressBook>) {
+    let mut round = 0;
+    loop {
+        until_announcement(&cluster, &mut round).await;
+        let status = cluster.raft_status();
         let voters = status.membership.voters.iter().filter_map(|voter| book.peer(*voter));
         let calls = voters.filter(|voter| voter.node != cluster.me());
         let calls = calls.map(|voter| transport.connect(voter.node, voter.address, Protocol::Gossip));
@@ -215,11 +239,10 @@ fn is_complete(cluster: &Cluster, gossip: &Gossip) -> bool {
 }
 
 async fn send_hints(cluster: &Cluster, hint: Hint, sender: &UdpSocket) -> io::Result<()> {
-    let hint = hint.to_string();
+    let (hint, mut round) = (hint.to_string(), 0);
     loop {
-        sleep(HINT_INTERVAL).await;
-        let is_alone = cluster.state().present_nodes().count() == 1;
-        if cluster.raft_status().leader.is_none() && !is_alone {
+        until_announcement(cluster, &mut round).await;
+        if cluster.state().present_nodes().count() != 1 {
             // The link may be down for a while.
             if let Err(error) = sender.send(hint.as_bytes()).await {
                 tracing::debug!(%error, "cannot send a hint");
@@ -298,6 +321,13 @@ mod tests {
             places.due(now).len()
         });
         tries.sum()
+    }
+
+    #[test]
+    fn only_many_learners_slow_their_announcements_down() {
+        let pauses = |learners| [0, 1, 3, 6, 500].map(|round| intervals_before(round, learners));
+        assert_eq!(pauses(25), [1; 5]);
+        assert_eq!(pauses(1000), [1, 2, 8, 40, 40]);
     }
 
     #[test]

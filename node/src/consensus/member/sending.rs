@@ -60,8 +60,8 @@ impl<S: StateMachine> RaftMember<S> {
         if self.is_heartbeat_tick { self.may_skip_heartbeat(message.to) } else { !message.context.is_empty() }
     }
 
-    /// A learner starts no election, so a heartbeat only tells the leader that it is there. One that lacks
-    /// entries gets every heartbeat, because raft sends entries again when it answers.
+    /// A learner starts no election, so it needs few heartbeats: they only show each side that the other is there. One
+    /// that lacks entries gets every heartbeat, because raft sends entries again when it answers.
     fn may_skip_heartbeat(&self, learner: u64) -> bool {
         let raft = &self.raft.raft;
         let has_all = raft.prs().get(learner).is_some_and(|peer| peer.matched == raft.raft_log.last_index());
