@@ -40,8 +40,10 @@ enum Kind {
     SnapshotIsLost,
     /// A host begins a read while the answer to an earlier one is on its way, and entries are committed in between.
     ReadsOverlap,
-    /// A node needs more passed rounds of checks than fit into its bake.
+    /// A node needs more passed rounds of checks than fit into its bake, and a lost link makes it count them again.
     BakeIsShort,
+    /// An operator repairs a node whose trial was held.
+    HeldTrialIsRepaired,
 }
 
 /// Steps in which a node may run a trial that it reverts without contact.
@@ -85,6 +87,7 @@ impl RareCase {
             460..=499 => Kind::SnapshotIsLost,
             500..=539 => Kind::ReadsOverlap,
             540..=559 => Kind::BakeIsShort,
+            560..=579 => Kind::HeldTrialIsRepaired,
             _ => return None,
         };
         Some(Self { kind, random })
@@ -125,10 +128,11 @@ impl RareCase {
             Kind::DiesUnseen | Kind::RevertIsCutOff => app.upgrade.method = MethodPolicy::Restart,
             Kind::BakeIsShort => {
                 let second = Duration::from_secs(1);
-                (app.health.interval, app.health.healthy_after, app.upgrade.bake) = (second, 4, second);
+                (app.health.interval, app.health.healthy_after, app.upgrade.bake) = (second, 10, 2 * second);
             }
             Kind::FailedIsRemoved
             | Kind::ReadsOverlap
+            | Kind::HeldTrialIsRepaired
             | Kind::StuckIsRemoved
             | Kind::HaltedIsAborted
             | Kind::FailsCommitting
@@ -202,7 +206,26 @@ impl RareCase {
                 self.trigger(RolloutMoment::Preparing, 100_000_000, interventions)
             }
             Kind::ReadsOverlap => self.read_and_write(&apps),
-            Kind::BakeIsShort => Intervention::Together(Vec::new()),
+            Kind::BakeIsShort => self.trigger(
+                RolloutMoment::Baking,
+                500_000,
+                host_faults(&apps, &HostFault::LinkCut).collect(),
+            ),
+            Kind::HeldTrialIsRepaired => {
+                let repairs = apps.iter().flat_map(|app| {
+                    (0..shape.hosts).map(|host| OperatorOrder::Repair { host, app: app.clone() })
+                });
+                let then = self.trigger(
+                    RolloutMoment::Halted,
+                    10_000_000,
+                    repairs.map(Intervention::Order).collect(),
+                );
+                self.trigger(
+                    RolloutMoment::Baking,
+                    2_000,
+                    aborts(&apps, AbortMode::Hold).chain([then]).collect(),
+                )
+            }
         }
     }
 
