@@ -25,6 +25,8 @@ quick=(--config profile.dev.incremental=true --config profile.dev.package.relupd
     --config 'profile.dev.package."*".opt-level=2')
 
 mkdir -p "$tree"
+# After an interrupted build, what rustc has cached may no longer link.
+rm -rf "$CARGO_TARGET_DIR/debug/incremental"
 # Only what differs is written, so that cargo builds what a patch touches and nothing else.
 refresh() {
     find Cargo.toml Cargo.lock proto node ctl chaos-tests -type f -print0 | while IFS= read -r -d '' file; do
