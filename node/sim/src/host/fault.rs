@@ -100,6 +100,7 @@ impl SimulatedApp {
                     }
                 }
                 HostFault::HandPatched => {
+                    state.patched_at = Some(now);
                     if let Some(vm) = state.vm_mut() {
                         vm.code = None;
                     }

@@ -257,6 +257,8 @@ pub struct Truth {
     pub permanent: Option<Pair>,
     /// Time since somebody truncated `start_erl.data`.
     pub pointer_torn_for: Option<Duration>,
+    /// The time since somebody last loaded code by hand.
+    pub since_patch: Option<Duration>,
     /// RELEASES, `start_erl.data` and script name the same version.
     pub pointers_agree: bool,
     pub process: ProcessTruth,
@@ -314,6 +316,7 @@ impl Truth {
         };
         Self {
             permanent: state.disk.permanent(),
+            since_patch: state.patched_at.map(|at| state.now.saturating_sub(at)),
             pointer_torn_for: (state.disk.pointer == FileContent::Torn)
                 .then(|| state.now.saturating_sub(state.pointer_torn_at)),
             pointers_agree: state.disk.agrees(),

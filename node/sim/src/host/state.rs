@@ -76,6 +76,8 @@ pub(super) struct HostState {
     pub cannot_boot: bool,
     /// When somebody last truncated `start_erl.data`.
     pub pointer_torn_at: Duration,
+    /// When somebody last loaded code by hand.
+    pub patched_at: Option<Duration>,
     /// What the daemon knows of the app's settings.
     pub settings: BTreeMap<SettingsId, Arc<AppSpec>>,
     /// In the daemon's memory: the settings of the next start.
@@ -115,6 +117,7 @@ impl HostState {
             fell: false,
             cannot_boot: false,
             pointer_torn_at: Duration::ZERO,
+            patched_at: None,
             settings: BTreeMap::new(),
             prepared: None,
             step_lock: None,

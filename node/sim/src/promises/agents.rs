@@ -265,9 +265,12 @@ pub(super) fn what_a_node_says_of_itself_is_so(
     let order = said.applied.apps.get(&said.app)?.instances.get(&said.node)?.assignment.as_ref()?;
     let rollout = said.applied.rollouts.get(&order.rollout)?;
     let (to, from) = (order.to.pair(), order.from.as_ref().map(PairId::pair));
+    let patched_just_now = said.truth.since_patch.is_some_and(|since| since < BETWEEN_LOOK_AND_REPORT);
     // Whether a VM runs this pair, by its version and by the settings that it was started with.
     let runs = |pair: Option<&Pair>, vm: &VmTruth| {
-        vm.code.as_ref().is_some_and(|code| settings.is_run_by(&said.app, pair, code, vm.settings))
+        vm.code
+            .as_ref()
+            .map_or(patched_just_now, |code| settings.is_run_by(&said.app, pair, code, vm.settings))
     };
     let runs_to = |vm: &VmTruth| runs(Some(&to), vm);
     let found = match &said.report {
@@ -331,8 +334,8 @@ fn has_not_baked(said: &AgentReport, spec: &AppSpec) -> Option<String> {
     is_ill.then(|| format!("{} rounds in a row have failed", vm.rounds_failed_in_a_row))
 }
 
-/// Time between an observation and the report based on it. A file that is torn in between does not make the
-/// report wrong.
+/// Time between an observation and the report based on it. A file that is torn in between, or code that is loaded by
+/// hand, does not make the report wrong.
 const BETWEEN_LOOK_AND_REPORT: Duration = Duration::from_millis(100);
 
 /// What the host boots or runs instead of this pair.

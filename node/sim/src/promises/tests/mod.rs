@@ -135,6 +135,7 @@ fn truth(permanent: &str, runs: &str) -> Truth {
         beside: None,
         permanent: Some(version(permanent).into()),
         pointer_torn_for: None,
+        since_patch: None,
         pointers_agree: true,
         process: ProcessTruth::Up(VmTruth {
             nonce: life(),

@@ -351,6 +351,20 @@ fn s6_a_verdict_on_another_life_another_version_or_half_a_bake_is_found() {
 }
 
 #[test]
+fn s6_a_node_cannot_know_of_code_that_was_loaded_since_it_looked() {
+    let after = |milliseconds| {
+        let since_patch = Some(Duration::from_millis(milliseconds));
+        let mut truth = Truth { since_patch, ..truth("1.0.0", "2.0.0") };
+        if let ProcessTruth::Up(vm) = &mut truth.process {
+            vm.code = None;
+        }
+        says(&Report::ReadyToCommit { boot_nonce: life() }, &truth)
+    };
+    assert_eq!(after(2), BTreeSet::new());
+    assert_eq!(after(500), BTreeSet::from(["S6"]));
+}
+
+#[test]
 fn s5_a_node_that_says_it_is_there_is_there() {
     assert_eq!(says(&Report::Committed, &truth("2.0.0", "2.0.0")), BTreeSet::new());
     assert_eq!(says(&Report::Committed, &truth("1.0.0", "2.0.0")), BTreeSet::from(["S5"]));
