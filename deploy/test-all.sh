@@ -76,6 +76,7 @@ run() {
 }
 
 # The suite has a process group of its own, so that it also stops when only this script gets the signal.
+# shellcheck disable=SC2317 # The trap calls it.
 interrupt() {
     if [ -n "${running:-}" ] && kill -INT -- "-$running"; then wait "$running" || true; fi
     echo
