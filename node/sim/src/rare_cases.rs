@@ -44,6 +44,8 @@ enum Kind {
     BakeIsShort,
     /// An operator repairs a node whose trial was held.
     HeldTrialIsRepaired,
+    /// Somebody loads code by hand on a node that waits for its turn in a paused rollout.
+    PatchedWhilePaused,
 }
 
 /// Steps in which a node may run a trial that it reverts without contact.
@@ -88,6 +90,7 @@ impl RareCase {
             500..=539 => Kind::ReadsOverlap,
             540..=559 => Kind::BakeIsShort,
             560..=579 => Kind::HeldTrialIsRepaired,
+            580..=619 => Kind::PatchedWhilePaused,
             _ => return None,
         };
         Some(Self { kind, random })
@@ -133,6 +136,7 @@ impl RareCase {
             Kind::FailedIsRemoved
             | Kind::ReadsOverlap
             | Kind::HeldTrialIsRepaired
+            | Kind::PatchedWhilePaused
             | Kind::StuckIsRemoved
             | Kind::HaltedIsAborted
             | Kind::FailsCommitting
@@ -211,6 +215,13 @@ impl RareCase {
                 500_000,
                 host_faults(&apps, &HostFault::LinkCut).collect(),
             ),
+            Kind::PatchedWhilePaused => {
+                let patches = host_faults(&apps, &HostFault::HandPatched).collect();
+                let then = self.trigger(RolloutMoment::Prepared, 2_000, patches);
+                let pauses =
+                    apps.iter().map(|app| Intervention::Order(OperatorOrder::Pause { app: app.clone() }));
+                self.trigger(RolloutMoment::Baking, 2_000, pauses.chain([then]).collect())
+            }
             Kind::HeldTrialIsRepaired => {
                 let repairs = apps.iter().flat_map(|app| {
                     (0..shape.hosts).map(|host| OperatorOrder::Repair { host, app: app.clone() })
