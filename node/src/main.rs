@@ -4,8 +4,8 @@
 use clap::{CommandFactory as _, Parser, Subcommand};
 use relupd::config::{self, ConfigError, Overrides};
 use relupd::driver::launch::{
-    self, AskArgs, ChangedArgs, KeepSecretsArgs, LaunchArgs, LaunchError, LookArgs, PostmortemArgs,
-    RenderArgs, RunTaskArgs, TaskArgs,
+    self, AskArgs, ChangedArgs, EvaluateArgs, IdentifyArgs, KeepSecretsArgs, LaunchArgs, LaunchError,
+    LookArgs, PostmortemArgs, RenderArgs, RunTaskArgs, TaskArgs,
 };
 use relupd::service::systemd::{commands, errands};
 use relupd::{audit, daemon, redirect, telemetry, upgrade};
@@ -66,6 +66,24 @@ enum Command {
     /// Name the host's own variables that have changed since an app was started. Runs as the app's user
     #[command(hide = true)]
     ChangedVariables(ChangedArgs),
+    /// Name the lines that are wrong in the host's own variables for an app. Runs as the app's user
+    #[command(hide = true)]
+    CheckVariables {
+        /// Name of the app
+        app: AppName,
+    },
+    /// Mask the host's own variables for an app in a text. Runs as the app's user
+    #[command(hide = true)]
+    Mask {
+        /// Name of the app
+        app: AppName,
+    },
+    /// Evaluate Erlang in a new VM of a release. A task runs this
+    #[command(hide = true)]
+    Evaluate(EvaluateArgs),
+    /// Tell which node name a release would start with. Runs as the app's user
+    #[command(hide = true)]
+    Identify(IdentifyArgs),
     /// Keep secrets for the next boot of an app. Runs as the app's user
     #[command(hide = true)]
     KeepSecrets(KeepSecretsArgs),
@@ -120,6 +138,10 @@ fn main() -> ExitCode {
         Some(Command::EndLeftovers) => commands::end_leftovers().map_err(Into::into),
         Some(Command::Ask(ref args)) => launch::ask(args).map_err(Into::into),
         Some(Command::ChangedVariables(ref args)) => launch::changed_variables(args).map_err(Into::into),
+        Some(Command::CheckVariables { ref app }) => launch::check_variables(app).map_err(Into::into),
+        Some(Command::Mask { ref app }) => launch::mask(app).map_err(Into::into),
+        Some(Command::Evaluate(ref args)) => launch::evaluate(args).map_err(Into::into),
+        Some(Command::Identify(ref args)) => launch::identify(args).map_err(Into::into),
         Some(Command::KeepSecrets(ref args)) => launch::keep_secrets(args).map_err(Into::into),
         Some(Command::RunTask(ref args)) => launch::run_task(args).map_err(Into::into),
         Some(Command::LookAtTask(ref args)) => launch::look_at_task(args).map_err(Into::into),

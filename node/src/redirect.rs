@@ -3,6 +3,11 @@
 //!
 //! Address and ports come from a file that only root can write. The daemon can only choose among them.
 
+mod firewall;
+
+pub(crate) use firewall::Firewall;
+
+use crate::durable;
 use relupd_core::ids::AppName;
 use relupd_core::lives::Life;
 use relupd_core::spec::Listening;
@@ -13,6 +18,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 const NFT: &str = "/usr/sbin/nft";
+
+/// The rules of every app. `/etc/nftables.conf` includes them, so a reload that flushes the ruleset puts them back in the
+/// same transaction, and tracked connections keep their translation.
+const KEPT: &str = "/run/relupd-redirect";
 
 #[derive(Debug, thiserror::Error)]
 pub enum RedirectError {
@@ -28,6 +37,8 @@ pub enum RedirectError {
         #[source]
         source: io::Error,
     },
+    #[error("cannot write to {KEPT}")]
+    Keep(#[source] io::Error),
     #[error("cannot run {NFT}; install the package nftables")]
     Run(#[source] io::Error),
     #[error("{NFT} refused the rules; its own output says why")]
@@ -84,7 +95,20 @@ pub(crate) fn wish(app: &AppName, to: Option<(Permit, Life)>) -> impl Iterator<I
 pub fn run(app: &AppName) -> Result<(), RedirectError> {
     let [permit, life] = wish_files(app).map(|path| read(&path));
     let to = grant(&Permit::all(app)?, &permit?.unwrap_or_default(), life?.as_deref());
-    load(&rules(app, to.map_err(|NotAllowed| RedirectError::Wish(app.clone()))?))
+    let to = to.map_err(|NotAllowed| RedirectError::Wish(app.clone()))?;
+    let rules = rules(app, to);
+    // Kept first: a reload between the two steps must not bring the old rule back.
+    let kept = durable::replace(&kept_file(app, "nft"), rules.as_bytes(), 0o644);
+    load(&rules)?;
+    let seen = to.and_then(|(permit, _)| Firewall::inspect(permit));
+    let seen = serde_json::to_vec(&seen).map_err(io::Error::other);
+    kept.and(seen)
+        .and_then(|seen| durable::replace(&kept_file(app, "firewall"), &seen, 0o644))
+        .map_err(RedirectError::Keep)
+}
+
+fn kept_file(app: &AppName, extension: &str) -> PathBuf {
+    Path::new(KEPT).join(format!("{app}.{extension}"))
 }
 
 /// It holds no text: a wish may be a link to a file of root's.

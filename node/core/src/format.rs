@@ -6,7 +6,7 @@
 
 use crate::ids::{CommandId, Digest};
 use crate::spec::template::reads_the_same_in_format_1;
-use crate::spec::{AppSpec, Programs};
+use crate::spec::{AppSpec, DATA_CHECKS, HealthCheck, Probe, Programs, is_https};
 use crate::state::ClusterState;
 use crate::state::command::{Command, Entry};
 use crate::state::rejection::Rejection;
@@ -27,9 +27,12 @@ impl Format {
     /// The format of 0.2.0.
     pub const OF_0_2: Self = Self(11);
 
+    /// The format of 0.3.0.
+    pub const OF_0_3: Self = Self(12);
+
     /// The newest format that this daemon reads; new clusters write it from the start. All changes share it until
     /// it is released. After that, the first change that an older daemon would misread begins the next one.
-    pub const NEWEST: Self = Self(12);
+    pub const NEWEST: Self = Self::OF_0_3;
 
     /// Formats that only development builds wrote. Their rules no longer exist.
     const fn was_never_released(self) -> bool {
@@ -88,6 +91,12 @@ pub enum Change {
     Lives,
     /// The state file has a journal beside it, without which it is incomplete after a crash.
     Journal,
+    /// A drain or removal is rejected if another one came between its quorum check and its entry.
+    QuorumGuard,
+    /// `P17` and `P20` refuse a rollout that would lose data on disk. Before, they only warn.
+    DataChecks,
+    /// A node that missed a rollout while it was drained catches up before it starts the app.
+    CatchUpFirst,
 }
 
 impl Change {
@@ -108,6 +117,7 @@ impl Change {
             | Self::Consoles
             | Self::Lives
             | Self::Journal => Format::OF_0_2,
+            Self::QuorumGuard | Self::DataChecks | Self::CatchUpFirst => Format::OF_0_3,
         }
     }
 }
@@ -123,7 +133,14 @@ impl Command {
     /// The first format with this command.
     #[must_use]
     pub fn since(&self) -> Format {
-        if self.fits_format_1() { Format::FIRST } else { Format::OF_0_2 }
+        match self {
+            Self::DrainNode { unavailable: Some(_), .. } | Self::RemoveNode { unavailable: Some(_), .. } => {
+                Change::QuorumGuard.since()
+            }
+            Self::ApplyApp { spec } if !spec.fits_format_11() => Format::OF_0_3,
+            _ if self.fits_format_1() => Format::FIRST,
+            _ => Format::OF_0_2,
+        }
     }
 
     fn fits_format_1(&self) -> bool {
@@ -178,6 +195,16 @@ impl Command {
 const CHECKS_OF_FORMAT_11: [&str; 4] = ["P4c", "P4d", "P16", "P18"];
 
 impl AppSpec {
+    /// Whether format 11 supports every key and value of this spec.
+    fn fits_format_11(&self) -> bool {
+        let is_plain_http = |check: &HealthCheck| match &check.probe {
+            Probe::Http { url, headers, .. } => headers.is_empty() && !is_https(url),
+            Probe::Tcp { .. } | Probe::Exec { .. } => true,
+        };
+        self.health.checks.iter().all(is_plain_http)
+            && !DATA_CHECKS.iter().any(|check| self.upgrade.preflight.checks.contains_key(*check))
+    }
+
     /// Whether format 1 supports every key and value of this spec.
     fn fits_format_1(&self) -> bool {
         let checks = &self.upgrade.preflight.checks;
@@ -358,7 +385,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn each_key_that_0_1_0_does_not_know_needs_format_11() {
+    fn each_key_needs_the_format_that_introduced_it() {
         let since = |lines: &str| {
             let spec =
                 crate::spec::parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{lines}")).unwrap();
@@ -381,6 +408,14 @@ mod tests {
         ] {
             assert_eq!(since(lines), Format::OF_0_2, "{lines}");
         }
+        for lines in [
+            "[upgrade.checks]\nP17 = \"warn\"",
+            "[upgrade.checks]\nP20 = \"warn\"",
+            "[[health.check]]\nhttp = \"HTTPS://127.0.0.1/\"",
+            "[[health.check]]\nhttp = \"http://127.0.0.1/\"\nheaders = { host = \"shop.example\" }",
+        ] {
+            assert_eq!(since(lines), Format::OF_0_3, "{lines}");
+        }
     }
 
     #[test]
@@ -390,7 +425,7 @@ mod tests {
             id: CommandId::from_parts(0, 1),
             actor: Actor::Operator("ann".to_owned()),
             at: jiff::Timestamp::UNIX_EPOCH,
-            command: Command::RemoveNode { node: admission(1).id },
+            command: Command::RemoveNode { node: admission(1).id, unavailable: None },
         };
         for format in (1..=12).map(Format) {
             state.format = format;
@@ -420,7 +455,7 @@ mod tests {
     #[test]
     fn a_command_waits_until_every_node_reads_its_format() {
         let mut state = genesis();
-        let command = Command::RemoveNode { node: admission(1).id };
+        let command = Command::RemoveNode { node: admission(1).id, unavailable: None };
         assert_eq!(state.refuse_newer(&command), Ok(()));
         state.format = Format(0);
         let refused = state.refuse_newer(&command).unwrap_err();

@@ -10,6 +10,7 @@ use crate::driver::{Check, CheckResult, DriverError, Method};
 use relupd_core::chain;
 use relupd_core::driver::Transition;
 use relupd_core::state::release::ReleaseId;
+use relupd_core::state::rollout::Purpose;
 use relupd_release::diff::{Rebuilt, ReleaseDiff};
 use relupd_release::verify::{Difference, DifferenceKind};
 use std::collections::BTreeMap;
@@ -52,7 +53,10 @@ pub(super) async fn preflight(
     }
     checks.extend(executor.driver.preflight(transition).await?);
     checks.extend(compared);
-    Ok(checks)
+    let state = executor.context.state().borrow().clone();
+    let rollout = state.apps.get(&executor.app).and_then(|app| state.rollout(app.rollout?).ok());
+    let purpose = rollout.map_or(Purpose::Roll, |rollout| rollout.plan.purpose.clone());
+    Ok(checks.into_iter().map(|check| check.counted(&purpose, state.format)).collect())
 }
 
 /// Lists what is wrong with a release's files after missing ones were restored. That changes no existing

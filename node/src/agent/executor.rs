@@ -12,7 +12,9 @@ use relupd_core::chain;
 use relupd_core::driver::{Pair, Transition};
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
+use relupd_core::spec::BEFORE_STOP_FAILED;
 use relupd_core::state::command::{Command, Report};
+use relupd_core::state::event::Mishap;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout::Stage;
@@ -85,6 +87,15 @@ impl ActionExecutor {
             Effect::Stop => self.stop().await,
             Effect::Retire { root } => self.driver.retire(*root).await,
         };
+        // Before the next observation: a drain that sees the app stopped must see this, too.
+        if let Some(reason) = self.driver.take_hook_failure() {
+            let mishap = Mishap::Ill { why: format!("{BEFORE_STOP_FAILED}: {reason}") };
+            // Without a quorum only the daemon's log has it.
+            let _told = self
+                .context
+                .propose(Command::ReportMishap { node: self.node, app: self.app.clone(), mishap })
+                .await;
+        }
         fail_point::step("end", effect.name()).await;
         Ended::Done(done)
     }

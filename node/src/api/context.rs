@@ -5,10 +5,13 @@ use super::control::{ControlError, ControlPlane, MemberHandles};
 use super::error::{from_control, internal, unavailable};
 use super::view::Observed;
 use crate::clock::{monotonic, wall};
+use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Actor, Applied, Command};
 use relupd_core::state::node::Role;
+use relupd_core::state::rejection::Rejection;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -220,6 +223,26 @@ impl ApiContext {
         }
     }
 
+    /// Proposes a drain or a removal. `checked` checks the quorum and makes the command, with the value of its field
+    /// `unavailable`. It is called again if another drain or removal got in between.
+    pub(crate) async fn propose_checked(
+        &self,
+        actor: Actor,
+        checked: impl Fn(&ClusterState, Option<BTreeSet<NodeId>>) -> Result<Command, Status>,
+    ) -> Result<(), Status> {
+        loop {
+            let state = self.fresh_state().await?;
+            let command =
+                checked(&state, state.format.has(Change::QuorumGuard).then(|| state.unavailable()))?;
+            match self.member()?.cluster.propose(actor.clone(), command).await {
+                Ok(Ok(_)) => return Ok(()),
+                Ok(Err(Rejection::StaleQuorumCheck)) => {}
+                Ok(Err(rejection)) => return Err(self.status(rejection)),
+                Err(error) => return Err(self.status(error)),
+            }
+        }
+    }
+
     /// The error as the caller sees it.
     pub(crate) fn status(&self, error: impl Into<ControlError>) -> Status {
         let state = self.state();
@@ -234,6 +257,8 @@ pub(crate) fn peer<T>(request: &Request<T>) -> Result<Peer, Status> {
     let peer = request.extensions().get::<Peer>().cloned();
     peer.ok_or_else(|| internal("the listener did not say who is calling"))
 }
+
+const STOPPING: &str = "this daemon is stopping: ask another node, or try again later";
 
 /// The response stream of a service.
 pub(crate) type Answers<T> = ReceiverStream<Result<T, Status>>;
@@ -265,7 +290,7 @@ impl<T> Follower<T> {
         tokio::select! {
             () = self.answers.closed() => return None,
             () = self.context.stopping() => {
-                self.send_error(unavailable("this daemon is stopping: ask another node, or try again later")).await;
+                self.send_error(unavailable(STOPPING)).await;
                 return None;
             }
             changed = self.states.changed() => changed.ok()?,
@@ -279,11 +304,14 @@ impl<T> Follower<T> {
 
     /// Waits this long. Returns whether the caller still reads, and has this role.
     pub(crate) async fn pause(&self, time: Duration, role: Role) -> bool {
-        tokio::select! {
-            () = self.answers.closed() => false,
-            () = self.context.stopping() => false,
-            () = tokio::time::sleep(time) => self.context.admit_peer(&self.peer, role).is_ok(),
-        }
+        let admitted = tokio::select! {
+            () = self.answers.closed() => return false,
+            () = self.context.stopping() => Err(unavailable(STOPPING)),
+            () = tokio::time::sleep(time) => self.context.admit_peer(&self.peer, role),
+        };
+        let Err(error) = admitted else { return true };
+        self.send_error(error).await;
+        false
     }
 
     /// Returns whether the caller still reads.

@@ -8,6 +8,7 @@ use crate::releases::RequestError;
 use crate::store::StoreError;
 use relupd_core::chain;
 use relupd_core::state::ClusterState;
+use relupd_core::state::rejection::Rejection;
 use relupd_core::words;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -65,7 +66,16 @@ pub(crate) fn from_control(error: &ControlError, node: &str, state: Option<&Clus
                 Some(state) => words::rejection(rejection, state),
                 None => rejection.to_string(),
             };
-            status(Code::FailedPrecondition, "rejected", text)
+            match rejection {
+                Rejection::NoSuchApp(_)
+                | Rejection::NoSuchNode(_)
+                | Rejection::NoSuchOperator(_)
+                | Rejection::NoSuchPlan(_)
+                | Rejection::NoSuchRelease { .. }
+                | Rejection::NoSuchRollout(_)
+                | Rejection::NoSuchSecret { .. } => not_found(text),
+                _ => refused(text),
+            }
         }
         ControlError::NotInitialized => status(Code::FailedPrecondition, "not-initialized", here()),
         ControlError::AlreadyMember(_) => status(Code::FailedPrecondition, "already-member", here()),

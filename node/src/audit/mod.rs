@@ -1,11 +1,13 @@
 //! Finds what is open in an app's VM and around it. Facts come from the kernel and from the VM, never from what a
 //! configuration intends. Judging them is PURE.
 
+mod data_files;
 mod process;
 mod report;
 mod runtime;
 mod sockets;
 
+pub use data_files::{DataFile, DataKind, data_files};
 pub use process::{InspectArgs, ProcessFacts, inspect};
 pub use report::of_host;
 pub use sockets::ListeningSocket;

@@ -1,6 +1,6 @@
 //! `relupd inspect`: what the kernel tells about a VM. It runs as the app's user, because nobody else may look.
 
-use super::{EPMD_PORT, ListeningSocket};
+use super::{DataFile, EPMD_PORT, ListeningSocket, data_files};
 use crate::service::process::variables_of;
 use relupd_core::ids::AppName;
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,7 @@ pub struct ProcessFacts {
     pub public_configuration: BTreeSet<PathBuf>,
     /// The directory with the programs of its runtime system.
     pub programs: PathBuf,
+    pub data_files: Vec<DataFile>,
 }
 
 /// # Errors
@@ -82,6 +83,7 @@ fn look(InspectArgs { app, root, pid }: &InspectArgs) -> io::Result<ProcessFacts
         shows_cookie: values("-setcookie").next().is_some(),
         public_dumps: dumps.filter_map(public).collect(),
         public_configuration: configuration.filter_map(public).collect(),
+        data_files: data_files(*pid)?,
         programs: proc.join("exe").read_link()?.with_file_name(""),
     })
 }

@@ -1,6 +1,7 @@
 //! One host's part of `relupctl audit`.
 
 use super::{EPMD_PORT, ListeningSocket, Opening, VmFacts, open_epmd, runtime};
+use crate::redirect::Firewall;
 use crate::service::user;
 use relupd_core::ids::AppName;
 use relupd_proto::api::v1::{self, FindingKind, Reach};
@@ -18,7 +19,8 @@ pub fn of_host(own: IpAddr, vms: &[(AppName, Result<VmFacts, String>)]) -> io::R
         socket.address.port() == EPMD_PORT || known().any(|(_, vm)| vm.epmd.contains(socket))
     };
     let epmd = open_epmd(&all.iter().filter(is_epmd).cloned().collect::<Vec<_>>());
-    let findings = vms.iter().flat_map(|(app, facts)| of_vm(app.as_str(), facts));
+    let findings =
+        vms.iter().flat_map(|(app, facts)| of_vm(app.as_str(), facts).into_iter().chain(of_redirect(app)));
     let sockets = all.iter().map(|socket| v1::AuditedSocket {
         protocol: if socket.is_udp { "udp" } else { "tcp" }.to_owned(),
         address: socket.address.to_string(),
@@ -58,6 +60,23 @@ fn of_vm(app: &str, facts: &Result<VmFacts, String>) -> Vec<v1::AuditFinding> {
         Err(why) => found.push(unknown(&why)),
     }
     found
+}
+
+fn of_redirect(app: &AppName) -> Vec<v1::AuditFinding> {
+    let Some(Firewall { port, bypassed_in, survives_reload }) = Firewall::last_seen(app) else {
+        return Vec::new();
+    };
+    let open = bypassed_in.map(|chain| {
+        let text = format!("the redirect opens port {port} to everybody: chain `{chain}` accepts redirected connections from any source");
+        let remedy = format!("accept only the intended sources: `ip saddr ADDRESS meta l4proto tcp ct original proto-dst {port} accept`");
+        finding(app.as_str(), FindingKind::Open, Opening::new("open-redirect", text, remedy))
+    });
+    let lost = (!survives_reload).then(|| {
+        let text = "reloading nftables removes the redirect and resets open connections";
+        let remedy = r#"add `include "/run/relupd-redirect/*.nft"` to the end of /etc/nftables.conf"#;
+        finding(app.as_str(), FindingKind::Advice, Opening::new("redirect-not-included", text, remedy))
+    });
+    open.into_iter().chain(lost).collect()
 }
 
 fn finding(app: &str, kind: FindingKind, Opening { code, text, remedy }: Opening) -> v1::AuditFinding {

@@ -8,6 +8,7 @@ use relupd_core::toml_reader::Problem;
 use relupd_release::saved::{self, NotUtf8};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -39,9 +40,18 @@ pub enum ConfigError {
     NoSuchInterface { path: PathBuf, interface: String },
 }
 
+fn read(path: &Path) -> std::io::Result<Vec<u8>> {
+    const LIMIT: u64 = 1 << 20;
+    let mut bytes = Vec::new();
+    if std::fs::File::open(path)?.take(LIMIT + 1).read_to_end(&mut bytes)? as u64 > LIMIT {
+        return Err(std::io::Error::other("it is larger than the limit of 1 MiB"));
+    }
+    Ok(bytes)
+}
+
 /// Reads and checks the config at `path`.
 pub fn load(path: &Path, overrides: &Overrides) -> Result<Settings, ConfigError> {
-    let bytes = std::fs::read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+    let bytes = read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     let text = saved::text(&bytes).map_err(|source| ConfigError::NoText { path: path.to_owned(), source })?;
     let system = rustix::system::uname();
     let hostname = system.nodename().to_string_lossy();

@@ -20,6 +20,9 @@ pub fn parse(text: &str, hostname: &str, overrides: &Overrides) -> Result<Settin
     toml_reader::read(text, |root| settings(root, hostname, overrides))
 }
 
+/// In bytes. Labels travel in the request to join, which has a limit of 64 KiB.
+const MAX_LABELS: usize = 48 << 10;
+
 fn settings(root: &mut Section<'_, '_>, hostname: &str, overrides: &Overrides) -> Option<Settings> {
     let listen = listen(root);
     let named = root.string("interface");
@@ -38,6 +41,9 @@ fn settings(root: &mut Section<'_, '_>, hostname: &str, overrides: &Overrides) -
     let mut node = root.section("node");
     let node_name = node_name(&mut node, hostname);
     let labels = trimmed(node.string_map("labels"));
+    if labels.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_LABELS {
+        node.reject("labels", format_args!("larger than the limit of {} KiB in all", MAX_LABELS >> 10));
+    }
     node.finish();
     let settings = Settings {
         node_name,

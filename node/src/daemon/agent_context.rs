@@ -2,11 +2,12 @@
 
 use super::app_troubles::{self, Troubles};
 use super::drivers::{Drivers, OpenedDriver};
-use super::local_settings::{LocalSettings, NodeSettings, follow_checks, watch_variables};
+use super::local_settings::{LocalSettings, NodeSettings, follow_checks};
 use super::mishaps::MishapReporter;
 use super::preflight_responder::OpenDrivers;
 use super::redirects::keep_redirect;
 use super::rosters::keep_roster;
+use super::variables::{VariablesWatch, until_reported, watch_variables};
 use crate::agent::{AgentContext, ContextError, OpenedApp, Trouble};
 use crate::clock::{Monotonic, monotonic};
 use crate::cluster::{Cluster, QuorumContact};
@@ -36,6 +37,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) struct HostContext {
     settings: Arc<Settings>,
@@ -80,6 +83,7 @@ impl HostContext {
         let may_leave_children =
             app.may_leave_children || !self.cluster.state().format.has(Change::WholeUpgrades);
         let app = ResolvedSpec { may_leave_children, ..app };
+        self.node.prepare_redactor(spec);
         let OpenedDriver { driver, runner, hooks } = self.drivers.open(&app)?;
         self.open.opened(&app.name, &driver);
         let local = Arc::new(LocalSettings {
@@ -91,6 +95,7 @@ impl HostContext {
             vm: driver.erlang().map(|erlang| Arc::new(erlang.app_vm())),
             metrics: self.metrics.clone(),
             health: RunningHealth::default(),
+            variables: VariablesWatch::default(),
         });
         self.local.send_modify(|open| {
             open.insert(app.name.clone(), Arc::downgrade(&local));
@@ -123,7 +128,7 @@ impl HostContext {
             watch::channel(instance.map(|instance| instance.differs.clone()).unwrap_or_default());
         if local.has_numbers {
             tokio::spawn(follow_checks(Arc::clone(&local)));
-            tokio::spawn(watch_variables(local, Arc::downgrade(&driver), changed));
+            tokio::spawn(watch_variables(local, Arc::downgrade(&driver), changed, self.troubles.clone()));
         }
         Ok(OpenedApp { driver, health, differs })
     }
@@ -143,6 +148,15 @@ impl HostContext {
         self.drivers.tasks(&self.node.resolve(&spec)?)
     }
 
+    /// Writes the app's redirect again, if it has one: only that step can inspect the firewall.
+    pub(super) async fn inspect_firewall(&self, app: &AppName) -> Result<(), crate::driver::DriverError> {
+        let driver = self.open.get(app);
+        match driver.as_ref().and_then(|driver| driver.erlang()) {
+            Some(erlang) if erlang.has_redirect() => erlang.steer_anew().await,
+            _ => Ok(()),
+        }
+    }
+
     /// The app's VM, to ask it things.
     pub(super) fn vm(&self, app: &AppName) -> Result<AppVm, Box<dyn Error + Send + Sync>> {
         let driver =
@@ -151,6 +165,14 @@ impl HostContext {
             .erlang()
             .ok_or("the app has no `driver = \"erlang\"`, so relupd has no link to it")?
             .app_vm())
+    }
+
+    /// Returns when the cluster knows which of the app's variables have changed on this host, or after a moment.
+    pub(super) async fn report_variables(&self, app: &AppName) {
+        let settings = self.local.borrow().get(app).and_then(Weak::upgrade);
+        if let Some(settings) = settings {
+            let _late = tokio::time::timeout(REPORTED_WITHIN, until_reported(&settings)).await;
+        }
     }
 
     pub(super) const fn node_settings(&self) -> &NodeSettings {

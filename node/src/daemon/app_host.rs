@@ -38,6 +38,7 @@ impl AppHost for HostContext {
                 ));
             }
             Inquiry::Audit(_) => return self.audit(Some(app)).await,
+            Inquiry::Variables(_) => self.report_variables(app).await,
             Inquiry::Uid(_) => answer.uid = Some(self.vm(app)?.uid()),
             Inquiry::Console(asked) => {
                 let step = asked.step.ok_or("this daemon does not know what it is asked; upgrade it")?;
@@ -46,7 +47,7 @@ impl AppHost for HostContext {
             Inquiry::Dumps(_) => {
                 let dump =
                     |CrashDump { name, size, slogan }| v1::Dump { name, size, slogan, ..Default::default() };
-                answer.dumps = self.beside(app)?.postmortem("").await?.dumps.into_iter().map(dump).collect();
+                answer.dumps = self.beside(app)?.dumps().await?.into_iter().map(dump).collect();
             }
             Inquiry::Dump(asked) => {
                 answer.data = self.beside(app)?.part_of_dump(&asked.name, asked.from).await?
@@ -68,8 +69,12 @@ impl AppHost for HostContext {
             .map(App::name)
             .filter(|app| only.is_none_or(|only| only == *app));
         let look = |app: AppName| async move {
-            let facts =
-                async { Ok::<_, HostError>(self.vm(&app)?.facts().await?.ok_or("it does not run")?) }.await;
+            let facts = async {
+                let facts = self.vm(&app)?.facts().await?.ok_or("it does not run")?;
+                self.inspect_firewall(&app).await?;
+                Ok::<_, HostError>(facts)
+            }
+            .await;
             (app, facts.map_err(|error| chain(&*error)))
         };
         let apps: Vec<AppName> = apps.cloned().collect();
@@ -80,7 +85,10 @@ impl AppHost for HostContext {
     }
 }
 
-fn peer(Connections { name, peers, until }: Connections, address: Option<SocketAddr>) -> v1::AppPeer {
+fn peer(
+    Connections { name, peers, reconnects, until }: Connections,
+    address: Option<SocketAddr>,
+) -> v1::AppPeer {
     let seen =
         |by_tls| peers.iter().filter(|(_, is_tls)| *is_tls == by_tls).map(|(name, _)| name.clone()).collect();
     v1::AppPeer {
@@ -88,6 +96,7 @@ fn peer(Connections { name, peers, until }: Connections, address: Option<SocketA
         address: address.map(|address| address.to_string()).unwrap_or_default(),
         certificate_until: until.map(|until| SystemTime::from(until).into()),
         sees_by_tls: seen(true),
+        reconnects: reconnects.into_iter().collect(),
         sees_without_tls: seen(false),
         ..Default::default()
     }

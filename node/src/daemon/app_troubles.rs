@@ -21,6 +21,8 @@ pub(super) struct AppTroubles {
     /// What it had printed then.
     pub(super) last_lines: Option<String>,
     retry: Option<Timestamp>,
+    /// What is wrong in the host's own variables for it.
+    pub(super) variables: Vec<String>,
 }
 
 /// The troubles of this host, by app.
@@ -67,7 +69,7 @@ impl AppTroubles {
     }
 
     const fn is_ill(&self) -> bool {
-        self.health.is_some() || self.step.is_some() || self.falls.is_some()
+        self.health.is_some() || self.step.is_some() || self.falls.is_some() || !self.variables.is_empty()
     }
 
     /// Falls, and failed steps in a row.
@@ -99,14 +101,13 @@ impl AppTroubles {
             times => format!("went down {times} times, last at {}", time(at)),
         });
         let retry = self.retry.map(|at| format!("next try at {}", time(at)));
-        let output = self.last_lines.as_ref().map(|lines| {
-            format!(
-                "last output: {}",
-                &lines[lines.ceil_char_boundary(lines.len().saturating_sub(LONGEST))..]
-            )
-        });
+        let output = self.last_lines.as_ref().map(|lines| format!("last output: {lines}"));
         let parts = [self.health.as_ref().map(head), falls, step, retry, output];
-        parts.into_iter().flatten().reduce(|text, part| format!("{text}; {part}"))
+        parts
+            .into_iter()
+            .flatten()
+            .chain(self.variables.clone())
+            .reduce(|text, part| format!("{text}; {part}"))
     }
 }
 

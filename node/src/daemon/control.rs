@@ -103,7 +103,7 @@ impl ControlPlane for Control {
         recovery::check(&Situation {
             me: self.me(),
             state: &state,
-            voters: &cluster.raft_status().membership.voters,
+            membership: &cluster.raft_status().membership,
             has_quorum: matches!(quorum, Ok(Ok(()))),
             answers: &answers,
             lost,

@@ -22,6 +22,9 @@ use std::time::Duration;
 /// A process that answers within this time is not stuck: the machine may be busy.
 const SHORTEST_SUSPEND: Duration = Duration::from_secs(1);
 
+/// An installation that ends this soon after `max_suspend` is rolled back by its relup, which keeps the app's state.
+const SUSPEND_GRACE: Duration = Duration::from_secs(1);
+
 /// Time from a start to a running program. A unit may have to wait for other units.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -56,16 +59,10 @@ impl Drivers {
         let service = self.service(app)?;
         let runner = BesideApp { service: self.current_life(app, &service), app: app.name.to_string() };
         let runner: Arc<dyn ProgramRunner> = Arc::new(runner);
-        let mut hooks = app.programs.hooks.clone();
-        for hook in [&mut hooks.before_stop, &mut hooks.after_start] {
-            // An absolute path stays as it is.
-            if let Some(program) = hook.first_mut() {
-                *program = app.root.join(&*program).to_string_lossy().into_owned();
-            }
-        }
+        let hooks = app.programs.hooks.clone();
         let hooks = (hooks != Hooks::default()).then(|| {
             let owed = self.settings.state_dir.join("apps").join(format!("{}.after-start", app.name));
-            Arc::new(AppHooks::new(hooks, Arc::clone(&runner), owed))
+            Arc::new(AppHooks::new(hooks, Arc::clone(&runner), app.root.clone(), owed))
         });
         let driver = match &app.driver {
             DriverKind::Restart { command } => self.restart(app, command, service, hooks.clone())?,
@@ -80,6 +77,7 @@ impl Drivers {
             service: self.current_life(app, &self.service(app)?),
             app: app.name.clone(),
             root: app.root.clone(),
+            run_directory: self.settings.run_dir.clone(),
             home: home(&app.service, &app.name, &app.root),
             relupd: program::path().to_owned(),
             user: app_user(app)?,
@@ -159,7 +157,7 @@ impl Drivers {
     }
 
     fn current_life(&self, app: &ResolvedSpec, both: &Arc<dyn Service>) -> Arc<dyn Service> {
-        CurrentLife::of(Arc::clone(both), LivesFile::new(&self.settings.run_dir, &app.name))
+        CurrentLife::of(Arc::clone(both), LivesFile::new(&self.settings.run_dir, &app.name), &app.name)
     }
 
     fn service(&self, app: &ResolvedSpec) -> OpenResult<dyn Service> {
@@ -181,12 +179,10 @@ impl Drivers {
     }
 }
 
-/// `max_suspend` limits how long an installation waits before it begins. After that, OTP gets its usual
-/// time: a process that is skipped, or a VM that restarts during a migration, does more harm than some
-/// seconds of waiting.
 fn timeouts(policy: &HotPolicy) -> Timeouts {
     let suspend = policy.max_suspend.map(|limit| limit.max(SHORTEST_SUSPEND));
-    Timeouts { way_back: policy.old_code_wait, suspend, ..Timeouts::default() }
+    let abandon = policy.max_suspend.map(|limit| limit + SUSPEND_GRACE);
+    Timeouts { way_back: policy.old_code_wait, suspend, abandon, ..Timeouts::default() }
 }
 
 /// The app's user; `None` if it is the daemon's own.

@@ -1,10 +1,12 @@
 //! The settings of one app, with this node's values: what it is started with, and how its health is judged.
 
+use super::variables::VariablesWatch;
 use crate::cluster::{Cluster, SecretKeeper, node_variables};
 use crate::config::Settings;
 use crate::driver::erlang::AppVm;
-use crate::driver::{DriverError, Liveness, PairDriver, SettingsSource, StartSettings, Taken};
+use crate::driver::{DriverError, Liveness, SettingsSource, StartSettings, Taken};
 use crate::health::{Judged, Listener, Monitor, RunningHealth};
+use crate::redact::Redactor;
 use crate::service::beside::ProgramRunner;
 use crate::telemetry::Metrics;
 use jiff::Timestamp;
@@ -17,14 +19,8 @@ use relupd_core::spec::{
     AppSpec, HealthPolicy, Listening, ResolveError, ResolvedSpec, resolve_for, secret_variables,
 };
 use relupd_core::state::rejection::Rejection;
-use std::collections::BTreeSet;
-use std::path::Path;
-use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime};
+use std::sync::Arc;
 use tokio::sync::watch;
-
-/// How often to look whether an operator has changed the host's own variables.
-const LOOK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The settings of apps, filled in with the values and secrets of this node.
 #[derive(Clone)]
@@ -41,6 +37,20 @@ impl NodeSettings {
 
     fn resolve_for(&self, life: Life, spec: &AppSpec) -> Result<ResolvedSpec, ResolveError> {
         resolve_for(life, spec, &node_variables(&self.node, &self.cluster.state(), self.cluster.me()))
+    }
+
+    /// Tells the app's redactor about all of its settings: a VM or a crash dump may be older than this daemon.
+    pub(super) fn prepare_redactor(&self, spec: &AppSpec) {
+        let state = self.cluster.state();
+        let earlier = state
+            .apps
+            .get(&spec.name)
+            .into_iter()
+            .flat_map(|app| app.settings.keys().map(|id| (app.spec_with(*id), *id)));
+        for (spec, settings) in earlier.chain([(spec.clone(), SettingsId::FOUND)]) {
+            // Secrets that this node cannot open have not reached its apps either.
+            let _unopened = self.start_settings(&spec, settings);
+        }
     }
 
     /// What a VM of this app is started with.
@@ -63,6 +73,10 @@ impl NodeSettings {
         let values = values.map_err(|error| failed(chain(&error)))?.unwrap_or_default();
         let node = node_variables(&self.node, &state, self.cluster.me());
         let secrets = secret_variables(spec, &node, &values).map_err(|error| failed(chain(&error)))?;
+        let redactor = Redactor::of(spec.name.as_str());
+        redactor.add_secrets(values);
+        redactor.declare(environment.iter().chain(&secrets));
+        redactor.declare(Listening::of(&environment).iter().flat_map(|listening| &listening.of_b));
         environment.retain(|name, _| !secrets.contains_key(name));
         let host = match known.and_then(|app| app.variables.get(&settings)) {
             Some(known) => Taken { since: known.since, is_first: known.by == settings },
@@ -86,6 +100,7 @@ pub(super) struct LocalSettings {
     pub(super) vm: Option<Arc<AppVm>>,
     pub(super) metrics: Metrics,
     pub(super) health: RunningHealth,
+    pub(super) variables: VariablesWatch,
 }
 
 impl LocalSettings {
@@ -167,46 +182,4 @@ pub(super) async fn follow_checks(settings: Arc<LocalSettings>) {
             () = settings.health.closed() => return,
         }
     }
-}
-
-/// Keeps the names of variables that an operator has changed on this host since the app started. Ends when nobody reads
-/// them any more.
-pub(super) async fn watch_variables(
-    settings: Arc<LocalSettings>,
-    driver: Weak<PairDriver>,
-    changed: watch::Sender<BTreeSet<String>>,
-) {
-    let file = settings.node.node.app_variables.join(format!("{}.env", settings.spec.name));
-    let mut liveness = settings.liveness.clone();
-    let mut looked_at = None;
-    loop {
-        let now = (liveness.borrow_and_update().clone(), modified(&file));
-        if matches!(now.0, Liveness::Up { .. }) && looked_at.as_ref() != Some(&now) {
-            // The driver is held only briefly: a worker opens the next one once this one is dropped.
-            let Some(driver) = driver.upgrade() else { return };
-            let looked = tokio::select! {
-                looked = driver.changed_variables() => looked,
-                () = changed.closed() => return,
-            };
-            match looked {
-                Ok(names) => {
-                    changed.send_if_modified(|known| std::mem::replace(known, names.clone()) != names);
-                    looked_at = Some(now);
-                }
-                Err(error) => {
-                    tracing::debug!(app = %settings.spec.name, error = chain(&error), "cannot compare variables")
-                }
-            }
-        }
-        tokio::select! {
-            changed = liveness.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(LOOK_INTERVAL) => {}
-            () = changed.closed() => return,
-        }
-    }
-}
-
-/// `None` if there is no file, or if the daemon may not see it.
-fn modified(file: &Path) -> Option<SystemTime> {
-    file.metadata().and_then(|found| found.modified()).ok()
 }

@@ -147,8 +147,10 @@ impl RunningMember {
         transport.register(Protocol::Store, Arc::new(StoreServer::new(releases.store().clone())));
         let open = OpenDrivers::new();
         let placement = PlanPlacement::new(cluster.clone(), Arc::clone(&releases), open.clone());
+        let node =
+            NodeSettings { node: Arc::clone(settings), cluster: cluster.clone(), secrets: secrets.clone() };
         let responder =
-            LocalResponder { cluster: cluster.clone(), open: open.clone(), placement: placement.clone() };
+            LocalResponder { node: node.clone(), open: open.clone(), placement: placement.clone() };
         let preflight = PreflightServer::new(Arc::new(responder));
         transport.register(Protocol::Preflight, Arc::new(preflight.clone()));
         let preflight_peers = QuicPeers::new(identity.node, preflight, peers.clone());
@@ -200,8 +202,7 @@ impl RunningMember {
         tasks.spawn(placement.clean_up());
         let (outdated, outdated_apps) = watch::channel(OutdatedApps::new());
         tasks.spawn(restart_outdated_apps(cluster.clone(), settings.listen.ip(), open.clone(), outdated));
-        let (node, secrets_of_apps) = (Arc::clone(settings), secrets.clone());
-        let node = NodeSettings { node, cluster: cluster.clone(), secrets: secrets_of_apps };
+
         let host = HostContext::new(
             node,
             Arc::clone(&releases),

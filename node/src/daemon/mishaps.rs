@@ -3,10 +3,8 @@
 use super::app_troubles::{AppTroubles, Troubles, change};
 use crate::cluster::Cluster;
 use crate::driver::TaskHost;
-use crate::service::logs::read_journal;
-use crate::service::systemd::second_unit;
 use relupd_core::format::Change;
-use relupd_core::spec::{AppSpec, ServiceKind};
+use relupd_core::spec::AppSpec;
 use relupd_core::state::command::{Actor, Command};
 use relupd_core::state::event::Mishap;
 use std::path::PathBuf;
@@ -19,9 +17,6 @@ const AFTERMATH: Duration = Duration::from_secs(1);
 
 /// Falls are forgotten after this time without another one. It is also the longest pause between two events.
 const CALM: Duration = Duration::from_secs(600);
-
-/// Read from the journal, where systemd's own lines stand between those of the app.
-const LINES: u32 = 12;
 
 pub(super) struct MishapReporter {
     pub(super) cluster: Cluster,
@@ -56,9 +51,8 @@ impl MishapReporter {
 
     async fn follow_falls(&self) {
         let is_down_again = |now: &AppTroubles, before: &AppTroubles| {
-            let ((falls, failures), earlier) = (now.counts(), before.counts());
-            // The failure of a child quotes its output already.
-            falls > earlier.0 || (failures > earlier.1 && self.spec.service != ServiceKind::Child)
+            // A failed start quotes its output already.
+            now.counts().0 > before.counts().0
         };
         let mut seen = self.now();
         loop {
@@ -72,14 +66,7 @@ impl MishapReporter {
     }
 
     async fn last_lines(&self) -> Option<String> {
-        let host = self.host.as_ref()?;
-        let ServiceKind::Systemd { unit } = &self.spec.service else {
-            return Some(host.service.last_output(self.spec.name.as_str()).await);
-        };
-        sleep(AFTERMATH / 4).await;
-        let printed = read_journal(&[unit, &second_unit(&self.spec.name)], "cat", LINES, "").await.ok()?;
-        // Only the app's user knows all that has to be masked.
-        host.postmortem(&printed.text).await.ok()?.last_lines
+        Some(self.host.as_ref()?.service.last_output(self.spec.name.as_str()).await)
     }
 
     /// Each event is an entry of the log, so an app that keeps failing is told of less and less often.
@@ -106,9 +93,9 @@ impl MishapReporter {
 
     async fn tell_dumps(&self) {
         let Some(host) = self.host.as_ref().filter(|host| host.home.exists()) else { return };
-        let Ok(found) = host.postmortem("").await else { return };
+        let Ok(found) = host.dumps().await else { return };
         let newest = tokio::fs::read_to_string(&self.told).await.unwrap_or_default();
-        for dump in found.dumps.into_iter().filter(|dump| dump.name > newest) {
+        for dump in found.into_iter().filter(|dump| dump.name > newest) {
             self.tell(Mishap::Dumped { name: dump.name.clone(), slogan: dump.slogan }).await;
             let noted = async {
                 tokio::fs::create_dir_all(self.told.with_file_name("")).await?;

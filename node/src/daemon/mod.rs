@@ -24,6 +24,7 @@ mod systemd;
 mod tasks;
 mod troubles;
 pub mod upkeep;
+mod variables;
 
 use crate::api::{self, ServeError};
 use crate::config::Settings;

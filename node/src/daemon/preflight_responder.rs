@@ -1,8 +1,10 @@
 //! Runs the preflight checks of planned upgrades on this node. For them it may fetch and place the release
 //! before any rollout, and removes it again if no rollout follows.
 
+use super::local_settings::NodeSettings;
 use crate::clock::{monotonic, wall};
 use crate::cluster::Cluster;
+use crate::driver::NextStart;
 use crate::driver::{
     CheckResult, DriverError, Foreseen, Method, Outlook, PlannedTransition, ReleaseDriver, Transition, Wanted,
 };
@@ -67,7 +69,7 @@ impl OpenDrivers {
 }
 
 pub(super) struct LocalResponder {
-    pub(super) cluster: Cluster,
+    pub(super) node: NodeSettings,
     pub(super) open: OpenDrivers,
     pub(super) placement: PlanPlacement,
 }
@@ -75,12 +77,13 @@ pub(super) struct LocalResponder {
 #[async_trait]
 impl Responder for LocalResponder {
     async fn answer(&self, question: &PreflightQuestion) -> PreflightAnswer {
-        let state = self.cluster.state();
+        let state = self.node.cluster.state();
         let app = state.apps.get(&question.app);
         let app = app.ok_or_else(|| format!("does not know app {} yet: plan again", question.app))?;
         let driver = self.open.get(&question.app);
-        let driver = driver
-            .ok_or_else(|| format!("cannot manage app {}: the log of its daemon says why", question.app))?;
+        let driver = driver.ok_or_else(|| {
+            format!("cannot manage app {0}: `relupctl app show {0}` says why", question.app)
+        })?;
         let transition = Transition {
             from: question.from.clone(),
             to: question.to.version.clone(),
@@ -112,8 +115,22 @@ impl Responder for LocalResponder {
                 Err(outlook) => report_missing(&mut found, &outlook),
             }
         }
-        if let Some(erlang) = driver.erlang().filter(|_| question.method == Method::Overlap) {
+        // A hot upgrade may turn out to need a restart. The asking node drops these checks if it does not.
+        let may_restart = question.method == Method::Hot && question.settings.is_some();
+        let may_overlap =
+            question.method == Method::Overlap || (may_restart && app.spec.upgrade.overlap.is_some());
+        if let Some(erlang) = driver.erlang().filter(|_| may_overlap) {
             found.extend(erlang.second_life_checks().await.map_err(cannot_check)?);
+        }
+        if let Some([from, to]) = question.settings.filter(|_| found.iter().any(is_placed)) {
+            let settings = self
+                .node
+                .start_settings(&app.spec_with(to), to)
+                .ok()
+                .filter(|_| state.format.has(Change::Pairs));
+            let next =
+                NextStart { transition: &planned.transition, settings, is_new: from != to, may_overlap };
+            found.extend(next.checks(&*driver).await.map_err(cannot_check)?.into_iter().map(Foreseen::from));
         }
         Ok(found.into_iter().map(|found| with_policy(&app.spec, found)).collect())
     }
@@ -122,6 +139,10 @@ impl Responder for LocalResponder {
 /// Whether this is the first check, which looks for the release itself, and the release is not here.
 fn is_missing(found: &Foreseen) -> bool {
     found.name.starts_with("P1 ") && matches!(found.outlook, Outlook::Unknown { .. })
+}
+
+fn is_placed(found: &Foreseen) -> bool {
+    found.name.starts_with("P1 ") && found.outlook == Outlook::Known(CheckResult::Passed)
 }
 
 /// Whether placing the release would tell more: it is not here, and no check, such as the one for disk

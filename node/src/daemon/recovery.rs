@@ -9,6 +9,7 @@ use super::bootstrap::state_file;
 use crate::clock::wall;
 use crate::cluster::{Replicated, new_command_id};
 use crate::config::Settings;
+use crate::consensus::RaftMembership;
 use crate::consensus::{MachineError, Recovery, RecoveryError, StateMachine as _};
 use crate::durable;
 use crate::identity::{DirectoryError, IdentityDirectory, NodeIdentity};
@@ -40,7 +41,7 @@ pub(crate) struct RecoveryRequest {
 pub(crate) struct Situation<'a> {
     pub(crate) me: NodeId,
     pub(crate) state: &'a ClusterState,
-    pub(crate) voters: &'a BTreeSet<RaftId>,
+    pub(crate) membership: &'a RaftMembership,
     /// Whether a majority of the voters has just answered.
     pub(crate) has_quorum: bool,
     /// Whether gossip hears a node now.
@@ -58,7 +59,7 @@ pub(crate) struct CannotRecover(String);
 /// silent voter that nobody declared lost could be the other half, and so could a majority that has no
 /// leader yet.
 pub(crate) fn check(situation: &Situation<'_>) -> Result<(), CannotRecover> {
-    let Situation { me, state, voters, has_quorum, answers, lost } = *situation;
+    let Situation { me, state, membership, has_quorum, answers, lost } = *situation;
     let refuse = |text: String| Err(CannotRecover(text));
     if has_quorum {
         let remedy = "remove lost nodes with `relupctl cluster remove`, and let new ones join";
@@ -73,14 +74,20 @@ pub(crate) fn check(situation: &Situation<'_>) -> Result<(), CannotRecover> {
             "{alive} answers: a lost node must never come back, so stop relupd there first"
         ));
     }
+    let RaftMembership { voters, outgoing, .. } = membership;
     let forgotten = names(state.present_nodes().filter(|node| {
-        node.id != me && voters.contains(&node.raft_id) && !lost.contains(&node.id) && !answers(&node.id)
+        let votes = voters.contains(&node.raft_id) || outgoing.contains(&node.raft_id);
+        node.id != me && votes && !lost.contains(&node.id) && !answers(&node.id)
     }));
-    let votes = |node: &&NodeRecord| voters.contains(&node.raft_id);
-    let left = state.present_nodes().filter(votes).filter(|node| node.id == me || answers(&node.id)).count();
-    if 2 * left > voters.len() {
+    let left = |of: &BTreeSet<RaftId>| {
+        let voting = state.present_nodes().filter(|node| of.contains(&node.raft_id));
+        voting.filter(|node| node.id == me || answers(&node.id)).count()
+    };
+    // While the voters change, a leader needs a majority of the old ones, too.
+    if [voters, outgoing].into_iter().all(|of| of.is_empty() || 2 * left(of) > of.len()) {
         return refuse(format!(
-            "{left} of {} voters answer, which is a majority: give them time to elect a leader",
+            "{} of {} voters answer, which is a majority: give them time to elect a leader",
+            left(voters),
             voters.len()
         ));
     }
@@ -162,7 +169,7 @@ pub(crate) fn carry_out(settings: &Settings, cluster: ClusterId, me: NodeId) -> 
 fn remove_lost(machine: &mut Replicated, request: &RecoveryRequest) -> Result<(), RecoverError> {
     let state = machine.view();
     for node in request.lost.iter().copied().filter(|node| state.present(*node).is_ok()) {
-        let command = Command::RemoveNode { node };
+        let command = Command::RemoveNode { node, unavailable: None };
         let entry = Entry { id: new_command_id(), actor: request.actor.clone(), at: wall(), command };
         let removed = machine.apply(0, &entry.encode(state.format)).and_then(|outcome| Ok(outcome?));
         removed.map_err(|source| RecoverError::Remove { node, source })?;
@@ -314,10 +321,34 @@ mod tests {
 
     /// The answer of node `me` while nobody leads.
     fn checked(me: u64, answering: &[u64], lost: &[u64]) -> Result<(), String> {
+        checked_in(
+            &RaftMembership { voters: (1..=3).map(RaftId).collect(), ..RaftMembership::default() },
+            me,
+            answering,
+            lost,
+        )
+    }
+
+    #[test]
+    fn a_cluster_that_lost_its_old_majority_during_a_change_of_voters_can_recover() {
+        let ids = |ids: &[u64]| ids.iter().copied().map(RaftId).collect();
+        let joint =
+            RaftMembership { voters: ids(&[1]), outgoing: ids(&[1, 2, 3]), ..RaftMembership::default() };
+        assert_eq!(checked_in(&joint, 1, &[], &[2, 3]), Ok(()));
+        assert!(checked_in(&joint, 1, &[], &[2]).unwrap_err().contains("votes and does not answer"));
+        assert!(checked_in(&joint, 1, &[2], &[3]).unwrap_err().contains("which is a majority"));
+    }
+
+    fn checked_in(
+        membership: &RaftMembership,
+        me: u64,
+        answering: &[u64],
+        lost: &[u64],
+    ) -> Result<(), String> {
         let result = check(&Situation {
             me: node(me),
             state: &state(),
-            voters: &(1..=3).map(RaftId).collect(),
+            membership,
             has_quorum: false,
             answers: &|other| answering.iter().any(|number| node(*number) == *other),
             lost: &lost.iter().copied().map(node).collect(),

@@ -34,9 +34,7 @@ pub(super) fn stands_on_from(observed: &Observation, transition: &Transition) ->
         {
             match transition.method {
                 Method::Restart | Method::Overlap => CheckResult::Passed,
-                Method::Hot | Method::First => {
-                    not_hot("the app does not run", "start it: `relupctl app start APP`")
-                }
+                Method::Hot | Method::First => not_hot("the app does not run", ""),
             }
         }
         (_, Condition::Trial) => failed(
@@ -59,6 +57,7 @@ pub(super) const RELUP_COVERS: &str = "P4 relup covers every changed module";
 pub(super) const POINTERS_AGREE: &str = "P6 pointers and release handler agree";
 pub(super) const LIBRARIES: &str = "P7 libraries and symbol versions are on this host";
 pub(super) const ARGUMENTS: &str = "P5 arguments of the VM";
+pub(super) const ONE_CONFIGURATION: &str = "P5 the VM has one configuration file";
 pub(super) const NATIVE: &str = "P7b relup replaces no module with native code";
 pub(super) const PERMISSIONS: &str = "P8 owner, permissions and space";
 pub(super) const HANDLER: &str = "P9 release handler";

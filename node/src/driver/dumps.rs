@@ -1,12 +1,13 @@
 //! Crash dumps. They hold all that a VM had in memory, so they lie in a directory that only the app's user can enter. The
 //! daemon gets at them by errands, which run as that user.
 
-use super::environment::secret_values;
+use super::environment::redactor_of_host;
 use super::launch::{LaunchError, io_error, set_default};
 use super::task_process::PRIVATE;
 use super::{DriverError, TaskHost};
+use crate::redact::Redactor;
 use crate::service::errand::{Errand, ErrandError};
-use crate::service::output::{last_lines, masked};
+use crate::service::output::last_lines;
 use data_encoding::BASE64;
 use jiff::Timestamp;
 use relupd_core::chain;
@@ -37,9 +38,6 @@ const PART: u64 = 2 << 20;
 /// The slogan is the third line.
 const HEAD: u64 = 4096;
 
-/// Hands the app's output to the errand. Arguments are public.
-const OUTPUT: &str = "RELUPD_OUTPUT";
-
 const PATIENCE: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,14 +47,6 @@ pub struct CrashDump {
     pub size: u64,
     /// Why the VM ended.
     pub slogan: String,
-}
-
-/// What crashes of an app have left, without its secrets.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Postmortem {
-    /// Oldest first.
-    pub dumps: Vec<CrashDump>,
-    pub last_lines: Option<String>,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -148,14 +138,10 @@ pub fn postmortem(args: &PostmortemArgs) -> Result<(), LaunchError> {
             found.ok_or_else(|| LaunchError::Ask { reason: format!("there is no dump {name:?}") })?;
         BASE64.encode(&read(path, args.from, PART).map_err(unread)?)
     } else {
-        let secrets = secret_values(&args.app, OUTPUT);
-        let short = |text: String| last_lines(masked(&text, secrets.iter().flatten()).as_bytes(), &[].into());
-        let dumps = dumps
-            .into_iter()
-            .map(|(_, dump)| CrashDump { slogan: short(dump.slogan).unwrap_or_default(), ..dump });
-        let found =
-            Postmortem { dumps: dumps.collect(), last_lines: std::env::var(OUTPUT).ok().and_then(short) };
-        serde_json::to_string(&found).expect("it has only texts and numbers")
+        let redactor = redactor_of_host(&args.app);
+        let masked = |(_, dump): (_, CrashDump)| CrashDump { slogan: redactor.mask(&dump.slogan), ..dump };
+        serde_json::to_string(&Vec::from_iter(dumps.into_iter().map(masked)))
+            .expect("it has only texts and numbers")
     };
     io::stdout()
         .write_all(told.as_bytes())
@@ -163,27 +149,32 @@ pub fn postmortem(args: &PostmortemArgs) -> Result<(), LaunchError> {
 }
 
 impl TaskHost {
-    /// `output`: what the app has printed last.
-    pub async fn postmortem(&self, output: &str) -> Result<Postmortem, DriverError> {
-        let launch = self.service.last_launch(self.app.as_str()).await?;
-        let hidden = launch.into_iter().flat_map(|launch| launch.environment);
-        let environment = hidden.chain([(OUTPUT.to_owned(), output.replace('\0', ""))]).collect();
-        serde_json::from_str(&self.examine(&[], environment).await?)
-            .map_err(|error| failed(error.to_string()))
+    /// Oldest first.
+    pub async fn dumps(&self) -> Result<Vec<CrashDump>, DriverError> {
+        let mut dumps: Vec<CrashDump> =
+            serde_json::from_str(&self.examine(&[]).await?).map_err(|error| failed(error.to_string()))?;
+        let redactor = Redactor::of(self.app.as_str());
+        redactor.add_variables(
+            self.service.last_launch(self.app.as_str()).await?.iter().flat_map(|launch| &launch.environment),
+        );
+        for dump in &mut dumps {
+            dump.slogan = last_lines(&redactor.mask(&dump.slogan)).unwrap_or_default();
+        }
+        Ok(dumps)
     }
 
     /// Empty at the end of the dump.
     pub async fn part_of_dump(&self, name: &str, from: u64) -> Result<Vec<u8>, DriverError> {
-        let told = self.examine(&["--", name, &from.to_string()], Vec::new()).await?;
+        let told = self.examine(&["--", name, &from.to_string()]).await?;
         BASE64.decode(told.as_bytes()).map_err(|error| failed(error.to_string()))
     }
 
-    async fn examine(&self, own: &[&str], environment: Vec<(String, String)>) -> Result<String, DriverError> {
+    async fn examine(&self, own: &[&str]) -> Result<String, DriverError> {
         let common = ["postmortem".into(), self.app.as_str().into(), self.home.clone().into()];
         let errand = Errand {
             program: self.relupd.clone(),
             arguments: common.into_iter().chain(own.iter().map(Into::into)).collect(),
-            environment: environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
+
             user: self.user.as_ref().map(|user| (user.uid, user.gid)),
             ..Errand::default()
         };

@@ -1,16 +1,19 @@
 //! The environment of an app that systemd starts, at boot or after a crash, without the daemon: that of the spec, and the
 //! host's own variables. `relupd launch` starts itself again with it, because everything after that reads it.
 
+use super::env_file::EnvFile;
 use super::files::{AtPath as _, PathError, read_optional, replace_durably};
-use super::host_variables::{Taken, Variables, all_kept, changed_since, keep, known, parse, with};
+use super::host_variables::{
+    Taken, Variables, all_kept, changed_since, differences, keep, known, problems, read_file, with,
+};
 use super::launch::{ChangedArgs, KeepSecretsArgs, LaunchError, execute, io_error};
 use super::settings::{Environment, SETTINGS, SettingsFiles};
+use crate::redact::Redactor;
 use crate::service::child::MARK;
 use crate::service::lives::LIFE_VARIABLE;
 use crate::service::{STATE_DIRECTORIES, process};
 use relupd_core::ids::{AppName, ReleaseVersion, SettingsId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -62,10 +65,13 @@ pub(super) fn start_with_settings(
     }
     let Some((settings, boot)) = files.next_start(version).map_err(unreadable)? else { return Ok(()) };
     let secrets = secrets_of(app, settings, &boot.secrets)?;
-    let given: Environment = std::env::vars_os()
+    let mut given: Environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let written = written_by_operator();
+    let file = operators_file();
+    let of_file = file.as_ref().map(|file| with_values_of_systemd(file, &given));
+    given.extend(of_file.into_iter().flatten());
+    let written = file.as_ref().map(EnvFile::variables);
     let all = own_variables(&given, written.as_ref().unwrap_or(&Environment::new()));
     // A rollout takes the operator's file. What the unit itself sets counts as it is now.
     let is_of_file = |name: &String| written.as_ref().is_none_or(|written| written.contains_key(name));
@@ -74,7 +80,7 @@ pub(super) fn start_with_settings(
     let replaced: Vec<String> = given.keys().filter(is_replaced).cloned().collect();
     let (of_file, of_unit): (Environment, Environment) =
         all.into_iter().partition(|(name, _)| is_of_file(name));
-    let now = Variables { given: of_file, written: written.unwrap_or_default() };
+    let now = Variables::of(&file.unwrap_or_default()).with_given(of_file);
     // A unit without a state directory keeps nothing, so it starts with what its host has now.
     let state = state_directory(app);
     let own = if state.is_dir() { keep(&kept(&state), boot.host, now).map_err(unreadable)? } else { now };
@@ -95,7 +101,7 @@ pub(super) fn start_with_settings(
 /// user, beside its unit, with the environment of the spec.
 pub(super) fn changed_variables(args: &ChangedArgs) -> Result<BTreeSet<String>, LaunchError> {
     // Without the credential, the unit is older than this command: nothing is known then.
-    let Some(written) = written_by_operator() else { return Ok(BTreeSet::new()) };
+    let Some(written) = operators_file().as_ref().map(EnvFile::variables) else { return Ok(BTreeSet::new()) };
     let unread = |source| io_error("read", &Path::new("/proc").join(args.pid.to_string()), source);
     let started = process::variables_of(args.pid).map_err(unread)?;
     if started.is_empty() {
@@ -109,33 +115,27 @@ pub(super) fn changed_variables(args: &ChangedArgs) -> Result<BTreeSet<String>, 
     // Nobody else knows what the app had before settings got numbers. The way back needs it.
     let of_file = |name: &String| Some((name.clone(), started.get(name)?.clone()));
     let given: Environment = written.keys().filter_map(of_file).collect();
-    keep(
-        &kept,
-        Taken { since: args.host_since, is_first: true },
-        Variables { given: given.clone(), written: given },
-    )
-    .map_err(unreadable)?;
+    keep(&kept, Taken { since: args.host_since, is_first: true }, Variables::found(given))
+        .map_err(unreadable)?;
     let of_spec = std::env::vars().filter(|(name, _)| !OF_THIS_START.contains(&name.as_str())).collect();
     let expected = with(of_spec, written);
-    Ok(expected
-        .into_iter()
-        .filter(|(name, value)| started.get(name) != Some(value))
-        .map(|(name, _)| name)
-        .collect())
+    let started = started.into_iter().filter(|(name, _)| expected.contains_key(name)).collect();
+    Ok(differences(&expected, &started))
+}
+
+/// What is wrong in the operator's file. It runs as the app's user, beside its unit.
+pub(super) fn variable_problems(app: &AppName) -> Result<Vec<String>, LaunchError> {
+    let path = PathBuf::from(format!("/etc/relupd/apps/{app}.env"));
+    problems(&kept(&state_directory(app)), &operators_file().unwrap_or_default(), &path).map_err(unreadable)
 }
 
 /// The host's own variables that belong to settings, for a program that runs beside the app's unit. Only a start keeps
 /// them.
 pub(super) fn variables_of_host(app: &AppName, taken: Taken) -> Result<Environment, LaunchError> {
-    let mut written = written_by_operator().unwrap_or_default();
-    // systemd knows more ways to quote. The process that runs errands has what it has read.
+    let file = operators_file().unwrap_or_default();
+    // The process that runs errands has what systemd has read.
     let read = process::variables_of(std::os::unix::process::parent_id()).unwrap_or_default();
-    for (name, value) in &mut written {
-        if let Some(read) = read.get(name) {
-            value.clone_from(read);
-        }
-    }
-    let now = Variables { given: written.clone(), written };
+    let now = Variables::of(&file).with_given(with_values_of_systemd(&file, &read));
     known(&kept(&state_directory(app)), taken, now).map(|own| own.given).map_err(unreadable)
 }
 
@@ -154,15 +154,12 @@ fn read_secrets(path: &Path) -> Result<Secrets, PathError> {
     )
 }
 
-/// For an errand: whatever the app may have got as a secret, now or earlier. That includes the errand's own variables, but one.
-pub(super) fn secret_values(app: &AppName, except: &str) -> Vec<Environment> {
-    let given = std::env::vars().filter(|(name, _)| name != except && !is_of_unit(name)).collect();
-    let secrets = read_secrets(&kept_secrets(app)).unwrap_or_default().into_values();
-    secrets
-        .chain(all_kept(&kept(&state_directory(app))))
-        .chain(written_by_operator())
-        .chain([given])
-        .collect()
+/// For an errand: masks the host's own variables, present and earlier ones, which the daemon cannot read.
+pub(super) fn redactor_of_host(app: &AppName) -> Redactor {
+    let redactor = Redactor::default();
+    redactor.add_variables(all_kept(&kept(&state_directory(app))).iter().flatten());
+    redactor.add_variables(&operators_file().unwrap_or_default().variables());
+    redactor
 }
 
 /// The variables of these settings that hold secrets.
@@ -222,14 +219,36 @@ fn own_variables(given: &Environment, written: &Environment) -> Environment {
 }
 
 /// The operator's file, if the unit passes it on.
-fn written_by_operator() -> Option<Environment> {
+fn operators_file() -> Option<EnvFile> {
     let directory = std::env::var_os("CREDENTIALS_DIRECTORY")?;
-    fs::read_to_string(Path::new(&directory).join(CREDENTIAL)).ok().map(|text| parse(&text))
+    let bytes = read_file(&Path::new(&directory).join(CREDENTIAL)).ok()??;
+    // The unit has this word in place of a missing file.
+    Some(if bytes == b"none" { EnvFile::default() } else { EnvFile::parse(&bytes) })
+}
+
+/// PURE. The file's variables. Where systemd has read a line, too, its value counts: a drop-in may have overridden it.
+fn with_values_of_systemd(file: &EnvFile, read: &Environment) -> Environment {
+    let entries = file.entries.iter();
+    entries
+        .map(|(name, entry)| {
+            (name.clone(), read.get(name).filter(|_| !entry.is_extension).unwrap_or(&entry.value).clone())
+        })
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(text: &str) -> Environment {
+        EnvFile::parse(text.as_bytes()).variables()
+    }
+
+    #[test]
+    fn lines_that_systemd_ignores_reach_the_app_all_the_same() {
+        let file = EnvFile::parse("\u{feff}A=1\nexport LANG=de\nB=2".as_bytes());
+        assert_eq!(with_values_of_systemd(&file, &parse("LANG=C\nB=3")), parse("A=1\nLANG=de\nB=3"));
+    }
 
     #[test]
     fn defaults_of_systemd_count_only_if_the_operator_has_set_them() {

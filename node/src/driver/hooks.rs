@@ -7,9 +7,10 @@ use crate::fail_point;
 use crate::service::beside::ProgramRunner;
 use crate::service::{Service, ServiceState};
 use relupd_core::chain;
+use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::Hooks;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
 
@@ -43,6 +44,12 @@ impl Occasion {
 pub struct AppHooks {
     hooks: Hooks,
     runner: Arc<dyn ProgramRunner>,
+    /// The release root.
+    root: PathBuf,
+    /// The version that runs, or is starting.
+    version: watch::Sender<Option<ReleaseVersion>>,
+    /// Why `before_stop` has failed, where the app was stopped all the same.
+    ignored: watch::Sender<Option<String>>,
     /// Says that `after_start` is still to run, and why. On disk, because the host may reboot in between: then it would
     /// stay out of the load balancer.
     owed: PathBuf,
@@ -80,9 +87,37 @@ impl fmt::Debug for AppHooks {
 impl AppHooks {
     /// `owed`: a file that survives a reboot.
     #[must_use]
-    pub fn new(hooks: Hooks, runner: Arc<dyn ProgramRunner>, owed: PathBuf) -> Self {
+    pub fn new(hooks: Hooks, runner: Arc<dyn ProgramRunner>, root: PathBuf, owed: PathBuf) -> Self {
         let step = watch::Sender::new(Step { occasion: Occasion::Start, is_at_work: false });
-        Self { hooks, runner, owed, step, turn: Mutex::default() }
+        let (version, ignored) = (watch::Sender::new(None), watch::Sender::new(None));
+        Self { hooks, runner, root, version, ignored, owed, step, turn: Mutex::default() }
+    }
+
+    /// The app runs this version, or is about to.
+    pub(super) fn runs(&self, version: Option<&ReleaseVersion>) {
+        if version.is_some() {
+            self.version.send_replace(version.cloned());
+        }
+    }
+
+    /// Returns once why `before_stop` has failed on a way that went on.
+    pub(super) fn take_ignored_failure(&self) -> Option<String> {
+        self.ignored.send_replace(None)
+    }
+
+    /// A relative path leads into the release root if it exists there, and else into the version that starts or stops. So
+    /// does `current`, which itself follows only at the commit.
+    fn find(&self, program: &str) -> PathBuf {
+        let (program, version) = (Path::new(program), self.version.borrow().clone());
+        let in_root = self.root.join(program);
+        let tree = version
+            .map(|version| self.root.join("versions").join(version.as_str()))
+            .filter(|tree| tree.is_dir());
+        match (tree, program.strip_prefix("current")) {
+            (Some(tree), Ok(within)) => tree.join(within),
+            (Some(tree), Err(_)) if !in_root.exists() => tree.join(program),
+            _ => in_root,
+        }
     }
 
     /// A step begins, and lasts until the guard is dropped.
@@ -121,6 +156,7 @@ impl AppHooks {
             }
             Err(reason) => {
                 tracing::warn!(app, reason, "the hook before_stop failed; the app is stopped all the same");
+                self.ignored.send_replace(Some(reason));
                 Ok(())
             }
         }
@@ -160,7 +196,8 @@ impl AppHooks {
 
     async fn run(&self, command: &[String], occasion: &str) -> Result<(), String> {
         let _turn = self.turn.lock().await;
-        let command: Vec<String> = command.iter().cloned().chain([occasion.to_owned()]).collect();
+        let mut command: Vec<String> = command.iter().cloned().chain([occasion.to_owned()]).collect();
+        command[0] = self.find(&command[0]).to_string_lossy().into_owned();
         fail_point::step("begin", "hook").await;
         let ran = self.runner.run(&command, self.hooks.timeout).await;
         fail_point::step("end", "hook").await;
@@ -174,7 +211,6 @@ mod tests {
     use crate::service::Launch;
     use crate::service::beside::Surroundings;
     use crate::service::child::ChildService;
-    use std::path::Path;
     use std::time::Duration;
 
     fn hooks(directory: &Path, before_stop: &str) -> AppHooks {
@@ -186,7 +222,7 @@ mod tests {
             timeout: Duration::from_secs(20),
         };
         let runner = Surroundings { environment: Default::default(), directory: "/".into(), user: None };
-        AppHooks::new(hooks, Arc::new(runner), directory.join("owed"))
+        AppHooks::new(hooks, Arc::new(runner), directory.to_owned(), directory.join("owed"))
     }
 
     #[tokio::test]

@@ -4,16 +4,27 @@
 //!
 //! systemd adds them to the apps that it starts. For the others the daemon does.
 
+use super::env_file::{EnvFile, MAX_BYTES, is_safe_to_show};
 use super::files::{AtPath as _, PathError, blocking, read_optional, replace_durably};
 use super::settings::Environment;
 use super::{DriverError, StartSettings};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 /// How many sets of variables a host keeps for each app.
 const KEPT: usize = 32;
+
+const READING: &str = "read the host's own variables";
+
+/// Stands for a changed variable whose name may be a part of a key.
+const UNNAMED: &str = "APP.env";
+
+/// How many problems of a file are listed.
+const LISTED: usize = 5;
 
 /// Where the variables of an app are that the daemon starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,19 +36,25 @@ pub struct HostVariables {
 }
 
 impl HostVariables {
-    fn now(&self) -> Result<Environment, PathError> {
-        let text = read_optional(&self.file).at(&self.file)?.unwrap_or_default();
-        Ok(parse(&String::from_utf8_lossy(&text)))
+    fn now(&self) -> Result<EnvFile, PathError> {
+        read_file(&self.file).map(|bytes| EnvFile::parse(&bytes.unwrap_or_default()))
     }
 
-    /// Those of this moment.
+    /// Those that belong to settings. They are kept for the next start.
     pub(super) async fn of(&self, taken: Taken) -> Result<Environment, DriverError> {
         let host = self.clone();
-        blocking("read the host's own variables", move || {
-            let written = host.now()?;
-            Ok(keep(&host.kept, taken, Variables { given: written.clone(), written })?.given)
-        })
-        .await
+        blocking(READING, move || Ok(keep(&host.kept, taken, Variables::of(&host.now()?))?.given)).await
+    }
+
+    /// The same, and keeps nothing.
+    pub(super) async fn known(&self, taken: Taken) -> Result<Environment, DriverError> {
+        let host = self.clone();
+        blocking(READING, move || Ok(known(&host.kept, taken, Variables::of(&host.now()?))?.given)).await
+    }
+
+    pub(super) async fn problems(&self) -> Result<Vec<String>, DriverError> {
+        let host = self.clone();
+        blocking(READING, move || problems(&host.kept, &host.now()?, &host.file)).await
     }
 
     /// Names of what the next plan would change, because the host has other variables now. `started` is what the daemon
@@ -49,8 +66,8 @@ impl HostVariables {
     ) -> Result<BTreeSet<String>, DriverError> {
         let (host, since, of_spec) = (self.clone(), spec.host.since, spec.environment.clone());
         let is_found = spec.id.is_found();
-        blocking("read the host's own variables", move || {
-            let now = host.now()?;
+        blocking(READING, move || {
+            let now = host.now()?.variables();
             Ok(if is_found {
                 started.map(|started| differences(&started, &with(of_spec, now))).unwrap_or_default()
             } else {
@@ -75,8 +92,56 @@ pub struct Taken {
 pub(super) struct Variables {
     /// What the app gets.
     pub(super) given: Environment,
-    /// What the operator's file says, as [`parse`] reads it. systemd knows more ways to quote.
-    pub(super) written: Environment,
+    /// What relupd 0.2.0 makes of the operator's file. It compares this, if it is put back.
+    written: Environment,
+    /// What the operator's file says. `None` if relupd 0.2.0 has kept these.
+    #[serde(default)]
+    parsed: Option<Environment>,
+}
+
+impl Variables {
+    pub(super) fn of(file: &EnvFile) -> Self {
+        Self { given: file.variables(), written: file.line_by_line.clone(), parsed: Some(file.variables()) }
+    }
+
+    /// The variables that a running app was found with.
+    pub(super) fn found(given: Environment) -> Self {
+        Self { written: given.clone(), parsed: Some(given.clone()), given }
+    }
+
+    pub(super) fn with_given(self, given: Environment) -> Self {
+        Self { given, ..self }
+    }
+}
+
+/// `None` if there is no such file.
+pub(super) fn read_file(path: &Path) -> Result<Option<Vec<u8>>, PathError> {
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes)) {
+        Ok(length) if length as u64 > MAX_BYTES => {
+            Err(io::Error::other(format!("it is larger than {} MiB", MAX_BYTES >> 20))).at(path)
+        }
+        Ok(_) => Ok(Some(bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).at(path),
+    }
+}
+
+/// The lines of the file that are wrong, and those that the running app has as relupd 0.2.0 read them.
+pub(super) fn problems(kept: &Path, file: &EnvFile, path: &Path) -> Result<Vec<String>, PathError> {
+    let mut problems = file.problems.clone();
+    let newest = read(kept)?.pop_last().map(|(_, newest)| newest);
+    if let Some(old) = newest.filter(|old| old.parsed.is_none() && old.written == file.line_by_line) {
+        let misread = file.entries.iter().filter(|(name, entry)| old.given.get(*name) != Some(&entry.value));
+        let what = "the app has this line as relupd 0.2.0 read it; the next rollout brings the correct value";
+        problems.extend(misread.map(|(_, entry)| (entry.line, what.to_owned())));
+    }
+    problems.sort();
+    let listed =
+        problems.iter().take(LISTED).map(|(line, what)| format!("{}, line {line}: {what}", path.display()));
+    Ok(listed
+        .chain((problems.len() > LISTED).then(|| format!("and {} more", problems.len() - LISTED)))
+        .collect())
 }
 
 /// By the time since when they count.
@@ -141,7 +206,7 @@ pub(super) fn changed_since(
     written: &Environment,
 ) -> Result<BTreeSet<String>, PathError> {
     let known = read(path)?.remove(&since);
-    Ok(known.map(|known| differences(&known.written, written)).unwrap_or_default())
+    Ok(known.map(|known| differences(&known.parsed.unwrap_or(known.given), written)).unwrap_or_default())
 }
 
 /// PURE. Variables of a spec, with those of the host before them.
@@ -151,22 +216,11 @@ pub(super) fn with(mut of_spec: Environment, own: Environment) -> Environment {
 }
 
 /// PURE. Names of variables that only one of them has, or that have another value.
-fn differences(one: &Environment, other: &Environment) -> BTreeSet<String> {
-    one.keys().chain(other.keys()).filter(|name| one.get(*name) != other.get(*name)).cloned().collect()
-}
-
-/// PURE. Reads a variable from each line, with or without quotes, as systemd does (`EnvironmentFile=`).
-pub(super) fn parse(text: &str) -> Environment {
-    let is_comment = |line: &&str| line.is_empty() || line.starts_with(['#', ';']);
-    let lines = text.lines().map(str::trim).filter(|line| !is_comment(line));
-    let variable = |line: &str| {
-        let (name, value) = line.split_once('=')?;
-        let value = value.trim();
-        let unquoted =
-            ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
-        Some((name.trim().to_owned(), unquoted.unwrap_or(value).to_owned()))
-    };
-    lines.filter_map(variable).collect()
+pub(super) fn differences(one: &Environment, other: &Environment) -> BTreeSet<String> {
+    let changed = one.iter().chain(other).filter(|(name, _)| one.get(*name) != other.get(*name));
+    changed
+        .map(|(name, value)| if is_safe_to_show(name, value) { name } else { UNNAMED }.to_owned())
+        .collect()
 }
 
 #[cfg(test)]
@@ -174,6 +228,10 @@ mod tests {
     use super::*;
     use relupd_core::ids::SettingsId;
     use std::os::unix::fs::PermissionsExt as _;
+
+    fn parse(text: &str) -> Environment {
+        EnvFile::parse(text.as_bytes()).variables()
+    }
 
     fn at(second: i64) -> Taken {
         Taken { since: Timestamp::from_second(second).expect("a time"), is_first: true }
@@ -194,11 +252,38 @@ mod tests {
         HostVariables { file: directory.join("shop.env"), kept: directory.join("kept") }
     }
 
-    #[test]
-    fn a_file_of_variables_is_read_as_systemd_does() {
-        let text = "# own\n\nPORT=80\n; no\nNAME = \"a b\"\nQUOTE='it''s'\nEMPTY=\nno variable\n";
-        let expected = [("EMPTY", ""), ("NAME", "a b"), ("PORT", "80"), ("QUOTE", "it''s")];
-        assert_eq!(parse(text), expected.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+    #[tokio::test]
+    async fn no_line_of_a_changed_key_is_shown_as_a_name() {
+        for (quote, shown) in [("\"", "KEY"), ("", UNNAMED)] {
+            let directory = tempfile::tempdir().expect("a directory");
+            let host = host(directory.path());
+            let write = |last| {
+                std::fs::write(&host.file, format!("KEY={quote}-----BEGIN\n{last}==\n-----END{quote}\n"))
+            };
+            write("b2xkIGtleQ").expect("written");
+            host.of(at(1)).await.expect("kept");
+            write("bmV3IGtleQ").expect("written");
+            assert_eq!(
+                host.changed(&settings(1, ""), None).await.expect("readable"),
+                [shown.to_owned()].into()
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn what_0_2_0_has_misread_stays_and_is_named_until_a_rollout() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let host = host(directory.path());
+        std::fs::write(&host.file, "PORT=80\nDIR=C:\\\\tmp\n").expect("written");
+        let read = r#"{"DIR":"C:\\\\tmp","PORT":"80"}"#;
+        let kept = format!(r#"{{"1970-01-01T00:00:01Z":{{"given":{read},"written":{read}}}}}"#);
+        std::fs::write(&host.kept, kept).expect("written");
+        assert_eq!(host.of(at(1)).await.expect("kept")["DIR"], r"C:\\tmp");
+        assert_eq!(host.changed(&settings(1, ""), None).await.expect("readable"), ["DIR".to_owned()].into());
+        let problems = host.problems().await.expect("readable");
+        assert!(matches!(&problems[..], [only] if only.contains("shop.env, line 2")), "{problems:?}");
+        assert_eq!(host.of(at(2)).await.expect("new")["DIR"], r"C:\tmp");
+        assert!(host.problems().await.expect("readable").is_empty());
     }
 
     #[tokio::test]

@@ -5,10 +5,11 @@ pub use super::dumps::{PostmortemArgs, postmortem};
 use super::files::read_optional;
 use super::start::is_marked_stopped;
 pub use super::task_process::{
-    LookArgs, RunTaskArgs, TaskArgs, end as end_task, look as look_at_task, run as run_task,
+    HostArgs, LookArgs, RunTaskArgs, TaskArgs, end as end_task, look as look_at_task, run as run_task,
 };
 use super::{environment, erlang, restart};
-use crate::service::foreign;
+use crate::service::systemd::TEXT_VARIABLE;
+use crate::service::{LOCALE, foreign};
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion, SettingsId};
 use relupd_core::lives::Life;
 use std::convert::Infallible;
@@ -21,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The search path, if the app's spec has none.
-pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct LaunchArgs {
@@ -57,6 +58,45 @@ pub struct RenderArgs {
     /// Report whether the configuration can be completed, and keep nothing
     #[arg(long = "try")]
     pub only_tried: bool,
+}
+
+/// A release whose start script is to run up to the point where it would start the VM.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ScriptArgs {
+    /// The app
+    pub app: AppName,
+    /// Its release root
+    pub root: PathBuf,
+    /// The directory for files that must not survive a reboot
+    pub run_directory: PathBuf,
+    /// The version of the release
+    pub release: ReleaseVersion,
+    /// The app's working directory
+    pub home: PathBuf,
+}
+
+impl ScriptArgs {
+    pub(super) fn words(&self) -> [OsString; 5] {
+        let Self { app, root, run_directory, release, home } = self;
+        [app.as_str().into(), root.into(), run_directory.into(), release.as_str().into(), home.into()]
+    }
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct EvaluateArgs {
+    #[command(flatten)]
+    pub script: ScriptArgs,
+    /// Erlang expressions
+    #[arg(last = true)]
+    pub expressions: String,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct IdentifyArgs {
+    #[command(flatten)]
+    pub script: ScriptArgs,
+    #[command(flatten)]
+    pub host: HostArgs,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -192,9 +232,38 @@ pub fn ask(args: &AskArgs) -> Result<(), LaunchError> {
 
 /// Says which variables the host has changed for the running app, one on each line, and never a value.
 pub fn changed_variables(args: &ChangedArgs) -> Result<(), LaunchError> {
-    let names: Vec<String> = environment::changed_variables(args)?.into_iter().collect();
-    let told = io::stdout().write_all(names.join("\n").as_bytes());
-    told.map_err(|source| io_error("write to", Path::new("stdout"), source))
+    print(&Vec::from_iter(environment::changed_variables(args)?).join("\n"))
+}
+
+/// Says what is wrong in the host's own variables for the app, one problem on each line.
+pub fn check_variables(app: &AppName) -> Result<(), LaunchError> {
+    print(&environment::variable_problems(app)?.join("\n"))
+}
+
+/// Prints the text that the daemon has handed over, without the host's own variables for the app.
+pub fn mask(app: &AppName) -> Result<(), LaunchError> {
+    print(&environment::redactor_of_host(app).mask(&std::env::var(TEXT_VARIABLE).unwrap_or_default()))
+}
+
+fn print(text: &str) -> Result<(), LaunchError> {
+    io::stdout()
+        .write_all(text.as_bytes())
+        .map_err(|source| io_error("write to", Path::new("stdout"), source))
+}
+
+/// Evaluates Erlang in a new VM with the code and the configuration of a release.
+pub fn evaluate(args: &EvaluateArgs) -> Result<(), LaunchError> {
+    erlang::start::evaluate::evaluate(&args.script, &args.expressions)
+}
+
+/// Says which node name and variables a release would start with.
+pub fn identify(IdentifyArgs { script, host }: &IdentifyArgs) -> Result<(), LaunchError> {
+    if host.host_since.is_none() {
+        return erlang::start::identity::identify(script);
+    }
+    // Everything that follows reads them from the environment.
+    let relupd = std::env::current_exe().map_err(|source| io_error("find", Path::new("relupd"), source))?;
+    Err(execute(Command::new(relupd).arg("identify").args(script.words()).envs(host.variables(&script.app)?)))
 }
 
 /// Keeps the secrets in this process's environment for the next boot of the app.
@@ -219,9 +288,15 @@ pub(super) fn there(version: &impl ToString, path: PathBuf) -> Result<PathBuf, L
 
 /// Sets a variable that programs rely on, unless the app's spec has set it.
 pub(super) fn set_default(command: &mut Command, name: &str, value: impl AsRef<std::ffi::OsStr>) {
-    if std::env::var_os(name).is_none() {
+    if std::env::var_os(name).is_none() && command.get_envs().all(|(set, _)| set != name) {
         command.env(name, value);
     }
+}
+
+/// Sets the search path and the locale, unless the app has its own. `LC_*` overrides `LANG`, so those need no look.
+pub(super) fn set_defaults(command: &mut Command) {
+    set_default(command, "PATH", PATH);
+    set_default(command, LOCALE.0, LOCALE.1);
 }
 
 pub(super) fn io_error(what: &'static str, path: &Path, source: io::Error) -> LaunchError {

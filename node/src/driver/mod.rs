@@ -4,6 +4,7 @@
 
 mod checks;
 mod dumps;
+mod env_file;
 mod environment;
 pub mod erlang;
 #[cfg(any(test, feature = "testing"))]
@@ -12,6 +13,7 @@ mod files;
 mod hooks;
 mod host_variables;
 pub mod launch;
+mod next_start;
 mod paired;
 pub mod pairs;
 mod removal;
@@ -21,9 +23,10 @@ mod start;
 mod task_process;
 mod tasks;
 
-pub use dumps::{CrashDump, Postmortem};
+pub use dumps::CrashDump;
 pub use hooks::AppHooks;
 pub use host_variables::{HostVariables, Taken};
+pub use next_start::NextStart;
 pub use paired::{PairDriver, SettingsSource};
 pub use relupd_core::driver::{
     Check, CheckResult, Condition, Drained, DriverError, Foreseen, Liveness, Measured, Method, Outlook,
@@ -251,6 +254,11 @@ pub trait ReleaseDriver: Send + Sync {
     /// Names of what has changed on this host since the running app was started with these settings.
     async fn changed_variables(&self, _settings: &StartSettings) -> Result<BTreeSet<String>, DriverError> {
         Ok(BTreeSet::new())
+    }
+
+    /// What is wrong in the host's own variables for the app, with file and line.
+    async fn variable_problems(&self) -> Result<Vec<String>, DriverError> {
+        Ok(Vec::new())
     }
 
     /// Stops the app for good, and empties its release root if that is to be purged.

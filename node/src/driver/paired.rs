@@ -5,8 +5,8 @@ use super::checks::STARTS;
 use super::hooks::{Occasion, StepGuard};
 use super::pairs::{self, PairHost, Pointers, of_versions};
 use super::{
-    AppHooks, Check, CheckResult, Drained, DriverError, LifeSteps, Liveness, Measured, Observation, Purge,
-    ReleaseDriver, Rung, StartSettings, Transition,
+    AppHooks, Check, CheckResult, Drained, DriverError, LifeSteps, Liveness, Measured, NextStart,
+    Observation, Purge, ReleaseDriver, Rung, StartSettings, Transition,
 };
 use jiff::Timestamp;
 use relupd_core::agent::action::RootFate;
@@ -85,6 +85,7 @@ impl PairDriver {
         let observed = pairs::observe(self).await?;
         if let Some(pair) = observed.version() {
             self.settings.runs_with(pair.settings);
+            self.hooks.iter().for_each(|hooks| hooks.runs(Some(&pair.version)));
         }
         self.settings.observed(&observed);
         if step_lock.is_ok() || !observed.condition.is_contradictory() {
@@ -117,6 +118,7 @@ impl PairDriver {
         }
         let next = self.settings.start_settings(transition.to.settings).ok().flatten();
         let listening = next.as_ref().and_then(|next| Listening::of(&next.environment));
+        let may_overlap = listening.is_some();
         if let Some((erlang, listening)) = self.versions.erlang().zip(listening) {
             checks.extend(erlang.check_redirect(&listening));
             // A hot upgrade may turn out to need a restart.
@@ -124,10 +126,14 @@ impl PairDriver {
                 checks.extend(erlang.second_life_checks().await?.into_iter().map(Check::from));
             }
         }
-        let mode = next.and_then(|next| DistributionMode::of_word(next.environment.get(MODE_VARIABLE)?));
+        let mode =
+            next.as_ref().and_then(|next| DistributionMode::of_word(next.environment.get(MODE_VARIABLE)?));
         if let Some(erlang) = self.versions.erlang().filter(|_| mode.is_some_and(DistributionMode::has_tls)) {
             checks.push(erlang.check_roster().await);
         }
+        let may_overlap = may_overlap && matches!(transition.method, Method::Overlap | Method::Hot);
+        let next = NextStart { transition: &of_versions(transition), settings: next, is_new, may_overlap };
+        checks.extend(next.checks(&*self.versions).await?);
         Ok(checks)
     }
 
@@ -192,6 +198,12 @@ impl PairDriver {
     pub async fn stop_to_drain(&self) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Drain).await;
         pairs::stop(self).await
+    }
+
+    /// Returns once why the hook `before_stop` has failed, if the app was stopped all the same.
+    #[must_use]
+    pub fn take_hook_failure(&self) -> Option<String> {
+        self.hooks.as_ref()?.take_ignored_failure()
     }
 
     /// Before a way back on which an ill app would be in the way.

@@ -192,6 +192,33 @@ impl AppSettings {
         Ok(found.lines().map(str::to_owned).collect())
     }
 
+    /// What is wrong in the host's own variables.
+    pub(super) async fn problems(
+        &self,
+        service: &dyn Service,
+        launch: &Launch,
+    ) -> Result<Vec<String>, DriverError> {
+        if let Some(host) = &self.host {
+            return host.problems().await;
+        }
+        let arguments = ["check-variables", &launch.instance].map(OsString::from).into();
+        let errand =
+            Errand { program: launch.program.clone(), arguments, reads_variables: true, ..Errand::default() };
+        let found = service.errand(errand, ERRAND_TIMEOUT).await.map_err(|error| DriverError::Failed {
+            what: "read the host's own variables",
+            reason: error.to_string(),
+        })?;
+        Ok(found.lines().map(str::to_owned).collect())
+    }
+
+    /// The host's own variables that these settings would get, unless only the app's user can read them.
+    pub(super) async fn host_variables(&self, taken: Taken) -> Result<Option<Environment>, DriverError> {
+        match &self.host {
+            Some(host) => host.known(taken).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
     /// The settings to start this version with. `planned` has those of the spec that the driver was opened with.
     pub(super) async fn launch(
         &self,

@@ -5,10 +5,9 @@
 
 use super::environment::{self, CREDENTIAL_VARIABLES};
 use super::files::{AtPath as _, PathError, read_optional, replace_durably};
-use super::host_variables::{Taken, with};
-use super::launch::{LaunchError, PATH, io_error};
+use super::host_variables::Taken;
+use super::launch::{LaunchError, io_error, set_default, set_defaults};
 use super::settings::Environment;
-use crate::service::output::masked;
 use crate::service::process::{self, Identity};
 use relupd_core::agent::task::Trace;
 use relupd_core::ids::{AppName, CommandId};
@@ -72,7 +71,14 @@ pub struct HostArgs {
 }
 
 impl HostArgs {
-    fn variables(&self, app: &AppName) -> Result<Environment, LaunchError> {
+    /// The arguments that ask for these variables.
+    pub(super) fn of(Taken { since, is_first }: Taken) -> impl Iterator<Item = OsString> {
+        ["--host-since".into(), since.to_string().into()]
+            .into_iter()
+            .chain(is_first.then(|| "--is-first".into()))
+    }
+
+    pub(super) fn variables(&self, app: &AppName) -> Result<Environment, LaunchError> {
         let Some(since) = self.host_since else { return Ok(Environment::new()) };
         environment::variables_of_host(app, Taken { since, is_first: self.is_first })
     }
@@ -93,8 +99,6 @@ pub struct RunTaskArgs {
 pub struct LookArgs {
     #[command(flatten)]
     pub task: TaskArgs,
-    #[command(flatten)]
-    pub host: HostArgs,
     /// Position in the output to read from
     #[arg(long, default_value_t = 0)]
     pub from: u64,
@@ -233,16 +237,16 @@ fn start(args: &RunTaskArgs, files: &Files, lock: &File, temporary: &Path) -> Re
     for name in CREDENTIAL_VARIABLES {
         command.env_remove(name);
     }
-    let defaults: [(&str, &Path); 4] = [
+    let defaults: [(&str, &Path); 3] = [
         ("HOME", &files.home),
-        ("PATH", Path::new(PATH)),
         // Start scripts write there, because the app cannot write in its release.
         ("RELEASE_TMP", temporary),
         ("RELX_OUT_FILE_PATH", temporary),
     ];
     for (name, value) in defaults {
-        super::launch::set_default(&mut command, name, value);
+        set_default(&mut command, name, value);
     }
+    set_defaults(&mut command);
     let mut child = command.spawn().map_err(|source| io_error("start", Path::new(program), source))?;
     drop(inherited);
     let group = files.path("group");
@@ -253,6 +257,10 @@ fn start(args: &RunTaskArgs, files: &Files, lock: &File, temporary: &Path) -> Re
         if let Some(status) =
             child.try_wait().map_err(|source| io_error("wait for", Path::new(program), source))?
         {
+            if !status.success() {
+                // What a failed task has left in the background would run beside the next attempt.
+                let _none_left = kill_process_group(Pid::from_child(&child), Signal::KILL);
+            }
             return Ok(judge(status));
         }
         if log.metadata().is_ok_and(|log| log.len() > MAX_LOG) {
@@ -271,17 +279,14 @@ fn judge(status: ExitStatus) -> TaskEnd {
     }
 }
 
-/// `relupd look-at-task`: tells the daemon how far the task is. The variables of this process are secrets of the task's,
-/// which its output may have: programs like to print the address that they cannot reach.
+/// `relupd look-at-task`: tells the daemon how far the task is.
 ///
 /// # Errors
 /// If its files cannot be read.
 pub fn look(args: &LookArgs) -> Result<(), LaunchError> {
     let files = Files::of(&args.task);
     let mut look = look_at(&files, args.from).map_err(unreadable)?;
-    let given = std::env::vars().filter(|(name, _)| !CREDENTIAL_VARIABLES.contains(&name.as_str()));
-    let secrets = with(given.collect(), args.host.variables(&args.task.app)?);
-    look.printed.text = masked(&look.printed.text, &secrets);
+    look.printed.text = environment::redactor_of_host(&args.task.app).mask(&look.printed.text);
     let text = serde_json::to_string(&look).expect("a look has only texts and numbers");
     let told = writeln!(io::stdout(), "{text}");
     told.map_err(|source| io_error("write to", Path::new("stdout"), source))

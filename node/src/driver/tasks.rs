@@ -1,11 +1,14 @@
 //! Tasks on their host. A task runs as the app's user, in a process of relupd's that leaves its result on disk and
 //! outlives the daemon (`task_process.rs`). So the next daemon finds out how it has ended.
 
+use super::erlang::start::is_relx_script;
 use super::files::{AtPath as _, blocking, ensure_directory};
 use super::host_variables::{Taken, with};
+use super::launch::ScriptArgs;
 use super::settings::Environment;
-use super::task_process::{Look, PRIVATE};
+use super::task_process::{HostArgs, Look, PRIVATE};
 use super::{AppUser, DriverError, HostVariables, StartSettings};
+use crate::redact::Redactor;
 use crate::service::Service;
 use crate::service::errand::{Errand, ErrandError};
 use relupd_core::chain;
@@ -24,6 +27,7 @@ pub struct TaskHost {
     pub app: AppName,
     /// The release root.
     pub root: PathBuf,
+    pub run_directory: PathBuf,
     /// The app's working directory, where its tasks leave their results.
     pub home: PathBuf,
     /// This program.
@@ -52,8 +56,26 @@ impl TaskHost {
         let (program, arguments) =
             run.split_first().ok_or_else(|| failed("it names no program".to_owned()))?;
         self.make_private().await?;
-        let tree = self.root.join("versions").join(version.as_str());
-        let command = [tree.join(program).into()].into_iter().chain(arguments.iter().map(OsString::from));
+        let program = self.root.join("versions").join(version.as_str()).join(program);
+        let command: Vec<OsString> = match arguments.split_first() {
+            // relx's `eval` is a call into the running node, which has the old release.
+            Some((first, words)) if first == "eval" && is_relx_script(program.clone()).await? => {
+                let script = ScriptArgs {
+                    app: self.app.clone(),
+                    root: self.root.clone(),
+                    run_directory: self.run_directory.clone(),
+                    release: version.clone(),
+                    home: self.home.clone(),
+                };
+                let words = ["--".into(), words.join(" ").into()];
+                [self.relupd.clone().into(), "evaluate".into()]
+                    .into_iter()
+                    .chain(script.words())
+                    .chain(words)
+                    .collect()
+            }
+            _ => [program.into()].into_iter().chain(arguments.iter().map(OsString::from)).collect(),
+        };
         let own = self.host_arguments(&settings).into_iter().chain(["--".into()]).chain(command).collect();
         let of_unit = self.service.own_variables().await?;
         let environment = with(with(settings.environment, settings.secrets), of_unit);
@@ -71,12 +93,13 @@ impl TaskHost {
     /// How far the task is, and what it has printed from this position on, without secrets. `settings` are those that it
     /// has begun with.
     pub async fn look(&self, id: CommandId, from: u64, settings: StartSettings) -> Result<Look, DriverError> {
-        let own =
-            ["--from".into(), from.to_string().into()].into_iter().chain(self.host_arguments(&settings));
-        // Everybody who may see the output can read the rest of the environment in the spec.
-        let secrets = with(settings.secrets, self.variables(settings.host).await?);
-        let told = self.send(self.errand("look-at-task", id, own.collect(), secrets)).await?;
-        serde_json::from_str(&told).map_err(|error| failed(error.to_string()))
+        let own = vec!["--from".into(), from.to_string().into()];
+        let told = self.send(self.errand("look-at-task", id, own, Environment::new())).await?;
+        let mut look: Look = serde_json::from_str(&told).map_err(|error| failed(error.to_string()))?;
+        let redactor = Redactor::of(self.app.as_str());
+        redactor.add_variables(&self.variables(settings.host).await?);
+        look.printed.text = redactor.mask(&look.printed.text);
+        Ok(look)
     }
 
     /// Asks the task to end, and ends it after a while.
@@ -93,12 +116,7 @@ impl TaskHost {
     }
 
     fn host_arguments(&self, settings: &StartSettings) -> Vec<OsString> {
-        if self.variables.is_some() {
-            return Vec::new();
-        }
-        let Taken { since, is_first } = settings.host;
-        let since = ["--host-since".into(), since.to_string().into()].into_iter();
-        since.chain(is_first.then(|| "--is-first".into())).collect()
+        HostArgs::of(settings.host).filter(|_| self.variables.is_none()).collect()
     }
 
     /// A user other than the daemon's cannot make the directory for its results in the release root.

@@ -7,10 +7,12 @@ use crate::service::beside::ProgramRunner;
 use crate::service::errand::ErrandError;
 use regex::Regex;
 use relupd_core::lives::Life;
-use relupd_core::spec::{HealthCheck, ListenBy, Listening, Probe, SOCKET_VARIABLE};
+use relupd_core::spec::{HealthCheck, ListenBy, Listening, Probe, SOCKET_VARIABLE, is_https};
 use relupd_release::saved::misleading;
+use reqwest::header::{HeaderMap, HeaderName, LOCATION};
 use reqwest::{Client, StatusCode};
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,9 +29,20 @@ pub struct PreparedCheck {
 
 #[derive(Debug)]
 enum Kind {
-    Http { client: reqwest::Client, url: String, status: u16, body: Option<Regex> },
-    Tcp { address: String },
-    Exec { command: Vec<String>, runner: Arc<dyn ProgramRunner> },
+    Http {
+        client: reqwest::Client,
+        url: String,
+        status: u16,
+        body: Option<Regex>,
+        runner: Arc<dyn ProgramRunner>,
+    },
+    Tcp {
+        address: String,
+    },
+    Exec {
+        command: Vec<String>,
+        runner: Arc<dyn ProgramRunner>,
+    },
     Listens(Listener),
 }
 
@@ -85,7 +98,7 @@ pub enum PrepareCheckError {
     Client {
         check: String,
         #[source]
-        source: reqwest::Error,
+        source: Box<dyn Error + Send + Sync>,
     },
 }
 
@@ -123,12 +136,13 @@ enum Mismatch {
 impl PreparedCheck {
     pub fn new(check: &HealthCheck, runner: &Arc<dyn ProgramRunner>) -> Result<Self, PrepareCheckError> {
         let kind = match &check.probe {
-            Probe::Http { url, status, body } => {
+            Probe::Http { url, status, body, headers } => {
                 let body = body.as_deref().map(Regex::new).transpose();
                 Kind::Http {
-                    client: http_client()
+                    client: http_client(headers)
                         .map_err(|source| PrepareCheckError::Client { check: check.name.clone(), source })?,
                     url: url.clone(),
+                    runner: Arc::clone(runner),
                     status: *status,
                     body: body
                         .map_err(|source| PrepareCheckError::Body { check: check.name.clone(), source })?,
@@ -149,7 +163,7 @@ impl PreparedCheck {
     pub async fn ask(&self) -> Result<(), FailedCheck> {
         let answer = async {
             match &self.kind {
-                Kind::Http { client, url, status, body } => {
+                Kind::Http { client, url, status, body, .. } => {
                     Ok(get(client, url, *status, body.as_ref()).await?)
                 }
                 Kind::Tcp { address } => {
@@ -163,7 +177,15 @@ impl PreparedCheck {
             }
         };
         let answer = tokio::time::timeout(self.timeout, answer).await;
-        let answer = answer.unwrap_or(Err(Mismatch::NoAnswer(self.timeout)));
+        let mut answer = answer.unwrap_or(Err(Mismatch::NoAnswer(self.timeout)));
+        if let (Err(Mismatch::Http(HttpError::Body { shown, .. })), Kind::Http { runner, .. }) =
+            (&mut answer, &self.kind)
+        {
+            *shown = runner
+                .mask(shown)
+                .await
+                .map_or_else(|| "...".to_owned(), |masked| excerpt(masked.as_bytes()));
+        }
         answer.map_err(|came| FailedCheck { asked: self.subject(), came })
     }
 
@@ -195,15 +217,25 @@ fn excerpt(bytes: &[u8]) -> String {
 /// How much of a body is read, in bytes.
 const MAX_BODY: usize = 64 * 1024;
 
+/// How much of a body is masked, of which an excerpt is shown.
+const MAX_MASKED: usize = 4096;
+
 /// No redirects, since a check names its exact address. No proxy, whatever the daemon's environment says. A new
-/// connection each time, since accepting one belongs to the answer.
-fn http_client() -> reqwest::Result<Client> {
-    Client::builder()
+/// connection each time, since accepting one belongs to the answer. As in Kubernetes, a certificate is not verified:
+/// it names the public service, and the check connects to one instance.
+fn http_client(headers: &BTreeMap<String, String>) -> Result<Client, Box<dyn Error + Send + Sync>> {
+    let mut sent = HeaderMap::new();
+    for (name, value) in headers {
+        sent.insert(name.parse::<HeaderName>()?, value.parse()?);
+    }
+    let client = Client::builder()
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
         .pool_max_idle_per_host(0)
         .user_agent(concat!("relupd/", env!("CARGO_PKG_VERSION")))
-        .build()
+        .default_headers(sent)
+        .danger_accept_invalid_certs(true);
+    Ok(client.build()?)
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -212,6 +244,11 @@ enum HttpError {
     NoAnswer(#[from] reqwest::Error),
     #[error("{}, expected {expected}", describe(*.came))]
     Status { came: StatusCode, expected: u16 },
+    #[error(
+        "{} to https, expected {expected}; if the app forces TLS, add `headers = {{ x-forwarded-proto = \"https\" }}` to the check",
+        describe(*.came)
+    )]
+    ToHttps { came: StatusCode, expected: u16 },
     #[error("body {shown:?} does not match {pattern:?}{unseen}")]
     Body { shown: String, pattern: String, unseen: String },
 }
@@ -219,7 +256,12 @@ enum HttpError {
 async fn get(client: &Client, url: &str, status: u16, pattern: Option<&Regex>) -> Result<(), HttpError> {
     let mut response = client.get(url).send().await?;
     if response.status() != status {
-        return Err(HttpError::Status { came: response.status(), expected: status });
+        let (came, expected) = (response.status(), status);
+        let location = response.headers().get(LOCATION).and_then(|to| to.to_str().ok());
+        return Err(match came.is_redirection() && location.is_some_and(is_https) {
+            true => HttpError::ToHttps { came, expected },
+            false => HttpError::Status { came, expected },
+        });
     }
     let Some(pattern) = pattern else { return Ok(()) };
     let mut body = Vec::new();
@@ -236,7 +278,8 @@ async fn get(client: &Client, url: &str, status: u16, pattern: Option<&Regex>) -
         Ok(())
     } else {
         let unseen = misleading(shown).map(|what| format!(" ({what})")).unwrap_or_default();
-        let (shown, pattern) = (excerpt(body.as_bytes()), pattern.as_str().to_owned());
+        let (shown, pattern) =
+            (shown[..shown.floor_char_boundary(MAX_MASKED)].to_owned(), pattern.as_str().to_owned());
         Err(HttpError::Body { shown, pattern, unseen })
     }
 }

@@ -9,7 +9,7 @@ mod wire;
 
 use crate::driver::{Description, Foreseen, Method};
 use async_trait::async_trait;
-use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
+use relupd_core::ids::{AppName, NodeId, ReleaseVersion, SettingsId};
 use relupd_core::state::release::ReleaseId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-pub(crate) use plan::{ask_plan, with_policy};
+pub(crate) use plan::{ask_plan, emulator_restarts, expected_method, with_policy};
 pub use quic::{PreflightServer, QuicPeers};
 
 /// How long one node may take. A test boot and completing two configurations take a second or two, and ten
@@ -33,6 +33,8 @@ pub struct PreflightQuestion {
     /// Installed version; `None` if nothing is installed.
     pub from: Option<ReleaseVersion>,
     pub method: Method,
+    /// The settings that the node comes from, and those that it gets. `None` if relupd 0.2.0 asks.
+    pub settings: Option<[SettingsId; 2]>,
     /// The `.rel` file and the relup of `to`, if the asking node has them.
     pub description: Option<Arc<Description>>,
 }
@@ -141,7 +143,14 @@ mod tests {
         let relup = (method == Method::Hot).then(|| b"a relup".to_vec());
         let description = (method != Method::First)
             .then(|| Arc::new(Description { rel: b"a description".to_vec(), relup }));
-        PreflightQuestion { app: "shop".parse().unwrap(), to, from, method, description }
+        PreflightQuestion {
+            app: "shop".parse().unwrap(),
+            to,
+            from,
+            method,
+            settings: Some([SettingsId(1), SettingsId(2)]),
+            description,
+        }
     }
 
     fn node(number: u128) -> NodeId {

@@ -4,15 +4,20 @@ use super::wire::LONGEST_DESCRIPTION;
 use super::{Budget, PreflightAnswer, PreflightPeers, PreflightQuestion, ask_all};
 use crate::agent::checks;
 use crate::cluster::Cluster;
-use crate::driver::{Check, Description, Foreseen, Method, Outlook};
+use crate::driver::{Check, CheckResult, Description, Foreseen, Method, Outlook};
 use crate::releases::NodeReleases;
 use relupd_core::agent::decide::apply_check_policy;
 use relupd_core::chain;
-use relupd_core::ids::NodeId;
-use relupd_core::spec::AppSpec;
+use relupd_core::driver::Running;
+use relupd_core::format::Told;
+use relupd_core::ids::{NodeId, ReleaseVersion, SettingsId};
+use relupd_core::rollout::method::restart_method;
+use relupd_core::spec::{AppSpec, MethodPolicy};
+use relupd_core::state::app::App;
 use relupd_core::state::release::{PairId, ReleaseId};
-use relupd_core::state::rollout::{Plan, PlanStep};
-use std::collections::BTreeMap;
+use relupd_core::state::rollout::{Because, Plan, PlanStep};
+use relupd_release::relup::Relup;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -38,6 +43,10 @@ pub(crate) async fn ask_plan(
         to: to.clone(),
         from: step.from.as_ref().map(|from| from.version.clone()),
         method: step.method,
+        settings: Some([
+            step.from.as_ref().map_or(SettingsId::FOUND, |from| from.settings),
+            plan.to.settings,
+        ]),
         description: description.clone(),
     };
     let questions = plan.steps.iter().map(|step| (step.node, question(step))).collect();
@@ -67,7 +76,56 @@ pub(crate) async fn ask_plan(
         }
         answer.extend(by_source[&from].iter().map(|found| with_policy(&app.spec, found.clone())));
     }
+    for step in &plan.steps {
+        let Some(Ok(answer)) = answers.get_mut(&step.node) else { continue };
+        let overlaps = expected_method(app, plan, step, answer) == Method::Overlap;
+        answer.retain(|found| overlaps || !Check::is_about_overlap(&found.name));
+        for found in answer {
+            if let Outlook::Known(result) = found.outlook.clone() {
+                *found =
+                    Check { name: found.name.clone(), result }.counted(&plan.purpose, state.format).into();
+            }
+        }
+    }
     answers
+}
+
+/// The method that the node will use if its checks stay as they are.
+pub(crate) fn expected_method(app: &App, plan: &Plan, step: &PlanStep, checks: &[Foreseen]) -> Method {
+    let is_not_hot =
+        checks.iter().any(|found| matches!(found.outlook, Outlook::Known(CheckResult::NotHot { .. })));
+    let method = match step.method {
+        Method::Hot if is_not_hot && app.spec.upgrade.method != MethodPolicy::Hot => {
+            restart_method(app, &app.spec, step.from.as_ref().map(|from| from.settings), plan.to.settings)
+        }
+        planned => planned,
+    };
+    let seen = app.instances.get(&step.node).and_then(|instance| instance.observed.as_ref());
+    // An app that is down has nothing to overlap with.
+    if method == Method::Overlap && seen.is_some_and(|seen| seen.running == Running::Down) {
+        Method::Restart
+    } else {
+        method
+    }
+}
+
+/// The versions between which and the plan's release there is a relup that restarts the emulator. The catalog knows only
+/// hot ones.
+pub(crate) async fn emulator_restarts(releases: &NodeReleases, plan: &Plan) -> BTreeSet<ReleaseVersion> {
+    let without =
+        plan.steps.iter().filter(|step| matches!(step.because, Told::Fact(Because::NoRelup { .. })));
+    let sources: BTreeSet<ReleaseId> =
+        without.filter_map(|step| Some(step.from.as_ref()?.release())).collect();
+    let relup = async |release: &ReleaseId| Relup::parse(&describe(releases, release).await?.relup?).ok();
+    let mut found = BTreeSet::new();
+    for from in sources {
+        let is_up =
+            relup(&plan.to.release()).await.is_some_and(|relup| relup.up_from(&from.version).is_some());
+        if is_up || relup(&from).await.is_some_and(|relup| relup.down_to(&plan.to.version).is_some()) {
+            found.insert(from.version);
+        }
+    }
+    found
 }
 
 fn not_compared(reason: &str) -> Vec<Foreseen> {

@@ -3,7 +3,7 @@
 use super::{NoAnswer, PreflightAnswer, PreflightQuestion};
 use crate::driver::{CheckResult, Description, Foreseen, Method, Outlook};
 use prost::Message;
-use relupd_core::ids::Digest;
+use relupd_core::ids::{Digest, SettingsId};
 use relupd_core::state::release::ReleaseId;
 use relupd_proto::peer::v1::{
     PreflightCheck, PreflightChecks, PreflightMethod, PreflightReply, PreflightRequest, PreflightResult,
@@ -36,6 +36,8 @@ pub(super) fn request(question: &PreflightQuestion) -> Vec<u8> {
         manifest: question.to.manifest.as_bytes().to_vec(),
         from: question.from.as_ref().map(ToString::to_string).unwrap_or_default(),
         method: method.into(),
+        from_settings: question.settings.map(|[from, _]| from.0).unwrap_or_default(),
+        to_settings: question.settings.map(|[_, to]| to.0),
         description: question.description.as_ref().map(|described| ReleaseDescription {
             rel: described.rel.clone(),
             relup: described.relup.clone(),
@@ -62,7 +64,8 @@ pub(super) fn question(request: &[u8]) -> Result<PreflightQuestion, NoAnswer> {
     let description = request
         .description
         .map(|described| Arc::new(Description { rel: described.rel, relup: described.relup }));
-    Ok(PreflightQuestion { app, to, from, method, description })
+    let settings = request.to_settings.map(|to| [request.from_settings, to].map(SettingsId));
+    Ok(PreflightQuestion { app, to, from, method, settings, description })
 }
 
 pub(super) fn reply(answer: PreflightAnswer) -> Vec<u8> {

@@ -166,7 +166,15 @@ impl NodeReleases {
             None => errand::run_here(errand, SYSTOOLS_TIMEOUT).await,
         };
         made.map_err(|error| {
-            RequestError::Invalid(format!("systools cannot make the relup: {}", chain(&error)))
+            let why = chain(&error);
+            let hint = match nobody().is_some() && why.contains("Permission denied") {
+                true => format!(
+                    ". It runs as the user nobody, who must be able to enter every directory above {}",
+                    tree.display()
+                ),
+                false => String::new(),
+            };
+            RequestError::Invalid(format!("systools cannot make the relup: {why}{hint}"))
         })
     }
 

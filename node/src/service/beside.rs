@@ -3,7 +3,8 @@
 use super::errand::{self, Errand, ErrandError};
 use super::lives::life_of;
 use super::user::{self, User};
-use super::{Launch, Service, ServiceState};
+use super::{LOCALE, Launch, Service, ServiceState};
+use crate::redact::Redactor;
 use async_trait::async_trait;
 use relupd_core::lives::Life;
 use relupd_core::spec::Listening;
@@ -18,6 +19,9 @@ use std::time::Duration;
 pub trait ProgramRunner: fmt::Debug + Send + Sync {
     /// Runs a program with its arguments, and returns its output.
     async fn run(&self, command: &[String], patience: Duration) -> Result<String, ErrandError>;
+
+    /// Masks a text of the app. `None` if that is not possible now.
+    async fn mask(&self, text: &str) -> Option<String>;
 }
 
 /// Runs programs where the app is running.
@@ -64,6 +68,10 @@ impl ProgramRunner for BesideApp {
     async fn run(&self, command: &[String], patience: Duration) -> Result<String, ErrandError> {
         self.service.errand(self.errand(command).await?, patience).await
     }
+
+    async fn mask(&self, text: &str) -> Option<String> {
+        self.service.mask(&self.app, text).await
+    }
 }
 
 /// What a program needs to run like an app that the daemon has started.
@@ -82,7 +90,8 @@ impl fmt::Debug for Surroundings {
 }
 
 impl Surroundings {
-    fn errand(self, command: &[String]) -> Result<Errand, ErrandError> {
+    fn errand(mut self, command: &[String]) -> Result<Errand, ErrandError> {
+        self.environment.entry(LOCALE.0.to_owned()).or_insert_with(|| LOCALE.1.to_owned());
         let nobody = |reason: String| ErrandError::Nobody { reason };
         let (program, arguments) = command.split_first().ok_or_else(|| nobody("no program".to_owned()))?;
         let user = user::to_change_to(self.user.as_deref()).map_err(|error| nobody(error.to_string()))?;
@@ -106,5 +115,11 @@ impl Surroundings {
 impl ProgramRunner for Surroundings {
     async fn run(&self, command: &[String], patience: Duration) -> Result<String, ErrandError> {
         errand::run_here(self.clone().errand(command)?, patience).await
+    }
+
+    async fn mask(&self, text: &str) -> Option<String> {
+        let redactor = Redactor::default();
+        redactor.add_variables(&self.environment);
+        Some(redactor.mask(text))
     }
 }

@@ -2,7 +2,6 @@
 //! output to a file, and has records on disk by which the daemon finds it after a restart. If the daemon
 //! itself runs as a systemd unit, that unit needs `KillMode=process`.
 
-mod log;
 mod processes;
 mod records;
 
@@ -10,11 +9,15 @@ pub(crate) use processes::MARK;
 
 pub use log::keep_logs_short;
 
+use super::logs::file as log;
+
+use super::lives::app_of;
 use super::output::last_lines;
 use super::process::{self, Identity, Process};
 use super::{Launch, PreviousLaunch, Service, ServiceError, ServiceState, user};
 use crate::durable::blocking;
 use crate::fail_point;
+use crate::redact::Redactor;
 use async_trait::async_trait;
 use processes::AppProcesses;
 use records::{LaunchRecord, ProcessRecord, Record, Records, StartStage, contains_address, with_address};
@@ -334,7 +337,9 @@ impl Service for ChildService {
             return elsewhere;
         };
         let tail = blocking(move || log::tail(&path, log_begins, LAST_LINES)).await;
-        let words = tail.ok().and_then(|tail| last_lines(&tail, &launch.environment));
+        let redactor = Redactor::of(app_of(instance));
+        redactor.add_variables(&launch.environment);
+        let words = tail.ok().and_then(|tail| last_lines(&redactor.mask(&String::from_utf8_lossy(&tail))));
         words.unwrap_or(elsewhere)
     }
 

@@ -2,12 +2,14 @@
 //! configuration, make a relup, or are health checks and hooks. They see nothing of the daemon's environment, and are
 //! killed with all that they have started if they take too long.
 
-use super::output::masked;
-use super::process::{self, ProcessGroup, START_VARIABLES};
+use super::process::{self, ProcessGroup};
+use crate::redact::Redactor;
+use crate::variables::START_VARIABLES;
 use futures::FutureExt as _;
 use futures::future::FusedFuture as _;
+use relupd_core::ids::Digest;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -52,10 +54,10 @@ pub struct Errand {
     /// The error does not show values of the environment, because everybody can read it.
     #[serde(default)]
     pub hides_values: bool,
+    /// With `hides_values`: the variables that it may show.
+    #[serde(default)]
+    pub declared: BTreeSet<Digest>,
 }
-
-/// They say where a program runs, and hide nothing.
-const HARMLESS: [&str; 7] = ["HOME", "LANG", "LOGNAME", "PATH", "PWD", "SHELL", "USER"];
 
 impl Errand {
     /// With the environment and the directory of the process that it runs beside.
@@ -73,11 +75,13 @@ impl Errand {
     }
 
     /// What its error must not show.
-    fn hidden(&self) -> BTreeMap<String, String> {
+    fn hidden(&self) -> Redactor {
         let text = |text: &OsString| text.to_string_lossy().into_owned();
         let variables = self.environment.iter().filter(|_| self.hides_values);
-        let variables = variables.map(|(name, value)| (text(name), text(value)));
-        variables.filter(|(name, _)| !HARMLESS.contains(&name.as_str())).collect()
+        let variables: BTreeMap<_, _> = variables.map(|(name, value)| (text(name), text(value))).collect();
+        let redactor = Redactor::with_declared(self.declared.clone());
+        redactor.add_variables(&variables);
+        redactor
     }
 }
 
@@ -163,7 +167,7 @@ fn start(errand: Errand) -> Result<Child, ErrandError> {
 
 /// Waits for the end. If this is dropped before, the whole process group is killed. The error does not show the values of
 /// `hidden`.
-async fn output(mut child: Child, hidden: &BTreeMap<String, String>) -> Result<String, ErrandError> {
+async fn output(mut child: Child, hidden: &Redactor) -> Result<String, ErrandError> {
     let mut group = ProcessGroup::of(&child);
     let (mut output, mut errors) = (Vec::new(), Vec::new());
     let status = {
@@ -187,11 +191,16 @@ async fn output(mut child: Child, hidden: &BTreeMap<String, String>) -> Result<S
     if status.success() {
         return Ok(text);
     }
-    let said = masked(&format!("{} {}", text.trim(), String::from_utf8_lossy(&errors).trim()), hidden);
-    // The end of the output tells why it failed.
-    let begins = said.trim().char_indices().rev().nth(TOLD).map_or(0, |(at, _)| at);
-    let output = said.trim().get(begins..).unwrap_or_default().to_owned();
+    let said = format!("{} {}", text.trim(), String::from_utf8_lossy(&errors).trim());
+    let output = hidden.mask(end_of(said.trim()));
     Err(ErrandError::Ended { status: status.to_string(), output })
+}
+
+/// The end of the output tells why it failed. A word that is cut is left out, because a short rest of a secret could not be
+/// recognized.
+fn end_of(said: &str) -> &str {
+    let Some((begins, _)) = said.char_indices().rev().nth(TOLD) else { return said };
+    said[begins..].split_once(char::is_whitespace).map_or(&said[begins..], |(_, rest)| rest)
 }
 
 /// Reads to the end, and keeps the beginning.

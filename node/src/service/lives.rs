@@ -3,6 +3,7 @@
 use super::errand::{Errand, ErrandError};
 use super::{Launch, PreviousLaunch, Service, ServiceError, ServiceState};
 use crate::durable;
+use crate::redact::Redactor;
 use async_trait::async_trait;
 use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_core::lives::{Life, Lives};
@@ -25,6 +26,10 @@ pub(crate) fn instance(app: &str, life: Life) -> String {
         Life::A => app.to_owned(),
         Life::B => format!("{app}{OF_B}"),
     }
+}
+
+pub(super) fn app_of(instance: &str) -> &str {
+    instance.strip_suffix(OF_B).unwrap_or(instance)
 }
 
 pub(super) fn life_of(instance: &str) -> Life {
@@ -73,12 +78,13 @@ impl LivesFile {
 pub struct CurrentLife {
     both: Arc<dyn Service>,
     record: LivesFile,
+    redactor: Redactor,
 }
 
 impl CurrentLife {
     #[must_use]
-    pub fn of(both: Arc<dyn Service>, record: LivesFile) -> Arc<dyn Service> {
-        Arc::new(Self { both, record })
+    pub fn of(both: Arc<dyn Service>, record: LivesFile, app: &AppName) -> Arc<dyn Service> {
+        Arc::new(Self { both, record, redactor: Redactor::of(app.as_str()) })
     }
 
     fn instance(&self, app: &str) -> Result<String, ServiceError> {
@@ -133,7 +139,19 @@ impl Service for CurrentLife {
     }
 
     async fn errand(&self, errand: Errand, patience: Duration) -> Result<String, ErrandError> {
-        self.both.errand(errand, patience).await
+        let declared = if errand.hides_values { self.redactor.declared() } else { errand.declared };
+        self.both.errand(Errand { declared, ..errand }, patience).await.map_err(|error| match error {
+            ErrandError::Ended { status, output } => {
+                ErrandError::Ended { status, output: self.redactor.mask(&output) }
+            }
+            error => error,
+        })
+    }
+
+    async fn mask(&self, app: &str, text: &str) -> Option<String> {
+        let launch = self.last_launch(app).await.ok()?;
+        self.redactor.add_variables(launch.iter().flat_map(|launch| &launch.environment));
+        self.both.mask(app, text).await
     }
 
     async fn redirect(&self, app: &str) -> Result<(), ServiceError> {

@@ -1,27 +1,26 @@
-//! What apps have printed on this host. The daemon's own apps print into a log file; systemd keeps the output of the others
-//! in its journal.
+//! What apps have printed on this host, in parts that fit a message. The daemon's own apps print into a log file; systemd
+//! keeps the output of the others in its journal.
+
+pub(super) mod file;
+pub(super) mod journal;
 
 use super::lives::instance;
 use super::systemd::second_unit;
 use crate::durable::blocking;
+use crate::redact::Redactor;
+use file::Log;
 use relupd_core::lives::Life;
 use relupd_core::spec::{AppSpec, ServiceKind};
 use relupd_proto::peer::v1::LogPart;
-use std::fs::File;
-use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::MetadataExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
-use tokio::process::Command;
 
-/// At most this much is read at once, in bytes.
-const PART: u64 = 256 << 10;
+/// The size of a part, in bytes.
+const PART: usize = 256 << 10;
 
-const PATIENCE: Duration = Duration::from_secs(10);
-
-/// How journalctl begins the line that says where it has ended.
-const CURSOR: &str = "-- cursor: ";
+/// A last line without a newline is shown once its log has not changed for this long.
+const SETTLED: Duration = Duration::from_secs(1);
 
 /// Why there is no output to show.
 #[derive(Debug, thiserror::Error)]
@@ -33,142 +32,212 @@ pub(crate) enum LogError {
         source: io::Error,
     },
     #[error("cannot run journalctl")]
-    Journal(#[source] io::Error),
+    Journal(#[from] io::Error),
     #[error("journalctl ended with {0}")]
     Ended(String),
-    #[error("journalctl did not end within {}", humantime::format_duration(PATIENCE))]
+    #[error("journalctl did not end within {}", humantime::format_duration(journal::PATIENCE))]
     Late,
 }
 
-/// The newest lines of an app, or what has come after an earlier part.
+/// The first part of the newest lines of an app, or the part after an earlier one.
 pub(crate) async fn read(
     state_dir: &Path,
     app: &AppSpec,
     lines: u32,
     after: &str,
 ) -> Result<LogPart, LogError> {
-    match &app.service {
+    let part = match &app.service {
         ServiceKind::Systemd { unit } => {
-            read_journal(&[unit, &second_unit(&app.name)], "short-iso", lines, after).await
+            journal::read(&[unit, &second_unit(&app.name)], lines, after).await?
         }
         ServiceKind::Child => {
             let log =
                 |life| state_dir.join("apps").join(format!("{}.log", instance(app.name.as_str(), life)));
             let (paths, after) = (Life::BOTH.map(log), after.to_owned());
-            blocking(move || read_lives(&paths, lines, &after)).await
+            blocking(move || read_lives(&paths, lines, &after)).await?
         }
+    };
+    let redactor = Redactor::of(app.name.as_str());
+    blocking(move || Ok(LogPart { text: redactor.mask_secrets(&part.text), ..part })).await
+}
+
+/// What is left to read of one log. The end is fixed until it is reached, so that a busy app cannot keep a reader forever.
+#[derive(Clone, Copy, Default)]
+struct Cursor {
+    at: u64,
+    end: u64,
+}
+
+impl Cursor {
+    fn parse(text: &str) -> Option<Self> {
+        let (at, end) = text.split_once('-')?;
+        Some(Self { at: at.parse().ok()?, end: end.parse().ok()? })
+    }
+
+    const fn has_more(self) -> bool {
+        self.at < self.end
     }
 }
 
 /// The logs of both lives, the one that was written last at the end. Lines say whose they are, if there are two.
-fn read_lives(paths: &[PathBuf; 2], lines: u32, after: &str) -> Result<LogPart, LogError> {
-    let cursors = after.split_once(' ').map_or([after, ""], |(a, b)| [a, b]);
-    let read = |life: Life| {
-        let path = life.of(paths);
-        // A log that has begun since the last part is read from its beginning.
-        let cursor =
-            if life.of(&cursors).is_empty() && !after.is_empty() { "0:0" } else { life.of(&cursors) };
-        read_file(path, lines, cursor).map_err(|source| LogError::File { path: path.clone(), source })
-    };
-    let parts = [read(Life::A)?, read(Life::B)?];
-    let [a, b] = &parts;
-    if b.next.is_empty() {
-        return Ok(a.clone());
-    }
+fn read_lives(paths: &[PathBuf; 2], mut lines: u32, after: &str) -> Result<LogPart, LogError> {
+    let unread = |life: Life| move |source| LogError::File { path: paths[life as usize].clone(), source };
     let mut lives = Life::BOTH;
-    lives.sort_by_key(|life| life.of(paths).metadata().and_then(|found| found.modified()).ok());
-    let marked = |life: Life| life.of(&parts).text.lines().map(move |line| format!("life {life}: {line}\n"));
-    let text: String = lives.into_iter().flat_map(marked).collect();
-    let text = if after.is_empty() { newest(&text, lines) } else { &text };
-    Ok(LogPart { text: text.to_owned(), next: format!("{} {}", a.next, b.next) })
-}
-
-/// `after` is `INODE:POSITION`. A log that was begun anew is read from its beginning.
-fn read_file(path: &Path, lines: u32, after: &str) -> io::Result<LogPart> {
-    let mut file = match File::open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(LogPart::default()),
-        Err(error) => return Err(error),
-    };
-    let found = file.metadata()?;
-    let known = after.split_once(':').and_then(|(inode, at)| Some((inode.parse().ok()?, at.parse().ok()?)));
-    let from = match known {
-        Some((inode, at)) if (inode, at) <= (found.ino(), found.len()) && inode == found.ino() => at,
-        Some(_) => 0,
-        None => found.len().saturating_sub(PART),
-    };
-    file.seek(SeekFrom::Start(from))?;
-    let mut bytes = Vec::new();
-    file.take(PART).read_to_end(&mut bytes)?;
-    // A line that is still being written comes with the next part.
-    let end = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-    let end = if end == 0 && bytes.len() as u64 == PART { bytes.len() } else { end };
-    bytes.truncate(end);
-    let text = String::from_utf8_lossy(&bytes);
-    let text = if known.is_some() { &text } else { newest(&text, lines) };
-    Ok(LogPart { text: text.to_owned(), next: format!("{}:{}", found.ino(), from + end as u64) })
-}
-
-/// The last lines of a text.
-fn newest(text: &str, lines: u32) -> &str {
-    let ends = text.strip_suffix('\n').unwrap_or(text).rmatch_indices('\n');
-    match usize::try_from(lines).unwrap_or(usize::MAX).checked_sub(1) {
-        None => "",
-        Some(before) => ends.map(|(at, _)| at + 1).nth(before).map_or(text, |begins| &text[begins..]),
-    }
-}
-
-/// `style` is one of journalctl's `--output`.
-pub(crate) async fn read_journal(
-    units: &[&str],
-    style: &str,
-    lines: u32,
-    after: &str,
-) -> Result<LogPart, LogError> {
-    let from = if after.is_empty() { format!("--lines={lines}") } else { format!("--after-cursor={after}") };
-    let mut command = Command::new("journalctl");
-    command.args(["--quiet", "--no-pager", "--output", style, "--show-cursor"]);
-    command
-        .args(units.iter().map(|unit| format!("--unit={unit}")))
-        .arg(from)
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
-    let ended = tokio::time::timeout(PATIENCE, command.output()).await.map_err(|_| LogError::Late)?;
-    let ended = ended.map_err(LogError::Journal)?;
-    if !ended.status.success() {
-        let said = String::from_utf8_lossy(&ended.stderr);
-        return Err(LogError::Ended(format!("{}: {}", ended.status, said.trim())));
-    }
-    let text = String::from_utf8_lossy(&ended.stdout);
-    Ok(match text.rfind(CURSOR) {
-        Some(at) => {
-            LogPart { text: text[..at].to_owned(), next: text[at + CURSOR.len()..].trim().to_owned() }
+    lives.sort_by_key(|life| paths[*life as usize].metadata().and_then(|found| found.modified()).ok());
+    let known = after.split_once(' ').and_then(|(a, b)| Some([Cursor::parse(a)?, Cursor::parse(b)?]));
+    let (mut cursors, mut part) = (known.unwrap_or_default(), LogPart::default());
+    if !cursors.iter().any(|cursor| cursor.has_more()) {
+        for life in lives.into_iter().rev() {
+            let (log, cursor) =
+                (Log::open(&paths[life as usize]).map_err(unread(life))?, &mut cursors[life as usize]);
+            cursor.end = log.end;
+            if known.is_none() {
+                (cursor.at, lines) = log.find_newest(lines).map_err(unread(life))?;
+                if lines > 0 && log.start > 0 {
+                    "older lines are gone, because the log was rotated".clone_into(&mut part.notice);
+                }
+            } else if cursor.at > log.end {
+                "lines may be missing, because the log was emptied".clone_into(&mut part.notice);
+                cursor.at = log.start;
+            }
         }
-        None => LogPart { text: text.into_owned(), next: after.to_owned() },
-    })
+    }
+    if let Some(life) = lives.into_iter().find(|life| cursors[*life as usize].has_more()) {
+        let text = read_on(&paths[life as usize], &mut cursors[life as usize], &mut part.notice)
+            .map_err(unread(life))?;
+        part.text = match paths[Life::B as usize].exists() {
+            true => {
+                text.lines().flat_map(|line| ["life ", ["a", "b"][life as usize], ": ", line, "\n"]).collect()
+            }
+            false => text,
+        };
+    }
+    let next = cursors.map(|Cursor { at, end }| format!("{at}-{end}")).join(" ");
+    Ok(LogPart { next, more: cursors.iter().any(|cursor| cursor.has_more()), ..part })
+}
+
+/// The next whole lines. A line that is longer than a part is split.
+fn read_on(path: &Path, cursor: &mut Cursor, notice: &mut String) -> io::Result<String> {
+    let log = Log::open(path)?;
+    if cursor.at < log.start {
+        *notice =
+            format!("{} bytes of output were rotated away before they could be read", log.start - cursor.at);
+        cursor.at = log.start;
+    }
+    cursor.end = cursor.end.clamp(cursor.at, log.end.max(cursor.at));
+    let to = cursor.end.min(cursor.at + PART as u64);
+    let mut bytes = log.read(cursor.at, to)?;
+    let whole = bytes.iter().rposition(|byte| *byte == b'\n').map(|at| at + 1);
+    let is_last = to == cursor.end;
+    let is_settled = || {
+        path.metadata()
+            .and_then(|found| found.modified())
+            .is_ok_and(|at| at.elapsed().is_ok_and(|age| age > SETTLED))
+    };
+    let taken = match whole {
+        _ if is_last && is_settled() => bytes.len(),
+        Some(whole) => whole,
+        None if is_last => 0,
+        // Not within a character.
+        None => {
+            bytes.iter().rposition(|byte| byte & 0xc0 != 0x80).filter(|at| *at > 0).unwrap_or(bytes.len())
+        }
+    };
+    bytes.truncate(taken);
+    cursor.at += taken as u64;
+    if is_last {
+        cursor.end = cursor.at;
+    }
+    Ok(text(&bytes))
+}
+
+/// OTP's logger writes Latin-1 unless it is told otherwise.
+fn text(bytes: &[u8]) -> String {
+    let chunks = bytes.utf8_chunks();
+    chunks
+        .flat_map(|chunk| chunk.valid().chars().chain(chunk.invalid().iter().copied().map(char::from)))
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::fs;
+    use std::fs::File;
+    use std::io::Write as _;
+    use std::ops::Range;
+
+    /// A running app, and somebody who reads its log.
+    struct Scene {
+        _directory: tempfile::TempDir,
+        paths: [PathBuf; 2],
+        app: File,
+        next: String,
+    }
+
+    impl Scene {
+        fn new() -> Self {
+            let directory = tempfile::tempdir().unwrap();
+            let paths = ["shop.log", "shop.b.log"].map(|name| directory.path().join(name));
+            Self { app: file::open(&paths[0]).unwrap(), _directory: directory, paths, next: String::new() }
+        }
+
+        fn print(&mut self, numbers: Range<u32>) {
+            let lines = numbers.map(|number| format!("{number} {}\n", "ü".repeat(100)));
+            self.app.write_all(lines.collect::<String>().as_bytes()).unwrap();
+        }
+
+        /// The text and the notices of all parts.
+        fn read(&mut self, lines: u32) -> (String, String) {
+            let (mut text, mut notices) = (String::new(), String::new());
+            loop {
+                let part = read_lives(&self.paths, lines, &self.next).unwrap();
+                assert!(part.text.len() <= 2 * PART);
+                (text, notices, self.next) = (text + &part.text, notices + &part.notice, part.next);
+                if !part.more {
+                    return (text, notices);
+                }
+            }
+        }
+
+        fn numbers(&mut self, lines: u32) -> (Vec<u32>, String) {
+            let (text, notices) = self.read(lines);
+            (text.lines().filter_map(|line| line.split_once(' ')?.0.parse().ok()).collect(), notices)
+        }
+    }
 
     #[test]
-    fn the_newest_lines_come_first_and_then_what_is_new() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let path = directory.path().join("shop.log");
-        assert_eq!(read_file(&path, 2, "").expect("there is none"), LogPart::default());
-        fs::write(&path, "one\ntwo\nthree\nhal").expect("written");
-        let first = read_file(&path, 2, "").expect("read");
-        assert_eq!(first.text, "two\nthree\n");
-        fs::write(&path, "one\ntwo\nthree\nhalf\n").expect("written");
-        let second = read_file(&path, 2, &first.next).expect("read");
-        assert_eq!(second.text, "half\n");
-        assert_eq!(read_file(&path, 2, &second.next).expect("read").text, "");
-        // At a start the daemon renames a long log.
-        fs::rename(&path, directory.path().join("shop.log.1")).expect("renamed");
-        fs::write(&path, "new\n").expect("written");
-        assert_eq!(read_file(&path, 2, &second.next).expect("read").text, "new\n");
-        assert_eq!(newest("one\ntwo\n", 0), "");
+    fn every_line_arrives_once_across_parts_and_rotations() {
+        let mut scene = Scene::new();
+        scene.print(0..6000);
+        assert_eq!(scene.numbers(4000), ((2000..6000).collect(), String::new()));
+        for numbers in [6000..9000, 9000..12000] {
+            scene.print(numbers.clone());
+            file::rotate(&scene.paths[0]).unwrap();
+            assert_eq!(scene.numbers(4000), (numbers.collect(), String::new()));
+        }
+        scene.next.clear();
+        assert_eq!(scene.numbers(2500), ((9500..12000).collect(), String::new()));
+    }
+
+    #[test]
+    fn lines_that_were_rotated_away_are_reported() {
+        let mut scene = Scene::new();
+        assert_eq!(scene.read(10), (String::new(), String::new()));
+        for numbers in [0..2000, 2000..4000] {
+            scene.print(numbers);
+            file::rotate(&scene.paths[0]).unwrap();
+        }
+        assert!(scene.read(10).1.contains("bytes of output were rotated away"));
+        scene.next.clear();
+        assert!(scene.read(9000).1.contains("older lines are gone"));
+    }
+
+    #[test]
+    fn a_huge_line_and_last_words_without_a_newline_are_shown_whole() {
+        let mut scene = Scene::new();
+        let printed = format!("before\na{}\n", "ü".repeat(PART));
+        scene.app.write_all(&[printed.as_bytes(), b"gr\xfc\xdfe"].concat()).unwrap();
+        scene.app.set_modified(std::time::UNIX_EPOCH).unwrap();
+        assert!(scene.read(3).0 == printed + "grüße");
     }
 }

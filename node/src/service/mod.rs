@@ -14,6 +14,7 @@ pub(crate) mod user;
 
 pub use relupd_core::driver::ServiceError;
 
+use crate::redact::Redactor;
 use async_trait::async_trait;
 use errand::{Errand, ErrandError};
 use relupd_core::ids::{AppName, ReleaseVersion};
@@ -23,6 +24,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+/// Without a locale a VM reads and writes Latin-1, and Elixir encodes every other character twice.
+pub(crate) const LOCALE: (&str, &str) = ("LANG", "C.UTF-8");
 
 /// The parent of the state directories that systemd makes for apps: `StateDirectory=relupd-app/APP`.
 pub(crate) const STATE_DIRECTORIES: &str = "/var/lib/relupd-app";
@@ -136,6 +140,11 @@ pub trait Service: Send + Sync {
     async fn redirect(&self, instance: &str) -> Result<(), ServiceError> {
         let reason = "only systemd can have root redirect a port".to_owned();
         Err(ServiceError::Manager { instance: instance.to_owned(), reason })
+    }
+
+    /// Masks a text of the app with all that this host knows of its variables. `None` if that is not possible now.
+    async fn mask(&self, app: &str, text: &str) -> Option<String> {
+        Some(Redactor::of(app).mask(text))
     }
 
     /// The last output of the instance, or where to find it. It completes a sentence that says that the

@@ -152,24 +152,11 @@ pub(crate) fn variable(pid: u32, name: &str) -> io::Result<Option<String>> {
     Ok(environment(pid)?.unwrap_or_default().iter().find_map(|variable| value(variable, name)))
 }
 
-/// Variables that a start script sets for its own version. The script of another version must not get them.
-pub(crate) const START_VARIABLES: [&str; 15] = [
-    "BINDIR",
-    "EMU",
-    "ESCRIPT_NAME",
-    "PROGNAME",
-    "RELDIR",
-    "RELEASE_BOOT_SCRIPT",
-    "RELEASE_BOOT_SCRIPT_CLEAN",
-    "RELEASE_COMMAND",
-    "RELEASE_PROG",
-    "RELEASE_REMOTE_VM_ARGS",
-    "RELEASE_ROOT",
-    "RELEASE_SYS_CONFIG",
-    "RELEASE_VM_ARGS",
-    "RELEASE_VSN",
-    "ROOTDIR",
-];
+/// The command line; empty if the process has ended.
+pub(crate) fn arguments(pid: u32) -> Vec<std::ffi::OsString> {
+    let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned().into()).collect()
+}
 
 /// All of them that are text.
 pub(crate) fn variables_of(pid: u32) -> io::Result<BTreeMap<String, String>> {

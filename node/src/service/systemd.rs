@@ -7,8 +7,12 @@ pub mod errands;
 
 use super::errand::{Errand, ErrandError};
 use super::lives::life_of;
+use super::logs::journal;
+use super::output::last_lines;
 use super::process::{self, Stat};
 use super::{Launch, Service, ServiceError, ServiceState};
+use crate::program;
+use crate::redact::Redactor;
 use async_trait::async_trait;
 use futures::StreamExt;
 use relupd_core::ids::AppName;
@@ -24,6 +28,11 @@ use tokio::net::UnixListener;
 use tokio::sync::Mutex;
 use zbus::proxy::CacheProperties;
 use zbus::{Connection, OwnedObjectPath, proxy};
+
+/// Hands a text to `relupd mask`. Arguments are public.
+pub(crate) const TEXT_VARIABLE: &str = "RELUPD_TEXT";
+
+const MASK_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Units have timeouts of their own. This one only ends the wait for a signal that was lost.
 const START_PATIENCE: Duration = Duration::from_secs(300);
@@ -289,9 +298,22 @@ impl Service for SystemdService {
         self.of(instance).stop_app(grace).await
     }
 
-    /// The environment is in the unit, so secrets in the output could not be recognized here.
+    /// Only the app's user can read the host's own variables.
+    async fn mask(&self, app: &str, text: &str) -> Option<String> {
+        let errand = Errand {
+            program: program::path().to_owned(),
+            arguments: vec!["mask".into(), app.into()],
+            environment: vec![(TEXT_VARIABLE.into(), Redactor::of(app).mask(text).replace('\0', "").into())],
+            ..Errand::default()
+        };
+        self.send_on_errand(errand, MASK_PATIENCE).await.ok()
+    }
+
     async fn last_output(&self, instance: &str) -> String {
-        format!("see `journalctl --unit {}` on this host", self.of(instance).unit)
+        let unit = self.of(instance).unit;
+        let explained =
+            async { last_lines(&self.mask(self.app.as_str(), &journal::last_run(&unit).await.ok()?).await?) };
+        explained.await.unwrap_or_else(|| format!("see `journalctl --unit {unit}` on this host"))
     }
 
     async fn state(&self, instance: &str) -> Result<ServiceState, ServiceError> {

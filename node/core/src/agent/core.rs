@@ -9,15 +9,16 @@ use super::decide::{Input, announce_seen, decide};
 use super::ledger::{LedgerEntry, TrialProgress};
 use super::memory::{Announcement, Backoff, Kind, Memory};
 use crate::clock::Monotonic;
-use crate::driver::{Liveness, Observation};
+use crate::driver::{Liveness, Observation, Running};
 use crate::format::Change;
 use crate::health::Health;
 use crate::ids::{AppName, Generation, NodeId};
+use crate::rollout::plan::missed;
 use crate::spec::AppSpec;
 use crate::state::ClusterState;
 use crate::state::app::{App, Assignment, Instance};
 use crate::state::command::Noted;
-use crate::state::rollout::{Phase, Turn};
+use crate::state::rollout::{Phase, Purpose, Turn};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,9 @@ pub const REDECIDE_EVERY: Duration = Duration::from_secs(1);
 
 /// An app that stayed up for this long counts as started; its next start is not delayed.
 const STAYS_UP: Duration = Duration::from_secs(30);
+
+/// Longer than an election, and than the pause between two proofs of a quorum.
+const LEADER_SILENT_AFTER: Duration = Duration::from_secs(60);
 
 /// A problem that lasts is logged again after this time, for whoever reads only the end of the log.
 const LOG_AGAIN_AFTER: Duration = Duration::from_secs(3600);
@@ -131,6 +135,12 @@ impl Core {
     #[must_use]
     pub fn spec_changed(&self, state: &ClusterState) -> bool {
         let differs = |app: &App| match state.format.has(Change::Pairs) {
+            // Files are placed for the app's user, which may be corrected until something is installed.
+            true if app.spec.user != self.spec.user
+                && self.instance(state).is_some_and(Instance::is_empty) =>
+            {
+                true
+            }
             // Settings come with a rollout.
             true => app.spec != self.spec && app.spec.with_settings_of(&self.spec) != self.spec,
             false => app.spec != self.spec,
@@ -190,13 +200,21 @@ impl Core {
             instance.is_some_and(seen) && told.noted.as_deref().is_none_or(noted)
         };
         self.memory.announced.take_if(applied);
-        self.memory.stays_stopped &= snapshot.state.apps.get(&self.app).is_some_and(|app| !app.running);
+        let should_run = snapshot.state.apps.get(&self.app).is_none_or(|app| app.running);
+        if self.memory.stays_stopped && should_run {
+            // The app went down by order. Neither that stop nor the start before it has failed.
+            self.memory.stays_stopped = false;
+            self.memory.start_failures = 0;
+            self.backoff.succeeded(Kind::Start);
+            self.backoff.succeeded(Kind::Effect);
+        }
         if let Liveness::Up { boot_nonce } = &self.lives {
             let verified = self.entry.trial.as_ref().map(|trial| &trial.progress);
             let judged =
                 matches!(verified, Some(TrialProgress::Verified { boot_nonce: life }) if life == boot_nonce);
             self.memory.life_seen |= judged;
             self.memory.seen_up = true;
+            self.memory.was_stopped &= !should_run;
             if now.since(self.lives_since) >= STAYS_UP {
                 self.memory.start_failures = 0;
                 self.logged.remove(CANNOT_START);
@@ -226,6 +244,7 @@ impl Core {
             contact_age: snapshot.contact_age,
             differs: &snapshot.differs,
             shares_root: snapshot.state.leaves_root_alone(app, self.node),
+            waits_for_catch_up: self.waits_for_catch_up(snapshot, app, instance),
             host_boot: &self.host_boot,
             now: snapshot.now,
         };
@@ -236,6 +255,27 @@ impl Core {
         // starting.
         let waits = kind != Kind::Cluster && self.backoff.blocked(kind, snapshot.now).is_some();
         Some(if waits { announce_seen(&input).unwrap_or(action) } else { action })
+    }
+
+    /// The old version must not serve again: a task may have migrated its database since. After a crash or without a
+    /// leader, availability comes first.
+    fn waits_for_catch_up(&self, snapshot: &Snapshot, app: &App, instance: &Instance) -> bool {
+        let state = &snapshot.state;
+        let is_back = match instance.settled {
+            None => state.format.has(Change::Pairs),
+            Some(_) => self.memory.was_stopped && state.format.has(Change::CatchUpFirst),
+        };
+        let seen =
+            self.observation.as_ref().map(|(seen, _)| seen).filter(|seen| seen.running == Running::Down);
+        let Some(boots) = seen.and_then(|seen| seen.permanent.as_ref()).filter(|_| is_back) else {
+            return false;
+        };
+        let rollout = app.rollout.and_then(|id| state.rollout(id).ok());
+        let own = rollout.filter(|rollout| rollout.nodes.contains_key(&self.node));
+        snapshot.contact_age < LEADER_SILENT_AFTER
+            && own.is_none_or(|rollout| rollout.plan.purpose == Purpose::CatchUp)
+            && !instance.must_revert_or_commit()
+            && missed(state, app, self.node).is_some_and(|current| current.version != boots.version)
     }
 
     /// When the next action is tried again, if a failure delays it.

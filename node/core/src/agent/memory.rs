@@ -54,6 +54,8 @@ pub struct Memory {
     pub seen_up: bool,
     /// The app was stopped by order, so its host keeps it down when it boots.
     pub stays_stopped: bool,
+    /// The app was stopped by order, and has not run since.
+    pub was_stopped: bool,
     /// Failed starts in a row.
     pub start_failures: u32,
     /// Set if the last failed start or installation says something about the host, not the release.
@@ -103,6 +105,7 @@ impl Memory {
             last_running: None,
             seen_up: false,
             stays_stopped: false,
+            was_stopped: false,
             start_failures: 0,
             accident: None,
             announced: None,
@@ -137,6 +140,7 @@ impl Memory {
         self.last_running = old.last_running;
         self.seen_up = old.seen_up;
         self.stays_stopped = old.stays_stopped;
+        self.was_stopped = old.was_stopped;
         self.start_failures = old.start_failures;
         self.accident = old.accident;
         self.orphan_reported = old.orphan_reported;

@@ -103,6 +103,7 @@ impl Core {
                 if matches!(action, Action::Effect(Effect::Stop)) {
                     // As after a reboot, an order may be the first to need it again.
                     self.memory.seen_up &= result.is_err();
+                    self.memory.was_stopped |= result.is_ok();
                 }
                 self.done(action, result, now);
             }

@@ -1,5 +1,8 @@
 //! The checks of a transition: what a node found before it acts, and what a plan foresees of that.
 
+use crate::format::{Change, Format};
+use crate::spec::DATA_CHECKS;
+use crate::state::rollout::Purpose;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -11,9 +14,29 @@ pub struct Check {
 
 impl Check {
     pub const CLOSED: &str = "P16 distribution is closed to strangers";
-    pub const KEEPS_NAME: &str = "P17 the VM keeps its name under TLS";
+    pub const KEEPS_NAME: &str = "P17 the VM keeps its node name";
     pub const ROOM: &str = "P18 memory for a second life";
     pub const SECOND_LIFE: &str = "P19 a port and a name for a second life";
+
+    pub const SHARES_NO_FILES: &str = "P20 no data files are open for writing";
+
+    /// Whether it matters only if the node restarts by overlap.
+    #[must_use]
+    pub fn is_about_overlap(name: &str) -> bool {
+        [Self::ROOM, Self::SECOND_LIFE, Self::SHARES_NO_FILES].contains(&name)
+    }
+
+    /// The check as it counts for a rollout of this purpose, in a cluster of this format.
+    #[must_use]
+    pub fn counted(self, purpose: &Purpose, format: Format) -> Self {
+        let may_refuse = *purpose != Purpose::Return && format.has(Change::DataChecks);
+        match &self.result {
+            CheckResult::Failed { reason, .. } if !may_refuse && DATA_CHECKS.contains(&self.key()) => {
+                Self { result: CheckResult::Warning { reason: reason.clone() }, ..self }
+            }
+            _ => self,
+        }
+    }
 
     /// The key that policies use, e.g. `P3`.
     #[must_use]
@@ -115,5 +138,20 @@ mod tests {
         assert_eq!(passed, Check { name: "P3".to_owned(), result: CheckResult::Passed });
         let warned = check(CheckResult::Warning { reason: "it is long".to_owned() });
         assert_eq!(warned.in_brief(), warned);
+    }
+
+    #[test]
+    fn a_data_check_refuses_only_a_way_forward_in_format_12() {
+        let refuses = |name: &str, purpose, format| {
+            let result = CheckResult::Failed { reason: String::new(), remedy: String::new() };
+            let check = Check { name: name.to_owned(), result };
+            check.clone().counted(purpose, format) == check
+        };
+        for name in [Check::KEEPS_NAME, Check::SHARES_NO_FILES] {
+            assert!(refuses(name, &Purpose::Roll, Format::OF_0_3));
+            assert!(!refuses(name, &Purpose::Return, Format::OF_0_3));
+            assert!(!refuses(name, &Purpose::Roll, Format::OF_0_2));
+        }
+        assert!(refuses(Check::ROOM, &Purpose::Return, Format::OF_0_2));
     }
 }

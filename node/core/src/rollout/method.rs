@@ -2,6 +2,7 @@
 
 use crate::driver::{Method, Rung};
 use crate::format::Told;
+use crate::ids::SettingsId;
 use crate::spec::{AppSpec, DriverKind, MethodPolicy};
 use crate::state::ClusterState;
 use crate::state::app::App;
@@ -91,7 +92,15 @@ pub(super) fn overlapping(
     }
 }
 
-pub(super) fn way_back(app: &App, method: Method) -> Vec<Rung> {
+/// How a node restarts if its checks rule out the hot upgrade that was planned. `spec` is that of the rollout.
+#[must_use]
+pub fn restart_method(app: &App, spec: &AppSpec, from: Option<SettingsId>, to: SettingsId) -> Method {
+    let is_possible = from.is_some_and(|from| app.against_overlap(from, &app.spec_with(to)).is_none());
+    if is_possible && spec.upgrade.overlap.is_some() { Method::Overlap } else { Method::Restart }
+}
+
+#[must_use]
+pub fn way_back(app: &App, method: Method) -> Vec<Rung> {
     match (method, &app.spec.driver) {
         (Method::First, _) => vec![Rung::Unplace],
         (Method::Hot, DriverKind::Erlang | DriverKind::Fake | DriverKind::Restart { .. }) => {

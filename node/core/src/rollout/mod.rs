@@ -3,7 +3,7 @@
 
 mod back;
 mod forward;
-mod method;
+pub mod method;
 pub mod plan;
 mod prepare;
 pub mod reconciler;

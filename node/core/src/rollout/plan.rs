@@ -2,7 +2,7 @@
 
 use super::OUT_OF_REACH;
 use super::method::{choose_method, overlapping, refuse_against_tls, way_back};
-use crate::driver::{Method, Pair, Running};
+use crate::driver::{Condition, Method, Pair, Running};
 use crate::format::{Change, Told};
 use crate::ids::{AppName, NodeId, ReleaseVersion, SettingsId};
 use crate::spec::{AppSpec, MethodPolicy};
@@ -372,27 +372,34 @@ pub fn catch_up(state: &ClusterState, silence: &BTreeMap<NodeId, Duration>) -> O
     state.apps.values().find_map(|app| draft_for(state, app, silence))
 }
 
+/// The committed pair, if this node lacks it and a catch-up will bring it there.
+#[must_use]
+pub fn missed<'a>(state: &ClusterState, app: &'a App, node: NodeId) -> Option<&'a PairId> {
+    let (current, instance) = (app.current.as_ref()?, app.instances.get(&node)?);
+    // The state of a restored cluster says that the app is installed on a host that has never had it.
+    let is_lost = instance.observed.as_ref().is_some_and(|seen| seen.condition == Condition::Absent);
+    let tried = instance.catch_up_failed.as_ref().is_some_and(|failed| app.is_same(failed, current));
+    let is_free = |record: &NodeRecord| record.drain.is_none() && record.carries(&app.spec.placement);
+    let is_due = (is_lost || !app.is_settled_on(instance, current))
+        && !tried
+        && app.removal.is_none()
+        && app.running
+        && state.refuse_quarantined(&current.release()).is_ok()
+        && state.present(node).is_ok_and(is_free);
+    is_due.then_some(current)
+}
+
 fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duration>) -> Option<Draft> {
-    let current = app.current.as_ref()?;
-    if app.rollout.is_some()
-        || app.removal.is_some()
-        || !app.running
-        || state.refuse_quarantined(&current.release()).is_err()
-    {
-        return None;
-    }
+    let current = app.current.as_ref().filter(|_| app.rollout.is_none())?;
     let release = state.release(&current.name, &current.version).ok()?;
     let settings = current.settings;
     let target = Target { release, settings, renews_settings: false, spec: app.spec_with(settings) };
     let heard = |node: &NodeId| silence.get(node).is_some_and(|silent| *silent < OUT_OF_REACH);
     app.instances.iter().find_map(|(node, instance)| {
-        let missed = !app.is_settled_on(instance, current);
-        let tried = instance.catch_up_failed.as_ref().is_some_and(|failed| app.is_same(failed, current));
-        if !missed || tried || !heard(node) || !observed_without_order(instance) || is_sick(instance) {
+        if !heard(node) || !observed_without_order(instance) || is_sick(instance) {
             return None;
         }
-        let is_free = |record: &&NodeRecord| record.drain.is_none() && record.carries(&app.spec.placement);
-        state.present(*node).ok().filter(is_free)?;
+        missed(state, app, *node)?;
         let step = step_to(state, app, *node, &target)?;
         Some(Draft {
             app: app.name().clone(),

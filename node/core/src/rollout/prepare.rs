@@ -167,6 +167,10 @@ fn health_before(view: &View<'_>, node: NodeId) -> HealthBefore {
     }
     let down = instance.observed.as_ref().is_some_and(|observed| observed.running == Running::Down);
     match instance.healthy {
+        // Its agent waits for the catch-up before it starts the app.
+        _ if down && plan.purpose == Purpose::CatchUp && view.state.format.has(Change::CatchUpFirst) => {
+            HealthBefore::Good
+        }
         _ if down => HealthBefore::Sick,
         Some(true) => HealthBefore::Good,
         Some(false) => HealthBefore::Sick,

@@ -24,7 +24,7 @@ pub enum Unfit {
     NoScheme(String),
     #[error("{text:?} is not a URL ({why}); write e.g. \"http://127.0.0.1:8080/health\"")]
     Url { text: String, why: ParseError },
-    #[error("{0:?} is not an http URL: health checks use plain HTTP; for anything else, use `exec`")]
+    #[error("{0:?} is not an http or https URL; to check another protocol, use `tcp` or `exec`")]
     NotHttp(String),
     #[error("{0:?} has no host; write e.g. \"http://127.0.0.1:8080/health\"")]
     NoHost(String),
@@ -38,6 +38,14 @@ pub enum Unfit {
     NoCommand,
     #[error("{0:?} cannot be the name of an environment variable; allowed are A-Z a-z 0-9 _")]
     VariableName(String),
+    #[error(
+        "{name} has {bytes} bytes, and Linux allows {MAX_VARIABLE} for a variable; put the value into a file"
+    )]
+    VariableSize { name: String, bytes: usize },
+    #[error("{0:?} is not the name of an HTTP header; write e.g. x-forwarded-proto")]
+    HeaderName(String),
+    #[error("{0:?} is not the value of an HTTP header: only printable ASCII is allowed")]
+    HeaderValue(String),
     #[error("{0:?} begins or ends with a space")]
     Spaced(String),
     #[error("{0:?}: there is no such variable; use node.name, node.id, node.address or node.labels.KEY")]
@@ -86,19 +94,48 @@ pub(super) fn writable(text: &str) -> Result<(), Unfit> {
     if is_plain && !is_taken { Ok(()) } else { Err(Unfit::Writable(text.to_owned())) }
 }
 
-/// The URL of an HTTP check. No TLS, because a check asks its own host.
+/// The URL of an HTTP check.
 pub(super) fn http_url(text: &str) -> Result<Url, Unfit> {
     if !text.contains("://") {
         return Err(Unfit::NoScheme(text.to_owned()));
     }
     let url = Url::parse(text).map_err(|why| Unfit::Url { text: text.to_owned(), why })?;
-    if url.scheme() != "http" {
+    if !["http", "https"].contains(&url.scheme()) {
         return Err(Unfit::NotHttp(text.to_owned()));
     }
     if url.host().is_none() {
         return Err(Unfit::NoHost(text.to_owned()));
     }
     Ok(url)
+}
+
+#[must_use]
+pub fn is_https(url: &str) -> bool {
+    url.split_once(':').is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("https"))
+}
+
+/// A request header of an HTTP check (RFC 9110, section 5).
+pub(super) fn header(name: &str, value: &str) -> Result<(), Unfit> {
+    let is_token = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
+    if name.is_empty() || !name.chars().all(is_token) {
+        return Err(Unfit::HeaderName(name.to_owned()));
+    }
+    match value.chars().all(|c| c == ' ' || c.is_ascii_graphic()) {
+        true => Ok(()),
+        false => Err(Unfit::HeaderValue(value.to_owned())),
+    }
+}
+
+/// `MAX_ARG_STRLEN` in execve(2). It includes the name, `=` and the terminating zero.
+const MAX_VARIABLE: usize = 128 << 10;
+
+/// # Errors
+/// If no process can be started with this variable.
+pub fn check_variable_size(name: &str, value: &str) -> Result<(), Unfit> {
+    match name.len() + value.len() + 2 {
+        ..=MAX_VARIABLE => Ok(()),
+        bytes => Err(Unfit::VariableSize { name: name.to_owned(), bytes }),
+    }
 }
 
 /// HOST:PORT of a TCP check.
@@ -238,9 +275,9 @@ mod tests {
     }
 
     #[test]
-    fn an_http_check_asks_in_plain_http() {
-        let good = ["http://127.0.0.1:8080/health", "http://[::1]/", "http://shop.example"];
-        table(http_url, &good, &["", "127.0.0.1:80", "https://a/", "ftp://a/", "http://"]);
+    fn an_http_check_takes_an_http_or_https_url() {
+        let good = ["http://127.0.0.1:8080/health", "http://[::1]/", "https://shop.example"];
+        table(http_url, &good, &["", "127.0.0.1:80", "ftp://a/", "http://"]);
     }
 
     #[test]

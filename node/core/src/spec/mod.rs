@@ -11,11 +11,11 @@ mod settings;
 pub(crate) mod template;
 mod write;
 
-pub use check::{Unfit, UnfitSecret, check_secret};
+pub use check::{Unfit, UnfitSecret, check_secret, check_variable_size, is_https};
 pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
 pub use listen::{LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, SOCKET_DESCRIPTOR, SOCKET_VARIABLE};
 pub use parse::{SpecErrors, parse, trimmed};
-pub use programs::{AFTER_START, Hooks, IfUnknown, Programs, Task};
+pub use programs::{AFTER_START, BEFORE_STOP_FAILED, Hooks, IfUnknown, Programs, Task};
 pub use resolve::{ResolveError, ResolvedSpec, resolve, resolve_for, root_on, secret_variables};
 pub use template::{NodeVariables, secrets_in};
 pub use write::to_toml;
@@ -108,7 +108,10 @@ impl AppSpec {
         let misplaced = self.environment.keys().filter(is_setting).map(|name| {
             format!("`{name}` is in `[environment]`, so it only sets a variable of the app; to set `{name}` of the spec, write it above the first [section]")
         });
-        misplaced.chain(self.port_stays_text()).chain(self.ignored_by_systemd()).collect()
+        let mistyped = self.environment.iter().filter(|(_, value)| value.contains("{{secrets.")).map(|(name, _)| {
+            format!("`{{{{secrets.NAME}}}}` in {name} is passed to the app as text; to insert a secret, write `{{{{secret.NAME}}}}`")
+        });
+        misplaced.chain(mistyped).chain(self.port_stays_text()).chain(self.ignored_by_systemd()).collect()
     }
 
     fn ignored_by_systemd(&self) -> Vec<String> {
@@ -179,7 +182,14 @@ pub struct HealthCheck {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Probe {
     /// GET. The status must be equal, and `body`, a regular expression, must match.
-    Http { url: String, status: u16, body: Option<String> },
+    Http {
+        url: String,
+        status: u16,
+        body: Option<String>,
+        /// Since format 12.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        headers: BTreeMap<String, String>,
+    },
     /// A connection must open.
     Tcp { address: String },
     /// The program must exit with 0.
@@ -287,8 +297,13 @@ impl CheckPolicy {
 }
 
 /// Checks that a policy may turn into warnings. If any other fails, the upgrade cannot succeed.
-pub const SOFT_CHECKS: [&str; 14] =
-    ["P1b", "P3b", "P4", "P4c", "P4d", "P7", "P7b", "P8", "P11", "P12", "P14", "P15", "P16", "P18"];
+pub const SOFT_CHECKS: [&str; 16] = [
+    "P1b", "P3b", "P4", "P4c", "P4d", "P7", "P7b", "P8", "P11", "P12", "P14", "P15", "P16", "P17", "P18",
+    "P20",
+];
+
+/// Checks that protect the app's data on disk. They never refuse a rollback.
+pub const DATA_CHECKS: [&str; 2] = ["P17", "P20"];
 
 /// How nodes are upgraded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

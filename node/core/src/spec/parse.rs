@@ -200,7 +200,9 @@ fn service(root: &mut Section<'_, '_>, app: Option<&AppName>) -> (Option<Service
 fn environment(root: &mut Section<'_, '_>) -> BTreeMap<String, String> {
     let environment = root.string_map("environment");
     for (name, value) in &environment {
-        if let Err(error) = check::environment_name(name) {
+        if let Err(error) =
+            check::environment_name(name).and_then(|()| check::check_variable_size(name, value))
+        {
             root.reject("environment", error);
         }
         if let Err(error) = template::check_variables(value) {
@@ -254,8 +256,19 @@ const fn default_check_name(probe: &Probe) -> &'static str {
 
 fn probe(section: &mut Section<'_, '_>, has_ports: bool) -> Option<Probe> {
     let (http, tcp, exec) = (section.string("http"), section.string("tcp"), section.strings("exec"));
-    if http.is_none() && (section.has("status") || section.has("body")) {
-        section.reject("", "`status` and `body` are only for `http`");
+    if section.has("https") {
+        section.string("https");
+        section.reject("https", "put the URL into `http`, e.g. `http = \"https://127.0.0.1:4040/health\"`");
+        return None;
+    }
+    if http.is_none() && ["status", "body", "headers"].iter().any(|key| section.has(key)) {
+        section.reject("", "`status`, `body` and `headers` are only for `http`");
+    }
+    let headers = section.string_map("headers");
+    for (name, value) in &headers {
+        check_text(section, "headers", value, |value| {
+            check::is_plain(value).and_then(|()| check::header(name, value))
+        });
     }
     let status = section.integer("status", 100..=599, 200);
     let body = section.string("body");
@@ -271,7 +284,7 @@ fn probe(section: &mut Section<'_, '_>, has_ports: bool) -> Option<Probe> {
             if let Some(Err(error)) = body.as_deref().map(regex::Regex::new) {
                 section.reject("body", format_args!("not a regular expression: {error}"));
             }
-            Some(Probe::Http { url, status, body })
+            Some(Probe::Http { url, status, body, headers })
         }
         (None, Some(address), None) => {
             check_text(section, "tcp", &with_port(&address, 1), |text| {

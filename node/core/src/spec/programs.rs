@@ -49,6 +49,9 @@ pub struct Hooks {
 /// Stands for the hook among the health checks of an app.
 pub const AFTER_START: &str = "after_start";
 
+/// Begins the text of the event. A drain finds its failed hooks by it, so it is never reworded.
+pub const BEFORE_STOP_FAILED: &str = "stopped although the hook before_stop failed";
+
 impl Default for Hooks {
     fn default() -> Self {
         Self { before_stop: Vec::new(), after_start: Vec::new(), timeout: Duration::from_secs(30) }

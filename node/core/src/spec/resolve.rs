@@ -112,7 +112,9 @@ pub fn secret_variables(
     let with_secrets = spec.environment.iter().filter(|(_, value)| !secrets_in(value).is_empty());
     let filled = with_secrets.map(|(name, value)| {
         let value = expand_with(value, node, Addresses::Plain, |secret| secrets.get(secret).cloned());
-        Ok((name.clone(), value.map_err(|source| resolver.template(&format!("environment.{name}"), source))?))
+        let value = value.map_err(|source| resolver.template(&format!("environment.{name}"), source))?;
+        check::check_variable_size(name, &value).map_err(|reason| resolver.invalid("environment", reason))?;
+        Ok((name.clone(), value))
     });
     filled.collect()
 }
@@ -161,10 +163,15 @@ impl Resolver<'_> {
         };
         let field = format!("health check {}", check.name);
         let probe = match &check.probe {
-            Probe::Http { url, status, body } => {
+            Probe::Http { url, status, body, headers } => {
                 let url = self.expand(&field, &own(url), Addresses::Bracketed)?;
                 check::http_url(&url).map_err(|reason| self.invalid(&field, reason))?;
-                Probe::Http { url, status: *status, body: body.clone() }
+                let mut headers = headers.clone();
+                for (name, value) in &mut headers {
+                    *value = self.expand(&field, value, Addresses::Bracketed)?;
+                    check::header(name, value).map_err(|reason| self.invalid(&field, reason))?;
+                }
+                Probe::Http { url, status: *status, body: body.clone(), headers }
             }
             Probe::Tcp { address } => {
                 let address = self.expand(&field, &own(address), Addresses::Bracketed)?;

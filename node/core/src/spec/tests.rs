@@ -165,7 +165,7 @@ fn refuses_urls_and_addresses_that_do_not_parse() {
         "health.check[0].http",
         &["has no scheme", "http://"],
     );
-    one_problem("[[health.check]]\nhttp = \"https://a/\"", "health.check[0].http", &["plain HTTP"]);
+    one_problem("[[health.check]]\nhttp = \"ftp://a/\"", "health.check[0].http", &["https"]);
     one_problem("[[health.check]]\ntcp = \"localhost\"", "health.check[0].tcp", &["port"]);
     one_problem("[[health.check]]\nexec = [\"true\"]", "health.check[0].exec", &["absolute"]);
 }
@@ -280,7 +280,10 @@ fn resolves_to_the_values_of_the_node() {
     assert_eq!(resolved.root, PathBuf::from("/opt/a/shop"));
     assert_eq!(resolved.environment["WHO"], "web-1");
     let url = "http://10.0.0.7:8080/".to_owned();
-    assert_eq!(resolved.health.checks[0].probe, Probe::Http { url, status: 200, body: None });
+    assert_eq!(
+        resolved.health.checks[0].probe,
+        Probe::Http { url, status: 200, body: None, headers: [].into() }
+    );
 }
 
 #[test]
@@ -337,4 +340,33 @@ fn what_cannot_overlap_is_refused() {
     one_problem(&LISTEN.replace("4002", "4001"), "listen.ports", &["two different"]);
     one_problem(&LISTEN.replace(":80", ":4001"), "listen.ports", &["not that of `address`"]);
     one_problem(&LISTEN.replace("{{node.address}}", "localhost"), "listen.address", &[]);
+}
+
+fn with_lines(lines: &str) -> Result<AppSpec, String> {
+    parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{lines}")).map_err(|errors| errors.to_string())
+}
+
+#[test]
+fn a_variable_that_no_process_can_have_is_refused_by_name() {
+    let with = |bytes: usize| with_lines(&format!("[environment]\nCAS = \"{}\"", "x".repeat(bytes)));
+    with((128 << 10) - 5).unwrap();
+    let refused = with((128 << 10) - 4).unwrap_err();
+    assert!(refused.contains("CAS has 131073 bytes") && refused.len() < 300, "{refused}");
+}
+
+#[test]
+fn an_http_check_takes_headers_and_https() {
+    let with = |headers: &str| {
+        with_lines(&format!("[[health.check]]\nhttp = \"https://[::1]/\"\nheaders = {{ {headers} }}"))
+    };
+    let spec = with("host = \"{{node.name}}.example\"").unwrap();
+    assert_eq!(parse(&to_toml(&spec)), Ok(spec));
+    for (headers, why) in [
+        ("\"two words\" = \"x\"", "not the name of an HTTP header"),
+        ("host = \"a\\r\\nb: c\"", "only printable ASCII"),
+        ("authorization = \"{{secret.TOKEN}}\"", "only `[environment]` can hold the secret"),
+    ] {
+        assert!(with(headers).unwrap_err().contains(why), "{headers}");
+    }
+    assert!(with_lines("[[health.check]]\nhttps = \"https://[::1]/\"").unwrap_err().contains("`http = "));
 }

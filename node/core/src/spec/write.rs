@@ -105,11 +105,14 @@ fn check(check: &HealthCheck) -> Table {
     set(&mut table, "name", check.name.as_str());
     set(&mut table, "timeout", duration(check.timeout));
     match &check.probe {
-        Probe::Http { url, status, body } => {
+        Probe::Http { url, status, body, headers } => {
             set(&mut table, "http", url.as_str());
             set(&mut table, "status", i64::from(*status));
             if let Some(body) = body {
                 set(&mut table, "body", body.as_str());
+            }
+            if !headers.is_empty() {
+                set(&mut table, "headers", texts(headers));
             }
         }
         Probe::Tcp { address } => set(&mut table, "tcp", address.as_str()),

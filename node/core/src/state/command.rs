@@ -83,6 +83,10 @@ pub enum Command {
     /// Removes a node for good and revokes its certificates.
     RemoveNode {
         node: NodeId,
+        /// [`ClusterState::unavailable`](crate::state::ClusterState::unavailable) when the proposer checked the quorum. Since
+        /// format 12.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        unavailable: Option<BTreeSet<NodeId>>,
     },
     RenameNode {
         node: NodeId,
@@ -92,6 +96,9 @@ pub enum Command {
     DrainNode {
         node: NodeId,
         drain: Drain,
+        /// As in `RemoveNode`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        unavailable: Option<BTreeSet<NodeId>>,
     },
     /// The node takes part again.
     UndrainNode {

@@ -165,6 +165,8 @@ pub enum Rejection {
         app: AppName,
         node: NodeId,
     },
+    /// Another node was drained or removed after the proposer checked the quorum.
+    StaleQuorumCheck,
     /// Only drained nodes are left that a plan could change.
     Drained {
         app: AppName,

@@ -1,7 +1,7 @@
 //! Events, failures and observations.
 
 use super::{Names, halt_reason, left_out, whole_seconds};
-use crate::driver::{Condition, Observation, Running};
+use crate::driver::{Condition, Observation, Rung, Running};
 use crate::format::Told;
 use crate::lives::{Beside, Role};
 use crate::state::app::Order;
@@ -118,6 +118,7 @@ fn answer(answer: &Answer) -> String {
         Answer::ReadyToCommit => "ready to commit".to_owned(),
         Answer::AskedTurn => "asked for its turn".to_owned(),
         Answer::Committed => "made the release permanent".to_owned(),
+        Answer::Reverted { by: Some(Rung::Unplace) } => "reverted by removing the release".to_owned(),
         Answer::Reverted { by: Some(rung) } => format!("reverted by {rung}"),
         Answer::Reverted { by: None } => "reverted".to_owned(),
         Answer::RevertFailed => "could not revert".to_owned(),

@@ -164,6 +164,9 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
                  `relupctl node repair {node}` first, or drain the node with `--keep-apps`"
             )
         }
+        Rejection::StaleQuorumCheck => {
+            "another node was drained or removed at the same time; try again".to_owned()
+        }
         Rejection::Drained { app, nodes } => format!(
             "only drained nodes are left to change for {app}: {}; `relupctl node undrain NODE` brings one back, and it \
              catches up by itself",

@@ -14,7 +14,11 @@ use relupd_core::state::rollout::Phase;
 use relupd_core::state::{ClusterState, Outcome};
 
 fn drain(world: &mut World, number: u64, keeps_apps: bool) -> Outcome {
-    world.apply(Command::DrainNode { node: node(number), drain: Drain { until: None, keeps_apps } })
+    world.apply(Command::DrainNode {
+        node: node(number),
+        drain: Drain { until: None, keeps_apps },
+        unavailable: None,
+    })
 }
 
 fn undrain(world: &mut World, number: u64) {
@@ -84,7 +88,7 @@ fn a_drain_ends_at_its_own_time_only() {
     let at = "2026-01-02T00:00:00Z".parse().unwrap();
     let later = "2026-01-03T00:00:00Z".parse().unwrap();
     let until = Drain { until: Some(later), keeps_apps: false };
-    world.apply_at(at, Command::DrainNode { node: node(1), drain: until }).unwrap();
+    world.apply_at(at, Command::DrainNode { node: node(1), drain: until, unavailable: None }).unwrap();
     for (now, due) in [(later, at), (at, later)] {
         world.apply_at(now, Command::UndrainNode { node: node(1), due: Some(due) }).unwrap();
         assert!(is_drained(&world.state));
@@ -101,4 +105,25 @@ fn a_cluster_of_an_earlier_format_drains_nothing() {
         drain(&mut world, 1, false),
         Err(Rejection::FormatNotRaised { needs: Format::OF_0_2, format: Format::FIRST })
     );
+}
+
+#[test]
+fn of_two_drains_or_removals_that_passed_the_quorum_check_together_the_second_is_rejected() {
+    let drain = |number, unavailable| Command::DrainNode {
+        node: node(number),
+        drain: Drain { until: None, keeps_apps: false },
+        unavailable,
+    };
+    let remove = |number, unavailable| Command::RemoveNode { node: node(number), unavailable };
+    for (first, second) in [(true, true), (true, false), (false, true), (false, false)] {
+        let command =
+            |is_drain, number, seen| if is_drain { drain(number, seen) } else { remove(number, seen) };
+        let mut world = World::settled(5, spec());
+        let seen = Some(world.state.unavailable());
+        world.apply(command(first, 2, seen.clone())).unwrap();
+        assert_eq!(world.apply(command(second, 3, seen)), Err(Rejection::StaleQuorumCheck));
+        assert_eq!(world.state.unavailable(), [node(2)].into());
+        world.apply(command(second, 3, Some(world.state.unavailable()))).unwrap();
+    }
+    assert_eq!(remove(2, Some([].into())).since(), Format::OF_0_3);
 }

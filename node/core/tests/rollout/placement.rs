@@ -193,7 +193,7 @@ fn a_removal_does_not_wait_for_a_node_that_has_left_the_cluster() {
     let mut world = World::settled(2, spec());
     remove(&mut world, &app(), Removal::KeepFiles);
     gone(&mut world, &app(), 1);
-    world.apply(Command::RemoveNode { node: node(2) }).unwrap();
+    world.apply(Command::RemoveNode { node: node(2), unavailable: None }).unwrap();
     assert!(!world.state.apps.contains_key(&app()));
 }
 

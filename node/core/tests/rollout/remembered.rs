@@ -181,7 +181,7 @@ fn each_report_and_each_removal_is_a_revision() {
     world.run_until(rollout, |rollout| matches!(rollout.nodes[&node(1)].step, Step::Healthy { .. }));
     let outcome = OrphanOutcome::Back { version: Some(version("0.1.0").into()) };
     let orphaned = Command::ReportOrphan { node: node(1), app: app(), rollout, outcome };
-    for command in [Command::RemoveNode { node: node(3) }, orphaned] {
+    for command in [Command::RemoveNode { node: node(3), unavailable: None }, orphaned] {
         let before = world.rollout(rollout).revision;
         world.apply(command.clone()).unwrap();
         assert!(world.rollout(rollout).revision > before, "{command:?}");

@@ -76,7 +76,11 @@ fn keep_spares_what_is_ahead_the_way_back_and_what_an_absent_host_runs() {
     world.push("9.0", &[]);
     roll(&mut world, &["1.0"]);
     world
-        .apply(Command::DrainNode { node: node(3), drain: Drain { until: None, keeps_apps: true } })
+        .apply(Command::DrainNode {
+            node: node(3),
+            drain: Drain { until: None, keeps_apps: true },
+            unavailable: None,
+        })
         .unwrap();
     roll(&mut world, &["2.0", "3.0", "4.0", "5.0"]);
     assert!(world.state.removed.is_empty(), "nothing goes before somebody says so");

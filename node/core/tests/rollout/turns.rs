@@ -98,7 +98,7 @@ fn a_removed_orphan_does_not_halt_the_rollout() {
     let mut world = World::settled(3, spec());
     let rollout = world.start("0.2.0");
     world.run_until(rollout, |rollout| matches!(rollout.nodes[&node(1)].step, Step::Healthy { .. }));
-    world.apply(Command::RemoveNode { node: node(1) }).unwrap();
+    world.apply(Command::RemoveNode { node: node(1), unavailable: None }).unwrap();
     let outcome = OrphanOutcome::Back { version: Some(version("0.1.0").into()) };
     world.apply(Command::ReportOrphan { node: node(1), app: app(), rollout, outcome }).unwrap();
     assert!(matches!(world.step_of(rollout, 1), Step::Skipped { .. }));
@@ -186,7 +186,7 @@ fn a_rollout_never_completes_on_nobody() {
     world.run_until(rollout, |rollout| !rollout.in_flight().is_empty());
     world.misbehave.insert((node(1), "upgrade"), super::world::Misbehaviour::Silent);
     world.silence.insert(node(2), std::time::Duration::from_secs(9999));
-    world.apply(Command::RemoveNode { node: node(1) }).unwrap();
+    world.apply(Command::RemoveNode { node: node(1), unavailable: None }).unwrap();
     world.run(rollout);
     assert!(!matches!(world.rollout(rollout).phase, Phase::Completed));
     assert_eq!(world.state.apps[&app()].current, Some(first_pair("0.1.0")));

@@ -265,5 +265,7 @@ fn parameters(configuration: &Term) -> BTreeMap<(String, String), &Term> {
             }
         }
     }
+    // Mix writes the release's version into this key, so it differs between any two releases.
+    found.remove(&("elixir".to_owned(), "config_provider_init".to_owned()));
     found
 }

@@ -152,6 +152,14 @@ impl HostLibraries {
         Self::in_directories(directories)
     }
 
+    /// Searches the directories of this `LD_LIBRARY_PATH` first.
+    #[must_use]
+    pub fn with_search_path(mut self, path: &str) -> Self {
+        self.directories
+            .splice(..0, path.split(':').map(PathBuf::from).filter(|directory| directory.is_absolute()));
+        self
+    }
+
     /// Searches only these directories.
     #[must_use]
     pub const fn in_directories(directories: Vec<PathBuf>) -> Self {

@@ -29,6 +29,9 @@ pub const MAX_ENTRIES: usize = 100_000;
 /// The largest release, unpacked, in bytes. Real ones have 20 to 500 MB.
 pub const MAX_TOTAL_SIZE: u64 = 8 << 30;
 
+/// The largest file that a push can upload, in bytes. The daemon holds it in memory until it is complete.
+pub const MAX_PUSHED_FILE: u64 = 256 << 20;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     name: ReleaseName,

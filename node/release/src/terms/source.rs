@@ -65,9 +65,15 @@ impl TermProblem {
     #[must_use]
     pub fn without_values(&self) -> Option<String> {
         match self {
-            Self::Utf16 | Self::NotUtf8 | Self::Misleading(_) | Self::NotOneTerm { .. } => {
-                Some(self.to_string())
-            }
+            Self::TooLarge { .. }
+            | Self::TooManyEscapes { .. }
+            | Self::TooDeep
+            | Self::TooManyTerms
+            | Self::TooManyDigits
+            | Self::Utf16
+            | Self::NotUtf8
+            | Self::Misleading(_)
+            | Self::NotOneTerm { .. } => Some(self.to_string()),
             Self::Unexpected { expected, found } => {
                 let is_sign = found == END_OF_FILE || found.bytes().all(|byte| byte.is_ascii_punctuation());
                 Some(if is_sign { self.to_string() } else { format!("expected {expected}") })

@@ -365,10 +365,13 @@ fn command_for(
             Command::AdmitNode { token: genesis::token(*host).id, node }
         }
         OperatorOrder::RaiseFormat => Command::RaiseFormat { to: Format::NEWEST },
-        OperatorOrder::Remove { host } => Command::RemoveNode { node: genesis::node_id(*host) },
+        OperatorOrder::Remove { host } => {
+            Command::RemoveNode { node: genesis::node_id(*host), unavailable: None }
+        }
         OperatorOrder::Drain { host, keeps_apps } => Command::DrainNode {
             node: genesis::node_id(*host),
             drain: Drain { until: None, keeps_apps: *keeps_apps },
+            unavailable: None,
         },
         OperatorOrder::Undrain { host } => Command::UndrainNode { node: genesis::node_id(*host), due: None },
     })

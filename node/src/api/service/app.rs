@@ -5,7 +5,7 @@ use crate::api::context::{Answers, ApiContext, Follower, peer};
 use crate::api::error::{internal, invalid, refused};
 use crate::api::{resolve, view};
 use crate::cluster::{Sealed, SecretKeeper};
-use crate::preflight::{PreflightAnswer, ask_plan};
+use crate::preflight::{PreflightAnswer, ask_plan, emulator_restarts};
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::rollout::plan::{self, Goal};
@@ -18,7 +18,7 @@ use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::PairId;
 use relupd_core::state::rollout::Plan;
 use relupd_proto::api::v1;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
@@ -49,7 +49,7 @@ impl v1::app_service_server::AppService for AppApi {
         self.0.admit(&request, Role::Operator)?;
         let peer = peer(&request)?;
         let request = request.into_inner();
-        let state = self.0.fresh_state().await?;
+        let state = self.0.local_state()?;
         let app = resolve::app(&state, &request.app)?;
         let nodes = nodes_of(&state, app, &request.node)?;
         let (follower, answers) = Follower::start(self.0.clone(), peer)?;
@@ -166,7 +166,10 @@ impl v1::app_service_server::AppService for AppApi {
     ) -> Result<Response<v1::DiffAppResponse>, Status> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.fresh_state().await?;
-        let app = resolve::app(&state, &request.into_inner().name)?;
+        let name = resolve::app(&state, &request.into_inner().name)?.name().clone();
+        inquiries::await_variables(&self.0, &name).await;
+        let state = self.0.fresh_state().await?;
+        let app = resolve::app(&state, name.as_str())?;
         if !state.format.has(Change::Pairs) {
             let needs = Change::Pairs.since();
             return Err(self.0.status(Rejection::FormatNotRaised { needs, format: state.format }));
@@ -262,6 +265,19 @@ impl PlanApi {
         ask_plan(&member.cluster, &member.releases, Arc::clone(&member.preflight_peers), plan).await
     }
 
+    async fn view(
+        &self,
+        state: &ClusterState,
+        plan: &Plan,
+        answers: &BTreeMap<NodeId, PreflightAnswer>,
+    ) -> v1::Plan {
+        let restarts = match self.0.member() {
+            Ok(member) => emulator_restarts(&member.releases, plan).await,
+            Err(_) => BTreeSet::new(),
+        };
+        view::rollout::plan(state, plan, answers, &restarts)
+    }
+
     /// A task runs a program of the release.
     async fn refuse_missing_programs(&self, spec: &AppSpec, to: &PairId) -> Result<(), Status> {
         let member = self.0.member()?;
@@ -289,6 +305,7 @@ impl v1::plan_service_server::PlanService for PlanApi {
         let actor = self.0.admit(&request, Role::Operator)?;
         let request = request.into_inner();
         let app = resolve::parse(&request.app)?;
+        inquiries::await_variables(&self.0, &app).await;
         let state = self.0.fresh_state().await?;
         let draft = plan::draft(&state, &app, &goal(&state, &request)?);
         let draft = draft.map_err(|rejection| self.0.status(rejection))?;
@@ -306,7 +323,7 @@ impl v1::plan_service_server::PlanService for PlanApi {
         let state = self.0.local_state()?;
         let plan = resolve::plan(&state, &id.to_string())?;
         let answers = if request.unchecked { BTreeMap::new() } else { self.preflight(plan).await };
-        Ok(Response::new(v1::CreatePlanResponse { plan: Some(view::rollout::plan(&state, plan, &answers)) }))
+        Ok(Response::new(v1::CreatePlanResponse { plan: Some(self.view(&state, plan, &answers).await) }))
     }
 
     async fn get_plan(
@@ -326,7 +343,7 @@ impl v1::plan_service_server::PlanService for PlanApi {
         } else {
             BTreeMap::new()
         };
-        let shown = view::rollout::plan(&state, plan, &answers);
+        let shown = self.view(&state, plan, &answers).await;
         Ok(Response::new(v1::GetPlanResponse { plan: Some(shown) }))
     }
 }

@@ -131,17 +131,21 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let state = self.0.fresh_state().await?;
         let request = request.into_inner();
         let node = resolve::node(&state, &request.node)?;
-        let voters = self.0.member()?.cluster.raft_status().membership.voters.clone();
-        if voters.iter().eq([&node.raft_id])
-            && let Some(reason) = needs_voter(&state, node)
-        {
-            return Err(refused(reason));
-        }
-        let needed = view::quorum::needed_for_quorum(&self.0.observed(), &state, node.id);
-        if let Some(reason) = needed.filter(|_| !request.force) {
-            return Err(costs_quorum(reason));
-        }
-        self.0.propose(actor, Command::RemoveNode { node: node.id }).await?;
+        let checked = |state: &ClusterState, unavailable| {
+            let voters = self.0.member()?.cluster.raft_status().membership.voters.clone();
+            if voters.iter().eq([&node.raft_id])
+                && let Some(reason) = needs_voter(state, node)
+            {
+                return Err(refused(reason));
+            }
+            match view::quorum::removal_costs_quorum(&self.0.observed(), state, node.id)
+                .filter(|_| !request.force)
+            {
+                Some(reason) => Err(costs_quorum(reason)),
+                None => Ok(Command::RemoveNode { node: node.id, unavailable }),
+            }
+        };
+        self.0.propose_checked(actor, checked).await?;
         Ok(Response::new(v1::RemoveNodeResponse { node_id: node.id.to_string(), name: node.name.clone() }))
     }
 

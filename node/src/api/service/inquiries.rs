@@ -10,13 +10,15 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::Role;
 use relupd_proto::api::v1;
-use relupd_proto::peer::v1::{AppAnswer, DumpQuestion, LogQuestion, Nothing};
+use relupd_proto::peer::v1::{AppAnswer, DumpQuestion, LogPart, LogQuestion, Nothing};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
 /// How often to ask for new lines.
 const INTERVAL: Duration = Duration::from_millis(500);
+
+const VARIABLES_PATIENCE: Duration = Duration::from_secs(3);
 
 pub(super) struct LogsWanted {
     pub(super) app: AppName,
@@ -33,33 +35,59 @@ pub(super) async fn send_logs(
     wanted: LogsWanted,
 ) {
     let LogsWanted { app, nodes, lines, follow } = wanted;
-    // Where the next lines of each node begin, and what was told of it last.
-    let mut known: BTreeMap<NodeId, (String, String)> = BTreeMap::new();
+    let mut positions = Positions::new();
+    // Without a quorum the other nodes may not answer, and must not hold this one's lines back.
+    let (own, others): (Vec<_>, Vec<_>) =
+        nodes.iter().partition(|node| **node == follower.context().control().me());
+    let mut due = [own, others];
     loop {
-        let after = |node| known.get(node).cloned().unwrap_or_default().0;
-        let asked = nodes.iter().map(|node| (*node, Inquiry::Log(LogQuestion { lines, after: after(node) })));
-        for (node, answer) in hosts.ask_each(Some(&app), asked.collect()).await {
-            let (next, told) = known.entry(node).or_default();
-            let (text, trouble) = match answer.map(|answer| answer.log.unwrap_or_default()) {
-                Ok(part) => {
-                    next.clone_from(&part.next);
-                    (part.text, String::new())
-                }
-                Err(error) => (String::new(), chain(&error)),
-            };
-            // A trouble is told once.
-            let is_news = !text.is_empty() || (!trouble.is_empty() && *told != trouble);
-            told.clone_from(&trouble);
-            let node_name = follower.context().state().map(|state| view::node_name(&state, node));
-            let node_name = node_name.unwrap_or_default();
-            if is_news && !follower.send(v1::FollowLogsResponse { node_name, text, trouble }).await {
-                return;
+        for mut asked in due {
+            while !asked.is_empty() {
+                let Some(more) = send_parts(&follower, &hosts, (&app, lines), &asked, &mut positions).await
+                else {
+                    return;
+                };
+                asked = more;
             }
         }
         if !follow || !follower.pause(INTERVAL, Role::Operator).await {
             return;
         }
+        due = [nodes.clone(), Vec::new()];
     }
+}
+
+/// Where the next lines of each node begin, and why it did not answer the last time.
+type Positions = BTreeMap<NodeId, (String, String)>;
+
+/// Sends one part from each node. Returns the nodes that have more, or `None` if the caller has left.
+async fn send_parts(
+    follower: &Follower<v1::FollowLogsResponse>,
+    hosts: &Inquiries,
+    (app, lines): (&AppName, u32),
+    nodes: &[NodeId],
+    positions: &mut Positions,
+) -> Option<Vec<NodeId>> {
+    let after = |node| positions.get(node).cloned().unwrap_or_default().0;
+    let asked = nodes.iter().map(|node| (*node, Inquiry::Log(LogQuestion { lines, after: after(node) })));
+    let mut have_more = Vec::new();
+    for (node, answer) in hosts.ask_each(Some(app), asked.collect()).await {
+        let (position, told) = positions.entry(node).or_default();
+        let (LogPart { text, next, more, notice }, trouble) = match answer {
+            Ok(answer) => (answer.log.unwrap_or_default(), String::new()),
+            Err(error) => (LogPart { next: position.clone(), ..LogPart::default() }, chain(&error)),
+        };
+        // A trouble is told once.
+        let is_news = !text.is_empty() || !notice.is_empty() || (!trouble.is_empty() && *told != trouble);
+        (*position, *told) = (next, trouble.clone());
+        have_more.extend(more.then_some(node));
+        let node_name =
+            follower.context().state().map(|state| view::node_name(&state, node)).unwrap_or_default();
+        if is_news && !follower.send(v1::FollowLogsResponse { node_name, text, trouble, notice }).await {
+            return None;
+        }
+    }
+    Some(have_more)
 }
 
 /// The node with this name or id; without one, all nodes of the app.
@@ -106,6 +134,18 @@ async fn ask_nodes(
         }
     }
     Ok(heard)
+}
+
+/// Has the app's hosts report variables that were edited a moment ago. A host that is late does so by itself afterwards.
+pub(super) async fn await_variables(context: &ApiContext, app: &AppName) {
+    let (Some(state), observed) = (context.state(), context.observed()) else { return };
+    let nodes = state.apps.get(app).into_iter().flat_map(|app| app.instances.keys().copied());
+    let nodes = nodes.filter(|node| !observed.is_silent(*node)).collect();
+    let _late = tokio::time::timeout(
+        VARIABLES_PATIENCE,
+        ask_nodes(context, Some(app), nodes, Inquiry::Variables(Nothing {})),
+    )
+    .await;
 }
 
 pub(super) async fn list_dumps(

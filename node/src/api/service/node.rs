@@ -103,12 +103,19 @@ impl v1::node_service_server::NodeService for NodeApi {
         let until = lasts.map(end_after).transpose()?;
         let state = self.0.fresh_state().await?;
         let node = resolve::node(&state, &node)?.id;
-        let costs = view::quorum::drain_costs_quorum(&self.0.observed(), &state, node);
-        if let Some(reason) = costs.filter(|_| !force) {
-            return Err(costs_quorum(reason));
-        }
-        let drain = Drain { until, keeps_apps: keep_apps };
-        self.0.propose(actor, Command::DrainNode { node, drain }).await?;
+        let checked = |state: &ClusterState, unavailable| match view::quorum::drain_costs_quorum(
+            &self.0.observed(),
+            state,
+            node,
+        )
+        .filter(|_| !force)
+        {
+            Some(reason) => Err(costs_quorum(reason)),
+            None => {
+                Ok(Command::DrainNode { node, drain: Drain { until, keeps_apps: keep_apps }, unavailable })
+            }
+        };
+        self.0.propose_checked(actor, checked).await?;
         Ok(Response::new(v1::DrainNodeResponse { node: Some(self.now(node)?) }))
     }
 

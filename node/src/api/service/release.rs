@@ -10,14 +10,12 @@ use relupd_core::state::command::{Actor, Command};
 use relupd_core::state::node::Role;
 use relupd_core::state::release::ReleaseId;
 use relupd_proto::api::v1;
+use relupd_release::manifest::MAX_PUSHED_FILE;
 use relupd_release::{ApplicationName, order};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
-
-/// Largest file of a release. A file is held in memory until it is complete.
-const MAX_FILE: usize = 256 << 20;
 
 /// An upload is cancelled when its caller sends nothing for this long.
 const UPLOAD_SILENCE: Duration = Duration::from_secs(60);
@@ -250,8 +248,8 @@ impl PartialFile {
         if self.digest.is_some_and(|open| open != digest) {
             return Err(invalid(format!("file {digest} starts before the previous file is complete")));
         }
-        if self.content.len() + part.chunk.len() > MAX_FILE {
-            return Err(invalid(format!("file {digest} is larger than {} MiB", MAX_FILE >> 20)));
+        if (self.content.len() + part.chunk.len()) as u64 > MAX_PUSHED_FILE {
+            return Err(invalid(format!("file {digest} is larger than {} MiB", MAX_PUSHED_FILE >> 20)));
         }
         self.digest = Some(digest);
         self.content.extend_from_slice(&part.chunk);

@@ -49,7 +49,7 @@ impl Observed {
     }
 
     /// Whether the node is not heard, so that nobody knows how it is now.
-    fn is_silent(&self, node: NodeId) -> bool {
+    pub(crate) fn is_silent(&self, node: NodeId) -> bool {
         let member = self.gossip.members.get(&node);
         member.is_some_and(|member| member.liveness != PeerLiveness::Alive)
     }

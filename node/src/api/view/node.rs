@@ -7,10 +7,13 @@ use crate::membership::{GossipPeer, PeerLiveness};
 use crate::preflight::NoAnswer;
 use crate::upgrade::{DaemonReport, InstallPhase, Progress};
 use relupd_core::driver::{Observation, Pair, Running};
+use relupd_core::format::Told;
 use relupd_core::ids::{AppName, NodeId};
+use relupd_core::spec::BEFORE_STOP_FAILED;
 use relupd_core::spec::to_toml;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Assignment, Instance, Order};
+use relupd_core::state::event::{Happened, Mishap};
 use relupd_core::state::node::{Drain, NodeRecord};
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
@@ -60,7 +63,26 @@ fn drain(state: &ClusterState, observed: &Observed, record: &NodeRecord, drain: 
         until: drain.until.map(time),
         keeps_apps: drain.keeps_apps,
         waits_for: leads.into_iter().chain(votes).chain(stop).collect(),
+        failed_hooks: failed_hooks(state, record.id),
     }
+}
+
+/// The hooks that have failed since the node's present drain began.
+fn failed_hooks(state: &ClusterState, node: NodeId) -> Vec<String> {
+    let (mut failed, mut is_drained) = (Vec::new(), false);
+    for event in state.events.iter().filter(|event| event.node == Some(node)) {
+        match &event.what {
+            Told::Fact(Happened::DrainOrdered { .. }) => is_drained = true,
+            Told::Fact(Happened::DrainEnded) => (failed, is_drained) = (Vec::new(), false),
+            Told::Fact(Happened::Mishap(Mishap::Ill { why }))
+                if is_drained && why.starts_with(BEFORE_STOP_FAILED) =>
+            {
+                failed.push(format!("app {}: {why}", super::optional(event.app.as_ref())));
+            }
+            _ => {}
+        }
+    }
+    failed
 }
 
 const fn liveness(member: Option<&GossipPeer>) -> v1::Liveness {

@@ -40,44 +40,61 @@ impl Voters {
     }
 }
 
-/// Why nothing could be decided any more without this node. A drained one may be switched off at any moment, so it does not
-/// count as answering.
-pub(crate) fn needed_for_quorum(observed: &Observed, state: &ClusterState, node: NodeId) -> Option<String> {
-    let mut voters = Voters::of(observed, state);
-    let is_drained = |voter: &NodeId| state.present(*voter).is_ok_and(|record| record.drain.is_some());
-    let gone = |voter: &NodeId| voters.silent.contains(voter) || (*voter != node && is_drained(voter));
-    voters.silent = voters.all.iter().copied().filter(gone).collect();
-    let counts = voters.all.len() > 1 && voters.all.contains(&node) && !voters.silent.contains(&node);
-    if !counts || voters.spare().is_some_and(|spare| spare > 0) {
-        return None;
-    }
-    let (all, answering) = (voters.all.len(), voters.all.len() - voters.silent.len());
-    let remedy = match node_names(state, &voters.silent).join(", ") {
-        none if none.is_empty() => String::new(),
-        silent => format!("; bring {silent} back first, or remove what is gone for good"),
-    };
-    Some(format!(
-        "without {} only {} of {all} voters would answer, and {} are needed to change anything{remedy}",
-        node_name(state, node),
-        answering - 1,
-        all / 2 + 1
-    ))
+/// Why nothing could be decided any more after this node is removed.
+pub(crate) fn removal_costs_quorum(
+    observed: &Observed,
+    state: &ClusterState,
+    node: NodeId,
+) -> Option<String> {
+    costs_quorum(observed, state, node, false)
 }
 
 /// The same for a node that is drained: it hands its vote over, where another one can take it.
 pub(crate) fn drain_costs_quorum(observed: &Observed, state: &ClusterState, node: NodeId) -> Option<String> {
     let voters = Voters::of(observed, state);
-    if voters.substitutes(observed, state).any(|other| other.id != node) {
-        return None;
-    }
-    let is_alone = voters.all == [node] && state.present_nodes().count() > 1;
+    let is_alone = voters.all == [node]
+        && state.present_nodes().count() > 1
+        && voters.substitutes(observed, state).next().is_none();
     let alone = is_alone.then(|| {
         format!(
             "{} is the only voter, and no other node can take its vote over; without it nothing can be changed",
             node_name(state, node)
         )
     });
-    alone.or_else(|| needed_for_quorum(observed, state, node))
+    alone.or_else(|| costs_quorum(observed, state, node, true))
+}
+
+/// A drained voter may be switched off at any moment, so it counts only if a substitute is left to take its vote.
+fn costs_quorum(observed: &Observed, state: &ClusterState, node: NodeId, hands_over: bool) -> Option<String> {
+    let voters = Voters::of(observed, state);
+    let is_drained = |voter: NodeId| state.present(voter).is_ok_and(|record| record.drain.is_some());
+    let is_lost = |voter: NodeId| voters.silent.contains(&voter) || state.present(voter).is_err();
+    let answering = |leaving: Option<NodeId>| {
+        let left = voters
+            .all
+            .iter()
+            .copied()
+            .filter(|voter| !is_lost(*voter) && (hands_over || Some(*voter) != leaving));
+        let (drained, staying): (Vec<_>, Vec<_>) =
+            left.partition(|voter| is_drained(*voter) || Some(*voter) == leaving);
+        let substitutes = voters.substitutes(observed, state).filter(|other| Some(other.id) != leaving);
+        staying.len() + substitutes.take(drained.len()).count()
+    };
+    let (all, after) = (voters.all.len(), answering(Some(node)));
+    if all <= 1 || after > all / 2 || after == answering(None) {
+        return None;
+    }
+    let absent =
+        voters.all.iter().filter(|voter| **voter != node && (is_lost(**voter) || is_drained(**voter)));
+    let remedy = match node_names(state, absent).join(", ") {
+        none if none.is_empty() => String::new(),
+        absent => format!("; bring {absent} back first, or remove what is gone for good"),
+    };
+    Some(format!(
+        "without {} only {after} of {all} voters would answer, and {} are needed to change anything{remedy}",
+        node_name(state, node),
+        all / 2 + 1
+    ))
 }
 
 /// Whether another node can take over from a drained leader.
@@ -120,7 +137,14 @@ pub(super) fn tolerance(observed: &Observed, state: &ClusterState) -> String {
         ),
         (all, _) => {
             let (count, silent) = (all.len(), names(&voters.silent));
+            let is_drained =
+                |voter: &NodeId| state.present(*voter).is_ok_and(|record| record.drain.is_some());
+            let drained: Vec<NodeId> = all.iter().copied().filter(is_drained).collect();
             match voters.spare() {
+                Some(spare) if voters.silent.is_empty() && !drained.is_empty() => format!(
+                    "{count} voters, of which {spare} can be lost or switched off; drained: {}",
+                    names(&drained)
+                ),
                 Some(spare) if voters.silent.is_empty() => {
                     format!("{count} voters: any {spare} of them can be lost ({})", names(all))
                 }

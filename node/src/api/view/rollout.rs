@@ -2,9 +2,10 @@
 
 use super::{node_name, node_names, optional, optional_node_name, settings, time};
 use crate::driver::{Check, CheckResult, Foreseen, Measured, Method, Outlook, Rung, log_of_task};
-use crate::preflight::PreflightAnswer;
+use crate::preflight::{PreflightAnswer, expected_method};
 use crate::service::home;
-use relupd_core::ids::{NodeId, RolloutId};
+use relupd_core::ids::{NodeId, ReleaseVersion, RolloutId};
+use relupd_core::rollout::method::way_back;
 use relupd_core::rollout::plan::drained;
 use relupd_core::spec::{AppSpec, root_on};
 use relupd_core::state::ClusterState;
@@ -16,22 +17,29 @@ use relupd_core::state::rollout::{
 use relupd_core::state::task::{TaskEnd, TaskRun};
 use relupd_core::words;
 use relupd_proto::api::v1;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A plan. `answers` has the checks of the nodes that were asked just now.
+/// A plan. `answers` has the checks of the nodes that were asked just now. From the versions in
+/// `emulator_restarts` a relup leads to its release, but restarts the emulator.
 pub(crate) fn plan(
     state: &ClusterState,
     plan: &Plan,
     answers: &BTreeMap<NodeId, PreflightAnswer>,
+    emulator_restarts: &BTreeSet<ReleaseVersion>,
 ) -> v1::Plan {
     let step = |(order, one): (u32, &PlanStep)| {
-        let shown = plan_step(state, plan, order, one);
-        match answers.get(&one.node) {
-            Some(answer) => v1::PlanStep { preflight: Some(preflight(answer)), ..shown },
-            None => shown,
+        let mut shown = plan_step(state, plan, order, one);
+        if let Some(from) = one.from.as_ref().filter(|from| emulator_restarts.contains(&from.version)) {
+            shown.because =
+                format!("the relup between {} and {} restarts the emulator", from.version, plan.to.version);
         }
+        let Some(answer) = answers.get(&one.node) else { return shown };
+        if let Some((app, checks)) = state.apps.get(&plan.app).zip(answer.as_ref().ok()) {
+            show_expected_method(&mut shown, app, expected_method(app, plan, one, checks), checks);
+        }
+        v1::PlanStep { preflight: Some(preflight(answer)), ..shown }
     };
     let steps = (1..).zip(&plan.steps).map(step).collect();
     let app = state.apps.get(&plan.app);
@@ -61,6 +69,21 @@ pub(crate) fn plan(
         tasks: app.filter(|_| plan.runs_tasks).map(task_names).unwrap_or_default(),
         drained: app.map(|app| node_names(state, &drained(state, app))).unwrap_or_default(),
     }
+}
+
+/// The plan is made from the catalog. The node's checks may already tell that it will go another way.
+fn show_expected_method(shown: &mut v1::PlanStep, app: &App, expected: Method, checks: &[Foreseen]) {
+    if shown.method() == method(expected) {
+        return;
+    }
+    let not_hot = checks.iter().find_map(|found| match &found.outlook {
+        Outlook::Known(CheckResult::NotHot { reason, .. }) => Some(reason.clone()),
+        _ => None,
+    });
+    shown.because = not_hot
+        .unwrap_or_else(|| format!("{}; it cannot overlap, because the app does not run", shown.because));
+    shown.set_method(method(expected));
+    shown.way_back = way_back(app, expected).into_iter().map(|found| rung(found).into()).collect();
 }
 
 fn task_names(app: &App) -> Vec<String> {
@@ -256,7 +279,7 @@ fn reason(state: &ClusterState, phase: &Phase) -> String {
         Phase::Committing { decided: false } => {
             "not decided yet: a reboot still returns to the old version".into()
         }
-        Phase::Committing { decided: true } => "decided: the rollout can only go forward now".into(),
+        Phase::Committing { decided: true } => "decided: the nodes make the release permanent".into(),
         Phase::Halted { reason } | Phase::Reverting { reason } | Phase::Reverted { reason } => {
             words::halt_reason(reason, state)
         }

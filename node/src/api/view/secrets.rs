@@ -10,8 +10,10 @@ use std::collections::BTreeSet;
 pub(crate) fn secrets(app: &App) -> Vec<v1::Secret> {
     let spec = &app.spec;
     let used = spec.used_secrets();
-    let names: BTreeSet<&str> = spec.secrets.keys().map(String::as_str).chain(used.keys().copied()).collect();
     let runs = app.current.as_ref().and_then(|current| app.settings.get(&current.settings));
+    let running = runs.into_iter().flat_map(|runs| runs.used_secrets().into_keys());
+    let names: BTreeSet<&str> =
+        spec.secrets.keys().map(String::as_str).chain(used.keys().copied()).chain(running).collect();
     let secret = |name: &str| {
         let version = spec.secrets.get(name).copied();
         let set = version.and_then(|version| app.secrets.get(name)?.get(&version));

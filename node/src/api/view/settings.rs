@@ -162,10 +162,11 @@ fn changed(app: &App, from: &PairId, to: &PairId) -> Vec<String> {
 
 /// Why no rollback leads to this pair; empty if one can.
 fn unusable(state: &ClusterState, pair: &PairId) -> String {
-    let has_content = state.release(&pair.name, &pair.version).is_ok_and(|record| pair.is_of(&record.id));
+    let record = state.release(&pair.name, &pair.version);
     match state.quarantine.get(&pair.manifest) {
         Some(quarantine) => format!("quarantined: {}", quarantine.reason.words(words::failure)),
-        None if has_content => String::new(),
+        None if record.is_err() => "this release was removed; push it again".to_owned(),
+        None if record.is_ok_and(|record| pair.is_of(&record.id)) => String::new(),
         None => "this version has other content now".to_owned(),
     }
 }

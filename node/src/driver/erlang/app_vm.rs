@@ -4,15 +4,16 @@ use super::ErlangDriver;
 use super::link::{Link, LinkError};
 use super::start::ADDRESS_FLAG;
 use super::vm::{VmClient, member};
-use crate::audit::{CookieStrength, DistributionFacts, VmFacts};
+use crate::audit::{CookieStrength, DistributionFacts, ProcessFacts, VmFacts};
 use crate::driver::DriverError;
 use crate::service::errand::Errand;
-use crate::service::{Service, ServiceState};
+use crate::service::{Service, ServiceState, process};
 use jiff::Timestamp;
 use relupd_core::chain;
 use relupd_core::ids::AppName;
 use relupd_core::lives::Life;
 use relupd_release::terms::Term;
+use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -39,6 +40,8 @@ pub struct Connections {
     pub name: Option<String>,
     /// Names, and whether the connection is by TLS.
     pub peers: Vec<(String, bool)>,
+    /// Nodes whose connection was lost and made again within the last hour, although neither VM had restarted.
+    pub reconnects: Vec<(String, u32)>,
     /// The end of the certificate that it shows.
     pub until: Option<Timestamp>,
 }
@@ -89,7 +92,14 @@ impl AppVm {
                 _ => None,
             };
             let until = member(answer, "until")?.as_u64().and_then(|second| second.try_into().ok());
+            let reconnect = |pair: &Term| match pair.as_tuple()? {
+                [name, times] => Some((name.as_atom()?.to_owned(), times.as_u64()?.try_into().ok()?)),
+                _ => None,
+            };
+            // The link of a VM that an older relupd started does not count them.
+            let reconnects = member(answer, "reconnects").and_then(Term::as_list).unwrap_or_default();
             Some(Connections {
+                reconnects: reconnects.iter().filter_map(reconnect).collect(),
                 name: member(answer, "node")?
                     .as_atom()
                     .filter(|name| *name != "nonode@nohost")
@@ -108,18 +118,18 @@ impl AppVm {
 
     /// The value of one of these flags, if it runs with one.
     pub(super) async fn argument(&self, flags: &[&str]) -> Result<Option<String>, DriverError> {
-        let Some(pid) = self.pid().await? else { return Ok(None) };
-        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        Ok(String::from_utf8_lossy(&line)
-            .split('\0')
-            .skip_while(|word| !flags.contains(word))
-            .nth(1)
-            .map(str::to_owned))
+        let mut words =
+            self.arguments().await?.into_iter().skip_while(|word| flags.iter().all(|flag| word != flag));
+        Ok(words.nth(1).map(|word| word.to_string_lossy().into_owned()))
     }
 
-    /// What an audit judges. `None` if it does not run.
-    pub async fn facts(&self) -> Result<Option<VmFacts>, DriverError> {
-        let Some(pid) = self.pid().await? else { return Ok(None) };
+    /// Its command line; empty if it does not run.
+    pub(super) async fn arguments(&self) -> Result<Vec<OsString>, DriverError> {
+        Ok(self.pid().await?.map(process::arguments).unwrap_or_default())
+    }
+
+    /// What the kernel tells the app's user about a process.
+    pub(super) async fn inspect(&self, pid: u32) -> Result<ProcessFacts, DriverError> {
         let errand = Errand {
             program: self.relupd.clone(),
             arguments: vec![
@@ -131,10 +141,15 @@ impl AppVm {
             user: self.user,
             ..Errand::default()
         };
-        let (told, distribution) = tokio::join!(self.service.errand(errand, PATIENCE), self.distribution());
-        let told = told.map_err(|error| failed(chain(&error)))?;
-        let process = serde_json::from_str(&told).map_err(|error| failed(error.to_string()))?;
-        Ok(Some(VmFacts { process, distribution: distribution.map_err(|error| chain(&error)) }))
+        let told = self.service.errand(errand, PATIENCE).await.map_err(|error| failed(chain(&error)))?;
+        serde_json::from_str(&told).map_err(|error| failed(error.to_string()))
+    }
+
+    /// What an audit judges. `None` if it does not run.
+    pub async fn facts(&self) -> Result<Option<VmFacts>, DriverError> {
+        let Some(pid) = self.pid().await? else { return Ok(None) };
+        let (process, distribution) = tokio::join!(self.inspect(pid), self.distribution());
+        Ok(Some(VmFacts { process: process?, distribution: distribution.map_err(|error| chain(&error)) }))
     }
 
     async fn distribution(&self) -> Result<DistributionFacts, DriverError> {

@@ -9,19 +9,19 @@ use super::layout::{Layout, SHIPPED, boot_stem};
 use super::link::LinkError;
 use super::start::render::{ONLY_AT_BOOT, STARTS, STARTS_NOT};
 use super::{ErlangDriver, start, writable};
-use crate::driver::checks::failed;
+use crate::driver::checks::{failed, not_hot};
 use crate::driver::files::{
     AtPath, PathError, blocking, exists, link_durably, read_optional, replace_durably,
 };
 use crate::driver::{CheckResult, DriverError};
 use crate::service::errand::{Errand, ErrandError};
-use crate::service::process::START_VARIABLES;
+use crate::variables::START_VARIABLES;
 use relupd_core::chain;
 use relupd_core::ids::ReleaseVersion;
 use relupd_release::fit::{check_configuration, has_variables};
 use relupd_release::info::provider_init;
 use relupd_release::terms::consult_one;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -77,6 +77,10 @@ impl ErlangDriver {
         what: &'static str,
         version: &ReleaseVersion,
     ) -> Result<bool, DriverError> {
+        // A link must not outlive the settings that it was rendered with.
+        if self.is_rendered(version) || self.has_site_configuration(version).await {
+            return Ok(true);
+        }
         let (layout, version) = (self.layout.clone(), version.clone());
         blocking(what, move || {
             let shipped = layout.shipped_config(&version);
@@ -90,6 +94,36 @@ impl ErlangDriver {
             Ok(consult_one(&shipped).is_ok_and(|configuration| provider_init(&configuration).is_some()))
         })
         .await
+    }
+
+    /// Whether the start script takes another file than the one that the release handler would read.
+    async fn has_site_configuration(&self, version: &ReleaseVersion) -> bool {
+        let tree = self.layout.tree(version);
+        let environment = self.environment_of_next_start().await.unwrap_or_default();
+        let is_named = start::SITE_FILES.iter().any(|name| environment.contains_key(OsStr::new(name)));
+        tree.is_whole(&self.layout) && (is_named || tree.root().join("sys.config").exists())
+    }
+
+    /// `P5`: a hot upgrade reads one file, and resets every parameter that came from another one.
+    pub(super) async fn check_one_configuration(&self) -> Result<CheckResult, DriverError> {
+        let arguments = self.app_vm().arguments().await?;
+        let own = arguments.iter().take_while(|word| *word != "-extra");
+        let mut is_file = false;
+        let files = own.filter(|word| {
+            let is_flag = word.as_bytes().starts_with(b"-") || word.as_bytes().starts_with(b"+");
+            is_file = *word == "-config" || (is_file && !is_flag);
+            is_file && !is_flag
+        });
+        Ok(match files.map(|file| file.to_string_lossy()).collect::<BTreeSet<_>>() {
+            files if files.len() > 1 => not_hot(
+                format!(
+                    "the VM has several configuration files, and a hot upgrade keeps one: {}",
+                    Vec::from_iter(files).join(", ")
+                ),
+                "name the others in sys.config instead of by `-config`",
+            ),
+            _ => CheckResult::Passed,
+        })
     }
 
     /// Completes the configuration and returns the file that holds it.
@@ -140,6 +174,8 @@ impl ErlangDriver {
     /// start script has set.
     async fn environment_of_next_start(&self) -> Result<BTreeMap<OsString, OsString>, LinkError> {
         let mut environment = self.vm.process_environment().await?;
+        let given = start::SITE_FILES
+            .map(|name| Some((name.into(), environment.remove(OsStr::new(&start::given_as(name)))?)));
         let own = environment.remove(OsStr::new(start::SCRIPT_VARIABLES)).unwrap_or_default();
         for name in own.as_bytes().split(|byte| *byte == b' ') {
             environment.remove(OsStr::from_bytes(name));
@@ -147,6 +183,7 @@ impl ErlangDriver {
         environment.retain(|name, _| {
             !super::helper::controls_the_vm(name) && !START_VARIABLES.iter().any(|own| name == *own)
         });
+        environment.extend(given.into_iter().flatten());
         environment.insert("RELEASE_NAME".into(), self.settings.release.as_str().into());
         Ok(environment)
     }

@@ -78,7 +78,7 @@ fn collect(
 /// `P7`: every library and every symbol version exists for this host's processor. An application may ship native code
 /// for several processors, or firmware for a device. Code for another processor only matters if there is none for
 /// this one.
-pub(super) fn libraries(root: &Path, native: &[NativeFile]) -> CheckResult {
+pub(super) fn libraries(root: &Path, native: &[NativeFile], search: &str) -> CheckResult {
     let own = own_machine();
     let is_own = |native: &NativeFile| own.is_none_or(|own| own == native.file.machine);
     let served: BTreeSet<&str> = native
@@ -86,7 +86,7 @@ pub(super) fn libraries(root: &Path, native: &[NativeFile]) -> CheckResult {
         .filter(|native| is_own(native))
         .filter_map(|native| native.application.as_deref())
         .collect();
-    let mut host = HostLibraries::of_this_host();
+    let mut host = HostLibraries::of_this_host().with_search_path(search);
     let (mut unmet, mut foreign) = (Vec::new(), Vec::new());
     for native in native {
         let NativeFile { application, path, file } = native;

@@ -4,6 +4,7 @@ use super::configuration::check_boot_files;
 use super::layout::Layout;
 use super::link::LinkError;
 use super::relup_checks::{self, ReleasePair};
+use super::vm::explain;
 use super::{ErlangDriver, disk, from_link};
 use crate::driver::checks::or_nothing;
 use crate::driver::files::{AtPath, ReadResult, blocking, read_optional};
@@ -95,16 +96,39 @@ impl ErlangDriver {
         let replaced =
             self.relup_between(what, from, to).await?.map(|relup| relup.replaced()).unwrap_or_default();
         let timeouts = self.settings.timeouts;
-        let installing =
-            self.vm.install(operation, to.as_str(), &replaced, timeouts.code_change, timeouts.install);
+        let installing = self.vm.install(operation, to.as_str(), &replaced, &timeouts);
         let installed = installing.await;
         match installed {
             // The version in the answer depends on the direction. The next observation decides.
             Ok(_) => Ok(()),
+            Err(LinkError::Failed(answer)) if timeouts.abandon.is_some() && is_stuck(&answer) => {
+                Err(self.abandon(what, &answer).await)
+            }
             Err(error @ (LinkError::Failed(_) | LinkError::Gone)) => {
                 Err(self.after_failed_install(what, error).await)
             }
             Err(error) => Err(from_link(what, error)),
+        }
+    }
+
+    /// Kills a VM whose installation is stuck, and starts the permanent version. An orderly stop would wait for the very
+    /// processes that hang, and so would a hook that asks them.
+    async fn abandon(&self, what: &'static str, answer: &str) -> DriverError {
+        tracing::warn!(app = %self.settings.app, answer, "a process stays suspended beyond `max_suspend`; restarting the app");
+        let restarted = async {
+            self.service.stop(self.instance(), Duration::ZERO).await?;
+            self.link.no_process();
+            self.link.disconnected().await;
+            let permanent = self.read_disk().await?.permanent.target().map(|pointer| pointer.release.clone());
+            self.boot(what, permanent.as_ref(), Direction::Back).await
+        };
+        let then = restarted.await.map_or_else(
+            |error| format!("and the app could not be restarted: {error}"),
+            |_| "so the app was restarted".to_owned(),
+        );
+        DriverError::Failed {
+            what,
+            reason: format!("processes stayed suspended beyond `max_suspend`, {then}: {}", explain(answer)),
         }
     }
 
@@ -304,6 +328,11 @@ impl ErlangDriver {
         let read = blocking(what, move || permanent_applications(&layout, &name, &version)).await?;
         read.map_err(|error| DriverError::Failed { what, reason: error.to_string() })
     }
+}
+
+/// Whether the link has reported the limit, or OTP has given up on a `code_change`.
+fn is_stuck(answer: &str) -> bool {
+    answer.contains("{still_suspended,") || answer.contains("{timeout,{sys,change_code")
 }
 
 fn expect(

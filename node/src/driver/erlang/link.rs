@@ -6,6 +6,7 @@ mod socket;
 use self::socket::{Acceptor, bind};
 use crate::driver::Liveness;
 use crate::fail_point;
+use crate::redact::Redactor;
 use relupd_core::ids::BootNonce;
 use relupd_core::lives::Life;
 use relupd_release::terms::Term;
@@ -86,6 +87,7 @@ pub struct Link {
     /// Another life than the current one to talk to.
     pinned: Option<Life>,
     uid: Arc<AtomicU32>,
+    pub(super) redactor: Redactor,
     _open: Arc<DropGuard>,
 }
 
@@ -116,7 +118,7 @@ impl Link {
             };
             tokio::spawn(closed.clone().run_until_cancelled_owned(acceptor.accept(listener)));
         }
-        Ok(Self { board, pinned: None, uid, _open })
+        Ok(Self { board, pinned: None, uid, redactor: Redactor::default(), _open })
     }
 
     /// This life is the current one from now on.
@@ -208,7 +210,11 @@ impl Link {
         };
         let answer = timeout(limit, asked).await.map_err(|_| LinkError::TimedOut(limit))?;
         fail_point::step("answered", &name).await;
-        answer
+        // A crash reason may hold the whole state of a process.
+        answer.map_err(|error| match error {
+            LinkError::Failed(reason) => LinkError::Failed(self.redactor.mask(&reason)),
+            error => error,
+        })
     }
 }
 

@@ -44,6 +44,7 @@ use super::{
     Check, Condition, Drained, DriverError, Foreseen, Liveness, Measured, Method, Observation,
     PlannedTransition, Purge, ReleaseDriver, Rung, Running, SettingsStore, StagedRelease, Transition, Wanted,
 };
+use crate::redact::Redactor;
 use crate::service::lives::{CurrentLife, LivesFile};
 use crate::service::{Service, ServiceState};
 use async_trait::async_trait;
@@ -97,14 +98,15 @@ impl ErlangDriver {
     pub fn open(settings: ErlangSettings, both: Arc<dyn Service>) -> Result<Self, DriverError> {
         let layout = Layout::new(&settings.root, &settings.run_directory, &settings.app);
         let record = layout.lives();
-        let service = CurrentLife::of(Arc::clone(&both), record.clone());
+        let service = CurrentLife::of(Arc::clone(&both), record.clone(), &settings.app);
         // The app may still run as another user than the spec says by now. The link must accept it.
         let planned = settings.user.as_ref();
         let runs_as = service.user(settings.app.as_str());
         let runs_as = runs_as.unwrap_or_else(|| planned.map(|user| user.name.clone()));
         let uid = prepare_run_directory(layout.run(), planned, runs_as.as_deref())?;
         let link = Link::listen(&Life::BOTH.map(|life| (life, layout.socket(life))), uid);
-        let link = link.map_err(|error| from_link("open the link", error))?;
+        let mut link = link.map_err(|error| from_link("open the link", error))?;
+        link.redactor = Redactor::of(settings.app.as_str());
         link.follow(record.current());
         let vm = VmClient::new(link.clone());
         Ok(Self {
@@ -323,6 +325,10 @@ impl ReleaseDriver for ErlangDriver {
 
     async fn changed_variables(&self, settings: &StartSettings) -> Result<BTreeSet<String>, DriverError> {
         self.start_settings.changed(&*self.service, &self.launch(), settings).await
+    }
+
+    async fn variable_problems(&self) -> Result<Vec<String>, DriverError> {
+        self.start_settings.problems(&*self.service, &self.launch()).await
     }
 
     async fn retire(&self, root: RootFate) -> Result<(), DriverError> {

@@ -5,8 +5,8 @@ use super::{ErlangDriver, from_link};
 use crate::driver::DriverError;
 use crate::driver::settings::SETTINGS;
 use crate::driver::start::{Direction, clear_stopped, foreign_vm, prepare_run_directory};
-use crate::service::process::START_VARIABLES;
 use crate::service::{Launch, PreviousLaunch, ServiceState, foreign};
+use crate::variables::START_VARIABLES;
 use relupd_core::ids::{BootNonce, ReleaseVersion};
 use std::path::Path;
 use std::time::Duration;
@@ -60,6 +60,7 @@ impl ErlangDriver {
         self.link.admit(prepare_run_directory(self.layout.run(), planned, launch.user.as_deref())?);
         clear_stopped(self.layout.root(), &self.settings.app).await?;
         if let Some(hooks) = &self.settings.hooks {
+            hooks.runs(version);
             hooks.owe().await?;
         }
         self.service.start(&launch).await?;

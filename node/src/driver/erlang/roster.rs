@@ -106,11 +106,6 @@ impl OwnSeat {
 }
 
 impl ErlangDriver {
-    /// Where this life listens for its peers under TLS.
-    pub(super) fn distribution_port(&self, life: Life) -> Option<u16> {
-        OwnSeat::read(&self.layout.roster(), life).ok().map(|seat| seat.port)
-    }
-
     /// Fails if a VM with TLS could not start. The roster may be on its way to the disk just now.
     pub(in crate::driver) async fn check_roster(&self) -> Check {
         let path = self.layout.roster();
@@ -120,7 +115,7 @@ impl ErlangDriver {
             |error| failed(format!("{}: {error}", path.display()), remedy),
             |_| CheckResult::Passed,
         );
-        check("the VM has its certificate", result)
+        check("P21 the VM has its certificate", result)
     }
 
     /// Only relupd and the app's group can read it.

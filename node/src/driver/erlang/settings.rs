@@ -50,6 +50,8 @@ pub struct Timeouts {
     pub code_change: Duration,
     /// For each process to answer before an installation begins, if `max_suspend` is set.
     pub suspend: Option<Duration>,
+    /// For a suspended process to be resumed, if `max_suspend` is set. After that relupd kills the VM.
+    pub abandon: Option<Duration>,
     /// For a whole installation.
     pub install: Duration,
     /// For the last process to leave old code, in one attempt to drain.
@@ -69,6 +71,7 @@ impl Default for Timeouts {
             start: Duration::from_secs(60),
             code_change: Duration::from_secs(30),
             suspend: None,
+            abandon: None,
             install: Duration::from_secs(300),
             drain: Duration::from_secs(1),
             way_back: Duration::from_secs(30),

@@ -7,6 +7,7 @@ pub(super) use answers::{
     Facts, HandlerStatus, LoadedModule, Md5, ProcessesInOldCode, as_text, explain, member, tagged,
 };
 
+use super::Timeouts;
 use super::link::{Link, LinkError};
 use answers::{
     HandlerRelease, InstallRecord, LinkRevision, Unsuspendable, atoms, environment_fault, handler_release,
@@ -130,7 +131,12 @@ impl VmClient {
             request: "process_environment",
             answer: "(not shown: it may hold secrets)".to_owned(),
         })?;
-        Ok(variables.iter().filter_map(variable).collect())
+        let variables: BTreeMap<_, _> = variables.iter().filter_map(variable).collect();
+        // Under systemd the daemon learns the host's own variables only here, before the VM can quote one in an error.
+        let text = |text: &OsString| text.to_string_lossy().into_owned();
+        let texts: BTreeMap<_, _> = variables.iter().map(|(name, value)| (text(name), text(value))).collect();
+        self.link.redactor.add_variables(&texts);
+        Ok(variables)
     }
 
     /// Processes that run old code of these modules. The next load would kill them. The VM checks every process for
@@ -210,25 +216,30 @@ impl VmClient {
         operation: &str,
         to: &str,
         replaced: &BTreeSet<String>,
-        otp_limit: Duration,
-        limit: Duration,
+        timeouts: &Timeouts,
     ) -> Result<String, LinkError> {
-        let millis = i32::try_from(otp_limit.as_millis()).unwrap_or(i32::MAX);
+        let millis =
+            |time: Duration| Term::Integer(i32::try_from(time.as_millis()).unwrap_or(i32::MAX).into());
+        let link = self.facts().await?.link;
+        // An older link cannot watch the suspensions, so OTP's own limit has to do.
+        let code_change =
+            timeouts.abandon.filter(|_| link < LinkRevision::LIMITS).unwrap_or(timeouts.code_change);
         let option = |name, value| Term::Tuple(vec![Term::atom(name), value]);
         // OTP silently skips a process that does not suspend in time. The process would meet the new code with its
         // old state, so it gets a long time.
         let options = Term::List(vec![
             option("update_paths", Term::atom("true")),
-            option("suspend_timeout", Term::Integer(millis.into())),
-            option("code_change_timeout", Term::Integer(millis.into())),
+            option("suspend_timeout", millis(timeouts.code_change)),
+            option("code_change_timeout", millis(code_change)),
             option("error_action", Term::atom("restart")),
         ]);
         let mut work = vec![Term::atom("install"), Term::string(to), options];
-        if self.facts().await?.link >= LinkRevision::HARMLESS {
+        if link >= LinkRevision::HARMLESS {
             work.push(atoms(replaced.iter().map(String::as_str)));
         }
+        work.extend(timeouts.abandon.filter(|_| link >= LinkRevision::LIMITS).map(millis));
         let work = Term::Tuple(work);
-        let answer = self.run(operation, work, limit).await?;
+        let answer = self.run(operation, work, timeouts.install).await?;
         as_text(&answer).ok_or_else(|| malformed("install", &answer))
     }
 

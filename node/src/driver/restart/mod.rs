@@ -299,6 +299,10 @@ impl ReleaseDriver for RestartDriver {
         self.start_settings.changed(&*self.service, &self.launch(), settings).await
     }
 
+    async fn variable_problems(&self) -> Result<Vec<String>, DriverError> {
+        self.start_settings.problems(&*self.service, &self.launch()).await
+    }
+
     async fn retire(&self, root: RootFate) -> Result<(), DriverError> {
         let _lock = self.step_lock.lock().await;
         self.halt().await?;

@@ -7,7 +7,7 @@ use super::RestartDriver;
 use super::observe::{AppProcess, RestartLayout, read_pointer};
 use crate::driver::environment::start_with_settings;
 use crate::driver::files::{AtPath, PathError, blocking, read_optional, replace_durably};
-use crate::driver::launch::{LaunchError, PATH, choose_version, execute, set_default, there};
+use crate::driver::launch::{LaunchError, choose_version, execute, set_default, set_defaults, there};
 use crate::driver::settings::SettingsFiles;
 use crate::driver::start::{Direction, clear_stopped, prepare_run_directory};
 use crate::driver::{DriverError, Liveness};
@@ -60,6 +60,7 @@ impl RestartDriver {
         prepare_run_directory(self.layout.run(), planned, launch.user.as_deref())?;
         clear_stopped(self.layout.root(), &self.settings.app).await?;
         if let Some(hooks) = &self.settings.hooks {
+            hooks.runs(version);
             hooks.owe().await?;
         }
         self.service.start(&launch).await?;
@@ -213,7 +214,7 @@ pub(in crate::driver) fn launch(
     let mut command = Command::new(there(&version, directory.join(program))?);
     command.args(arguments).env(VERSION, version.as_str()).current_dir(&directory);
     set_default(&mut command, "HOME", layout.root());
-    set_default(&mut command, "PATH", PATH);
+    set_defaults(&mut command);
     Err(execute(&mut command))
 }
 

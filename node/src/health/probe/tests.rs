@@ -31,7 +31,7 @@ async fn server(answer: impl AsRef<[u8]> + Send + Sync + 'static) -> String {
 }
 
 fn http(url: &str, body: Option<&str>) -> Probe {
-    Probe::Http { url: url.to_owned(), status: 200, body: body.map(str::to_owned) }
+    Probe::Http { url: url.to_owned(), status: 200, body: body.map(str::to_owned), headers: [].into() }
 }
 
 fn shell(script: &str) -> Probe {
@@ -151,4 +151,43 @@ async fn child_pid(path: &std::path::Path) -> u32 {
             Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
         }
     }
+}
+
+#[tokio::test]
+async fn a_body_is_shown_without_the_apps_variables() {
+    let url = server("HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nweb%2D1 is down").await;
+    let reason = ask(http(&url, Some("up")), LONG).await.unwrap_err();
+    assert!(reason.contains("body \"$WHO is down\""), "{reason}");
+}
+
+#[tokio::test]
+async fn a_redirect_to_https_names_the_header_that_avoids_it() {
+    let url =
+        server("HTTP/1.1 301 Moved\r\nLocation: https://shop.example/\r\nConnection: close\r\n\r\n").await;
+    assert!(ask(http(&url, None), LONG).await.unwrap_err().contains("x-forwarded-proto"));
+}
+
+#[tokio::test]
+async fn https_sends_the_headers_to_a_server_with_a_certificate_for_another_name() {
+    let made = rcgen::generate_simple_self_signed(["shop.example".to_owned()]).unwrap();
+    let key = rustls::pki_types::PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+    let config =
+        rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let config = config.with_single_cert(vec![made.cert.der().clone()], key.into()).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://{}/", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        let (stream, _) = listener.accept().await.unwrap();
+        let mut stream = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(stream).await.unwrap();
+        let mut request = [0; 1024];
+        let length = stream.read(&mut request).await.unwrap();
+        let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n");
+        stream.write_all(&[head.as_bytes(), &request[..length]].concat()).await.unwrap();
+        stream.shutdown().await.unwrap();
+    });
+    let headers = [("Host".to_owned(), "shop.example".to_owned())].into();
+    let echoed =
+        Probe::Http { url, status: 200, body: Some("(?m)^host: shop.example\r$".to_owned()), headers };
+    assert_eq!(ask(echoed, LONG).await, Ok(()));
 }

@@ -30,7 +30,7 @@ async fn a_spec_with_an_unknown_key_names_the_key() {
 async fn a_plan_for_an_unknown_version_says_how_to_push_it() {
     let served = settled().await;
     let (_, name, message) = refusal(plan(&connect(&served).await, "9.9.9").await);
-    assert_eq!(name, "rejected");
+    assert_eq!(name, "not-found");
     assert!(message.contains("9.9.9") && message.contains("relupctl release push"), "{message}");
 }
 

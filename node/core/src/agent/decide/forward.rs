@@ -11,6 +11,7 @@ use crate::driver::{Check, CheckResult, Condition, Liveness, Method, Observation
 use crate::format::Told;
 use crate::health::Verdict;
 use crate::ids::BootNonce;
+use crate::rollout::method::restart_method;
 use crate::spec::{AppSpec, CheckPolicy, MethodPolicy, OldCode};
 use crate::state::app::Order;
 use crate::state::command::Report;
@@ -25,7 +26,7 @@ pub(super) fn prepare(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> 
     // Nothing is repaired during a rollout, so waiting would not make damage go away.
     let Some(seen) = known(input).or_else(|| mendable(input)) else { return Some(Attempt::Observe.into()) };
     // After a reboot of the host, this daemon may have to start the app.
-    let fresh = !input.memory.seen_up && input.memory.start_failures == 0;
+    let fresh = !input.memory.seen_up && input.memory.start_failures == 0 && !input.waits_for_catch_up;
     if fresh && seen.running == Running::Down && seen.permanent.is_some() && input.app.running {
         return Some(Effect::Start.into());
     }
@@ -65,25 +66,25 @@ fn report_of(input: &Input<'_>, order: &Ordered<'_>, checks: &[Check]) -> Report
     let mut checks: Vec<Check> = checks.iter().map(|check| apply_check_policy(order.spec, check)).collect();
     let not_hot = checks.iter().any(|check| matches!(check.result, CheckResult::NotHot { .. }));
     let method = match (order.assignment.method, order.spec.upgrade.method) {
+        // No VM runs, so there is no state for a hot upgrade to keep.
+        (Method::Hot, _) if input.waits_for_catch_up => Some(Method::Restart),
         (Method::Hot, MethodPolicy::Hot) if not_hot => None,
-        (Method::Hot, _) if not_hot => Some(way_to_restart(input, order)),
+        (Method::Hot, _) if not_hot => Some(restart_method(
+            input.app,
+            order.spec,
+            order.from().map(|from| from.settings),
+            order.to().settings,
+        )),
         (method, _) => Some(method),
     };
     // A node that was planned hot has checked for a second life, in case it needs one.
-    let is_moot = |check: &Check| [Check::ROOM, Check::SECOND_LIFE].contains(&check.name.as_str());
-    checks.retain(|check| method == Some(Method::Overlap) || !is_moot(check));
+
+    checks.retain(|check| method == Some(Method::Overlap) || !Check::is_about_overlap(&check.name));
     let failed = checks.iter().any(|check| matches!(check.result, CheckResult::Failed { .. }));
     match method {
         Some(method) if !failed => Report::Prepared { method, checks },
         Some(_) | None => Report::PrepareFailed { checks },
     }
-}
-
-fn way_to_restart(input: &Input<'_>, order: &Ordered<'_>) -> Method {
-    let next = input.app.spec_with(order.to().settings);
-    let is_possible =
-        order.from().is_some_and(|from| input.app.against_overlap(from.settings, &next).is_none());
-    if is_possible && order.spec.upgrade.overlap.is_some() { Method::Overlap } else { Method::Restart }
 }
 
 /// The state keeps the checks of every node, and a reason could list a thousand modules.
@@ -93,9 +94,7 @@ const LONGEST_REASON: usize = 400;
 #[must_use]
 pub fn apply_check_policy(spec: &AppSpec, check: &Check) -> Check {
     // A node checks what runs now, and does not know the mode that is to come.
-    let mode = spec.distribution.mode;
-    let is_moot = (check.name == Check::CLOSED && mode.is_closed())
-        || (check.name == Check::KEEPS_NAME && !mode.has_tls());
+    let is_moot = check.name == Check::CLOSED && spec.distribution.mode.is_closed();
     let result = match (&check.result, spec.upgrade.preflight.of(check.key())) {
         _ if is_moot => CheckResult::Passed,
         (CheckResult::NotHot { reason, .. } | CheckResult::Failed { reason, .. }, CheckPolicy::Warn) => {

@@ -49,6 +49,8 @@ pub struct Input<'a> {
     pub differs: &'a BTreeSet<String>,
     /// The app ends or is stopped, and its release root is another one's, too.
     pub shares_root: bool,
+    /// The app is down on purpose, and a catch-up is about to replace the version that it would start with.
+    pub waits_for_catch_up: bool,
     /// Identifies this boot of the host.
     pub host_boot: &'a str,
     pub now: Monotonic,
@@ -330,6 +332,7 @@ fn decide_without_order(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Actio
         return Effect::Repair { decided, ordered: None, by: None }.into();
     }
     match &seen.running {
+        Running::Down if input.waits_for_catch_up => wait(WaitingFor::Order),
         Running::Down if input.app.running && seen.permanent.is_some() => Effect::Start.into(),
         Running::Up { .. } if is_to_stop => Effect::Stop.into(),
         // It has fallen just now. Its service manager would start it again, and so would the next boot.

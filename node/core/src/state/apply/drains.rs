@@ -8,9 +8,26 @@ use crate::state::rejection::Rejection;
 use crate::state::rollout::{Rollout, Step};
 use crate::state::{ClusterState, Outcome};
 use jiff::Timestamp;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl ClusterState {
+    /// The nodes that are drained or removed.
+    #[must_use]
+    pub fn unavailable(&self) -> BTreeSet<NodeId> {
+        let nodes = self.nodes.values().filter(|node| node.drain.is_some() || !node.is_present());
+        nodes.map(|node| node.id).collect()
+    }
+
+    /// The state knows neither who votes nor who answers, so the proposer checks the quorum. Its result holds only if no
+    /// other node has become unavailable since.
+    pub(super) fn expect_unavailable(&self, checked: Option<&BTreeSet<NodeId>>) -> Result<(), Rejection> {
+        match checked {
+            Some(checked) if !self.unavailable().is_subset(checked) => Err(Rejection::StaleQuorumCheck),
+            Some(_) | None => Ok(()),
+        }
+    }
+
     pub(super) fn drain_node(&mut self, context: Context<'_>, node: NodeId, drain: &Drain) -> Outcome {
         self.present(node)?;
         self.refuse_drain_at_work(node, drain)?;

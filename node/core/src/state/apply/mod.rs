@@ -70,9 +70,15 @@ impl ClusterState {
             Command::RenewCertificate { node, certificate, der } => {
                 self.renew_certificate(context, *node, certificate, der)
             }
-            Command::RemoveNode { node } => self.remove_node(context, *node),
+            Command::RemoveNode { node, unavailable } => {
+                self.expect_unavailable(unavailable.as_ref())?;
+                self.remove_node(context, *node)
+            }
             Command::RenameNode { node, name } => self.rename_node(context, *node, name),
-            Command::DrainNode { node, drain } => self.drain_node(context, *node, drain),
+            Command::DrainNode { node, drain, unavailable } => {
+                self.expect_unavailable(unavailable.as_ref())?;
+                self.drain_node(context, *node, drain)
+            }
             Command::UndrainNode { node, due } => self.undrain_node(context, *node, *due),
             Command::SealAuthorityKey { node, sealed } => self.seal_authority_key(*node, sealed),
             Command::RaiseFormat { to } => self.raise_format(context, *to),

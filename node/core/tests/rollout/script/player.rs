@@ -110,7 +110,7 @@ impl Player {
             ["abort", "revert"] => self.abort(AbortMode::Revert),
             ["remove", name] => {
                 let node = node(numbered(name)?);
-                self.try_to(Command::RemoveNode { node });
+                self.try_to(Command::RemoveNode { node, unavailable: None });
                 self.hosts.remove(&numbered(name)?);
             }
             ["join", name] => {

@@ -10,6 +10,7 @@ use crate::driver::files::{
     AtPath, PathError, ensure_directory, exists, link_durably, move_tree, read_optional, remove_tree,
     replace_durably, sync_tree,
 };
+use crate::driver::task_process::PRIVATE;
 use crate::driver::{AppUser, StagedRelease};
 use relupd_core::ids::ReleaseVersion;
 use relupd_release::ErtsVersion;
@@ -18,7 +19,7 @@ use relupd_release::terms::{Term, external};
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io::{self, Read as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 /// Places releases of one app.
@@ -46,6 +47,31 @@ impl WholePlacement {
         set_group(&layout.versions(), user, 0o2755)?;
         // The app may create files there and remove only its own, as in `/tmp`.
         if self.home == root { set_group(root, user, 0o1775) } else { Ok(()) }
+    }
+
+    /// Hands what was placed or written for another user to the app's present one. Only root can, and it is right only while
+    /// nothing is installed: an installed version may have to start again as its former user.
+    pub(in super::super) fn change_user(&self, layout: &Layout) -> Result<(), PathError> {
+        if !rustix::process::geteuid().is_root() || !layout.versions().is_dir() {
+            return Ok(());
+        }
+        self.make_directories(layout)?;
+        let (uid, gid, mode) = self.user.as_ref().map_or((0, 0, 0o700), |user| (user.uid, user.gid, 0o750));
+        for (tree, _) in entries(&layout.versions())? {
+            let releases = tree.join("releases");
+            if fs::symlink_metadata(&releases).is_ok_and(|found| found.is_dir()) {
+                lchown(&releases, None, Some(gid)).at(&releases)?;
+                fs::set_permissions(&releases, Permissions::from_mode(mode)).at(&releases)?;
+            }
+        }
+        let written = [PRIVATE, ".erlang.cookie"].map(|name| self.home.join(name));
+        let of_another = |path: &&PathBuf| {
+            self.home == layout.root() && fs::symlink_metadata(path).is_ok_and(|found| found.uid() != uid)
+        };
+        // They are made again. A walk that changes owners could be redirected by a link.
+        written.iter().filter(of_another).try_for_each(|path| {
+            if path.is_dir() { remove_tree(path) } else { fs::remove_file(path).at(path) }
+        })
     }
 
     /// Only the app may read `releases`, which holds cookies and configurations. Public files, such as those that a

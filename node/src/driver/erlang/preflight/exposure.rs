@@ -1,4 +1,4 @@
-//! `P16` and `P17`: who can reach the VM, and under which name.
+//! `P16`: who can reach the VM.
 
 use super::WHAT;
 use crate::audit::{CLOSE_DISTRIBUTION, Opening, open_epmd};
@@ -50,25 +50,7 @@ impl ErlangDriver {
             result => result,
         };
         let private = private.map(|result| check(checks::PRIVATE, result));
-        Ok([check(Check::CLOSED, closed)]
-            .into_iter()
-            .chain(private)
-            .chain(self.check_kept_name(seat).await?)
-            .collect())
-    }
-
-    /// Mnesia's files belong to a node's name.
-    async fn check_kept_name(&self, seat: Option<OwnSeat>) -> Result<Option<Check>, DriverError> {
-        let Some(OwnSeat { name: next, .. }) = seat else { return Ok(None) };
-        let vm = self.app_vm();
-        let name = match vm.connections().await {
-            Ok(connections) => connections.name,
-            Err(_) => vm.argument(&["-name", "-sname"]).await?,
-        };
-        Ok(name.filter(|name| *name != next).map(|name| {
-            let reason = format!("{name} becomes {next}; if Mnesia or other nodes rely on the name, set `name` in [distribution] first");
-            check(Check::KEEPS_NAME, CheckResult::Warning { reason })
-        }))
+        Ok([check(Check::CLOSED, closed)].into_iter().chain(private).collect())
     }
 }
 

@@ -12,6 +12,7 @@ use crate::driver::{
     Check, CheckResult, Condition, Description, DriverError, Foreseen, Method, Outlook, PlannedTransition,
     Transition,
 };
+use crate::service::ServiceState;
 use relupd_core::ids::ReleaseVersion;
 use relupd_release::rel::Rel;
 use std::collections::BTreeSet;
@@ -20,6 +21,8 @@ use std::time::Duration;
 
 /// For all requests of one observation together, so that a VM that hangs only costs its own answers.
 const VM_ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+
+const RECONNECTS_WITHIN: Duration = Duration::from_secs(2);
 
 const LEFT_FOR_LATER: &str = "left to the rollout: it depends on a check that fails now, or would carry out a part of the \
                               relup";
@@ -32,6 +35,10 @@ impl ErlangDriver {
         planned: &PlannedTransition,
     ) -> Result<Vec<Foreseen>, DriverError> {
         let transition = &planned.transition;
+        // A new spec opens a new link, which the VM needs a moment to find.
+        if self.service.state(self.instance()).await? != ServiceState::Stopped {
+            let _or_unknown = self.link.connected(None, RECONNECTS_WITHIN).await;
+        }
         let sources = self.sources_within(VM_ANSWERS_WITHIN).await?;
         let is_known =
             !matches!(sources.process, VmState::Answers(_)) || self.handler_knows(&transition.to).await?;

@@ -1,6 +1,7 @@
 //! Everything that can be known before a transition, in the order in which an operator should read it: first what is
 //! on disk, then what only the running VM knows.
 
+mod data;
 mod exposure;
 mod foresee;
 mod second_life;
@@ -46,6 +47,13 @@ impl ErlangDriver {
         purpose: CheckedFor,
     ) -> Result<Vec<Check>, DriverError> {
         let registered = registered_releases(sources);
+        if transition.from.is_none()
+            && matches!(sources.process, VmState::None)
+            && sources.disk.permanent.target().is_none()
+        {
+            let (layout, placement) = (self.layout.clone(), self.whole_placement());
+            blocking(WHAT, move || placement.change_user(&layout)).await?;
+        }
         let mut checks = vec![self.check_placed(&registered, &transition.to).await?];
         if checks.iter().any(|check| check.result != CheckResult::Passed) {
             // With a torn RELEASES no release is registered. These checks report the real cause.
@@ -73,7 +81,11 @@ impl ErlangDriver {
         checks.extend(self.check_new_vm_name(transition.from.as_ref()).await?);
         if let (Method::Hot, Some(from)) = (transition.method, &transition.from) {
             checks.extend(self.hot_checks(sources, &registered, [from, &transition.to], purpose).await?);
-            checks.extend(self.check_completed_configuration([from, &transition.to], attempt).await?);
+            // P9 says so if there is no VM to take the environment from.
+            if matches!(sources.process, VmState::Answers(_)) {
+                checks.extend(self.check_completed_configuration([from, &transition.to], attempt).await?);
+                checks.push(check(checks::ONE_CONFIGURATION, self.check_one_configuration().await?));
+            }
         }
         Ok(checks)
     }
@@ -165,13 +177,14 @@ impl ErlangDriver {
     ) -> Result<Vec<Check>, DriverError> {
         let (layout, owned, user) = (self.layout.clone(), entry.clone(), self.settings.user.clone());
         let (placed, required) = (version.clone(), self.settings.required_hardening.clone());
+        let search = self.settings.environment.get("LD_LIBRARY_PATH").cloned().unwrap_or_default();
         let mut checks = blocking(WHAT, move || {
             let tree = layout.tree(&placed);
             let native = host_checks::native_code(&tree, &owned)?;
             let permissions =
                 host_checks::permissions_and_space(&layout, Some((&owned, &placed)), user.as_ref(), 0)?;
             let mut checks = vec![
-                check(checks::LIBRARIES, host_checks::libraries(tree.root(), &native)),
+                check(checks::LIBRARIES, host_checks::libraries(tree.root(), &native, &search)),
                 check(checks::PERMISSIONS, permissions),
             ];
             if !required.is_empty() {
@@ -319,7 +332,7 @@ impl ErlangDriver {
             VmState::Answers(_) => self.vm.facts().await.map_err(|error| from_link(WHAT, error))?,
             VmState::None | VmState::Silent { .. } | VmState::Foreign { .. } => {
                 let reason = "the app does not run, or does not answer";
-                return Ok(not_hot(reason, "start it: `relupctl app start APP`"));
+                return Ok(not_hot(reason, ""));
             }
         };
         if facts.handler {

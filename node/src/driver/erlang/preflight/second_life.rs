@@ -1,6 +1,7 @@
 //! `P18` and `P19`: whether a second life has memory, a port and a name beside the VM that runs.
 
 use crate::driver::checks::{check, failed};
+use crate::driver::erlang::roster::OwnSeat;
 use crate::driver::erlang::start::{ADDRESS_FLAG, LOOPBACK};
 use crate::driver::erlang::{ErlangDriver, from_link};
 use crate::driver::{Check, CheckResult, DriverError, Foreseen, Outlook};
@@ -12,7 +13,7 @@ use relupd_core::lives::Life;
 use relupd_core::spec::{ListenBy, Listening};
 use std::fs;
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
+use std::net::{IpAddr, Ipv6Addr, TcpListener};
 
 const REDIRECT: &str = "P19 root has set the redirect up";
 
@@ -27,7 +28,7 @@ impl ErlangDriver {
         let life = self.lives().await?.current;
         let line = String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default())
             .into_owned();
-        let lacking = taken_port(*life.other().of(&listening.ports))
+        let lacking = taken_port(listening.address.ip(), *life.other().of(&listening.ports))
             .or_else(|| lacks_name(&line.split('\0').collect::<Vec<_>>(), *life.of(&listening.ports)))
             .or_else(|| self.taken_seat(&line, life));
         let used = kilobytes(&format!("/proc/{pid}/status"), "VmRSS:");
@@ -41,8 +42,9 @@ impl ErlangDriver {
 
     /// Under TLS the second life has the second port of the app's Erlang cluster.
     fn taken_seat(&self, line: &str, life: Life) -> Option<CheckResult> {
-        let port = line.contains(ADDRESS_FLAG).then(|| self.distribution_port(life.other()))??;
-        taken_port(port)
+        let seat =
+            line.contains(ADDRESS_FLAG).then(|| OwnSeat::read(&self.layout.roster(), life.other()))?.ok()?;
+        taken_port(seat.address, seat.port)
     }
 
     /// For settings that are to come, if they have a redirect.
@@ -70,11 +72,13 @@ fn permits(app: &AppName, permit: Result<Vec<Permit>, String>, next: &Listening)
     )
 }
 
-fn taken_port(port: u16) -> Option<CheckResult> {
+/// The port at the address that the app has. For an app on all addresses, a listener on any of them is in the way.
+fn taken_port(address: IpAddr, port: u16) -> Option<CheckResult> {
+    let is_taken_at = |address: IpAddr| {
+        TcpListener::bind((address, port)).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+    };
     let is_taken =
-        |bound: std::io::Result<TcpListener>| bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
-    let is_taken = is_taken(TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))
-        || is_taken(TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)));
+        is_taken_at(address) || (address.is_unspecified() && is_taken_at(Ipv6Addr::UNSPECIFIED.into()));
     let remedy =
         format!("end what listens there (`ss -tlpn sport = {port}` names it), or choose other ports");
     is_taken.then(|| failed(format!("port {port}, which the second life needs, is taken"), &remedy))

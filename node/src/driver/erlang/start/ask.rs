@@ -10,7 +10,7 @@ use super::script::ScriptKind;
 use super::{ADDRESS_FLAG, by_link};
 use crate::driver::erlang::layout::{Layout, PointerFile, read_pointer};
 use crate::driver::launch::{LaunchError, execute, io_error};
-use crate::service::process::START_VARIABLES;
+use crate::variables::START_VARIABLES;
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Errno, retry_on_intr};
@@ -178,13 +178,14 @@ impl RunningVm {
             .collect())
     }
 
-    /// Runs the script as the VM's user, in its environment, with its name and cookie.
+    /// Runs the script as the VM's user, with its name and cookie. The caller's variables override those of the VM.
     fn use_identity_of_vm(
         &self,
         command: &mut Command,
         mut environment: BTreeMap<OsString, OsString>,
         version: &ReleaseVersion,
     ) {
+        environment.extend(std::env::vars_os().filter(|(name, _)| !is_of_login(&name.to_string_lossy())));
         environment
             .retain(|name, _| name != SCRIPT_VARIABLES && !START_VARIABLES.iter().any(|own| name == *own));
         for variable in ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"] {
@@ -207,11 +208,6 @@ impl RunningVm {
         if let Some(resolver) = resolver.filter(|path| path.exists()) {
             environment.insert("ERL_INETRC".into(), resolver.into());
         }
-        for name in ["TERM", "LANG", "LC_ALL", "COLUMNS", "LINES"] {
-            if let Some(value) = std::env::var_os(name) {
-                environment.insert(name.into(), value);
-            }
-        }
         environment.insert("RELEASE_VSN".into(), version.as_str().into());
         command.env_clear().envs(environment);
         if let Ok(directory) = fs::read_link(format!("/proc/{}/cwd", self.pid)) {
@@ -221,6 +217,12 @@ impl RunningVm {
             command.uid(self.user.0).gid(self.user.1);
         }
     }
+}
+
+/// Whether a variable describes the caller's account or session, which are not the app's.
+fn is_of_login(name: &str) -> bool {
+    ["HOME", "LOGNAME", "MAIL", "OLDPWD", "PATH", "PWD", "SHELL", "USER"].contains(&name)
+        || ["DBUS_", "SSH_", "SUDO_", "XDG_"].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// The same flags without name and cookie, for another VM.

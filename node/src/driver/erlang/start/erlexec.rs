@@ -7,7 +7,7 @@ use super::distribution::{self, DistributionSettings, epmd_variables, is_name_ta
 use super::modules::LinkCode;
 use super::render::{self, try_vm};
 use super::script::{ErlexecTask, HANDOVER, Handover, PROGRAM_VARIABLE, TEMPORARY_NAME};
-use super::{life, managed};
+use super::{evaluate, identity, life, managed};
 use crate::driver::dumps;
 use crate::driver::launch::{LaunchError, execute, io_error};
 use crate::service::lives::LivesFile;
@@ -40,7 +40,7 @@ pub(in crate::driver) fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError
     };
     let boot = arguments::value(&given, "-boot").map(Path::new).and_then(Path::file_name);
     if boot.is_none_or(|boot| HELPER_BOOT_FILES.iter().any(|helper| boot == *helper)) {
-        return Err(execute(command().args(managed::for_helpers()).args(given)));
+        return Err(execute(command().args(managed::for_helpers(&handover.task)).args(given)));
     }
     let command = || {
         let mut command = command();
@@ -51,8 +51,15 @@ pub(in crate::driver) fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError
     };
     match &handover.task {
         ErlexecTask::Boot => {
-            let Err(error) = become_app(command(), given, &handover);
+            let Err(error) = become_app(command(), &given, &handover);
             Err(error)
+        }
+        ErlexecTask::Identify => {
+            let (all, _) = with_distribution(&given, &handover, |_| false)?;
+            identity::report(all, &handover.roster, &handover.home)
+        }
+        ErlexecTask::Evaluate { expressions } => {
+            evaluate::become_vm(given, command(), &handover, expressions)
         }
         ErlexecTask::Render { into } => render::write(&given, command(), into),
         ErlexecTask::Rehearse => {
@@ -62,30 +69,42 @@ pub(in crate::driver) fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError
     }
 }
 
-fn become_app(
-    mut command: Command,
-    given: Vec<OsString>,
+/// The arguments with the VM's name and cookie, and whether the VM is reachable on this host alone.
+fn with_distribution(
+    given: &[OsString],
     handover: &Handover,
-) -> Result<Infallible, LaunchError> {
+    is_taken: impl FnOnce(&str) -> bool,
+) -> Result<(VmArguments, bool), LaunchError> {
     let mut read = |path: &Path| std::fs::read(path).map_err(|source| io_error("read", path, source));
     let of_variables =
         ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"].into_iter().flat_map(|name| of_variable(env::var_os(name)));
     let of_variables: Vec<OsString> = of_variables.collect();
-    let configuration = match arguments::value(&given, "-config") {
+    let configuration = match arguments::value(given, "-config") {
         Some(path) => read(&render::file_of(path))?,
         None => Vec::new(),
     };
-    let mut all = VmArguments::expand(given.clone(), &mut read)?;
+    let mut all = VmArguments::expand(given.to_vec(), &mut read)?;
     let settings = DistributionSettings {
-        given: &given,
+        given,
         of_variables: &of_variables,
         node: handover.node.as_ref(),
         cookie: handover.cookie.as_deref(),
         configuration: &configuration,
         life: life::own(),
     };
+    let is_local =
+        !managed::mode().is_closed() && distribution::set_distribution(&mut all, &settings, is_taken);
+    Ok((all, is_local))
+}
+
+fn become_app(
+    mut command: Command,
+    given: &[OsString],
+    handover: &Handover,
+) -> Result<Infallible, LaunchError> {
+    let (all, is_local) = with_distribution(given, handover, is_name_taken)?;
     let resolver = handover.private.join(RESOLVER);
-    if !managed::mode().is_closed() && distribution::set_distribution(&mut all, &settings, is_name_taken) {
+    if is_local {
         command.envs(epmd_variables());
         std::fs::write(&resolver, resolver_for_this_host())
             .map_err(|source| io_error("write", &resolver, source))?;

@@ -3,11 +3,13 @@
 use super::arguments::{VmArguments, of_variable};
 use super::life;
 use super::modules::LinkCode;
+use super::render::file_of;
+use super::script::ErlexecTask;
 use crate::driver::erlang::roster::OwnSeat;
 use crate::driver::launch::{LaunchError, io_error};
 use relupd_core::spec::{DistributionMode, MODE_VARIABLE};
 use std::env;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::Command;
 
@@ -37,8 +39,9 @@ pub(super) fn mode() -> DistributionMode {
 }
 
 /// Start scripts run VMs on the way, to learn the host's name for example. The epmd of one would stay for good.
-pub(super) fn for_helpers() -> &'static [&'static str] {
-    if mode().is_closed() { &["-start_epmd", "false", "-dist_listen", "false"] } else { &[] }
+pub(super) fn for_helpers(task: &ErlexecTask) -> &'static [&'static str] {
+    let starts_no_app = matches!(task, ErlexecTask::Identify | ErlexecTask::Evaluate { .. });
+    if mode().is_closed() || starts_no_app { &["-start_epmd", "false", "-dist_listen", "false"] } else { &[] }
 }
 
 /// Returns the arguments for the VM that `command` starts.
@@ -59,6 +62,9 @@ pub(super) fn take_over(
         format!("{}_dist", all.value("-proto_dist").map_or("inet_tcp".into(), |own| own.to_string_lossy()));
     replace(&mut all, mode, seat.as_ref());
     if let Some(seat) = seat {
+        if !sets_partition_rule(&all, command) {
+            all.flags.extend(["-kernel", PARTITION_RULE, "false"].map(OsString::from));
+        }
         let options = modules.tls_options(roster, (!mode.is_closed()).then_some(&plain));
         all.set(
             "-ssl_dist_optfile",
@@ -69,8 +75,27 @@ pub(super) fn take_over(
     Ok(all)
 }
 
+/// With this rule, `global` answers each lost or refused connection by cutting others. A host that joins or leaves would
+/// then part the nodes that stay. relupd keeps the mesh whole by itself.
+const PARTITION_RULE: &str = "prevent_overlapping_partitions";
+
+/// Whether the app has made its own choice, which a flag would override.
+fn sets_partition_rule(all: &VmArguments, command: &Command) -> bool {
+    let words: Vec<&OsStr> = command.get_args().chain(all.flags.iter().map(OsString::as_os_str)).collect();
+    let files = words
+        .windows(2)
+        .filter(|pair| pair[0] == "-config")
+        .filter_map(|pair| std::fs::read(file_of(pair[1])).ok());
+    let is_in = |file: Vec<u8>| {
+        String::from_utf8_lossy(&file)
+            .lines()
+            .any(|line| line.split('%').next().unwrap_or_default().contains(PARTITION_RULE))
+    };
+    words.iter().any(|word| *word == PARTITION_RULE) || files.into_iter().any(is_in)
+}
+
 /// Moves what `erlexec` would add by itself to where it can be changed.
-fn with_variables(given: VmArguments, command: &mut Command) -> Result<VmArguments, LaunchError> {
+pub(super) fn with_variables(given: VmArguments, command: &mut Command) -> Result<VmArguments, LaunchError> {
     let mut read = |path: &Path| std::fs::read(path).map_err(|source| io_error("read", path, source));
     let [before, after, last] = FLAG_VARIABLES.map(|name| {
         command.env_remove(name);
@@ -130,5 +155,19 @@ mod tests {
         );
         let both = replaced(DistributionMode::Both, "shop@web", "10.0.0.1");
         assert!(both.starts_with("-setcookie a@b x +S 2 -setcookie y -sname shop@web"), "{both}");
+    }
+
+    #[test]
+    fn an_app_that_sets_the_partition_rule_keeps_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = directory.path().join("sys.config");
+        let sets = |flags: &str, configuration: &str| {
+            std::fs::write(&config, configuration).unwrap();
+            let flags = of_variable(Some(format!("{flags} -config {}", config.display()).into()));
+            sets_partition_rule(&VmArguments { flags, extra: Vec::new() }, &Command::new("erlexec"))
+        };
+        assert!(!sets("", "[]. % prevent_overlapping_partitions"));
+        assert!(sets("", "[{kernel, [{prevent_overlapping_partitions, true}]}]."));
+        assert!(sets("-kernel prevent_overlapping_partitions true", "[]."));
     }
 }

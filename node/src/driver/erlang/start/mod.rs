@@ -6,6 +6,8 @@ pub(in crate::driver) mod ask;
 mod by_link;
 mod distribution;
 pub(in crate::driver) mod erlexec;
+pub(in crate::driver) mod evaluate;
+pub(in crate::driver) mod identity;
 pub(super) mod life;
 mod managed;
 mod modules;
@@ -17,13 +19,17 @@ mod script;
 pub(super) use distribution::LOOPBACK;
 pub(super) use erlexec::SCRIPT_VARIABLES;
 pub(super) use managed::ADDRESS_FLAG;
+pub(super) use script::{SITE_FILES, given_as};
 
-use super::layout::{Layout, boot_stem, read_pointer};
+use super::layout::{Layout, START_ERL, boot_stem, read_pointer};
 use super::writable;
+use crate::driver::DriverError;
 use crate::driver::dumps;
 use crate::driver::environment::start_with_settings;
-use crate::driver::files::{AtPath as _, PathError, read_optional};
-use crate::driver::launch::{LaunchError, PATH, choose_version, execute, io_error, set_default, there};
+use crate::driver::files::{AtPath as _, PathError, blocking, read_optional};
+use crate::driver::launch::{
+    LaunchError, ScriptArgs, choose_version, execute, io_error, set_default, set_defaults, there,
+};
 use crate::driver::settings::SettingsFiles;
 use crate::service::{STATE_DIRECTORIES, user};
 use arguments::{Comments, VmArguments};
@@ -59,6 +65,47 @@ pub(in crate::driver) fn launch(layout: &Layout, app: &AppName) -> Result<Infall
         }
         None => launch_without_script(layout, &pointer, &home),
     }
+}
+
+/// Has the release's start script hand this task to `relupd erlexec`. Returns if there is no script that relupd knows.
+fn run_script(
+    layout: &Layout,
+    version: &ReleaseVersion,
+    home: &Home,
+    task: ErlexecTask,
+) -> Result<(), LaunchError> {
+    if !layout.tree(version).is_whole(layout) {
+        return Ok(());
+    }
+    let Some(script) = StartScript::find(layout, version)? else { return Ok(()) };
+    let path = layout.release(version).join(START_ERL);
+    let pointer = read_pointer(&path).map_err(|source| io_error("read", &path, source))?;
+    let pointer =
+        pointer.target().ok_or_else(|| LaunchError::Incomplete { version: version.to_string(), path })?;
+    let handover = Handover::new(layout, pointer, home, task)?;
+    Err(execute(&mut script.command(home, &handover)?))
+}
+
+impl ScriptArgs {
+    fn layout(&self) -> Layout {
+        Layout::new(&self.root, &self.run_directory, &self.app)
+    }
+
+    fn run(&self, task: ErlexecTask) -> Result<(), LaunchError> {
+        run_script(
+            &self.layout(),
+            &self.release,
+            &Home { directory: self.home.clone(), data: self.home.clone() },
+            task,
+        )
+    }
+}
+
+pub(in crate::driver) async fn is_relx_script(path: PathBuf) -> Result<bool, DriverError> {
+    let is_relx = move || {
+        Ok(fs::read_to_string(&path).is_ok_and(|text| ScriptKind::of(&text) == Some(ScriptKind::Relx)))
+    };
+    blocking("read a start script", is_relx).await
 }
 
 /// Whether the release's start script completes files that end in `.src`.
@@ -157,7 +204,7 @@ fn direct_command(
     let mut command = Command::new(there(binaries.join("erlexec"))?);
     command.env("ROOTDIR", tree.root()).env("BINDIR", &binaries).env("EMU", "beam").env("PROGNAME", "relupd");
     set_default(&mut command, "HOME", home);
-    set_default(&mut command, "PATH", PATH);
+    set_defaults(&mut command);
     // mix's start script sets these, and Elixir's configuration providers read them.
     command
         .env("RELEASE_ROOT", tree.root())

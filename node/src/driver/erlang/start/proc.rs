@@ -6,12 +6,13 @@ use std::io;
 use std::path::Path;
 
 /// Variables that relupd sets or changes.
-const OWN_VARIABLES: [&str; 16] = [
+const OWN_VARIABLES: [&str; 17] = [
     "ERL_CRASH_DUMP",
     "ERL_CRASH_DUMP_BYTES",
     "ERL_EPMD_ADDRESS",
     "ERL_EPMD_PORT",
     "HOME",
+    "LANG",
     "OLDPWD",
     "PATH",
     "PWD",

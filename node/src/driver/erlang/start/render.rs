@@ -3,16 +3,15 @@
 //! configuration providers (`config/runtime.exs`) run in a helper VM.
 
 use super::Home;
-use super::arguments::{self, VmArguments, of_variable};
-use super::script::{ErlexecTask, Handover, StartScript};
+use super::arguments::{self, VmArguments};
+use super::script::ErlexecTask;
 use crate::driver::erlang::helper::{HelperOutput, Stderr, clean_boot, run_vm};
-use crate::driver::erlang::layout::{Layout, read_pointer};
-use crate::driver::launch::{LaunchError, execute, io_error};
+use crate::driver::erlang::layout::Layout;
+use crate::driver::launch::{LaunchError, io_error};
 use crate::durable;
 use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_release::fit::is_configuration;
 use relupd_release::info::provider_init;
-use relupd_release::pointer::StartErl;
 use relupd_release::terms::{Term, consult_one};
 use std::ffi::{OsStr, OsString};
 use std::io::Write as _;
@@ -106,18 +105,7 @@ pub(in crate::driver) fn render(
             ErlexecTask::Render { into: home.private().join(format!("{version}.config")) }
         }
     };
-    if tree.is_whole(layout) {
-        let path = layout.release(version).join(crate::driver::erlang::layout::START_ERL);
-        let pointer = read_pointer(&path).map_err(|source| io_error("read", &path, source))?;
-        let pointer: StartErl = pointer
-            .target()
-            .cloned()
-            .ok_or_else(|| LaunchError::Incomplete { version: version.to_string(), path: path.clone() })?;
-        if let Some(script) = StartScript::find(layout, version)? {
-            let handover = Handover::new(layout, &pointer, &home, task)?;
-            return Err(execute(&mut script.command(&home, &handover)?));
-        }
-    }
+    super::run_script(layout, version, &home, task.clone())?;
     let release = tree.release(version);
     let config = &layout.shipped_config(version);
     let erts = std::fs::read_dir(tree.root()).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -139,7 +127,7 @@ pub(in crate::driver) fn render(
     home.make_private("render")?;
     match task {
         ErlexecTask::Render { into } => store(&completed?, &into),
-        ErlexecTask::Rehearse | ErlexecTask::Boot => report_only_at_boot(completed),
+        _ => report_only_at_boot(completed),
     }
 }
 
@@ -294,6 +282,20 @@ const PARAMETERS: [(&str, &str, &str); 5] = [
     ("-elixir", "config_provider_booted", "{booted,nil}"),
 ];
 
+/// The flags from the script and from variables such as `ERL_FLAGS`. `command` loses those variables.
+pub(super) fn all_arguments(given: Vec<OsString>, command: &mut Command) -> Result<VmArguments, LaunchError> {
+    Ok(VmArguments {
+        extra: Vec::new(),
+        ..super::managed::with_variables(VmArguments { flags: given, extra: Vec::new() }, command)?
+    })
+}
+
+/// Leaves the flags of a VM that runs beside the app and does not start it.
+pub(super) fn without_the_app(all: &mut VmArguments) {
+    LEFT_OUT.into_iter().for_each(|flag| all.remove(flag));
+    LEFT_OUT_WITH_ALL.into_iter().for_each(|flag| all.remove_all(flag));
+}
+
 /// Starts a VM with everything that the release's own script has prepared, and ends it before any application begins.
 /// A hot upgrade would not notice a mistake in `vm.args`. It would show at the next start, when there is no version
 /// left to return to. `given` are the arguments of `erlexec`, which `command` starts.
@@ -301,11 +303,7 @@ pub(super) fn try_vm(given: Vec<OsString>, mut command: Command, home: &Path) ->
     let release = arguments::value(&given, "-boot").map(Path::new).and_then(Path::parent);
     let Some(boot) = release.and_then(clean_boot) else { return Ok(()) };
     let fails = |reason: &str| print_result(STARTS_NOT, reason);
-    let mut read = |path: &Path| std::fs::read(path).map_err(|source| io_error("read", path, source));
-    let variables = ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"];
-    let of_variables = variables.into_iter().flat_map(|name| of_variable(std::env::var_os(name)));
-    let mut all = VmArguments::expand(of_variables.chain(given).collect(), &mut read)?;
-    all.extra.clear();
+    let mut all = all_arguments(given, &mut command)?;
     let names = ["-name", "-sname"].into_iter().filter_map(|flag| all.value(flag));
     if let Some(name) = names.map(OsStr::to_string_lossy).find(|name| name.contains("${")) {
         let reason = format!(
@@ -313,18 +311,10 @@ pub(super) fn try_vm(given: Vec<OsString>, mut command: Command, home: &Path) ->
         );
         return Err(LaunchError::Configuration { reason });
     }
-    for flag in LEFT_OUT {
-        all.remove(flag);
-    }
-    for flag in LEFT_OUT_WITH_ALL {
-        all.remove_all(flag);
-    }
+    without_the_app(&mut all);
     for (application, name, value) in PARAMETERS {
         all.remove(name);
         command.args([application, name, value]);
-    }
-    for name in variables {
-        command.env_remove(name);
     }
     command.env("ERL_CRASH_DUMP_SECONDS", "0").env("PWD", home).current_dir(home);
     command.args(["-noshell", "-noinput", "-eval", "halt(0).", "-boot"]).arg(boot);

@@ -2,7 +2,7 @@
 
 use super::{Home, OF_LIFE_B, life};
 use crate::driver::erlang::layout::{Layout, script_tree};
-use crate::driver::launch::{LaunchError, PATH, io_error, set_default};
+use crate::driver::launch::{LaunchError, io_error, set_default, set_defaults};
 use relupd_core::ids::ReleaseVersion;
 use relupd_release::pointer::StartErl;
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,14 @@ pub(super) const HANDOVER: &str = "RELUPD_HANDOVER";
 
 /// Tells the `erlexec` of the script's tree where relupd is.
 pub(super) const PROGRAM_VARIABLE: &str = "RELUPD_PROGRAM";
+
+/// Variables by which a site names its own files. Scripts overwrite them with the paths of completed copies.
+pub(in crate::driver::erlang) const SITE_FILES: [&str; 2] = ["RELX_CONFIG_PATH", "RELEASE_SYS_CONFIG"];
+
+/// The variable that keeps the value which the script was given.
+pub(in crate::driver::erlang) fn given_as(name: &str) -> String {
+    format!("RELUPD_GIVEN_{name}")
+}
 
 /// The start script of a release that has a directory of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +74,10 @@ pub(super) enum ErlexecTask {
     Render { into: PathBuf },
     /// Check whether the app would boot.
     Rehearse,
+    /// Print the name that the VM would have.
+    Identify,
+    /// Evaluate these in a VM that does not start the app.
+    Evaluate { expressions: String },
 }
 
 /// Goes from `relupd launch` through the script to `relupd erlexec`.
@@ -168,6 +180,8 @@ impl StartScript {
                 home.make_private(&format!("{}{}", handover.release, life::own().of(&["", OF_LIFE_B])))?
             }
             ErlexecTask::Render { .. } | ErlexecTask::Rehearse => home.make_private("render")?,
+            ErlexecTask::Identify => home.make_private("identify")?,
+            ErlexecTask::Evaluate { .. } => home.make_private("evaluate")?,
         };
         let relupd =
             std::env::current_exe().map_err(|source| io_error("find", Path::new("relupd"), source))?;
@@ -175,7 +189,8 @@ impl StartScript {
         let mut command = Command::new(&self.path);
         command.args(self.kind.arguments()).env(HANDOVER, handed).env(PROGRAM_VARIABLE, relupd);
         command.env("HOME", home.variable());
-        set_default(&mut command, "PATH", PATH);
+        command.envs(SITE_FILES.iter().filter_map(|name| Some((given_as(name), std::env::var_os(name)?))));
+        set_defaults(&mut command);
         // Scripts write completed files there, because the app cannot write in its release.
         set_default(&mut command, "RELEASE_TMP", &private);
         set_default(&mut command, "RELX_OUT_FILE_PATH", &private);

@@ -37,6 +37,9 @@ impl LinkRevision {
     /// The first revision that can ask processes without harm. Older links treat an application's top process as a
     /// supervisor, and the VM ends if it is none.
     pub(super) const HARMLESS: Self = Self(2);
+
+    /// The first revision that reports a suspension as soon as it exceeds a limit.
+    pub(super) const LIMITS: Self = Self(3);
 }
 
 impl Facts {

@@ -13,6 +13,9 @@
 -define(TICK_MS, 250).
 %% A node that does not answer is dialled after 1, 2, 4 ticks and so on. One that comes back dials by itself.
 -define(LONGEST_PAUSE_TICKS, 8).
+%% The incarnation of each node that was connected, and when it connected again without having restarted.
+-define(MEETINGS, relupd_cluster_meetings).
+-define(RECENT_S, 3600).
 -define(HOSTS_FILE, ".hosts.erlang").
 -define(HOSTS_ARE_OURS, "%% Written by relupd.\n").
 %% Of the distribution protocol, since OTP 23.
@@ -130,6 +133,9 @@ init() ->
     true = relupd_plain_dist:is_on() orelse erlang:set_cookie(node(), maps:get(cookie, roster())),
     _ = (catch write_hosts()),
     await(fun() -> lists:keymember(kernel, 1, application:which_applications(infinity)) end),
+    _ = (catch ets:new(?MEETINGS, [named_table, protected])),
+    _ = (catch net_kernel:monitor_nodes(true)),
+    _ = (catch lists:foreach(fun ask_incarnation/1, nodes())),
     _ = (catch meet_other_life()),
     loop(none, #{}).
 
@@ -142,8 +148,31 @@ await(Condition) ->
 
 loop(Stamp, Missing) ->
     {Now, Still} = try Followed = follow(Stamp), expel(), {Followed, dial(Missing)} catch _:_ -> {Stamp, Missing} end,
-    receive _Stray -> ok after ?TICK_MS -> ok end,
+    rest(erlang:monotonic_time(millisecond) + ?TICK_MS),
     loop(Now, Still).
+
+rest(Until) ->
+    receive Message -> _ = (catch note(Message)), rest(Until)
+    after max(0, Until - erlang:monotonic_time(millisecond)) -> ok
+    end.
+
+note({nodeup, Node}) ->
+    ask_incarnation(Node);
+note({incarnation, Node, Creation}) ->
+    Times = case ets:lookup(?MEETINGS, Node) of
+        [{_, Creation, Earlier}] -> [erlang:monotonic_time(second) | recent(Earlier)];
+        _FirstOrRestarted -> []
+    end,
+    ets:insert(?MEETINGS, {Node, Creation, Times});
+note(_Stray) ->
+    ok.
+
+ask_incarnation(Node) ->
+    Keeper = self(),
+    spawn(fun() -> catch Keeper ! {incarnation, Node, erpc:call(Node, erlang, system_info, [creation], 5000)} end).
+
+recent(Times) ->
+    [At || At <- Times, At > erlang:monotonic_time(second) - ?RECENT_S].
 
 %% A roster that cannot be read leaves the last one in force.
 follow(Stamp) ->
@@ -213,4 +242,7 @@ connections() ->
     end,
     #{node => node(),
       peers => lists:flatmap(Protocol, lists:sort(nodes(connected))),
+      reconnects => try [{Node, length(Recent)} || {Node, _, Times} <- ets:tab2list(?MEETINGS), [_ | _] = Recent <- [recent(Times)]]
+                    catch error:badarg -> []
+                    end,
       until => try maps:get(until, roster()) catch error:badarg -> none end}.

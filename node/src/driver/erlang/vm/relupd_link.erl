@@ -24,8 +24,8 @@
 
 -define(PROTOCOL, 1).
 %% What this link can do beyond the first one, which says nothing of itself: 2 looks at processes without harm, and
-%% installs with the modules that it is to hold.
--define(REVISION, 2).
+%% installs with the modules that it is to hold; 3 installs with a limit for suspensions.
+-define(REVISION, 3).
 -define(FIRST_PAUSE_MS, 50).
 -define(LONGEST_PAUSE_MS, 1000).
 %% After a connection ended: short, because the daemon may just have restarted, but not so short
@@ -204,12 +204,14 @@ guarded(Fun) ->
 work(Operation, {install, Version, Options}) ->
     work(Operation, {install, Version, Options, []});
 work(Operation, {install, Version, Options, Modules}) ->
+    work(Operation, {install, Version, Options, Modules, infinity});
+work(Operation, {install, Version, Options, Modules, Limit}) ->
     Before = whole_environment(),
     Ran = running(),
     Children = relupd_processes:children(Modules),
     unfinished(unicode:characters_to_binary(Version)),
     Holders = relupd_processes:hold(Modules),
-    Meter = relupd_meter:start(fun(Failure) -> ?MODULE ! {finished, Operation, {error, printed(Failure)}} end),
+    Meter = relupd_meter:start(fun(Failure) -> ?MODULE ! {finished, Operation, {error, printed(Failure)}} end, Limit),
     Answer = release_handler:install_release(Version, Options),
     Reading = relupd_meter:stop(Meter),
     relupd_processes:release(Holders),

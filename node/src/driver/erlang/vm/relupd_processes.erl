@@ -32,13 +32,48 @@ unanswering(Modules, Patience) ->
 descend([], Asked, Faults, _Limits) ->
     {Asked, lists:reverse(Faults)};
 descend(Level, Asked, Faults, Limits = #{patience := Patience, until := Until}) ->
-    Answers = side_by_side([fun() -> look(Who, Limits) end || Who <- Level], 2 * Patience),
+    {Workers, Others} = lists:partition(fun(Who) -> element(1, Who) =:= workers end, Level),
+    Answers = side_by_side([fun() -> look(Who, Limits) end || Who <- Others], 2 * Patience),
     Found = [{Who, case Answer of {ok, Seen} -> Seen; unknown -> <<"does not answer">> end}
-             || {Who, Answer} <- lists:zip(Level, Answers)],
+             || {Who, Answer} <- lists:zip(Others, Answers)],
     Next = lists:append([Children || {_, Children} <- Found, is_list(Children)]),
-    Bad = [{who(Who), Why} || {Who, Why} <- Found, is_binary(Why)],
+    Plain = lists:append([Some || {workers, Some} <- Workers]),
+    Bad = [{who(Who), Why} || {Who, Why} <- Found ++ ping(Plain, Patience), is_binary(Why)],
     IsLate = now_ms() >= Until andalso Bad ++ Faults =/= [],
-    descend([Child || Child <- Next, not IsLate], Asked + length(Level), lists:reverse(Bad, Faults), Limits).
+    descend([Child || Child <- Next, not IsLate], Asked + length(Others) + length(Plain), lists:reverse(Bad, Faults), Limits).
+
+%% Workers may be very many, so one process asks them all, with the smallest of system messages: the release handler sends
+%% `suspend`, and has the same answer. The first batch with a fault is enough. Late answers go to a process that has ended.
+ping([], _Patience) ->
+    [];
+ping(Workers, Patience) ->
+    {Now, Later} = split(?AT_ONCE, Workers, []),
+    case side_by_side([fun() -> ping_batch(Now, now_ms() + Patience) end], 2 * Patience) of
+        [{ok, []}] -> ping(Later, Patience);
+        [{ok, Faults}] -> Faults;
+        [unknown] -> [{worker(hd(Now)), unfit(unknown)}]
+    end.
+
+ping_batch(Workers, Until) ->
+    Asked = [begin
+                 Monitor = erlang:monitor(process, Pid),
+                 Pid ! {system, {self(), Monitor}, {debug, {statistics, get}}},
+                 {Monitor, Worker}
+             end || Worker <- Workers, {_, _, Pid, _} <- [worker(Worker)]],
+    [{worker(Worker), unfit(Why)} || {Monitor, Worker} <- Asked, Why <- pong(Monitor, element(3, worker(Worker)), Until)].
+
+pong(Monitor, Pid, Until) ->
+    receive
+        {Monitor, {ok, _}} ->
+            case erlang:process_info(Pid, current_function) of {_, {sys, _SuspendLoop, _}} -> [suspended]; _ -> [] end;
+        {Monitor, _Nonsense} -> [unknown];
+        {'DOWN', Monitor, process, Pid, _Ended} -> []
+    after max(0, Until - now_ms()) -> [unknown]
+    end.
+
+%% One without a name is only its pid, to keep long lists small.
+worker(Pid) when is_pid(Pid) -> {worker, undefined, Pid, []};
+worker({Name, Pid}) -> {worker, Name, Pid, []}.
 
 who({top, Application}) -> <<"the top process of ", (printed(Application))/binary>>;
 who({_Kind, Name, Pid, _Modules}) when is_pid(Name); Name =:= undefined -> printed(name(Pid));
@@ -72,22 +107,12 @@ look({worker, _Name, Pid, dynamic}, #{patience := Patience}) ->
         false ->
             [];
         _Other ->
-            <<"is declared `modules => dynamic`, and is no gen_event">>
-    end;
-look({worker, _Name, Pid, _Modules}, #{patience := Patience}) ->
-    %% The smallest of system messages: the release handler sends `suspend`, and has the same answer.
-    try {sys:statistics(Pid, get, Patience), erlang:process_info(Pid, current_function)} of
-        {{ok, _}, {_, {sys, _SuspendLoop, _}}} -> unfit(suspended);
-        {{ok, _}, _} -> [];
-        _Nonsense -> unfit(unknown)
-    catch
-        exit:{timeout, _} -> unfit(unknown);
-        exit:_Ended -> []
+                        <<"is declared `modules => dynamic`, and is no gen_event">>
     end.
 
 children(Pid, Kind, Limits = #{modules := Modules}) ->
     case which_children(Pid, Kind, Limits) of
-        {_Callback, Children} -> [Child || C <- Children, Child <- relevant(C, Modules)];
+        {_Callback, Children} -> relevant(Children, Modules, #{}, [], []);
         Unfit -> Unfit
     end.
 
@@ -111,13 +136,25 @@ which_children(Pid, Kind, Limits = #{patience := Patience}) ->
             unfit(Other)
     end.
 
-relevant({Name, Pid, supervisor, Modules}, _Changed) when is_pid(Pid) -> [{supervisor, Name, Pid, Modules}];
-relevant({Name, Pid, worker, dynamic}, _Changed) when is_pid(Pid) -> [{worker, Name, Pid, dynamic}];
-relevant({Name, Pid, worker, Modules}, Changed) when is_pid(Pid), is_list(Modules) ->
-    %% Few workers name a module of a supervisor, and only of those it is looked up how they began.
-    [{declared_worker, Name, Pid, Modules} || lists:any(fun is_supervisors/1, Modules), began_as_supervisor(Pid)] ++
-        [{worker, Name, Pid, Modules} || Modules -- Changed =/= Modules];
-relevant(_NotStarted, _Changed) -> [].
+%% Known remembers what each list of modules means, because thousands of children share one.
+relevant([], _Changed, _Known, Workers, Others) ->
+    [{workers, lists:reverse(Workers)} | lists:reverse(Others)];
+relevant([{Name, Pid, Type, Modules} | Rest], Changed, Known, Workers, Others)
+  when is_pid(Pid), Type =:= supervisor orelse (Type =:= worker andalso Modules =:= dynamic) ->
+    relevant(Rest, Changed, Known, Workers, [{Type, Name, Pid, Modules} | Others]);
+relevant([{Name, Pid, worker, Modules} | Rest] = All, Changed, Known, Workers, Others) when is_pid(Pid), is_list(Modules) ->
+    case Known of
+        #{Modules := {NamesSupervisor, Changes}} ->
+            %% Few workers name a module of a supervisor, and only of those it is looked up how they began.
+            Declared = [{declared_worker, Name, Pid, Modules} || NamesSupervisor, began_as_supervisor(Pid)],
+            Worker = [case Name of undefined -> Pid; _ -> {Name, Pid} end || Changes],
+            relevant(Rest, Changed, Known, Worker ++ Workers, Declared ++ Others);
+        #{} ->
+            Meaning = {lists:any(fun is_supervisors/1, Modules), Modules -- Changed =/= Modules},
+            relevant(All, Changed, Known#{Modules => Meaning}, Workers, Others)
+    end;
+relevant([_NotStarted | Rest], Changed, Known, Workers, Others) ->
+    relevant(Rest, Changed, Known, Workers, Others).
 
 is_supervisors(Module) ->
     erlang:function_exported(Module, init, 1) andalso
@@ -137,7 +174,7 @@ below(Pid, Limits) ->
         Children when is_list(Children) ->
             lists:append([case Child of
                               {worker, _, _, dynamic} -> [];
-                              {worker, _, Worker, _} -> [printed(name(Worker))];
+                              {workers, Workers} -> [printed(name(element(3, worker(Worker)))) || Worker <- Workers];
                               {_Supervisor, _, Next, _} -> below(Next, Limits)
                           end || Child <- Children]);
         _Unfit ->
@@ -277,10 +314,16 @@ stand(Holder, Module, Tries) ->
 %% ---- for all of them
 
 %% Asks each question in a process of its own, so many at one time, and gives up on those that are not answered in time.
-side_by_side(Questions, Patience) when length(Questions) > ?AT_ONCE ->
-    {Now, Later} = lists:split(?AT_ONCE, Questions),
-    side_by_side(Now, Patience) ++ side_by_side(Later, Patience);
+side_by_side([], _Patience) ->
+    [];
 side_by_side(Questions, Patience) ->
+    {Now, Later} = split(?AT_ONCE, Questions, []),
+    at_once(Now, Patience) ++ side_by_side(Later, Patience).
+
+split(Count, [First | Rest], Taken) when Count > 0 -> split(Count - 1, Rest, [First | Taken]);
+split(_Count, Rest, Taken) -> {lists:reverse(Taken), Rest}.
+
+at_once(Questions, Patience) ->
     Until = now_ms() + Patience,
     Asked = [spawn_monitor(fun() -> exit({answer, Question()}) end) || Question <- Questions],
     [receive

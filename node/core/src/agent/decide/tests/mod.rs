@@ -288,6 +288,7 @@ impl Case {
 
     pub(in crate::agent) fn input(&self) -> Input<'_> {
         Input {
+            waits_for_catch_up: false,
             node: node(2),
             app: &self.app,
             instance: &self.instance,

@@ -1,0 +1,79 @@
+//! `relupd identify`: the node name and the variables that a release would start with. Only its own start script knows
+//! them, so that runs up to the point where it would start the VM.
+
+use super::arguments::{self, VmArguments};
+use super::render::{all_arguments, print_result};
+use super::script::ErlexecTask;
+use super::{life, managed};
+use crate::driver::erlang::roster::OwnSeat;
+use crate::driver::launch::{LaunchError, ScriptArgs, io_error};
+use crate::redact::fingerprint;
+use relupd_core::ids::Digest;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::Path;
+use std::process::Command;
+
+/// Precedes the result, because the script may print, too.
+const MARK: &str = "identity: ";
+
+/// The name of a VM without distribution.
+const NO_NAME: &str = "nonode@nohost";
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::driver::erlang) struct Identity {
+    pub(in crate::driver::erlang) name: String,
+    /// Fingerprints, by name.
+    pub(in crate::driver::erlang) variables: BTreeMap<String, Digest>,
+    /// The nodes that have a Mnesia schema in the working directory.
+    pub(in crate::driver::erlang) schemas: Vec<String>,
+}
+
+impl Identity {
+    /// Reads the output of `relupd identify`.
+    pub(in crate::driver::erlang) fn read(said: &str) -> Option<Self> {
+        serde_json::from_str(said.lines().rev().find_map(|line| line.strip_prefix(MARK))?).ok()
+    }
+}
+
+pub(in crate::driver) fn identify(script: &ScriptArgs) -> Result<(), LaunchError> {
+    script.run(ErlexecTask::Identify)?;
+    let layout = script.layout();
+    let own = layout.tree(&script.release).release(&script.release).join("vm.args");
+    let flags = if own.exists() { vec!["-args_file".into(), own.into()] } else { Vec::new() };
+    report(VmArguments { flags, extra: Vec::new() }, &layout.roster(), &script.home)
+}
+
+/// Prints the identity of a VM that gets these arguments and the environment of this process.
+pub(super) fn report(given: VmArguments, roster: &Path, home: &Path) -> Result<(), LaunchError> {
+    let name = match managed::mode() {
+        mode if mode.has_tls() => {
+            OwnSeat::read(roster, life::own()).map_err(|source| io_error("read", roster, source))?.name
+        }
+        mode if mode.is_closed() => NO_NAME.to_owned(),
+        _ => node_name(&all_arguments(given.flags, &mut Command::new("erlexec"))?.flags),
+    };
+    let variables = std::env::vars_os().filter_map(|(name, value)| {
+        let name = name.into_string().ok()?;
+        Some((name.clone(), fingerprint(&name, value.to_str()?)))
+    });
+    let directories = std::fs::read_dir(home).into_iter().flatten().flatten();
+    let schemas = directories.filter(|entry| entry.path().join("schema.DAT").is_file());
+    let schemas =
+        schemas.filter_map(|entry| Some(entry.file_name().to_str()?.strip_prefix("Mnesia.")?.to_owned()));
+    let identity = Identity { name, variables: variables.collect(), schemas: schemas.collect() };
+    print_result(MARK, &serde_json::to_string(&identity).expect("it has only texts"))
+}
+
+/// `node()` of a VM with these arguments on this host.
+pub(in crate::driver::erlang) fn node_name(arguments: &[OsString]) -> String {
+    let own = &arguments[..arguments.iter().position(|word| word == "-extra").unwrap_or(arguments.len())];
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let hosts = [("-sname", host.split('.').next().unwrap_or_default()), ("-name", &host)];
+    let named = hosts.into_iter().find_map(|(flag, host)| {
+        let name = arguments::value(own, flag)?.to_string_lossy();
+        Some(if name.contains('@') { name.into_owned() } else { format!("{name}@{host}") })
+    });
+    named.unwrap_or_else(|| NO_NAME.to_owned())
+}

@@ -1,0 +1,136 @@
+//! PURE. Finds values, and pieces of them, in every reading of a text, and replaces them by their names.
+
+use super::decode::{Decoded, readings};
+use std::collections::{HashMap, HashSet};
+use std::ops::Range;
+
+/// Shorter values are numbers and switches: masking them would hide nothing, and spoil other words.
+const SHORTEST: usize = 4;
+
+/// A word of a value, such as the password of a URL, is masked by itself from this length on.
+const SHORTEST_WORD: usize = 6;
+const WORD_SEPARATORS: &str = "\\\"',;:/@?&=";
+
+/// What follows the beginning of a text that Erlang or Elixir has cut off.
+const ELLIPSES: [&str; 4] = ["...", "\"...", "|...", "\" <> ..."];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Secret,
+    /// It may be a password, but more often it is a word or a path that other text shares by chance.
+    Variable,
+}
+
+impl Kind {
+    /// Every piece of a value with this many characters is masked, wherever it stands.
+    const fn piece(self) -> usize {
+        match self {
+            Self::Secret => 8,
+            Self::Variable => 12,
+        }
+    }
+}
+
+pub(super) struct Value<'a> {
+    pub(super) name: &'a str,
+    pub(super) value: &'a str,
+    pub(super) kind: Kind,
+}
+
+/// Where two values overlap, the earlier one gives the name.
+pub(super) fn mask<'a>(text: &str, values: impl Iterator<Item = Value<'a>>) -> String {
+    let mut values = values.peekable();
+    if values.peek().is_none() {
+        return text.to_owned();
+    }
+    let readings: Vec<Reading> = readings(text).into_iter().map(Reading::new).collect();
+    let mut names: Vec<Option<&str>> = vec![None; text.len()];
+    for value in values {
+        for form in forms(value.value) {
+            for bytes in readings.iter().flat_map(|reading| reading.find(&form, value.kind)) {
+                names[bytes].iter_mut().for_each(|name| *name = name.or(Some(value.name)));
+            }
+        }
+    }
+    let (mut masked, mut before) = (String::with_capacity(text.len()), None);
+    for (at, c) in text.char_indices() {
+        match names[at] {
+            None => masked.push(c),
+            Some(name) if before != Some(name) => masked.extend(["$", name]),
+            Some(_) => {}
+        }
+        before = names[at];
+    }
+    masked
+}
+
+/// A value as characters, as the bytes of UTF-8, and as it looks after it was printed in Latin-1.
+fn forms(value: &str) -> Vec<Vec<u32>> {
+    let mut forms = vec![value.chars().map(u32::from).map(normal).collect()];
+    if !value.is_ascii() {
+        forms.push(value.bytes().map(u32::from).map(normal).collect());
+        if 2 * value.chars().filter(char::is_ascii).count() >= value.chars().count() {
+            let lossy = value.chars().map(|c| if c.is_ascii() { c } else { char::REPLACEMENT_CHARACTER });
+            forms.push(lossy.map(u32::from).map(normal).collect());
+        }
+    }
+    forms
+}
+
+/// A query string has `+` for a space.
+fn normal(unit: u32) -> u32 {
+    if unit == u32::from(' ') { u32::from('+') } else { unit }
+}
+
+struct Reading {
+    text: Decoded,
+    /// The positions of each sequence of units, to look up the beginning of a piece.
+    index: HashMap<[u32; SHORTEST], Vec<usize>>,
+}
+
+impl Reading {
+    fn new(mut text: Decoded) -> Self {
+        text.units.iter_mut().for_each(|unit| *unit = normal(*unit));
+        let mut index: HashMap<_, Vec<usize>> = HashMap::new();
+        for at in 0..text.units.len() {
+            if let Some(key) = text.units[at..].first_chunk() {
+                index.entry(*key).or_default().push(at);
+            }
+        }
+        Self { text, index }
+    }
+
+    /// The bytes of the text that reveal something of this value.
+    fn find(&self, value: &[u32], kind: Kind) -> Vec<Range<usize>> {
+        let pieces: HashSet<&[u32]> = value.windows(kind.piece().min(value.len()).max(SHORTEST)).collect();
+        let is_anywhere = kind == Kind::Secret || value.len() >= Kind::Secret.piece();
+        let pieces =
+            pieces.into_iter().flat_map(|piece| self.all(piece)).filter(|at| is_anywhere || self.is_word(at));
+        let words = value.split(|unit| is_separator(*unit)).filter(|word| word.len() >= SHORTEST_WORD);
+        let words = words.flat_map(|word| self.all(word)).filter(|at| self.is_word(at));
+        let beginnings =
+            (SHORTEST..kind.piece().min(value.len())).flat_map(|length| self.all(&value[..length]));
+        let cut_off = beginnings.filter(|at| self.is_cut_off(at.end));
+        pieces.chain(words).chain(cut_off).map(|units| self.text.source(units)).collect()
+    }
+
+    fn all(&self, piece: &[u32]) -> impl Iterator<Item = Range<usize>> {
+        let candidates = piece.first_chunk().and_then(|key| self.index.get(key)).into_iter().flatten();
+        candidates
+            .filter(move |at| self.text.units[**at..].starts_with(piece))
+            .map(|at| *at..at + piece.len())
+    }
+
+    fn is_word(&self, at: &Range<usize>) -> bool {
+        let neighbours = at.start.checked_sub(1).into_iter().chain([at.end]);
+        !neighbours.filter_map(|at| char::from_u32(*self.text.units.get(at)?)).any(char::is_alphanumeric)
+    }
+
+    fn is_cut_off(&self, at: usize) -> bool {
+        ELLIPSES.iter().any(|dots| self.text.units[at..].starts_with(&forms(dots)[0]))
+    }
+}
+
+fn is_separator(unit: u32) -> bool {
+    char::from_u32(unit).is_some_and(|c| c == '+' || c.is_ascii_control() || WORD_SEPARATORS.contains(c))
+}
