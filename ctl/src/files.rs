@@ -7,14 +7,32 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ED25519};
 use relupd_proto::api::v1::AddOperatorResponse;
 use relupd_release::saved;
 use serde::{Deserialize, Serialize};
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::fs::{DirBuilder, File, OpenOptions};
+use std::io::{self, ErrorKind, Read, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
+/// The limit for everything that people write: specs, appups, tokens, keys and expressions.
+pub(crate) const MAX_TEXT_MIB: u64 = 1;
+
+/// Reads `source` to its end, but no further than the limit: it may be a device or a pipe without an end.
+pub(crate) fn read_at_most(source: impl Read, mebibytes: u64) -> io::Result<Vec<u8>> {
+    let (limit, mut bytes) = (mebibytes << 20, Vec::new());
+    if source.take(limit + 1).read_to_end(&mut bytes)? as u64 > limit {
+        let why = format!("it is larger than the limit of {mebibytes} MiB");
+        return Err(io::Error::new(ErrorKind::FileTooLarge, why));
+    }
+    Ok(bytes)
+}
+
+pub(crate) fn read(path: &Path, mebibytes: u64) -> anyhow::Result<Vec<u8>> {
+    File::open(path)
+        .and_then(|file| read_at_most(file, mebibytes))
+        .with_context(|| format!("cannot read {}", path.display()))
+}
+
 pub(crate) fn read_text(path: &Path) -> anyhow::Result<String> {
-    let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    saved::text(&bytes).with_context(|| format!("cannot use {}", path.display()))
+    saved::text(&read(path, MAX_TEXT_MIB)?).with_context(|| format!("cannot use {}", path.display()))
 }
 
 /// As [`read_text`]; `None` if there is no such file.
@@ -28,8 +46,7 @@ pub(crate) fn read_optional_text(path: &Path) -> anyhow::Result<Option<String>> 
 
 /// Reads stdin to its end.
 pub(crate) fn read_stdin() -> anyhow::Result<String> {
-    let mut bytes = Vec::new();
-    io::stdin().lock().read_to_end(&mut bytes)?;
+    let bytes = read_at_most(io::stdin(), MAX_TEXT_MIB).context("cannot read stdin")?;
     saved::text(&bytes).context("cannot use the text from stdin")
 }
 
@@ -167,6 +184,7 @@ fn read_part(directory: &Path, name: &str) -> anyhow::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     #[test]
     fn a_key_is_read_as_people_copy_it_and_a_piece_of_one_is_named() {
@@ -185,5 +203,12 @@ mod tests {
             let error = format!("{:#}", read(damaged).unwrap_err());
             assert!(error.contains("key.pem is not complete"), "{error}");
         }
+    }
+
+    #[test]
+    fn input_is_read_up_to_the_limit_and_endless_input_is_refused() {
+        assert_eq!(read_at_most(io::repeat(b'x').take(1 << 20), 1).unwrap().len(), 1 << 20);
+        let refusal = format!("{:#}", read_text(Path::new("/dev/zero")).unwrap_err());
+        assert_eq!(refusal, "cannot read /dev/zero: it is larger than the limit of 1 MiB");
     }
 }

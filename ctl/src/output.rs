@@ -1,6 +1,6 @@
 //! What goes to stdout: text for people, or JSON for programs, of the same answer. Everything else goes to stderr.
 
-use comfy_table::{ContentArrangement, LineStyle, TableStyle};
+use comfy_table::{Cell, ColumnConstraint, ContentArrangement, LineStyle, TableStyle, Width};
 use relupd_proto::api::v1;
 use serde::Serialize;
 use std::io::{self, ErrorKind, Write};
@@ -102,8 +102,19 @@ impl Table {
         self.0.add_row(cells.into_iter().map(|cell| one_line(&cell)));
     }
 
+    /// A narrow terminal wraps cells between words only, so that names and ids can be copied.
     pub(crate) fn text(&self) -> String {
-        self.0.trim_fmt()
+        let mut table = self.0.clone();
+        for (index, column) in table.column_iter_mut().enumerate() {
+            let cells = self.0.column_cells_with_header_iter(index).flatten().map(Cell::content);
+            let longest =
+                cells.filter_map(|cell| cell.split(' ').map(|word| word.chars().count()).max()).max();
+            let width = u16::try_from(longest.unwrap_or_default()).unwrap_or(u16::MAX);
+            column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(
+                width.saturating_add(column.padding_width()),
+            )));
+        }
+        table.trim_fmt()
     }
 }
 

@@ -142,6 +142,9 @@ pub(crate) enum DaemonCommand {
         /// Watch the rollout until it ends
         #[arg(long, short)]
         watch: bool,
+        /// Show the node names and variables that would change, and start nothing
+        #[arg(long, conflicts_with = "watch")]
+        dry_run: bool,
     },
     /// Stop an app on all of its nodes
     ///
@@ -174,6 +177,7 @@ impl DaemonCommand {
             self,
             Self::Restart { watch: true, .. }
                 | Self::Adopt { watch: true, .. }
+                | Self::Adopt { dry_run: true, .. }
                 | Self::Logs(_)
                 | Self::Console(_)
                 | Self::Rpc(_)
@@ -219,10 +223,14 @@ pub(crate) async fn run(command: DaemonCommand, session: Session) -> anyhow::Res
             let request = v1::CreatePlanRequest { app, goal, node, ..Default::default() };
             return plan_and_start(request, session, watch).await;
         }
-        DaemonCommand::Adopt { app, watch } => {
-            let goal = v1::PlanGoal::Adopt.into();
-            return plan_and_start(v1::CreatePlanRequest { app, goal, ..Default::default() }, session, watch)
-                .await;
+        DaemonCommand::Adopt { app, watch, dry_run } => {
+            let again = format!("relupctl app adopt {app} --dry-run");
+            let request =
+                v1::CreatePlanRequest { app, goal: v1::PlanGoal::Adopt.into(), ..Default::default() };
+            return match dry_run {
+                true => super::plan::show(request, &again, &session).await,
+                false => plan_and_start(request, session, watch).await,
+            };
         }
         DaemonCommand::Stop { app } => {
             let stopped = answer(apps.stop_app(v1::StopAppRequest { name: app }).await)?;

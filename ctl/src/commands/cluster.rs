@@ -285,8 +285,11 @@ async fn backup(session: &Session, path: &Path) -> anyhow::Result<()> {
     }
 }
 
+/// The daemon accepts no larger message.
+const MAX_BACKUP_MIB: u64 = 64;
+
 async fn restore(session: &Session, path: &Path) -> anyhow::Result<()> {
-    let backup = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let backup = files::read(path, MAX_BACKUP_MIB)?;
     let restored = answer(session.cluster().restore_cluster(v1::RestoreClusterRequest { backup }).await)?;
     session.format.print(&restored, |restored| {
         format!("cluster {} begins again, with this host as its only node", restored.cluster_id)

@@ -83,7 +83,7 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
                 .format
                 .print(&present(renamed.node)?, |now| format!("{node} is now called {}", now.name))?;
         }
-        Command::Drain(args) => drain::drain(args, session).await?,
+        Command::Drain(args) => return drain::drain(args, session).await,
         Command::Undrain { node } => drain::undrain(node, session).await?,
         Command::Repair { node, app } => {
             let request = v1::RepairNodeRequest { node, app: app.unwrap_or_default() };

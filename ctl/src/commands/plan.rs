@@ -94,7 +94,7 @@ async fn complete(session: &Session, plan: &mut v1::Plan) -> anyhow::Result<()> 
         for (step, now) in plan.steps.iter_mut().zip(asked.steps) {
             if ids.contains(&step.node_id) {
                 ensure!(now.preflight.is_some(), "the app has changed meanwhile. Plan again");
-                step.preflight = now.preflight;
+                *step = now;
             }
         }
     }
@@ -190,7 +190,9 @@ fn headline(plan: &v1::Plan) -> String {
     };
     let nodes = human::count(plan.steps.len(), "node");
     // A restart has said so already.
-    let methods = if plan.goal() == v1::PlanGoal::Restart { String::new() } else { methods(plan) };
+    let overlaps = plan.steps.iter().any(|step| step.method() == v1::Method::Overlap);
+    let methods =
+        if plan.goal() == v1::PlanGoal::Restart && !overlaps { String::new() } else { methods(plan) };
     format!("plan {id}: {purpose} on {nodes}{methods}{}{}", pace(plan), verdict(plan))
 }
 
@@ -251,7 +253,10 @@ fn verdict(plan: &v1::Plan) -> String {
     }
     let not_hot = names(&|step| step.method() == v1::Method::Hot && has(step, v1::CheckResult::NotHot));
     if !not_hot.is_empty() {
-        return format!("; but {} cannot be upgraded hot now", not_hot.join(", "));
+        return format!(
+            "; it would be refused now: {} cannot be upgraded hot, and the spec allows no restart",
+            not_hot.join(", ")
+        );
     }
     let is_unknown = |step: &v1::PlanStep| checks_now(step).is_empty() || has(step, v1::CheckResult::Unknown);
     if plan.steps.iter().any(is_unknown) {

@@ -3,7 +3,7 @@
 use crate::connection::{Session, answer};
 use crate::exit::ServerError;
 use crate::output::{line, printable};
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use clap::Args;
 use relupd_proto::api::v1;
 
@@ -28,7 +28,10 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
     let request = v1::FollowLogsRequest { app, node: node.unwrap_or_default(), lines, follow };
     let mut parts = answer(session.apps().follow_logs(request).await)?;
     let (mut troubles, mut has_lines) = (Vec::new(), false);
-    while let Some(part) = parts.message().await.map_err(ServerError::from)? {
+    while let Some(part) = parts.message().await.map_err(ServerError::from).context("the logs ended early")? {
+        if !part.notice.is_empty() {
+            session.format.hint(&format!("{}: {}", part.node_name, part.notice));
+        }
         if !part.trouble.is_empty() {
             session.format.hint(&format!("{}: {}", part.node_name, part.trouble));
             troubles.push(format!("{}: {}", part.node_name, part.trouble));

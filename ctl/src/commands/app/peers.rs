@@ -38,8 +38,9 @@ fn peers_text(app: &str, list: &v1::ListPeersResponse) -> String {
         ]);
     }
     let apart = list.peers.iter().filter(|peer| !peer.misses.is_empty());
-    let apart: Vec<String> =
+    let mut apart: Vec<String> =
         apart.map(|peer| format!("{} does not see {}", peer.name, names(&peer.misses))).collect();
+    apart.extend(flapping(&list.peers));
     let all = human::count(list.peers.len() + list.unanswered.len(), "node");
     // Nodes with the same name miss nobody, and see nobody.
     let sees_all = |peer: &&v1::AppPeer| {
@@ -49,6 +50,28 @@ fn peers_text(app: &str, list: &v1::ListPeersResponse) -> String {
     };
     let whole = list.peers.iter().filter(sees_all).count();
     format!("{app}: {whole} of {all} see all others that run\n\n{}\n\n{}", table.text(), apart.join("\n"))
+}
+
+/// Connections that came back look fine in the table, but Mnesia does not merge a partition by itself.
+fn flapping(peers: &[v1::AppPeer]) -> Vec<String> {
+    let of = |peer: &v1::AppPeer| {
+        let lines = peer.reconnects.iter().map(|(other, times)| {
+            format!(
+                "{} lost and regained its connection to {other} {} in the last hour",
+                peer.name,
+                human::count(*times as usize, "time")
+            )
+        });
+        lines.collect::<std::collections::BTreeSet<_>>()
+    };
+    let mut lines: Vec<String> = peers.iter().flat_map(of).collect();
+    if !lines.is_empty() {
+        lines.push(
+            "if the app uses Mnesia, check whether it is partitioned: `mnesia:system_info(running_db_nodes)`"
+                .to_owned(),
+        );
+    }
+    lines
 }
 
 fn names(names: &[String]) -> String {

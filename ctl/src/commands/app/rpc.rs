@@ -4,7 +4,6 @@ use super::console::Place;
 use crate::connection::{Session, answer};
 use crate::exit::Exit;
 use crate::output::{self, OutputFormat, with_colours};
-use anyhow::Context as _;
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -25,7 +24,7 @@ pub(crate) struct Arguments {
 pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Result<Exit> {
     let Arguments { place: Place { app, node, erlang }, mut expression, all, quiet } = arguments;
     if expression == "-" {
-        expression = io::read_to_string(io::stdin()).context("cannot read the expression")?;
+        expression = crate::files::read_stdin()?;
     }
     let limit = session.timeout.map(TryInto::try_into).transpose()?;
     let request = v1::EvaluateRequest { app, node: node.unwrap_or_default(), all, erlang, expression, limit };

@@ -1,8 +1,8 @@
 //! `relupctl app secret`.
 
 use crate::connection::{Session, answer, present};
-use crate::human;
 use crate::output::table;
+use crate::{files, human};
 use anyhow::{Context as _, bail};
 use clap::Subcommand;
 use jiff::Timestamp;
@@ -10,7 +10,9 @@ use relupd_proto::api::v1;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::termios::{LocalModes, OptionalActions, QueueSelector, tcflush, tcgetattr, tcsetattr};
 use serde::Serialize;
-use std::io::{self, IsTerminal as _, Read as _};
+use std::io::{self, IsTerminal as _};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -24,7 +26,7 @@ pub(crate) enum Command {
         app: String,
         /// Name of the secret
         name: String,
-        /// Always `-`: the value is read from stdin, without a newline at its end
+        /// Always `-`: the value is read from stdin. A single line loses its final newline
         #[arg(value_name = "-")]
         from: String,
     },
@@ -58,7 +60,11 @@ pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<(
                      If the value was in that command, change it where it is used, too"
                 );
             }
-            let request = v1::SetSecretRequest { app: app.clone(), name, value: value()? };
+            let value = value().await?;
+            if value.ends_with(b" ") || value.ends_with(b"\t") {
+                session.format.hint("note: the value ends with white space, which is kept");
+            }
+            let request = v1::SetSecretRequest { app: app.clone(), name, value };
             let v1::SetSecretResponse { secret, unchanged } = answer(apps.set_secret(request).await)?;
             let set = SetSecret { secret: present(secret)?, unchanged };
             session.format.print(&set, |SetSecret { secret, unchanged }| {
@@ -75,6 +81,7 @@ pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<(
             let request = v1::RemoveSecretRequest { app: app.clone(), name: name.clone() };
             let removed = answer(apps.remove_secret(request).await)?;
             session.format.print(&removed, |_| format!("secret {name} of app {app} is removed"))?;
+            session.format.hint("instances that were started with it keep it until the next rollout");
         }
     }
     Ok(())
@@ -87,19 +94,21 @@ struct SetSecret {
     unchanged: bool,
 }
 
-/// More than any environment can hold, in bytes.
-const TOO_LONG: u64 = 1 << 20;
-
-/// Programs such as `echo` end their output with a newline, which belongs to no password.
-fn value() -> anyhow::Result<Vec<u8>> {
+async fn value() -> anyhow::Result<Vec<u8>> {
     if io::stdin().is_terminal() {
-        return typed_value();
+        return typed_value().await;
     }
-    let mut value = Vec::new();
-    io::stdin().lock().take(TOO_LONG).read_to_end(&mut value).context("cannot read the value from stdin")?;
-    let newline = if value.ends_with(b"\r\n") { 2 } else { usize::from(value.ends_with(b"\n")) };
-    value.truncate(value.len() - newline);
-    Ok(value)
+    let read =
+        files::read_at_most(io::stdin(), files::MAX_TEXT_MIB).context("cannot read the value from stdin")?;
+    Ok(piped_value(&read).to_vec())
+}
+
+/// The newline after `echo` and an editor's byte order mark belong to no password. A value of several lines is a file,
+/// such as a key, whose parser may need the final newline.
+fn piped_value(read: &[u8]) -> &[u8] {
+    let value = read.strip_prefix("\u{feff}".as_bytes()).unwrap_or(read);
+    let line = value.strip_suffix(b"\r\n").or_else(|| value.strip_suffix(b"\n"));
+    line.filter(|line| !line.contains(&b'\n')).unwrap_or(value)
 }
 
 /// A terminal hands over no longer line.
@@ -108,7 +117,7 @@ const LONGEST_LINE: usize = 4095;
 /// The rest of a paste arrives within this time.
 const REST_OF_PASTE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
-fn typed_value() -> anyhow::Result<Vec<u8>> {
+async fn typed_value() -> anyhow::Result<Vec<u8>> {
     if !io::stderr().is_terminal() {
         bail!("nothing was set: stderr is no terminal to ask on. Pipe the value into the command");
     }
@@ -117,9 +126,15 @@ fn typed_value() -> anyhow::Result<Vec<u8>> {
     let mut silent = usual.clone();
     silent.local_modes.remove(LocalModes::ECHO);
     eprint!("Value (one line, not shown): ");
+    let mut interrupts = signal(SignalKind::interrupt())?;
     tcsetattr(&stdin, OptionalActions::Now, &silent)?;
-    let mut line = String::new();
-    let read = stdin.read_line(&mut line);
+    // The runtime would wait for a task of its own before the program can end.
+    let (typed, line) = oneshot::channel();
+    std::thread::spawn(|| typed.send(io::stdin().lines().next().transpose()));
+    let read = tokio::select! {
+    line = line => line?,
+    _ = interrupts.recv() => Err(io::ErrorKind::Interrupted.into()),
+    };
     let has_more =
         poll(&mut [PollFd::new(&stdin, PollFlags::IN)], Some(&REST_OF_PASTE)).unwrap_or_default() > 0;
     if has_more {
@@ -128,8 +143,8 @@ fn typed_value() -> anyhow::Result<Vec<u8>> {
     }
     tcsetattr(&stdin, OptionalActions::Now, &usual)?;
     eprintln!();
-    read.context("cannot read the value")?;
-    if has_more || line.len() >= LONGEST_LINE {
+    let line = read.context("nothing was set")?.unwrap_or_default();
+    if has_more || line.len() + 1 >= LONGEST_LINE {
         bail!(
             "nothing was set: the value has more than a line can hold. Put it into a file, and add `< FILE` to the command"
         );
@@ -157,6 +172,7 @@ fn secrets_text(app: &str, secrets: &[v1::Secret], now: Timestamp) -> String {
     let mut table = table(&["secret", "set", "variables", "state"]);
     for secret in secrets {
         let state = match secret {
+            v1::Secret { version: 0, runs: 1.., .. } => "removed; runs until the next rollout",
             v1::Secret { version: 0, .. } => "not set",
             v1::Secret { variables, runs: 0, .. } if variables.is_empty() => "not used",
             v1::Secret { variables, .. } if variables.is_empty() => "runs, until the next rollout",
@@ -173,4 +189,21 @@ fn secrets_text(app: &str, secrets: &[v1::Secret], now: Timestamp) -> String {
         ]);
     }
     table.text()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_line_loses_its_newline_and_several_keep_theirs() {
+        for (read, value) in [
+            ("hunter2\n", "hunter2"),
+            ("\u{feff}hunter2\r\n", "hunter2"),
+            ("hunter2 ", "hunter2 "),
+            ("\u{feff}-----BEGIN-----\nAAAA\n-----END-----\n", "-----BEGIN-----\nAAAA\n-----END-----\n"),
+        ] {
+            assert_eq!(piped_value(read.as_bytes()), value.as_bytes());
+        }
+    }
 }

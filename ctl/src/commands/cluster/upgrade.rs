@@ -82,10 +82,13 @@ pub(super) async fn run(args: UpgradeArgs, mut session: Session) -> anyhow::Resu
     upgrade.run(&mut session).await
 }
 
+/// A package is uploaded like a file of a release.
+const MAX_PACKAGE_MIB: u64 = relupd_release::manifest::MAX_PUSHED_FILE >> 20;
+
 impl SignedPackage {
     fn read(args: &UpgradeArgs, signer: &Signer) -> anyhow::Result<Self> {
         let path = &args.package;
-        let content = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let content = crate::files::read(path, MAX_PACKAGE_MIB)?;
         let read = package::read(content.as_slice());
         let facts = read.with_context(|| format!("cannot use {}", path.display()))?;
         let PackageFacts { name, version, architecture, format } = facts;

@@ -2,6 +2,7 @@
 
 use crate::commands::cluster::unless_it_costs_quorum;
 use crate::connection::{Session, answer, present};
+use crate::exit::Exit;
 use crate::human;
 use anyhow::bail;
 use clap::Args;
@@ -28,7 +29,7 @@ pub(crate) struct DrainArgs {
     force: bool,
 }
 
-pub(super) async fn drain(args: DrainArgs, session: &Session) -> anyhow::Result<()> {
+pub(super) async fn drain(args: DrainArgs, session: &Session) -> anyhow::Result<Exit> {
     let DrainArgs { node, lasts, keep_apps, force } = args;
     let lasts: Option<prost_types::Duration> = lasts.map(TryInto::try_into).transpose()?;
     let may_ask = !force && io::stdin().is_terminal();
@@ -40,7 +41,11 @@ pub(super) async fn drain(args: DrainArgs, session: &Session) -> anyhow::Result<
     let node = until_it_may_go(present(drained.node)?, session).await?;
     session.format.print(&node, drained_text)?;
     session.format.hint(&format!("bring it back with `relupctl node undrain {}`", node.name));
-    Ok(())
+    Ok(if node.drain.is_some_and(|drain| !drain.failed_hooks.is_empty()) {
+        Exit::Incomplete
+    } else {
+        Exit::Done
+    })
 }
 
 /// Waits until others do the node's work, and its apps have stopped.
@@ -73,6 +78,13 @@ fn drained_text(node: &v1::Node) -> String {
         Some(_) if node.liveness() == v1::Liveness::Dead => {
             format!("{} is drained. It does not answer: if it comes back, its apps stop", node.name)
         }
+        Some(drain) if !drain.failed_hooks.is_empty() => {
+            format!(
+                "{} is drained and its apps have stopped, but a hook failed:\n{}",
+                node.name,
+                drain.failed_hooks.join("\n")
+            )
+        }
         Some(drain) if drain.keeps_apps => {
             format!("{} is drained, and its apps go on: the host may be switched off", node.name)
         }
@@ -91,7 +103,8 @@ pub(super) fn drain_text(drain: &v1::Drain, now: Timestamp) -> String {
         [] => "the host may be switched off".to_owned(),
         waits => format!("do not switch the host off until {}", waits.join(", ")),
     };
-    format!("{until}{apps}; {state}")
+    let failures: String = drain.failed_hooks.iter().flat_map(|failure| ["; ", failure]).collect();
+    format!("{until}{apps}; {state}{failures}")
 }
 
 pub(super) async fn undrain(node: String, session: &Session) -> anyhow::Result<()> {

@@ -10,16 +10,15 @@ use indicatif::{ProgressBar, ProgressStyle};
 use relupd_proto::api::v1;
 use relupd_release::Digest;
 use relupd_release::archive::{self, Archive, ArchiveError, Discard, Limits, Sink};
-use relupd_release::manifest::{EntryKind, Manifest, MemberPath, Mode};
+use relupd_release::manifest::{EntryKind, MAX_PUSHED_FILE, Manifest, MemberPath, Mode};
 use relupd_release::pointer::StartErl;
 use relupd_release::rel::Rel;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs::{self, DirEntry, File};
-use std::io::{self, BufReader, BufWriter, Read, Write as _};
+use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tempfile::NamedTempFile;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
@@ -75,7 +74,8 @@ pub(super) async fn push(session: &Session, file: PathBuf, replace: bool) -> any
 /// Reads the whole archive. Nothing in it counts before its end was reached.
 async fn manifest_of(source: ReleaseSource) -> anyhow::Result<Manifest> {
     spawn_blocking(move || {
-        let archive: Archive = archive::read(source.open()?, Limits::default(), &mut Discard)
+        let limits = Limits { member_size: MAX_PUSHED_FILE, ..Limits::default() };
+        let archive: Archive = archive::read(source.open()?, limits, &mut Discard)
             .with_context(|| format!("{} cannot be pushed", source.name()))?;
         Ok(archive.manifest)
     })
@@ -170,8 +170,8 @@ impl Sink for Sender {
 #[derive(Clone, Debug)]
 struct ReleaseSource {
     given: PathBuf,
-    /// The archive of a directory; removed with the last clone.
-    packed: Option<Arc<NamedTempFile>>,
+    /// The archive of a directory; it has no name, so nothing is left behind after Ctrl-C.
+    packed: Option<Arc<File>>,
     left_out: Vec<String>,
     chosen: Option<String>,
 }
@@ -203,8 +203,11 @@ impl ReleaseSource {
     }
 
     fn open(&self) -> anyhow::Result<BufReader<File>> {
-        let path = self.packed.as_ref().map_or(self.given.as_path(), |packed| packed.path());
-        let opened = File::open(path).with_context(|| format!("cannot read {}", self.name()))?;
+        let opened = match &self.packed {
+            Some(packed) => packed.try_clone().and_then(|mut packed| packed.rewind().map(|()| packed)),
+            None => File::open(&self.given),
+        };
+        let opened = opened.with_context(|| format!("cannot read {}", self.name()))?;
         Ok(BufReader::new(opened))
     }
 }
@@ -265,13 +268,15 @@ struct Packer {
 }
 
 /// Returns the archive, and what was left out of it.
-fn pack(directory: &Path, newest: Option<Newest>) -> anyhow::Result<(NamedTempFile, Vec<String>)> {
-    let packing = || -> io::Result<(NamedTempFile, Vec<String>)> {
-        let file = NamedTempFile::new()?;
-        let packed = GzEncoder::new(BufWriter::new(file.reopen()?), Compression::fast());
+fn pack(directory: &Path, newest: Option<Newest>) -> anyhow::Result<(File, Vec<String>)> {
+    let packing = || -> io::Result<(File, Vec<String>)> {
+        let file = tempfile::tempfile()?;
+        let packed = GzEncoder::new(BufWriter::new(file.try_clone()?), Compression::fast());
         let mut archive = tar::Builder::new(packed);
         // Links stay links, as in the archives that release tools make.
         archive.follow_symlinks(false);
+        // Releases cannot contain the sparse members that a file with holes would become.
+        archive.sparse(false);
         let mut packer = Packer { archive, newest, left_out: Vec::new() };
         packer.append_directory(directory, Path::new(""))?;
         packer.archive.into_inner()?.finish()?.flush()?;
@@ -305,6 +310,13 @@ impl Packer {
         if !kind.is_file() && !kind.is_symlink() {
             let what = "is neither a file nor a directory nor a link, and a release holds nothing else";
             return Err(io::Error::other(format!("{} {what}: remove it", path.display())));
+        }
+        if entry.metadata()?.len() > MAX_PUSHED_FILE {
+            let limit = MAX_PUSHED_FILE >> 20;
+            return Err(io::Error::other(format!(
+                "{} is larger than the limit of {limit} MiB for one file",
+                path.display()
+            )));
         }
         self.archive.append_path_with_name(&path, name)
     }
@@ -397,5 +409,24 @@ mod tests {
         let _listening = UnixListener::bind(directory.path().join("bin/socket")).unwrap();
         let error = ReleaseSource::of(directory.path().to_owned()).unwrap_err();
         assert!(format!("{error:#}").contains("bin/socket is neither a file nor"), "{error:#}");
+    }
+
+    #[test]
+    fn a_file_with_holes_is_packed_as_an_ordinary_one_and_an_oversized_one_is_refused_by_name() {
+        let directory = release();
+        let file = File::create(directory.path().join("table.dets")).unwrap();
+        file.set_len(1 << 20).unwrap();
+        let source = ReleaseSource::of(directory.path().to_owned()).unwrap();
+        let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(source.open().unwrap()));
+        assert!(
+            archive.entries().unwrap().all(|entry| !entry.unwrap().header().entry_type().is_gnu_sparse())
+        );
+
+        file.set_len(MAX_PUSHED_FILE + 1).unwrap();
+        let refusal = format!("{:#}", ReleaseSource::of(directory.path().to_owned()).unwrap_err());
+        assert!(
+            refusal.ends_with("table.dets is larger than the limit of 256 MiB for one file"),
+            "{refusal}"
+        );
     }
 }

@@ -4,15 +4,15 @@
 
 use crate::connection::{Session, answer};
 use crate::exit::Exit;
+use crate::files::{self, MAX_TEXT_MIB};
 use crate::human;
 use crate::output::OutputFormat;
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use clap::Args;
 use relupd_proto::api::v1::{self, Appup, MissingAppup};
 use relupd_release::FormatError;
 use relupd_release::appup::{self, AppupError};
 use relupd_release::saved;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The directories of a project that hold applications, its own first.
@@ -53,7 +53,7 @@ pub(super) async fn make_relup(session: &Session, args: RelupArgs) -> anyhow::Re
         return Ok(Exit::Done);
     }
     session.format.hint(
-        "no relup was made. Save each template as src/APPLICATION.appup.src in this project and correct it, then run the same command again; or name the files with --appup",
+        "no relup was made. Save each template as APPLICATION.appup in this directory (with rebar3, as src/APPLICATION.appup.src), correct it, and run the command again; or name the files with --appup",
     );
     Ok(Exit::Refused)
 }
@@ -79,7 +79,7 @@ fn read_appup(path: &Path) -> anyhow::Result<v1::Appup> {
     let Some(application) = application else {
         bail!("{}: name the file after its application: APPLICATION.appup", path.display());
     };
-    let content = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let content = files::read(path, MAX_TEXT_MIB)?;
     // In whatever encoding the editor has saved it. The daemon reads files that declare Latin-1.
     let content = saved::text(&content).map_or(content, String::into_bytes);
     if let Some(why) = syntax_error(&content) {
@@ -147,7 +147,7 @@ fn find_appup(
             .flat_map(move |part| names.clone().map(|name| directory.join(part).join(name)))
     });
     files.into_iter().find_map(|path| {
-        let content = fs::read(&path).ok()?;
+        let content = files::read(&path, MAX_TEXT_MIB).ok()?;
         let content = saved::text(&content).map_or(content, String::into_bytes);
         if let Some(why) = syntax_error(&content) {
             format.hint(&format!("{} is ignored: {why}", path.display()));
@@ -160,6 +160,7 @@ fn find_appup(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     fn missing(application: &str, to: &str) -> MissingAppup {
         MissingAppup { application: application.to_owned(), to: to.to_owned(), ..MissingAppup::default() }

@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write as _};
 use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -43,6 +43,12 @@ impl ListenArgs {
             Path::new("/usr/sbin/nft").exists(),
             "a redirect needs nftables: run `apt-get install nftables` first"
         );
+        if !address.ip().is_loopback() && Path::new("/run/firewalld").exists() {
+            eprintln!(
+                "warning: firewalld accepts redirected connections from every source, whatever its zones say about port {}. To restrict it, use `by = \"socket\"`",
+                address.port()
+            );
+        }
         Ok(())
     }
 }
@@ -67,6 +73,7 @@ pub(super) fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
             let unit = format!("relupd-redirect@{}.service", setup.app);
             steps
                 .push(Step { what: format!("{unit} starts at boot"), changed: host::ensure_enabled(&unit)? });
+            steps.extend(include_in_firewall(Path::new("/etc/nftables.conf"))?);
         }
         (Some(address), None) if address.port() < 1024 => {
             let path = Path::new(UNITS).join(format!("{}.d/20-listen.conf", setup.unit));
@@ -78,6 +85,23 @@ pub(super) fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
         steps.push(share_drop_ins(setup)?);
     }
     Ok(steps)
+}
+
+/// A reload of nftables flushes all rules, and with them the translation of open connections, unless the same transaction
+/// puts the redirects back.
+fn include_in_firewall(path: &Path) -> anyhow::Result<Option<Step>> {
+    const INCLUDE: &str = r#"include "/run/relupd-redirect/*.nft""#;
+    let Some(text) = crate::files::read_optional_text(path)? else { return Ok(None) };
+    let changed = text.lines().all(|line| line.trim() != INCLUDE);
+    if changed {
+        let file = fs::OpenOptions::new().append(true).open(path);
+        let mut file = file.with_context(|| format!("cannot write {}", path.display()))?;
+        file.write_all(
+            format!("\n# The redirects of relupd, so that they survive a reload.\n{INCLUDE}\n").as_bytes(),
+        )?;
+        file.sync_all()?;
+    }
+    Ok(Some(Step { what: format!("{} includes the redirects", path.display()), changed }))
 }
 
 fn with_line(text: &str, line: &str) -> String {
@@ -125,5 +149,16 @@ mod tests {
         for text in ["4001", "4001,4001", "22,4002", "4001,4002,4003", "4001,http", ""] {
             assert!(two_ports(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn the_firewall_gets_the_include_once_and_keeps_its_rules() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("nftables.conf");
+        assert!(include_in_firewall(&path).unwrap().is_none());
+        fs::write(&path, "flush ruleset").unwrap();
+        assert_eq!([(); 2].map(|()| include_in_firewall(&path).unwrap().unwrap().changed), [true, false]);
+        let text = fs::read_to_string(&path).unwrap();
+        assert!(text.starts_with("flush ruleset\n") && text.matches("include").count() == 1, "{text}");
     }
 }

@@ -10,7 +10,7 @@
     dest: "/etc/relupd/apps/{{ relupd_app }}.env"
     content: |
       {% for name, value in relupd_app_environment | dictsort %}
-      {{ name }}={{ value }}
+      {{ name }}="{{ value | string | regex_replace('([\\\\"$`])', '\\\\\\1') }}"
       {% endfor %}
     owner: root
     group: root
