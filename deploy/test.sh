@@ -17,7 +17,7 @@ slow) selection+=(--run-ignored only) ;;
 esac
 
 # The samples use the core that is idle while the daemon's library compiles.
-nice -n 19 ./deploy/samples.sh elixir guestbook choir rows &
+nice -n 19 ./deploy/samples.sh elixir guestbook choir crowd rows &
 samples=$!
 # End-to-end tests start the real programs, so those are built, too.
 "$CARGO" build --workspace --all-features --all-targets

@@ -217,3 +217,8 @@ pub async fn choirs(root: Option<&Path>) -> anyhow::Result<PathBuf> {
     ensure!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
     Ok(root.join("opt/choirs"))
 }
+
+/// The directory with the archives of the sample app `crowd`.
+pub(crate) async fn crowds() -> anyhow::Result<PathBuf> {
+    build(concat!(env!("CARGO_MANIFEST_DIR"), "/sample/crowd"), &Path::new(SHARED).join("crowd")).await
+}

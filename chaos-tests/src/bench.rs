@@ -10,6 +10,7 @@ mod fake;
 mod hot;
 mod logs;
 mod ordinary;
+mod processes;
 
 use crate::artifacts::Binaries;
 use crate::report::RunReport;
@@ -17,7 +18,7 @@ use jiff::Timestamp;
 use std::path::PathBuf;
 
 /// In the order in which they are measured.
-pub const FIGURES: [&str; 28] = [
+pub const FIGURES: [&str; 30] = [
     costs::RSS,
     costs::CPU,
     decisions::OVERHEAD,
@@ -46,6 +47,8 @@ pub const FIGURES: [&str; 28] = [
     costs::DISK,
     console::PROMPT,
     console::RPC,
+    processes::CPU,
+    processes::MEMORY,
 ];
 
 #[derive(Debug)]
@@ -84,6 +87,9 @@ impl Benchmarks {
         }
         if self.wants(&[console::PROMPT, console::RPC]) {
             failed.extend(console::measure(self, report).await.err());
+        }
+        if self.wants(&[processes::CPU, processes::MEMORY]) {
+            failed.extend(processes::measure(self, report).await.err());
         }
         failed
     }

@@ -8,6 +8,7 @@ pub mod choir;
 pub mod cluster;
 pub mod compare;
 pub mod crash;
+pub mod crowd;
 pub mod ctl;
 pub mod history;
 pub mod hosts;

@@ -12,7 +12,8 @@ use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Removed before a run. The sample app stays, since building it takes long.
-const CLUSTERS: [&str; 9] = ["idle", "fake", "real", "driver", "cuts", "looks", "websockets", "mix", "large"];
+const CLUSTERS: [&str; 10] =
+    ["idle", "fake", "real", "driver", "cuts", "looks", "websockets", "mix", "large", "crowd"];
 
 #[derive(Debug, Parser)]
 #[command(name = "chaos-bench", about = "Measures relupd on this machine against its bounds")]

@@ -155,6 +155,7 @@ async fn survive(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
     host.run(&["systemctl", "kill", "--signal=KILL", "--kill-whom=main", &b]).await?;
     let is_back = async || Ok(hosts.app_info(last).await.ok().filter(|(now, _)| now.boot != before.boot));
     wait::until("life b is back", PATIENCE, is_back).await?;
+    survives_a_firewall_reload(hosts, last).await?;
     host.run(&["nft", "flush", "ruleset"]).await?;
     wait::until("clients get through again", PATIENCE, async || Ok(hosts.app_info(last).await.ok())).await?;
 
@@ -175,6 +176,29 @@ async fn survive(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
     host.run(&["systemctl", "start", "relupd"]).await?;
     hosts.wait_until_settled().await?;
     checks::wait_until_serving(hosts, VERSIONS[0]).await
+}
+
+/// With the daemon frozen, so that it cannot be what puts the rule back.
+async fn survives_a_firewall_reload(hosts: &ContainerHosts, index: usize) -> anyhow::Result<()> {
+    let (host, address) = (&hosts.all()[index], hosts.apps()[index].1);
+    let browsers = http::Websockets::open([address], Duration::from_millis(5), u32::MAX);
+    host.run(&["systemctl", "kill", "--signal=STOP", "--kill-whom=main", "relupd"]).await?;
+    for _ in 0..10 {
+        host.run(&["nft", "--file", "/etc/nftables.conf"]).await?;
+        http::get(address, "/info").await.context("a new connection after a reload")?;
+    }
+    host.run(&["systemctl", "kill", "--signal=CONT", "--kill-whom=main", "relupd"]).await?;
+    let seen = browsers.close().await;
+    ensure!(seen.frames > 0 && seen.cut.is_empty(), "{} frames; cut: {:?}", seen.frames, seen.cut);
+
+    let audit = async || anyhow::Ok(host.try_run(&["relupctl", "audit", "--output", "json"]).await?.stdout);
+    ensure!(!audit().await?.contains("redirect"), "audit objects to the redirect");
+    host.run(&["nft", "add rule inet filter input ct status dnat accept"]).await?;
+    ensure!(
+        audit().await?.contains("open-redirect"),
+        "audit misses a rule that accepts every redirected connection"
+    );
+    Ok(())
 }
 
 async fn redirects_only_as_allowed(host: &ContainerHost) -> anyhow::Result<()> {

@@ -265,6 +265,23 @@ async fn cut_power_during_check(
     Ok(())
 }
 
+/// Whatever is refused here leaves nothing behind that the released relupd cannot read.
+async fn try_what_needs_the_new_format(hosts: &ContainerHosts) -> anyhow::Result<()> {
+    let check = "[[health.check]]\nname = \"ready\"\nhttp = ";
+    for keys in [
+        format!("{check}\"https://127.0.0.1/\""),
+        format!("{check}\"http://127.0.0.1/\"\nheaders = {{ x-forwarded-proto = \"https\" }}"),
+        "upgrade.checks.P17 = \"warn\"".to_owned(),
+        "upgrade.checks.P20 = \"warn\"".to_owned(),
+    ] {
+        let path = hosts.directory().join("early.toml");
+        fs::write(&path, format!("name = \"early\"\nroot = \"/opt/early\"\n{keys}\n"))?;
+        let refusal = hosts.ctl(0)?.expect_refusal(&["app", "apply", &path.to_string_lossy()]).await?;
+        ensure!(refusal.contains("raise-format"), "{keys}: {refusal}");
+    }
+    Ok(())
+}
+
 /// Installs the released relupd by hand, host by host, while a rollout waits for its promotion. It must read
 /// today's state and complete the rollout.
 async fn back_during_a_rollout(
@@ -275,6 +292,7 @@ async fn back_during_a_rollout(
 ) -> anyhow::Result<()> {
     roll(hosts, packages, NEXT, show).await?;
     hosts.apply_spec("manual").await?;
+    try_what_needs_the_new_format(hosts).await?;
     let ctl = hosts.ctl(0)?;
     ctl.run(&["release", "push", &samples.archive("0.2.0").to_string_lossy()]).await?;
     let id = ctl.start(&ctl.plan(APP, "0.2.0").await?).await?;

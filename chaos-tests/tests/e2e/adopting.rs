@@ -68,6 +68,9 @@ async fn an_app_that_runs_already_is_named_and_taken_over() {
         let archive = test.samples.archive(version);
         ctl.run(&["release", "push", &archive.to_string_lossy()]).await.unwrap();
     }
+    let preview = ctl.run(&["app", "adopt", APP, "--dry-run"]).await.unwrap().stdout;
+    assert_says(&preview, &["shop-by-hand@", "nonode@nohost", "COLOUR"]);
+    assert!(AppSnapshot::take(address).await.unwrap().is_same_vm(&by_hand));
     let adopted = ctl.roll_by(&["app", "adopt", APP]).await.unwrap();
     assert_eq!(adopted.summary.phase, "completed", "{}", adopted.summary.reason);
     assert!(!by_hand.process.is_alive());

@@ -151,7 +151,7 @@ async fn a_revert_restores_the_old_settings_and_its_reason_has_the_output_of_the
     assert_eq!(ended.summary.phase, "reverted", "{}", ended.summary.reason);
     assert_says(
         &ended.summary.reason,
-        &["its own output says why", "version 0.4.0 cannot live with $SHOP_TRAITS"],
+        &["its own output says why", "why: version 0.4.0 cannot live with dies-as-0.1.0,0.4.0"],
     );
     test.wait_until_all_run("0.1.0").await.unwrap();
 

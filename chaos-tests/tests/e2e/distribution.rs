@@ -3,6 +3,7 @@
 use crate::support::{TestCluster, assert_says};
 use chaos_tests::artifacts::choirs;
 use chaos_tests::choir::{Choir, PATIENCE, let_in};
+use chaos_tests::crowd::{self, Crowd};
 use chaos_tests::wait;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -84,4 +85,91 @@ async fn elixir_nodes_keep_their_names_when_a_host_is_renamed_and_moves() {
         &radio.ctl.run(&["app", "peers", "radio"]).await.unwrap().stdout,
         &[&format!("127.0.5.2:{port}")],
     );
+}
+
+/// Three hosts stay while others join and are removed. The daemon of the third is down for every other round, so its VM
+/// has an outdated list of members.
+async fn remaining_nodes_stay_connected(rounds: u8) {
+    const STAYING: usize = 3;
+    let mut test = TestCluster::prepared(3 + rounds).await;
+    for index in 0..STAYING {
+        test.cluster.start_daemon(index).await.unwrap();
+    }
+    let ctl = test.ctl();
+    ctl.run(&["cluster", "init"]).await.unwrap();
+    let join = async |test: &TestCluster, index| {
+        test.cluster.ctl(index).run(&["cluster", "join", &ctl.token().await.unwrap()]).await.unwrap();
+    };
+    join(&test, 1).await;
+    join(&test, 2).await;
+    let tls = format!(
+        "distribution.mode = \"tls\"\ndistribution.port = {}",
+        test.cluster.another_app_port().unwrap()
+    );
+    Crowd::install(&test.cluster, &format!("upgrade.unreachable = \"skip\"\n{tls}")).await.unwrap();
+    let ask = async |node: &str, expression: &str| {
+        anyhow::Ok(
+            ctl.try_run(&["app", "rpc", crowd::APP, "--node", node, expression])
+                .await?
+                .stdout
+                .trim()
+                .to_owned(),
+        )
+    };
+    let until =
+        async |node: &str, expression: &str| {
+            wait::until(expression, PATIENCE, async || {
+                Ok((ask(node, expression).await? == "true").then_some(()))
+            })
+            .await
+            .unwrap();
+        };
+    let watch =
+        "register(watcher, spawn(fun() -> net_kernel:monitor_nodes(true), timer:sleep(infinity) end)).";
+    for node in ["n1", "n2", "n3"] {
+        until(node, "length(nodes()) == 2.").await;
+        assert_eq!(ask(node, watch).await.unwrap(), "true");
+    }
+
+    for index in STAYING..STAYING + usize::from(rounds) {
+        let (name, is_down) = (format!("n{}", index + 1), index % 2 == 0);
+        test.cluster.start_daemon(index).await.unwrap();
+        join(&test, index).await;
+        if is_down {
+            test.cluster.kill_daemon(2).unwrap();
+        }
+        until("n1", &format!("lists:member(crowd@{name}, nodes()).")).await;
+        ctl.run(&["cluster", "remove", &name, "--yes"]).await.unwrap();
+        for node in ["n1", "n2"] {
+            until(node, "length(nodes()) == 2.").await;
+        }
+        test.cluster.kill_daemon(index).ok();
+        if is_down {
+            test.cluster.start_daemon(2).await.unwrap();
+        }
+    }
+    let lost = "{messages, All} = process_info(whereis(watcher), messages), [Node || {nodedown, Node} <- All, lists:member(Node, [crowd@n1, crowd@n2, crowd@n3])].";
+    for node in ["n1", "n2", "n3"] {
+        until(node, "true.").await;
+        assert_eq!(ask(node, lost).await.unwrap(), "[]", "{node}");
+    }
+
+    let peers = async || anyhow::Ok(ctl.run(&["app", "peers", crowd::APP]).await?.stdout);
+    assert!(!peers().await.unwrap().contains("regained"));
+    assert_eq!(ask("n1", "disconnect_node(crowd@n2).").await.unwrap(), "true");
+    let reported = async || {
+        Ok(peers().await?.contains("crowd@n1 lost and regained its connection to crowd@n2").then_some(()))
+    };
+    wait::until("the lost connection is reported", PATIENCE, reported).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hosts_join_and_leave_without_disconnecting_the_others() {
+    remaining_nodes_stay_connected(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
+async fn fifty_hosts_join_and_leave_without_disconnecting_the_others() {
+    remaining_nodes_stay_connected(50).await;
 }

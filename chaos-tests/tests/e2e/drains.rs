@@ -59,3 +59,19 @@ async fn of_two_hosts_the_voter_can_be_switched_off_and_a_drain_ends_by_itself()
     .await
     .unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_two_voters_that_are_drained_at_once_one_is_refused() {
+    let test = TestCluster::formed(3).await;
+    let drain = async |index: usize| {
+        let node = test.cluster.members()[index].name();
+        test.cluster.ctl(index).try_run(&["node", "drain", node]).await.unwrap()
+    };
+    for _ in 0..5 {
+        let (second, third) = tokio::join!(drain(1), drain(2));
+        assert_ne!(second.code == 0, third.code == 0, "{second:?} {third:?}");
+        let (drained, refused) = if second.code == 0 { ("n2", third) } else { ("n3", second) };
+        assert_says(&refused.stderr, &["only 1 of 3 voters"]);
+        test.ctl().run(&["node", "undrain", drained]).await.unwrap();
+    }
+}

@@ -60,6 +60,8 @@ impl Disks {
                 for (name, value) in &self.clock {
                     variables["given"][name] = json!(value);
                 }
+                // They are not in the operator's file, so they must not count as a change of it.
+                variables["parsed"] = variables["written"].clone();
             }
             fs::write(path, stored.to_string()).unwrap();
         }
