@@ -34,7 +34,9 @@ pub(super) fn stands_on_from(observed: &Observation, transition: &Transition) ->
         {
             match transition.method {
                 Method::Restart | Method::Overlap => CheckResult::Passed,
-                Method::Hot | Method::First => not_hot("the app does not run", ""),
+                Method::Hot | Method::First => {
+                    not_hot("the app does not run", "see why with `relupctl app show APP`")
+                }
             }
         }
         (_, Condition::Trial) => failed(

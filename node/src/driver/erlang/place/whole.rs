@@ -55,11 +55,13 @@ impl WholePlacement {
         if !rustix::process::geteuid().is_root() || !layout.versions().is_dir() {
             return Ok(());
         }
-        self.make_directories(layout)?;
         let (uid, gid, mode) = self.user.as_ref().map_or((0, 0, 0o700), |user| (user.uid, user.gid, 0o750));
+        if fs::metadata(layout.versions()).is_ok_and(|found| found.gid() != gid) {
+            self.make_directories(layout)?;
+        }
         for (tree, _) in entries(&layout.versions())? {
             let releases = tree.join("releases");
-            if fs::symlink_metadata(&releases).is_ok_and(|found| found.is_dir()) {
+            if fs::symlink_metadata(&releases).is_ok_and(|found| found.is_dir() && found.gid() != gid) {
                 lchown(&releases, None, Some(gid)).at(&releases)?;
                 fs::set_permissions(&releases, Permissions::from_mode(mode)).at(&releases)?;
             }

@@ -31,6 +31,9 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many files a reason names.
 const NAMED: usize = 3;
 
+/// Longer reasons are cut, so a long list of variables takes several.
+const REASON: usize = 350;
+
 /// The files of a release that can name its VM.
 const NAMING_FILES: [&str; 3] = ["vm.args", "vm.args.src", "env.sh"];
 
@@ -76,14 +79,12 @@ impl ErlangDriver {
             .filter(|_| state == ServiceState::Stopped)
             .and_then(|pid| left_behind(pid, &files, &self.settings.home));
         checks.push(check(Check::KEEPS_NAME, left.unwrap_or(name)));
-        checks.extend(foreign.map(|found| {
-            check(
-                KEEPS_VARIABLES,
-                found
-                    .environment()
-                    .map_or_else(|why| unknown(&why.to_string()), |had| kept_variables(&had, &identity)),
-            )
-        }));
+        if let Some(found) = foreign {
+            let results = found
+                .environment()
+                .map_or_else(|why| vec![unknown(&why.to_string())], |had| kept_variables(&had, &identity));
+            checks.extend(results.into_iter().map(|result| check(KEEPS_VARIABLES, result)));
+        }
         Ok(checks)
     }
 
@@ -220,7 +221,7 @@ fn left_behind(pid: u32, files: &[DataFile], home: &Path) -> Option<CheckResult>
 }
 
 /// PURE. `P23`. Names only, because the values may be secrets.
-fn kept_variables(had: &Environment, next: &Identity) -> CheckResult {
+fn kept_variables(had: &Environment, next: &Identity) -> Vec<CheckResult> {
     let own = had.iter().filter(|(name, _)| !is_ordinary(name));
     let changed = own.filter(|(name, value)| next.variables.get(*name) != Some(&fingerprint(name, value)));
     let (changed, dropped): (Vec<&str>, Vec<&str>) =
@@ -231,11 +232,20 @@ fn kept_variables(had: &Environment, next: &Identity) -> CheckResult {
         .filter(|name| !is_ordinary(name) && !had.contains_key(*name))
         .map(String::as_str)
         .collect();
-    let parts = [("changed", changed), ("added", added), ("dropped", dropped)]
-        .into_iter()
-        .filter(|(_, names)| !names.is_empty());
-    let parts: Vec<String> = parts.map(|(what, names)| format!("{what}: {}", names.join(", "))).collect();
-    if parts.is_empty() { CheckResult::Passed } else { CheckResult::Warning { reason: parts.join("; ") } }
+    let mut reasons: Vec<String> = Vec::new();
+    for (what, names) in [("dropped", dropped), ("changed", changed), ("added", added)] {
+        for name in names {
+            match reasons.last_mut().filter(|last| last.starts_with(what) && last.len() + name.len() < REASON)
+            {
+                Some(last) => last.extend([", ", name]),
+                None => reasons.push(format!("{what}: {name}")),
+            }
+        }
+    }
+    if reasons.is_empty() {
+        return vec![CheckResult::Passed];
+    }
+    reasons.into_iter().map(|reason| CheckResult::Warning { reason }).collect()
 }
 
 #[cfg(test)]

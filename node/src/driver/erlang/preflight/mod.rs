@@ -332,7 +332,7 @@ impl ErlangDriver {
             VmState::Answers(_) => self.vm.facts().await.map_err(|error| from_link(WHAT, error))?,
             VmState::None | VmState::Silent { .. } | VmState::Foreign { .. } => {
                 let reason = "the app does not run, or does not answer";
-                return Ok(not_hot(reason, ""));
+                return Ok(not_hot(reason, "see why with `relupctl app show APP`"));
             }
         };
         if facts.handler {
