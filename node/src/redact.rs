@@ -2,6 +2,11 @@
 //! All such text passes through the app's [`Redactor`] where it enters the daemon, so events, the status, the raft log and
 //! the daemon's own log never hold a secret.
 
+#![expect(
+    clippy::disallowed_types,
+    reason = "synchronous code takes the lock, never across an await, and ignores poison"
+)]
+
 mod decode;
 mod matcher;
 

@@ -58,15 +58,18 @@ impl Worker {
         loop {
             match Self::open(&context, &app) {
                 Ok(Some(mut worker)) => {
-                    logged = None;
+                    if logged.take().is_some() {
+                        context.tell_trouble(&app, Trouble::Step(None));
+                    }
                     worker.run_on().await;
                 }
-                Ok(None) => return,
+                Ok(None) => return context.tell_trouble(&app, Trouble::Step(None)),
                 Err(error) => {
                     let why = chain(&*error);
                     // It may stay like this for days, so only a new reason is an error in the log.
                     if logged.as_ref() != Some(&why) {
                         tracing::error!(%app, error = why, "cannot work on the app; trying again until it works");
+                        context.tell_trouble(&app, Trouble::Step(Some(why.clone())));
                         logged = Some(why.clone());
                     }
                     decline(&*context, &app, why, &mut declined).await;

@@ -265,7 +265,14 @@ async fn get(client: &Client, url: &str, status: u16, pattern: Option<&Regex>) -
     }
     let Some(pattern) = pattern else { return Ok(()) };
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await? {
+    // A server may end a body by closing the connection, which TLS reports as an error.
+    let is_open_ended = response.content_length().is_none()
+        && !response.headers().contains_key(reqwest::header::TRANSFER_ENCODING);
+    while let Some(chunk) = response
+        .chunk()
+        .await
+        .or_else(|error| if is_open_ended && !error.is_timeout() { Ok(None) } else { Err(error) })?
+    {
         body.extend_from_slice(&chunk[..chunk.len().min(MAX_BODY - body.len())]);
         if body.len() == MAX_BODY {
             break;

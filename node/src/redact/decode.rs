@@ -90,9 +90,14 @@ fn percent(units: &[u32]) -> Option<(u32, usize)> {
     digits(&units[1..], 16, 2).filter(|(_, count)| *count == 2).map(|(byte, _)| (byte, 3))
 }
 
-/// One element of `[112,228,8364]` or `<<112, 195>>`, with the separator after it.
+/// One element of `[112,228,8364]`, `<<112, 195>>` or `<<0x70, 0xC3>>`, with the separator after it.
 fn number(units: &[u32]) -> Option<(u32, usize)> {
-    let (value, count) = digits(units, 10, 7)?;
+    let hex = ["0x", "16#"]
+        .into_iter()
+        .find(|prefix| prefix.chars().enumerate().all(|(at, c)| char_at(units, at) == Some(c)));
+    let (prefix, radix) = hex.map_or((0, 10), |prefix| (prefix.len(), 16));
+    let (value, count) = digits(&units[prefix..], radix, 7)?;
+    let count = prefix + count;
     if char_at(units, count) != Some(',') {
         return Some((value, count));
     }

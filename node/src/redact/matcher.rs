@@ -19,6 +19,8 @@ pub(super) enum Kind {
     Secret,
     /// It may be a password, but more often it is a word or a path that other text shares by chance.
     Variable,
+    /// A URL with a password is masked only as a whole, because its user, host and database are ordinary words.
+    Url,
 }
 
 impl Kind {
@@ -27,6 +29,7 @@ impl Kind {
         match self {
             Self::Secret => 8,
             Self::Variable => 12,
+            Self::Url => usize::MAX,
         }
     }
 }
@@ -37,19 +40,56 @@ pub(super) struct Value<'a> {
     pub(super) kind: Kind,
 }
 
+/// One form of a value, or of a part of it.
+struct Sought<'a> {
+    name: &'a str,
+    units: Vec<u32>,
+    kind: Kind,
+}
+
+impl<'a> Sought<'a> {
+    fn all_of(Value { name, value, kind }: Value<'a>) -> Vec<Self> {
+        let of = |text: &str, kind| forms(text).into_iter().map(move |units| Self { name, units, kind });
+        let Some(credentials) = credentials(value) else { return of(value, kind).collect() };
+        // The app may print a password after it has decoded the URL.
+        let decoded = credentials
+            .iter()
+            .flat_map(|part| readings(part))
+            .map(|reading| reading.units.into_iter().map(normal).collect());
+        let decoded = decoded.map(|units| Self { name, units, kind: Kind::Secret });
+        of(value, Kind::Url)
+            .chain(credentials.iter().flat_map(|part| of(part, Kind::Secret)))
+            .chain(decoded)
+            .collect()
+    }
+}
+
+/// The password of a URL, and parameters that look like credentials. `None` if this is no URL with a password.
+fn credentials(value: &str) -> Option<Vec<&str>> {
+    let (_, rest) = value
+        .split_once("://")
+        .filter(|(scheme, _)| scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c)))?;
+    let (user, place) = rest.rsplit_once('@').filter(|_| !rest.contains(char::is_whitespace))?;
+    let (_, password) =
+        user.split_once(':').filter(|(name, password)| !name.contains('/') && !password.is_empty())?;
+    let parameters = place.split(['?', '&']).skip(1).filter_map(|parameter| parameter.split_once('='));
+    let private =
+        parameters.filter(|(key, value)| key.contains("pass") || value.len() >= Kind::Variable.piece());
+    Some([password].into_iter().chain(private.map(|(_, value)| value)).collect())
+}
+
 /// Where two values overlap, the earlier one gives the name.
 pub(super) fn mask<'a>(text: &str, values: impl Iterator<Item = Value<'a>>) -> String {
-    let mut values = values.peekable();
-    if values.peek().is_none() {
+    let sought: Vec<Sought<'a>> = values.flat_map(Sought::all_of).collect();
+    if sought.is_empty() {
         return text.to_owned();
     }
-    let readings: Vec<Reading> = readings(text).into_iter().map(Reading::new).collect();
+    let keys: HashSet<&[u32]> = sought.iter().flat_map(|it| it.units.windows(SHORTEST)).collect();
+    let readings: Vec<Reading> = readings(text).into_iter().map(|text| Reading::new(text, &keys)).collect();
     let mut names: Vec<Option<&str>> = vec![None; text.len()];
-    for value in values {
-        for form in forms(value.value) {
-            for bytes in readings.iter().flat_map(|reading| reading.find(&form, value.kind)) {
-                names[bytes].iter_mut().for_each(|name| *name = name.or(Some(value.name)));
-            }
+    for it in &sought {
+        for bytes in readings.iter().flat_map(|reading| reading.find(&it.units, it.kind)) {
+            names[bytes].iter_mut().for_each(|name| *name = name.or(Some(it.name)));
         }
     }
     let (mut masked, mut before) = (String::with_capacity(text.len()), None);
@@ -89,11 +129,12 @@ struct Reading {
 }
 
 impl Reading {
-    fn new(mut text: Decoded) -> Self {
+    /// Indexes only the `keys`, which keeps long logs fast.
+    fn new(mut text: Decoded, keys: &HashSet<&[u32]>) -> Self {
         text.units.iter_mut().for_each(|unit| *unit = normal(*unit));
         let mut index: HashMap<_, Vec<usize>> = HashMap::new();
         for at in 0..text.units.len() {
-            if let Some(key) = text.units[at..].first_chunk() {
+            if let Some(key) = text.units[at..].first_chunk().filter(|key| keys.contains(key.as_slice())) {
                 index.entry(*key).or_default().push(at);
             }
         }
@@ -102,6 +143,9 @@ impl Reading {
 
     /// The bytes of the text that reveal something of this value.
     fn find(&self, value: &[u32], kind: Kind) -> Vec<Range<usize>> {
+        if kind == Kind::Url {
+            return self.all(value).map(|units| self.text.source(units)).collect();
+        }
         let pieces: HashSet<&[u32]> = value.windows(kind.piece().min(value.len()).max(SHORTEST)).collect();
         let is_anywhere = kind == Kind::Secret || value.len() >= Kind::Secret.piece();
         let pieces =

@@ -26,7 +26,8 @@ fn escaped(text: &str, other: fn(char) -> String) -> String {
 }
 
 /// Ways in which a program prints a value.
-const PRINTERS: [fn(&str) -> String; 10] = [
+const PRINTERS: [fn(&str) -> String; 11] = [
+    |text| text.bytes().map(|byte| format!("0x{byte:02X}")).collect::<Vec<_>>().join(", "),
     str::to_owned,
     |text| escaped(text, String::from),
     |text| escaped(&escaped(text, String::from), String::from),
@@ -87,4 +88,16 @@ fn variables_of_the_spec_stay_and_those_of_the_host_go_as_whole_words() {
         "prod: no products at ecto://shop:$DB@database.internal:4000 in /opt/shop, $PIN, 73190"
     );
     assert_eq!(redactor.mask_secrets("7319 kT9x"), "7319 $DB");
+}
+
+#[test]
+fn the_ordinary_words_of_a_url_stay() {
+    let url =
+        "postgres://orders:p%40ss-w0rd@localhost:5432/orders_production?sslmode=require&key=0123456789abcdef";
+    let ordinary = "orders started on localhost:5432 in production; postgres may require it";
+    assert_eq!(masked(url, ordinary), ordinary);
+    assert_eq!(
+        masked(url, &format!("no {url}, no p@ss-w0rd, no 0123456789abcdef")),
+        "no $PW, no $PW, no $PW"
+    );
 }

@@ -23,10 +23,12 @@ pub(crate) fn last_lines(output: &str) -> Option<String> {
     // relx also prints its root on a line of its own.
     let root = output.lines().rev().find_map(|line| line.strip_prefix("Root: ")).unwrap_or_default();
     let is_telling = |line: &String| {
-        !line.is_empty() && line != root && !NOISE.iter().any(|noise| line.starts_with(noise))
+        !["", "done", root].contains(&line.as_str()) && !NOISE.iter().any(|noise| line.starts_with(noise))
     };
     let lines: Vec<String> = output.lines().map(printable).filter(is_telling).collect();
-    let has_crashed = output.lines().rev().take(LINES).any(|line| line.starts_with(NOISE[0]));
+    // Elixir's message can land in the middle of the line about the crash dump, which then ends with a lone "done".
+    let has_crashed =
+        output.lines().rev().take(LINES).any(|line| line.starts_with(NOISE[0]) || line == "done");
     let exception = lines.iter().rposition(|line| line.starts_with(EXCEPTION)).filter(|_| has_crashed);
     // The first exception of a run of them is the outermost one.
     let begins = exception
@@ -73,5 +75,15 @@ mod tests {
         let trace = "    (elixir) lib/config.ex:1: Config.eval/2\n".repeat(9);
         let told = last_lines(&format!("booting\n** (RuntimeError) POOL is missing\n{trace}{DUMP}")).unwrap();
         assert!(told.starts_with("** (RuntimeError) POOL is missing | (elixir)"), "{told}");
+    }
+
+    #[test]
+    fn an_exception_within_the_line_about_the_crash_dump_is_the_cause() {
+        let trace = "    (stdlib 4.2) erl_eval.erl:282: :erl_eval.expr/6\n".repeat(8);
+        let output = format!(
+            "Crash dump is being written to: x.dump...ERROR! Config provider failed with:\n** (System.EnvError) no PORT\n{trace}\ndone\n"
+        );
+        let told = last_lines(&output).unwrap();
+        assert!(told.starts_with("** (System.EnvError) no PORT | "), "{told}");
     }
 }

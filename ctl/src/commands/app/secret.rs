@@ -81,7 +81,7 @@ pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<(
             let request = v1::RemoveSecretRequest { app: app.clone(), name: name.clone() };
             let removed = answer(apps.remove_secret(request).await)?;
             session.format.print(&removed, |_| format!("secret {name} of app {app} is removed"))?;
-            session.format.hint("instances that were started with it keep it until the next rollout");
+            session.format.hint("an instance that has the value keeps it until the next rollout, and a rollback can bring it back");
         }
     }
     Ok(())

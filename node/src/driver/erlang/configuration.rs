@@ -106,6 +106,12 @@ impl ErlangDriver {
 
     /// `P5`: a hot upgrade reads one file, and resets every parameter that came from another one.
     pub(super) async fn check_one_configuration(&self) -> Result<CheckResult, DriverError> {
+        if self.vm.process_environment().await.is_ok_and(|environment| has_lost_site_file(&environment)) {
+            return Ok(not_hot(
+                "relupd 0.2.0 started this VM, and did not record which file RELEASE_SYS_CONFIG named",
+                "restart the app once: `relupctl app restart APP`",
+            ));
+        }
         let arguments = self.app_vm().arguments().await?;
         let own = arguments.iter().take_while(|word| *word != "-extra");
         let mut is_file = false;
@@ -303,6 +309,16 @@ pub(super) fn check_vm_args(release: &Path) -> Result<CheckResult, PathError> {
     })
 }
 
+/// Whether the VM was given `RELEASE_SYS_CONFIG`, and nothing has kept the value that Mix's script overwrites.
+fn has_lost_site_file(environment: &BTreeMap<OsString, OsString>) -> bool {
+    const NAME: &str = "RELEASE_SYS_CONFIG";
+    let has = |name: &str| environment.contains_key(OsStr::new(name));
+    let was_given = |own: &OsString| own.to_string_lossy().split(' ').all(|name| name != NAME);
+    has(NAME)
+        && !has(&start::given_as(NAME))
+        && environment.get(OsStr::new(start::SCRIPT_VARIABLES)).is_some_and(was_given)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -321,5 +337,22 @@ mod tests {
         };
         assert_eq!(both, expected);
         assert_eq!(read(String::new()), StartAttempt { incomplete: None, starts: StartOutcome::Unknown });
+    }
+
+    #[test]
+    fn a_site_file_is_lost_only_if_it_was_given_and_not_recorded() {
+        let is_lost = |set_by_script: &str, more: &str| {
+            let variables = [
+                ("RELEASE_SYS_CONFIG", "/tmp/copy"),
+                (start::SCRIPT_VARIABLES, set_by_script),
+                (more, "/etc/site"),
+            ];
+            has_lost_site_file(
+                &variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
+            )
+        };
+        assert!(is_lost("RELEASE_VSN", "OTHER"));
+        assert!(!is_lost("RELEASE_VSN", "RELUPD_GIVEN_RELEASE_SYS_CONFIG"));
+        assert!(!is_lost("RELEASE_SYS_CONFIG RELEASE_VSN", "OTHER"));
     }
 }

@@ -3,6 +3,11 @@
 //! A long log moves to `NAME.log.1`. Readers see both files as one text, whose positions count from the first byte that
 //! the app has ever printed. `NAME.log.dropped` holds the position at which the older file begins.
 
+#![expect(
+    clippy::disallowed_types,
+    reason = "synchronous code takes the lock, never across an await, and ignores poison"
+)]
+
 use crate::durable::blocking;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, DirEntry, File, OpenOptions};

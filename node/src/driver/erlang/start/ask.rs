@@ -7,6 +7,7 @@
 use super::arguments::{self, of_variable};
 use super::erlexec::{PRIVATE, RESOLVER, SCRIPT_VARIABLES};
 use super::script::ScriptKind;
+use super::script::{SITE_FILES, given_as};
 use super::{ADDRESS_FLAG, by_link};
 use crate::driver::erlang::layout::{Layout, PointerFile, read_pointer};
 use crate::driver::launch::{LaunchError, execute, io_error};
@@ -185,9 +186,17 @@ impl RunningVm {
         mut environment: BTreeMap<OsString, OsString>,
         version: &ReleaseVersion,
     ) {
-        environment.extend(std::env::vars_os().filter(|(name, _)| !is_of_login(&name.to_string_lossy())));
-        environment
-            .retain(|name, _| name != SCRIPT_VARIABLES && !START_VARIABLES.iter().any(|own| name == *own));
+        let is_site_file = |name: &OsString| SITE_FILES.iter().any(|own| name == *own);
+        let is_of_script =
+            |name: &OsString| name == SCRIPT_VARIABLES || START_VARIABLES.iter().any(|own| name == *own);
+        environment.retain(|name, _| !is_of_script(name));
+        for name in SITE_FILES {
+            if let Some(given) = environment.remove(OsStr::new(&given_as(name))) {
+                environment.insert(name.into(), given);
+            }
+        }
+        let callers = std::env::vars_os().filter(|(name, _)| is_site_file(name) || !is_of_script(name));
+        environment.extend(callers.filter(|(name, _)| !is_of_login(&name.to_string_lossy())));
         for variable in ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"] {
             if let Some(flags) = environment.remove(OsStr::new(variable)) {
                 environment.insert(variable.into(), without_name(flags));
@@ -221,8 +230,8 @@ impl RunningVm {
 
 /// Whether a variable describes the caller's account or session, which are not the app's.
 fn is_of_login(name: &str) -> bool {
-    ["HOME", "LOGNAME", "MAIL", "OLDPWD", "PATH", "PWD", "SHELL", "USER"].contains(&name)
-        || ["DBUS_", "SSH_", "SUDO_", "XDG_"].iter().any(|prefix| name.starts_with(prefix))
+    ["HOME", "LANG", "LOGNAME", "MAIL", "OLDPWD", "PATH", "PWD", "SHELL", "USER"].contains(&name)
+        || ["DBUS_", "LC_", "SSH_", "SUDO_", "XDG_"].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// The same flags without name and cookie, for another VM.
