@@ -155,7 +155,8 @@ async fn remaining_nodes_stay_connected(rounds: u8) {
     }
 
     let peers = async || anyhow::Ok(ctl.run(&["app", "peers", crowd::APP]).await?.stdout);
-    assert!(!peers().await.unwrap().contains("regained"));
+    let calm = peers().await.unwrap();
+    assert!(!calm.contains("regained"), "{calm}");
     assert_eq!(ask("n1", "disconnect_node(crowd@n2).").await.unwrap(), "true");
     let reported = async || {
         Ok(peers().await?.contains("crowd@n1 lost and regained its connection to crowd@n2").then_some(()))

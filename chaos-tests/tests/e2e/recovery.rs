@@ -2,6 +2,7 @@
 
 use crate::support::{TestCluster, assert_says, quick};
 use chaos_tests::cluster::APP;
+use chaos_tests::crowd::{self, Crowd};
 use chaos_tests::ctl::Ctl;
 use chaos_tests::wait;
 use chaos_tests::witness::AppSnapshot;
@@ -146,4 +147,24 @@ async fn a_cluster_is_restored_from_a_backup_on_a_fresh_host() {
     ctl.run(&["release", "push", &archive]).await.unwrap();
     let token = ctl.token().await.unwrap();
     test.cluster.ctl(1).run(&["cluster", "join", &token]).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_host_installs_its_apps_again() {
+    let mut test = TestCluster::formed(1).await;
+    let crowd = Crowd::install(&test.cluster, "").await.unwrap();
+    let (ctl, backup) = (test.ctl(), test.path().join("backup").to_string_lossy().into_owned());
+    ctl.run(&["cluster", "backup", &backup]).await.unwrap();
+    // The drain returns once the VM has ended.
+    ctl.run(&["node", "drain", "n1", "--force"]).await.unwrap();
+    test.cluster.kill_daemon(0).unwrap();
+    fs::remove_dir_all(test.cluster.members()[0].state_dir()).unwrap();
+    fs::remove_dir_all(crowd.directory.join("n1/opt")).unwrap();
+    test.cluster.start_daemon(0).await.unwrap();
+
+    ctl.run(&["cluster", "restore", &backup]).await.unwrap();
+    wait_until_it_leads(&ctl).await;
+    Crowd::push(&test.cluster).await.unwrap();
+    let runs = async || Ok(crowd.rpc("application:get_key(crowd, vsn).").await.ok());
+    assert_says(&wait::until("the app runs again", PATIENCE, runs).await.unwrap(), &[crowd::OLD]);
 }

@@ -108,6 +108,18 @@ after_start = ["/bin/sh", "-c", "echo in $0 $1 >> DIR/hooks", "{{node.name}}"]
     assert_says(&refused.summary.reason, &["before_stop", "exit status: 1"]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn eval_by_hand_has_the_callers_variables_and_the_apps_locale() {
+    let test = TestCluster::formed(1).await;
+    apply_guestbook(&test, &["1.0.0"], "").await;
+    assert_phase(&test.ctl().roll(APP, "1.0.0").await.unwrap(), "completed");
+    let print = r#"IO.inspect({byte_size(System.get_env("WORD")), System.get_env("DATABASE_PASSWORD")})"#;
+    let mut eval =
+        tokio::process::Command::new(test.cluster.directory().join("n1/opt/guestbook/bin/guestbook"));
+    let output = eval.args(["eval", print]).env("WORD", "Köln").env("LANG", "C").output().await.unwrap();
+    assert_says(&String::from_utf8_lossy(&output.stdout), &[r#"{5, "none"}"#]);
+}
+
 /// A task that prints its process id and waits for a file.
 const WAITS: &str = r#"[[task]]
 name = "migrate"

@@ -187,6 +187,8 @@ pub(super) async fn list_peers(context: &ApiContext, app: &str) -> Result<v1::Li
         let seen =
             peer.sees_by_tls.iter().chain(&peer.sees_without_tls).chain([&peer.name]).cloned().collect();
         peer.misses = named.difference(&seen).cloned().collect();
+        // A removed host comes and goes until every VM has heard of its removal, which harms nobody.
+        peer.reconnects.retain(|other, _| named.contains(other));
     }
     Ok(v1::ListPeersResponse { peers, unanswered })
 }

@@ -243,3 +243,25 @@ fn an_effect_without_an_order_has_limited_time_once_an_order_has_arrived() {
     assert!(matches!(begun, NextTask::Begin(Task::Effect(Effect::Repair { .. }))), "{begun:?}");
     assert_eq!(working.work.due(), Some(working.script.case.now + PATIENCE));
 }
+
+#[test]
+fn deliberate_stops_do_not_delay_the_next_start() {
+    let mut case = Case::idle().lives(Liveness::Down);
+    case.app.rollout = None;
+    let mut script = Script::new(case);
+    for _ in 0..12 {
+        script.case.app.running = true;
+        script.looks(&seen(None, Some("0.1.0")));
+        let start = script.expect("start");
+        script.core.acted();
+        script.ends(&start, Ended::Done(Ok(())));
+        script.case.liveness = Liveness::Up { boot_nonce: life("a") };
+        script.case.app.running = false;
+        script.looks(&stands());
+        let stop = script.expect("stop");
+        script.core.acted();
+        script.ends(&stop, Ended::Done(Ok(())));
+        script.case.liveness = Liveness::Down;
+        script.later(1);
+    }
+}
