@@ -10,12 +10,15 @@
     dest: "/etc/relupd/apps/{{ relupd_app }}.env"
     content: |
       {% for name, value in relupd_app_environment | dictsort %}
-      {{ name }}="{{ value | string | regex_replace('([\\\\"$`])', '\\\\\\1') }}"
+      {{ name }}="{{ value | string | replace(relupd_escape, relupd_escape * 2) | replace('"', relupd_escape ~ '"') }}"
       {% endfor %}
     owner: root
     group: root
     # It may hold secrets; systemd reads it as root.
     mode: "0600"
+  vars:
+    # Ansible's versions disagree about a backslash within an expression.
+    relupd_escape: '\'
   no_log: true
   when: relupd_app_environment | length > 0
   notify: Restart the app
