@@ -142,7 +142,7 @@ async fn a_shell_in_a_terminal_survives_loops_floods_and_pastes_and_ends_with_it
     until_it_says(&choir, &["app", "rpc", "choir", "whereis(left)"], &["undefined"]).await;
 
     assert_eq!(script(&choir, &["pid"]).await, format!("{pid}\n"));
-    assert_eq!(script(&choir, &["eval", "1 + 1."]).await, "2\n");
+    assert_eq!(script(&choir, &["eval", "1 + 1. % a note"]).await, "2\n");
     assert_says(
         &choir.ctl.try_run(&["audit", "choir", "-o", "json"]).await.unwrap().stdout,
         &[&choir.nodes[1].to_string()],

@@ -117,8 +117,11 @@ run(elixir, shell) ->
 run(elixir, {evaluate, Text}) ->
     {ok, printed(elixir, element(1, 'Elixir.Code':eval_string(Text)))};
 run(erlang, {evaluate, Text}) ->
-    Source = string:trim(unicode:characters_to_list(Text), trailing, ". \n") ++ "\n.",
-    Parsed = case erl_scan:string(Source) of {ok, Tokens, _} -> erl_parse:parse_exprs(Tokens); {error, Why, _} -> {error, Why} end,
+    IsDot = fun(Token) -> element(1, Token) =:= dot end,
+    Parsed = case erl_scan:string(unicode:characters_to_list(Text) ++ "\n") of
+        {ok, Tokens, End} -> erl_parse:parse_exprs(lists:reverse([{dot, End} | lists:dropwhile(IsDot, lists:reverse(Tokens))]));
+        {error, Why, _} -> {error, Why}
+    end,
     case Parsed of
         {ok, Expressions} -> {ok, printed(erlang, element(2, erl_eval:exprs(Expressions, erl_eval:new_bindings())))};
         {error, {_Line, Module, Mistake}} -> {error, short(Module:format_error(Mistake))}
