@@ -11,6 +11,8 @@ use crate::{http, wait};
 use anyhow::{Context as _, ensure};
 use relupd::clock::monotonic;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -181,15 +183,19 @@ async fn survive(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
 /// With the daemon frozen, so that it cannot be what puts the rule back.
 async fn survives_a_firewall_reload(hosts: &ContainerHosts, index: usize) -> anyhow::Result<()> {
     let (host, address) = (&hosts.all()[index], hosts.apps()[index].1);
-    let browsers = http::Websockets::open([address], Duration::from_millis(5), u32::MAX);
+    let mut open = TcpStream::connect(address).await?;
+    open.write_all(b"GET /info HTTP/1.1\r\n").await?;
     host.run(&["systemctl", "kill", "--signal=STOP", "--kill-whom=main", "relupd"]).await?;
     for _ in 0..10 {
         host.run(&["nft", "--file", "/etc/nftables.conf"]).await?;
         http::get(address, "/info").await.context("a new connection after a reload")?;
+        open.write_all(b"X-Reloaded: yes\r\n").await?;
     }
     host.run(&["systemctl", "kill", "--signal=CONT", "--kill-whom=main", "relupd"]).await?;
-    let seen = browsers.close().await;
-    ensure!(seen.frames > 0 && seen.cut.is_empty(), "{} frames; cut: {:?}", seen.frames, seen.cut);
+    open.write_all(b"\r\n").await?;
+    let mut status = [0; 12];
+    tokio::time::timeout(PATIENCE, open.read_exact(&mut status)).await?.context("the open connection")?;
+    ensure!(status.ends_with(b"200"), "the open connection got {}", String::from_utf8_lossy(&status));
 
     let audit = async || anyhow::Ok(host.try_run(&["relupctl", "audit", "--output", "json"]).await?.stdout);
     ensure!(!audit().await?.contains("redirect"), "audit objects to the redirect");
