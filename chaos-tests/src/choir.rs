@@ -156,7 +156,8 @@ impl Choir {
         let back = self.in_tune().await?;
         ensure!(
             kept(&back) == kept(&before),
-            "a VM has restarted, or lost messages: {before:?}, then {back:?}"
+            "a VM has restarted, or lost messages: {before:?}, then {back:?}\n{}",
+            self.ctl.try_run(&["rollout", "show", self.app, "--verbose"]).await?.stdout
         );
         self.roll_by(&["app", "restart"]).await?;
         let after = self.in_tune().await?;

@@ -56,6 +56,13 @@ pub async fn play(
         ratios.push((format!("_by_{by}"), ratio));
         asked += record.requests();
         (lost, lost_back) = (lost + failures[0].len() as u64, lost_back + failures[1].len() as u64);
+        if by == "redirect" {
+            survives_a_firewall_reload(hosts).await?;
+        } else {
+            // The app holds the capability for its low port, which hides it from less privileged processes.
+            let audit = hosts.ctl(0)?.try_run(&["audit", APP]).await?;
+            ensure!(audit.code == 0, "{audit:?}");
+        }
         survive(hosts).await?;
         show.confirmed(&format!(
             "by {by}: life b outlives a crash and a reloaded firewall, and the host boots as life a"
@@ -157,7 +164,7 @@ async fn survive(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
     host.run(&["systemctl", "kill", "--signal=KILL", "--kill-whom=main", &b]).await?;
     let is_back = async || Ok(hosts.app_info(last).await.ok().filter(|(now, _)| now.boot != before.boot));
     wait::until("life b is back", PATIENCE, is_back).await?;
-    survives_a_firewall_reload(hosts, last).await?;
+
     host.run(&["nft", "flush", "ruleset"]).await?;
     wait::until("clients get through again", PATIENCE, async || Ok(hosts.app_info(last).await.ok())).await?;
 
@@ -181,8 +188,8 @@ async fn survive(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
 }
 
 /// With the daemon frozen, so that it cannot be what puts the rule back.
-async fn survives_a_firewall_reload(hosts: &ContainerHosts, index: usize) -> anyhow::Result<()> {
-    let (host, address) = (&hosts.all()[index], hosts.apps()[index].1);
+async fn survives_a_firewall_reload(hosts: &ContainerHosts) -> anyhow::Result<()> {
+    let (host, address) = (&hosts.all()[0], hosts.apps()[0].1);
     let mut open = TcpStream::connect(address).await?;
     open.write_all(b"GET /info HTTP/1.1\r\n").await?;
     host.run(&["systemctl", "kill", "--signal=STOP", "--kill-whom=main", "relupd"]).await?;
@@ -197,13 +204,13 @@ async fn survives_a_firewall_reload(hosts: &ContainerHosts, index: usize) -> any
     tokio::time::timeout(PATIENCE, open.read_exact(&mut status)).await?.context("the open connection")?;
     ensure!(status.ends_with(b"200"), "the open connection got {}", String::from_utf8_lossy(&status));
 
-    let audit = async || anyhow::Ok(host.try_run(&["relupctl", "audit", "--output", "json"]).await?.stdout);
-    ensure!(!audit().await?.contains("redirect"), "audit objects to the redirect");
+    hosts.wait_until_settled().await?;
+    let audit = async || host.try_run(&["relupctl", "audit", APP, "--output", "json"]).await;
+    let clean = audit().await?;
+    ensure!(clean.stdout.contains("findings") && !clean.stdout.contains("redirect"), "{clean:?}");
     host.run(&["nft", "add rule inet filter input ct status dnat accept"]).await?;
-    ensure!(
-        audit().await?.contains("open-redirect"),
-        "audit misses a rule that accepts every redirected connection"
-    );
+    let open = audit().await?;
+    ensure!(open.code == 3 && open.stdout.contains("open-redirect"), "audit misses the open rule: {open:?}");
     Ok(())
 }
 

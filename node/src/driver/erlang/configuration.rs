@@ -312,11 +312,10 @@ pub(super) fn check_vm_args(release: &Path) -> Result<CheckResult, PathError> {
 /// Whether the VM was given `RELEASE_SYS_CONFIG`, and nothing has kept the value that Mix's script overwrites.
 fn has_lost_site_file(environment: &BTreeMap<OsString, OsString>) -> bool {
     const NAME: &str = "RELEASE_SYS_CONFIG";
-    let has = |name: &str| environment.contains_key(OsStr::new(name));
-    let was_given = |own: &OsString| own.to_string_lossy().split(' ').all(|name| name != NAME);
-    has(NAME)
-        && !has(&start::given_as(NAME))
-        && environment.get(OsStr::new(start::SCRIPT_VARIABLES)).is_some_and(was_given)
+    let own = environment.get(OsStr::new(start::SCRIPT_VARIABLES)).map(|names| names.to_string_lossy());
+    let set_by_script = |name| own.as_ref().is_some_and(|own| own.split(' ').any(|set| set == name));
+    let is_mix = set_by_script("RELEASE_COMMAND");
+    is_mix && !set_by_script(NAME) && !environment.contains_key(OsStr::new(&start::given_as(NAME)))
 }
 
 #[cfg(test)]
@@ -351,8 +350,9 @@ mod tests {
                 &variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
             )
         };
-        assert!(is_lost("RELEASE_VSN", "OTHER"));
-        assert!(!is_lost("RELEASE_VSN", "RELUPD_GIVEN_RELEASE_SYS_CONFIG"));
-        assert!(!is_lost("RELEASE_SYS_CONFIG RELEASE_VSN", "OTHER"));
+        assert!(is_lost("RELEASE_COMMAND", "OTHER"));
+        assert!(!is_lost("RELEASE_COMMAND", "RELUPD_GIVEN_RELEASE_SYS_CONFIG"));
+        assert!(!is_lost("RELEASE_COMMAND RELEASE_SYS_CONFIG", "OTHER"));
+        assert!(!is_lost("RELEASE_VSN", "OTHER"), "a relx VM gets the variable in a hot upgrade");
     }
 }

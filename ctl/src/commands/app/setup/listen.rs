@@ -76,8 +76,11 @@ pub(super) fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
             steps.extend(include_in_firewall(Path::new("/etc/nftables.conf"))?);
         }
         (Some(address), None) if address.port() < 1024 => {
-            let path = Path::new(UNITS).join(format!("{}.d/20-listen.conf", setup.unit));
-            steps.push(ensure(path, format!("{written}{LOW_PORTS}"))?);
+            // The kernel shows the app's open files only to a process that has all of its capabilities.
+            for unit in [setup.unit.clone(), format!("relupd-run@{}.service", setup.app)] {
+                let path = Path::new(UNITS).join(format!("{unit}.d/20-listen.conf"));
+                steps.push(ensure(path, format!("{written}{LOW_PORTS}"))?);
+            }
         }
         _ => {}
     }
