@@ -99,8 +99,11 @@ pub fn run(app: &AppName) -> Result<(), RedirectError> {
     let rules = rules(app, to);
     // Kept first: a reload between the two steps must not bring the old rule back.
     let kept = durable::replace(&kept_file(app, "nft"), rules.as_bytes(), 0o644);
-    load(&rules)?;
-    let seen = to.and_then(|(permit, _)| Firewall::inspect(permit));
+    load(&rules).inspect_err(|_| {
+        // Rules that nftables refuses would fail every reload of the firewall that includes them.
+        let _gone = durable::remove(&kept_file(app, "nft"));
+    })?;
+    let seen = to.map(|(permit, _)| Firewall::inspect(permit));
     let seen = serde_json::to_vec(&seen).map_err(io::Error::other);
     kept.and(seen)
         .and_then(|seen| durable::replace(&kept_file(app, "firewall"), &seen, 0o644))

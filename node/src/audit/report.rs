@@ -63,7 +63,7 @@ fn of_vm(app: &str, facts: &Result<VmFacts, String>) -> Vec<v1::AuditFinding> {
 }
 
 fn of_redirect(app: &AppName) -> Vec<v1::AuditFinding> {
-    let Some(Firewall { port, bypassed_in, survives_reload }) = Firewall::last_seen(app) else {
+    let Some(Firewall { port, is_listed, bypassed_in, survives_reload }) = Firewall::last_seen(app) else {
         return Vec::new();
     };
     let open = bypassed_in.map(|chain| {
@@ -76,7 +76,15 @@ fn of_redirect(app: &AppName) -> Vec<v1::AuditFinding> {
         let remedy = r#"add `include "/run/relupd-redirect/*.nft"` to the end of /etc/nftables.conf"#;
         finding(app.as_str(), FindingKind::Advice, Opening::new("redirect-not-included", text, remedy))
     });
-    open.into_iter().chain(lost).collect()
+    let unknown = (!is_listed).then(|| {
+        let why = Opening::new(
+            "unknown",
+            "cannot list the firewall's rules",
+            "run `nft --json list ruleset` as root to see why",
+        );
+        finding(app.as_str(), FindingKind::Unknown, why)
+    });
+    open.into_iter().chain(lost).chain(unknown).collect()
 }
 
 fn finding(app: &str, kind: FindingKind, Opening { code, text, remedy }: Opening) -> v1::AuditFinding {

@@ -12,24 +12,28 @@ use std::process::Command;
 pub(crate) struct Firewall {
     /// The port that clients connect to.
     pub(crate) port: u16,
+    /// Whether nftables listed its rules. If not, a bypass is unknown.
+    pub(crate) is_listed: bool,
     /// A chain that accepts redirected connections from everybody, although `port` itself is not open to everybody.
     pub(crate) bypassed_in: Option<String>,
     pub(crate) survives_reload: bool,
 }
 
 impl Firewall {
-    /// `None` if the rules cannot be listed.
-    pub(super) fn inspect(permit: Permit) -> Option<Self> {
-        let listed = Command::new(NFT).args(["--json", "--terse", "list", "ruleset"]).output().ok()?;
-        let ruleset: Value = serde_json::from_slice(&listed.stdout).ok()?;
+    pub(super) fn inspect(permit: Permit) -> Self {
+        let listed = Command::new(NFT).args(["--json", "--terse", "list", "ruleset"]).output().ok();
+        let listed: Value =
+            listed.and_then(|listed| serde_json::from_slice(&listed.stdout).ok()).unwrap_or_default();
+        let ruleset = listed["nftables"].as_array();
         let includes = |text: String| {
             text.lines().any(|line| line.trim_start().starts_with("include") && line.contains(KEPT))
         };
-        Some(Self {
+        Self {
             port: permit.address.port(),
-            bypassed_in: bypass(ruleset["nftables"].as_array()?, permit),
+            is_listed: ruleset.is_some(),
+            bypassed_in: ruleset.and_then(|ruleset| bypass(ruleset, permit)),
             survives_reload: fs::read_to_string("/etc/nftables.conf").ok().is_none_or(includes),
-        })
+        }
     }
 
     /// What the last run of `relupd redirect` found. `None` if the app has no redirect.
@@ -118,8 +122,9 @@ fn contains(values: &Value, wanted: &Value) -> bool {
     }
 }
 
+/// These need nftables, so `make test` skips them where it skips the tests on hosts.
 #[cfg(test)]
-mod tests {
+mod needs_hosts {
     use super::*;
 
     /// Loads the rules into a network namespace of its own, so that the JSON is that of the installed nftables.
