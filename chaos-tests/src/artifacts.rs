@@ -30,10 +30,12 @@ impl Binaries {
     /// The build of the running program. Tests lie one directory deeper, in `deps`.
     pub fn of_this_build() -> anyhow::Result<Self> {
         let this = env::current_exe()?;
-        let beside = this.parent().context("a program lies in a directory")?;
-        match Self::in_directory(beside) {
+        let directory = this.parent().context("a program lies in a directory")?;
+        match Self::in_directory(directory) {
             Ok(found) => Ok(found),
-            Err(_) => Self::in_directory(beside.parent().context("a test lies below its target directory")?),
+            Err(_) => {
+                Self::in_directory(directory.parent().context("a test lies below its target directory")?)
+            }
         }
     }
 }

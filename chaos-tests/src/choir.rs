@@ -40,7 +40,7 @@ pub struct Choir {
     /// The spec's first lines, which end within `[environment]`.
     pub head: String,
     /// Ports of two lives, if it takes its socket from relupd.
-    pub lives: Option<[u16; 2]>,
+    pub slots: Option<[u16; 2]>,
 }
 
 impl Choir {
@@ -60,7 +60,7 @@ impl Choir {
                 "root = \"{root}\"\n[environment]\nLANG = \"C.UTF-8\"\nLISTEN_IP = \"{{{{node.address}}}}\"\n{environment}"
             ),
             directory,
-            lives: None,
+            slots: None,
         })
     }
 
@@ -89,7 +89,7 @@ impl Choir {
         let (app, head, port) = (self.app, &self.head, self.nodes[0].port());
         let path = self.directory.join(format!("{app}.toml"));
         let quick = "[health]\ninterval = \"200ms\"\n[upgrade]\nbake = \"500ms\"";
-        let port = match self.lives {
+        let port = match self.slots {
             None => format!("PORT = \"{port}\""),
             Some(ports) => format!("PORT = \"{{{{app.port}}}}\"\n{}", listen_by_socket(port, ports)),
         };
@@ -188,9 +188,9 @@ impl Choir {
 }
 
 /// At how many of these ports somebody gets in who knows the cookie in `roster`. See `knock.escript` for `how`.
-pub async fn let_in(how: impl AsRef<Path>, roster: &Path, ports: &[SocketAddr]) -> anyhow::Result<u64> {
+pub async fn let_in(how: impl AsRef<Path>, peer_list: &Path, ports: &[SocketAddr]) -> anyhow::Result<u64> {
     let mut command = Command::new("escript");
-    command.arg(Path::new(CHOIR_SOURCES).join("knock.escript")).arg(how.as_ref()).arg(roster);
+    command.arg(Path::new(CHOIR_SOURCES).join("knock.escript")).arg(how.as_ref()).arg(peer_list);
     let told = command
         .args(ports.iter().flat_map(|port| [port.ip().to_string(), port.port().to_string()]))
         .output()

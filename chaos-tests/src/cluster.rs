@@ -225,7 +225,7 @@ impl LocalCluster {
 
     /// While this file exists, release 0.3.0 fails its health checks on this node.
     #[must_use]
-    pub fn sick_file(&self, index: usize) -> PathBuf {
+    pub fn unhealthy_file(&self, index: usize) -> PathBuf {
         self.directory.join(format!("sick-{}", self.members[index].name()))
     }
 

@@ -140,7 +140,7 @@ impl Matrix {
         let mut cells = Vec::new();
         for Passage { point, number, with_vm } in passages(transition, trace) {
             for fault in CrashFault::ALL {
-                let has_target = transition.method == cell::OVERLAP || !fault.needs_two_lives();
+                let has_target = transition.method == cell::OVERLAP || !fault.needs_two_instances();
                 if has_target
                     && self.can_inject(fault)
                     && (with_vm || !fault.needs_vm())

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 pub const VERSIONS: [&str; 2] = ["0.1.0", "0.4.0"];
 
 /// Answers 500 to health checks where the host's file says so. No relup leads there from the others.
-pub const ILL: &str = "0.3.0";
+pub const UNHEALTHY: &str = "0.3.0";
 
 /// The sample app with `restart = "overlap"`, on the first of [`VERSIONS`].
 #[derive(Debug)]
@@ -42,14 +42,18 @@ impl Overlapping {
         self.roll(VERSIONS[0], "completed").await
     }
 
-    /// Rolls [`ILL`] out, which must be ill on the second node. The first node goes there and back. The second one keeps
+    /// Rolls [`UNHEALTHY`] out, which must be ill on the second node. The first node goes there and back. The second one keeps
     /// its VM, and no client of it meets the new version.
-    pub async fn way_back(&self) -> anyhow::Result<LoadRecord> {
+    pub async fn rollback(&self) -> anyhow::Result<LoadRecord> {
         let load = self.load()?;
-        self.roll(ILL, "reverted").await?;
+        self.roll(UNHEALTHY, "reverted").await?;
         let record = load.stop().await?;
         let [(first, _), (second, _), ..] = &self.apps[..] else { return None.context("it takes two nodes") };
-        ensure!(record.versions(first) == [VERSIONS[0], ILL], "{first} ran {:?}", record.versions(first));
+        ensure!(
+            record.versions(first) == [VERSIONS[0], UNHEALTHY],
+            "{first} ran {:?}",
+            record.versions(first)
+        );
         ensure!(record.boots(second) == 1, "{} VMs have answered on {second}", record.boots(second));
         Ok(record)
     }

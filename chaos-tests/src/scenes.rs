@@ -252,11 +252,11 @@ pub async fn revert_unhealthy_release(context: &SceneContext) -> anyhow::Result<
     };
     let name = |index: usize| context.cluster.members()[index].name();
     // Only 0.3.0 looks for this file.
-    fs::write(context.cluster.sick_file(second), "")?;
+    fs::write(context.cluster.unhealthy_file(second), "")?;
     show.say(&format!("0.3.0 will answer 500 to health checks on {}, and nowhere else", name(second)));
     let (rollout, code) = context.carry_out(0, &plan).await?;
     let record = load.stop().await?;
-    fs::remove_file(context.cluster.sick_file(second))?;
+    fs::remove_file(context.cluster.unhealthy_file(second))?;
     expect_phase(&rollout, "reverted")?;
     ensure!(code == 3, "`rollout watch` of a reverted rollout exits with {code}");
     let (at, ctl) = context.node(0);

@@ -163,11 +163,11 @@ pub fn start<S: StateMachine>(
     machine: S,
     network: Arc<dyn RaftNetwork>,
     options: Options,
-    life: u64,
+    slot: u64,
 ) -> Result<(Handle<S>, Exit), MemberStartError> {
     let (id, tick) = (storage.owner().raft, options.tick);
     let outbox = to_network(Arc::clone(&network));
-    let (member, published) = new_member(storage, machine, outbox, options.clone(), life)?;
+    let (member, published) = new_member(storage, machine, outbox, options.clone(), slot)?;
     let (inbox, inputs) = mpsc::channel();
     let (ended, exit) = oneshot::channel();
     std::thread::Builder::new()
@@ -202,7 +202,7 @@ fn new_member<S: StateMachine>(
     mut machine: S,
     outbox: Outbox,
     options: Options,
-    life: u64,
+    slot: u64,
 ) -> Result<(RaftMember<S>, Subscriptions<S::View>), MemberStartError> {
     let snapshot = storage.last_snapshot();
     if !snapshot.is_empty() {
@@ -222,7 +222,7 @@ fn new_member<S: StateMachine>(
     let nobody = Leadership { term: 0, leader: None, is_self: false };
     let (leadership, leadership_seen) = watch::channel(nobody);
     let published = Published { views, status, leadership };
-    let member = RaftMember::new(storage, machine, outbox, published, options, life)?;
+    let member = RaftMember::new(storage, machine, outbox, published, options, slot)?;
     Ok((member, Subscriptions { views: views_seen, status: status_seen, leadership: leadership_seen }))
 }
 

@@ -122,7 +122,7 @@ mod armed {
     }
 
     enum Reaction {
-        Pass,
+        AppCredentials,
         Hold,
         Fail(i32),
         Lose,
@@ -138,7 +138,7 @@ mod armed {
                 }
                 Ok(())
             }
-            Reaction::Pass | Reaction::Lose => Ok(()),
+            Reaction::AppCredentials | Reaction::Lose => Ok(()),
         }
     }
 
@@ -165,7 +165,7 @@ mod armed {
     }
 
     fn reach(directory: &Path, what: &str, of: &str) -> Reaction {
-        let Some(order) = order(directory) else { return Reaction::Pass };
+        let Some(order) = order(directory) else { return Reaction::AppCredentials };
         let name = format!("{what} {of}");
         let passage = record(directory, &name, order.since.as_deref())
             .expect("the test's own directory can be written to");
@@ -184,9 +184,9 @@ mod armed {
                     Operations::Growing => ["create", "write", "mkdir"].contains(&what),
                     Operations::All => true,
                 };
-                if fails { Reaction::Fail(errno) } else { Reaction::Pass }
+                if fails { Reaction::Fail(errno) } else { Reaction::AppCredentials }
             }
-            Action::Hold | Action::Lose | Action::Fail { .. } => Reaction::Pass,
+            Action::Hold | Action::Lose | Action::Fail { .. } => Reaction::AppCredentials,
         }
     }
 

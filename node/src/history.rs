@@ -32,7 +32,7 @@ pub struct EventHistory {
 
 const fn file_of(event: &Event) -> &'static str {
     match event.what {
-        Told::Fact(Happened::Mishap(_)) => "mishaps",
+        Told::Fact(Happened::Incident(_)) => "mishaps",
         Told::Fact(Happened::Visit(_)) if matches!(event.actor, Actor::Local { uid: 1.., .. }) => {
             "local-visits"
         }

@@ -7,7 +7,7 @@ use relupd::driver::launch::{
     self, AskArgs, ChangedArgs, EvaluateArgs, IdentifyArgs, KeepSecretsArgs, LaunchArgs, LaunchError,
     LookArgs, PostmortemArgs, RenderArgs, RunTaskArgs, TaskArgs,
 };
-use relupd::service::systemd::{commands, errands};
+use relupd::service::systemd::{commands, jobs};
 use relupd::{audit, daemon, redirect, telemetry, upgrade};
 use relupd_core::format::Format;
 use relupd_core::ids::AppName;
@@ -49,7 +49,7 @@ enum Command {
     Render(RenderArgs),
     /// Run jobs of the daemon as an app's user. relupd-run@.service runs this
     #[command(hide = true)]
-    RunErrand {
+    RunJob {
         /// Name of the app
         app: AppName,
         /// Directory whose content does not survive a reboot
@@ -132,8 +132,8 @@ fn main() -> ExitCode {
             launch::launch(args).map(|never| match never {}).map_err(Into::into)
         }
         Some(Command::Render(ref args)) => launch::render(args).map_err(Into::into),
-        Some(Command::RunErrand { ref app, ref run_directory }) => {
-            errands::run_errands(app, run_directory).map_err(Into::into)
+        Some(Command::RunJob { ref app, ref run_directory }) => {
+            jobs::run_jobs(app, run_directory).map_err(Into::into)
         }
         Some(Command::EndLeftovers) => commands::end_leftovers().map_err(Into::into),
         Some(Command::Ask(ref args)) => launch::ask(args).map_err(Into::into),
@@ -173,7 +173,7 @@ fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
             Some(
                 LaunchError::NotInstalled { .. }
                     | LaunchError::Stopped { .. }
-                    | LaunchError::OtherLife { .. }
+                    | LaunchError::OtherSlot { .. }
                     | LaunchError::RunsAlready { .. }
             )
         );

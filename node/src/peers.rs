@@ -1,6 +1,6 @@
 //! Requests between daemons: each question and its answer have a stream of their own.
 
-use crate::membership::Roster;
+use crate::membership::PeerList;
 use crate::transport::{ConnectError, Connection, Exchange, Protocol, StreamError, Transport};
 use bytes::Bytes;
 use relupd_core::ids::NodeId;
@@ -25,14 +25,14 @@ pub enum PeerError {
 #[derive(Clone)]
 pub struct Peers {
     transport: Transport,
-    roster: watch::Receiver<Arc<Roster>>,
+    peer_list: watch::Receiver<Arc<PeerList>>,
 }
 
 impl Peers {
     /// Connects through `transport` to the addresses in `roster`.
     #[must_use]
-    pub const fn new(transport: Transport, roster: watch::Receiver<Arc<Roster>>) -> Self {
-        Self { transport, roster }
+    pub const fn new(transport: Transport, peer_list: watch::Receiver<Arc<PeerList>>) -> Self {
+        Self { transport, peer_list }
     }
 
     /// A connection to this node at its current address.
@@ -40,7 +40,7 @@ impl Peers {
     /// # Errors
     /// When the cluster has no such node, or the host there does not prove to be it.
     pub async fn connect(&self, node: NodeId, protocol: Protocol) -> Result<Connection, PeerError> {
-        let address = self.roster.borrow().get(&node).copied().ok_or(PeerError::Stranger)?;
+        let address = self.peer_list.borrow().get(&node).copied().ok_or(PeerError::Stranger)?;
         Ok(self.transport.connect(node, address, protocol).await?)
     }
 

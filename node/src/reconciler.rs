@@ -55,9 +55,9 @@ async fn lead(cluster: &Cluster, waits: &watch::Sender<Waits>) {
 /// Log lines about a rollout carry its id, its revision and the leader.
 fn span_of(command: &Command, state: &ClusterState, leader: NodeId) -> Span {
     match command {
-        Command::Decide { rollout, revision, .. } => {
+        Command::Decide { rollout, sequence, .. } => {
             let app = state.rollout(*rollout).ok().map(|rollout| field::display(&rollout.spec.name));
-            tracing::info_span!("rollout", %rollout, app, node = %leader, revision)
+            tracing::info_span!("rollout", %rollout, app, node = %leader, sequence)
         }
         Command::StartRollout { plan } => {
             let app = state.plans.get(plan).map(|plan| field::display(&plan.app));

@@ -9,7 +9,7 @@ pub(crate) use firewall::Firewall;
 
 use crate::durable;
 use relupd_core::ids::AppName;
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_core::spec::Listening;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -79,22 +79,22 @@ fn wish_files(app: &AppName) -> [PathBuf; 2] {
 
 /// Whether the daemon's last wish was for a redirect. Its rule may still be there, whatever root allows now.
 pub(crate) fn is_wished(app: &AppName) -> bool {
-    let [permit, _life] = wish_files(app);
+    let [permit, _slot] = wish_files(app);
     permit.metadata().is_ok_and(|file| file.len() > 0)
 }
 
 /// The files of a wish, with their content.
-pub(crate) fn wish(app: &AppName, to: Option<(Permit, Life)>) -> impl Iterator<Item = (PathBuf, String)> {
+pub(crate) fn wish(app: &AppName, to: Option<(Permit, Slot)>) -> impl Iterator<Item = (PathBuf, String)> {
     let permit = to.map(|(Permit { address, ports: [a, b] }, _)| format!("{address} {a} {b}"));
-    let life = to.map(|(_, life)| life).unwrap_or_default();
-    wish_files(app).into_iter().zip([permit.unwrap_or_default(), life.to_string()])
+    let slot = to.map(|(_, slot)| slot).unwrap_or_default();
+    wish_files(app).into_iter().zip([permit.unwrap_or_default(), slot.to_string()])
 }
 
 /// # Errors
 /// If the wish is not allowed, a file is damaged, or nftables fails. The rules stay as they were then.
 pub fn run(app: &AppName) -> Result<(), RedirectError> {
-    let [permit, life] = wish_files(app).map(|path| read(&path));
-    let to = grant(&Permit::all(app)?, &permit?.unwrap_or_default(), life?.as_deref());
+    let [permit, slot] = wish_files(app).map(|path| read(&path));
+    let to = grant(&Permit::all(app)?, &permit?.unwrap_or_default(), slot?.as_deref());
     let to = to.map_err(|NotAllowed| RedirectError::Wish(app.clone()))?;
     let rules = rules(app, to);
     // Kept first: a reload between the two steps must not bring the old rule back.
@@ -119,12 +119,12 @@ fn kept_file(app: &AppName, extension: &str) -> PathBuf {
 struct NotAllowed;
 
 /// PURE. No permit is wished for an app that listens on the address itself, or has ended; no life while the host boots.
-fn grant(allowed: &[Permit], permit: &str, life: Option<&str>) -> Result<Option<(Permit, Life)>, NotAllowed> {
+fn grant(allowed: &[Permit], permit: &str, slot: Option<&str>) -> Result<Option<(Permit, Slot)>, NotAllowed> {
     if permit.is_empty() || allowed.is_empty() {
         return Ok(None);
     }
     let permit = Permit::parse(permit).filter(|permit| allowed.contains(permit));
-    permit.zip(life.map_or(Some(Life::A), Life::of_word)).map(Some).ok_or(NotAllowed)
+    permit.zip(slot.map_or(Some(Slot::A), Slot::of_word)).map(Some).ok_or(NotAllowed)
 }
 
 fn read(path: &Path) -> Result<Option<String>, RedirectError> {
@@ -138,17 +138,17 @@ fn read(path: &Path) -> Result<Option<String>, RedirectError> {
 
 /// PURE. One transaction, so there is no moment without a rule. It changes only the port: an app that listens on one
 /// address of its host keeps that.
-fn rules(app: &AppName, to: Option<(Permit, Life)>) -> String {
+fn rules(app: &AppName, to: Option<(Permit, Slot)>) -> String {
     let table = format!("table inet relupd-app-{app}");
     let emptied = format!("{table}\ndelete {table}\n");
-    let Some((Permit { address, ports }, life)) = to else { return emptied };
+    let Some((Permit { address, ports }, slot)) = to else { return emptied };
     let destination = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => "meta nfproto ipv4 fib daddr type local".to_owned(),
         IpAddr::V6(ip) if ip.is_unspecified() => "fib daddr type local".to_owned(),
         IpAddr::V4(ip) => format!("ip daddr {ip}"),
         IpAddr::V6(ip) => format!("ip6 daddr {ip}"),
     };
-    let rule = format!("{destination} tcp dport {} dnat to :{}", address.port(), life.of(&ports));
+    let rule = format!("{destination} tcp dport {} dnat to :{}", address.port(), slot.of(&ports));
     // Clients on this host, such as a proxy, pass `output` instead of `prerouting`.
     let chain = |hook| format!("chain {hook} {{ type nat hook {hook} priority -100; {rule}; }}\n");
     format!("{emptied}{table} {{\n{}{}}}\n", chain("prerouting"), chain("output"))
@@ -170,13 +170,13 @@ mod tests {
     #[test]
     fn the_rule_has_the_ports_that_root_wrote_down() {
         let (app, permit) = ("shop".parse().unwrap(), |text| Permit::parse(text).unwrap());
-        let to_b = rules(&app, Some((permit("0.0.0.0:80 4001 4002"), Life::B)));
+        let to_b = rules(&app, Some((permit("0.0.0.0:80 4001 4002"), Slot::B)));
         assert_eq!(
             to_b.matches("ipv4 fib daddr type local tcp dport 80 dnat to :4002;").count(),
             2,
             "{to_b}"
         );
-        let to_a = rules(&app, Some((permit("[fd00::1]:443 4001 4002"), Life::A)));
+        let to_a = rules(&app, Some((permit("[fd00::1]:443 4001 4002"), Slot::A)));
         assert!(to_a.contains("ip6 daddr fd00::1 tcp dport 443 dnat to :4001;"), "{to_a}");
         assert_eq!(rules(&app, None), "table inet relupd-app-shop\ndelete table inet relupd-app-shop\n");
     }
@@ -185,16 +185,16 @@ mod tests {
     fn the_daemon_chooses_among_what_root_has_allowed() {
         let (old, new) = ("0.0.0.0:80 4001 4002", "0.0.0.0:80 5001 5002");
         let allowed = [old, new].map(|line| Permit::parse(line).unwrap());
-        assert_eq!(grant(&allowed, new, Some("b")), Ok(Some((allowed[1], Life::B))));
+        assert_eq!(grant(&allowed, new, Some("b")), Ok(Some((allowed[1], Slot::B))));
         assert_eq!(
             grant(&allowed, old, None),
-            Ok(Some((allowed[0], Life::A))),
+            Ok(Some((allowed[0], Slot::A))),
             "after a revert and a reboot"
         );
         assert_eq!(grant(&allowed, "", None), Ok(None), "the app was removed, or has yet to come");
         assert_eq!(grant(&[], old, Some("a")), Ok(None), "root has withdrawn it");
-        for (permit, life) in [("0.0.0.0:22 4001 4002", "a"), ("0.0.0.0:80 4001 22", "b"), (old, "22")] {
-            assert_eq!(grant(&allowed, permit, Some(life)), Err(NotAllowed), "{permit} {life}");
+        for (permit, slot) in [("0.0.0.0:22 4001 4002", "a"), ("0.0.0.0:80 4001 22", "b"), (old, "22")] {
+            assert_eq!(grant(&allowed, permit, Some(slot)), Err(NotAllowed), "{permit} {slot}");
         }
     }
 

@@ -52,7 +52,7 @@ pub struct SpecConfig {
     /// Port of the app, if it is another one than the cluster's.
     pub port: Option<u16>,
     /// Ports of two lives: the app takes its socket from relupd, and its restarts overlap.
-    pub lives: Option<[u16; 2]>,
+    pub slots: Option<[u16; 2]>,
     pub start_grace: Duration,
     /// `revert` or `hold`.
     pub on_failure: &'static str,
@@ -71,7 +71,7 @@ impl Default for SpecConfig {
             traits: "",
             environment: "",
             port: None,
-            lives: None,
+            slots: None,
             start_grace: Duration::from_secs(30),
             on_failure: "revert",
         }
@@ -81,7 +81,7 @@ impl Default for SpecConfig {
 impl SpecConfig {
     pub(super) fn text(&self, directory: &Path, port: u16) -> String {
         let port = self.port.unwrap_or(port);
-        let (port, listen, restart) = match self.lives {
+        let (port, listen, restart) = match self.slots {
             None => (port.to_string(), String::new(), ""),
             Some(ports) => {
                 ("{{app.port}}".to_owned(), listen_by_socket(port, ports), "restart = \"overlap\"\n")
@@ -147,8 +147,8 @@ progress_deadline = "{progress}ms"
 }
 
 /// The section `[listen]`, for clients at this port of each node.
-pub(crate) fn listen_by_socket(port: u16, lives: [u16; 2]) -> String {
-    format!("[listen]\naddress = \"{{{{node.address}}}}:{port}\"\nby = \"socket\"\nports = {lives:?}\n")
+pub(crate) fn listen_by_socket(port: u16, slots: [u16; 2]) -> String {
+    format!("[listen]\naddress = \"{{{{node.address}}}}:{port}\"\nby = \"socket\"\nports = {slots:?}\n")
 }
 
 /// Below the ports that the kernel chooses from.

@@ -1,7 +1,7 @@
 //! The contestants without a daemon: a playbook and a shell script. Both switch a link and restart a unit.
 
 use super::FILES;
-use super::upgrades::{Contestant, FIRST, SICK_HOST, apps_on};
+use super::upgrades::{Contestant, FIRST, UNHEALTHY_HOST, apps_on};
 use crate::artifacts::Samples;
 use crate::hosts::host::ContainerHost;
 use crate::hosts::{APP_PORT, ContainerHosts, ansible};
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use tokio::process::Command;
 
-const SICK_FILE: &str = "/var/lib/shop/sick";
+const UNHEALTHY_FILE: &str = "/var/lib/shop/sick";
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Deployer {
@@ -43,7 +43,7 @@ impl<'a> OverSsh<'a> {
         let tool = Self { hosts, samples, deployer, ssh_config };
         let first = tool.run(FIRST).await?;
         ensure!(first.status.success(), "cannot install {FIRST}: {first:?}");
-        hosts.all()[SICK_HOST].write(SICK_FILE, "")?;
+        hosts.all()[UNHEALTHY_HOST].write(UNHEALTHY_FILE, "")?;
         Ok(tool)
     }
 
@@ -104,7 +104,7 @@ async fn set_up(host: &ContainerHost) -> anyhow::Result<()> {
     host.run(&["useradd", "--system", "--home-dir", "/var/lib/shop", "shop"]).await?;
     host.write(
         "/etc/shop.env",
-        &format!("LISTEN_IP=0.0.0.0\nPORT={APP_PORT}\nSHOP_SICK_FILE={SICK_FILE}\n"),
+        &format!("LISTEN_IP=0.0.0.0\nPORT={APP_PORT}\nSHOP_SICK_FILE={UNHEALTHY_FILE}\n"),
     )?;
     host.copy(&Path::new(FILES).join("shop.service"), "/etc/systemd/system/shop.service")?;
     host.copy(&Path::new(FILES).join("start.sh"), "/usr/local/bin/start-shop")?;

@@ -1,6 +1,6 @@
 //! relupd as a contestant, in each of its ways to upgrade.
 
-use super::upgrades::{Contestant, FIRST, SICK_HOST, apps_on};
+use super::upgrades::{Contestant, FIRST, UNHEALTHY_HOST, apps_on};
 use crate::artifacts::Samples;
 use crate::cluster::APP;
 use crate::hosts::{ContainerHosts, install};
@@ -52,7 +52,7 @@ impl<'a> Relupd<'a> {
         hosts.ctl(0)?.run(&["app", "apply", &path.to_string_lossy()]).await?;
         let relupd = Self { hosts, samples };
         ensure!(relupd.upgrade(FIRST).await?, "cannot install {FIRST}");
-        hosts.all()[SICK_HOST].write(&install::sick_file(), "")?;
+        hosts.all()[UNHEALTHY_HOST].write(&install::unhealthy_file(), "")?;
         Ok(relupd)
     }
 }
@@ -75,7 +75,7 @@ impl Contestant for Relupd<'_> {
 /// As for the others: a host is done with its first healthy answer, and has ten seconds for that after a
 /// start. So there is no bake.
 fn spec(Way { port, lines }: Way) -> String {
-    let sick = install::sick_file();
+    let unhealthy = install::unhealthy_file();
     format!(
         r#"name = "{APP}"
 root = "/opt/{APP}"
@@ -88,7 +88,7 @@ stop_grace = "5s"
 [environment]
 LISTEN_IP = "0.0.0.0"
 PORT = "{port}"
-SHOP_SICK_FILE = "{sick}"
+SHOP_SICK_FILE = "{unhealthy}"
 
 [health]
 interval = "200ms"

@@ -55,7 +55,7 @@ fn upgrade(report: &RunReport, part: &str, title: &str) -> Option<String> {
     let left = match (value("bad_release_hosts_left_on_it")?, value("bad_release_hosts_left_sick")?) {
         (0.0, 0.0) => "all hosts are back".to_owned(),
         (on_it, 0.0) => format!("{on_it} of 3 left on it"),
-        (on_it, sick) => format!("{on_it} of 3 left on it, {sick} sick"),
+        (on_it, unhealthy) => format!("{on_it} of 3 left on it, {unhealthy} sick"),
     };
     Some(format!(
         "| {title} | {seconds:.1} s{ratio} | {lost} | {left} after {ended:.1} s; {lost_by_it} requests lost |\n"

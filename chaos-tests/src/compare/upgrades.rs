@@ -24,7 +24,7 @@ pub(super) const GOOD: [&str; 3] = ["0.2.0", FIRST, "0.2.0"];
 pub(super) const BAD: &str = "0.3.0";
 
 /// Index of the host on which that file exists.
-pub(super) const SICK_HOST: usize = 1;
+pub(super) const UNHEALTHY_HOST: usize = 1;
 
 /// A tool may end while the app still starts.
 const START_PATIENCE: Duration = Duration::from_secs(30);

@@ -344,7 +344,7 @@ impl CrashFault {
         matches!(self, Self::KillVm | Self::KillBoth | Self::Hang)
     }
 
-    pub(super) const fn needs_two_lives(self) -> bool {
+    pub(super) const fn needs_two_instances(self) -> bool {
         matches!(self, Self::KillElder | Self::KillYounger)
     }
 

@@ -50,7 +50,7 @@ pub(super) struct TestNode {
     points: FailPoints,
     boots: u64,
     /// Ports of the app's two lives, for the transitions that have them.
-    lives: [u16; 2],
+    slots: [u16; 2],
     /// Releases that share a `lib/` lie in a cluster of format 1, which has no tasks and hooks.
     has_programs: bool,
     running_code: BTreeMap<&'static str, RunningCode>,
@@ -73,12 +73,12 @@ impl TestNode {
         let cluster = LocalCluster::prepare(&directory, binaries, 1)?;
         let points = FailPoints::new(&directory.join("points"))?;
         let shipped = ReleaseArchives::read(&samples, VERSIONS.iter().chain([&PUSHED_LATER]))?;
-        fs::write(cluster.sick_file(0), "")?;
+        fs::write(cluster.unhealthy_file(0), "")?;
         let has_programs = layout == ReleaseLayout::Whole;
         let running_code = BTreeMap::new();
-        let lives = [cluster.another_app_port()?, cluster.another_app_port()?];
+        let slots = [cluster.another_app_port()?, cluster.another_app_port()?];
         let mut node =
-            Self { cluster, disk, points, boots: 0, lives, has_programs, running_code, samples, shipped };
+            Self { cluster, disk, points, boots: 0, slots, has_programs, running_code, samples, shipped };
         let (name, value) = node.points.variable();
         node.cluster.set_environment(&name, &value);
         if layout != ReleaseLayout::Whole {
@@ -240,16 +240,16 @@ impl TestNode {
     }
 
     async fn plan(&self, transition: &CellTransition) -> anyhow::Result<PlanJson> {
-        let lives = (transition.method == OVERLAP).then_some(self.lives);
-        if lives.is_some() {
+        let slots = (transition.method == OVERLAP).then_some(self.slots);
+        if slots.is_some() {
             // Only a VM that was started with `[listen]` can be overlapped.
-            self.apply(&SpecConfig { lives, ..self.spec(CellSettings::Old) }).await?;
+            self.apply(&SpecConfig { slots, ..self.spec(CellSettings::Old) }).await?;
             self.ctl().carry_out(&self.ctl().plan_settings(APP).await?).await?;
         }
         if transition.direction == Direction::Backward(RevertedBy::LateOperator) {
-            self.apply(&SpecConfig { lives, bake: PEACE, ..self.spec(transition.settings) }).await?;
+            self.apply(&SpecConfig { slots, bake: PEACE, ..self.spec(transition.settings) }).await?;
         } else if transition.settings == CellSettings::New {
-            self.apply(&SpecConfig { lives, ..self.spec(CellSettings::New) }).await?;
+            self.apply(&SpecConfig { slots, ..self.spec(CellSettings::New) }).await?;
         }
         let plan = if transition.from == Some(transition.to) {
             self.ctl().plan_settings(APP).await?
@@ -270,7 +270,7 @@ impl TestNode {
         {
             let is_on_trial = |rollout: &RolloutJson| {
                 rollout.nodes.iter().all(|node| node.step == "baking")
-                    && (by == RevertedBy::Operator || self.lives().len() == 1)
+                    && (by == RevertedBy::Operator || self.slots().len() == 1)
             };
             ctl.wait_for_rollout(&id, "a trial", is_on_trial).await?;
             ctl.run(&["rollout", "abort", &id, "--revert"]).await?;
@@ -299,13 +299,13 @@ impl TestNode {
     }
 
     /// The app's VMs, the oldest first. Their command lines name relupd's link.
-    fn lives(&self) -> Vec<ProcessId> {
+    fn slots(&self) -> Vec<ProcessId> {
         let line =
             |vm: &ProcessId| witness::read_lossy(format!("/proc/{}/cmdline", vm.pid)).unwrap_or_default();
-        let mut lives: Vec<ProcessId> =
+        let mut slots: Vec<ProcessId> =
             self.vms().into_iter().filter(|vm| line(vm).contains("relupd_link")).collect();
-        lives.sort_by_key(|vm| vm.start_time);
-        lives
+        slots.sort_by_key(|vm| vm.start_time);
+        slots
     }
 
     fn roots(&self) -> PathBuf {

@@ -1,7 +1,7 @@
 //! The Ansible role, as an administrator uses it: root sets up bare hosts over SSH, then an operator without
 //! privileges deploys over the network. Second runs must change nothing.
 
-use super::install::{PORT, SHORT_INTERVAL, sick_file, spec};
+use super::install::{PORT, SHORT_INTERVAL, spec, unhealthy_file};
 use super::{APP_PORT, ContainerHosts, PUBLIC_PORT, checks, sandbox};
 use crate::artifacts::Samples;
 use crate::cluster::APP;
@@ -170,7 +170,7 @@ fn inventory_of(hosts: &ContainerHosts, key: &Path, identity: &Path) -> serde_js
         "relupd_labels": { "role": "web" },
         "relupd_redirects": [{ "from": PUBLIC_PORT, "to": APP_PORT }],
         "relupd_app_environment": {
-            "LISTEN_IP": "0.0.0.0", "PORT": APP_PORT.to_string(), "SHOP_SICK_FILE": sick_file(),
+            "LISTEN_IP": "0.0.0.0", "PORT": APP_PORT.to_string(), "SHOP_SICK_FILE": unhealthy_file(),
         },
         "relupd_operator": "deploy",
         "relupd_operator_directory": identity,

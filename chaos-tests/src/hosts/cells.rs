@@ -281,9 +281,9 @@ impl CellResults {
 
     fn save(&self) -> anyhow::Result<()> {
         if let Some(file) = self.file() {
-            let beside = file.with_extension("new");
-            fs::write(&beside, serde_json::to_vec_pretty(&self.saved)?)
-                .and_then(|()| fs::rename(&beside, &file))
+            let temporary = file.with_extension("new");
+            fs::write(&temporary, serde_json::to_vec_pretty(&self.saved)?)
+                .and_then(|()| fs::rename(&temporary, &file))
                 .with_context(|| format!("cannot write {}", file.display()))?;
         }
         let Some(path) = &self.path else { return Ok(()) };

@@ -152,7 +152,7 @@ pub(super) async fn heal_hosts(hosts: &mut ContainerHosts) -> anyhow::Result<()>
             hosts.host_mut(index).power_on()?;
             hosts.host_mut(index).wait_until_booted().await?;
         }
-        hosts.all()[index].run(&["rm", "-f", &super::install::sick_file()]).await?;
+        hosts.all()[index].run(&["rm", "-f", &super::install::unhealthy_file()]).await?;
         faults::heal_all(hosts, index).await?;
     }
     hosts.wait_until_settled().await?;

@@ -64,7 +64,7 @@ pub(super) async fn set_up(hosts: &ContainerHosts, app: &'static str, port: u16)
     }
     Ok(Choir {
         app,
-        lives: None,
+        slots: None,
         ctl: hosts.ctl(0)?,
         nodes: hosts.all().iter().map(|host| (host.public_address(), port).into()).collect(),
         directory: hosts.directory().to_owned(),

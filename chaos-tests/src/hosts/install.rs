@@ -149,7 +149,7 @@ impl ContainerHosts {
 }
 
 /// While this file exists, release 0.3.0 fails its health checks.
-pub(crate) fn sick_file() -> String {
+pub(crate) fn unhealthy_file() -> String {
     format!("/var/lib/relupd-app/{APP}/sick")
 }
 
@@ -163,7 +163,7 @@ pub(super) const COLOUR: &str = "host";
 pub(super) fn host_variables(colour: &str) -> String {
     format!(
         "LISTEN_IP=0.0.0.0\nPORT={APP_PORT}\nSHOP_SICK_FILE={}\nCOLOUR={colour}\nSHOP_MIGRATION=1\n",
-        sick_file()
+        unhealthy_file()
     )
 }
 

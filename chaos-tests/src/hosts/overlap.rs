@@ -5,7 +5,7 @@ use super::{ContainerHosts, PUBLIC_PORT, checks, install};
 use crate::artifacts::Samples;
 use crate::cluster::APP;
 use crate::load::{Connections, LoadRecord};
-use crate::overlap::{ILL, Overlapping, VERSIONS};
+use crate::overlap::{Overlapping, UNHEALTHY, VERSIONS};
 use crate::report::{Figure, Show};
 use crate::{http, wait};
 use anyhow::{Context as _, ensure};
@@ -34,7 +34,7 @@ pub async fn play(
     show: Show,
 ) -> anyhow::Result<Vec<Figure>> {
     hosts.form().await?;
-    for version in VERSIONS.iter().chain([&ILL]) {
+    for version in VERSIONS.iter().chain([&UNHEALTHY]) {
         hosts.ctl(0)?.run(&["release", "push", &samples.archive(version).to_string_lossy()]).await?;
     }
     let (mut asked, mut lost, mut lost_back, mut ratios) = (0, 0, 0, Vec::new());
@@ -44,8 +44,8 @@ pub async fn play(
         let app = Overlapping { ctl: hosts.ctl(0)?, apps: hosts.apps(), connections, log };
         let (record, before) = measure(&app, requests / 2).await?;
         let ratio = record.latency_p99().div_duration_f64(before);
-        hosts.all()[1].write(&install::sick_file(), "")?;
-        let back = app.way_back().await?;
+        hosts.all()[1].write(&install::unhealthy_file(), "")?;
+        let back = app.rollback().await?;
         checks::lift_quarantines(hosts).await?;
         let failures = [record.failures(), back.failures()];
         show.confirmed(&format!(
@@ -104,14 +104,14 @@ async fn install(hosts: &ContainerHosts, by: &str) -> anyhow::Result<()> {
 }
 
 fn spec(address: &str, by: &str) -> String {
-    let sick = install::sick_file();
+    let unhealthy = install::unhealthy_file();
     format!(
         r#"name = "{APP}"
 root = "/opt/{APP}"
 user = "{APP}"
 service = {{ kind = "systemd", stop_grace = "5s" }}
 listen = {{ address = "{address}", by = "{by}", ports = [{PORTS}] }}
-environment = {{ LISTEN_IP = "0.0.0.0", PORT = "{{{{app.port}}}}", SHOP_SICK_FILE = "{sick}" }}
+environment = {{ LISTEN_IP = "0.0.0.0", PORT = "{{{{app.port}}}}", SHOP_SICK_FILE = "{unhealthy}" }}
 
 [health]
 interval = "300ms"

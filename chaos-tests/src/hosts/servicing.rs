@@ -78,7 +78,7 @@ pub(super) async fn crash(hosts: &ContainerHosts, show: Show) -> anyhow::Result<
     };
     let events = wait::until("the dump is named", PATIENCE, named).await?;
     ensure!(
-        events.contains("gave up with $SHOP_SICK_FILE") && !events.contains(&install::sick_file()),
+        events.contains("gave up with $SHOP_SICK_FILE") && !events.contains(&install::unhealthy_file()),
         "{events}"
     );
     let list = ctl.run(&["app", "dumps", APP]).await?.stdout;

@@ -171,7 +171,7 @@ impl<'a> Walk<'a> {
     async fn leg(&mut self, leg: &Leg) -> anyhow::Result<String> {
         self.begin(leg).await?;
         let load = LoadClient::start(&self.hosts.apps(), &self.hosts.directory().join("load.log"))?;
-        let to = target(self.current, leg.sick.is_some());
+        let to = target(self.current, leg.unhealthy.is_some());
         for (step, act) in leg.acts.iter().enumerate() {
             self.act(*act, to).await.with_context(|| format!("{act:?}"))?;
             compete_for_names(self.hosts, leg.number, step as u64).await?;
@@ -200,17 +200,17 @@ impl<'a> Walk<'a> {
         self.may_be_held = false;
         self.hosts.wait_until_settled().await?;
         self.hosts.apply_spec(if leg.promote_by_hand { "manual" } else { "auto" }).await?;
-        if let Some(index) = leg.sick {
-            self.hosts.all()[index].write(&install::sick_file(), "")?;
+        if let Some(index) = leg.unhealthy {
+            self.hosts.all()[index].write(&install::unhealthy_file(), "")?;
         }
         Ok(())
     }
 }
 
 /// Only 0.2.0 can go to the release that may fail.
-fn target(from: &str, is_sick: bool) -> &'static str {
+fn target(from: &str, is_unhealthy: bool) -> &'static str {
     match from {
-        "0.2.0" if is_sick => VERSIONS[2],
+        "0.2.0" if is_unhealthy => VERSIONS[2],
         "0.2.0" => VERSIONS[0],
         _ => VERSIONS[1],
     }

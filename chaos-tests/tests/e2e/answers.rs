@@ -37,7 +37,7 @@ async fn a_host_that_is_off_counts_as_lost_and_its_app_as_unknown() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_ill_app_is_explained_from_every_host() {
     let test = TestCluster::installed(2, &["0.3.0"]).await;
-    fs::write(test.cluster.sick_file(0), "").unwrap();
+    fs::write(test.cluster.unhealthy_file(0), "").unwrap();
     let other = test.cluster.ctl(1);
     for command in [&["app", "show", APP][..], &["node", "show", "n1"], &["status"]] {
         let told = async || {
@@ -48,7 +48,7 @@ async fn an_ill_app_is_explained_from_every_host() {
     }
     let logs = other.run(&["app", "logs", APP, "--node", "n1", "--lines", "3"]).await.unwrap().stdout;
     assert!((1..=3).contains(&logs.lines().count()), "{logs}");
-    fs::remove_file(test.cluster.sick_file(0)).unwrap();
+    fs::remove_file(test.cluster.unhealthy_file(0)).unwrap();
     let well = async || Ok((!other.run(&["status"]).await?.stdout.contains("health check")).then_some(()));
     wait::until("nothing is wrong any more", PATIENCE, well).await.unwrap();
 }

@@ -22,9 +22,9 @@ async fn a_cluster_of_one_installs_upgrades_hot_restarts_and_goes_back() {
     assert_eq!((hot.info.version.as_str(), hot.code_changes_since(&first)), ("0.2.0", (1, 0)));
 
     test.wait_until_healthy(0).await.unwrap();
-    fs::write(test.cluster.sick_file(0), "").unwrap();
-    let sick = test.ctl().roll(APP, "0.3.0").await.unwrap();
-    assert_eq!(sick.summary.phase, "reverted", "{}", sick.summary.reason);
+    fs::write(test.cluster.unhealthy_file(0), "").unwrap();
+    let unhealthy = test.ctl().roll(APP, "0.3.0").await.unwrap();
+    assert_eq!(unhealthy.summary.phase, "reverted", "{}", unhealthy.summary.reason);
     let back = AppSnapshot::take(app).await.unwrap();
     assert!(back.is_same_vm(&first));
     assert_eq!((back.info.version.as_str(), back.code_changes_since(&first)), ("0.2.0", (2, 1)));

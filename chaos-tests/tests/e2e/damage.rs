@@ -119,7 +119,7 @@ async fn a_node_without_a_way_back_is_named_with_the_command_to_run() {
     let boot = placed_file(&test, "versions/0.2.0/releases/0.2.0/start.boot");
     let intact = fs::read(&boot).unwrap();
     fs::remove_file(&boot).unwrap();
-    fs::write(test.cluster.sick_file(0), "").unwrap();
+    fs::write(test.cluster.unhealthy_file(0), "").unwrap();
     let watched = ctl.try_run(&["rollout", "watch", &id]).await.unwrap();
     assert_eq!(watched.code, 4, "{}{}", watched.stdout, watched.stderr);
     let text = ctl.run(&["rollout", "show", &id]).await.unwrap().stdout;
@@ -133,7 +133,7 @@ async fn a_node_without_a_way_back_is_named_with_the_command_to_run() {
         ],
     );
 
-    fs::remove_file(test.cluster.sick_file(0)).unwrap();
+    fs::remove_file(test.cluster.unhealthy_file(0)).unwrap();
     fs::write(&boot, intact).unwrap();
     ctl.run(&["node", "repair", "n1", "--app", APP]).await.unwrap();
     wait::until("the node is healthy on 0.2.0", PATIENCE, async || {

@@ -15,8 +15,8 @@ fn assert_check(plan: &PlanJson, key: &str, result: &str, says: &[&str]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn overlap_warns_of_data_files_is_refused_for_dets_and_never_blocks_a_rollback() {
     let test = TestCluster::formed(1).await;
-    let lives = Some([(); 2].map(|()| test.cluster.another_app_port().unwrap()));
-    let spec = SpecConfig { lives, upgrade: "method = \"restart\"", ..quick() };
+    let slots = Some([(); 2].map(|()| test.cluster.another_app_port().unwrap()));
+    let spec = SpecConfig { slots, upgrade: "method = \"restart\"", ..quick() };
     test.install(&["0.1.0", "0.2.0"], &spec).await;
     let (ctl, app, directory) = (test.ctl(), cluster::APP, test.cluster.directory().display());
     let hold = async |open: &str| {

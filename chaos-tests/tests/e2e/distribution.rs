@@ -50,18 +50,18 @@ async fn erlang_nodes_stay_one_cluster_through_rollouts_and_renewals_and_let_nob
     );
 
     let pid = choir.in_tune().await.unwrap()[2].pid;
-    let (roster, doors) = (root_of(pid).join("versions/.roster"), ports(&test, port));
+    let (peer_list, doors) = (root_of(pid).join("versions/.roster"), ports(&test, port));
     assert!(!fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap().contains("-setcookie"));
-    assert_eq!(roster.metadata().unwrap().mode() & 0o077, 0);
+    assert_eq!(peer_list.metadata().unwrap().mode() & 0o077, 0);
     assert!(TcpStream::connect((Ipv4Addr::LOCALHOST, epmd)).is_err(), "an epmd runs");
     assert!(TcpStream::connect(("127.0.0.9", port)).is_err(), "it listens on other addresses");
-    assert_eq!(let_in(&roster, &roster, &doors).await.unwrap(), 3, "a member gets in");
+    assert_eq!(let_in(&peer_list, &peer_list, &doors).await.unwrap(), 3, "a member gets in");
 
     choir.ctl.run(&["cluster", "remove", "n3", "--yes"]).await.unwrap();
     choir.nodes.pop();
     choir.in_tune().await.unwrap();
-    for how in [Path::new("plain"), Path::new("anonymous"), &roster] {
-        assert_eq!(let_in(how, &roster, &doors[..2]).await.unwrap(), 0, "{how:?}");
+    for how in [Path::new("plain"), Path::new("anonymous"), &peer_list] {
+        assert_eq!(let_in(how, &peer_list, &doors[..2]).await.unwrap(), 0, "{how:?}");
     }
 }
 

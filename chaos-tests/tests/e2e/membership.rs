@@ -134,7 +134,7 @@ async fn a_removed_node_says_so_and_keeps_its_app() {
     let (_, app) = test.cluster.apps().remove(2);
     test.ctl().run(&["cluster", "remove", "n3", "--yes"]).await.unwrap();
     let removed = test.cluster.ctl(2);
-    for _life in 0..2 {
+    for _slot in 0..2 {
         wait::until("the node knows that it was removed", PATIENCE, async || {
             let notes = removed.status().await?.cluster.notes;
             Ok(notes.iter().any(|note| note.contains("removed from its cluster")).then_some(()))

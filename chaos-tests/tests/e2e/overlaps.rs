@@ -7,7 +7,7 @@ use chaos_tests::choir::Choir;
 use chaos_tests::cluster::{APP, SpecConfig};
 use chaos_tests::http::{self, TakenAddress};
 use chaos_tests::load::Connections;
-use chaos_tests::overlap::{ILL, Overlapping, VERSIONS};
+use chaos_tests::overlap::{Overlapping, UNHEALTHY, VERSIONS};
 use chaos_tests::wait;
 use chaos_tests::witness::AppSnapshot;
 use std::fs;
@@ -19,16 +19,16 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// `upgrade`: more lines of `[upgrade]`.
 async fn installed(size: u8, upgrade: &'static str) -> (TestCluster, SpecConfig, Overlapping) {
     let test = TestCluster::formed(size).await;
-    let lives = Some([(); 2].map(|()| test.cluster.another_app_port().unwrap()));
-    let spec = SpecConfig { lives, upgrade, start_grace: Duration::ZERO, ..quick() };
-    test.install(&[VERSIONS[0], VERSIONS[1], ILL], &spec).await;
+    let slots = Some([(); 2].map(|()| test.cluster.another_app_port().unwrap()));
+    let spec = SpecConfig { slots, upgrade, start_grace: Duration::ZERO, ..quick() };
+    test.install(&[VERSIONS[0], VERSIONS[1], UNHEALTHY], &spec).await;
     test.wait_until_all_run(VERSIONS[0]).await.unwrap();
     let (ctl, apps, log) = (test.ctl(), test.cluster.apps(), test.path().join("load.log"));
     (test, spec, Overlapping { ctl, apps, connections: Connections::KeptAlive, log })
 }
 
 fn port_of_b(app: &Overlapping, spec: &SpecConfig) -> SocketAddr {
-    SocketAddr::new(app.apps[0].1.ip(), spec.lives.unwrap()[1])
+    SocketAddr::new(app.apps[0].1.ip(), spec.slots.unwrap()[1])
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -46,8 +46,8 @@ async fn no_request_is_lost_up_or_back_and_an_ill_release_meets_no_client() {
     assert_eq!(record.failures(), []);
     assert_eq!((record.boots("n1"), record.boots("n2")), (3, 3));
 
-    fs::write(test.cluster.sick_file(1), "").unwrap();
-    assert_eq!(app.way_back().await.unwrap().failures(), []);
+    fs::write(test.cluster.unhealthy_file(1), "").unwrap();
+    assert_eq!(app.rollback().await.unwrap().failures(), []);
     assert_says(&app.ctl.run(&["rollout", "show"]).await.unwrap().stdout, &["reverted by overlap", "500"]);
     test.wait_until_all_run(VERSIONS[0]).await.unwrap();
 
@@ -68,9 +68,9 @@ async fn no_request_is_lost_up_or_back_and_an_ill_release_meets_no_client() {
 async fn cowboy_takes_the_socket_and_lets_its_keep_alive_clients_go() {
     let mut test = TestCluster::formed(1).await;
     test.samples = Samples::behind_cowboy().await.unwrap();
-    let lives = Some([(); 2].map(|()| test.cluster.another_app_port().unwrap()));
+    let slots = Some([(); 2].map(|()| test.cluster.another_app_port().unwrap()));
     // Longer than the test may take: the old life must end because its clients have left.
-    let spec = SpecConfig { lives, upgrade: "drain = \"4m\"", ..quick() };
+    let spec = SpecConfig { slots, upgrade: "drain = \"4m\"", ..quick() };
     test.install(&["1.0.0"], &spec).await;
     let (ctl, apps, log) = (test.ctl(), test.cluster.apps(), test.path().join("load.log"));
     let app = Overlapping { ctl, apps, connections: Connections::KeptAlive, log };
@@ -178,7 +178,7 @@ async fn second_lives_join_the_apps_cluster_under_names_of_their_own() {
     let test = cluster(2).await;
     let [a, b, port, _second] = [(); 4].map(|()| test.cluster.another_app_port().unwrap());
     let mut choir = Choir::on(&test.cluster, "choir", "").unwrap();
-    choir.lives = Some([a, b]);
+    choir.slots = Some([a, b]);
     let tls = format!("mode = \"tls\"\nport = {port}");
     choir.prepare(&choirs(None).await.unwrap(), &tls).await.unwrap();
     choir.apply_with(&tls, "restart = \"overlap\"").await.unwrap();

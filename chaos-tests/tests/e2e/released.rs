@@ -80,7 +80,7 @@ async fn expect_tls_peers(disks: &Disks, nodes: &[u8]) {
         nodes: nodes.iter().map(|node| address(*node, 18090)).collect(),
         directory: FOLDER.into(),
         head: String::new(),
-        lives: None,
+        slots: None,
     };
     choir.in_tune().await.unwrap();
     let peers = choir.ctl.run(&["app", "peers", "choir"]).await.unwrap().stdout;

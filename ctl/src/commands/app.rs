@@ -198,7 +198,9 @@ pub(crate) async fn run(command: DaemonCommand, session: Session) -> anyhow::Res
             let found = answer(apps.get_app(v1::GetAppRequest { name: app }).await)?;
             let app = present(found.app)?;
             if history {
-                session.format.print(&found.history, |pairs| history_text(&app, pairs, human::now()))?;
+                session
+                    .format
+                    .print(&found.history, |revisions| history_text(&app, revisions, human::now()))?;
             } else {
                 session.format.print(&app, |app| app_text(app, session.verbose))?;
             }

@@ -287,8 +287,8 @@ fn steps_table(steps: &[v1::PlanStep]) -> String {
     table.text()
 }
 
-const fn way_back(rung: v1::Rung) -> &'static str {
-    match rung {
+const fn way_back(strategy: v1::Rung) -> &'static str {
+    match strategy {
         v1::Rung::Unspecified => "unknown",
         v1::Rung::RelupDown => "relup down",
         v1::Rung::Restart => "restart",

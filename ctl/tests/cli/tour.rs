@@ -434,12 +434,12 @@ async fn a_rollout_is_watched_to_its_end() {
     ];
     see(&Prepared::default().with(changes).listen(), "rollout_watch", "rollout watch r2").await;
 
-    let ill = "health check ready failed: 500 Internal Server Error, expected 200";
+    let unhealthy = "health check ready failed: 500 Internal Server Error, expected 200";
     let why = "web-2: health check ready failed: 500 Internal Server Error, expected 200";
     let back = |number| progress(number, Reverted, "by relup down");
     let changes = vec![
         change(Rolling, "", vec![node(1, Healthy), node(2, Baking), node(3, Planned)]),
-        change(Halted, why, vec![node(1, Healthy), progress(2, Failed, ill), node(3, Planned)]),
+        change(Halted, why, vec![node(1, Healthy), progress(2, Failed, unhealthy), node(3, Planned)]),
         change(GoingBack, why, vec![node(1, Reverting), back(2), node(3, Planned)]),
         change(Back, why, vec![back(1), back(2), node(3, Planned)]),
     ];

@@ -1,17 +1,17 @@
 //! The interface between agents and drivers: observations, requests and results. The drivers are in the
 //! daemon.
 //!
-//! Agents and the cluster speak of a [`Pair`]. The drivers in the daemon change versions, and a layer above them
+//! Agents and the cluster speak of a [`Revision`]. The drivers in the daemon change versions, and a layer above them
 //! changes settings, so what both need is generic.
 
 mod checks;
 mod error;
 
-pub use checks::{Check, CheckResult, Foreseen, Outlook};
+pub use checks::{Check, CheckResult, Outlook, PlannedCheck};
 pub use error::{DriverError, ServiceError};
 
 use crate::ids::{BootNonce, ReleaseVersion, SettingsId};
-use crate::lives::Beside;
+use crate::slots::OldInstance;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
@@ -45,7 +45,7 @@ impl fmt::Display for Method {
 /// settings from before format 11.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-pub struct Pair {
+pub struct Revision {
     pub version: ReleaseVersion,
     pub settings: SettingsId,
 }
@@ -53,15 +53,15 @@ pub struct Pair {
 /// No version can contain it.
 const BEFORE_SETTINGS: char = '@';
 
-impl From<ReleaseVersion> for Pair {
+impl From<ReleaseVersion> for Revision {
     fn from(version: ReleaseVersion) -> Self {
         Self { version, settings: SettingsId::FOUND }
     }
 }
 
-impl From<Pair> for String {
-    fn from(pair: Pair) -> Self {
-        let Pair { version, settings } = pair;
+impl From<Revision> for String {
+    fn from(revision: Revision) -> Self {
+        let Revision { version, settings } = revision;
         if settings == SettingsId::FOUND {
             version.into()
         } else {
@@ -72,10 +72,10 @@ impl From<Pair> for String {
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("not a version with settings: {0:?}")]
-pub struct InvalidPair(String);
+pub struct InvalidRevision(String);
 
-impl TryFrom<String> for Pair {
-    type Error = InvalidPair;
+impl TryFrom<String> for Revision {
+    type Error = InvalidRevision;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let (version, settings) = match text.split_once(BEFORE_SETTINGS) {
@@ -84,12 +84,12 @@ impl TryFrom<String> for Pair {
         };
         match (version.parse(), settings) {
             (Ok(version), Some(settings)) => Ok(Self { version, settings }),
-            (Err(_), _) | (_, None) => Err(InvalidPair(text)),
+            (Err(_), _) | (_, None) => Err(InvalidRevision(text)),
         }
     }
 }
 
-impl fmt::Display for Pair {
+impl fmt::Display for Revision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.settings {
             SettingsId::FOUND => self.version.fmt(f),
@@ -100,7 +100,7 @@ impl fmt::Display for Pair {
 
 /// What the agent found on its host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Observation<V = Pair> {
+pub struct Observation<V = Revision> {
     /// What the host boots; `None` if nothing is installed.
     pub permanent: Option<V>,
     pub running: Running<V>,
@@ -108,7 +108,8 @@ pub struct Observation<V = Pair> {
     pub condition: Condition,
     /// The app's other life, if it has two. All the rest is about the current one. Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub beside: Option<Box<Beside>>,
+    #[serde(rename = "beside")]
+    pub old_instance: Option<Box<OldInstance>>,
 }
 
 impl<V> Observation<V> {
@@ -150,7 +151,7 @@ impl<V> Observation<V> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Running<V = Pair> {
+pub enum Running<V = Revision> {
     /// No process.
     Down,
     /// In this VM boot.
@@ -224,7 +225,7 @@ impl Condition {
 
 /// A step that the driver should take.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Transition<V = Pair> {
+pub struct Transition<V = Revision> {
     /// `None` for a first installation.
     pub from: Option<V>,
     pub to: V,
@@ -236,7 +237,7 @@ pub struct Transition<V = Pair> {
 /// One way to revert a node. The gentlest one is tried first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Rung {
+pub enum RollbackStrategy {
     /// Relup down in the running VM, then make `from` permanent if it is not.
     RelupDown,
     /// Make `from` permanent, then restart the app.
@@ -247,7 +248,7 @@ pub enum Rung {
     Overlap,
 }
 
-impl Rung {
+impl RollbackStrategy {
     /// Attempts before the rung counts as failed. A gentle rung is tried once, because another one follows.
     /// After the last rung only an operator can help, and a VM that died once may stay up the next time.
     #[must_use]
@@ -259,7 +260,7 @@ impl Rung {
     }
 }
 
-impl fmt::Display for Rung {
+impl fmt::Display for RollbackStrategy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::RelupDown => "relup down",
@@ -321,29 +322,29 @@ pub enum Liveness {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::samples::{life, version};
+    use crate::samples::{boot, version};
 
     fn seen(running: Running, condition: Condition) -> Observation {
-        Observation { permanent: Some(version("0.1.0").into()), running, condition, beside: None }
+        Observation { permanent: Some(version("0.1.0").into()), running, condition, old_instance: None }
     }
 
     #[test]
     fn a_pair_without_settings_is_stored_as_its_version() {
         let stored =
-            |settings| String::from(Pair { version: version("0.2.0+a"), settings: SettingsId(settings) });
+            |settings| String::from(Revision { version: version("0.2.0+a"), settings: SettingsId(settings) });
         assert_eq!((stored(0).as_str(), stored(12).as_str()), ("0.2.0+a", "0.2.0+a@s12"));
         for settings in [0, 12] {
-            let read = Pair::try_from(stored(settings)).map(|pair| pair.settings);
+            let read = Revision::try_from(stored(settings)).map(|revision| revision.settings);
             assert_eq!(read, Ok(SettingsId(settings)));
         }
         for text in ["", "@s1", "0.2.0@", "0.2.0@12", "0.2.0@s", "0.2.0@s1@s2"] {
-            assert!(Pair::try_from(text.to_owned()).is_err(), "{text}");
+            assert!(Revision::try_from(text.to_owned()).is_err(), "{text}");
         }
     }
 
     #[test]
     fn the_running_version_is_known_only_of_what_is_up() {
-        let up = Running::Up { version: version("0.2.0").into(), boot_nonce: life("a") };
+        let up = Running::Up { version: version("0.2.0").into(), boot_nonce: boot("a") };
         let mute = Running::Unknown { reason: "no answer".to_owned() };
         assert_eq!(seen(up, Condition::Trial).version(), Some(&version("0.2.0").into()));
         assert_eq!(seen(Running::Down, Condition::Stopped).version(), None);

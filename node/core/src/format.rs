@@ -74,7 +74,7 @@ pub enum Change {
     /// The state remembers which releases have run.
     Runs,
     /// A rollout leads to a release and to settings, and the state remembers both.
-    Pairs,
+    Revisions,
     /// The cluster keeps secrets of apps.
     Secrets,
     /// Nodes can be drained.
@@ -82,13 +82,13 @@ pub enum Change {
     /// Releases can be removed.
     Removals,
     /// Events tell why an app is ill.
-    Mishaps,
+    Incidents,
     /// relupd sets up an app's Erlang cluster.
     Distribution,
     /// Operators can have the console right, and events tell who has used a console.
     Consoles,
     /// An app may have two lives on a host.
-    Lives,
+    Slots,
     /// The state file has a journal beside it, without which it is incomplete after a crash.
     Journal,
     /// A drain or removal is rejected if another one came between its quorum check and its entry.
@@ -108,14 +108,14 @@ impl Change {
             | Self::WholeUpgrades
             | Self::AnyCase
             | Self::Runs
-            | Self::Pairs
+            | Self::Revisions
             | Self::Secrets
             | Self::Drains
             | Self::Removals
-            | Self::Mishaps
+            | Self::Incidents
             | Self::Distribution
             | Self::Consoles
-            | Self::Lives
+            | Self::Slots
             | Self::Journal => Format::OF_0_2,
             Self::QuorumGuard | Self::DataChecks | Self::CatchUpFirst => Format::OF_0_3,
         }
@@ -149,7 +149,7 @@ impl Command {
             | Self::UndrainNode { .. }
             | Self::RenameNode { .. }
             | Self::RemoveRelease { .. }
-            | Self::ReportMishap { .. }
+            | Self::ReportIncident { .. }
             | Self::Certify { .. }
             | Self::SetConsoleRight { .. }
             | Self::RecordVisit { .. }
@@ -165,7 +165,9 @@ impl Command {
             Self::SavePlan { runs_tasks, renews_settings, leaving, .. } => {
                 !runs_tasks && !renews_settings && leaving.is_empty()
             }
-            Self::Observe { observation, differs, .. } => observation.beside.is_none() && differs.is_empty(),
+            Self::Observe { observation, differs, .. } => {
+                observation.old_instance.is_none() && differs.is_empty()
+            }
             Self::IssueToken { .. }
             | Self::AdmitNode { .. }
             | Self::DescribeNode { .. }

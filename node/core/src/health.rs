@@ -42,8 +42,8 @@ impl Health {
 
     /// The verdict on this VM boot, from rounds that began at `from` or later; else unknown.
     #[must_use]
-    pub fn of(&self, life: &BootNonce, from: Monotonic) -> &Verdict {
-        if self.boot_nonce.as_ref() == Some(life) && self.judged_at >= from {
+    pub fn of(&self, boot: &BootNonce, from: Monotonic) -> &Verdict {
+        if self.boot_nonce.as_ref() == Some(boot) && self.judged_at >= from {
             &self.verdict
         } else {
             &Verdict::Unknown
@@ -53,8 +53,8 @@ impl Health {
     /// Healthy since when, from rounds that began at `from` or later, and only if the newest round passed. A
     /// bake ends with this, not with the verdict alone.
     #[must_use]
-    pub fn proves(&self, life: &BootNonce, from: Monotonic) -> Option<Monotonic> {
-        match self.of(life, from) {
+    pub fn proves(&self, boot: &BootNonce, from: Monotonic) -> Option<Monotonic> {
+        match self.of(boot, from) {
             Verdict::Healthy { since } if self.failing_since.is_none() => Some(*since),
             Verdict::Healthy { .. } | Verdict::Unknown | Verdict::Unhealthy { .. } => None,
         }
@@ -102,17 +102,17 @@ pub struct Judge {
 impl Judge {
     /// `started` is when the VM was first seen running.
     #[must_use]
-    pub fn new(policy: &HealthPolicy, life: BootNonce, started: Monotonic) -> Self {
+    pub fn new(policy: &HealthPolicy, boot: BootNonce, started: Monotonic) -> Self {
         let health = if policy.checks.is_empty() {
             // Without checks a running VM is healthy, and that is always up to date.
             Health {
-                boot_nonce: Some(life),
+                boot_nonce: Some(boot),
                 judged_at: Monotonic::from_start(Duration::MAX),
                 failing_since: None,
                 verdict: Verdict::Healthy { since: started },
             }
         } else {
-            Health { boot_nonce: Some(life), ..Health::UNKNOWN }
+            Health { boot_nonce: Some(boot), ..Health::UNKNOWN }
         };
         Self {
             healthy_after: threshold(policy.healthy_after),
@@ -191,7 +191,7 @@ mod tests {
         Monotonic::from_start(Duration::from_secs(seconds))
     }
 
-    fn life(nonce: &str) -> BootNonce {
+    fn boot(nonce: &str) -> BootNonce {
         BootNonce(nonce.to_owned())
     }
 
@@ -217,7 +217,7 @@ mod tests {
     }
 
     fn judge_at(started: u64) -> Judge {
-        Judge::new(&policy(), life("a"), at(started))
+        Judge::new(&policy(), boot("a"), at(started))
     }
 
     #[test]
@@ -273,9 +273,9 @@ mod tests {
         // The first round after the installation fails; the earlier verdict still stands.
         rounds(&mut judge, 23, "-+");
         assert_eq!(judge.health().flag(), Some(true));
-        assert_eq!(judge.health().of(&life("a"), installed), &Verdict::Unknown);
+        assert_eq!(judge.health().of(&boot("a"), installed), &Verdict::Unknown);
         rounds(&mut judge, 25, "+");
-        assert_eq!(judge.health().of(&life("a"), installed), &Verdict::Healthy { since: at(21) });
+        assert_eq!(judge.health().of(&boot("a"), installed), &Verdict::Healthy { since: at(21) });
     }
 
     #[test]
@@ -284,24 +284,24 @@ mod tests {
         rounds(&mut judge, 20, "++-");
         assert_eq!(judge.health().flag(), Some(true), "one failed round is not a verdict");
         assert_eq!(judge.health().failing_since, Some(at(22)));
-        assert_eq!(judge.health().proves(&life("a"), at(0)), None);
+        assert_eq!(judge.health().proves(&boot("a"), at(0)), None);
         rounds(&mut judge, 23, "-");
         assert_eq!(judge.health().failing_since, Some(at(22)));
         rounds(&mut judge, 24, "+");
-        assert_eq!(judge.health().proves(&life("a"), at(0)), Some(at(21)));
+        assert_eq!(judge.health().proves(&boot("a"), at(0)), Some(at(21)));
     }
 
     #[test]
     fn health_of_one_vm_boot_does_not_count_for_another() {
         let mut judge = judge_at(0);
         rounds(&mut judge, 20, "++");
-        assert_eq!(judge.health().of(&life("b"), at(0)), &Verdict::Unknown);
+        assert_eq!(judge.health().of(&boot("b"), at(0)), &Verdict::Unknown);
     }
 
     #[test]
     fn without_checks_a_running_vm_is_healthy() {
         let nothing = HealthPolicy { checks: Vec::new(), ..policy() };
-        let judge = Judge::new(&nothing, life("a"), at(5));
-        assert_eq!(judge.health().of(&life("a"), at(1_000_000)), &Verdict::Healthy { since: at(5) });
+        let judge = Judge::new(&nothing, boot("a"), at(5));
+        assert_eq!(judge.health().of(&boot("a"), at(1_000_000)), &Verdict::Healthy { since: at(5) });
     }
 }

@@ -8,10 +8,10 @@ pub mod driver;
 pub mod format;
 pub mod health;
 pub mod ids;
-pub mod lives;
 pub mod rollout;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;
+pub mod slots;
 pub mod spec;
 pub mod state;
 pub mod toml_reader;

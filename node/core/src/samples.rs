@@ -9,13 +9,13 @@ use crate::ids::{
     SettingsId, TokenId,
 };
 use crate::spec::{
-    AlreadySick, AppSpec, DriverKind, HealthPolicy, MethodPolicy, OnFailure, Orphan, Permanent, Promote,
+    AlreadyUnhealthy, AppSpec, DriverKind, HealthPolicy, MethodPolicy, OnFailure, Orphan, Permanent, Promote,
     ServiceKind, Unreachable, UpgradePolicy,
 };
 use crate::state::app::{App, Assignment, Order};
 use crate::state::command::Admission;
 use crate::state::node::{Certificate, TokenRecord};
-use crate::state::release::{PairId, ReleaseId, ReleaseRecord};
+use crate::state::release::{ReleaseId, ReleaseRecord, RevisionId};
 use crate::state::rollout::{
     AbortMode, Elapsed, Failure, HaltReason, NodeProgress, Notes, Phase, Plan, PlanStep, Purpose, Rollout,
     Stage, Step, Turn,
@@ -43,7 +43,7 @@ pub fn version(text: &str) -> ReleaseVersion {
     text.parse().unwrap()
 }
 
-pub fn life(text: &str) -> BootNonce {
+pub fn boot(text: &str) -> BootNonce {
     BootNonce(text.to_owned())
 }
 
@@ -52,7 +52,7 @@ pub fn release(text: &str) -> ReleaseId {
 }
 
 /// The release, with settings from before they had numbers.
-pub fn pair(text: &str) -> PairId {
+pub fn revision(text: &str) -> RevisionId {
     release(text).with(SettingsId::FOUND)
 }
 
@@ -136,7 +136,7 @@ pub fn spec() -> AppSpec {
             bake: Duration::from_secs(1),
             permanent: Permanent::AtEnd,
             on_failure: OnFailure::Revert,
-            already_sick: AlreadySick::Refuse,
+            already_unhealthy: AlreadyUnhealthy::Refuse,
             unreachable: Unreachable::Refuse,
             progress_deadline: Duration::from_secs(60),
             rollout_deadline: Duration::from_secs(3600),
@@ -186,10 +186,10 @@ pub fn steps() -> Vec<Step> {
         Step::Prepared { checks: vec![] },
         Step::PrepareFailed { checks: vec![] },
         Step::Skipped { reason: Told::Text(String::new()) },
-        Step::Healthy { boot_nonce: life("a") },
+        Step::Healthy { boot_nonce: boot("a") },
         Step::Failed { failure: Failure::Install { reason: Told::Text(String::new()) } },
-        Step::Draining { generation, boot_nonce: life("a") },
-        Step::ReadyToCommit { boot_nonce: life("a") },
+        Step::Draining { generation, boot_nonce: boot("a") },
+        Step::ReadyToCommit { boot_nonce: boot("a") },
         Step::Committed,
         Step::Reverted { by: None },
         Step::RevertFailed { tried: vec![] },
@@ -210,17 +210,17 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
     let numbered: BTreeMap<NodeId, Step> = (1..).map(node).zip(steps).collect();
     let plan_step = |node: &NodeId| PlanStep {
         node: *node,
-        from: Some(pair("1.0.0")),
+        from: Some(revision("1.0.0")),
         method: Method::Hot,
         because: Told::Text(String::new()),
-        way_back: vec![],
+        rollback: vec![],
         canary: false,
     };
     let plan = Plan {
         id: PlanId(1),
         app: app(),
         basis: 1,
-        to: pair("2.0.0"),
+        to: revision("2.0.0"),
         steps: numbered.keys().map(plan_step).collect(),
         purpose: Purpose::Roll,
         made_by: Told::Text(String::new()),
@@ -246,7 +246,7 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
         plan: Arc::new(plan),
         spec: spec(),
         previous: None,
-        revision: 1,
+        sequence: 1,
         phase,
         paused: None,
         promoted: true,
@@ -270,7 +270,7 @@ pub fn cluster_with(rollout: Rollout) -> ClusterState {
     let app = App {
         spec: rollout.spec.clone(),
         basis: 1,
-        current: Some(pair("1.0.0")),
+        current: Some(revision("1.0.0")),
         running: true,
         rollout: (!rollout.phase.is_terminal()).then_some(rollout.id),
         instances: rollout.nodes.keys().map(|node| (*node, Arc::default())).collect(),
@@ -302,8 +302,8 @@ pub fn ordered(
         generation: Generation(generation),
         rollout,
         order,
-        from: Some(pair("1.0.0")),
-        to: pair("2.0.0"),
+        from: Some(revision("1.0.0")),
+        to: revision("2.0.0"),
         method: Method::Hot,
         position: 0,
     });

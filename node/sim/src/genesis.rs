@@ -57,7 +57,7 @@ impl Shape {
         if format.has(Change::Secrets) {
             apps.iter_mut().for_each(|app| *app = with_tasks(app.clone(), &mut Random::new(seed, "tasks")));
         }
-        if format.has(Change::Lives) {
+        if format.has(Change::Slots) {
             let mut random = Random::new(seed, "lives");
             apps.iter_mut().for_each(|app| *app = with_overlap(app.clone(), &mut random));
         }
@@ -156,7 +156,10 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
                 random,
                 &[OnFailure::Revert, OnFailure::Revert, OnFailure::Revert, OnFailure::Hold],
             ),
-            already_sick: pick(random, &[AlreadySick::Refuse, AlreadySick::Skip, AlreadySick::Count]),
+            already_unhealthy: pick(
+                random,
+                &[AlreadyUnhealthy::Refuse, AlreadyUnhealthy::Skip, AlreadyUnhealthy::Count],
+            ),
             unreachable: pick(random, &[Unreachable::Refuse, Unreachable::Skip]),
             progress_deadline: seconds(pick(random, &[30, 60, 90])),
             rollout_deadline: seconds(pick(random, &[60, 240, 240, 600, 600])),
@@ -341,22 +344,23 @@ pub fn record(app: &AppSpec, of: &ReleaseVersion) -> ReleaseRecord {
 /// Settles the app as if a first rollout had ended long ago.
 fn settle(state: &mut ClusterState, spec: &AppSpec, hosts: usize) {
     let first = release_of(spec, &version(VERSIONS[0])).with(SettingsId::FOUND);
-    let knows_pairs = state.format.has(Change::Pairs);
+    let knows_revisions = state.format.has(Change::Revisions);
     let Some(app) = state.apps.get_mut(&spec.name) else { return };
     app.current = Some(first.clone());
-    if knows_pairs {
+    if knows_revisions {
         // As if the format had been raised since.
         app.settings.insert(SettingsId::FOUND, Arc::new(spec.clone()));
-        app.history = vec![Past { pair: first.clone(), rollout: None, by: None, at: Timestamp::UNIX_EPOCH }];
+        app.history =
+            vec![Past { revision: first.clone(), rollout: None, by: None, at: Timestamp::UNIX_EPOCH }];
     }
     for place in 0..hosts {
         let instance = Instance {
             settled: Some(first.clone()),
             observed: Some(Observation {
-                permanent: Some(first.pair()),
+                permanent: Some(first.revision()),
                 running: Running::Down,
                 condition: Condition::Stopped,
-                beside: None,
+                old_instance: None,
             }),
             ..Instance::default()
         };

@@ -159,7 +159,7 @@ impl RareCase {
             }
             Kind::StuckIsRemoved => {
                 let then = self.remove_node(RolloutMoment::RevertFailed, 1_500);
-                self.trigger(RolloutMoment::Reverting, 2_000, no_way_back(&apps).chain([then]).collect())
+                self.trigger(RolloutMoment::Reverting, 2_000, no_rollback(&apps).chain([then]).collect())
             }
             Kind::HaltedIsAborted => {
                 let mode = if self.random.chance(500) { AbortMode::Hold } else { AbortMode::Revert };
@@ -289,7 +289,7 @@ impl RareCase {
         match self.random.below(5) {
             // The revert has to rebuild RELEASES.
             0 => interventions.extend(host_faults(apps, &HostFault::ReleasesTorn)),
-            1..=3 => interventions.extend(no_way_back(apps)),
+            1..=3 => interventions.extend(no_rollback(apps)),
             _ => {}
         }
         match moment {
@@ -321,7 +321,7 @@ fn aborts(apps: &[AppName], mode: AbortMode) -> impl Iterator<Item = Interventio
 }
 
 /// Without RELEASES there is no relup down, and without booting no restart.
-fn no_way_back(apps: &[AppName]) -> impl Iterator<Item = Intervention> {
+fn no_rollback(apps: &[AppName]) -> impl Iterator<Item = Intervention> {
     host_faults(apps, &HostFault::ReleasesTorn).chain(host_faults(apps, &HostFault::CannotBoot))
 }
 

@@ -14,7 +14,7 @@ use relupd::clock::monotonic;
 use relupd::consensus::Options;
 use relupd_core::format::Format;
 use relupd_core::rollout::plan::Goal;
-use relupd_core::spec::{AlreadySick, Permanent, Promote};
+use relupd_core::spec::{AlreadyUnhealthy, Permanent, Promote};
 use relupd_core::state::rollout::Phase;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -168,7 +168,7 @@ fn thousand_node_shape(hosts: usize) -> Shape {
     // There are a hundred bakes one after the other, in which nothing happens but heartbeats.
     upgrade.bake = Duration::from_secs(1);
     upgrade.permanent = Permanent::AtEnd;
-    upgrade.already_sick = AlreadySick::Count;
+    upgrade.already_unhealthy = AlreadyUnhealthy::Count;
     upgrade.max_unavailable = 10;
     upgrade.progress_deadline = Duration::from_secs(300);
     upgrade.rollout_deadline = Duration::from_secs(24 * 3600);

@@ -144,7 +144,7 @@ fn operator_orders(random: &mut Random, shape: &Shape, faults_end_at: Duration) 
 fn change_settings(seed: u64, shape: &Shape, entries: &mut Vec<ScheduleEntry>) {
     let mut random = Random::new(seed, "settings");
     let random = &mut random;
-    if !shape.format.has(Change::Pairs) {
+    if !shape.format.has(Change::Revisions) {
         return;
     }
     let mut applied = Vec::new();
@@ -176,7 +176,7 @@ fn change_settings(seed: u64, shape: &Shape, entries: &mut Vec<ScheduleEntry>) {
 fn removals(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
     let mut random = Random::new(seed, "removals");
     let random = &mut random;
-    if !shape.format.has(Change::Pairs) || !random.chance(150) {
+    if !shape.format.has(Change::Revisions) || !random.chance(150) {
         return Vec::new();
     }
     let spec = random.pick(&shape.apps).cloned().expect("there is an app");

@@ -2,19 +2,19 @@
 
 use super::AgentContext;
 use super::checks::{self, DamageChecks};
-use crate::driver::{Drained, DriverError, PairDriver, StagedRelease};
+use crate::driver::{Drained, DriverError, RevisionDriver, StagedRelease};
 use crate::fail_point;
 use crate::telemetry::Metrics;
 use relupd_core::agent::action::{Action, Attempt, Effect};
 use relupd_core::agent::ledger::Trial;
 use relupd_core::agent::outcome::{Ended, PlaceError};
 use relupd_core::chain;
-use relupd_core::driver::{Pair, Transition};
+use relupd_core::driver::{Revision, Transition};
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
 use relupd_core::spec::BEFORE_STOP_FAILED;
 use relupd_core::state::command::{Command, Report};
-use relupd_core::state::event::Mishap;
+use relupd_core::state::event::Incident;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout::Stage;
@@ -24,7 +24,7 @@ use std::time::Duration;
 #[derive(Clone)]
 pub(super) struct ActionExecutor {
     pub(super) context: Arc<dyn AgentContext>,
-    pub(super) driver: Arc<PairDriver>,
+    pub(super) driver: Arc<RevisionDriver>,
     pub(super) node: NodeId,
     pub(super) app: AppName,
     pub(super) damage_checks: DamageChecks,
@@ -42,7 +42,7 @@ impl ActionExecutor {
             Attempt::Drain { transition, purge } => {
                 Ended::Drained(self.driver.drain(transition, *purge).await)
             }
-            Attempt::DrainBeside => Ended::Done(async { self.driver.lives()?.drain_beside().await }.await),
+            Attempt::DrainOld => Ended::Done(async { self.driver.slots()?.drain_old().await }.await),
             Attempt::Report { generation, report } => {
                 let (node, app, report) = (self.node, self.app.clone(), report.clone());
                 self.propose(Command::Report { node, app, generation: *generation, report }).await
@@ -70,30 +70,32 @@ impl ActionExecutor {
         let done = match effect {
             Effect::Install { transition, trial } => self.install(transition, trial).await,
             Effect::Commit { transition } => self.driver.commit(transition).await,
-            Effect::RollBack { transition, rung, ill: true, .. } => {
+            Effect::RollBack { transition, strategy, unhealthy: true, .. } => {
                 // The right version already runs, but not well. Without the stop the driver would have
                 // nothing to do.
                 match self.driver.stop_to_revert().await {
-                    Ok(()) => self.driver.roll_back(transition, *rung).await,
+                    Ok(()) => self.driver.roll_back(transition, *strategy).await,
                     Err(error) => Err(error),
                 }
             }
-            Effect::RollBack { transition, rung, .. } => self.driver.roll_back(transition, *rung).await,
+            Effect::RollBack { transition, strategy, .. } => {
+                self.driver.roll_back(transition, *strategy).await
+            }
             Effect::Repair { decided, .. } => self.repair(decided.as_ref()).await,
-            Effect::HandOver { .. } => async { self.driver.lives()?.hand_over().await }.await,
-            Effect::SwapLives => self.driver.swap_lives().await,
-            Effect::EndBeside => async { self.driver.lives()?.end_beside().await }.await,
+            Effect::HandOver { .. } => async { self.driver.slots()?.hand_over().await }.await,
+            Effect::SwapSlots => self.driver.swap_slots().await,
+            Effect::EndOld => async { self.driver.slots()?.end_old().await }.await,
             Effect::Start => self.start().await,
             Effect::Stop => self.stop().await,
             Effect::Retire { root } => self.driver.retire(*root).await,
         };
         // Before the next observation: a drain that sees the app stopped must see this, too.
         if let Some(reason) = self.driver.take_hook_failure() {
-            let mishap = Mishap::Ill { why: format!("{BEFORE_STOP_FAILED}: {reason}") };
+            let incident = Incident::Unhealthy { why: format!("{BEFORE_STOP_FAILED}: {reason}") };
             // Without a quorum only the daemon's log has it.
             let _told = self
                 .context
-                .propose(Command::ReportMishap { node: self.node, app: self.app.clone(), mishap })
+                .propose(Command::ReportIncident { node: self.node, app: self.app.clone(), incident })
                 .await;
         }
         fail_point::step("end", effect.name()).await;
@@ -129,7 +131,7 @@ impl ActionExecutor {
     }
 
     /// A repair may end a VM that still serves, so it begins only with a version that can boot.
-    async fn repair(&self, decided: Option<&Pair>) -> Result<(), DriverError> {
+    async fn repair(&self, decided: Option<&Revision>) -> Result<(), DriverError> {
         if let Some(release) = decided.and_then(|decided| self.in_catalog(&decided.version)) {
             self.put_back(&release).await.map_err(|error| DriverError::Refused {
                 what: "repair",

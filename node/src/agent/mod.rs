@@ -12,7 +12,7 @@ mod worker;
 pub use relupd_core::agent::{ContextError, Trouble};
 
 use crate::clock::Monotonic;
-use crate::driver::{Check, PairDriver, StagedRelease};
+use crate::driver::{Check, RevisionDriver, StagedRelease};
 use crate::health::Health;
 use crate::telemetry::Metrics;
 use async_trait::async_trait;
@@ -33,7 +33,7 @@ use worker::Worker;
 /// An app's driver and its health on this node.
 #[derive(Clone)]
 pub struct OpenedApp {
-    pub driver: Arc<PairDriver>,
+    pub driver: Arc<RevisionDriver>,
     pub health: watch::Receiver<Health>,
     /// Names of settings that have changed on this host since the VM started.
     pub differs: watch::Receiver<BTreeSet<String>>,

@@ -16,7 +16,7 @@ use relupd_core::agent::core::{Core, Snapshot};
 use relupd_core::agent::outcome::Ended;
 use relupd_core::agent::work::{NextTask, Task, TaskResult, Work};
 use relupd_core::chain;
-use relupd_core::driver::Pair;
+use relupd_core::driver::Revision;
 use relupd_core::ids::{AppName, BootNonce, Generation, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{Assignment, Order};
@@ -48,7 +48,7 @@ pub(super) struct Worker {
     /// The generation of the order that the span names.
     generation: Option<Generation>,
     /// The VM that was last known to be up.
-    life: Option<BootNonce>,
+    slot: Option<BootNonce>,
 }
 
 impl Worker {
@@ -98,8 +98,8 @@ impl Worker {
             tracing::error!(%app, error = %problem, "the ledger is unreadable; the app is observed before anything is decided");
         }
         let mut liveness = driver.liveness();
-        let lives = liveness.borrow_and_update().clone();
-        let core = Core::new(context.node(), spec, context.host_boot(), entry, lives, monotonic());
+        let slots = liveness.borrow_and_update().clone();
+        let core = Core::new(context.node(), spec, context.host_boot(), entry, slots, monotonic());
         Ok(Some(Self {
             executor: ActionExecutor {
                 context: Arc::clone(context),
@@ -120,7 +120,7 @@ impl Worker {
             metrics: context.metrics(),
             span: node_step(app, context.node(), None),
             generation: None,
-            life: None,
+            slot: None,
         }))
     }
 
@@ -151,7 +151,7 @@ impl Worker {
     /// Tells `Work` what has changed, and what has ended.
     fn tell(&mut self, answer: Option<TaskResult>) -> NextTask {
         let snapshot = self.snapshot();
-        self.notice_fall(&snapshot.liveness);
+        self.notice_crash(&snapshot.liveness);
         let next = self.span.in_scope(|| match answer {
             Some(answer) => self.work.answer(answer, &snapshot),
             None => self.work.look(&snapshot),
@@ -165,16 +165,16 @@ impl Worker {
         next
     }
 
-    fn notice_fall(&mut self, liveness: &Liveness) {
-        let life = match liveness {
+    fn notice_crash(&mut self, liveness: &Liveness) {
+        let slot = match liveness {
             Liveness::Up { boot_nonce } => Some(boot_nonce.clone()),
             Liveness::Down => None,
             Liveness::Unknown => return,
         };
-        if self.life.is_some() && self.life != life && !self.work.is_changing() {
-            self.context.tell_trouble(&self.app, Trouble::Fell);
+        if self.slot.is_some() && self.slot != slot && !self.work.is_changing() {
+            self.context.tell_trouble(&self.app, Trouble::Crashed);
         }
-        self.life = life;
+        self.slot = slot;
     }
 
     /// An agent that rests has a step to try again, or else is over its last failure.
@@ -257,7 +257,7 @@ impl Worker {
                     let version = target(&effect).map(ToString::to_string);
                     let how = match &effect {
                         Effect::Install { transition, .. } => Some(transition.method.to_string()),
-                        Effect::RollBack { rung, .. } => Some(rung.to_string()),
+                        Effect::RollBack { strategy, .. } => Some(strategy.to_string()),
                         _ => None,
                     };
                     tracing::info!(%app, action = effect.name(), version, how, "acting");
@@ -291,12 +291,12 @@ async fn ended(task: &mut Option<BoxFuture<'static, TaskResult>>) -> TaskResult 
 }
 
 /// The pair that an effect leads to, if it leads to another one.
-fn target(effect: &Effect) -> Option<&Pair> {
+fn target(effect: &Effect) -> Option<&Revision> {
     match effect {
         Effect::Install { transition, .. } | Effect::Commit { transition } => Some(&transition.to),
         Effect::RollBack { transition, .. } => transition.from.as_ref(),
         Effect::Repair { decided, .. } => decided.as_ref(),
-        Effect::HandOver { .. } | Effect::SwapLives | Effect::EndBeside => None,
+        Effect::HandOver { .. } | Effect::SwapSlots | Effect::EndOld => None,
         Effect::Start | Effect::Stop | Effect::Retire { .. } => None,
     }
 }

@@ -60,10 +60,10 @@ fn look(InspectArgs { app, root, pid }: &InspectArgs) -> io::Result<ProcessFacts
     let (sockets, mut epmd): (Vec<_>, Vec<_>) = ListeningSocket::all()?.into_iter().partition(is_own);
     epmd.retain(|socket| !socket.is_udp && socket.address.port() == epmd_port);
 
-    let beside = [here.clone(), root.clone(), here.join(".release/dumps")]
+    let nearby = [here.clone(), root.clone(), here.join(".release/dumps")]
         .into_iter()
         .flat_map(|place| entries(&place));
-    let dumps = beside.filter(|path| is_dump(path)).chain(variable("ERL_CRASH_DUMP"));
+    let dumps = nearby.filter(|path| is_dump(path)).chain(variable("ERL_CRASH_DUMP"));
     let given =
         values("-config").map(|stem| here.join(format!("{}.config", stem.trim_end_matches(".config"))));
     let others = [

@@ -1,10 +1,10 @@
 //! Seals and opens the secrets of apps, as far as this node can.
 
-use crate::identity::{PassSecrets, SealError, SealingPublic, SealingSecret, random};
+use crate::identity::{CredentialSecrets, SealError, SealingPublic, SealingSecret, random};
 use relupd_core::ids::{AppName, NodeId, RaftId, SettingsId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
-use relupd_core::state::app_cluster::Pass;
+use relupd_core::state::app_cluster::AppCredentials;
 use relupd_core::state::secret::{SealedFor, SecretVersion};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -102,8 +102,15 @@ impl SecretKeeper {
         self.key(secret)?.open_bytes(&secret.value)
     }
 
-    pub(crate) fn open_pass(&self, pass: &Pass) -> Result<PassSecrets, SealError> {
-        self.sealing.open_bytes(&pass.sealed)?.try_into().map(PassSecrets).map_err(|_| SealError::DoesNotOpen)
+    pub(crate) fn open_credentials(
+        &self,
+        credentials: &AppCredentials,
+    ) -> Result<CredentialSecrets, SealError> {
+        self.sealing
+            .open_bytes(&credentials.sealed)?
+            .try_into()
+            .map(CredentialSecrets)
+            .map_err(|_| SealError::DoesNotOpen)
     }
 
     /// The values of the secrets that a VM with these settings needs, by name.

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
-use relupd_core::state::app_cluster::Pass;
+use relupd_core::state::app_cluster::AppCredentials;
 use relupd_core::state::command::{Actor, Admission as NewNode, Applied, Command};
 use relupd_core::state::node::Certificate;
 use std::collections::BTreeMap;
@@ -97,14 +97,14 @@ impl CertificateSigner {
         let Some(cluster) = app.cluster.as_ref().filter(|_| !due.is_empty()) else { return Ok(None) };
         let authority = AppAuthority::derive(&self.open(state)?.key(), app.name(), cluster.number, now)?;
         let lifetime = app.spec.distribution.certificate_lifetime.try_into().unwrap_or_default();
-        let mut passes = BTreeMap::new();
+        let mut credentials = BTreeMap::new();
         for node in due {
             let (certificate, secrets) = authority.certify(node.id, now, lifetime)?;
             let sealed = SealingPublic::from_slice(&node.sealing_key)?.seal_bytes(&secrets.0)?;
-            passes.insert(node.id, Pass { certificate, sealed, until: now + lifetime });
+            credentials.insert(node.id, AppCredentials { certificate, sealed, until: now + lifetime });
         }
         let (app, number) = (app.name().clone(), cluster.number);
-        Ok(Some(Command::Certify { app, number, authority: authority.certificate, passes }))
+        Ok(Some(Command::Certify { app, number, authority: authority.certificate, credentials }))
     }
 
     /// The CA's key, sealed for another node; `None` if the cluster has no such node.

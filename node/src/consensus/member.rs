@@ -129,7 +129,7 @@ pub(super) struct RaftMember<S: StateMachine> {
     known_membership: Arc<RaftMembership>,
     pacing: Pacing,
     notices: Notices,
-    life: u64,
+    slot: u64,
     last_number: u64,
     ticks: u64,
     /// Whether the heartbeats that raft is about to send are the periodic ones.
@@ -156,7 +156,7 @@ impl<S: StateMachine> RaftMember<S> {
         outbox: Outbox,
         published: Published<S::View>,
         options: Options,
-        life: u64,
+        slot: u64,
     ) -> Result<Self, MemberStartError> {
         let meta = storage.last_snapshot().get_metadata().clone();
         let applied = Position { index: meta.index, term: meta.term };
@@ -188,7 +188,7 @@ impl<S: StateMachine> RaftMember<S> {
             membership: ConfState::default(),
             known_membership: Arc::default(),
             pacing: Pacing::default(),
-            life,
+            slot,
             last_number: 0,
             ticks: 0,
             is_heartbeat_tick: false,
@@ -286,7 +286,7 @@ impl<S: StateMachine> RaftMember<S> {
     }
 
     fn next_id(&mut self) -> RequestId {
-        RequestId { origin: RaftId(self.raft.raft.id), life: self.life, number: self.next_number() }
+        RequestId { origin: RaftId(self.raft.raft.id), slot: self.slot, number: self.next_number() }
     }
 
     const fn next_number(&mut self) -> u64 {

@@ -14,7 +14,7 @@ use relupd_core::ids::{NodeId, RaftId};
 pub(super) struct RequestId {
     pub(super) origin: RaftId,
     /// A random number for each start of a member, so that ids of earlier starts never match.
-    pub(super) life: u64,
+    pub(super) slot: u64,
     pub(super) number: u64,
 }
 
@@ -22,13 +22,13 @@ impl RequestId {
     pub(super) const LENGTH: usize = 24;
 
     pub(super) fn to_bytes(self) -> Vec<u8> {
-        [self.origin.0, self.life, self.number].iter().flat_map(|part| part.to_be_bytes()).collect()
+        [self.origin.0, self.slot, self.number].iter().flat_map(|part| part.to_be_bytes()).collect()
     }
 
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; Self::LENGTH] = bytes.try_into().ok()?;
         let part = |at: usize| bytes[at..at + 8].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-        Some(Self { origin: RaftId(part(0)), life: part(8), number: part(16) })
+        Some(Self { origin: RaftId(part(0)), slot: part(8), number: part(16) })
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn requests_and_replies_survive_the_wire() {
-        let id = RequestId { origin: RaftId(3), life: u64::MAX - 5, number: 77 };
+        let id = RequestId { origin: RaftId(3), slot: u64::MAX - 5, number: 77 };
         for request in [
             Request::Propose { id, payload: Payload::Command(Bytes::from_static(b"entry")) },
             Request::Propose { id, payload: Payload::Membership(MembershipChange::remove(RaftId(9))) },

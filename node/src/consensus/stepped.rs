@@ -100,11 +100,11 @@ impl<S: StateMachine> SteppedMember<S> {
         machine: S,
         outbox: Outbox,
         options: Options,
-        life: u64,
+        slot: u64,
     ) -> Result<Self, MemberStartError> {
         // The caller has no timer finer than a tick, so notices leave at once.
         let options = Options { notice_delay: Duration::ZERO, ..options };
-        let (member, published) = new_member(storage, machine, outbox, options, life)?;
+        let (member, published) = new_member(storage, machine, outbox, options, slot)?;
         Ok(Self { member, published, has_work: true })
     }
 

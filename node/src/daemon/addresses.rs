@@ -5,7 +5,7 @@
 //! it can, `search.rs` supplies its address.
 
 use crate::consensus::quic::{AddressBook, PeerAddress};
-use crate::membership::Roster;
+use crate::membership::PeerList;
 use crate::transport::join::KnownPeer;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
@@ -21,7 +21,7 @@ pub struct PeerAddresses {
     /// The addresses that a joining node was told.
     told: Arc<[PeerAddress]>,
     book: Arc<AddressBook>,
-    roster: watch::Sender<Arc<Roster>>,
+    peer_list: watch::Sender<Arc<PeerList>>,
     moved: watch::Sender<BTreeMap<NodeId, NewAddress>>,
 }
 
@@ -40,8 +40,13 @@ impl PeerAddresses {
         let told: Arc<[PeerAddress]> = peers.iter().map(told).collect();
         let book = Arc::new(AddressBook::default());
         book.replace(told.iter().copied(), []);
-        let roster: Roster = peers.iter().map(|peer| (peer.node, peer.address)).collect();
-        Self { told, book, roster: watch::Sender::new(Arc::new(roster)), moved: watch::Sender::default() }
+        let peer_list: PeerList = peers.iter().map(|peer| (peer.node, peer.address)).collect();
+        Self {
+            told,
+            book,
+            peer_list: watch::Sender::new(Arc::new(peer_list)),
+            moved: watch::Sender::default(),
+        }
     }
 
     /// The addresses in the state. A state without nodes has not arrived yet.
@@ -68,11 +73,11 @@ impl PeerAddresses {
         }
         let removed = state.nodes.values().filter(|node| !node.is_present());
         self.book.replace(peers.values().copied(), removed.map(|node| (node.raft_id, node.id)));
-        let roster: Roster = peers.values().map(|peer| (peer.node, peer.address)).collect();
-        self.roster.send_if_modified(|known| {
-            let changed = **known != roster;
+        let peer_list: PeerList = peers.values().map(|peer| (peer.node, peer.address)).collect();
+        self.peer_list.send_if_modified(|known| {
+            let changed = **known != peer_list;
             if changed {
-                *known = Arc::new(roster);
+                *known = Arc::new(peer_list);
             }
             changed
         });
@@ -95,8 +100,8 @@ impl PeerAddresses {
         Arc::clone(&self.book)
     }
 
-    pub(crate) fn roster(&self) -> watch::Receiver<Arc<Roster>> {
-        self.roster.subscribe()
+    pub(crate) fn peer_list(&self) -> watch::Receiver<Arc<PeerList>> {
+        self.peer_list.subscribe()
     }
 }
 
@@ -135,9 +140,9 @@ mod tests {
         let addresses = PeerAddresses::new(&[]);
         let told = |state: &ClusterState| {
             addresses.learn(state);
-            let roster = addresses.roster().borrow().clone();
-            assert_eq!(addresses.book().peer(raft).map(|peer| peer.address), roster.get(&node).copied());
-            roster.get(&node).copied()
+            let peer_list = addresses.peer_list().borrow().clone();
+            assert_eq!(addresses.book().peer(raft).map(|peer| peer.address), peer_list.get(&node).copied());
+            peer_list.get(&node).copied()
         };
         assert_eq!(told(&state), Some(at(1)));
         addresses.found(&state, node, at(2));

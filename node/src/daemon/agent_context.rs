@@ -2,18 +2,18 @@
 
 use super::app_troubles::{self, Troubles};
 use super::drivers::{Drivers, OpenedDriver};
+use super::incidents::IncidentReporter;
 use super::local_settings::{LocalSettings, NodeSettings, follow_checks};
-use super::mishaps::MishapReporter;
+use super::peer_lists::keep_peer_list;
 use super::preflight_responder::OpenDrivers;
 use super::redirects::keep_redirect;
-use super::rosters::keep_roster;
 use super::variables::{VariablesWatch, until_reported, watch_variables};
 use crate::agent::{AgentContext, ContextError, OpenedApp, Trouble};
 use crate::clock::{Monotonic, monotonic};
 use crate::cluster::{Cluster, QuorumContact};
 use crate::config::Settings;
 use crate::driver::erlang::AppVm;
-use crate::driver::{Check, PairDriver, SettingsSource, StagedRelease, TaskHost};
+use crate::driver::{Check, RevisionDriver, SettingsSource, StagedRelease, TaskHost};
 use crate::health::{RunningHealth, after_start};
 use crate::releases::NodeReleases;
 
@@ -90,7 +90,7 @@ impl HostContext {
             node: self.node.clone(),
             runner,
             spec: spec.clone(),
-            has_numbers: self.cluster.state().format.has(Change::Pairs),
+            has_numbers: self.cluster.state().format.has(Change::Revisions),
             liveness: driver.liveness(),
             vm: driver.erlang().map(|erlang| Arc::new(erlang.app_vm())),
             metrics: self.metrics.clone(),
@@ -106,8 +106,9 @@ impl HostContext {
             Some(hooks) => after_start(Arc::clone(hooks), local.health.health()),
             None => local.health.health(),
         };
-        let driver = PairDriver::new(driver, Arc::clone(&local) as Arc<dyn SettingsSource>).with_hooks(hooks);
-        let reporter = MishapReporter {
+        let driver =
+            RevisionDriver::new(driver, Arc::clone(&local) as Arc<dyn SettingsSource>).with_hooks(hooks);
+        let reporter = IncidentReporter {
             cluster: self.cluster.clone(),
             spec: spec.clone(),
             host: (app.driver != DriverKind::Fake).then(|| self.drivers.tasks(&app)).transpose()?,
@@ -118,8 +119,8 @@ impl HostContext {
         tokio::spawn(open.clone().run_until_cancelled_owned(reporter.run()));
         let redirect = keep_redirect(app.name.clone(), Arc::downgrade(driver.versions()), driver.liveness());
         tokio::spawn(open.clone().run_until_cancelled_owned(redirect));
-        let roster = keep_roster(self.node.clone(), app.name, Arc::downgrade(driver.versions()));
-        tokio::spawn(open.clone().run_until_cancelled_owned(roster));
+        let peer_list = keep_peer_list(self.node.clone(), app.name, Arc::downgrade(driver.versions()));
+        tokio::spawn(open.clone().run_until_cancelled_owned(peer_list));
         let driver = Arc::new(driver.with_guard(open.drop_guard()));
         // What was reported holds until the next look. Any change of it makes the app's plans stale.
         let state = self.cluster.state();
@@ -143,7 +144,7 @@ impl HostContext {
     }
 
     /// What runs errands as the user that the app has on this host.
-    pub(super) fn beside(&self, app: &AppName) -> Result<TaskHost, Box<dyn Error + Send + Sync>> {
+    pub(super) fn job_host(&self, app: &AppName) -> Result<TaskHost, Box<dyn Error + Send + Sync>> {
         let spec = self.cluster.state().app(app)?.spec_with(self.expected_settings(app));
         self.drivers.tasks(&self.node.resolve(&spec)?)
     }
@@ -184,8 +185,8 @@ impl HostContext {
         let instance = state.apps.get(app).and_then(|app| app.instances.get(&self.cluster.me()));
         let order = instance.and_then(|instance| instance.assignment.as_ref());
         let forward = order.filter(|order| !matches!(order.order, Order::Prepare | Order::Revert));
-        let pair = forward.map(|order| &order.to).or_else(|| instance?.settled.as_ref());
-        pair.map_or(SettingsId::FOUND, |pair| pair.settings)
+        let revision = forward.map(|order| &order.to).or_else(|| instance?.settled.as_ref());
+        revision.map_or(SettingsId::FOUND, |revision| revision.settings)
     }
 }
 

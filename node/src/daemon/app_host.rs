@@ -31,7 +31,7 @@ impl AppHost for HostContext {
             }
             Inquiry::Peers(_) => {
                 let (vm, cluster) = (self.vm(app)?, state.app(app)?.cluster.as_ref());
-                let port = cluster.map(|cluster| cluster.port + vm.life().of(&[0, 1]));
+                let port = cluster.map(|cluster| cluster.port + vm.slot().of(&[0, 1]));
                 answer.peer = Some(peer(
                     vm.connections().await?,
                     vm.tls_address().await?.zip(port).map(SocketAddr::from),
@@ -47,10 +47,10 @@ impl AppHost for HostContext {
             Inquiry::Dumps(_) => {
                 let dump =
                     |CrashDump { name, size, slogan }| v1::Dump { name, size, slogan, ..Default::default() };
-                answer.dumps = self.beside(app)?.dumps().await?.into_iter().map(dump).collect();
+                answer.dumps = self.job_host(app)?.dumps().await?.into_iter().map(dump).collect();
             }
             Inquiry::Dump(asked) => {
-                answer.data = self.beside(app)?.part_of_dump(&asked.name, asked.from).await?
+                answer.data = self.job_host(app)?.part_of_dump(&asked.name, asked.from).await?
             }
         }
         Ok(answer)

@@ -17,7 +17,7 @@ pub(super) struct AppTroubles {
     /// The last step that has failed, and how often in a row.
     step: Option<(String, u32)>,
     /// When the app last went down by itself, and how often.
-    falls: Option<(Timestamp, u32)>,
+    crashes: Option<(Timestamp, u32)>,
     /// What it had printed then.
     pub(super) last_lines: Option<String>,
     retry: Option<Timestamp>,
@@ -42,8 +42,8 @@ pub(super) fn change(
         let before = all.remove(app).unwrap_or_default();
         let mut now = before.clone();
         change(&mut now);
-        if !now.is_ill() {
-            return before.is_ill();
+        if !now.is_unhealthy() {
+            return before.is_unhealthy();
         }
         let is_news = now != before;
         all.insert(app.clone(), now);
@@ -53,14 +53,14 @@ pub(super) fn change(
 
 impl AppTroubles {
     fn take(&mut self, trouble: Trouble, now: Timestamp) {
-        let (falls, failures) = self.counts();
+        let (crashes, failures) = self.counts();
         match trouble {
             Trouble::Health(health) => self.health = health,
             Trouble::Step(failure) => {
                 self.step = failure.map(|failure| (failure, failures.saturating_add(1)));
                 self.retry = None;
             }
-            Trouble::Fell => self.falls = Some((now, falls.saturating_add(1))),
+            Trouble::Crashed => self.crashes = Some((now, crashes.saturating_add(1))),
             Trouble::Retry(after) => {
                 let at = after.and_then(|after| now.checked_add(after).ok());
                 self.retry = at.and_then(|at| at.round(jiff::Unit::Second).ok());
@@ -68,24 +68,24 @@ impl AppTroubles {
         }
     }
 
-    const fn is_ill(&self) -> bool {
-        self.health.is_some() || self.step.is_some() || self.falls.is_some() || !self.variables.is_empty()
+    const fn is_unhealthy(&self) -> bool {
+        self.health.is_some() || self.step.is_some() || self.crashes.is_some() || !self.variables.is_empty()
     }
 
     /// Falls, and failed steps in a row.
     pub(super) fn counts(&self) -> (u32, u32) {
-        (self.falls.map_or(0, |(_, times)| times), self.step.as_ref().map_or(0, |(_, times)| *times))
+        (self.crashes.map_or(0, |(_, times)| times), self.step.as_ref().map_or(0, |(_, times)| *times))
     }
 
     /// Whether something has gone wrong since then.
     pub(super) fn is_worse_than(&self, earlier: &Self) -> bool {
         (self.health.is_some() && earlier.health.is_none())
             || (self.step.is_some() && self.step != earlier.step)
-            || self.falls > earlier.falls
+            || self.crashes > earlier.crashes
     }
 
-    pub(super) fn forget_falls(&mut self) {
-        (self.falls, self.last_lines) = (None, None);
+    pub(super) fn forget_crashes(&mut self) {
+        (self.crashes, self.last_lines) = (None, None);
     }
 
     /// `None` if all is well.
@@ -96,13 +96,13 @@ impl AppTroubles {
             1 => head(failure),
             times => format!("{} ({times} times)", head(failure)),
         });
-        let falls = self.falls.map(|(at, times)| match times {
+        let crashes = self.crashes.map(|(at, times)| match times {
             1 => format!("went down at {}", time(at)),
             times => format!("went down {times} times, last at {}", time(at)),
         });
         let retry = self.retry.map(|at| format!("next try at {}", time(at)));
         let output = self.last_lines.as_ref().map(|lines| format!("last output: {lines}"));
-        let parts = [self.health.as_ref().map(head), falls, step, retry, output];
+        let parts = [self.health.as_ref().map(head), crashes, step, retry, output];
         parts
             .into_iter()
             .flatten()
@@ -121,7 +121,7 @@ mod tests {
         let mut troubles = AppTroubles::default();
         let failed = Trouble::Step(Some("start: port taken".to_owned()));
         let retry = Trouble::Retry(Some(Duration::from_secs(8)));
-        for trouble in [Trouble::Fell, Trouble::Fell, failed.clone(), failed, retry] {
+        for trouble in [Trouble::Crashed, Trouble::Crashed, failed.clone(), failed, retry] {
             troubles.take(trouble, Timestamp::UNIX_EPOCH);
         }
         assert_eq!(

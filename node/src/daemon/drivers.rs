@@ -7,9 +7,9 @@ use crate::driver::erlang::{ErlangDriver, ErlangSettings, Timeouts};
 use crate::driver::restart::{RestartDriver, RestartSettings};
 use crate::driver::{AppHooks, AppUser, HostVariables, ReleaseDriver, TaskHost};
 use crate::program;
-use crate::service::beside::{BesideApp, ProgramRunner, Surroundings};
 use crate::service::child::ChildService;
-use crate::service::lives::{CurrentLife, LivesFile};
+use crate::service::programs::{AppProgramRunner, ProgramRunner, Surroundings};
+use crate::service::slots::{CurrentSlot, SlotsFile};
 use crate::service::systemd::{SystemBus, SystemdService};
 use crate::service::user::UserError;
 use crate::service::{Service, home};
@@ -57,7 +57,8 @@ impl Drivers {
             return Ok(OpenedDriver { driver: self.fake(app)?, runner, hooks: None });
         }
         let service = self.service(app)?;
-        let runner = BesideApp { service: self.current_life(app, &service), app: app.name.to_string() };
+        let runner =
+            AppProgramRunner { service: self.current_slot(app, &service), app: app.name.to_string() };
         let runner: Arc<dyn ProgramRunner> = Arc::new(runner);
         let hooks = app.programs.hooks.clone();
         let hooks = (hooks != Hooks::default()).then(|| {
@@ -74,7 +75,7 @@ impl Drivers {
     /// Where the tasks of this app run.
     pub(super) fn tasks(&self, app: &ResolvedSpec) -> Result<TaskHost, Box<dyn Error + Send + Sync>> {
         Ok(TaskHost {
-            service: self.current_life(app, &self.service(app)?),
+            service: self.current_slot(app, &self.service(app)?),
             app: app.name.clone(),
             root: app.root.clone(),
             run_directory: self.settings.run_dir.clone(),
@@ -156,8 +157,8 @@ impl Drivers {
         })
     }
 
-    fn current_life(&self, app: &ResolvedSpec, both: &Arc<dyn Service>) -> Arc<dyn Service> {
-        CurrentLife::of(Arc::clone(both), LivesFile::new(&self.settings.run_dir, &app.name), &app.name)
+    fn current_slot(&self, app: &ResolvedSpec, both: &Arc<dyn Service>) -> Arc<dyn Service> {
+        CurrentSlot::of(Arc::clone(both), SlotsFile::new(&self.settings.run_dir, &app.name), &app.name)
     }
 
     fn service(&self, app: &ResolvedSpec) -> OpenResult<dyn Service> {
@@ -182,7 +183,7 @@ impl Drivers {
 fn timeouts(policy: &HotPolicy) -> Timeouts {
     let suspend = policy.max_suspend.map(|limit| limit.max(SHORTEST_SUSPEND));
     let abandon = policy.max_suspend.map(|limit| limit + SUSPEND_GRACE);
-    Timeouts { way_back: policy.old_code_wait, suspend, abandon, ..Timeouts::default() }
+    Timeouts { rollback: policy.old_code_wait, suspend, abandon, ..Timeouts::default() }
 }
 
 /// The app's user; `None` if it is the daemon's own.

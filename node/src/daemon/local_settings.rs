@@ -7,14 +7,14 @@ use crate::driver::erlang::AppVm;
 use crate::driver::{DriverError, Liveness, SettingsSource, StartSettings, Taken};
 use crate::health::{Judged, Listener, Monitor, RunningHealth};
 use crate::redact::Redactor;
-use crate::service::beside::ProgramRunner;
+use crate::service::programs::ProgramRunner;
 use crate::telemetry::Metrics;
 use jiff::Timestamp;
 use relupd_core::chain;
 use relupd_core::driver::{Observation, Running};
 use relupd_core::format::Change;
 use relupd_core::ids::SettingsId;
-use relupd_core::lives::{Life, Role};
+use relupd_core::slots::{Role, Slot};
 use relupd_core::spec::{
     AppSpec, HealthPolicy, Listening, ResolveError, ResolvedSpec, resolve_for, secret_variables,
 };
@@ -32,11 +32,11 @@ pub(super) struct NodeSettings {
 
 impl NodeSettings {
     pub(super) fn resolve(&self, spec: &AppSpec) -> Result<ResolvedSpec, ResolveError> {
-        self.resolve_for(Life::A, spec)
+        self.resolve_for(Slot::A, spec)
     }
 
-    fn resolve_for(&self, life: Life, spec: &AppSpec) -> Result<ResolvedSpec, ResolveError> {
-        resolve_for(life, spec, &node_variables(&self.node, &self.cluster.state(), self.cluster.me()))
+    fn resolve_for(&self, slot: Slot, spec: &AppSpec) -> Result<ResolvedSpec, ResolveError> {
+        resolve_for(slot, spec, &node_variables(&self.node, &self.cluster.state(), self.cluster.me()))
     }
 
     /// Tells the app's redactor about all of its settings: a VM or a crash dump may be older than this daemon.
@@ -104,8 +104,8 @@ pub(super) struct LocalSettings {
 }
 
 impl LocalSettings {
-    fn life(&self) -> Life {
-        self.vm.as_ref().map(|vm| vm.life()).unwrap_or_default()
+    fn slot(&self) -> Slot {
+        self.vm.as_ref().map(|vm| vm.slot()).unwrap_or_default()
     }
 
     /// The app's spec with these settings; `None` in clusters where settings have no numbers.
@@ -116,7 +116,7 @@ impl LocalSettings {
     }
 
     /// Has the running app judged by the spec's health checks, if it passes them. `offered` remembers those.
-    fn offer_new_checks(&self, offered: &mut Option<((SettingsId, Life), HealthPolicy)>) {
+    fn offer_new_checks(&self, offered: &mut Option<((SettingsId, Slot), HealthPolicy)>) {
         let state = self.node.cluster.state();
         // A rollout brings its own checks. On the way back they do not count.
         let Some(app) = state.apps.get(&self.spec.name).filter(|app| app.rollout.is_none()) else {
@@ -137,10 +137,10 @@ impl LocalSettings {
     }
 
     fn monitor(&self, spec: &AppSpec) -> Option<Monitor> {
-        let life = self.life();
-        let started = self.node.resolve_for(life, spec).map_err(|error| chain(&error)).and_then(|app| {
+        let slot = self.slot();
+        let started = self.node.resolve_for(slot, spec).map_err(|error| chain(&error)).and_then(|app| {
             let listener = Listening::of(&app.environment).zip(self.vm.clone());
-            let listener = listener.map(|(listening, vm)| Listener { life, listening, vm });
+            let listener = listener.map(|(listening, vm)| Listener { slot, listening, vm });
             let (liveness, metrics) = (self.liveness.clone(), self.metrics.clone());
             Monitor::start(Judged { app: app.name, listener }, app.health, &self.runner, liveness, metrics)
                 .map_err(|error| chain(&error))
@@ -158,17 +158,17 @@ impl SettingsSource for LocalSettings {
     }
 
     fn runs_with(&self, settings: SettingsId) {
-        self.health.judge_by((settings, self.life()), || {
+        self.health.judge_by((settings, self.slot()), || {
             self.monitor(&self.numbered(settings).unwrap_or_else(|| self.spec.clone()))
         });
     }
 
     fn observed(&self, seen: &Observation) {
         let current = (seen.running != Running::Down)
-            .then_some(seen.beside.as_ref().is_none_or(|other| other.role != Role::Serving));
-        let other = seen.beside.as_ref().map(|other| other.role == Role::Serving);
-        self.metrics.life_serves(&self.spec.name, self.life(), current);
-        self.metrics.life_serves(&self.spec.name, self.life().other(), other);
+            .then_some(seen.old_instance.as_ref().is_none_or(|other| other.role != Role::Serving));
+        let other = seen.old_instance.as_ref().map(|other| other.role == Role::Serving);
+        self.metrics.slot_serves(&self.spec.name, self.slot(), current);
+        self.metrics.slot_serves(&self.spec.name, self.slot().other(), other);
     }
 }
 

@@ -9,7 +9,7 @@ use super::host_address::{OutdatedApps, restart_outdated_apps};
 use super::host_facts::HostFacts;
 use super::local_settings::NodeSettings;
 use super::preflight_responder::{LocalResponder, OpenDrivers, PlanPlacement};
-use super::room::RoomMaker;
+use super::room::ReleaseCleaner;
 use super::search::{call_voters, exchange_hints, search};
 use super::systemd::is_unit;
 use super::tasks::run_tasks;
@@ -121,14 +121,14 @@ impl RunningMember {
         let addresses = PeerAddresses::new(&peers);
         let network = QuicNetwork::new(transport.clone(), addresses.book());
         let machine = Replicated::new(ClusterState::awaited(identity.cluster));
-        let life = u64::from_be_bytes(random());
+        let slot = u64::from_be_bytes(random());
         let options = options(settings);
         let (consensus, exit) =
-            consensus::start(storage, machine, Arc::clone(&network) as Arc<dyn RaftNetwork>, options, life)?;
+            consensus::start(storage, machine, Arc::clone(&network) as Arc<dyn RaftNetwork>, options, slot)?;
         network.attach(&consensus);
         let cluster = Cluster::new(identity.node, Arc::new(consensus.clone()), daemon.metrics.clone());
         addresses.learn(&cluster.state());
-        let peers = Peers::new(transport.clone(), addresses.roster());
+        let peers = Peers::new(transport.clone(), addresses.peer_list());
         let stores = Arc::new(peers.clone());
         let bus = SystemBus::default();
         let releases = NodeReleases::open(settings, cluster.clone(), stores.clone(), bus.clone(), is_unit());
@@ -177,8 +177,12 @@ impl RunningMember {
         tasks.spawn(watch_removal(cluster.clone(), transport.clone(), removed.clone()));
         let (troubles, ailing) = watch::channel(Troubles::new());
         let (told, remains) = watch::channel(None);
-        let room =
-            RoomMaker { cluster: cluster.clone(), releases: Arc::clone(&releases), open: open.clone(), told };
+        let room = ReleaseCleaner {
+            cluster: cluster.clone(),
+            releases: Arc::clone(&releases),
+            open: open.clone(),
+            told,
+        };
         tasks.spawn(room.run());
         let told =
             HostFacts { cluster: cluster.clone(), state_dir: settings.state_dir.clone(), ailing, remains };
@@ -300,7 +304,7 @@ async fn start_gossip(
     let own =
         GossipSettings { cluster: identity.cluster, me: identity.node, address: settings.listen, generation };
     let facts = NodeFacts { daemon_version: Some(program().version.clone()), ..NodeFacts::default() };
-    Ok(Gossip::start(own, quic_link(transport.clone(), addresses.roster()), facts, addresses.roster())
+    Ok(Gossip::start(own, quic_link(transport.clone(), addresses.peer_list()), facts, addresses.peer_list())
         .await?)
 }
 

@@ -6,7 +6,8 @@ use crate::clock::{monotonic, wall};
 use crate::cluster::Cluster;
 use crate::driver::NextStart;
 use crate::driver::{
-    CheckResult, DriverError, Foreseen, Method, Outlook, PlannedTransition, ReleaseDriver, Transition, Wanted,
+    CheckResult, DriverError, Method, Outlook, PlannedCheck, PlannedTransition, ReleaseDriver, Transition,
+    Wanted,
 };
 use crate::preflight::{PATIENCE, PreflightAnswer, PreflightQuestion, Responder, with_policy};
 use crate::releases::{NodeReleases, StageError};
@@ -95,7 +96,7 @@ impl Responder for LocalResponder {
         let size = state.release(&question.to.name, &question.to.version).map_or(0, |record| record.size);
         let planned = PlannedTransition { transition, manifest: question.to.manifest, description, size };
         let cannot_check = |error: DriverError| format!("could not run the checks: {}", chain(&error));
-        let check = async || driver.foresee(&planned).await.map_err(cannot_check);
+        let check = async || driver.dry_run(&planned).await.map_err(cannot_check);
         let began = monotonic();
         let mut found = check().await?;
         // Other nodes may ask about any release. Only releases that the cluster knows are fetched.
@@ -120,39 +121,41 @@ impl Responder for LocalResponder {
         let may_overlap =
             question.method == Method::Overlap || (may_restart && app.spec.upgrade.overlap.is_some());
         if let Some(erlang) = driver.erlang().filter(|_| may_overlap) {
-            found.extend(erlang.second_life_checks().await.map_err(cannot_check)?);
+            found.extend(erlang.second_instance_checks().await.map_err(cannot_check)?);
         }
         if let Some([from, to]) = question.settings.filter(|_| found.iter().any(is_placed)) {
             let settings = self
                 .node
                 .start_settings(&app.spec_with(to), to)
                 .ok()
-                .filter(|_| state.format.has(Change::Pairs));
+                .filter(|_| state.format.has(Change::Revisions));
             let next =
                 NextStart { transition: &planned.transition, settings, is_new: from != to, may_overlap };
-            found.extend(next.checks(&*driver).await.map_err(cannot_check)?.into_iter().map(Foreseen::from));
+            found.extend(
+                next.checks(&*driver).await.map_err(cannot_check)?.into_iter().map(PlannedCheck::from),
+            );
         }
         Ok(found.into_iter().map(|found| with_policy(&app.spec, found)).collect())
     }
 }
 
 /// Whether this is the first check, which looks for the release itself, and the release is not here.
-fn is_missing(found: &Foreseen) -> bool {
+fn is_missing(found: &PlannedCheck) -> bool {
     found.name.starts_with("P1 ") && matches!(found.outlook, Outlook::Unknown { .. })
 }
 
-fn is_placed(found: &Foreseen) -> bool {
+fn is_placed(found: &PlannedCheck) -> bool {
     found.name.starts_with("P1 ") && found.outlook == Outlook::Known(CheckResult::Passed)
 }
 
 /// Whether placing the release would tell more: it is not here, and no check, such as the one for disk
 /// space, fails already.
-fn is_worth_placing(found: &[Foreseen]) -> bool {
-    let fails = |found: &Foreseen| matches!(found.outlook, Outlook::Known(CheckResult::Failed { .. }));
+fn is_worth_placing(found: &[PlannedCheck]) -> bool {
+    let fails = |found: &PlannedCheck| matches!(found.outlook, Outlook::Known(CheckResult::Failed { .. }));
     found.iter().any(is_missing) && !found.iter().any(fails)
 }
 
-fn report_missing(found: &mut [Foreseen], outlook: &Outlook) {
+fn report_missing(found: &mut [PlannedCheck], outlook: &Outlook) {
     found.iter_mut().filter(|found| is_missing(found)).for_each(|found| found.outlook = outlook.clone());
 }
 

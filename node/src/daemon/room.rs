@@ -24,7 +24,7 @@ const SELDOM: Duration = Duration::from_secs(300);
 /// Files without a manifest that are named, for each app.
 const NAMED: usize = 3;
 
-pub(super) struct RoomMaker {
+pub(super) struct ReleaseCleaner {
     pub(super) cluster: Cluster,
     pub(super) releases: Arc<NodeReleases>,
     pub(super) open: OpenDrivers,
@@ -42,7 +42,7 @@ struct Left {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum RoomError {
+enum CleanupError {
     #[error("the app is not open")]
     Closed,
     #[error(transparent)]
@@ -51,7 +51,7 @@ enum RoomError {
     Store(#[from] StoreError),
 }
 
-impl RoomMaker {
+impl ReleaseCleaner {
     /// Runs until the member has stopped.
     pub(super) async fn run(self) {
         let (mut states, mut pause) = (self.cluster.states(), SOON);
@@ -83,7 +83,7 @@ impl RoomMaker {
         for app in state.apps.values().filter(|app| app.instances.contains_key(&self.cluster.me())) {
             let cleared = self.clear_root(&state, app, &mut left).await;
             knows_all &= cleared.is_ok();
-            if let Err(error @ (RoomError::Driver(_) | RoomError::Store(_))) = cleared {
+            if let Err(error @ (CleanupError::Driver(_) | CleanupError::Store(_))) = cleared {
                 left.notes.push(format!(
                     "removed releases of {} stay for now: {}",
                     app.name(),
@@ -101,7 +101,7 @@ impl RoomMaker {
         left.is_unfinished || has_notes || !knows_all
     }
 
-    async fn delete(&self, remains: &Remains) -> Result<(), RoomError> {
+    async fn delete(&self, remains: &Remains) -> Result<(), CleanupError> {
         for digest in remains.waiting().await? {
             let manifest = match self.releases.store().manifest(digest).await {
                 Err(StoreError::Missing(_)) => None,
@@ -112,11 +112,11 @@ impl RoomMaker {
         Ok(())
     }
 
-    async fn clear_root(&self, state: &ClusterState, app: &App, left: &mut Left) -> Result<(), RoomError> {
+    async fn clear_root(&self, state: &ClusterState, app: &App, left: &mut Left) -> Result<(), CleanupError> {
         // The driver is held only briefly: a worker opens the app's next driver once this one is dropped.
-        let driver = || self.open.get(app.name()).ok_or(RoomError::Closed);
+        let driver = || self.open.get(app.name()).ok_or(CleanupError::Closed);
         let root = state.nodes.get(&self.cluster.me()).and_then(|me| root_on(&app.spec, me));
-        let remains = Remains::of(&root.ok_or(RoomError::Closed)?);
+        let remains = Remains::of(&root.ok_or(CleanupError::Closed)?);
         let (cluster, name) = (self.cluster.clone(), app.name().clone());
         let is_wanted: Wanted = Arc::new(move |version| {
             let state = cluster.state();

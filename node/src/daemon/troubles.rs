@@ -48,7 +48,7 @@ pub(super) async fn find(member: &RunningMember, settings: &Settings) -> Vec<Str
         let name = &node.name;
         format!("node {name} says that this host was removed from the cluster, and no other node has confirmed it yet. If it was removed: {rejoin}")
     });
-    let (view, roster) = (member.gossip_view(), member.addresses.roster().borrow().clone());
+    let (view, peer_list) = (member.gossip_view(), member.addresses.peer_list().borrow().clone());
     let is_alive = |node: NodeId| {
         view.members.get(&node).is_some_and(|seen| matches!(seen.liveness, PeerLiveness::Alive))
     };
@@ -57,7 +57,7 @@ pub(super) async fn find(member: &RunningMember, settings: &Settings) -> Vec<Str
         |node: &NodeId| certificate.is_none() && *node != me && !is_alive(*node) && !dismissed.contains(node);
     let silent = state.present_nodes().filter(|node| is_silent(&node.id)).take(MAX_CHECKED);
     let checks = silent.map(|node| {
-        let address = roster.get(&node.id).copied().unwrap_or(node.address);
+        let address = peer_list.get(&node.id).copied().unwrap_or(node.address);
         why_silent(&member.transport, node.id, &node.name, address)
     });
     let silent = futures::future::join_all(checks).await;

@@ -2,7 +2,7 @@
 
 use super::app_troubles::{Troubles, change};
 use super::local_settings::LocalSettings;
-use crate::driver::{Liveness, PairDriver};
+use crate::driver::{Liveness, RevisionDriver};
 use relupd_core::chain;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -31,7 +31,7 @@ fn stamp(settings: &LocalSettings) -> Stamp {
 /// reads the names any more.
 pub(super) async fn watch_variables(
     settings: Arc<LocalSettings>,
-    driver: Weak<PairDriver>,
+    driver: Weak<RevisionDriver>,
     changed: watch::Sender<BTreeSet<String>>,
     troubles: watch::Sender<Troubles>,
 ) {

@@ -6,7 +6,7 @@ use super::launch::{LaunchError, io_error, set_default};
 use super::task_process::PRIVATE;
 use super::{DriverError, TaskHost};
 use crate::redact::Redactor;
-use crate::service::errand::{Errand, ErrandError};
+use crate::service::job::{Job, JobError};
 use crate::service::output::last_lines;
 use data_encoding::BASE64;
 use jiff::Timestamp;
@@ -171,15 +171,15 @@ impl TaskHost {
 
     async fn examine(&self, own: &[&str]) -> Result<String, DriverError> {
         let common = ["postmortem".into(), self.app.as_str().into(), self.home.clone().into()];
-        let errand = Errand {
+        let job = Job {
             program: self.relupd.clone(),
             arguments: common.into_iter().chain(own.iter().map(Into::into)).collect(),
 
             user: self.user.as_ref().map(|user| (user.uid, user.gid)),
-            ..Errand::default()
+            ..Job::default()
         };
-        self.service.errand(errand, PATIENCE).await.map_err(|error| match error {
-            ErrandError::Ended { output, .. } => failed(output),
+        self.service.job(job, PATIENCE).await.map_err(|error| match error {
+            JobError::Ended { output, .. } => failed(output),
             error => failed(chain(&error)),
         })
     }

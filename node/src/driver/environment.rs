@@ -10,7 +10,7 @@ use super::launch::{ChangedArgs, KeepSecretsArgs, LaunchError, execute, io_error
 use super::settings::{Environment, SETTINGS, SettingsFiles};
 use crate::redact::Redactor;
 use crate::service::child::MARK;
-use crate::service::lives::LIFE_VARIABLE;
+use crate::service::slots::SLOT_VARIABLE;
 use crate::service::{STATE_DIRECTORIES, process};
 use relupd_core::ids::{AppName, ReleaseVersion, SettingsId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,7 @@ const OF_THIS_START: [&str; 22] = [
     "MEMORY_PRESSURE_WRITE",
     "NOTIFY_SOCKET",
     "PIDFILE",
-    LIFE_VARIABLE,
+    SLOT_VARIABLE,
     "RUNTIME_DIRECTORY",
     "STATE_DIRECTORY",
     "SYSTEMD_EXEC_PID",

@@ -1,15 +1,15 @@
 //! A driver without an app, for tests. It changes versions in memory, at once. Tests script its faults, and count its
 //! effects by operation to prove that no step ran twice.
 
-use super::pairs::Pointers;
+use super::revisions::Pointers;
 use super::{
-    Check, CheckResult, Condition, Drained, DriverError, Foreseen, Liveness, Measured, Method, Observation,
-    PlannedTransition, Purge, ReleaseDriver, Rung, Running, SettingsStore, StagedRelease, StartSettings,
-    Transition,
+    Check, CheckResult, Condition, Drained, DriverError, Liveness, Measured, Method, Observation,
+    PlannedCheck, PlannedTransition, Purge, ReleaseDriver, RollbackStrategy, Running, SettingsStore,
+    StagedRelease, StartSettings, Transition,
 };
 use async_trait::async_trait;
 use relupd_core::agent::action::RootFate;
-use relupd_core::driver::Pair;
+use relupd_core::driver::Revision;
 use relupd_core::ids::{BootNonce, Digest, ReleaseVersion, SettingsId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -128,7 +128,7 @@ impl ReleaseDriver for FakeDriver {
             (None, None, Some(_)) => Condition::Stopped,
             (None, None, None) => Condition::Absent,
         };
-        Ok(Observation { permanent: state.permanent.clone(), running, condition, beside: None })
+        Ok(Observation { permanent: state.permanent.clone(), running, condition, old_instance: None })
     }
 
     async fn place(&self, release: &StagedRelease) -> Result<(), DriverError> {
@@ -151,7 +151,7 @@ impl ReleaseDriver for FakeDriver {
     }
 
     /// Returns what the next preflight will find, without using up its fault.
-    async fn foresee(&self, _prospect: &PlannedTransition) -> Result<Vec<Foreseen>, DriverError> {
+    async fn dry_run(&self, _prospect: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {
         let inner = self.host.inner.lock().await;
         let fault = inner.script.get(&FakeStep::Preflight).and_then(VecDeque::front);
         Ok(vec![fake_check(fault.cloned()).into()])
@@ -196,15 +196,20 @@ impl ReleaseDriver for FakeDriver {
         .await
     }
 
-    async fn roll_back(&self, transition: &Transition, rung: Rung) -> Result<(), DriverError> {
-        let key = format!("{}-{rung}", transition.operation);
-        self.step(FakeStep::RollBack(rung), "roll back", &key, |host, inner| {
+    async fn roll_back(
+        &self,
+        transition: &Transition,
+        strategy: RollbackStrategy,
+    ) -> Result<(), DriverError> {
+        let key = format!("{}-{strategy}", transition.operation);
+        self.step(FakeStep::RollBack(strategy), "roll back", &key, |host, inner| {
             inner.state.permanent.clone_from(&transition.from);
-            match (&transition.from, rung) {
-                (Some(from), Rung::RelupDown) => switch_to(host, inner, true, from),
-                (Some(from), Rung::Restart | Rung::Overlap | Rung::Unplace) => {
-                    switch_to(host, inner, false, from)
-                }
+            match (&transition.from, strategy) {
+                (Some(from), RollbackStrategy::RelupDown) => switch_to(host, inner, true, from),
+                (
+                    Some(from),
+                    RollbackStrategy::Restart | RollbackStrategy::Overlap | RollbackStrategy::Unplace,
+                ) => switch_to(host, inner, false, from),
                 (None, _) => {
                     inner.state.placed.remove(&transition.to);
                     host.down(inner);
@@ -282,7 +287,7 @@ impl SettingsStore for FakeDriver {
         Ok(())
     }
 
-    async fn write_trial(&self, trial: Option<&Pair>) -> Result<(), DriverError> {
+    async fn write_trial(&self, trial: Option<&Revision>) -> Result<(), DriverError> {
         let mut inner = self.host.inner.lock().await;
         inner.state.trial = trial.cloned();
         self.host.changed(&inner);
@@ -300,7 +305,7 @@ pub enum FakeStep {
     Verify,
     Drain,
     Commit,
-    RollBack(Rung),
+    RollBack(RollbackStrategy),
     Repair,
     Start,
     Stop,
@@ -335,14 +340,15 @@ struct HostState {
     placed: BTreeSet<ReleaseVersion>,
     permanent: Option<ReleaseVersion>,
     running: Option<(ReleaseVersion, BootNonce)>,
-    lives: u64,
+    #[serde(rename = "lives")]
+    slots: u64,
     condition: Option<Condition>,
     effects: BTreeMap<String, u32>,
     #[serde(default)]
     pointers: Pointers,
     /// Gone after a reboot.
     #[serde(default)]
-    trial: Option<Pair>,
+    trial: Option<Revision>,
     #[serde(default)]
     started_with: SettingsId,
 }
@@ -479,8 +485,8 @@ impl FakeHost {
     fn boot(&self, inner: &mut Inner, version: ReleaseVersion) {
         let pointers = Pointers { trial: inner.state.trial.clone(), ..inner.state.pointers.clone() };
         inner.state.started_with = pointers.start_of(pointers.next_start(&version));
-        inner.state.lives += 1;
-        let nonce = BootNonce(format!("life-{}", inner.state.lives));
+        inner.state.slots += 1;
+        let nonce = BootNonce(format!("life-{}", inner.state.slots));
         inner.state.running = Some((version, nonce));
         inner.state.condition = None;
         self.changed(inner);

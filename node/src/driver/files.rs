@@ -116,15 +116,15 @@ pub(super) fn move_tree(staged: &Path, target: &Path) -> Result<(), PathError> {
     match fs::rename(staged, target) {
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
             let name = target.file_name().unwrap_or_default().to_string_lossy();
-            let beside = parent.join(format!(".{name}.new"));
-            if exists(&beside)? {
-                fs::remove_dir_all(&beside).at(&beside)?;
+            let old_instance = parent.join(format!(".{name}.new"));
+            if exists(&old_instance)? {
+                fs::remove_dir_all(&old_instance).at(&old_instance)?;
             }
             fail_point::file("write", target).at(target)?;
-            copy_tree(staged, &beside)?;
-            sync_tree(&beside)?;
+            copy_tree(staged, &old_instance)?;
+            sync_tree(&old_instance)?;
             fail_point::file("rename", target).at(target)?;
-            fs::rename(&beside, target).at(target)?;
+            fs::rename(&old_instance, target).at(target)?;
         }
         renamed => renamed.at(target)?,
     }

@@ -4,7 +4,7 @@
 use super::DriverError;
 use super::files::{AtPath as _, blocking, read_optional, remove_durably, replace_durably};
 use crate::fail_point;
-use crate::service::beside::ProgramRunner;
+use crate::service::programs::ProgramRunner;
 use crate::service::{Service, ServiceState};
 use relupd_core::chain;
 use relupd_core::ids::ReleaseVersion;
@@ -209,8 +209,8 @@ impl AppHooks {
 mod tests {
     use super::*;
     use crate::service::Launch;
-    use crate::service::beside::Surroundings;
     use crate::service::child::ChildService;
+    use crate::service::programs::Surroundings;
     use std::time::Duration;
 
     fn hooks(directory: &Path, before_stop: &str) -> AppHooks {

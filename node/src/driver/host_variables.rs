@@ -160,9 +160,9 @@ impl Taken {
         if let Some(known) = kept.get(&self.since) {
             return known.clone();
         }
-        let is_way_back = kept.range(self.since..).next().is_some();
+        let is_rollback = kept.range(self.since..).next().is_some();
         let before = kept.range(..self.since).next_back().map(|(_, before)| before.clone());
-        before.filter(|_| is_way_back || !self.is_first).unwrap_or(now)
+        before.filter(|_| is_rollback || !self.is_first).unwrap_or(now)
     }
 }
 

@@ -11,7 +11,7 @@ use super::{environment, erlang, restart};
 use crate::service::systemd::TEXT_VARIABLE;
 use crate::service::{LOCALE, foreign};
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion, SettingsId};
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -152,7 +152,7 @@ pub enum LaunchError {
     #[error(
         "{app} runs as its life {current} now; `relupctl app restart {app}` restarts it, whichever life it is"
     )]
-    OtherLife { app: AppName, current: Life },
+    OtherSlot { app: AppName, current: Slot },
     #[error("cannot listen on {address}")]
     Listen {
         address: SocketAddr,

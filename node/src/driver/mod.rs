@@ -15,9 +15,9 @@ mod host_variables;
 pub mod launch;
 mod next_start;
 mod paired;
-pub mod pairs;
 mod removal;
 pub mod restart;
+pub mod revisions;
 mod settings;
 mod start;
 mod task_process;
@@ -27,10 +27,10 @@ pub use dumps::CrashDump;
 pub use hooks::AppHooks;
 pub use host_variables::{HostVariables, Taken};
 pub use next_start::NextStart;
-pub use paired::{PairDriver, SettingsSource};
+pub use paired::{RevisionDriver, SettingsSource};
 pub use relupd_core::driver::{
-    Check, CheckResult, Condition, Drained, DriverError, Foreseen, Liveness, Measured, Method, Outlook,
-    Purge, Rung,
+    Check, CheckResult, Condition, Drained, DriverError, Liveness, Measured, Method, Outlook, PlannedCheck,
+    Purge, RollbackStrategy,
 };
 pub use removal::{PlacedReleases, Remains, Removal};
 pub use settings::StartSettings;
@@ -39,20 +39,20 @@ pub use task_process::Look;
 pub(crate) use task_process::log_of_task;
 pub use tasks::TaskHost;
 
-/// The drivers know versions. [`PairDriver`] adds the settings.
+/// The drivers know versions. [`RevisionDriver`] adds the settings.
 pub type Observation = relupd_core::driver::Observation<ReleaseVersion>;
 pub type Running = relupd_core::driver::Running<ReleaseVersion>;
 pub type Transition = relupd_core::driver::Transition<ReleaseVersion>;
 
 use async_trait::async_trait;
-use pairs::Pointers;
 use relupd_core::agent::action::RootFate;
-use relupd_core::driver::Pair;
+use relupd_core::driver::Revision;
 use relupd_core::ids::{ReleaseVersion, SettingsId};
-use relupd_core::lives::Beside;
+use relupd_core::slots::OldInstance;
 use relupd_release::Digest;
 use relupd_release::manifest::Manifest;
 use relupd_release::verify::Difference;
+use revisions::Pointers;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -104,31 +104,31 @@ pub trait SettingsStore: Send + Sync {
     /// Writes everything but the trial.
     async fn write_pointers(&self, pointers: &Pointers) -> Result<(), DriverError>;
 
-    async fn write_trial(&self, trial: Option<&Pair>) -> Result<(), DriverError>;
+    async fn write_trial(&self, trial: Option<&Revision>) -> Result<(), DriverError>;
 }
 
 /// The steps of a driver that can run two lives of an app. All its other steps work on the current life.
 #[async_trait]
-pub trait LifeSteps: Send + Sync {
-    async fn beside(&self) -> Result<Option<Beside>, DriverError>;
+pub trait OverlapSteps: Send + Sync {
+    async fn old_instance(&self) -> Result<Option<OldInstance>, DriverError>;
 
     /// The only life, which runs this pair, goes on serving. The other one becomes current, and has no process yet.
-    async fn set_aside(&self, running: &Pair) -> Result<(), DriverError>;
+    async fn begin_overlap(&self, running: &Revision) -> Result<(), DriverError>;
 
     /// The life beside becomes the current one, and no version is on trial any more. The same life serves as before.
-    async fn swap(&self, running: Option<&Pair>) -> Result<(), DriverError>;
+    async fn swap(&self, running: Option<&Revision>) -> Result<(), DriverError>;
 
     /// Gives new connections to the current life.
     async fn hand_over(&self) -> Result<(), DriverError>;
 
     /// Returns when the life beside has no connections left.
-    async fn drain_beside(&self) -> Result<(), DriverError>;
+    async fn drain_old(&self) -> Result<(), DriverError>;
 
     /// Stops the life beside. Fails without that if it would still get connections.
-    async fn end_beside(&self) -> Result<(), DriverError>;
+    async fn end_old(&self) -> Result<(), DriverError>;
 
     /// Stops the life beside, whoever gets the connections: the whole app is about to stop.
-    async fn stop_beside(&self) -> Result<(), DriverError>;
+    async fn stop_old(&self) -> Result<(), DriverError>;
 }
 
 /// The steps that every driver offers. All of them are idempotent.
@@ -208,7 +208,7 @@ pub trait ReleaseDriver: Send + Sync {
     async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError>;
 
     /// Checks a planned transition as far as possible while its target is not placed. Changes nothing.
-    async fn foresee(&self, planned: &PlannedTransition) -> Result<Vec<Foreseen>, DriverError>;
+    async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError>;
 
     /// Installs `to` as a trial: it runs, and a reboot returns to `from`.
     async fn install(&self, transition: &Transition) -> Result<(), DriverError>;
@@ -223,7 +223,8 @@ pub trait ReleaseDriver: Send + Sync {
     async fn commit(&self, transition: &Transition) -> Result<(), DriverError>;
 
     /// Takes one rung back to `from`, and makes `from` permanent if it is not.
-    async fn roll_back(&self, transition: &Transition, rung: Rung) -> Result<(), DriverError>;
+    async fn roll_back(&self, transition: &Transition, strategy: RollbackStrategy)
+    -> Result<(), DriverError>;
 
     /// Repairs what an interrupted step left, towards the version that the cluster decided on.
     async fn repair(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError>;

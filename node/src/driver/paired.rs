@@ -3,17 +3,17 @@
 
 use super::checks::STARTS;
 use super::hooks::{Occasion, StepGuard};
-use super::pairs::{self, PairHost, Pointers, of_versions};
+use super::revisions::{self, Pointers, RevisionHost, of_versions};
 use super::{
-    AppHooks, Check, CheckResult, Drained, DriverError, LifeSteps, Liveness, Measured, NextStart,
-    Observation, Purge, ReleaseDriver, Rung, StartSettings, Transition,
+    AppHooks, Check, CheckResult, Drained, DriverError, Liveness, Measured, NextStart, Observation,
+    OverlapSteps, Purge, ReleaseDriver, RollbackStrategy, StartSettings, Transition,
 };
 use jiff::Timestamp;
 use relupd_core::agent::action::RootFate;
 use relupd_core::driver as core;
-use relupd_core::driver::{Condition, Method, Pair, Running};
+use relupd_core::driver::{Condition, Method, Revision, Running};
 use relupd_core::ids::{ReleaseVersion, SettingsId};
-use relupd_core::lives::Beside;
+use relupd_core::slots::OldInstance;
 use relupd_core::spec::{DistributionMode, Listening, MODE_VARIABLE};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub trait SettingsSource: Send + Sync {
 }
 
 /// The driver of one app, for its agent.
-pub struct PairDriver {
+pub struct RevisionDriver {
     versions: Arc<dyn ReleaseDriver>,
     settings: Arc<dyn SettingsSource>,
     hooks: Option<Arc<AppHooks>>,
@@ -45,7 +45,7 @@ pub struct PairDriver {
     _guard: Option<DropGuard>,
 }
 
-impl PairDriver {
+impl RevisionDriver {
     #[must_use]
     pub fn new(versions: Arc<dyn ReleaseDriver>, settings: Arc<dyn SettingsSource>) -> Self {
         Self { versions, settings, hooks: None, step_lock: Mutex::new(()), _guard: None }
@@ -82,10 +82,10 @@ impl PairDriver {
 
     pub async fn observe(&self) -> Result<core::Observation, DriverError> {
         let step_lock = self.step_lock.try_lock();
-        let observed = pairs::observe(self).await?;
-        if let Some(pair) = observed.version() {
-            self.settings.runs_with(pair.settings);
-            self.hooks.iter().for_each(|hooks| hooks.runs(Some(&pair.version)));
+        let observed = revisions::observe(self).await?;
+        if let Some(revision) = observed.version() {
+            self.settings.runs_with(revision.settings);
+            self.hooks.iter().for_each(|hooks| hooks.runs(Some(&revision.version)));
         }
         self.settings.observed(&observed);
         if step_lock.is_ok() || !observed.condition.is_contradictory() {
@@ -99,7 +99,7 @@ impl PairDriver {
     }
 
     pub async fn preflight(&self, transition: &core::Transition) -> Result<Vec<Check>, DriverError> {
-        let keeps_vm = transition.method == Method::Hot && !pairs::changes_version(transition);
+        let keeps_vm = transition.method == Method::Hot && !revisions::changes_version(transition);
         let mut checks =
             if keeps_vm { Vec::new() } else { self.versions.preflight(&of_versions(transition)).await? };
         // The start script was tried with the variables of the running VM. The new ones may be what it lacks.
@@ -123,13 +123,13 @@ impl PairDriver {
             checks.extend(erlang.check_redirect(&listening));
             // A hot upgrade may turn out to need a restart.
             if matches!(transition.method, Method::Overlap | Method::Hot) {
-                checks.extend(erlang.second_life_checks().await?.into_iter().map(Check::from));
+                checks.extend(erlang.second_instance_checks().await?.into_iter().map(Check::from));
             }
         }
         let mode =
             next.as_ref().and_then(|next| DistributionMode::of_word(next.environment.get(MODE_VARIABLE)?));
         if let Some(erlang) = self.versions.erlang().filter(|_| mode.is_some_and(DistributionMode::has_tls)) {
-            checks.push(erlang.check_roster().await);
+            checks.push(erlang.check_peer_list().await);
         }
         let may_overlap = may_overlap && matches!(transition.method, Method::Overlap | Method::Hot);
         let next = NextStart { transition: &of_versions(transition), settings: next, is_new, may_overlap };
@@ -139,15 +139,15 @@ impl PairDriver {
 
     pub async fn install(&self, transition: &core::Transition) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Restart).await;
-        pairs::install(self, transition).await
+        revisions::install(self, transition).await
     }
 
     pub async fn verify(&self, transition: &core::Transition) -> Result<Option<Measured>, DriverError> {
-        let measured = match pairs::changes_version(transition) || transition.method != Method::Hot {
+        let measured = match revisions::changes_version(transition) || transition.method != Method::Hot {
             true => self.versions.verify(&of_versions(transition)).await?,
             false => Some(Measured::default()),
         };
-        pairs::verify(self, &transition.to).await?;
+        revisions::verify(self, &transition.to).await?;
         self.settings.runs_with(transition.to.settings);
         Ok(measured)
     }
@@ -158,27 +158,31 @@ impl PairDriver {
 
     pub async fn commit(&self, transition: &core::Transition) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Restart).await;
-        pairs::commit(self, transition).await
+        revisions::commit(self, transition).await
     }
 
-    pub async fn roll_back(&self, transition: &core::Transition, rung: Rung) -> Result<(), DriverError> {
+    pub async fn roll_back(
+        &self,
+        transition: &core::Transition,
+        strategy: RollbackStrategy,
+    ) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Revert).await;
-        pairs::roll_back(self, transition, rung).await
+        revisions::roll_back(self, transition, strategy).await
     }
 
-    pub async fn repair(&self, decided: Option<&Pair>) -> Result<(), DriverError> {
+    pub async fn repair(&self, decided: Option<&Revision>) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Repair).await;
-        pairs::repair(self, decided).await
+        revisions::repair(self, decided).await
     }
 
-    pub async fn swap_lives(&self) -> Result<(), DriverError> {
+    pub async fn swap_slots(&self) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Revert).await;
-        pairs::swap_lives(self).await
+        revisions::swap_slots(self).await
     }
 
     /// The steps between two lives that no settings matter to.
-    pub fn lives(&self) -> Result<&dyn LifeSteps, DriverError> {
-        self.versions.erlang().map(|erlang| erlang as &dyn LifeSteps).ok_or_else(|| DriverError::Refused {
+    pub fn slots(&self) -> Result<&dyn OverlapSteps, DriverError> {
+        self.versions.erlang().map(|erlang| erlang as &dyn OverlapSteps).ok_or_else(|| DriverError::Refused {
             what: "an overlap",
             reason: "this app's driver runs one life only".to_owned(),
             remedy: "leave `restart = \"overlap\"` out of its spec".to_owned(),
@@ -187,17 +191,17 @@ impl PairDriver {
 
     pub async fn start(&self) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Start).await;
-        pairs::start(self).await
+        revisions::start(self).await
     }
 
     pub async fn stop(&self) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Stop).await;
-        pairs::stop(self).await
+        revisions::stop(self).await
     }
 
     pub async fn stop_to_drain(&self) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Drain).await;
-        pairs::stop(self).await
+        revisions::stop(self).await
     }
 
     /// Returns once why the hook `before_stop` has failed, if the app was stopped all the same.
@@ -209,7 +213,7 @@ impl PairDriver {
     /// Before a way back on which an ill app would be in the way.
     pub async fn stop_to_revert(&self) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Revert).await;
-        pairs::stop(self).await
+        revisions::stop(self).await
     }
 
     pub async fn stay_stopped(&self) -> Result<(), DriverError> {
@@ -235,7 +239,7 @@ impl PairDriver {
 
     /// Names of variables that have changed on this host since the running app started.
     pub async fn changed_variables(&self) -> Result<BTreeSet<String>, DriverError> {
-        let observed = pairs::observe(self).await?;
+        let observed = revisions::observe(self).await?;
         let Some(running) = observed.version() else { return Ok(BTreeSet::new()) };
         let started_with = self.versions.started_with().await?;
         match self.settings_of_start(running.settings, started_with)? {
@@ -246,12 +250,12 @@ impl PairDriver {
 
     pub async fn retire(&self, root: RootFate) -> Result<(), DriverError> {
         let _step = self.enter(Occasion::Stop).await;
-        self.stop_beside().await?;
+        self.stop_old().await?;
         self.versions.retire(root).await
     }
 }
 
-impl PairHost for PairDriver {
+impl RevisionHost for RevisionDriver {
     async fn pointers(&self) -> Result<Pointers, DriverError> {
         // A host may come from a newer cluster.
         if matches!(self.settings.start_settings(SettingsId::FOUND), Ok(None)) {
@@ -264,7 +268,7 @@ impl PairHost for PairDriver {
         self.versions.settings().write_pointers(pointers).await
     }
 
-    async fn write_trial(&self, trial: Option<&Pair>) -> Result<(), DriverError> {
+    async fn write_trial(&self, trial: Option<&Revision>) -> Result<(), DriverError> {
         self.versions.settings().write_trial(trial).await
     }
 
@@ -295,8 +299,12 @@ impl PairHost for PairDriver {
         self.versions.commit(transition).await
     }
 
-    async fn roll_back(&self, transition: &Transition, rung: Rung) -> Result<(), DriverError> {
-        self.versions.roll_back(transition, rung).await
+    async fn roll_back(
+        &self,
+        transition: &Transition,
+        strategy: RollbackStrategy,
+    ) -> Result<(), DriverError> {
+        self.versions.roll_back(transition, strategy).await
     }
 
     async fn repair(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {
@@ -311,24 +319,24 @@ impl PairHost for PairDriver {
         self.versions.stop().await
     }
 
-    async fn beside(&self) -> Result<Option<Beside>, DriverError> {
-        match self.lives() {
-            Ok(lives) => lives.beside().await,
+    async fn old_instance(&self) -> Result<Option<OldInstance>, DriverError> {
+        match self.slots() {
+            Ok(slots) => slots.old_instance().await,
             Err(_) => Ok(None),
         }
     }
 
-    async fn set_aside(&self, running: &Pair) -> Result<(), DriverError> {
-        self.lives()?.set_aside(running).await
+    async fn begin_overlap(&self, running: &Revision) -> Result<(), DriverError> {
+        self.slots()?.begin_overlap(running).await
     }
 
-    async fn swap(&self, running: Option<&Pair>) -> Result<(), DriverError> {
-        self.lives()?.swap(running).await
+    async fn swap(&self, running: Option<&Revision>) -> Result<(), DriverError> {
+        self.slots()?.swap(running).await
     }
 
-    async fn stop_beside(&self) -> Result<(), DriverError> {
-        match self.lives() {
-            Ok(lives) => lives.stop_beside().await,
+    async fn stop_old(&self) -> Result<(), DriverError> {
+        match self.slots() {
+            Ok(slots) => slots.stop_old().await,
             Err(_) => Ok(()),
         }
     }

@@ -97,7 +97,7 @@ impl Remains {
             while exists(&left.join(&name))? {
                 name.push('+');
             }
-            set_aside(&tree, &left.join(name))
+            begin_overlap(&tree, &left.join(name))
         })
         .await
     }
@@ -122,7 +122,7 @@ impl Remains {
 }
 
 /// Renames a directory or a file, if it is still there.
-pub(super) fn set_aside(directory: &Path, to: &Path) -> Result<(), PathError> {
+pub(super) fn begin_overlap(directory: &Path, to: &Path) -> Result<(), PathError> {
     if !exists(directory)? {
         return Ok(());
     }

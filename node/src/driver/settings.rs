@@ -3,14 +3,14 @@
 
 use super::files::{AtPath as _, PathError, blocking, read_optional, remove_durably, replace_durably};
 use super::host_variables::{HostVariables, Taken};
-use super::pairs::Pointers;
+use super::revisions::Pointers;
 use super::start::{Direction, launch_settings};
 use super::{DriverError, Observation, Running, SettingsStore};
-use crate::service::errand::Errand;
+use crate::service::job::Job;
 use crate::service::{Launch, Service, ServiceState, process};
 use async_trait::async_trait;
 use jiff::Timestamp;
-use relupd_core::driver::Pair;
+use relupd_core::driver::Revision;
 use relupd_core::ids::{ReleaseVersion, SettingsId};
 use relupd_core::spec::LISTEN_VARIABLE;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ use tokio::sync::Mutex;
 /// Tells a process with which settings it was started.
 pub(crate) const SETTINGS: &str = "RELUPD_SETTINGS";
 
-const ERRAND_TIMEOUT: Duration = Duration::from_secs(30);
+const JOB_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Variables of an app.
 pub(crate) type Environment = BTreeMap<String, String>;
@@ -119,13 +119,13 @@ impl AppSettings {
         // After a power cut nobody knows which of them were kept.
         self.files.handed_over(&needed | &handed_over).await?;
         let own = ["keep-secrets", &launch.instance, &settings.id.to_string()].map(OsString::from);
-        let errand = Errand {
+        let job = Job {
             program: launch.program.clone(),
             arguments: own.into_iter().chain(needed.iter().map(|id| id.to_string().into())).collect(),
             environment: settings.secrets.iter().map(|(name, value)| (name.into(), value.into())).collect(),
-            ..Errand::default()
+            ..Job::default()
         };
-        service.errand(errand, ERRAND_TIMEOUT).await.map_err(|error| DriverError::Failed {
+        service.job(job, JOB_TIMEOUT).await.map_err(|error| DriverError::Failed {
             what: "keep the app's secrets for its next boot",
             reason: error.to_string(),
         })?;
@@ -163,7 +163,7 @@ impl AppSettings {
             };
             return host.changed(settings, started).await;
         }
-        let errand = Errand {
+        let job = Job {
             program: launch.program.clone(),
             arguments: [
                 "changed-variables",
@@ -179,9 +179,9 @@ impl AppSettings {
                 .map(|(name, value)| (name.into(), value.into()))
                 .collect(),
             reads_variables: true,
-            ..Errand::default()
+            ..Job::default()
         };
-        let found = service.errand(errand, ERRAND_TIMEOUT).await.map_err(|error| DriverError::Failed {
+        let found = service.job(job, JOB_TIMEOUT).await.map_err(|error| DriverError::Failed {
             what: "compare the app's variables with those of the host",
             reason: error.to_string(),
         })?;
@@ -202,9 +202,8 @@ impl AppSettings {
             return host.problems().await;
         }
         let arguments = ["check-variables", &launch.instance].map(OsString::from).into();
-        let errand =
-            Errand { program: launch.program.clone(), arguments, reads_variables: true, ..Errand::default() };
-        let found = service.errand(errand, ERRAND_TIMEOUT).await.map_err(|error| DriverError::Failed {
+        let job = Job { program: launch.program.clone(), arguments, reads_variables: true, ..Job::default() };
+        let found = service.job(job, JOB_TIMEOUT).await.map_err(|error| DriverError::Failed {
             what: "read the host's own variables",
             reason: error.to_string(),
         })?;
@@ -414,7 +413,7 @@ impl SettingsStore for SettingsFiles {
         .await
     }
 
-    async fn write_trial(&self, trial: Option<&Pair>) -> Result<(), DriverError> {
+    async fn write_trial(&self, trial: Option<&Revision>) -> Result<(), DriverError> {
         let (path, trial) = (self.trial.clone(), trial.cloned());
         blocking("write the settings on trial", move || match trial {
             Some(trial) => {

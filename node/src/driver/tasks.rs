@@ -10,7 +10,7 @@ use super::task_process::{HostArgs, Look, PRIVATE};
 use super::{AppUser, DriverError, HostVariables, StartSettings};
 use crate::redact::Redactor;
 use crate::service::Service;
-use crate::service::errand::{Errand, ErrandError};
+use crate::service::job::{Job, JobError};
 use relupd_core::chain;
 use relupd_core::ids::{AppName, CommandId, ReleaseVersion};
 use std::ffi::OsString;
@@ -39,7 +39,7 @@ pub struct TaskHost {
 }
 
 /// A task that is ready to begin.
-pub struct PreparedTask(Errand);
+pub struct PreparedTask(Job);
 
 impl TaskHost {
     /// Prepares a task of this version, with the settings that the version will have.
@@ -80,8 +80,8 @@ impl TaskHost {
         let of_unit = self.service.own_variables().await?;
         let environment = with(with(settings.environment, settings.secrets), of_unit);
         let environment = with(environment, self.variables(settings.host).await?);
-        let errand = self.errand("run-task", id, own, environment);
-        Ok(PreparedTask(Errand { is_detached: true, reads_variables: true, ..errand }))
+        let job = self.job("run-task", id, own, environment);
+        Ok(PreparedTask(Job { is_detached: true, reads_variables: true, ..job }))
     }
 
     /// # Errors
@@ -94,7 +94,7 @@ impl TaskHost {
     /// has begun with.
     pub async fn look(&self, id: CommandId, from: u64, settings: StartSettings) -> Result<Look, DriverError> {
         let own = vec!["--from".into(), from.to_string().into()];
-        let told = self.send(self.errand("look-at-task", id, own, Environment::new())).await?;
+        let told = self.send(self.job("look-at-task", id, own, Environment::new())).await?;
         let mut look: Look = serde_json::from_str(&told).map_err(|error| failed(error.to_string()))?;
         let redactor = Redactor::of(self.app.as_str());
         redactor.add_variables(&self.variables(settings.host).await?);
@@ -104,7 +104,7 @@ impl TaskHost {
 
     /// Asks the task to end, and ends it after a while.
     pub async fn end(&self, id: CommandId) -> Result<(), DriverError> {
-        self.send(self.errand("end-task", id, Vec::new(), Environment::new())).await.map(drop)
+        self.send(self.job("end-task", id, Vec::new(), Environment::new())).await.map(drop)
     }
 
     /// The host's own variables, unless only the app's user can read them.
@@ -130,7 +130,7 @@ impl TaskHost {
         .await
     }
 
-    fn errand(&self, command: &str, id: CommandId, own: Vec<OsString>, environment: Environment) -> Errand {
+    fn job(&self, command: &str, id: CommandId, own: Vec<OsString>, environment: Environment) -> Job {
         let common: [OsString; 6] = [
             command.into(),
             self.app.as_str().into(),
@@ -139,20 +139,20 @@ impl TaskHost {
             "--id".into(),
             id.to_string().into(),
         ];
-        Errand {
+        Job {
             program: self.relupd.clone(),
             arguments: common.into_iter().chain(own).collect(),
             environment: environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
             user: self.user.as_ref().map(|user| (user.uid, user.gid)),
-            ..Errand::default()
+            ..Job::default()
         }
     }
 
-    async fn send(&self, errand: Errand) -> Result<String, DriverError> {
-        self.service.errand(errand, PATIENCE).await.map_err(|error| match error {
+    async fn send(&self, job: Job) -> Result<String, DriverError> {
+        self.service.job(job, PATIENCE).await.map_err(|error| match error {
             // The program is relupd itself, which says what is wrong.
-            ErrandError::Ended { output, .. } => failed(output),
-            ErrandError::TimedOut { .. } | ErrandError::Lost(_) => {
+            JobError::Ended { output, .. } => failed(output),
+            JobError::TimedOut { .. } | JobError::Lost(_) => {
                 DriverError::TimedOut { what: "run a task", after: PATIENCE }
             }
             error => failed(chain(&error)),

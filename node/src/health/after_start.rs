@@ -32,11 +32,11 @@ async fn follow(hooks: Arc<AppHooks>, mut health: watch::Receiver<Health>, publi
         let now = health.borrow_and_update().clone();
         let mut pause = None;
         let shown = match (&now.verdict, &now.boot_nonce) {
-            (Verdict::Healthy { since }, Some(life)) => {
+            (Verdict::Healthy { since }, Some(boot)) => {
                 let ran = if hooks.is_owed() {
                     tokio::select! {
-                        ran = run(&hooks) => ran.map(|()| admitted = Some((life.clone(), monotonic()))),
-                        () = has_ended(health.clone(), life) => continue,
+                        ran = run(&hooks) => ran.map(|()| admitted = Some((boot.clone(), monotonic()))),
+                        () = has_ended(health.clone(), boot) => continue,
                         () = publish.closed() => return,
                     }
                 } else {
@@ -46,7 +46,7 @@ async fn follow(hooks: Arc<AppHooks>, mut health: watch::Receiver<Health>, publi
                     // The bake begins when the host has its share of the work again.
                     Ok(()) => {
                         failures = 0;
-                        let at = admitted.as_ref().filter(|(known, _)| known == life).map(|(_, at)| *at);
+                        let at = admitted.as_ref().filter(|(known, _)| known == boot).map(|(_, at)| *at);
                         Verdict::Healthy { since: at.map_or(*since, |at| at.max(*since)) }
                     }
                     Err(reason) => {
@@ -90,7 +90,7 @@ async fn run(hooks: &AppHooks) -> Result<(), String> {
 }
 
 /// Returns when this life of the VM has ended, or is not healthy any more.
-async fn has_ended(mut health: watch::Receiver<Health>, life: &BootNonce) {
+async fn has_ended(mut health: watch::Receiver<Health>, boot: &BootNonce) {
     let _gone =
-        health.wait_for(|now| now.flag() != Some(true) || now.boot_nonce.as_ref() != Some(life)).await;
+        health.wait_for(|now| now.flag() != Some(true) || now.boot_nonce.as_ref() != Some(boot)).await;
 }

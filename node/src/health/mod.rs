@@ -15,13 +15,13 @@ pub use running::RunningHealth;
 
 use crate::clock::monotonic;
 use crate::driver::Liveness;
-use crate::service::beside::ProgramRunner;
+use crate::service::programs::ProgramRunner;
 use crate::telemetry::Metrics;
 use futures::future::join_all;
 use probe::{PrepareCheckError, PreparedCheck};
 use relupd_core::health::{CheckFailure, Judge, Round};
 use relupd_core::ids::{AppName, BootNonce};
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_core::spec::HealthPolicy;
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
@@ -51,7 +51,7 @@ impl Monitor {
     ) -> Result<Self, PrepareCheckError> {
         let mut checks: Vec<_> =
             policy.checks.iter().map(|check| PreparedCheck::new(check, runner)).collect::<Result<_, _>>()?;
-        let life = listener.as_ref().map(|listener| listener.life);
+        let slot = listener.as_ref().map(|listener| listener.slot);
         if let Some(listener) = listener {
             // The judge must wait for rounds, also if the spec has no checks.
             policy.checks.push(listener.as_check());
@@ -60,7 +60,7 @@ impl Monitor {
         let (publish, health) = watch::channel(Health::UNKNOWN);
         let prompt = Arc::new(Notify::new());
         let watcher =
-            Watcher { app, life, policy, checks, liveness, publish, prompt: Arc::clone(&prompt), metrics };
+            Watcher { app, slot, policy, checks, liveness, publish, prompt: Arc::clone(&prompt), metrics };
         tokio::spawn(watcher.run());
         Ok(Self { health, prompt })
     }
@@ -91,7 +91,7 @@ impl Prompt {
 
 struct Watcher {
     app: AppName,
-    life: Option<Life>,
+    slot: Option<Slot>,
     policy: HealthPolicy,
     checks: Vec<PreparedCheck>,
     liveness: watch::Receiver<Liveness>,
@@ -104,12 +104,12 @@ impl Watcher {
     /// Runs until the last receiver or the driver is gone.
     async fn run(mut self) {
         loop {
-            let life = self.liveness.borrow_and_update().clone();
-            match &life {
+            let slot = self.liveness.borrow_and_update().clone();
+            match &slot {
                 Liveness::Unknown => self.say(&Health::UNKNOWN),
                 Liveness::Down => self.say(&down()),
                 Liveness::Up { boot_nonce } => {
-                    if self.watch_life(boot_nonce).await.is_none() {
+                    if self.watch_vm(boot_nonce).await.is_none() {
                         return;
                     }
                     continue;
@@ -123,7 +123,7 @@ impl Watcher {
     }
 
     /// Judges one life of the VM until it ends. Returns `None` if nothing is left to monitor.
-    async fn watch_life(&mut self, boot_nonce: &BootNonce) -> Option<()> {
+    async fn watch_vm(&mut self, boot_nonce: &BootNonce) -> Option<()> {
         let mut judge = Judge::new(&self.policy, boot_nonce.clone(), monotonic());
         self.say(judge.health());
         let mut liveness = self.liveness.clone();
@@ -162,7 +162,7 @@ impl Watcher {
             .collect();
         for CheckFailure { check, reason } in &failures {
             tracing::debug!(app = %self.app, check, reason, "health check failed");
-            self.metrics.probe_failed(&self.app, self.life, check);
+            self.metrics.probe_failed(&self.app, self.slot, check);
         }
         Round { began, failures }
     }
@@ -170,12 +170,12 @@ impl Watcher {
     fn say(&self, health: &Health) {
         let before = self.publish.borrow().flag();
         if before != health.flag() {
-            let life = self.life.map(tracing::field::display);
+            let slot = self.slot.map(tracing::field::display);
             match &health.verdict {
                 Verdict::Unknown => {}
-                Verdict::Healthy { .. } => tracing::info!(app = %self.app, life, "healthy"),
+                Verdict::Healthy { .. } => tracing::info!(app = %self.app, life = slot, "healthy"),
                 Verdict::Unhealthy { check, reason } => {
-                    tracing::warn!(app = %self.app, life, check, reason, "unhealthy");
+                    tracing::warn!(app = %self.app, life = slot, check, reason, "unhealthy");
                 }
             }
         }
@@ -200,7 +200,7 @@ fn down() -> Health {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::beside::Surroundings;
+    use crate::service::programs::Surroundings;
     use relupd_core::spec::{HealthCheck, Probe};
     use std::time::Duration;
     use tempfile::TempDir;
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_checks_life_is_enough() {
+    async fn without_checks_slot_is_enough() {
         let app = App::with(tempfile::tempdir().expect("a directory"), Duration::from_secs(1), Vec::new());
         app.is_up("a");
         app.until("a", true).await;

@@ -3,10 +3,10 @@
 
 use crate::driver::DriverError;
 use crate::driver::erlang::AppVm;
-use crate::service::beside::ProgramRunner;
-use crate::service::errand::ErrandError;
+use crate::service::job::JobError;
+use crate::service::programs::ProgramRunner;
 use regex::Regex;
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_core::spec::{HealthCheck, ListenBy, Listening, Probe, SOCKET_VARIABLE, is_https};
 use relupd_release::saved::misleading;
 use reqwest::header::{HeaderMap, HeaderName, LOCATION};
@@ -49,7 +49,7 @@ enum Kind {
 /// relupd's own check of an app with `[listen]`: the VM takes what clients are sent to. A life that answers on its own
 /// port alone would pass all others, and leave its clients hanging.
 pub struct Listener {
-    pub life: Life,
+    pub slot: Slot,
     pub listening: Listening,
     pub vm: Arc<AppVm>,
 }
@@ -61,7 +61,7 @@ impl Listener {
     }
 
     async fn ask(&self) -> Result<(), Mismatch> {
-        match (self.vm.listens(self.listening.port_of_clients(self.life)).await?, self.listening.by) {
+        match (self.vm.listens(self.listening.port_of_clients(self.slot)).await?, self.listening.by) {
             (true, ListenBy::Socket) => Ok(()),
             (true, ListenBy::Redirect) => {
                 self.vm.redirect_failure().map(Mismatch::NotRedirected).map_or(Ok(()), Err)
@@ -323,7 +323,7 @@ async fn run_program(
 ) -> Result<(), ExecError> {
     match runner.run(command, patience).await {
         Ok(_) => Ok(()),
-        Err(ErrandError::Ended { status, output }) => match excerpt(output.as_bytes()) {
+        Err(JobError::Ended { status, output }) => match excerpt(output.as_bytes()) {
             said if said.is_empty() => Err(ExecError::Silent(status)),
             said => Err(ExecError::Ended { status, said }),
         },
@@ -338,7 +338,7 @@ enum ExecError {
     #[error("{status}, expected exit 0: {said}")]
     Ended { status: String, said: String },
     #[error(transparent)]
-    NotRun(ErrandError),
+    NotRun(JobError),
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use super::{Health, Monitor, Verdict};
 use relupd_core::ids::SettingsId;
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +18,7 @@ pub struct RunningHealth {
 }
 
 struct Judging {
-    judged: (SettingsId, Life),
+    judged: (SettingsId, Slot),
     own: Monitor,
     /// The monitor of newer checks, which the app may not pass.
     offered: watch::Sender<Option<Monitor>>,
@@ -46,12 +46,12 @@ impl RunningHealth {
 
     /// The settings whose checks count, and the life that they ask.
     #[must_use]
-    pub fn judged(&self) -> Option<(SettingsId, Life)> {
+    pub fn judged(&self) -> Option<(SettingsId, Slot)> {
         self.judging.borrow().as_ref().map(|judging| judging.judged)
     }
 
     /// From now on only the checks of these settings, for this life, count. After that no verdict of earlier ones appears any more.
-    pub fn judge_by(&self, judged: (SettingsId, Life), monitor: impl FnOnce() -> Option<Monitor>) {
+    pub fn judge_by(&self, judged: (SettingsId, Slot), monitor: impl FnOnce() -> Option<Monitor>) {
         self.judging.send_if_modified(|judging| {
             if judging.as_ref().is_some_and(|judging| judging.judged == judged) {
                 return false;
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
     use crate::driver::Liveness;
     use crate::health::Judged;
-    use crate::service::beside::{ProgramRunner, Surroundings};
+    use crate::service::programs::{ProgramRunner, Surroundings};
     use crate::telemetry::Metrics;
     use relupd_core::ids::BootNonce;
     use relupd_core::spec::{HealthCheck, HealthPolicy, Probe};
@@ -185,14 +185,14 @@ mod tests {
             health.wait_for(|health| health.flag() == Some(healthy)).await.expect("it judges").clone()
         };
         std::fs::write(&old, "").expect("written");
-        running.judge_by((SettingsId(1), Life::A), || Some(monitor(&old, &liveness)));
+        running.judge_by((SettingsId(1), Slot::A), || Some(monitor(&old, &liveness)));
         until(true).await;
         running.offer(Some(monitor(&new, &liveness)));
         std::fs::remove_file(&old).expect("removed");
         until(false).await;
         std::fs::write(&new, "").expect("written");
         until(true).await;
-        running.judge_by((SettingsId(2), Life::A), || None);
+        running.judge_by((SettingsId(2), Slot::A), || None);
         assert_eq!(*running.health().borrow(), Health::UNKNOWN, "the checks of s1 do not count any more");
     }
 }

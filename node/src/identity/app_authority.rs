@@ -22,9 +22,9 @@ pub(crate) struct AppAuthority {
 }
 
 /// What only one node may know: the key of its certificate, then the cookie.
-pub(crate) struct PassSecrets(pub(crate) [u8; 64]);
+pub(crate) struct CredentialSecrets(pub(crate) [u8; 64]);
 
-impl PassSecrets {
+impl CredentialSecrets {
     /// DER.
     pub(crate) fn key(&self) -> Vec<u8> {
         [&PKCS8, &self.0[..32]].concat()
@@ -36,7 +36,7 @@ impl PassSecrets {
 }
 
 /// The end of the serial number in all certificates of a node. VMs let in only those that they know.
-pub(crate) fn seat_number(node: NodeId) -> u64 {
+pub(crate) fn identity_number(node: NodeId) -> u64 {
     let digest = blake3::hash(node.to_string().as_bytes());
     u64::from_be_bytes(std::array::from_fn(|at| digest.as_bytes()[at]))
 }
@@ -66,10 +66,10 @@ impl AppAuthority {
         node: NodeId,
         now: Timestamp,
         lifetime: SignedDuration,
-    ) -> Result<(Vec<u8>, PassSecrets), AuthorityError> {
+    ) -> Result<(Vec<u8>, CredentialSecrets), AuthorityError> {
         let (mut serial, mut secrets) = (*Serial::from_random(random()).as_bytes(), random::<64>());
         let end = serial.len() - 8;
-        serial[end..].copy_from_slice(&seat_number(node).to_be_bytes());
+        serial[end..].copy_from_slice(&identity_number(node).to_be_bytes());
         secrets[32..].copy_from_slice(&self.cookie);
         let mut params =
             params(&format!("VM on {node}"), Serial::from_random(serial), validity(now, lifetime));
@@ -81,7 +81,7 @@ impl AppAuthority {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let signed =
             params.signed_by(&key_pair(&secrets[..32])?, &self.issuer).map_err(AuthorityError::Sign)?;
-        Ok((signed.der().to_vec(), PassSecrets(secrets)))
+        Ok((signed.der().to_vec(), CredentialSecrets(secrets)))
     }
 }
 

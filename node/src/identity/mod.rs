@@ -12,7 +12,7 @@ mod key;
 mod node;
 mod token;
 
-pub(crate) use app_authority::{AppAuthority, PassSecrets, seat_number};
+pub(crate) use app_authority::{AppAuthority, CredentialSecrets, identity_number};
 pub use authority::{
     AuthorityError, CertificateAuthority, NODE_LIFETIME, OPERATOR_LIFETIME, api_server_name,
     certificate_digest,

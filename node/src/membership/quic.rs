@@ -4,7 +4,7 @@
 //! its own, so that a dead one delays nobody.
 
 use super::link::{GossipLink, GossipSender};
-use super::view::Roster;
+use super::view::PeerList;
 use crate::transport::{ConnectError, Connection, Handler, Protocol, Transport};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -34,13 +34,16 @@ type Message = (SocketAddr, Bytes);
 
 /// Serves gossip on `transport`, and sends it to the nodes of `roster`.
 #[must_use]
-pub fn quic_link(transport: Transport, roster: watch::Receiver<Arc<Roster>>) -> GossipLink {
+pub fn quic_link(transport: Transport, peer_list: watch::Receiver<Arc<PeerList>>) -> GossipLink {
     let (arrived, incoming) = mpsc::channel(INCOMING);
     let (outgoing, queue) = mpsc::channel(OUTGOING);
-    let receiver =
-        Arc::new(Receiver { arrived, roster: roster.clone(), connections: GossipConnections::default() });
+    let receiver = Arc::new(Receiver {
+        arrived,
+        peer_list: peer_list.clone(),
+        connections: GossipConnections::default(),
+    });
     transport.register(Protocol::Gossip, Arc::clone(&receiver) as Arc<dyn Handler>);
-    tokio::spawn(dispatch(transport, receiver, roster, queue));
+    tokio::spawn(dispatch(transport, receiver, peer_list, queue));
     GossipLink { sender: Arc::new(Sender(outgoing)), incoming }
 }
 
@@ -57,7 +60,7 @@ impl GossipSender for Sender {
 /// Collects the messages of all connections.
 struct Receiver {
     arrived: mpsc::Sender<Message>,
-    roster: watch::Receiver<Arc<Roster>>,
+    peer_list: watch::Receiver<Arc<PeerList>>,
     connections: GossipConnections,
 }
 
@@ -81,7 +84,7 @@ impl Receiver {
                     self.connections.received_on(&connection).await;
                     // Answers go to the address at which the node listens. The roster has it by the
                     // certificate's node id.
-                    let listed = self.roster.borrow().get(&peer).copied();
+                    let listed = self.peer_list.borrow().get(&peer).copied();
                     let from = listed.unwrap_or_else(|| connection.remote_address());
                     if self.arrived.try_send((from, message)).is_err() {
                         tracing::debug!(%peer, "dropped a gossip message: too many are waiting");
@@ -103,17 +106,17 @@ impl Receiver {
 async fn dispatch(
     transport: Transport,
     receiver: Arc<Receiver>,
-    roster: watch::Receiver<Arc<Roster>>,
+    peer_list: watch::Receiver<Arc<PeerList>>,
     mut queue: mpsc::Receiver<Message>,
 ) {
     let mut peers: HashMap<(NodeId, SocketAddr), mpsc::Sender<Bytes>> = HashMap::new();
     while let Some((to, message)) = queue.recv().await {
-        let roster = roster.borrow();
+        let peer_list = peer_list.borrow();
         // The tasks of nodes that have left or moved end with their queue.
-        peers.retain(|(node, address), _| roster.get(node) == Some(address));
+        peers.retain(|(node, address), _| peer_list.get(node) == Some(address));
         // Another node may have taken over the address of one that is off. Only that node accepts the
         // connection.
-        for node in roster.iter().filter(|(_, address)| **address == to).map(|(node, _)| *node) {
+        for node in peer_list.iter().filter(|(_, address)| **address == to).map(|(node, _)| *node) {
             let peer = peers.entry((node, to)).or_insert_with(|| {
                 let (sender, messages) = mpsc::channel(OUTGOING_TO_ONE);
                 let peer = Peer { node, address: to };

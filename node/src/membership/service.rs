@@ -4,7 +4,7 @@
 use super::link::{Contacts, GossipLink, LinkTransport};
 use super::rounds::{self, Heartbeats, SHORTEST_ROUND};
 use super::settings::{GossipSettings, configuration};
-use super::view::{GossipView, Heard, NodeFacts, PeerLiveness, Roster};
+use super::view::{GossipView, Heard, NodeFacts, PeerList, PeerLiveness};
 use crate::clock;
 use chitchat::{Chitchat, ChitchatHandle, ChitchatId, NodeState, spawn_chitchat};
 use rand::Rng as _;
@@ -43,7 +43,7 @@ impl Gossip {
         settings: GossipSettings,
         link: GossipLink,
         facts: NodeFacts,
-        roster: watch::Receiver<Arc<Roster>>,
+        peer_list: watch::Receiver<Arc<PeerList>>,
     ) -> Result<Self, GossipError> {
         let contacts = watch::Sender::default();
         let transport = LinkTransport::new(link, contacts.clone());
@@ -60,7 +60,7 @@ impl Gossip {
             contacts,
             asked: 0,
             living: Living::default(),
-            roster,
+            peer_list,
             facts,
             views: views_sender,
         };
@@ -100,7 +100,7 @@ struct Service {
     /// How many nodes were asked in the last round, apart from a dead one.
     asked: usize,
     living: Living,
-    roster: watch::Receiver<Arc<Roster>>,
+    peer_list: watch::Receiver<Arc<PeerList>>,
     facts: watch::Receiver<NodeFacts>,
     views: watch::Sender<Arc<GossipView>>,
 }
@@ -115,7 +115,7 @@ impl Service {
             tokio::select! {
                 () = stop.cancelled() => break,
                 end = &mut ended => return self.ended_unexpectedly(end),
-                change = self.roster.changed() => {
+                change = self.peer_list.changed() => {
                     if change.is_err() { break }
                     self.refresh();
                 }
@@ -137,7 +137,7 @@ impl Service {
 
     /// Looks at what a round of this length has brought.
     async fn observe(&mut self, round: Duration) {
-        let horizon = rounds::horizon(self.roster.borrow().len());
+        let horizon = rounds::horizon(self.peer_list.borrow().len());
         if self.chitchat.with_chitchat(|chitchat| self.living.observe(chitchat, round, horizon)).await {
             self.refresh();
         }
@@ -145,9 +145,9 @@ impl Service {
 
     /// Begins a round, and returns its length.
     fn ask(&mut self) -> Duration {
-        let (roster, view) = (self.roster.borrow(), self.views.borrow());
+        let (peer_list, view) = (self.peer_list.borrow(), self.views.borrow());
         let (mut candidates, mut dead) = (Vec::new(), Vec::new());
-        for (node, address) in roster.iter().filter(|(node, _)| **node != self.me) {
+        for (node, address) in peer_list.iter().filter(|(node, _)| **node != self.me) {
             match view.members.get(node).map(|peer| peer.liveness) {
                 Some(PeerLiveness::Dead { .. }) => dead.push(*address),
                 Some(PeerLiveness::Alive | PeerLiveness::Unknown) | None => candidates.push(*address),
@@ -164,14 +164,14 @@ impl Service {
                 tracing::debug!(%address, "gossip has ended");
             }
         }
-        if self.living.needs_short_rounds { SHORTEST_ROUND } else { rounds::round(roster.len()) }
+        if self.living.needs_short_rounds { SHORTEST_ROUND } else { rounds::round(peer_list.len()) }
     }
 
     fn refresh(&self) {
-        let roster = self.roster.borrow();
+        let peer_list = self.peer_list.borrow();
         let now = clock::monotonic();
         self.views.send_if_modified(|view| {
-            let next = view.next(&roster, &self.living.heard, now);
+            let next = view.next(&peer_list, &self.living.heard, now);
             let changed = next != **view;
             if changed {
                 log_liveness(view, &next);

@@ -63,7 +63,7 @@ fn address(number: u16) -> SocketAddr {
     ([127, 0, 0, 1], number).into()
 }
 
-fn roster(nodes: impl IntoIterator<Item = u16>) -> Arc<Roster> {
+fn peer_list(nodes: impl IntoIterator<Item = u16>) -> Arc<PeerList> {
     Arc::new(nodes.into_iter().map(|number| (node(number), address(number))).collect())
 }
 
@@ -75,7 +75,7 @@ async fn start(
     network: &Network,
     number: u16,
     generation: u64,
-    roster: &watch::Sender<Arc<Roster>>,
+    peer_list: &watch::Sender<Arc<PeerList>>,
 ) -> Gossip {
     let settings = GossipSettings {
         cluster: ClusterId::from_parts(1, 1),
@@ -84,13 +84,13 @@ async fn start(
         generation,
     };
     let link = network.plug(address(number));
-    Gossip::start(settings, link, facts(&format!("0.1.{number}")), roster.subscribe()).await.unwrap()
+    Gossip::start(settings, link, facts(&format!("0.1.{number}")), peer_list.subscribe()).await.unwrap()
 }
 
-async fn cluster(network: &Network, roster: &watch::Sender<Arc<Roster>>) -> Vec<Gossip> {
+async fn cluster(network: &Network, peer_list: &watch::Sender<Arc<PeerList>>) -> Vec<Gossip> {
     let mut handles = Vec::new();
     for number in 1..=3 {
-        handles.push(start(network, number, 1, roster).await);
+        handles.push(start(network, number, 1, peer_list).await);
     }
     handles
 }
@@ -119,8 +119,8 @@ async fn until_dead(handles: &[Gossip], number: u16) {
 
 #[tokio::test]
 async fn three_nodes_see_each_other_and_what_they_say() {
-    let (network, roster) = (Network::default(), watch::Sender::new(roster(1..=3)));
-    let handles = cluster(&network, &roster).await;
+    let (network, peer_list) = (Network::default(), watch::Sender::new(peer_list(1..=3)));
+    let handles = cluster(&network, &peer_list).await;
     until_all_alive(&handles).await;
 
     let app = AppGossip { version: Some("0.2.0".parse().unwrap()), healthy: Some(true), trouble: None };
@@ -137,8 +137,8 @@ async fn three_nodes_see_each_other_and_what_they_say() {
 
 #[tokio::test]
 async fn death_of_a_node_just_met_is_seen() {
-    let (network, roster) = (Network::default(), watch::Sender::new(roster(1..=3)));
-    let mut handles = cluster(&network, &roster).await;
+    let (network, peer_list) = (Network::default(), watch::Sender::new(peer_list(1..=3)));
+    let mut handles = cluster(&network, &peer_list).await;
     until_all_alive(&handles).await;
     network.unplug(address(3));
     handles.truncate(2);
@@ -147,8 +147,8 @@ async fn death_of_a_node_just_met_is_seen() {
 
 #[tokio::test]
 async fn halves_that_took_each_other_for_dead_find_together() {
-    let (network, roster) = (Network::default(), watch::Sender::new(roster(1..=3)));
-    let handles = cluster(&network, &roster).await;
+    let (network, peer_list) = (Network::default(), watch::Sender::new(peer_list(1..=3)));
+    let handles = cluster(&network, &peer_list).await;
     until_all_alive(&handles).await;
     let whole = network.0.load_full();
     network.unplug(address(3));
@@ -160,13 +160,13 @@ async fn halves_that_took_each_other_for_dead_find_together() {
 
 #[tokio::test]
 async fn a_restarted_node_is_alive_again_with_its_new_facts() {
-    let (network, roster) = (Network::default(), watch::Sender::new(roster(1..=3)));
-    let mut handles = cluster(&network, &roster).await;
+    let (network, peer_list) = (Network::default(), watch::Sender::new(peer_list(1..=3)));
+    let mut handles = cluster(&network, &peer_list).await;
     until_all_alive(&handles).await;
     network.unplug(address(3));
     handles.pop().unwrap().shutdown().await;
     until_dead(&handles, 3).await;
-    let again = start(&network, 3, 2, &roster).await;
+    let again = start(&network, 3, 2, &peer_list).await;
     again.publish(facts("0.9.9"));
     handles.push(again);
     until_all_alive(&handles).await;
@@ -178,23 +178,23 @@ async fn a_restarted_node_is_alive_again_with_its_new_facts() {
 
 #[tokio::test]
 async fn a_node_that_never_came_is_unknown_and_a_removed_one_is_dropped() {
-    let (network, roster_sender) = (Network::default(), watch::Sender::new(roster(1..=4)));
-    let handles = cluster(&network, &roster_sender).await;
+    let (network, peer_list_sender) = (Network::default(), watch::Sender::new(peer_list(1..=4)));
+    let handles = cluster(&network, &peer_list_sender).await;
     until(&handles[0], "three alive", |view| view.alive().count() == 3).await;
     assert_eq!(liveness(&handles[0].views().borrow(), 4), PeerLiveness::Unknown);
-    roster_sender.send_replace(roster([1, 2, 4]));
+    peer_list_sender.send_replace(peer_list([1, 2, 4]));
     until(&handles[0], "the third dropped", |view| !view.members.contains_key(&node(3))).await;
 }
 
 #[tokio::test]
 async fn a_node_that_joins_later_is_met_by_nodes_that_did_not_know_it() {
     let (network, early, late) =
-        (Network::default(), watch::Sender::new(roster([1])), watch::Sender::new(roster([2])));
+        (Network::default(), watch::Sender::new(peer_list([1])), watch::Sender::new(peer_list([2])));
     let first = start(&network, 1, 1, &early).await;
     // The second node knows nobody, so only the first one can establish contact.
     let second = start(&network, 2, 1, &late).await;
-    late.send_replace(roster([2]));
-    early.send_replace(roster([1, 2]));
+    late.send_replace(peer_list([2]));
+    early.send_replace(peer_list([1, 2]));
     until(&first, "the second is met", |view| view.alive().count() == 2).await;
     drop(second);
 }

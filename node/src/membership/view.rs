@@ -62,7 +62,7 @@ impl NodeFacts {
 }
 
 /// The nodes of the cluster and where they listen, from the replicated state.
-pub type Roster = BTreeMap<NodeId, SocketAddr>;
+pub type PeerList = BTreeMap<NodeId, SocketAddr>;
 
 /// What gossip says about the nodes of the roster, including this one. A hint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -114,7 +114,7 @@ impl GossipView {
     }
 
     /// The next view, if exactly these nodes are alive. It contains the nodes of the roster and no others.
-    pub(super) fn next(&self, roster: &Roster, heard: &BTreeMap<NodeId, Heard>, now: Monotonic) -> Self {
+    pub(super) fn next(&self, peer_list: &PeerList, heard: &BTreeMap<NodeId, Heard>, now: Monotonic) -> Self {
         let peer = |(id, address): (&NodeId, &SocketAddr)| {
             let peer = match (heard.get(id), self.members.get(id)) {
                 (Some(heard), _) => GossipPeer::alive(heard),
@@ -123,7 +123,7 @@ impl GossipView {
             };
             (*id, peer)
         };
-        Self { members: roster.iter().map(peer).collect() }
+        Self { members: peer_list.iter().map(peer).collect() }
     }
 
     /// The same view with all nodes unknown.
@@ -210,29 +210,29 @@ mod tests {
 
     #[test]
     fn a_node_never_heard_is_unknown_and_not_dead() {
-        let roster = Roster::from([(node(1), address(1))]);
-        let view = GossipView::default().next(&roster, &BTreeMap::new(), at(1));
-        let view = view.next(&roster, &BTreeMap::new(), at(100));
+        let peer_list = PeerList::from([(node(1), address(1))]);
+        let view = GossipView::default().next(&peer_list, &BTreeMap::new(), at(1));
+        let view = view.next(&peer_list, &BTreeMap::new(), at(100));
         assert_eq!(view.members[&node(1)].liveness, PeerLiveness::Unknown);
     }
 
     #[test]
     fn death_keeps_its_time_and_the_last_facts_until_the_node_is_heard_again() {
-        let roster = Roster::from([(node(1), address(1))]);
-        let alive = GossipView::default().next(&roster, &heard(1, 7), at(1));
-        let dead = alive.next(&roster, &BTreeMap::new(), at(2)).next(&roster, &BTreeMap::new(), at(3));
+        let peer_list = PeerList::from([(node(1), address(1))]);
+        let alive = GossipView::default().next(&peer_list, &heard(1, 7), at(1));
+        let dead = alive.next(&peer_list, &BTreeMap::new(), at(2)).next(&peer_list, &BTreeMap::new(), at(3));
         let peer = &dead.members[&node(1)];
         assert_eq!(peer.liveness, PeerLiveness::Dead { since: at(2) });
         assert_eq!(peer.daemon_version.as_deref(), Some("0.1.0"));
         assert_eq!(peer.address, address(1));
-        assert_eq!(dead.next(&roster, &heard(1, 7), at(4)), alive);
+        assert_eq!(dead.next(&peer_list, &heard(1, 7), at(4)), alive);
     }
 
     #[test]
     fn only_nodes_of_the_roster_are_shown() {
-        let roster = Roster::from([(node(1), address(1))]);
-        let view = GossipView::default().next(&roster, &heard(2, 2), at(1));
+        let peer_list = PeerList::from([(node(1), address(1))]);
+        let view = GossipView::default().next(&peer_list, &heard(2, 2), at(1));
         assert_eq!(view.members.keys().copied().collect::<Vec<_>>(), [node(1)]);
-        assert_eq!(view.next(&Roster::new(), &heard(1, 1), at(2)), GossipView::default());
+        assert_eq!(view.next(&PeerList::new(), &heard(1, 1), at(2)), GossipView::default());
     }
 }

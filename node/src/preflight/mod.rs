@@ -7,7 +7,7 @@ mod plan;
 mod quic;
 mod wire;
 
-use crate::driver::{Description, Foreseen, Method};
+use crate::driver::{Description, Method, PlannedCheck};
 use async_trait::async_trait;
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion, SettingsId};
 use relupd_core::state::release::ReleaseId;
@@ -51,7 +51,7 @@ impl From<String> for NoAnswer {
 }
 
 /// The checks of one node.
-pub type PreflightAnswer = Result<Vec<Foreseen>, NoAnswer>;
+pub type PreflightAnswer = Result<Vec<PlannedCheck>, NoAnswer>;
 
 /// Runs the checks on this node.
 #[async_trait]
@@ -157,7 +157,7 @@ mod tests {
         NodeId::from_parts(1, number)
     }
 
-    fn found() -> Vec<Foreseen> {
+    fn found() -> Vec<PlannedCheck> {
         let (reason, remedy) = ("a reason".to_owned(), "a remedy".to_owned());
         let outlooks = [
             Outlook::Known(CheckResult::Passed),
@@ -167,7 +167,7 @@ mod tests {
             Outlook::Unknown { reason },
             Outlook::Coming,
         ];
-        outlooks.into_iter().map(|outlook| Foreseen { name: "P1 a check".to_owned(), outlook }).collect()
+        outlooks.into_iter().map(|outlook| PlannedCheck { name: "P1 a check".to_owned(), outlook }).collect()
     }
 
     #[test]

@@ -4,7 +4,7 @@ use super::wire::LONGEST_DESCRIPTION;
 use super::{Budget, PreflightAnswer, PreflightPeers, PreflightQuestion, ask_all};
 use crate::agent::checks;
 use crate::cluster::Cluster;
-use crate::driver::{Check, CheckResult, Description, Foreseen, Method, Outlook};
+use crate::driver::{Check, CheckResult, Description, Method, Outlook, PlannedCheck};
 use crate::releases::NodeReleases;
 use relupd_core::agent::decide::apply_check_policy;
 use relupd_core::chain;
@@ -14,7 +14,7 @@ use relupd_core::ids::{NodeId, ReleaseVersion, SettingsId};
 use relupd_core::rollout::method::restart_method;
 use relupd_core::spec::{AppSpec, MethodPolicy};
 use relupd_core::state::app::App;
-use relupd_core::state::release::{PairId, ReleaseId};
+use relupd_core::state::release::{ReleaseId, RevisionId};
 use relupd_core::state::rollout::{Because, Plan, PlanStep};
 use relupd_release::relup::Relup;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +56,7 @@ pub(crate) async fn ask_plan(
     // Nodes that come from the same release get the same comparison, so it is made once.
     let mut by_source = BTreeMap::new();
     for step in plan.steps.iter().filter(|step| step.method == Method::Hot) {
-        let from = step.from.as_ref().map(PairId::release);
+        let from = step.from.as_ref().map(RevisionId::release);
         let (Some(from), Some(Ok(answer))) = (from, answers.get_mut(&step.node)) else { continue };
         if answer.iter().any(|found| matches!(found.outlook, Outlook::Coming)) {
             answer.extend(not_compared("the release is on its way to the node"));
@@ -65,7 +65,7 @@ pub(crate) async fn ask_plan(
         if !by_source.contains_key(&from) {
             let compared = timeout(COMPARE_TIMEOUT, releases.compared(&from, &to));
             let checks =
-                Box::pin(compared).await.map(|checks| checks.into_iter().map(Foreseen::from).collect());
+                Box::pin(compared).await.map(|checks| checks.into_iter().map(PlannedCheck::from).collect());
             let late = |_| {
                 let took = humantime::format_duration(COMPARE_TIMEOUT);
                 not_compared(&format!(
@@ -91,7 +91,7 @@ pub(crate) async fn ask_plan(
 }
 
 /// The method that the node will use if its checks stay as they are.
-pub(crate) fn expected_method(app: &App, plan: &Plan, step: &PlanStep, checks: &[Foreseen]) -> Method {
+pub(crate) fn expected_method(app: &App, plan: &Plan, step: &PlanStep, checks: &[PlannedCheck]) -> Method {
     let is_not_hot =
         checks.iter().any(|found| matches!(found.outlook, Outlook::Known(CheckResult::NotHot { .. })));
     let method = match step.method {
@@ -128,8 +128,8 @@ pub(crate) async fn emulator_restarts(releases: &NodeReleases, plan: &Plan) -> B
     found
 }
 
-fn not_compared(reason: &str) -> Vec<Foreseen> {
-    let unknown = |name: &&str| Foreseen {
+fn not_compared(reason: &str) -> Vec<PlannedCheck> {
+    let unknown = |name: &&str| PlannedCheck {
         name: (*name).to_owned(),
         outlook: Outlook::Unknown { reason: reason.to_owned() },
     };
@@ -154,12 +154,12 @@ async fn describe(releases: &NodeReleases, release: &ReleaseId) -> Option<Descri
 }
 
 /// The check as the app's spec rates it.
-pub(crate) fn with_policy(spec: &AppSpec, found: Foreseen) -> Foreseen {
+pub(crate) fn with_policy(spec: &AppSpec, found: PlannedCheck) -> PlannedCheck {
     match found {
-        Foreseen { name, outlook: Outlook::Known(result) } => {
+        PlannedCheck { name, outlook: Outlook::Known(result) } => {
             apply_check_policy(spec, &Check { name, result }).into()
         }
-        other @ Foreseen {
+        other @ PlannedCheck {
             outlook: Outlook::Passes { .. } | Outlook::Unknown { .. } | Outlook::Coming,
             ..
         } => other,

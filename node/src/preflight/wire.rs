@@ -1,7 +1,7 @@
 //! Encodes and decodes the messages of `preflight.proto`.
 
 use super::{NoAnswer, PreflightAnswer, PreflightQuestion};
-use crate::driver::{CheckResult, Description, Foreseen, Method, Outlook};
+use crate::driver::{CheckResult, Description, Method, Outlook, PlannedCheck};
 use prost::Message;
 use relupd_core::ids::{Digest, SettingsId};
 use relupd_core::state::release::ReleaseId;
@@ -79,7 +79,7 @@ pub(super) fn reply(answer: PreflightAnswer) -> Vec<u8> {
 pub(super) fn answer(reply: &[u8]) -> PreflightAnswer {
     let reply = PreflightReply::decode(reply).map_err(|error| unreadable(&error))?;
     match reply.outcome {
-        Some(Outcome::Checks(found)) => found.checks.into_iter().map(foreseen).collect(),
+        Some(Outcome::Checks(found)) => found.checks.into_iter().map(planned_checks).collect(),
         Some(Outcome::Refused(reason)) => Err(NoAnswer(reason)),
         None => Err(unreadable(&"it is empty")),
     }
@@ -88,9 +88,9 @@ pub(super) fn answer(reply: &[u8]) -> PreflightAnswer {
 /// For daemons that do not know the field `coming`.
 const COMING: &str = "not known yet: the release is on its way to this node";
 
-fn check(foreseen: Foreseen) -> PreflightCheck {
-    let coming = foreseen.outlook == Outlook::Coming;
-    let (result, reason, remedy) = match foreseen.outlook {
+fn check(planned_checks: PlannedCheck) -> PreflightCheck {
+    let coming = planned_checks.outlook == Outlook::Coming;
+    let (result, reason, remedy) = match planned_checks.outlook {
         Outlook::Known(CheckResult::Passed) => (PreflightResult::Passed, String::new(), String::new()),
         Outlook::Known(CheckResult::NotHot { reason, remedy }) => (PreflightResult::NotHot, reason, remedy),
         Outlook::Known(CheckResult::Warning { reason }) => (PreflightResult::Warning, reason, String::new()),
@@ -99,10 +99,10 @@ fn check(foreseen: Foreseen) -> PreflightCheck {
         Outlook::Unknown { reason } => (PreflightResult::Unknown, reason, String::new()),
         Outlook::Coming => (PreflightResult::Unknown, COMING.to_owned(), String::new()),
     };
-    PreflightCheck { name: foreseen.name, result: result.into(), reason, remedy, coming }
+    PreflightCheck { name: planned_checks.name, result: result.into(), reason, remedy, coming }
 }
 
-fn foreseen(check: PreflightCheck) -> Result<Foreseen, NoAnswer> {
+fn planned_checks(check: PreflightCheck) -> Result<PlannedCheck, NoAnswer> {
     let result = check.result();
     let PreflightCheck { name, reason, remedy, coming, .. } = check;
     let outlook = match result {
@@ -115,7 +115,7 @@ fn foreseen(check: PreflightCheck) -> Result<Foreseen, NoAnswer> {
         PreflightResult::Unknown => Outlook::Unknown { reason },
         PreflightResult::Unspecified => return Err(unreadable(&"a result that is not known here")),
     };
-    Ok(Foreseen { name, outlook })
+    Ok(PlannedCheck { name, outlook })
 }
 
 fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, NoAnswer> {

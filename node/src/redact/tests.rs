@@ -1,13 +1,13 @@
 use super::*;
 use proptest::prelude::*;
 
-fn pairs(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
-    pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+fn revisions(revisions: &[(&str, &str)]) -> BTreeMap<String, String> {
+    revisions.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
 fn masked(secret: &str, text: &str) -> String {
     let redactor = Redactor::default();
-    redactor.add_secrets(pairs(&[("PW", secret)]));
+    redactor.add_secrets(revisions(&[("PW", secret)]));
     redactor.mask(text)
 }
 
@@ -77,11 +77,12 @@ fn any_long_piece_and_the_password_of_a_url_are_masked() {
 
 #[test]
 fn variables_of_the_spec_stay_and_those_of_the_host_go_as_whole_words() {
-    let spec = pairs(&[("MIX_ENV", "prod"), ("PORT", "4000"), ("URL", "ecto://shop:kT9x@database.internal")]);
+    let spec =
+        revisions(&[("MIX_ENV", "prod"), ("PORT", "4000"), ("URL", "ecto://shop:kT9x@database.internal")]);
     let redactor = Redactor::default();
-    redactor.add_variables(spec.iter().chain(&pairs(&[("PIN", "7319"), ("HOME", "/opt/shop")])));
+    redactor.add_variables(spec.iter().chain(&revisions(&[("PIN", "7319"), ("HOME", "/opt/shop")])));
     redactor.declare(&spec);
-    redactor.add_secrets(pairs(&[("DB", "kT9x")]));
+    redactor.add_secrets(revisions(&[("DB", "kT9x")]));
     assert_eq!(
         redactor
             .mask("prod: no products at ecto://shop:kT9x@database.internal:4000 in /opt/shop, 7319, 73190"),

@@ -6,7 +6,7 @@ use super::{NodeReleases, RequestError};
 use crate::cluster::node_variables;
 use crate::driver::erlang::helper::Helper;
 use crate::service::systemd::SystemdService;
-use crate::service::{Service as _, errand};
+use crate::service::{Service as _, job};
 use bytes::Bytes;
 use relupd_core::chain;
 use relupd_core::ids::ReleaseName;
@@ -160,10 +160,10 @@ impl NodeReleases {
         };
         let mut arguments: Vec<OsString> = vec![tree.join(format!("lib/{sasl}/ebin")).into()];
         arguments.extend(rels.into_iter().map(OsString::from));
-        let errand = helper.eval(MAKE_RELUP, &arguments);
+        let job = helper.eval(MAKE_RELUP, &arguments);
         let made = match &workplace.service {
-            Some(service) => service.errand(errand, SYSTOOLS_TIMEOUT).await,
-            None => errand::run_here(errand, SYSTOOLS_TIMEOUT).await,
+            Some(service) => service.job(job, SYSTOOLS_TIMEOUT).await,
+            None => job::run_here(job, SYSTOOLS_TIMEOUT).await,
         };
         made.map_err(|error| {
             let why = chain(&error);

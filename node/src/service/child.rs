@@ -11,9 +11,9 @@ pub use log::keep_logs_short;
 
 use super::logs::file as log;
 
-use super::lives::app_of;
 use super::output::last_lines;
 use super::process::{self, Identity, Process};
+use super::slots::app_of;
 use super::{Launch, PreviousLaunch, Service, ServiceError, ServiceState, user};
 use crate::durable::blocking;
 use crate::fail_point;

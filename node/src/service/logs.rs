@@ -4,12 +4,12 @@
 pub(super) mod file;
 pub(super) mod journal;
 
-use super::lives::instance;
+use super::slots::instance;
 use super::systemd::second_unit;
 use crate::durable::blocking;
 use crate::redact::Redactor;
 use file::Log;
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_core::spec::{AppSpec, ServiceKind};
 use relupd_proto::peer::v1::LogPart;
 use std::io;
@@ -52,9 +52,9 @@ pub(crate) async fn read(
         }
         ServiceKind::Child => {
             let log =
-                |life| state_dir.join("apps").join(format!("{}.log", instance(app.name.as_str(), life)));
-            let (paths, after) = (Life::BOTH.map(log), after.to_owned());
-            blocking(move || read_lives(&paths, lines, &after)).await?
+                |slot| state_dir.join("apps").join(format!("{}.log", instance(app.name.as_str(), slot)));
+            let (paths, after) = (Slot::BOTH.map(log), after.to_owned());
+            blocking(move || read_slots(&paths, lines, &after)).await?
         }
     };
     let redactor = Redactor::of(app.name.as_str());
@@ -80,19 +80,19 @@ impl Cursor {
 }
 
 /// The logs of both lives, the one that was written last at the end. Lines say whose they are, if there are two.
-fn read_lives(paths: &[PathBuf; 2], mut lines: u32, after: &str) -> Result<LogPart, LogError> {
-    let unread = |life: Life| move |source| LogError::File { path: paths[life as usize].clone(), source };
-    let mut lives = Life::BOTH;
-    lives.sort_by_key(|life| paths[*life as usize].metadata().and_then(|found| found.modified()).ok());
+fn read_slots(paths: &[PathBuf; 2], mut lines: u32, after: &str) -> Result<LogPart, LogError> {
+    let unread = |slot: Slot| move |source| LogError::File { path: paths[slot as usize].clone(), source };
+    let mut slots = Slot::BOTH;
+    slots.sort_by_key(|slot| paths[*slot as usize].metadata().and_then(|found| found.modified()).ok());
     let known = after.split_once(' ').and_then(|(a, b)| Some([Cursor::parse(a)?, Cursor::parse(b)?]));
     let (mut cursors, mut part) = (known.unwrap_or_default(), LogPart::default());
     if !cursors.iter().any(|cursor| cursor.has_more()) {
-        for life in lives.into_iter().rev() {
+        for slot in slots.into_iter().rev() {
             let (log, cursor) =
-                (Log::open(&paths[life as usize]).map_err(unread(life))?, &mut cursors[life as usize]);
+                (Log::open(&paths[slot as usize]).map_err(unread(slot))?, &mut cursors[slot as usize]);
             cursor.end = log.end;
             if known.is_none() {
-                (cursor.at, lines) = log.find_newest(lines).map_err(unread(life))?;
+                (cursor.at, lines) = log.find_newest(lines).map_err(unread(slot))?;
                 if lines > 0 && log.start > 0 {
                     "older lines are gone, because the log was rotated".clone_into(&mut part.notice);
                 }
@@ -102,12 +102,12 @@ fn read_lives(paths: &[PathBuf; 2], mut lines: u32, after: &str) -> Result<LogPa
             }
         }
     }
-    if let Some(life) = lives.into_iter().find(|life| cursors[*life as usize].has_more()) {
-        let text = read_on(&paths[life as usize], &mut cursors[life as usize], &mut part.notice)
-            .map_err(unread(life))?;
-        part.text = match paths[Life::B as usize].exists() {
+    if let Some(slot) = slots.into_iter().find(|slot| cursors[*slot as usize].has_more()) {
+        let text = read_on(&paths[slot as usize], &mut cursors[slot as usize], &mut part.notice)
+            .map_err(unread(slot))?;
+        part.text = match paths[Slot::B as usize].exists() {
             true => {
-                text.lines().flat_map(|line| ["life ", ["a", "b"][life as usize], ": ", line, "\n"]).collect()
+                text.lines().flat_map(|line| ["life ", ["a", "b"][slot as usize], ": ", line, "\n"]).collect()
             }
             false => text,
         };
@@ -190,7 +190,7 @@ mod tests {
         fn read(&mut self, lines: u32) -> (String, String) {
             let (mut text, mut notices) = (String::new(), String::new());
             loop {
-                let part = read_lives(&self.paths, lines, &self.next).unwrap();
+                let part = read_slots(&self.paths, lines, &self.next).unwrap();
                 assert!(part.text.len() <= 2 * PART);
                 (text, notices, self.next) = (text + &part.text, notices + &part.notice, part.next);
                 if !part.more {

@@ -1,14 +1,14 @@
 //! Starts and stops the processes of apps: through systemd over D-Bus, or as plain child processes of the
 //! daemon. Either way an app outlives the daemon.
 
-pub mod beside;
 pub mod child;
-pub mod errand;
 pub(crate) mod foreign;
-pub mod lives;
+pub mod job;
 pub(crate) mod logs;
 pub(crate) mod output;
 pub(crate) mod process;
+pub mod programs;
+pub mod slots;
 pub mod systemd;
 pub(crate) mod user;
 
@@ -16,7 +16,7 @@ pub use relupd_core::driver::ServiceError;
 
 use crate::redact::Redactor;
 use async_trait::async_trait;
-use errand::{Errand, ErrandError};
+use job::{Job, JobError};
 use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_core::spec::ServiceKind;
 use serde::{Deserialize, Serialize};
@@ -132,8 +132,8 @@ pub trait Service: Send + Sync {
     }
 
     /// Runs a short program beside the app, and returns its output.
-    async fn errand(&self, errand: Errand, patience: Duration) -> Result<String, ErrandError> {
-        errand::run_here(errand, patience).await
+    async fn job(&self, job: Job, patience: Duration) -> Result<String, JobError> {
+        job::run_here(job, patience).await
     }
 
     /// Has root's step redirect the app's address, as the daemon's wish in the run directory says.

@@ -3,20 +3,20 @@
 //! [`Launch`]: the daemon only starts units, stops them, and asks for their state.
 
 pub mod commands;
-pub mod errands;
+pub mod jobs;
 
-use super::errand::{Errand, ErrandError};
-use super::lives::life_of;
+use super::job::{Job, JobError};
 use super::logs::journal;
 use super::output::last_lines;
 use super::process::{self, Stat};
+use super::slots::slot_of;
 use super::{Launch, Service, ServiceError, ServiceState};
 use crate::program;
 use crate::redact::Redactor;
 use async_trait::async_trait;
 use futures::StreamExt;
 use relupd_core::ids::AppName;
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -63,7 +63,7 @@ type Listening = Arc<Mutex<Option<UnixListener>>>;
 pub struct SystemBus {
     connection: Arc<Mutex<Option<Connection>>>,
     /// Where the units for errands call, by app.
-    errands: Arc<Mutex<BTreeMap<AppName, Listening>>>,
+    jobs: Arc<Mutex<BTreeMap<AppName, Listening>>>,
 }
 
 impl SystemBus {
@@ -115,9 +115,9 @@ impl SystemdService {
 
     /// The service of the life that this instance runs.
     fn of(&self, instance: &str) -> Self {
-        match life_of(instance) {
-            Life::A => self.clone(),
-            Life::B => Self { unit: second_unit(&self.app), ..self.clone() },
+        match slot_of(instance) {
+            Slot::A => self.clone(),
+            Slot::B => Self { unit: second_unit(&self.app), ..self.clone() },
         }
     }
 
@@ -282,8 +282,8 @@ impl Service for SystemdService {
         Ok(variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
-    async fn errand(&self, errand: Errand, patience: Duration) -> Result<String, ErrandError> {
-        self.send_on_errand(errand, patience).await
+    async fn job(&self, job: Job, patience: Duration) -> Result<String, JobError> {
+        self.run_job(job, patience).await
     }
 
     /// A restart, because a run that is under way may have read an earlier wish.
@@ -300,13 +300,13 @@ impl Service for SystemdService {
 
     /// Only the app's user can read the host's own variables.
     async fn mask(&self, app: &str, text: &str) -> Option<String> {
-        let errand = Errand {
+        let job = Job {
             program: program::path().to_owned(),
             arguments: vec!["mask".into(), app.into()],
             environment: vec![(TEXT_VARIABLE.into(), Redactor::of(app).mask(text).replace('\0', "").into())],
-            ..Errand::default()
+            ..Job::default()
         };
-        self.send_on_errand(errand, MASK_PATIENCE).await.ok()
+        self.run_job(job, MASK_PATIENCE).await.ok()
     }
 
     async fn last_output(&self, instance: &str) -> String {

@@ -12,7 +12,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use relupd_core::ids::{AppName, NodeId};
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::Order;
 use relupd_core::state::node::NodeRecord;
@@ -46,7 +46,7 @@ pub struct Metrics {
     verdicts: Family<VerdictLabels, Counter>,
     driver_steps: Family<StepLabels, Histogram, fn() -> Histogram>,
     probe_failures: Family<Labels, Counter>,
-    lives: Family<Labels, Gauge>,
+    slots: Family<Labels, Gauge>,
     registry: Arc<Registry>,
 }
 
@@ -105,7 +105,7 @@ impl Metrics {
             verdicts: Family::default(),
             driver_steps: Family::new_with_constructor(seconds),
             probe_failures: Family::default(),
-            lives: Family::default(),
+            slots: Family::default(),
             registry: Arc::default(),
         };
         Self { registry: Arc::new(metrics.registry()), ..metrics }
@@ -147,18 +147,18 @@ impl Metrics {
     }
 
     /// A health check did not get the expected answer. `life`: of an app with `[listen]`.
-    pub fn probe_failed(&self, app: &AppName, life: Option<Life>, check: &str) {
+    pub fn probe_failed(&self, app: &AppName, slot: Option<Slot>, check: &str) {
         let mut labels = vec![("app", app.to_string()), ("check", check.to_owned())];
-        labels.extend(life.map(|life| ("life", life.to_string())));
+        labels.extend(slot.map(|slot| ("life", slot.to_string())));
         self.probe_failures.get_or_create(&labels).inc();
     }
 
     /// Whether this life gets the app's new connections; `None` if it does not run.
-    pub fn life_serves(&self, app: &AppName, life: Life, serves: Option<bool>) {
-        let labels = vec![("app", app.to_string()), ("life", life.to_string())];
+    pub fn slot_serves(&self, app: &AppName, slot: Slot, serves: Option<bool>) {
+        let labels = vec![("app", app.to_string()), ("life", slot.to_string())];
         match serves {
-            Some(serves) => drop(self.lives.get_or_create(&labels).set(serves.into())),
-            None => drop(self.lives.remove(&labels)),
+            Some(serves) => drop(self.slots.get_or_create(&labels).set(serves.into())),
+            None => drop(self.slots.remove(&labels)),
         }
     }
 
@@ -222,7 +222,7 @@ impl Metrics {
         registry.register("driver_step_seconds", "Steps of drivers", self.driver_steps.clone());
         registry.register("probe_failures", "Failed health checks", self.probe_failures.clone());
         let help = "Each life of an app that runs here: 1 if it gets new connections";
-        registry.register("app_life_serves", help, self.lives.clone());
+        registry.register("app_life_serves", help, self.slots.clone());
         registry
     }
 }

@@ -101,9 +101,9 @@ enum StepError {
     #[error("the package is for {package}, and this host is {host}")]
     Architecture { package: String, host: String },
     #[error("the daemon is not well as it is: {0}")]
-    IllBefore(DaemonProblem),
+    UnhealthyBefore(DaemonProblem),
     #[error("the daemon was not well in time: {0}")]
-    Ill(DaemonProblem),
+    Unhealthy(DaemonProblem),
     #[error("cannot keep this program")]
     Program(#[source] io::Error),
     #[error("the host went down before the new daemon had proved itself")]
@@ -205,7 +205,7 @@ impl HostUpgrade<'_> {
         }
         // If the daemon is already ill, nothing can be learned about the new one. And an upgrade must not end
         // a quorum for good.
-        self.daemon.check_health().map_err(StepError::IllBefore)?;
+        self.daemon.check_health().map_err(StepError::UnhealthyBefore)?;
         Ok(facts)
     }
 
@@ -249,7 +249,7 @@ impl HostUpgrade<'_> {
                 progress.phase = InstallPhase::Installed;
                 self.end(progress)
             }
-            Err(why) => self.go_back(progress, StepError::Ill(why).to_string()),
+            Err(why) => self.go_back(progress, StepError::Unhealthy(why).to_string()),
         }
     }
 
@@ -259,7 +259,8 @@ impl HostUpgrade<'_> {
         self.note(&progress)?;
         let previous = self.directories.keep.join(PREVIOUS);
         let back = self.packages.install(&previous).map_err(StepError::from);
-        let back = back.and_then(|()| self.daemon.wait_until_proved(&progress.from).map_err(StepError::Ill));
+        let back =
+            back.and_then(|()| self.daemon.wait_until_proved(&progress.from).map_err(StepError::Unhealthy));
         if let Err(error) = back {
             progress.phase = InstallPhase::Failed;
             progress.reason = format!("{}; and on the way back: {}", progress.reason, chain(&error));

@@ -5,7 +5,7 @@ use relupd::clock;
 use relupd::identity::{
     Candidate, CertificateAuthority, NodeIdentity, PrivateKey, Revocations, SealingSecret, Serial, random,
 };
-use relupd::membership::{Gossip, GossipSettings, GossipView, NodeFacts, PeerLiveness, Roster, quic_link};
+use relupd::membership::{Gossip, GossipSettings, GossipView, NodeFacts, PeerList, PeerLiveness, quic_link};
 use relupd::peers::Peers;
 use relupd::store::{Store, StoreServer, fetch};
 use relupd::transport::{Binding, Credentials, Protocol, Transport};
@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 struct Cluster {
     id: ClusterId,
     nodes: Vec<(NodeIdentity, Transport)>,
-    roster: watch::Sender<Arc<Roster>>,
+    peer_list: watch::Sender<Arc<PeerList>>,
 }
 
 impl Cluster {
@@ -31,9 +31,9 @@ impl Cluster {
         let id = ClusterId::from_parts(1, 1);
         let ca = CertificateAuthority::create(id, Serial::from_random(random()), clock::wall()).unwrap();
         let nodes: Vec<_> = (1..=size).map(|number| start(&ca, id, number)).collect();
-        let roster = nodes.iter().map(|(identity, transport)| (identity.node, transport.local_address()));
-        let roster = watch::Sender::new(Arc::new(roster.collect()));
-        Self { id, nodes, roster }
+        let peer_list = nodes.iter().map(|(identity, transport)| (identity.node, transport.local_address()));
+        let peer_list = watch::Sender::new(Arc::new(peer_list.collect()));
+        Self { id, nodes, peer_list }
     }
 
     async fn gossip(&self, index: usize, generation: u64) -> Gossip {
@@ -44,9 +44,9 @@ impl Cluster {
             address: transport.local_address(),
             generation,
         };
-        let link = quic_link(transport.clone(), self.roster.subscribe());
+        let link = quic_link(transport.clone(), self.peer_list.subscribe());
         let facts = NodeFacts { daemon_version: Some(format!("0.1.{generation}")), ..NodeFacts::default() };
-        Gossip::start(settings, link, facts, self.roster.subscribe()).await.unwrap()
+        Gossip::start(settings, link, facts, self.peer_list.subscribe()).await.unwrap()
     }
 
     fn id_of(&self, index: usize) -> NodeId {
@@ -122,12 +122,12 @@ async fn gossip_over_quic_sees_death_and_return() {
 async fn an_answer_goes_the_way_its_question_came() {
     let cluster = Cluster::of(2);
     let [(asking, asking_transport), (_, asked_transport)] = cluster.nodes.as_slice() else { unreachable!() };
-    let mut asks = quic_link(asking_transport.clone(), cluster.roster.subscribe());
+    let mut asks = quic_link(asking_transport.clone(), cluster.peer_list.subscribe());
     // The asked node has a wrong address for the asking one, so it could not connect to it.
     let nowhere = SocketAddr::from(([127, 0, 0, 1], 9));
-    let moved = Roster::clone(&cluster.roster.borrow()).into_iter();
+    let moved = PeerList::clone(&cluster.peer_list.borrow()).into_iter();
     let moved = moved.map(|(node, address)| (node, if node == asking.node { nowhere } else { address }));
-    let moved = watch::Sender::new(Arc::new(moved.collect::<Roster>()));
+    let moved = watch::Sender::new(Arc::new(moved.collect::<PeerList>()));
     let mut asked = quic_link(asked_transport.clone(), moved.subscribe());
 
     let answers = async {
@@ -184,7 +184,7 @@ async fn a_release_is_fetched_over_quic_past_a_peer_that_is_away() {
     cluster.nodes[1].1.shutdown().await;
 
     let (empty, folder) = store().await;
-    let peers = Peers::new(cluster.nodes[2].1.clone(), cluster.roster.subscribe());
+    let peers = Peers::new(cluster.nodes[2].1.clone(), cluster.peer_list.subscribe());
     let asked = [cluster.id_of(1), cluster.id_of(0)];
     // A slow peer is given up for one fetch.
     let fetched = async {

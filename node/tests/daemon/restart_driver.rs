@@ -2,8 +2,8 @@
 
 use relupd::driver::restart::{RestartDriver, RestartSettings};
 use relupd::driver::{
-    CheckResult, Condition, Drained, DriverError, Liveness, Method, Purge, ReleaseDriver, Rung, Running,
-    StagedRelease, Transition,
+    CheckResult, Condition, Drained, DriverError, Liveness, Method, Purge, ReleaseDriver, RollbackStrategy,
+    Running, StagedRelease, Transition,
 };
 use relupd::service::Service;
 use relupd::service::child::ChildService;
@@ -192,15 +192,15 @@ async fn a_trial_is_taken_back() {
     let over = transition("0.1.0", "0.2.0");
     host.driver.install(&over).await.unwrap();
     for _ in 0..2 {
-        host.driver.roll_back(&over, Rung::Restart).await.unwrap();
+        host.driver.roll_back(&over, RollbackStrategy::Restart).await.unwrap();
         host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
     }
     // Also one that is permanent already.
     host.driver.install(&over).await.unwrap();
     host.driver.commit(&over).await.unwrap();
-    host.driver.roll_back(&over, Rung::Restart).await.unwrap();
+    host.driver.roll_back(&over, RollbackStrategy::Restart).await.unwrap();
     host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
-    let refused = host.driver.roll_back(&over, Rung::RelupDown).await.unwrap_err();
+    let refused = host.driver.roll_back(&over, RollbackStrategy::RelupDown).await.unwrap_err();
     assert!(matches!(refused, DriverError::Refused { .. }), "{refused}");
     host.end().await;
 }
@@ -246,13 +246,13 @@ async fn a_daemon_that_comes_back_knows_what_runs() {
     let mut host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     host.driver.install(&transition("0.1.0", "0.2.0")).await.unwrap();
-    let life = host.driver.liveness().borrow().clone();
+    let slot = host.driver.liveness().borrow().clone();
     // First from the record, then from the process itself.
     for _ in 0..2 {
         host.reopen();
         assert_eq!(*host.driver.liveness().borrow(), Liveness::Unknown);
         host.stands(Some("0.1.0"), Some("0.2.0"), Condition::Trial).await;
-        assert_eq!(*host.driver.liveness().borrow(), life);
+        assert_eq!(*host.driver.liveness().borrow(), slot);
         fs::remove_file(host.directory.path().join("run/shop/life")).unwrap_or_default();
     }
     host.end().await;
@@ -268,7 +268,7 @@ async fn a_first_installation_is_undone_without_a_trace() {
     host.stands(None, Some("0.1.0"), Condition::Trial).await;
     host.driver.commit(&first).await.unwrap();
     for _ in 0..2 {
-        host.driver.roll_back(&first, Rung::Unplace).await.unwrap();
+        host.driver.roll_back(&first, RollbackStrategy::Unplace).await.unwrap();
         host.stands(None, None, Condition::Absent).await;
     }
     assert_eq!(fs::read_dir(host.directory.path().join("root/versions")).unwrap().count(), 0);
@@ -277,8 +277,8 @@ async fn a_first_installation_is_undone_without_a_trace() {
 #[tokio::test]
 async fn a_program_that_ends_at_once_or_is_not_there_is_a_failed_installation() {
     let host = Host::running("0.1.0").await;
-    let sick = host.staged("0.2.0", "#!/bin/sh\nexit 3\n");
-    host.driver.place(&sick).await.unwrap();
+    let unhealthy = host.staged("0.2.0", "#!/bin/sh\nexit 3\n");
+    host.driver.place(&unhealthy).await.unwrap();
     let over = transition("0.1.0", "0.2.0");
     // It may live just long enough to be seen running. Then `verify` fails instead.
     let proven = match host.driver.install(&over).await {
@@ -290,7 +290,7 @@ async fn a_program_that_ends_at_once_or_is_not_there_is_a_failed_installation() 
         failed => failed,
     };
     assert!(proven.is_err());
-    host.driver.roll_back(&over, Rung::Restart).await.unwrap();
+    host.driver.roll_back(&over, RollbackStrategy::Restart).await.unwrap();
     host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
 
     let empty = host.staged("0.3.0", PROGRAM);

@@ -2,8 +2,10 @@
 
 use crate::support::{Host, Load, transition, vsn};
 use relupd::driver::erlang::link::{Link, LinkError};
-use relupd::driver::{CheckResult, Condition, DriverError, Liveness, Method, ReleaseDriver, Rung, Running};
-use relupd_core::lives::Life;
+use relupd::driver::{
+    CheckResult, Condition, DriverError, Liveness, Method, ReleaseDriver, RollbackStrategy, Running,
+};
+use relupd_core::slots::Slot;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -60,7 +62,7 @@ async fn every_step_may_be_repeated() {
     }
     assert_eq!(host.info()["code_changes_up"], 1);
     for _ in 0..2 {
-        host.driver.roll_back(&up, Rung::RelupDown).await.unwrap();
+        host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
     }
     let info = host.info();
     assert_eq!((&info["version"], &info["code_changes_down"]), (&"0.1.0".into(), &1.into()));
@@ -76,7 +78,7 @@ async fn a_trial_is_taken_back_hot() {
     host.place("0.2.0").await;
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     host.driver.install(&up).await.unwrap();
-    host.driver.roll_back(&up, Rung::RelupDown).await.unwrap();
+    host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
     let info = host.info();
     assert_eq!((&info["version"], &info["boot"], &info["layout"]), (&"0.1.0".into(), &boot, &1.into()));
     assert_eq!(host.bump(), count + 1);
@@ -85,7 +87,7 @@ async fn a_trial_is_taken_back_hot() {
     // Upgrade again, and roll back by restart.
     let again = relupd::driver::Transition { operation: "test/again".to_owned(), ..up };
     host.driver.install(&again).await.unwrap();
-    host.driver.roll_back(&again, Rung::Restart).await.unwrap();
+    host.driver.roll_back(&again, RollbackStrategy::Restart).await.unwrap();
     let info = host.info();
     assert_eq!(info["version"], "0.1.0");
     assert_ne!(info["boot"], boot);
@@ -112,7 +114,7 @@ async fn a_crash_in_code_change_ends_on_the_old_release_with_the_reason() {
     assert_eq!(observed.condition, Condition::Clean);
     assert_ne!(host.info()["boot"], boot);
     // The first rung finds nothing left to do.
-    host.driver.roll_back(&up, Rung::RelupDown).await.unwrap();
+    host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -167,7 +169,7 @@ async fn a_restart_is_a_trial_too() {
     assert_eq!((observed.permanent, observed.condition), (Some(vsn("0.2.0")), Condition::Trial));
     assert_eq!(host.info()["version"], "0.4.0");
 
-    host.driver.roll_back(&over, Rung::Restart).await.unwrap();
+    host.driver.roll_back(&over, RollbackStrategy::Restart).await.unwrap();
     assert_eq!(host.info()["version"], "0.2.0");
 
     host.driver.install(&over).await.unwrap();
@@ -185,7 +187,7 @@ async fn a_first_installation_can_be_taken_away_whole() {
     let first = relupd::driver::Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
     host.driver.install(&first).await.unwrap();
     assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Trial);
-    host.driver.roll_back(&first, Rung::Unplace).await.unwrap();
+    host.driver.roll_back(&first, RollbackStrategy::Unplace).await.unwrap();
     let observed = host.driver.observe().await.unwrap();
     assert_eq!((observed.running, observed.condition), (Running::Down, Condition::Absent));
     assert!(!host.tree("0.1.0").exists());
@@ -224,7 +226,7 @@ async fn no_request_fails_while_versions_change_hot() {
         host.driver.verify(&up).await.unwrap();
         host.drained(&up).await;
         host.driver.commit(&up).await.unwrap();
-        host.driver.roll_back(&up, Rung::RelupDown).await.unwrap();
+        host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
     }
     let (answered, failures) = load.stop();
     assert!(failures.is_empty(), "{failures:?}");
@@ -250,7 +252,7 @@ async fn a_planned_way_down_is_hot_and_can_be_taken_back_hot() {
     host.driver.verify(&down).await.unwrap();
     assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Trial);
     assert_eq!(host.info()["layout"], 1);
-    host.driver.roll_back(&down, Rung::RelupDown).await.unwrap();
+    host.driver.roll_back(&down, RollbackStrategy::RelupDown).await.unwrap();
     let info = host.info();
     assert_eq!((&info["version"], &info["boot"]), (&"0.2.0".into(), &boot));
     let observed = host.driver.observe().await.unwrap();
@@ -298,7 +300,7 @@ fn is_closed(stream: &mut UnixStream) -> bool {
 async fn what_is_no_hello_is_turned_away_and_counts_as_no_vm() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("link.sock");
-    let link = Link::listen(&[(Life::A, socket.clone())], own_uid()).unwrap();
+    let link = Link::listen(&[(Slot::A, socket.clone())], own_uid()).unwrap();
     for frame in [&b"\0\0\0\x04abcd"[..], b"\xff\xff\xff\xff", b"\0\0\0\x02\x83\x6a", b"\0\0\0\0"] {
         let mut stream = UnixStream::connect(&socket).unwrap();
         stream.write_all(frame).unwrap();
@@ -312,7 +314,7 @@ async fn what_is_no_hello_is_turned_away_and_counts_as_no_vm() {
 async fn another_user_is_turned_away_unheard() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("link.sock");
-    let link = Link::listen(&[(Life::A, socket.clone())], own_uid() + 1).unwrap();
+    let link = Link::listen(&[(Slot::A, socket.clone())], own_uid() + 1).unwrap();
     assert!(is_closed(&mut UnixStream::connect(&socket).unwrap()));
     assert_eq!(*link.liveness().borrow(), Liveness::Unknown);
 }
@@ -320,7 +322,7 @@ async fn another_user_is_turned_away_unheard() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_path_too_long_for_a_socket_is_an_error_that_says_so() {
     let directory = tempfile::tempdir().unwrap();
-    let error = Link::listen(&[(Life::A, directory.path().join("x".repeat(120)))], own_uid()).unwrap_err();
+    let error = Link::listen(&[(Slot::A, directory.path().join("x".repeat(120)))], own_uid()).unwrap_err();
     let LinkError::Listen { source, .. } = error else { panic!("{error}") };
     assert!(source.to_string().contains("shorter run directory"), "{source}");
 }

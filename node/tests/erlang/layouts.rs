@@ -3,7 +3,8 @@
 
 use crate::support::{Host, get, transition, vsn};
 use relupd::driver::{
-    CheckResult, Condition, DriverError, Liveness, Method, ReleaseDriver, Rung, StagedRelease, Transition,
+    CheckResult, Condition, DriverError, Liveness, Method, ReleaseDriver, RollbackStrategy, StagedRelease,
+    Transition,
 };
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,13 +33,13 @@ async fn clean(host: &Host, version: &str) {
 /// Restarts the VM within its process, as OTP does after a crash beyond the point of no return.
 async fn restarted_within_itself(host: &Host) {
     let mut liveness = host.driver.liveness();
-    let life = |liveness: &Liveness| match liveness {
+    let slot = |liveness: &Liveness| match liveness {
         Liveness::Up { boot_nonce } => Some(boot_nonce.clone()),
         _ => None,
     };
-    let before = life(&liveness.borrow_and_update()).unwrap();
+    let before = slot(&liveness.borrow_and_update()).unwrap();
     let _ = get(host.port, "/restart");
-    liveness.wait_for(|now| life(now).is_some_and(|now| now != before)).await.unwrap();
+    liveness.wait_for(|now| slot(now).is_some_and(|now| now != before)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -52,7 +53,7 @@ async fn a_library_of_the_same_version_and_other_bytes_is_no_hindrance() {
     host.driver.verify(&up).await.unwrap();
     host.driver.commit(&up).await.unwrap();
     clean(&host, "0.2.0").await;
-    host.driver.roll_back(&up, Rung::RelupDown).await.unwrap();
+    host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
     clean(&host, "0.1.0").await;
 }
 
@@ -80,7 +81,7 @@ async fn an_app_goes_hot_out_of_the_old_layout_and_back_into_it() {
     host.driver.commit(&up).await.unwrap();
     clean(&host, "0.2.0").await;
     assert_eq!(fs::read_link(host.root().join("current")).unwrap(), PathBuf::from("versions/0.2.0"));
-    host.driver.roll_back(&up, Rung::RelupDown).await.unwrap();
+    host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
     clean(&host, "0.1.0").await;
     assert!(!host.root().join("current").exists());
     assert_eq!(host.info()["boot"], boot, "the same life of the VM");
@@ -98,7 +99,7 @@ async fn an_app_goes_by_restart_out_of_the_old_layout_and_back_into_it() {
     host.driver.stop().await.unwrap();
     host.driver.start().await.unwrap();
     clean(&host, "0.2.0").await;
-    host.driver.roll_back(&up, Rung::Restart).await.unwrap();
+    host.driver.roll_back(&up, RollbackStrategy::Restart).await.unwrap();
     clean(&host, "0.1.0").await;
     host.driver.stop().await.unwrap();
     host.driver.start().await.unwrap();
@@ -139,7 +140,7 @@ async fn mnesia_and_sqlite_keep_every_row_up_and_back_and_after_a_restart() {
         host.driver.stop().await.unwrap();
         host.driver.start().await.unwrap();
         one_more(&host);
-        host.driver.roll_back(&up, Rung::Restart).await.unwrap();
+        host.driver.roll_back(&up, RollbackStrategy::Restart).await.unwrap();
         one_more(&host);
     }
 }

@@ -1,7 +1,7 @@
 //! What a hot upgrade does to processes that are busy meanwhile: how it measures, spares and names them.
 
 use crate::support::{Host, transition};
-use relupd::driver::{Drained, DriverError, Method, Purge, ReleaseDriver, Rung};
+use relupd::driver::{Drained, DriverError, Method, Purge, ReleaseDriver, RollbackStrategy};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ fn at_work(host: &Host) -> u64 {
 fn lingering(drained: Drained) -> Vec<String> {
     match drained {
         Drained::Lingering(processes) => processes,
-        Drained::Clear(life) => panic!("nobody lingers in {life}"),
+        Drained::Clear(slot) => panic!("nobody lingers in {slot}"),
     }
 }
 
@@ -163,7 +163,7 @@ async fn long_requests_outlive_a_trial_that_goes_back() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         before.wake(&host);
     };
-    let (back, ()) = tokio::join!(host.driver.roll_back(&up, Rung::RelupDown), woken);
+    let (back, ()) = tokio::join!(host.driver.roll_back(&up, RollbackStrategy::RelupDown), woken);
     back.unwrap();
     assert_eq!(before.answered_by(), "0.1.0");
     assert!(!during.is_over(), "code of the version that is left becomes old, and is not purged");
@@ -173,19 +173,19 @@ async fn long_requests_outlive_a_trial_that_goes_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_way_back_does_not_wait_for_ever() {
-    let host = Host::with(|settings| settings.timeouts.way_back = Duration::from_millis(500));
+    let host = Host::with(|settings| settings.timeouts.rollback = Duration::from_millis(500));
     host.first("0.1.0").await;
     host.place("0.2.0").await;
     host.get("/linger").unwrap();
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     host.driver.install(&up).await.unwrap();
-    host.driver.roll_back(&up, Rung::RelupDown).await.unwrap();
+    host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
     assert_eq!(host.info()["version"], "0.1.0");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_lingers_does_not_turn_a_hot_way_back_into_a_restart() {
-    let host = Host::with(|settings| settings.timeouts.way_back = Duration::from_millis(500));
+    let host = Host::with(|settings| settings.timeouts.rollback = Duration::from_millis(500));
     host.first("0.1.0").await;
     host.place("0.2.0").await;
     // With such an appup, OTP refuses to load a module while a process runs its old code.
@@ -195,9 +195,9 @@ async fn who_lingers_does_not_turn_a_hot_way_back_into_a_restart() {
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     let request = Request::begin(&host, "early").await;
     host.driver.install(&up).await.unwrap();
-    let life = host.info()["boot"].clone();
-    host.driver.roll_back(&up, Rung::RelupDown).await.unwrap();
-    assert_eq!((&host.info()["version"], &host.info()["boot"]), (&"0.1.0".into(), &life));
+    let slot = host.info()["boot"].clone();
+    host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
+    assert_eq!((&host.info()["version"], &host.info()["boot"]), (&"0.1.0".into(), &slot));
     assert!(request.asked.join().unwrap().is_ok_and(|(status, _)| status == 0), "it was ended");
 }
 

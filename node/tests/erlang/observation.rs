@@ -3,8 +3,8 @@
 
 use crate::support::{Host, transition, vsn};
 use relupd::driver::{
-    CheckResult, Condition, DriverError, Method, Observation, ReleaseDriver, Rung, Running, StagedRelease,
-    Transition,
+    CheckResult, Condition, DriverError, Method, Observation, ReleaseDriver, RollbackStrategy, Running,
+    StagedRelease, Transition,
 };
 use relupd_core::ids::Digest;
 use rustix::process::Signal;
@@ -95,7 +95,7 @@ async fn half_env_is_cured_by_the_way_back_of_a_rollout_too() {
     fail_before_the_point_of_no_return(&host).await;
     assert!(matches!(seen(&host).await.condition, Condition::HalfEnvironment { .. }));
     let up = transition("0.1.0", "0.2.0", Method::Hot);
-    host.driver.roll_back(&up, Rung::Restart).await.unwrap();
+    host.driver.roll_back(&up, RollbackStrategy::Restart).await.unwrap();
     let observed = seen(&host).await;
     assert_eq!((observed.condition, observed.permanent), (Condition::Clean, Some(vsn("0.1.0"))));
     assert_eq!(host.info()["greeting"], "hello from 0.1.0");
@@ -240,7 +240,7 @@ async fn torn_disk_does_not_bar_the_way_back_by_restart() {
             host.driver.stop().await.unwrap();
         }
         fs::write(&releases_file, "").unwrap();
-        host.driver.roll_back(&up, Rung::Restart).await.unwrap();
+        host.driver.roll_back(&up, RollbackStrategy::Restart).await.unwrap();
         let observed = seen(&host).await;
         assert_eq!((observed.permanent, observed.condition), (Some(vsn("0.1.0")), Condition::Clean));
         assert_eq!(host.info()["version"], "0.1.0");
@@ -314,7 +314,7 @@ async fn down_is_seen_at_once_and_started_on_what_is_permanent() {
     let host = Host::running("0.1.0").await;
     let mut liveness = host.driver.liveness();
     host.signal(Signal::KILL).await;
-    let down = liveness.wait_for(|lives| *lives == relupd::driver::Liveness::Down);
+    let down = liveness.wait_for(|slots| *slots == relupd::driver::Liveness::Down);
     tokio::time::timeout(Duration::from_secs(60), down).await.unwrap().unwrap();
     // The VM's sockets close a moment before its process ends. In between it is neither up nor down.
     let mut observed = seen(&host).await;

@@ -4,7 +4,8 @@ mod on_this_host;
 
 use crate::support::{Host, transition};
 use relupd::driver::{
-    Check, CheckResult, Description, Foreseen, Liveness, Method, Outlook, PlannedTransition, ReleaseDriver,
+    Check, CheckResult, Description, Liveness, Method, Outlook, PlannedCheck, PlannedTransition,
+    ReleaseDriver,
 };
 use relupd_core::ids::Digest;
 use rustix::process::Signal;
@@ -23,7 +24,7 @@ fn verdict(checks: &[Check]) -> Option<(&str, bool)> {
 }
 
 /// Makes the relup's way back lead to another version.
-fn without_way_back(relup: &str) -> String {
+fn without_rollback(relup: &str) -> String {
     let (there, back) = relup.rsplit_once("{\"0.1.0\"").unwrap();
     format!("{there}{{\"0.0.9\"{back}")
 }
@@ -84,7 +85,7 @@ async fn sabotage_is_named_by_the_check_that_is_for_it() {
         (relup, Box::new(without("{resume,[shop_counter]}", "{undress,shop_counter}")), ("P3", true)),
         (relup, Box::new(without("{load,{shop_routes,brutal_purge,brutal_purge}},", "")), ("P4", true)),
         (relup, Box::new(|text: String| text.replacen("\"0.1.0\"", "\"0.0.9\"", 1)), ("P3", true)),
-        (relup, Box::new(|text: String| without_way_back(&text)), ("P3b", false)),
+        (relup, Box::new(|text: String| without_rollback(&text)), ("P3b", false)),
         ("versions/0.2.0/lib/shop-0.2.0/ebin/shop_counter.beam", Box::new(|_| String::new()), ("P3", true)),
         ("releases/0.2.0/sys.config", Box::new(|_| "[{shop, [}]".to_owned()), ("P5", false)),
         ("releases/0.1.0/sys.config", Box::new(|_| "[{shop, [}]".to_owned()), ("P5", false)),
@@ -305,26 +306,26 @@ fn up(manifest: &str, description: Option<Description>) -> PlannedTransition {
 }
 
 /// Repeats the request until the VM answers in time, which may take several attempts on a busy machine.
-async fn foreseen(host: &Host, planned: &PlannedTransition) -> Vec<Foreseen> {
+async fn planned_checks(host: &Host, planned: &PlannedTransition) -> Vec<PlannedCheck> {
     loop {
-        let found = host.driver.foresee(planned).await.unwrap();
+        let found = host.driver.dry_run(planned).await.unwrap();
         if !found.iter().any(|found| format!("{:?}", found.outlook).contains("did not answer within 5s")) {
             return found;
         }
     }
 }
 
-fn keys(foreseen: &[Foreseen], which: impl Fn(&Outlook) -> bool) -> Vec<&str> {
-    let found = foreseen.iter().filter(|found| which(&found.outlook));
+fn keys(planned_checks: &[PlannedCheck], which: impl Fn(&Outlook) -> bool) -> Vec<&str> {
+    let found = planned_checks.iter().filter(|found| which(&found.outlook));
     found.map(|found| found.name.split(' ').next().unwrap()).collect()
 }
 
-fn unknown(foreseen: &[Foreseen]) -> Vec<&str> {
-    keys(foreseen, |outlook| matches!(outlook, Outlook::Unknown { .. }))
+fn unknown(planned_checks: &[PlannedCheck]) -> Vec<&str> {
+    keys(planned_checks, |outlook| matches!(outlook, Outlook::Unknown { .. }))
 }
 
-fn unmet(foreseen: &[Foreseen]) -> Vec<&str> {
-    keys(foreseen, |outlook| {
+fn unmet(planned_checks: &[PlannedCheck]) -> Vec<&str> {
+    keys(planned_checks, |outlook| {
         !matches!(outlook, Outlook::Unknown { .. } | Outlook::Known(CheckResult::Passed))
     })
 }
@@ -333,16 +334,16 @@ fn unmet(foreseen: &[Foreseen]) -> Vec<&str> {
 async fn what_is_not_placed_yet_is_foreseen_as_far_as_it_can_be_told() {
     let host = Host::running("0.1.0").await;
     let nothing_here = ["P1", "P5", "P7", "P14", "P2", "P3", "P3b", "P7b", "P4", "P10", "P11", "P12"];
-    let before = foreseen(&host, &up("0.2.0", None)).await;
+    let before = planned_checks(&host, &up("0.2.0", None)).await;
     assert_eq!((unknown(&before), unmet(&before)), (nothing_here.to_vec(), vec![]));
     host.place("0.2.0").await;
-    let placed = foreseen(&host, &up("0.2.0", None)).await;
+    let placed = planned_checks(&host, &up("0.2.0", None)).await;
     assert_eq!((unknown(&placed), unmet(&placed)), (vec![], vec![]));
     // The same version with another manifest is another release.
-    assert_eq!(unknown(&foreseen(&host, &up("another", None)).await), nothing_here);
+    assert_eq!(unknown(&planned_checks(&host, &up("another", None)).await), nothing_here);
 
     host.driver.stop().await.unwrap();
-    let down = foreseen(&host, &up("another", None)).await;
+    let down = planned_checks(&host, &up("another", None)).await;
     assert!(unmet(&down).contains(&"P9"), "{down:#?}");
 }
 
@@ -357,32 +358,32 @@ async fn with_its_description_a_release_that_is_not_placed_is_held_against_the_l
         up("0.2.0", Some(Description { rel: rel.clone(), relup }))
     };
     let of_its_code = ["P1", "P5", "P7", "P14", "P3", "P7b", "P4", "P10"];
-    let sound = foreseen(&host, &described(Some(&relup))).await;
+    let sound = planned_checks(&host, &described(Some(&relup))).await;
     assert_eq!((unknown(&sound), unmet(&sound)), (of_its_code.to_vec(), vec![]));
 
     for (edited, expected) in [
         (None, "P3"),
         (Some(relup.replace("point_of_no_return", "restart_new_emulator")), "P3"),
-        (Some(without_way_back(&relup)), "P3b"),
+        (Some(without_rollback(&relup)), "P3b"),
     ] {
-        let found = foreseen(&host, &described(edited.as_deref())).await;
+        let found = planned_checks(&host, &described(edited.as_deref())).await;
         assert_eq!(unmet(&found), [expected], "{found:#?}");
     }
     // Such processes are found before the release is fetched.
     host.get("/freeze").unwrap();
-    assert_eq!(unmet(&foreseen(&host, &described(Some(&relup))).await), ["P11"]);
+    assert_eq!(unmet(&planned_checks(&host, &described(Some(&relup))).await), ["P11"]);
     host.get("/thaw").unwrap();
     for page in ["/linger", "/reload"] {
         host.get(page).unwrap();
     }
-    let lingers = foreseen(&host, &described(Some(&relup))).await;
+    let lingers = planned_checks(&host, &described(Some(&relup))).await;
     assert_eq!(unmet(&lingers), ["P12"], "{lingers:#?}");
     assert!(!host.root().join("releases/0.2.0").exists());
 
     // The description of another release is ignored.
     let other =
         Description { rel: b"{release, {\"shop\",\"0.9.0\"}, {erts,\"13\"}, []}.".to_vec(), relup: None };
-    assert!(unknown(&foreseen(&host, &up("0.2.0", Some(other))).await).contains(&"P12"));
+    assert!(unknown(&planned_checks(&host, &up("0.2.0", Some(other))).await).contains(&"P12"));
 }
 
 /// OTP's own check carries out the instructions before the relup's point of no return. This one works only once.
@@ -395,7 +396,7 @@ async fn planning_carries_out_no_part_of_a_relup() {
     fs::write(&relup, fs::read_to_string(&relup).unwrap().replace("point_of_no_return", acts)).unwrap();
     let up = up("0.2.0", None);
     for _ in 0..2 {
-        let found = foreseen(&host, &up).await;
+        let found = planned_checks(&host, &up).await;
         assert_eq!((unknown(&found), unmet(&found)), (vec!["P10"], vec![]));
     }
     let prepared = host.driver.preflight(&up.transition).await.unwrap();
@@ -407,7 +408,7 @@ async fn a_vm_that_hangs_costs_its_own_answers_alone() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     host.signal(Signal::STOP).await;
-    let found = host.driver.foresee(&up("0.2.0", None)).await.unwrap();
+    let found = host.driver.dry_run(&up("0.2.0", None)).await.unwrap();
     host.signal(Signal::CONT).await;
     assert_eq!(unmet(&found), ["P9"], "{found:#?}");
     assert_eq!(unknown(&found), ["P6", "P13", "P4", "P10", "P11", "P12"], "{found:#?}");
@@ -422,8 +423,8 @@ async fn the_vm_is_asked_about_its_own_modules_only() {
     let relup = fs::read_to_string(release.join("relup")).unwrap();
     let long = format!("point_of_no_return,\n    {{suspend,[{}]}}", "a".repeat(300));
     let relup = Some(relup.replace("point_of_no_return", &long).into_bytes());
-    let found = foreseen(&host, &up("0.2.0", Some(Description { rel, relup }))).await;
+    let found = planned_checks(&host, &up("0.2.0", Some(Description { rel, relup }))).await;
     assert_eq!(unmet(&found), Vec::<&str>::new(), "{found:#?}");
-    let life = host.driver.liveness().borrow().clone();
-    assert!(matches!(life, Liveness::Up { .. }), "{life:?}");
+    let slot = host.driver.liveness().borrow().clone();
+    assert!(matches!(slot, Liveness::Up { .. }), "{slot:?}");
 }

@@ -177,7 +177,7 @@ impl Host {
     /// Waits until the VM has connected to a restarted daemon.
     pub(crate) async fn settle(&self) {
         let mut liveness = self.driver.liveness();
-        liveness.wait_for(|lives| matches!(lives, Liveness::Up { .. })).await.unwrap();
+        liveness.wait_for(|slots| matches!(slots, Liveness::Up { .. })).await.unwrap();
     }
 
     pub(crate) async fn place(&self, version: &str) {

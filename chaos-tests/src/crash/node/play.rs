@@ -65,7 +65,7 @@ impl TestNode {
             CrashFault::KillDaemon => self.cluster.kill_daemon(0)?,
             CrashFault::KillVm => end(&vms).await?,
             CrashFault::KillElder | CrashFault::KillYounger => {
-                let [elder, younger] = self.lives()[..] else {
+                let [elder, younger] = self.slots()[..] else {
                     self.points.disarm()?;
                     return Ok(FaultResult::NothingToBreak("the app has no two lives"));
                 };
@@ -219,7 +219,7 @@ impl TestNode {
         let code = pair.and_then(|pair| self.running_code.get(pair.version));
         let mut wrong = mismatches(&root, &trial, self.app(), Expected { pair, code, booted }).await;
         let Some(CellPair { version, .. }) = pair else { return wrong };
-        wrong.extend((self.lives().len() > 1).then(|| "the app has two lives".to_owned()));
+        wrong.extend((self.slots().len() > 1).then(|| "the app has two lives".to_owned()));
         if self.has_programs {
             wrong.extend(mistakes_of_programs(&root, version));
         }

@@ -132,8 +132,8 @@ impl Walk<'_> {
         self.hosts.wait_until_settled().await?;
         let ctl = self.hosts.ctl(0)?;
         self.let_rollouts_end(leg.promote_by_hand).await?;
-        if let Some(index) = leg.sick {
-            self.hosts.all()[index].run(&["rm", "-f", &install::sick_file()]).await?;
+        if let Some(index) = leg.unhealthy {
+            self.hosts.all()[index].run(&["rm", "-f", &install::unhealthy_file()]).await?;
         }
         let mut listed = self.listed().await?;
         let known =
@@ -210,7 +210,7 @@ impl Walk<'_> {
     fn ended_as_designed(&self, rollout: &SummaryJson, leg: &Leg, to: &str) -> anyhow::Result<()> {
         let SummaryJson { id, phase, reason, .. } = rollout;
         let is_aborted = self.aborted.contains(id);
-        let may_complete = !is_aborted && (leg.sick.is_none() || to != VERSIONS[2]);
+        let may_complete = !is_aborted && (leg.unhealthy.is_none() || to != VERSIONS[2]);
         let may_be = match phase.as_str() {
             "completed" => may_complete,
             "refused" | "reverted" => true,

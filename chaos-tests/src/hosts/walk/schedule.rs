@@ -17,7 +17,7 @@ pub struct Leg {
     /// Whether the canary waits for an operator.
     pub promote_by_hand: bool,
     /// Host on which release 0.3.0 fails its health checks.
-    pub sick: Option<usize>,
+    pub unhealthy: Option<usize>,
     pub acts: Vec<Act>,
 }
 
@@ -103,7 +103,7 @@ impl Leg {
             MINORITY.min(hosts / 2)
         };
         let promote_by_hand = random.random_ratio(1, 4);
-        let sick = random.random_ratio(1, 3).then(|| random.random_range(0..hosts));
+        let unhealthy = random.random_ratio(1, 3).then(|| random.random_range(0..hosts));
         let mut acts = Vec::new();
         let mut struck = 0;
         if random.random_ratio(1, 5) {
@@ -126,7 +126,7 @@ impl Leg {
             }
             acts.push(act);
         }
-        Self { number, promote_by_hand, sick, acts }
+        Self { number, promote_by_hand, unhealthy, acts }
     }
 }
 
@@ -135,7 +135,7 @@ impl std::fmt::Display for Leg {
         writeln!(
             f,
             "leg {}: promoted by hand: {}, unhealthy host: {:?}",
-            self.number, self.promote_by_hand, self.sick
+            self.number, self.promote_by_hand, self.unhealthy
         )?;
         self.acts.iter().try_for_each(|act| writeln!(f, "  {act:?}"))
     }

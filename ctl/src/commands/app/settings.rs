@@ -26,16 +26,16 @@ pub(super) fn change_text(change: &v1::SpecChange, app: &str) -> String {
 
 pub(super) fn diff_text(diff: &v1::DiffAppResponse) -> String {
     let v1::DiffAppResponse { app, version, settings, changes, hosts } = diff;
-    let pair = format!("{app} {version} runs with settings {settings}");
+    let revision = format!("{app} {version} runs with settings {settings}");
     let mut parts = Vec::new();
     if changes.is_empty() {
-        parts.push(format!("{pair}, which are those of its spec"));
+        parts.push(format!("{revision}, which are those of its spec"));
     } else {
         let mut table = table(&["setting", "runs", "spec"]);
         for change in changes {
             table.add_row([change.key.clone(), human::or_dash(&change.runs), human::or_dash(&change.spec)]);
         }
-        parts.push(format!("{pair}, and its spec has others"));
+        parts.push(format!("{revision}, and its spec has others"));
         parts.push(table.text());
     }
     if !hosts.is_empty() {
@@ -59,25 +59,25 @@ pub(super) fn diff_hints(diff: &v1::DiffAppResponse) -> Vec<String> {
     hints
 }
 
-pub(super) fn history_text(app: &v1::App, pairs: &[v1::PastPair], now: Timestamp) -> String {
-    if pairs.is_empty() && app.current.is_empty() {
+pub(super) fn history_text(app: &v1::App, revisions: &[v1::PastPair], now: Timestamp) -> String {
+    if revisions.is_empty() && app.current.is_empty() {
         return format!("no rollout of {} has completed yet", app.name);
-    } else if pairs.is_empty() {
+    } else if revisions.is_empty() {
         return "the cluster keeps no history yet: to begin one, run `relupctl cluster raise-format`"
             .to_owned();
     }
     let mut table = table(&["version", "settings", "since", "by", "changed"]);
-    for pair in pairs {
+    for revision in revisions {
         table.add_row([
-            pair.version.clone(),
-            pair.settings.clone(),
-            human::ago(pair.since.as_ref(), now),
-            human::or_dash(&pair.by),
-            human::or_dash(&pair.changed.join(", ")),
+            revision.version.clone(),
+            revision.settings.clone(),
+            human::ago(revision.since.as_ref(), now),
+            human::or_dash(&revision.by),
+            human::or_dash(&revision.changed.join(", ")),
         ]);
     }
-    let unusable = pairs.iter().filter(|pair| !pair.unusable.is_empty());
-    let unusable: Vec<String> = unusable.map(|pair| format!("- {}", past_pair(pair))).collect();
+    let unusable = revisions.iter().filter(|revision| !revision.unusable.is_empty());
+    let unusable: Vec<String> = unusable.map(|revision| format!("- {}", past_pair(revision))).collect();
     if unusable.is_empty() { table.text() } else { format!("{}\n\n{}", table.text(), unusable.join("\n")) }
 }
 

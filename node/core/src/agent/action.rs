@@ -1,8 +1,8 @@
 //! What an agent can do next, grouped by its effect on the host.
 
-use super::ledger::{Ladder, Trial};
+use super::ledger::{RollbackProgress, Trial};
 use crate::clock::Monotonic;
-use crate::driver::{Observation, Pair, Purge, Rung, Transition};
+use crate::driver::{Observation, Purge, Revision, RollbackStrategy, Transition};
 use crate::ids::{BootNonce, Generation, RolloutId};
 use crate::state::command::{Noted, OrphanOutcome, Report};
 use crate::state::release::ReleaseId;
@@ -35,7 +35,7 @@ pub enum Attempt {
     Verify {
         transition: Transition,
         trial: Trial,
-        life: BootNonce,
+        boot: BootNonce,
     },
     /// Wait briefly for processes that run old code; `purge` says whether to kill them.
     Drain {
@@ -43,7 +43,7 @@ pub enum Attempt {
         purge: Purge,
     },
     /// Wait until the life beside has no connections left.
-    DrainBeside,
+    DrainOld,
     Report {
         generation: Generation,
         report: Report,
@@ -80,16 +80,16 @@ pub enum Effect {
     /// needs a fresh VM, so the driver must not treat the rung as done.
     RollBack {
         transition: Transition,
-        rung: Rung,
-        ladder: Ladder,
+        strategy: RollbackStrategy,
+        fallback: RollbackProgress,
         by: Authority,
-        ill: bool,
+        unhealthy: bool,
     },
     /// Repair towards the decided pair. `ordered` is the number of the operator's `node repair`. With
     /// `by`, the repair belongs to an order of the cluster, may change the version, and needs the same
     /// confirmation as any ordered effect.
     Repair {
-        decided: Option<Pair>,
+        decided: Option<Revision>,
         ordered: Option<u64>,
         by: Option<Generation>,
     },
@@ -98,9 +98,9 @@ pub enum Effect {
         by_order: bool,
     },
     /// Give the current life up: the one beside, which still serves, is the current one again.
-    SwapLives,
+    SwapSlots,
     /// Stop the life beside.
-    EndBeside,
+    EndOld,
     Start,
     Stop,
     /// Stop for good: the cluster takes the app away from this node.
@@ -207,7 +207,7 @@ impl Attempt {
             Self::Preflight { .. } => "preflight",
             Self::Verify { .. } => "verify",
             Self::Drain { .. } => "drain",
-            Self::DrainBeside => "drain_beside",
+            Self::DrainOld => "drain_beside",
             Self::Report { .. } | Self::ReportOrphan { .. } | Self::Announce { .. } | Self::ReportGone => {
                 "propose"
             }
@@ -225,7 +225,7 @@ impl Effect {
             Self::Repair { by, .. } => by.is_some(),
             Self::Retire { .. } => true,
             Self::HandOver { by_order } => *by_order,
-            Self::SwapLives | Self::EndBeside | Self::Start | Self::Stop => false,
+            Self::SwapSlots | Self::EndOld | Self::Start | Self::Stop => false,
         }
     }
 
@@ -238,8 +238,8 @@ impl Effect {
             Self::RollBack { .. } => "roll_back",
             Self::Repair { .. } => "repair",
             Self::HandOver { .. } => "hand_over",
-            Self::SwapLives => "swap_lives",
-            Self::EndBeside => "end_beside",
+            Self::SwapSlots => "swap_lives",
+            Self::EndOld => "end_beside",
             Self::Start => "start",
             Self::Stop => "stop",
             Self::Retire { .. } => "retire",
@@ -253,13 +253,13 @@ mod tests {
     use crate::agent::decide::tests::{Case, name, seen};
     use crate::agent::ledger::TrialProgress;
     use crate::driver::{Condition, Liveness};
-    use crate::samples::life;
+    use crate::samples::boot;
     use crate::state::app::Order;
 
     #[test]
     fn every_effect_by_order_is_fenced() {
         let trial = seen(Some(("0.2.0", "a")), Some("0.1.0"));
-        let verified = TrialProgress::Verified { boot_nonce: life("a") };
+        let verified = TrialProgress::Verified { boot_nonce: boot("a") };
         let mut torn = seen(Some(("0.2.0", "a")), Some("0.2.0"));
         torn.condition = Condition::TornPointers { detail: "start_erl.data".to_owned() };
         for case in [
@@ -277,7 +277,7 @@ mod tests {
     fn only_actions_without_side_effects_may_be_dropped() {
         let down = || seen(None, Some("0.1.0"));
         let trial = || seen(Some(("0.2.0", "a")), Some("0.1.0"));
-        let verified = || TrialProgress::Verified { boot_nonce: life("a") };
+        let verified = || TrialProgress::Verified { boot_nonce: boot("a") };
         let mut placed = Case::ordered(Order::Prepare);
         placed.memory.placed = true;
         let mut ordered = Case::idle();
@@ -299,7 +299,7 @@ mod tests {
             (Case::ordered(Order::Commit).trial(verified()).sees(trial()), "commit", false),
             (Case::ordered(Order::Revert).sees(trial()), "roll back by relup down", false),
             (ordered, "repair", false),
-            (Case::idle().sees(down()).lives(Liveness::Down), "start", false),
+            (Case::idle().sees(down()).slots(Liveness::Down), "start", false),
             (unwanted, "stop", false),
         ] {
             let action = case.decide();

@@ -61,8 +61,8 @@ pub struct Core {
     node: NodeId,
     pub(super) spec: AppSpec,
     host_boot: String,
-    lives: Liveness,
-    pub(super) lives_since: Monotonic,
+    slots: Liveness,
+    pub(super) up_since: Monotonic,
     generation: Option<Generation>,
     /// When that order arrived. Only later observations count for it.
     ordered_at: Monotonic,
@@ -103,7 +103,7 @@ impl Core {
         spec: AppSpec,
         host_boot: String,
         entry: LedgerEntry,
-        lives: Liveness,
+        slots: Liveness,
         now: Monotonic,
     ) -> Self {
         Self {
@@ -118,8 +118,8 @@ impl Core {
             node,
             spec,
             host_boot,
-            lives,
-            lives_since: now,
+            slots,
+            up_since: now,
             generation: None,
             ordered_at: now,
             in_turn: false,
@@ -134,7 +134,7 @@ impl Core {
     /// A rollout keeps the spec it started with; a changed spec takes effect between rollouts.
     #[must_use]
     pub fn spec_changed(&self, state: &ClusterState) -> bool {
-        let differs = |app: &App| match state.format.has(Change::Pairs) {
+        let differs = |app: &App| match state.format.has(Change::Revisions) {
             // Files are placed for the app's user, which may be corrected until something is installed.
             true if app.spec.user != self.spec.user
                 && self.instance(state).is_some_and(Instance::is_empty) =>
@@ -160,9 +160,9 @@ impl Core {
     /// Takes in pushed changes and forgets what they make obsolete.
     pub fn refresh(&mut self, snapshot: &Snapshot) {
         let now = snapshot.now;
-        if snapshot.liveness != self.lives {
-            self.lives = snapshot.liveness.clone();
-            self.lives_since = now;
+        if snapshot.liveness != self.slots {
+            self.slots = snapshot.liveness.clone();
+            self.up_since = now;
             self.observation = None;
         }
         let instance = self.instance(&snapshot.state);
@@ -208,14 +208,14 @@ impl Core {
             self.backoff.succeeded(Kind::Start);
             self.backoff.succeeded(Kind::Effect);
         }
-        if let Liveness::Up { boot_nonce } = &self.lives {
+        if let Liveness::Up { boot_nonce } = &self.slots {
             let verified = self.entry.trial.as_ref().map(|trial| &trial.progress);
             let judged =
-                matches!(verified, Some(TrialProgress::Verified { boot_nonce: life }) if life == boot_nonce);
-            self.memory.life_seen |= judged;
+                matches!(verified, Some(TrialProgress::Verified { boot_nonce: boot }) if boot == boot_nonce);
+            self.memory.boot_seen |= judged;
             self.memory.seen_up = true;
             self.memory.was_stopped &= !should_run;
-            if now.since(self.lives_since) >= STAYS_UP {
+            if now.since(self.up_since) >= STAYS_UP {
                 self.memory.start_failures = 0;
                 self.logged.remove(CANNOT_START);
                 self.backoff.succeeded(Kind::Start);
@@ -239,7 +239,7 @@ impl Core {
             memory: &self.memory,
             observation: self.observation.as_ref().map(|(seen, _)| seen),
             observed_at: self.observation.as_ref().map(|(_, at)| *at),
-            liveness: &self.lives,
+            liveness: &self.slots,
             health: &snapshot.health,
             contact_age: snapshot.contact_age,
             differs: &snapshot.differs,
@@ -262,7 +262,7 @@ impl Core {
     fn waits_for_catch_up(&self, snapshot: &Snapshot, app: &App, instance: &Instance) -> bool {
         let state = &snapshot.state;
         let is_back = match instance.settled {
-            None => state.format.has(Change::Pairs),
+            None => state.format.has(Change::Revisions),
             Some(_) => self.memory.was_stopped && state.format.has(Change::CatchUpFirst),
         };
         let seen =
@@ -335,7 +335,7 @@ impl Core {
     pub fn acted(&mut self) {
         self.observation = None;
         self.memory.unknown_observations = 0;
-        self.memory.beside_is_idle = false;
+        self.memory.old_is_idle = false;
     }
 
     /// Whether the running effect should stop: there is a newer order, or the turn was taken away.

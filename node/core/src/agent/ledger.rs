@@ -2,9 +2,9 @@
 //! crash it tells what may have begun; the result is always observed, never assumed.
 
 use super::action::{Authority, Effect};
-use crate::driver::{Measured, Method, Rung};
+use crate::driver::{Measured, Method, RollbackStrategy};
 use crate::ids::{BootNonce, Generation, RolloutId};
-use crate::state::rollout::{Accident, TriedRung};
+use crate::state::rollout::{Accident, TriedStrategy};
 use serde::{Deserialize, Serialize};
 
 /// One app's ledger. The default is that of an app which was never touched.
@@ -15,7 +15,8 @@ pub struct LedgerEntry {
     /// The newest trial installation.
     pub trial: Option<Trial>,
     /// The newest ordered revert.
-    pub way_back: Option<WayBack>,
+    #[serde(rename = "way_back")]
+    pub rollback: Option<Rollback>,
     /// The newest revert without contact to a leader.
     pub orphan: Option<OrphanRevert>,
     /// The number of the newest `node repair` that was carried out.
@@ -29,26 +30,26 @@ impl LedgerEntry {
     }
 
     #[must_use]
-    pub fn ladder_of(&self, generation: Generation) -> Option<&Ladder> {
-        self.way_back.as_ref().filter(|back| back.generation == generation).map(|back| &back.ladder)
+    pub fn fallback_of(&self, generation: Generation) -> Option<&RollbackProgress> {
+        self.rollback.as_ref().filter(|back| back.generation == generation).map(|back| &back.fallback)
     }
 
     /// How far this node came when it reverted by itself in this rollout.
     #[must_use]
-    pub fn orphaned(&self, rollout: RolloutId) -> Option<&Ladder> {
-        self.orphan.as_ref().filter(|orphan| orphan.rollout == rollout).map(|orphan| &orphan.ladder)
+    pub fn orphaned(&self, rollout: RolloutId) -> Option<&RollbackProgress> {
+        self.orphan.as_ref().filter(|orphan| orphan.rollout == rollout).map(|orphan| &orphan.fallback)
     }
 
     /// Whether this VM boot was healthy before the rollout and has since been upgraded and reverted by relup,
     /// by order or as an orphan.
     #[must_use]
-    pub fn went_back_hot(&self, rollout: RolloutId, life: &BootNonce) -> bool {
+    pub fn went_back_hot(&self, rollout: RolloutId, boot: &BootNonce) -> bool {
         let Some(trial) = self.trial_of(rollout) else { return false };
-        let ordered = self.way_back.as_ref().filter(|back| back.generation > trial.generation);
-        let ladders = ordered.map(|back| &back.ladder).into_iter().chain(self.orphaned(rollout));
+        let ordered = self.rollback.as_ref().filter(|back| back.generation > trial.generation);
+        let ladders = ordered.map(|back| &back.fallback).into_iter().chain(self.orphaned(rollout));
         trial.was_healthy
-            && trial.life_before.as_ref() == Some(life)
-            && ladders.into_iter().any(|ladder| ladder.took(Rung::RelupDown))
+            && trial.boot_before.as_ref() == Some(boot)
+            && ladders.into_iter().any(|fallback| fallback.took(RollbackStrategy::RelupDown))
     }
 
     /// Whether an order of this generation may have begun without a note.
@@ -70,19 +71,19 @@ impl LedgerEntry {
                 entry.orphan = None;
             }
             Effect::Commit { .. } => entry.orphan = None,
-            Effect::RollBack { ladder, by, .. } => match by {
+            Effect::RollBack { fallback, by, .. } => match by {
                 Authority::Order(generation) => {
-                    entry.way_back = Some(WayBack { generation: *generation, ladder: ladder.clone() });
+                    entry.rollback = Some(Rollback { generation: *generation, fallback: fallback.clone() });
                 }
                 Authority::Orphan(rollout) => {
-                    entry.orphan = Some(OrphanRevert { rollout: *rollout, ladder: ladder.clone() });
+                    entry.orphan = Some(OrphanRevert { rollout: *rollout, fallback: fallback.clone() });
                 }
             },
             Effect::Repair { ordered: Some(count), .. } => entry.repaired = *count,
             // An app of this name may come again.
             Effect::Retire { .. } => return Self { lost_up_to: entry.lost_up_to, ..Self::default() },
             // Which life serves is in the host's own record, which a reboot removes together with the lives.
-            Effect::HandOver { .. } | Effect::SwapLives | Effect::EndBeside => {}
+            Effect::HandOver { .. } | Effect::SwapSlots | Effect::EndOld => {}
             Effect::Repair { ordered: None, .. } | Effect::Start | Effect::Stop => {}
         }
         entry
@@ -98,10 +99,12 @@ pub struct Trial {
     pub attempt: u32,
     /// Earlier attempts under the same order and host boot in which the app did not stay up.
     #[serde(default)]
-    pub falls: u32,
+    #[serde(rename = "falls")]
+    pub crashes: u32,
     pub method: Method,
     /// The VM boot before the installation.
-    pub life_before: Option<BootNonce>,
+    #[serde(rename = "life_before")]
+    pub boot_before: Option<BootNonce>,
     /// Whether the app was healthy before this rollout installed anything. Unknown counts as no.
     #[serde(default)]
     pub was_healthy: bool,
@@ -131,38 +134,40 @@ pub enum TrialProgress {
 
 /// A revert by order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WayBack {
+pub struct Rollback {
     pub generation: Generation,
-    pub ladder: Ladder,
+    #[serde(rename = "ladder")]
+    pub fallback: RollbackProgress,
 }
 
 /// A revert that a node without contact began by itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrphanRevert {
     pub rollout: RolloutId,
-    pub ladder: Ladder,
+    #[serde(rename = "ladder")]
+    pub fallback: RollbackProgress,
 }
 
 /// Progress of a revert through its rungs, from the gentlest to the last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ladder {
+pub struct RollbackProgress {
     /// The rung that was about to begin last.
-    pub begun: Option<Rung>,
+    pub begun: Option<RollbackStrategy>,
     /// The driver reported success for `begun`.
     pub ended: bool,
     /// Failed rungs, one entry per attempt.
-    pub tried: Vec<TriedRung>,
+    pub tried: Vec<TriedStrategy>,
 }
 
-impl Ladder {
+impl RollbackProgress {
     /// Whether this rung may have begun.
-    fn took(&self, rung: Rung) -> bool {
-        self.begun == Some(rung) || self.tried.iter().any(|tried| tried.rung == rung)
+    fn took(&self, strategy: RollbackStrategy) -> bool {
+        self.begun == Some(strategy) || self.tried.iter().any(|tried| tried.strategy == strategy)
     }
 
     /// Whether this rung has failed too often to be tried again.
     #[must_use]
-    pub fn is_spent(&self, rung: Rung) -> bool {
-        self.tried.iter().filter(|tried| tried.rung == rung).count() >= rung.tries()
+    pub fn is_spent(&self, strategy: RollbackStrategy) -> bool {
+        self.tried.iter().filter(|tried| tried.strategy == strategy).count() >= strategy.tries()
     }
 }

@@ -3,7 +3,7 @@
 
 use super::action::{Action, Attempt, Effect};
 use crate::clock::Monotonic;
-use crate::driver::{Check, Observation, Pair};
+use crate::driver::{Check, Observation, Revision};
 use crate::ids::{BootNonce, Generation, RolloutId};
 use crate::state::command::{Noted, Report};
 use crate::state::rollout::{Accident, Cause};
@@ -39,17 +39,17 @@ pub struct Memory {
     pub judge_from: Monotonic,
     /// The driver's liveness has shown the verified VM boot, so from now on it alone tells whether that VM is
     /// gone.
-    pub life_seen: bool,
+    pub boot_seen: bool,
     /// When the current life last got the connections.
     pub handed_over: Monotonic,
     /// The life beside has had no connections since the last effect.
-    pub beside_is_idle: bool,
+    pub old_is_idle: bool,
     /// Observations in a row that could not tell what runs.
     pub unknown_observations: u32,
     /// From the latest successful observation.
-    pub last_permanent: Option<Pair>,
+    pub last_permanent: Option<Revision>,
     /// From the latest observation that saw what runs.
-    pub last_running: Option<Pair>,
+    pub last_running: Option<Revision>,
     /// The app was seen running since this process started, or since it was stopped by order.
     pub seen_up: bool,
     /// The app was stopped by order, so its host keeps it down when it boots.
@@ -79,7 +79,7 @@ pub struct Memory {
     /// Why the VM does not run the new version entirely.
     pub verify_failed: Option<Cause>,
     /// Times in a row that this host refused a rung of the revert.
-    pub rung_refusals: u32,
+    pub strategy_refusals: u32,
     /// The VM boot in which no process runs old code any more.
     pub drained: Option<BootNonce>,
     pub lingering: Option<Lingering>,
@@ -97,9 +97,9 @@ impl Memory {
         Self {
             generation: None,
             judge_from: now,
-            life_seen: false,
+            boot_seen: false,
             handed_over: now,
-            beside_is_idle: false,
+            old_is_idle: false,
             unknown_observations: 0,
             last_permanent: None,
             last_running: None,
@@ -117,7 +117,7 @@ impl Memory {
             checks: None,
             installed: false,
             verify_failed: None,
-            rung_refusals: 0,
+            strategy_refusals: 0,
             drained: None,
             lingering: None,
             drain_failed: None,
@@ -133,7 +133,7 @@ impl Memory {
         }
         let old = std::mem::replace(self, Self::new(self.judge_from));
         self.generation = generation;
-        self.life_seen = old.life_seen;
+        self.boot_seen = old.boot_seen;
         self.handed_over = old.handed_over;
         self.unknown_observations = old.unknown_observations;
         self.last_permanent = old.last_permanent;
@@ -149,7 +149,7 @@ impl Memory {
     /// Health is judged anew from `now` on, for a new version or VM boot.
     pub const fn judge_afresh(&mut self, now: Monotonic) {
         self.judge_from = now;
-        self.life_seen = false;
+        self.boot_seen = false;
     }
 }
 
@@ -161,7 +161,7 @@ pub(super) enum Kind {
     Place,
     Effect,
     /// Steps between two lives. They follow an installation at once.
-    Lives,
+    Slots,
     Prove,
     Repair,
     Start,
@@ -177,7 +177,7 @@ impl Kind {
                 | Attempt::ReportGone => Self::Cluster,
                 Attempt::Observe => Self::Observe,
                 Attempt::Place { .. } | Attempt::Preflight { .. } => Self::Place,
-                Attempt::Verify { .. } | Attempt::Drain { .. } | Attempt::DrainBeside => Self::Prove,
+                Attempt::Verify { .. } | Attempt::Drain { .. } | Attempt::DrainOld => Self::Prove,
             },
             Action::Effect(effect) => Self::of_effect(effect),
             Action::Wait { .. } => Self::Observe,
@@ -191,7 +191,7 @@ impl Kind {
             | Effect::RollBack { .. }
             | Effect::Stop
             | Effect::Retire { .. } => Self::Effect,
-            Effect::HandOver { .. } | Effect::SwapLives | Effect::EndBeside => Self::Lives,
+            Effect::HandOver { .. } | Effect::SwapSlots | Effect::EndOld => Self::Slots,
             Effect::Repair { .. } => Self::Repair,
             Effect::Start => Self::Start,
         }
@@ -204,7 +204,7 @@ impl Kind {
             Self::Cluster => (Duration::from_millis(20), Duration::from_millis(250)),
             Self::Observe => (Duration::from_millis(50), Duration::from_secs(5)),
             Self::Place => (Duration::from_millis(250), Duration::from_secs(15)),
-            Self::Effect | Self::Lives | Self::Prove => (Duration::from_millis(200), Duration::from_secs(15)),
+            Self::Effect | Self::Slots | Self::Prove => (Duration::from_millis(200), Duration::from_secs(15)),
             Self::Repair => (Duration::from_secs(1), Duration::from_secs(300)),
             Self::Start => (Duration::from_millis(500), Duration::from_secs(60)),
         }

@@ -32,7 +32,7 @@ pub enum Trouble {
     /// The step that has failed.
     Step(Option<String>),
     /// The app went down while relupd did nothing to it.
-    Fell,
+    Crashed,
     /// In how much time a step is tried again.
     Retry(Option<Duration>),
 }

@@ -8,18 +8,19 @@ use super::memory::{Announcement, Kind, Lingering};
 use crate::chain;
 use crate::clock::Monotonic;
 use crate::driver::{
-    Check, CheckResult, Condition, Drained, DriverError, Measured, Method, Observation, Rung, Running,
+    Check, CheckResult, Condition, Drained, DriverError, Measured, Method, Observation, RollbackStrategy,
+    Running,
 };
 use crate::ids::BootNonce;
 use crate::spec::ServiceKind;
 use crate::state::Outcome;
-use crate::state::rollout::{Accident, Cause, TriedRung};
+use crate::state::rollout::{Accident, Cause, TriedStrategy};
 
 /// Failed attempts to place a release before the node reports that it cannot.
 const PLACE_ATTEMPTS: u32 = 3;
 
 /// Retries, over a few seconds, of a rung that this host refused. After that the rung counts as tried.
-const RUNG_ATTEMPTS: u32 = 5;
+const STRATEGY_ATTEMPTS: u32 = 5;
 
 #[derive(Debug)]
 pub enum Ended {
@@ -86,16 +87,16 @@ impl Core {
             (Action::Effect(Effect::Install { trial, .. }), Ended::Done(result)) => {
                 return self.installed(trial, result, now);
             }
-            (Action::Attempt(Attempt::Verify { trial, life, .. }), Ended::Proved(result)) => {
-                return self.verified(trial, life, result, now);
+            (Action::Attempt(Attempt::Verify { trial, boot, .. }), Ended::Proved(result)) => {
+                return self.verified(trial, boot, result, now);
             }
             // Only `Verify` ends with a proof.
             (_, Ended::Proved(_)) => {}
-            (Action::Effect(Effect::RollBack { rung, by, .. }), Ended::Done(result)) => {
-                return self.took_rung(*rung, *by, result, now);
+            (Action::Effect(Effect::RollBack { strategy, by, .. }), Ended::Done(result)) => {
+                return self.tried_strategy(*strategy, *by, result, now);
             }
             (Action::Effect(Effect::Start), Ended::Done(result)) => self.started(result, now),
-            (Action::Attempt(Attempt::DrainBeside), Ended::Done(result)) => self.drained_beside(result, now),
+            (Action::Attempt(Attempt::DrainOld), Ended::Done(result)) => self.drained_old(result, now),
             (action, Ended::Done(result)) => {
                 if matches!(action, Action::Effect(Effect::HandOver { .. })) {
                     self.memory.handed_over = now;
@@ -118,7 +119,7 @@ impl Core {
             // An unreadable pointer is not a missing one: keep the last known value.
             let permanent = self.memory.last_permanent.clone();
             let condition = Condition::Unknown { reason: reason.clone() };
-            Observation { permanent, running: Running::Unknown { reason }, condition, beside: None }
+            Observation { permanent, running: Running::Unknown { reason }, condition, old_instance: None }
         });
         let unknown = matches!(seen.running, Running::Unknown { .. })
             || matches!(seen.condition, Condition::Unknown { .. });
@@ -143,7 +144,7 @@ impl Core {
         }
         // The VM died or came up during the observation, which may show the state before that. Nothing else
         // would trigger another look for a long time.
-        self.observation = (began >= self.lives_since).then_some((seen, began));
+        self.observation = (began >= self.up_since).then_some((seen, began));
         self.just_looked = true;
         FollowUp { store: false, prompt_health: changed }
     }
@@ -195,8 +196,8 @@ impl Core {
 
     fn drained(&mut self, drained: Result<Drained, DriverError>, now: Monotonic) {
         match drained {
-            Ok(Drained::Clear(life)) => {
-                self.memory.drained = Some(life);
+            Ok(Drained::Clear(boot)) => {
+                self.memory.drained = Some(boot);
                 self.memory.lingering = None;
                 self.observation = None;
             }
@@ -215,8 +216,8 @@ impl Core {
         }
     }
 
-    fn drained_beside(&mut self, result: Result<(), DriverError>, now: Monotonic) {
-        self.memory.beside_is_idle = result.is_ok();
+    fn drained_old(&mut self, result: Result<(), DriverError>, now: Monotonic) {
+        self.memory.old_is_idle = result.is_ok();
         if let Err(error) = result {
             self.warn("cannot ask the old life for its connections; trying again", &chain(&error), now);
             self.backoff.failed(Kind::Prove, now);
@@ -278,7 +279,7 @@ impl Core {
     fn verified(
         &mut self,
         trial: &Trial,
-        life: &BootNonce,
+        boot: &BootNonce,
         result: Result<Option<Measured>, DriverError>,
         now: Monotonic,
     ) -> FollowUp {
@@ -286,7 +287,7 @@ impl Core {
             Ok(measured) => {
                 self.backoff.succeeded(Kind::Prove);
                 self.memory.judge_afresh(now);
-                let progress = TrialProgress::Verified { boot_nonce: life.clone() };
+                let progress = TrialProgress::Verified { boot_nonce: boot.clone() };
                 let measured = measured.map(Box::new);
                 self.entry.trial = Some(Trial { progress, measured, ..trial.clone() });
                 FollowUp { store: true, prompt_health: true }
@@ -305,43 +306,43 @@ impl Core {
         }
     }
 
-    fn took_rung(
+    fn tried_strategy(
         &mut self,
-        rung: Rung,
+        strategy: RollbackStrategy,
         by: Authority,
         result: Result<(), DriverError>,
         now: Monotonic,
     ) -> FollowUp {
-        let ladder = match by {
-            Authority::Order(_) => self.entry.way_back.as_mut().map(|back| &mut back.ladder),
-            Authority::Orphan(_) => self.entry.orphan.as_mut().map(|orphan| &mut orphan.ladder),
+        let fallback = match by {
+            Authority::Order(_) => self.entry.rollback.as_mut().map(|back| &mut back.fallback),
+            Authority::Orphan(_) => self.entry.orphan.as_mut().map(|orphan| &mut orphan.fallback),
         };
-        let Some(ladder) = ladder else { return FollowUp::NOTHING };
+        let Some(fallback) = fallback else { return FollowUp::NOTHING };
         match result {
             // Not worth an fsync: without it the rung counts as interrupted, and the node is observed anyway.
             Ok(()) => {
-                ladder.ended = true;
+                fallback.ended = true;
                 // A version that starts and dies again must not restart without a pause.
-                if ladder.tried.iter().any(|tried| tried.rung == rung) {
+                if fallback.tried.iter().any(|tried| tried.strategy == strategy) {
                     self.backoff.failed(Kind::Effect, now);
                 }
                 FollowUp::NOTHING
             }
             // The rung did not begin. If it counted as interrupted, a relup down would be skipped and the
             // next rung would restart the app.
-            Err(error) if error.may_pass() && self.memory.rung_refusals < RUNG_ATTEMPTS => {
-                tracing::warn!(app = %self.app, %rung, error = chain(&error), "this host refuses to revert; trying again");
-                ladder.begun = None;
-                self.memory.rung_refusals += 1;
+            Err(error) if error.is_transient() && self.memory.strategy_refusals < STRATEGY_ATTEMPTS => {
+                tracing::warn!(app = %self.app, %strategy, error = chain(&error), "this host refuses to revert; trying again");
+                fallback.begun = None;
+                self.memory.strategy_refusals += 1;
                 self.backoff.failed(Kind::Effect, now);
                 FollowUp::NOTHING
             }
             Err(error) => {
                 let reason = chain(&error);
-                tracing::warn!(app = %self.app, %rung, reason, "could not revert in this way");
-                ladder.begun = None;
-                ladder.tried.push(TriedRung { rung, reason });
-                if !ladder.is_spent(rung) {
+                tracing::warn!(app = %self.app, %strategy, reason, "could not revert in this way");
+                fallback.begun = None;
+                fallback.tried.push(TriedStrategy { strategy, reason });
+                if !fallback.is_spent(strategy) {
                     self.backoff.failed(Kind::Effect, now);
                 }
                 FollowUp::STORE
@@ -353,7 +354,7 @@ impl Core {
     fn accident(&self, method: Method, error: &DriverError) -> Option<Accident> {
         let untold = method != Method::Hot && matches!(self.spec.service, ServiceKind::Systemd { .. });
         match error {
-            error if error.may_pass() => Some(Accident::Host),
+            error if error.is_transient() => Some(Accident::Host),
             DriverError::Refused { .. } => Some(Accident::NotBegun),
             error => Accident::from_message(&chain(error)).or(untold.then_some(Accident::Untold)),
         }
@@ -382,7 +383,7 @@ impl Core {
             Action::Effect(Effect::Commit { .. }) => "cannot make the release permanent; trying again",
             Action::Effect(Effect::Repair { .. }) => "cannot repair the app; trying again",
             Action::Effect(Effect::HandOver { .. }) => "cannot hand the connections over; trying again",
-            Action::Effect(Effect::SwapLives | Effect::EndBeside) => {
+            Action::Effect(Effect::SwapSlots | Effect::EndOld) => {
                 "cannot end the app's second life; trying again"
             }
             _ => "cannot stop the app; trying again",
@@ -397,14 +398,14 @@ impl Core {
 /// For errors of a running VM, whose answer is complete.
 fn quote(error: &DriverError) -> Cause {
     let accident =
-        if error.may_pass() { Some(Accident::Host) } else { Accident::from_message(&chain(error)) };
+        if error.is_transient() { Some(Accident::Host) } else { Accident::from_message(&chain(error)) };
     Cause::Quoted { words: chain(error), accident }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::ledger::{Ladder, LedgerEntry, WayBack};
+    use crate::agent::ledger::{LedgerEntry, Rollback, RollbackProgress};
     use crate::driver::{Liveness, Transition};
     use crate::ids::Generation;
     use crate::samples::{node, spec, version};
@@ -412,7 +413,8 @@ mod tests {
     #[test]
     fn a_refused_rung_is_retried_for_a_while_and_a_failed_one_is_not() {
         let now = Monotonic::default();
-        let ladder = Ladder { begun: Some(Rung::Restart), ..Ladder::default() };
+        let fallback =
+            RollbackProgress { begun: Some(RollbackStrategy::Restart), ..RollbackProgress::default() };
         let by = Authority::Order(Generation(3));
         let transition = Transition {
             from: Some(version("0.1.0").into()),
@@ -422,10 +424,10 @@ mod tests {
         };
         let action = Action::Effect(Effect::RollBack {
             transition,
-            rung: Rung::Restart,
-            ladder: ladder.clone(),
+            strategy: RollbackStrategy::Restart,
+            fallback: fallback.clone(),
             by,
-            ill: false,
+            unhealthy: false,
         });
         let full = || DriverError::Io {
             what: "restart back",
@@ -433,14 +435,14 @@ mod tests {
             source: std::io::ErrorKind::StorageFull.into(),
         };
         let core = || {
-            let way_back = Some(WayBack { generation: Generation(3), ladder: ladder.clone() });
-            let entry = LedgerEntry { way_back, ..LedgerEntry::default() };
+            let rollback = Some(Rollback { generation: Generation(3), fallback: fallback.clone() });
+            let entry = LedgerEntry { rollback, ..LedgerEntry::default() };
             Core::new(node(1), spec(), "boot".to_owned(), entry, Liveness::Unknown, now)
         };
-        let tried = |core: &Core| core.ledger().way_back.as_ref().unwrap().ladder.tried.len();
+        let tried = |core: &Core| core.ledger().rollback.as_ref().unwrap().fallback.tried.len();
 
         let mut refused = core();
-        for _ in 0..RUNG_ATTEMPTS {
+        for _ in 0..STRATEGY_ATTEMPTS {
             assert_eq!(refused.take_in(&action, Ended::Done(Err(full())), now, now), FollowUp::NOTHING);
             assert_eq!(tried(&refused), 0);
         }

@@ -15,15 +15,15 @@ pub struct Check {
 impl Check {
     pub const CLOSED: &str = "P16 distribution is closed to strangers";
     pub const KEEPS_NAME: &str = "P17 the VM keeps its node name";
-    pub const ROOM: &str = "P18 memory for a second life";
-    pub const SECOND_LIFE: &str = "P19 a port and a name for a second life";
+    pub const MEMORY: &str = "P18 memory for a second life";
+    pub const SECOND_INSTANCE: &str = "P19 a port and a name for a second life";
 
     pub const SHARES_NO_FILES: &str = "P20 no data files are open for writing";
 
     /// Whether it matters only if the node restarts by overlap.
     #[must_use]
     pub fn is_about_overlap(name: &str) -> bool {
-        [Self::ROOM, Self::SECOND_LIFE, Self::SHARES_NO_FILES].contains(&name)
+        [Self::MEMORY, Self::SECOND_INSTANCE, Self::SHARES_NO_FILES].contains(&name)
     }
 
     /// The check as it counts for a rollout of this purpose, in a cluster of this format.
@@ -91,7 +91,7 @@ impl CheckResult {
 /// A check of a planned transition, before the release may have reached the node. Never part of the
 /// replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Foreseen {
+pub struct PlannedCheck {
     pub name: String,
     pub outlook: Outlook,
 }
@@ -109,14 +109,14 @@ pub enum Outlook {
     Coming,
 }
 
-impl From<Check> for Foreseen {
+impl From<Check> for PlannedCheck {
     fn from(check: Check) -> Self {
         Self { name: check.name, outlook: Outlook::Known(check.result) }
     }
 }
 
-impl From<Foreseen> for Check {
-    fn from(Foreseen { name, outlook }: Foreseen) -> Self {
+impl From<PlannedCheck> for Check {
+    fn from(PlannedCheck { name, outlook }: PlannedCheck) -> Self {
         let result = match outlook {
             Outlook::Known(result) => result,
             Outlook::Passes { .. } => CheckResult::Passed,
@@ -152,6 +152,6 @@ mod tests {
             assert!(!refuses(name, &Purpose::Return, Format::OF_0_3));
             assert!(!refuses(name, &Purpose::Roll, Format::OF_0_2));
         }
-        assert!(refuses(Check::ROOM, &Purpose::Return, Format::OF_0_2));
+        assert!(refuses(Check::MEMORY, &Purpose::Return, Format::OF_0_2));
     }
 }

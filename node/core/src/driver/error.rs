@@ -32,7 +32,7 @@ impl DriverError {
     /// Whether the host may allow it next time: a full disk can be emptied, a service manager restarted. A
     /// refused precondition or a failed step fails again.
     #[must_use]
-    pub const fn may_pass(&self) -> bool {
+    pub const fn is_transient(&self) -> bool {
         match self {
             Self::Io { .. } => true,
             Self::Service(ServiceError::Io { .. } | ServiceError::Manager { .. }) => true,

@@ -109,7 +109,7 @@ fn strand(view: &View<'_>, node: NodeId) -> Stranded {
     let order = Order::Revert;
     let stuck = match &view.rollout.nodes[&node].step {
         Step::RevertFailed { tried } => {
-            Stuck::NoWayBack { app: view.rollout.plan.app.clone(), tried: tried.clone() }
+            Stuck::NoRollback { app: view.rollout.plan.app.clone(), tried: tried.clone() }
         }
         _ if view.out_of_reach(node) => Stuck::OutOfReach { order },
         _ => Stuck::NoProgress { order },

@@ -1,13 +1,13 @@
 //! How a node gets to another release: hot if a relup leads there, else by restart. And how it gets back.
 
-use crate::driver::{Method, Rung};
+use crate::driver::{Method, RollbackStrategy};
 use crate::format::Told;
 use crate::ids::SettingsId;
 use crate::spec::{AppSpec, DriverKind, MethodPolicy};
 use crate::state::ClusterState;
 use crate::state::app::App;
 use crate::state::rejection::Rejection;
-use crate::state::release::{PairId, ReleaseRecord};
+use crate::state::release::{ReleaseRecord, RevisionId};
 use crate::state::rollout::{Because, PlanStep, RelupBack};
 
 /// Distribution runs their code in processes of the kernel, which no appup of theirs knows of.
@@ -16,7 +16,7 @@ const TLS_LIBRARIES: [&str; 4] = ["ssl", "crypto", "public_key", "asn1"];
 pub(super) fn choose_method(
     state: &ClusterState,
     app: &App,
-    from: Option<&PairId>,
+    from: Option<&RevisionId>,
     to: &ReleaseRecord,
 ) -> (Method, Because) {
     let Some(from) = from else { return (Method::First, Because::First) };
@@ -34,7 +34,7 @@ pub(super) fn choose_method(
 fn hot_reason(
     state: &ClusterState,
     app: &App,
-    from: &PairId,
+    from: &RevisionId,
     to: &ReleaseRecord,
 ) -> Result<Because, Because> {
     match app.spec.driver {
@@ -77,11 +77,11 @@ fn hot_reason(
 /// A restart overlaps if the policy says so and the settings allow it. `next`: those that the node is to run with.
 pub(super) fn overlapping(
     app: &App,
-    from: Option<&PairId>,
+    from: Option<&RevisionId>,
     next: &AppSpec,
     step: (Method, &Because),
 ) -> Method {
-    let is_possible = |from: &PairId| app.against_overlap(from.settings, next).is_none();
+    let is_possible = |from: &RevisionId| app.against_overlap(from.settings, next).is_none();
     match step {
         // relupd has no link to what runs.
         (Method::Restart, Because::Adopted) => Method::Restart,
@@ -100,15 +100,15 @@ pub fn restart_method(app: &App, spec: &AppSpec, from: Option<SettingsId>, to: S
 }
 
 #[must_use]
-pub fn way_back(app: &App, method: Method) -> Vec<Rung> {
+pub fn rollback(app: &App, method: Method) -> Vec<RollbackStrategy> {
     match (method, &app.spec.driver) {
-        (Method::First, _) => vec![Rung::Unplace],
+        (Method::First, _) => vec![RollbackStrategy::Unplace],
         (Method::Hot, DriverKind::Erlang | DriverKind::Fake | DriverKind::Restart { .. }) => {
-            vec![Rung::RelupDown, Rung::Restart]
+            vec![RollbackStrategy::RelupDown, RollbackStrategy::Restart]
         }
-        (Method::Overlap, _) => vec![Rung::Overlap, Rung::Restart],
+        (Method::Overlap, _) => vec![RollbackStrategy::Overlap, RollbackStrategy::Restart],
         (Method::Restart, DriverKind::Erlang | DriverKind::Fake | DriverKind::Restart { .. }) => {
-            vec![Rung::Restart]
+            vec![RollbackStrategy::Restart]
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Plans: an ordered list of node steps, each with its method, the reason for it, and its way back.
 
 use super::OUT_OF_REACH;
-use super::method::{choose_method, overlapping, refuse_against_tls, way_back};
-use crate::driver::{Condition, Method, Pair, Running};
+use super::method::{choose_method, overlapping, refuse_against_tls, rollback};
+use crate::driver::{Condition, Method, Revision, Running};
 use crate::format::{Change, Told};
 use crate::ids::{AppName, NodeId, ReleaseVersion, SettingsId};
 use crate::spec::{AppSpec, MethodPolicy};
@@ -11,7 +11,7 @@ use crate::state::app::{App, Instance};
 use crate::state::command::Command;
 use crate::state::node::NodeRecord;
 use crate::state::rejection::Rejection;
-use crate::state::release::{PairId, ReleaseId, ReleaseRecord};
+use crate::state::release::{ReleaseId, ReleaseRecord, RevisionId};
 use crate::state::rollout::{Because, PlanStep, Purpose};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub struct Draft {
     /// The app's `basis` when the plan was made.
     pub basis: u64,
     /// The pair for every node.
-    pub to: PairId,
+    pub to: RevisionId,
     /// In the order of execution.
     pub steps: Vec<PlanStep>,
     pub purpose: Purpose,
@@ -163,14 +163,14 @@ fn steps(state: &ClusterState, app: &App, goal: &Goal, target: &Target<'_>) -> V
 }
 
 fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<'a>, Rejection> {
-    let knows_pairs = state.format.has(Change::Pairs);
-    if !knows_pairs && !matches!(goal, Goal::Version(_)) {
-        return Err(Rejection::FormatNotRaised { needs: Change::Pairs.since(), format: state.format });
+    let knows_revisions = state.format.has(Change::Revisions);
+    if !knows_revisions && !matches!(goal, Goal::Version(_)) {
+        return Err(Rejection::FormatNotRaised { needs: Change::Revisions.since(), format: state.format });
     }
     let name = || app.name().clone();
-    let release = |pair: &PairId| state.release(&pair.name, &pair.version);
-    let returned = |pair: &PairId| {
-        let (release, settings) = (release(pair)?, pair.settings);
+    let release = |revision: &RevisionId| state.release(&revision.name, &revision.version);
+    let returned = |revision: &RevisionId| {
+        let (release, settings) = (release(revision)?, revision.settings);
         Ok(Target { release, settings, renews_settings: false, spec: app.spec_with(settings) })
     };
     let current = || app.current.as_ref().ok_or_else(|| Rejection::NeverRolledOut { app: name() });
@@ -184,18 +184,19 @@ fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<
             None => found_release(state, app)?,
         },
         Goal::Earlier => {
-            let pair = earlier_pair(state, app).ok_or_else(|| Rejection::NoEarlierPair { app: name() })?;
-            return returned(pair);
+            let revision =
+                earlier_revision(state, app).ok_or_else(|| Rejection::NoEarlierRevision { app: name() })?;
+            return returned(revision);
         }
     };
     let runs_spec = |settings: &SettingsId| {
         app.settings.get(settings).is_none_or(|known| known.has_settings_of(&app.spec))
     };
     let is_drifting = app.instances.values().any(|instance| !instance.differs.is_empty());
-    let known = app.current.as_ref().map(|pair| pair.settings).filter(runs_spec);
+    let known = app.current.as_ref().map(|revision| revision.settings).filter(runs_spec);
     let kept = known.filter(|_| !is_drifting && !matches!(goal, Goal::Restart { .. }));
     let settings = kept.unwrap_or(SettingsId::FOUND);
-    let renews_settings = knows_pairs && kept.is_none();
+    let renews_settings = knows_revisions && kept.is_none();
     let unset = app.unset_secrets();
     let brings_spec = renews_settings && !matches!(goal, Goal::Restart { .. });
     if brings_spec && !unset.is_empty() && state.format.has(Change::Secrets) {
@@ -217,8 +218,8 @@ fn found_release<'a>(state: &'a ClusterState, app: &App) -> Result<&'a ReleaseRe
 
 /// The pair that a rollback leads to.
 #[must_use]
-pub fn earlier_pair<'a>(state: &ClusterState, app: &'a App) -> Option<&'a PairId> {
-    state.earlier_pairs(app).next()
+pub fn earlier_revision<'a>(state: &ClusterState, app: &'a App) -> Option<&'a RevisionId> {
+    state.earlier_revisions(app).next()
 }
 
 /// With the policy `hot` no plan may restart the app for its settings on the way to another version.
@@ -287,13 +288,13 @@ fn restart_of(state: &ClusterState, app: &App, node: NodeId, target: &Target<'_>
     Some(step(app, node, Some(from), method, Because::Ordered))
 }
 
-fn step(app: &App, node: NodeId, from: Option<PairId>, method: Method, because: Because) -> PlanStep {
+fn step(app: &App, node: NodeId, from: Option<RevisionId>, method: Method, because: Because) -> PlanStep {
     PlanStep {
         node,
         from,
         method,
         because: Told::Fact(because),
-        way_back: way_back(app, method),
+        rollback: rollback(app, method),
         canary: false,
     }
 }
@@ -303,10 +304,10 @@ fn changes(
     state: &ClusterState,
     app: &App,
     instance: &Instance,
-    from: Option<&PairId>,
+    from: Option<&RevisionId>,
     target: &Target<'_>,
 ) -> Option<(Method, Because)> {
-    let from = from.filter(|_| state.format.has(Change::Pairs))?;
+    let from = from.filter(|_| state.format.has(Change::Revisions))?;
     if instance.observed.as_ref().is_some_and(|seen| seen.without_relupd().is_some()) {
         return Some((Method::Restart, Because::Adopted));
     }
@@ -351,8 +352,8 @@ fn is_on_trial(instance: &Instance) -> bool {
 }
 
 /// The pair that the node would boot; without an observation, the one it was last settled on.
-fn comes_from(state: &ClusterState, app: &App, instance: &Instance) -> Option<PairId> {
-    let Pair { version, settings } = match &instance.observed {
+fn comes_from(state: &ClusterState, app: &App, instance: &Instance) -> Option<RevisionId> {
+    let Revision { version, settings } = match &instance.observed {
         None => return instance.settled.clone(),
         Some(observed) => observed.permanent.as_ref()?,
     };
@@ -374,7 +375,7 @@ pub fn catch_up(state: &ClusterState, silence: &BTreeMap<NodeId, Duration>) -> O
 
 /// The committed pair, if this node lacks it and a catch-up will bring it there.
 #[must_use]
-pub fn missed<'a>(state: &ClusterState, app: &'a App, node: NodeId) -> Option<&'a PairId> {
+pub fn missed<'a>(state: &ClusterState, app: &'a App, node: NodeId) -> Option<&'a RevisionId> {
     let (current, instance) = (app.current.as_ref()?, app.instances.get(&node)?);
     // The state of a restored cluster says that the app is installed on a host that has never had it.
     let is_lost = instance.observed.as_ref().is_some_and(|seen| seen.condition == Condition::Absent);
@@ -396,7 +397,7 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
     let target = Target { release, settings, renews_settings: false, spec: app.spec_with(settings) };
     let heard = |node: &NodeId| silence.get(node).is_some_and(|silent| *silent < OUT_OF_REACH);
     app.instances.iter().find_map(|(node, instance)| {
-        if !heard(node) || !observed_without_order(instance) || is_sick(instance) {
+        if !heard(node) || !observed_without_order(instance) || is_unhealthy(instance) {
             return None;
         }
         missed(state, app, *node)?;
@@ -416,7 +417,7 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
 
 /// A sick node waits until it is well, because a failed catch-up is not repeated. If nothing runs, nothing is
 /// sick.
-fn is_sick(instance: &Instance) -> bool {
+fn is_unhealthy(instance: &Instance) -> bool {
     let runs = instance.observed.as_ref().is_some_and(|observed| observed.running != Running::Down);
     runs && instance.healthy != Some(true)
 }

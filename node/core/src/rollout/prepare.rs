@@ -5,7 +5,7 @@ use super::{Assessment, View, Waiting, paused, tasks};
 use crate::driver::{CheckResult, Running};
 use crate::format::{Change, Told};
 use crate::ids::NodeId;
-use crate::spec::{AlreadySick, Unreachable};
+use crate::spec::{AlreadyUnhealthy, Unreachable};
 use crate::state::app::Order;
 use crate::state::command::Decision;
 use crate::state::rollout::{Because, LeftOut, NodeProgress, Purpose, Refusal, Step, Unready};
@@ -42,7 +42,7 @@ pub(super) fn step(view: &View<'_>) -> Assessment {
             Readiness::Refuse(refusals) => reasons.extend(refusals),
         }
     }
-    reasons.extend(too_many_sick(view));
+    reasons.extend(too_many_unhealthy(view));
     if !reasons.is_empty() {
         return Assessment::decide(Decision::Refuse { reasons });
     }
@@ -93,8 +93,8 @@ fn readiness(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Readines
                 let for_so_long = view.stalled_for(node);
                 Readiness::Wait(Waiting::FirstHealth { node, for_so_long, deadline })
             }
-            HealthBefore::Unknown => sick(view, node, Unready::HealthUnknown, LeftOut::HealthUnknown),
-            HealthBefore::Sick => sick(view, node, Unready::Sick, LeftOut::Sick),
+            HealthBefore::Unknown => unhealthy(view, node, Unready::HealthUnknown, LeftOut::HealthUnknown),
+            HealthBefore::Unhealthy => unhealthy(view, node, Unready::Unhealthy, LeftOut::Unhealthy),
         },
         Step::Skipped { .. } => Readiness::Ready,
         // No node reaches these steps before Rolling.
@@ -140,7 +140,7 @@ fn preparing(view: &View<'_>, node: NodeId, cannot_fetch: Option<&str>) -> Readi
 
 enum HealthBefore {
     Good,
-    Sick,
+    Unhealthy,
     Unknown,
 }
 
@@ -156,7 +156,9 @@ fn health_before(view: &View<'_>, node: NodeId) -> HealthBefore {
         return HealthBefore::Good;
     }
     let Some(instance) = view.instance(node) else { return HealthBefore::Unknown };
-    if plan.purpose == Purpose::CatchUp && view.state.format.has(Change::Pairs) && instance.settled.is_none()
+    if plan.purpose == Purpose::CatchUp
+        && view.state.format.has(Change::Revisions)
+        && instance.settled.is_none()
     {
         // What an earlier app has left here says nothing about this one.
         return HealthBefore::Good;
@@ -171,27 +173,27 @@ fn health_before(view: &View<'_>, node: NodeId) -> HealthBefore {
         _ if down && plan.purpose == Purpose::CatchUp && view.state.format.has(Change::CatchUpFirst) => {
             HealthBefore::Good
         }
-        _ if down => HealthBefore::Sick,
+        _ if down => HealthBefore::Unhealthy,
         Some(true) => HealthBefore::Good,
-        Some(false) => HealthBefore::Sick,
+        Some(false) => HealthBefore::Unhealthy,
         None => HealthBefore::Unknown,
     }
 }
 
-fn sick(view: &View<'_>, node: NodeId, unready: Unready, left_out: LeftOut) -> Readiness {
-    match view.rollout.spec.upgrade.already_sick {
-        AlreadySick::Refuse => Readiness::Refuse(vec![refusal(Some(node), "health before", unready)]),
-        AlreadySick::Skip => Readiness::Leave(Decision::Skip { node, reason: Told::Fact(left_out) }),
-        AlreadySick::Count => Readiness::Ready,
+fn unhealthy(view: &View<'_>, node: NodeId, unready: Unready, left_out: LeftOut) -> Readiness {
+    match view.rollout.spec.upgrade.already_unhealthy {
+        AlreadyUnhealthy::Refuse => Readiness::Refuse(vec![refusal(Some(node), "health before", unready)]),
+        AlreadyUnhealthy::Skip => Readiness::Leave(Decision::Skip { node, reason: Told::Fact(left_out) }),
+        AlreadyUnhealthy::Count => Readiness::Ready,
     }
 }
 
-fn too_many_sick(view: &View<'_>) -> Option<Refusal> {
+fn too_many_unhealthy(view: &View<'_>) -> Option<Refusal> {
     let policy = &view.rollout.spec.upgrade;
-    if policy.already_sick != AlreadySick::Count {
+    if policy.already_unhealthy != AlreadyUnhealthy::Count {
         return None;
     }
-    let sick = view
+    let unhealthy = view
         .in_order()
         .into_iter()
         .filter(|(node, progress)| {
@@ -199,12 +201,13 @@ fn too_many_sick(view: &View<'_>) -> Option<Refusal> {
                 && match health_before(view, *node) {
                     HealthBefore::Good => false,
                     HealthBefore::Unknown => view.stalled_for(*node) >= policy.progress_deadline,
-                    HealthBefore::Sick => true,
+                    HealthBefore::Unhealthy => true,
                 }
         })
         .count();
-    let (sick, limit) = (u32::try_from(sick).unwrap_or(u32::MAX), policy.max_unavailable);
-    (sick > limit).then(|| refusal(None, "max_unavailable", Unready::TooManySick { sick, limit }))
+    let (unhealthy, limit) = (u32::try_from(unhealthy).unwrap_or(u32::MAX), policy.max_unavailable);
+    (unhealthy > limit)
+        .then(|| refusal(None, "max_unavailable", Unready::TooManyUnhealthy { unhealthy, limit }))
 }
 
 fn everybody_left_out(view: &View<'_>) -> bool {

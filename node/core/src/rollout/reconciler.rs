@@ -96,8 +96,8 @@ impl Reconciler {
         self.waits = review.waits;
         for (rollout, decisions) in review.decisions {
             if !decisions.is_empty() {
-                let (rollout, revision) = (rollout.id, rollout.revision);
-                self.commands.push_back(Command::Decide { rollout, revision, decisions });
+                let (rollout, sequence) = (rollout.id, rollout.sequence);
+                self.commands.push_back(Command::Decide { rollout, sequence, decisions });
             }
         }
         self.commands.extend(review.catch_up.map(Draft::into_command));

@@ -2,7 +2,7 @@
 
 use super::parse::check_text;
 use super::{AppSpec, DriverKind, HealthCheck, Probe, ServiceKind, check, secrets_in};
-use crate::lives::Life;
+use crate::slots::Slot;
 use crate::toml_reader::{NOT_NEGATIVE, Section};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
@@ -83,10 +83,10 @@ impl Listening {
 
     /// The local port of the connections that clients have with this life.
     #[must_use]
-    pub const fn port_of_clients(&self, life: Life) -> u16 {
+    pub const fn port_of_clients(&self, slot: Slot) -> u16 {
         match self.by {
             ListenBy::Socket => self.address.port(),
-            ListenBy::Redirect => *life.of(&self.ports),
+            ListenBy::Redirect => *slot.of(&self.ports),
         }
     }
 }
@@ -120,14 +120,14 @@ impl AppSpec {
     /// one beside the other, so its checks count, too.
     #[must_use]
     pub fn against_overlap(&self, next: &Self) -> Option<&'static str> {
-        let tells_lives_apart = |spec: &Self| spec.health.checks.iter().all(HealthCheck::names_port);
+        let tells_slots_apart = |spec: &Self| spec.health.checks.iter().all(HealthCheck::names_port);
         if self.listen.is_none() || self.listen != next.listen {
             Some("the running VM was not started with this [listen]")
         } else if self.user != next.user {
             Some("the user changes")
         } else if self.distribution.mode != next.distribution.mode {
             Some("the mode of distribution changes")
-        } else if !tells_lives_apart(self) || !tells_lives_apart(next) {
+        } else if !tells_slots_apart(self) || !tells_slots_apart(next) {
             Some("a health check of the earlier settings lacks {{app.port}}")
         } else {
             None

@@ -214,7 +214,8 @@ pub struct UpgradePolicy {
     /// What follows a failed verdict.
     pub on_failure: OnFailure,
     /// For nodes that are sick before the rollout.
-    pub already_sick: AlreadySick,
+    #[serde(rename = "already_sick")]
+    pub already_unhealthy: AlreadyUnhealthy,
     /// For nodes out of reach during preparation.
     pub unreachable: Unreachable,
     /// A node without progress for this long halts the rollout.
@@ -350,7 +351,7 @@ pub enum OnFailure {
 /// What to do with nodes that are sick before the rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum AlreadySick {
+pub enum AlreadyUnhealthy {
     /// Refuse the rollout.
     Refuse,
     /// Leave them out.

@@ -6,9 +6,9 @@ use super::distribution::distribution;
 use super::listen::{check_together, listen, names_port, overlap, with_port};
 use super::programs::programs;
 use super::{
-    AlreadySick, AppSpec, CheckPolicy, DEFAULT_STOP_GRACE, DriverKind, HealthCheck, HealthPolicy, HotPolicy,
-    MethodPolicy, OldCode, OnFailure, Orphan, Paths, Permanent, PreflightPolicy, Probe, Promote, SOFT_CHECKS,
-    ServiceKind, Unreachable, UpgradePolicy, check, template,
+    AlreadyUnhealthy, AppSpec, CheckPolicy, DEFAULT_STOP_GRACE, DriverKind, HealthCheck, HealthPolicy,
+    HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan, Paths, Permanent, PreflightPolicy, Probe, Promote,
+    SOFT_CHECKS, ServiceKind, Unreachable, UpgradePolicy, check, template,
 };
 use crate::ids::{AppName, ReleaseName};
 use crate::toml_reader::{self, NOT_NEGATIVE, POSITIVE, Problem, Section};
@@ -322,7 +322,11 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
     let mut section = root.section("upgrade");
     let methods =
         [("auto", MethodPolicy::Auto), ("hot", MethodPolicy::Hot), ("restart", MethodPolicy::Restart)];
-    let sick = [("refuse", AlreadySick::Refuse), ("skip", AlreadySick::Skip), ("count", AlreadySick::Count)];
+    let unhealthy = [
+        ("refuse", AlreadyUnhealthy::Refuse),
+        ("skip", AlreadyUnhealthy::Skip),
+        ("count", AlreadyUnhealthy::Count),
+    ];
     let unreachable = [("refuse", Unreachable::Refuse), ("skip", Unreachable::Skip)];
     let policy = UpgradePolicy {
         method: section.choice("method", &methods, MethodPolicy::Auto),
@@ -345,7 +349,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
             &[("revert", OnFailure::Revert), ("hold", OnFailure::Hold)],
             OnFailure::Revert,
         ),
-        already_sick: section.choice("already_sick", &sick, AlreadySick::Refuse),
+        already_unhealthy: section.choice("already_sick", &unhealthy, AlreadyUnhealthy::Refuse),
         unreachable: section.choice("unreachable", &unreachable, Unreachable::Refuse),
         progress_deadline: section.duration("progress_deadline", POSITIVE, 5 * MINUTE),
         rollout_deadline: section.duration("rollout_deadline", POSITIVE, 120 * MINUTE),
@@ -362,7 +366,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
     if waits && policy.hot.old_code_wait >= policy.progress_deadline {
         section.reject("old_code_wait", "must be shorter than `progress_deadline`, which would end the wait");
     }
-    if policy.max_unavailable > 0 && policy.already_sick != AlreadySick::Count {
+    if policy.max_unavailable > 0 && policy.already_unhealthy != AlreadyUnhealthy::Count {
         section.reject("max_unavailable", "allowed only with `already_sick = \"count\"`");
     }
     section.finish();

@@ -9,7 +9,7 @@ use super::{
     Listening, MODE_VARIABLE, Probe, Programs, ServiceKind, Task, check,
 };
 use crate::ids::{AppName, ReleaseName};
-use crate::lives::Life;
+use crate::slots::Slot;
 use crate::state::node::NodeRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -61,11 +61,11 @@ pub enum ResolveError {
 }
 
 pub fn resolve(spec: &AppSpec, node: &NodeVariables) -> Result<ResolvedSpec, ResolveError> {
-    resolve_for(Life::A, spec, node)
+    resolve_for(Slot::A, spec, node)
 }
 
 /// The health checks ask this life. The environment is that of life a: `relupd launch` makes the other one of it.
-pub fn resolve_for(life: Life, spec: &AppSpec, node: &NodeVariables) -> Result<ResolvedSpec, ResolveError> {
+pub fn resolve_for(slot: Slot, spec: &AppSpec, node: &NodeVariables) -> Result<ResolvedSpec, ResolveError> {
     let resolver = Resolver { spec, node };
     let root = resolver.expand("root", &spec.root, Addresses::Plain)?;
     let mut environment: BTreeMap<String, String> = spec
@@ -81,7 +81,7 @@ pub fn resolve_for(life: Life, spec: &AppSpec, node: &NodeVariables) -> Result<R
     }
     resolver.add_listening(&mut environment)?;
     let checks =
-        spec.health.checks.iter().map(|check| resolver.check(check, life)).collect::<Result<_, _>>()?;
+        spec.health.checks.iter().map(|check| resolver.check(check, slot)).collect::<Result<_, _>>()?;
     Ok(ResolvedSpec {
         name: spec.name.clone(),
         release: spec.release.clone(),
@@ -156,9 +156,9 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    fn check(&self, check: &HealthCheck, life: Life) -> Result<HealthCheck, ResolveError> {
+    fn check(&self, check: &HealthCheck, slot: Slot) -> Result<HealthCheck, ResolveError> {
         let own = |text: &String| match &self.spec.listen {
-            Some(listen) => with_port(text, *life.of(&listen.ports)),
+            Some(listen) => with_port(text, *slot.of(&listen.ports)),
             None => text.clone(),
         };
         let field = format!("health check {}", check.name);

@@ -58,7 +58,7 @@ fn two_lines_are_enough() {
             bake: Duration::from_secs(30),
             permanent: Permanent::AtEnd,
             on_failure: OnFailure::Revert,
-            already_sick: AlreadySick::Refuse,
+            already_unhealthy: AlreadyUnhealthy::Refuse,
             unreachable: Unreachable::Refuse,
             progress_deadline: Duration::from_secs(300),
             rollout_deadline: Duration::from_secs(7200),
@@ -322,7 +322,7 @@ fn each_life_has_its_own_port() {
         "environment.PORT = \"{{ app.port }}\"\nhealth.check = [{ tcp = \"localhost:{{app.port}}\" }]\n";
     let spec = parse(&format!("{SMALLEST}{LISTEN}{OVERLAP}{own}")).expect("a spec that overlaps");
     assert_eq!(parse(&to_toml(&spec)).expect("what relupd has written"), spec);
-    let of_b = resolve_for(crate::lives::Life::B, &spec, &node(&[])).expect("nothing is missing");
+    let of_b = resolve_for(crate::slots::Slot::B, &spec, &node(&[])).expect("nothing is missing");
     assert_eq!(of_b.health.checks[0].probe, Probe::Tcp { address: "localhost:4002".to_owned() });
     let listening = Listening::of(&of_b.environment).expect("it listens");
     assert_eq!(listening.address.to_string(), "10.0.0.7:80");

@@ -154,7 +154,7 @@ fn upgrade(policy: &UpgradePolicy) -> Table {
     set(&mut table, "bake", duration(policy.bake));
     set(&mut table, "permanent", word(policy.permanent));
     set(&mut table, "on_failure", word(policy.on_failure));
-    set(&mut table, "already_sick", word(policy.already_sick));
+    set(&mut table, "already_sick", word(policy.already_unhealthy));
     set(&mut table, "unreachable", word(policy.unreachable));
     set(&mut table, "progress_deadline", duration(policy.progress_deadline));
     set(&mut table, "rollout_deadline", duration(policy.rollout_deadline));

@@ -6,7 +6,7 @@ use crate::ids::{AppName, Generation, NodeId, ReleaseVersion, RolloutId, Setting
 use crate::spec::AppSpec;
 use crate::state::app_cluster::AppCluster;
 use crate::state::command::Actor;
-use crate::state::release::PairId;
+use crate::state::release::RevisionId;
 use crate::state::secret::Secrets;
 use crate::state::task::TaskOrder;
 use jiff::Timestamp;
@@ -23,7 +23,7 @@ pub struct App {
     pub basis: u64,
     /// The pair that the whole app is committed to. `CommitDecided` sets it; a revert puts the previous one
     /// back.
-    pub current: Option<PairId>,
+    pub current: Option<RevisionId>,
     /// Whether its instances should run.
     pub running: bool,
     /// The running rollout, at most one (S1).
@@ -81,7 +81,8 @@ pub struct HostVariables {
 /// A pair that the app was committed to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Past {
-    pub pair: PairId,
+    #[serde(rename = "pair")]
+    pub revision: RevisionId,
     /// `None` for the one that ran when the history began.
     pub rollout: Option<RolloutId>,
     pub by: Option<Told<Actor>>,
@@ -114,15 +115,16 @@ impl App {
 
     /// Whether both pairs are the same but for their numbers, as after a restart.
     #[must_use]
-    pub fn is_same(&self, one: &PairId, other: &PairId) -> bool {
-        let since = |pair: &PairId| self.variables.get(&pair.settings).map(|variables| variables.since);
+    pub fn is_same(&self, one: &RevisionId, other: &RevisionId) -> bool {
+        let since =
+            |revision: &RevisionId| self.variables.get(&revision.settings).map(|variables| variables.since);
         let specs = self.settings.get(&one.settings).zip(self.settings.get(&other.settings));
         let is_alike = specs.is_some_and(|(one, other)| one.has_settings_of(other));
         one.is_of(&other.release())
             && (one.settings == other.settings || (is_alike && since(one) == since(other)))
     }
 
-    fn specs_start_alike(&self, one: &PairId, other: &PairId) -> bool {
+    fn specs_start_alike(&self, one: &RevisionId, other: &RevisionId) -> bool {
         match (self.settings.get(&one.settings), self.settings.get(&other.settings)) {
             (Some(one), Some(other)) => one.starts_like(other),
             (None, _) | (_, None) => false,
@@ -149,12 +151,12 @@ impl App {
 
     /// Whether this node is where `pair` would bring it.
     #[must_use]
-    pub fn is_settled_on(&self, instance: &Instance, pair: &PairId) -> bool {
+    pub fn is_settled_on(&self, instance: &Instance, revision: &RevisionId) -> bool {
         instance.settled.as_ref().is_some_and(|settled| {
-            settled == pair
-                || (settled.is_of(&pair.release())
-                    && self.specs_start_alike(settled, pair)
-                    && self.taken_back(settled.settings, pair.settings).is_empty())
+            settled == revision
+                || (settled.is_of(&revision.release())
+                    && self.specs_start_alike(settled, revision)
+                    && self.taken_back(settled.settings, revision.settings).is_empty())
         })
     }
 }
@@ -162,7 +164,7 @@ impl App {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
     /// The pair that the cluster last brought this node to for good.
-    pub settled: Option<PairId>,
+    pub settled: Option<RevisionId>,
     /// From its agent; `None` until the first report.
     pub observed: Option<Observation>,
     /// From its agent; `None` is unknown.
@@ -170,7 +172,7 @@ pub struct Instance {
     /// The newest order; older ones are void.
     pub assignment: Option<Assignment>,
     /// The pair of the last failed catch-up, which is not repeated without `node repair`.
-    pub catch_up_failed: Option<PairId>,
+    pub catch_up_failed: Option<RevisionId>,
     /// Rises with every `node repair`; the agent repairs once for each.
     pub repair: u64,
     /// From its agent: settings that have changed on the host since the VM started. Since format 11.
@@ -189,8 +191,8 @@ pub struct Assignment {
     /// The node follows this rollout's copy of the spec.
     pub rollout: RolloutId,
     pub order: Order,
-    pub from: Option<PairId>,
-    pub to: PairId,
+    pub from: Option<RevisionId>,
+    pub to: RevisionId,
     pub method: Method,
     /// The node's place in the plan, from 0.
     pub position: u32,

@@ -20,19 +20,21 @@ pub struct AppCluster {
     pub port: u16,
     /// The certificate of its CA (DER); empty until the first node is certified.
     pub authority: Vec<u8>,
-    pub seats: BTreeMap<NodeId, Arc<Seat>>,
+    #[serde(rename = "seats")]
+    pub identities: BTreeMap<NodeId, Arc<AppIdentity>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seat {
+pub struct AppIdentity {
     /// `NAME@HOST`. It stays when the host gets another name or address.
     pub name: String,
-    pub pass: Option<Pass>,
+    #[serde(rename = "pass")]
+    pub credentials: Option<AppCredentials>,
 }
 
 /// What lets a VM in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pass {
+pub struct AppCredentials {
     /// DER.
     pub certificate: Vec<u8>,
     /// Its key and the cookie, sealed for the node.
@@ -44,27 +46,30 @@ impl App {
     /// Whether a VM with these settings could start on the node, as far as its certificate goes.
     pub(crate) fn is_certified_on(&self, node: NodeId, settings: SettingsId) -> bool {
         let spec = self.settings.get(&settings).map_or(&self.spec, Arc::as_ref);
-        let pass = self.cluster.as_ref().and_then(|cluster| cluster.seats.get(&node)?.pass.as_ref());
-        !spec.distribution.mode.has_tls() || pass.is_some()
+        let credentials =
+            self.cluster.as_ref().and_then(|cluster| cluster.identities.get(&node)?.credentials.as_ref());
+        !spec.distribution.mode.has_tls() || credentials.is_some()
     }
 
     /// Nodes that have no certificate, or one with less than half of the lifetime left, or with far more than all of it.
     pub fn to_certify(&self, now: Timestamp) -> impl Iterator<Item = NodeId> {
         let lifetime =
             SignedDuration::try_from(self.spec.distribution.certificate_lifetime).unwrap_or_default();
-        let is_due =
-            move |pass: &Pass| !(lifetime / 2..lifetime * 2).contains(&now.duration_until(pass.until));
-        let seats = self.cluster.iter().flat_map(|cluster| &cluster.seats);
-        let due = seats.filter(move |(_, seat)| seat.pass.as_ref().is_none_or(is_due));
+        let is_due = move |credentials: &AppCredentials| {
+            !(lifetime / 2..lifetime * 2).contains(&now.duration_until(credentials.until))
+        };
+        let identities = self.cluster.iter().flat_map(|cluster| &cluster.identities);
+        let due = identities.filter(move |(_, identity)| identity.credentials.as_ref().is_none_or(is_due));
         due.map(|(node, _)| *node).filter(|node| self.instances.contains_key(node))
     }
 }
 
 impl ClusterState {
     /// Who belongs to the app's cluster now. Nobody else is let in.
-    pub fn seated<'a>(&'a self, app: &'a App) -> impl Iterator<Item = (NodeId, IpAddr, &'a Seat)> {
-        let seats = app.cluster.iter().flat_map(|cluster| &cluster.seats);
-        let seats = seats.filter(|(node, _)| app.instances.contains_key(node));
-        seats.filter_map(|(node, seat)| Some((*node, self.present(*node).ok()?.address.ip(), &**seat)))
+    pub fn app_peers<'a>(&'a self, app: &'a App) -> impl Iterator<Item = (NodeId, IpAddr, &'a AppIdentity)> {
+        let identities = app.cluster.iter().flat_map(|cluster| &cluster.identities);
+        let identities = identities.filter(|(node, _)| app.instances.contains_key(node));
+        identities
+            .filter_map(|(node, identity)| Some((*node, self.present(*node).ok()?.address.ip(), &**identity)))
     }
 }

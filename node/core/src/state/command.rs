@@ -1,20 +1,20 @@
 //! Commands that can be proposed. `ClusterState::apply` handles all of them. It repeats every check that was
 //! made before the proposal, because only the check at apply time decides.
 
-use crate::driver::{Check, Method, Observation, Pair, Rung};
+use crate::driver::{Check, Method, Observation, Revision, RollbackStrategy};
 use crate::format::{Format, Told};
 use crate::ids::{
     AppName, BootNonce, CommandId, Digest, Generation, NodeId, PlanId, RaftId, RolloutId, TokenId,
 };
 use crate::spec::AppSpec;
 use crate::state::app::{Order, Removal};
-use crate::state::app_cluster::Pass;
-use crate::state::event::{Mishap, Visit};
+use crate::state::app_cluster::AppCredentials;
+use crate::state::event::{Incident, Visit};
 use crate::state::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, TokenRecord};
-use crate::state::release::{PairId, ReleaseId, ReleaseRecord};
+use crate::state::release::{ReleaseId, ReleaseRecord, RevisionId};
 use crate::state::rollout::{
     AbortMode, Elapsed, Failure, HaltReason, LeftOut, Notes, PlanStep, Purpose, Refusal, Stage, Stranded,
-    TriedRung,
+    TriedStrategy,
 };
 use crate::state::secret::SealedFor;
 use crate::state::task::TaskReport;
@@ -171,7 +171,7 @@ pub enum Command {
     SavePlan {
         app: AppName,
         basis: u64,
-        to: PairId,
+        to: RevisionId,
         steps: Vec<PlanStep>,
         purpose: Purpose,
         /// The pair gets the settings of the spec, under this plan's number. Since format 11.
@@ -222,7 +222,8 @@ pub enum Command {
     /// `revision`.
     Decide {
         rollout: RolloutId,
-        revision: u64,
+        #[serde(rename = "revision")]
+        sequence: u64,
         decisions: Vec<Decision>,
     },
     /// A node's answer to an order. Void unless that order is still its newest.
@@ -249,13 +250,16 @@ pub enum Command {
         app: AppName,
         number: u64,
         authority: Vec<u8>,
-        passes: BTreeMap<NodeId, Pass>,
+        #[serde(rename = "passes")]
+        credentials: BTreeMap<NodeId, AppCredentials>,
     },
     /// Adds an event, and changes nothing else.
-    ReportMishap {
+    #[serde(rename = "ReportMishap")]
+    ReportIncident {
         node: NodeId,
         app: AppName,
-        mishap: Mishap,
+        #[serde(rename = "mishap")]
+        incident: Incident,
     },
     SetConsoleRight {
         name: String,
@@ -433,12 +437,12 @@ pub enum Report {
     Committed,
     /// `from` is permanent and runs. After a first installation: nothing is placed.
     Reverted {
-        by: Option<Rung>,
-        tried: Vec<TriedRung>,
+        by: Option<RollbackStrategy>,
+        tried: Vec<TriedStrategy>,
     },
     /// Every rung failed.
     RevertFailed {
-        tried: Vec<TriedRung>,
+        tried: Vec<TriedStrategy>,
     },
 }
 
@@ -453,9 +457,9 @@ pub struct Noted {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OrphanOutcome {
     /// This pair is permanent; `None` means that nothing is placed.
-    Back { version: Option<Pair> },
+    Back { version: Option<Revision> },
     /// Every rung failed.
-    Stuck { tried: Vec<TriedRung> },
+    Stuck { tried: Vec<TriedStrategy> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! Events for people (`relupctl events`), and why nodes fail. No decision uses events.
 
-use crate::driver::{Condition, Method, Observation, Pair, Rung};
+use crate::driver::{Condition, Method, Observation, Revision, RollbackStrategy};
 use crate::format::{Format, Told};
 use crate::ids::{AppName, BootNonce, NodeId, ReleaseVersion, RolloutId, TokenId};
 use crate::state::app::Order;
@@ -43,7 +43,8 @@ pub enum Happened {
         /// By the `keep` of its apps, not by an operator.
         is_surplus: bool,
     },
-    Mishap(Mishap),
+    #[serde(rename = "mishap")]
+    Incident(Incident),
     Visit(Visit),
     ConsoleRight {
         name: String,
@@ -169,9 +170,10 @@ pub struct Visit {
 /// What went wrong with an app on a node. The texts are quoted from there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Mishap {
+pub enum Incident {
     /// A failed check or step, or a fall.
-    Ill { why: String },
+    #[serde(rename = "ill")]
+    Unhealthy { why: String },
     /// Its VM has written a crash dump.
     Dumped { name: String, slogan: String },
 }
@@ -219,7 +221,7 @@ pub enum Answer {
     ReadyToCommit,
     AskedTurn,
     Committed,
-    Reverted { by: Option<Rung> },
+    Reverted { by: Option<RollbackStrategy> },
     RevertFailed,
 }
 
@@ -278,28 +280,28 @@ pub enum Cause {
     LedgerLost,
     /// The node does not run the version that the order starts from.
     Elsewhere {
-        from: Option<Pair>,
+        from: Option<Revision>,
         seen: Box<Observation>,
     },
     CutOff {
-        to: Pair,
+        to: Revision,
         by: Interruption,
         seen: Box<Observation>,
     },
     /// The installation ended, but another version runs. `seemed_well`: the driver reported success.
     NotRunning {
-        to: Pair,
+        to: Revision,
         seemed_well: bool,
         seen: Box<Observation>,
     },
     /// The new version ran, and now modules or configuration of another one are mixed in.
     Mixed {
-        to: Pair,
+        to: Revision,
         condition: Condition,
     },
     /// The new version ran, and is gone.
     TrialGone {
-        to: Pair,
+        to: Revision,
         seen: Box<Observation>,
     },
     /// Processes were suspended for longer than the policy allows. `longest: None`: it could not be measured.
@@ -313,16 +315,20 @@ pub enum Cause {
         processes: Vec<String>,
     },
     /// The VM boot under judgement has ended.
-    LifeEnded {
-        life: BootNonce,
+    #[serde(rename = "life-ended")]
+    VmEnded {
+        #[serde(rename = "life")]
+        boot: BootNonce,
         next: Option<BootNonce>,
         rebooted: bool,
     },
     /// The VM that reported ready-to-commit is another boot than the one judged healthy.
-    AnotherLife,
+    #[serde(rename = "another-life")]
+    AnotherVm,
     /// The app did not stay up after this many starts.
-    Fell {
-        to: Pair,
+    #[serde(rename = "fell")]
+    Crashed {
+        to: Revision,
         starts: u32,
         accident: Option<Accident>,
     },
@@ -393,12 +399,12 @@ impl Failure {
 impl Cause {
     const fn may_be_caused_by_release(&self) -> bool {
         match self {
-            Self::Quoted { accident, .. } | Self::Fell { accident, .. } => accident.is_none(),
+            Self::Quoted { accident, .. } | Self::Crashed { accident, .. } => accident.is_none(),
             Self::CutOff { by, .. } => !matches!(by, Interruption::HostRebooted),
-            Self::LifeEnded { rebooted, .. } => !*rebooted,
+            Self::VmEnded { rebooted, .. } => !*rebooted,
             // If the driver did not report success and another version runs, somebody installed that one.
             Self::NotRunning { seemed_well, .. } => *seemed_well,
-            Self::AnotherLife => true,
+            Self::AnotherVm => true,
             // Caused by modules that somebody else loaded, by a setting, or possibly by a reboot.
             Self::LedgerLost
             | Self::Elsewhere { .. }
@@ -435,15 +441,15 @@ mod tests {
             reason: Told::Fact(Cause::Quoted { words: "no".to_owned(), accident }),
         };
         let ended = |rebooted| Failure::VmDied {
-            detail: Told::Fact(Cause::LifeEnded { life: BootNonce("1".to_owned()), next: None, rebooted }),
+            detail: Told::Fact(Cause::VmEnded { boot: BootNonce("1".to_owned()), next: None, rebooted }),
         };
-        let ill = Failure::Health { check: "http".to_owned(), reason: "500".to_owned() };
+        let unhealthy = Failure::Health { check: "http".to_owned(), reason: "500".to_owned() };
         for (failure, its_fault) in [
             (quoted(None), true),
             (quoted(Some(Accident::PortTaken)), false),
             (ended(false), true),
             (ended(true), false),
-            (ill, true),
+            (unhealthy, true),
             (Failure::Commit { reason: Told::Text("no space".to_owned()) }, false),
         ] {
             assert_eq!(failure.may_be_caused_by_release(), its_fault, "{failure:?}");

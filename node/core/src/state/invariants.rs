@@ -156,7 +156,7 @@ mod tests {
     use super::*;
     use crate::ids::Generation;
     use crate::samples::{
-        aborted, app, cluster_with, life, node, ordered, phases, progress, rollout, steps, told,
+        aborted, app, boot, cluster_with, node, ordered, phases, progress, rollout, steps, told,
     };
     use crate::state::rollout::Turn;
     use std::sync::Arc;
@@ -173,7 +173,7 @@ mod tests {
     }
 
     fn healthy() -> Step {
-        Step::Healthy { boot_nonce: life("a") }
+        Step::Healthy { boot_nonce: boot("a") }
     }
 
     fn skipped() -> Step {

@@ -25,7 +25,7 @@ use event::Event;
 use jiff::Timestamp;
 use node::{NodeRecord, OperatorRecord, TokenRecord};
 use rejection::Rejection;
-use release::{PairId, ReleaseRecord, RemovedRelease};
+use release::{ReleaseRecord, RemovedRelease, RevisionId};
 use rollout::{Failure, Plan, Rollout};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -204,13 +204,15 @@ impl ClusterState {
     }
 
     /// The pairs that rollbacks lead to, one after the other.
-    pub fn earlier_pairs<'a>(&self, app: &'a App) -> impl Iterator<Item = &'a PairId> {
+    pub fn earlier_revisions<'a>(&self, app: &'a App) -> impl Iterator<Item = &'a RevisionId> {
         let current = app.current.as_ref();
-        let pairs = app.history.iter().rev().map(|past| &past.pair);
-        pairs.skip_while(move |pair| Some(*pair) != current).skip(1).filter(move |pair| {
-            let known = self.release(&pair.name, &pair.version).is_ok_and(|record| pair.is_of(&record.id));
-            let is_other = current.is_some_and(|current| !app.is_same(pair, current));
-            known && is_other && self.refuse_quarantined(&pair.release()).is_ok()
+        let revisions = app.history.iter().rev().map(|past| &past.revision);
+        revisions.skip_while(move |revision| Some(*revision) != current).skip(1).filter(move |revision| {
+            let known = self
+                .release(&revision.name, &revision.version)
+                .is_ok_and(|record| revision.is_of(&record.id));
+            let is_other = current.is_some_and(|current| !app.is_same(revision, current));
+            known && is_other && self.refuse_quarantined(&revision.release()).is_ok()
         })
     }
 

@@ -92,7 +92,8 @@ pub enum Rejection {
         app: AppName,
     },
     /// Nothing is left that a rollback could lead to.
-    NoEarlierPair {
+    #[serde(rename = "NoEarlierPair")]
+    NoEarlierRevision {
         app: AppName,
     },
     /// The policy `hot` forbids the restart that these settings need.
@@ -136,7 +137,8 @@ pub enum Rejection {
         nodes: Vec<NodeId>,
     },
     /// The names and the port of an Erlang cluster cannot change under its VMs.
-    SeatsInUse {
+    #[serde(rename = "SeatsInUse")]
+    IdentitiesInUse {
         app: AppName,
         naming: String,
         port: u16,
@@ -253,7 +255,8 @@ pub enum RolloutAction {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Superseded {
     /// The rollout has changed since the decisions were made.
-    Revision {
+    #[serde(rename = "Revision")]
+    Sequence {
         rollout: RolloutId,
         is: u64,
         decided: u64,
@@ -355,7 +358,7 @@ impl Command {
             | Self::Report { node, .. }
             | Self::Observe { node, .. }
             | Self::ReportOrphan { node, .. }
-            | Self::ReportMishap { node, .. }
+            | Self::ReportIncident { node, .. }
             | Self::ReportGone { node, .. } => Source::Node(*node),
             Self::ReportTask(report) => Source::Node(report.node),
             Self::AdmitNode { .. }
@@ -414,7 +417,7 @@ mod tests {
     }
 
     fn decide() -> Command {
-        Command::Decide { rollout: RolloutId(1), revision: 0, decisions: vec![] }
+        Command::Decide { rollout: RolloutId(1), sequence: 0, decisions: vec![] }
     }
 
     #[test]

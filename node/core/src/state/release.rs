@@ -1,6 +1,6 @@
 //! The catalog of releases.
 
-use crate::driver::Pair;
+use crate::driver::Revision;
 use crate::ids::{Digest, NodeId, PlanId, ReleaseName, ReleaseVersion, SettingsId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ impl fmt::Display for ReleaseId {
 
 /// A release, with the settings that it runs with. A rollout leads from a pair to a pair on each node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct PairId {
+pub struct RevisionId {
     pub name: ReleaseName,
     pub version: ReleaseVersion,
     pub manifest: Digest,
@@ -34,7 +34,7 @@ pub struct PairId {
     pub settings: SettingsId,
 }
 
-impl PairId {
+impl RevisionId {
     #[must_use]
     pub fn release(&self) -> ReleaseId {
         let Self { name, version, manifest, settings: _ } = self.clone();
@@ -43,8 +43,8 @@ impl PairId {
 
     /// As hosts know it.
     #[must_use]
-    pub fn pair(&self) -> Pair {
-        Pair { version: self.version.clone(), settings: self.settings }
+    pub fn revision(&self) -> Revision {
+        Revision { version: self.version.clone(), settings: self.settings }
     }
 
     #[must_use]
@@ -55,13 +55,13 @@ impl PairId {
 
 impl ReleaseId {
     #[must_use]
-    pub fn with(&self, settings: SettingsId) -> PairId {
+    pub fn with(&self, settings: SettingsId) -> RevisionId {
         let Self { name, version, manifest } = self.clone();
-        PairId { name, version, manifest, settings }
+        RevisionId { name, version, manifest, settings }
     }
 }
 
-impl fmt::Display for PairId {
+impl fmt::Display for RevisionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.release().fmt(f)
     }
@@ -131,7 +131,8 @@ pub enum Need {
     /// It runs, or a rollout leads to it or away from it.
     Use { node: Option<NodeId> },
     /// A rollback would lead to it.
-    WayBack,
+    #[serde(rename = "WayBack")]
+    Rollback,
     /// A plan that can be started leads to it.
     Plan(PlanId),
 }

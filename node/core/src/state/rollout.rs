@@ -2,13 +2,13 @@
 
 pub use super::event::{Accident, Cause, Failure, Interruption};
 
-use crate::driver::{Check, Measured, Method, Rung};
+use crate::driver::{Check, Measured, Method, RollbackStrategy};
 use crate::format::Told;
 use crate::ids::{AppName, BootNonce, Generation, NodeId, PlanId, ReleaseVersion, RolloutId};
 use crate::spec::AppSpec;
 use crate::state::app::Order;
 use crate::state::command::Actor;
-use crate::state::release::PairId;
+use crate::state::release::RevisionId;
 use crate::state::task::TaskRun;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ pub struct Plan {
     /// The app's `basis` when the plan was made.
     pub basis: u64,
     /// The pair for every node.
-    pub to: PairId,
+    pub to: RevisionId,
     /// In the order of execution.
     pub steps: Vec<PlanStep>,
     pub purpose: Purpose,
@@ -43,11 +43,12 @@ pub struct Plan {
 pub struct PlanStep {
     pub node: NodeId,
     /// `None` if nothing is installed.
-    pub from: Option<PairId>,
+    pub from: Option<RevisionId>,
     pub method: Method,
     pub because: Told<Because>,
     /// Rungs that could revert it, gentlest first.
-    pub way_back: Vec<Rung>,
+    #[serde(rename = "way_back")]
+    pub rollback: Vec<RollbackStrategy>,
     pub canary: bool,
 }
 
@@ -135,9 +136,10 @@ pub struct Rollout {
     pub spec: AppSpec,
     /// The app's committed pair before the rollout. `current` returns to it if the rollout reverts after
     /// `CommitDecided`.
-    pub previous: Option<PairId>,
+    pub previous: Option<RevisionId>,
     /// Rises with every change. Decisions apply only to the revision that they were made for.
-    pub revision: u64,
+    #[serde(rename = "revision")]
+    pub sequence: u64,
     pub phase: Phase,
     pub paused: Option<Paused>,
     pub promoted: bool,
@@ -244,7 +246,8 @@ pub enum Stuck {
     /// It is within reach, and makes no progress with this order.
     NoProgress { order: Order },
     /// Every rung failed.
-    NoWayBack { app: AppName, tried: Vec<TriedRung> },
+    #[serde(rename = "no-way-back")]
+    NoRollback { app: AppName, tried: Vec<TriedStrategy> },
 }
 
 /// Why a rollout was refused.
@@ -278,12 +281,15 @@ pub enum Unready {
     /// It did not finish in time.
     Slow,
     /// Its app was not healthy before the rollout.
-    Sick,
+    #[serde(rename = "sick")]
+    Unhealthy,
     /// It is unknown whether its app was healthy before the rollout.
     HealthUnknown,
     /// More nodes are sick, or of unknown health, than `max_unavailable` allows.
-    TooManySick {
-        sick: u32,
+    #[serde(rename = "too-many-sick")]
+    TooManyUnhealthy {
+        #[serde(rename = "sick")]
+        unhealthy: u32,
         limit: u32,
     },
     NobodyLeft,
@@ -304,7 +310,8 @@ pub enum LeftOut {
         silent_for: Duration,
     },
     /// Its app was not healthy before the rollout.
-    Sick,
+    #[serde(rename = "sick")]
+    Unhealthy,
     /// It is unknown whether its app was healthy before the rollout.
     HealthUnknown,
     Removed,
@@ -412,11 +419,11 @@ pub enum Step {
     /// `to` is permanent.
     Committed,
     /// Ordered to revert, in its turn.
-    Reverting { generation: Generation, turn: Turn, tried: Vec<TriedRung> },
+    Reverting { generation: Generation, turn: Turn, tried: Vec<TriedStrategy> },
     /// `from` is permanent again.
-    Reverted { by: Option<Rung> },
+    Reverted { by: Option<RollbackStrategy> },
     /// Every rung failed.
-    RevertFailed { tried: Vec<TriedRung> },
+    RevertFailed { tried: Vec<TriedStrategy> },
 }
 
 /// Permission to take a running app down. An order may stay pending for long, and many nodes may return at
@@ -445,8 +452,9 @@ pub enum Stage {
 
 /// A failed attempt to revert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TriedRung {
-    pub rung: Rung,
+pub struct TriedStrategy {
+    #[serde(rename = "rung")]
+    pub strategy: RollbackStrategy,
     pub reason: String,
 }
 
@@ -471,7 +479,7 @@ impl Rollout {
 
     /// The pair that the node comes from.
     #[must_use]
-    pub fn from_of(&self, node: NodeId) -> Option<&PairId> {
+    pub fn from_of(&self, node: NodeId) -> Option<&RevisionId> {
         self.plan.steps.iter().find(|step| step.node == node)?.from.as_ref()
     }
 }

@@ -1,12 +1,12 @@
 //! Events, failures and observations.
 
 use super::{Names, halt_reason, left_out, whole_seconds};
-use crate::driver::{Condition, Observation, Rung, Running};
+use crate::driver::{Condition, Observation, RollbackStrategy, Running};
 use crate::format::Told;
-use crate::lives::{Beside, Role};
+use crate::slots::{OldInstance, Role};
 use crate::state::app::Order;
 use crate::state::command::{Actor, Spent};
-use crate::state::event::{Answer, Ending, Event, Happened, Mishap, Visit};
+use crate::state::event::{Answer, Ending, Event, Happened, Incident, Visit};
 use crate::state::rollout::{AbortMode, Cause, Failure, Interruption, Stage};
 use crate::state::task::TaskEnd;
 use std::fmt::{self, Display};
@@ -27,8 +27,8 @@ fn happened(event: &Event, what: &Happened, names: &dyn Names) -> String {
         Happened::ReleaseRemoved { release, is_surplus: true } => {
             format!("release {release} removed, as `keep` says")
         }
-        Happened::Mishap(Mishap::Ill { why }) => format!("app {app}: {why}"),
-        Happened::Mishap(Mishap::Dumped { name, slogan }) => {
+        Happened::Incident(Incident::Unhealthy { why }) => format!("app {app}: {why}"),
+        Happened::Incident(Incident::Dumped { name, slogan }) => {
             format!("app {app} wrote the crash dump {name}: {slogan}")
         }
         Happened::Visit(Visit { is_console, lasted }) => {
@@ -118,8 +118,10 @@ fn answer(answer: &Answer) -> String {
         Answer::ReadyToCommit => "ready to commit".to_owned(),
         Answer::AskedTurn => "asked for its turn".to_owned(),
         Answer::Committed => "made the release permanent".to_owned(),
-        Answer::Reverted { by: Some(Rung::Unplace) } => "reverted by removing the release".to_owned(),
-        Answer::Reverted { by: Some(rung) } => format!("reverted by {rung}"),
+        Answer::Reverted { by: Some(RollbackStrategy::Unplace) } => {
+            "reverted by removing the release".to_owned()
+        }
+        Answer::Reverted { by: Some(strategy) } => format!("reverted by {strategy}"),
         Answer::Reverted { by: None } => "reverted".to_owned(),
         Answer::RevertFailed => "could not revert".to_owned(),
     }
@@ -232,17 +234,17 @@ pub(super) fn cause(cause: &Cause) -> String {
         Cause::OldCode { after, processes } => {
             format!("processes still run old code after {}: {}", whole_seconds(*after), processes.join("; "))
         }
-        Cause::LifeEnded { life, next, rebooted } => {
+        Cause::VmEnded { boot, next, rebooted } => {
             let what = match (rebooted, next) {
                 (true, _) => "the host rebooted",
                 (false, Some(_)) => "it restarted",
                 (false, None) => "it ended",
             };
             let next = next.as_ref().map(|next| format!(", then {next}")).unwrap_or_default();
-            format!("{what} (boot nonce {life}{next})")
+            format!("{what} (boot nonce {boot}{next})")
         }
-        Cause::AnotherLife => "it has restarted since it was judged healthy".to_owned(),
-        Cause::Fell { to, starts, accident: _ } => format!("{to} did not stay up after {starts} starts"),
+        Cause::AnotherVm => "it has restarted since it was judged healthy".to_owned(),
+        Cause::Crashed { to, starts, accident: _ } => format!("{to} did not stay up after {starts} starts"),
     }
 }
 
@@ -255,15 +257,16 @@ pub fn seen<V: Display>(seen: &Observation<V>) -> String {
         Running::Unknown { reason } => format!("it is unknown what runs: {reason}"),
     };
     let torn = torn(&seen.condition).map_or_else(String::new, |detail| format!(", {detail}"));
-    let beside = seen.beside.as_deref().map_or_else(String::new, |other| format!(", {}", beside(other)));
-    format!("{running}, {} is permanent{torn}{beside}", version(seen.permanent.as_ref()))
+    let old_instance =
+        seen.old_instance.as_deref().map_or_else(String::new, |other| format!(", {}", old_instance(other)));
+    format!("{running}, {} is permanent{torn}{old_instance}", version(seen.permanent.as_ref()))
 }
 
 /// The second life of an app.
 #[must_use]
-pub fn beside(beside: &Beside) -> String {
-    let what = beside.pair.as_ref().map_or_else(|| "another life".to_owned(), ToString::to_string);
-    match beside.role {
+pub fn old_instance(old_instance: &OldInstance) -> String {
+    let what = old_instance.revision.as_ref().map_or_else(|| "another life".to_owned(), ToString::to_string);
+    match old_instance.role {
         Role::Serving => format!("{what} serves beside it"),
         Role::Draining => format!("{what} finishes its connections beside it"),
         Role::Ending => format!("{what} ends beside it"),

@@ -5,7 +5,7 @@ mod event;
 mod rejection;
 mod rollout;
 
-pub use event::{actor, beside, event, failure, seen, task_end, torn};
+pub use event::{actor, event, failure, old_instance, seen, task_end, torn};
 pub use rejection::rejection;
 pub use rollout::{
     because, halt_reason, left_out, refusal, refusal_remedy, stranded, stranded_remedy, waiting,

@@ -50,7 +50,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
                     format!("app {app} uses it on node {}; roll another version out there first", name(*node))
                 }
                 Need::Use { node: None } => format!("app {app} uses it; roll another version out first"),
-                Need::WayBack => {
+                Need::Rollback => {
                     format!("`relupctl rollback {app}` leads to it; it can go after the next release")
                 }
                 Need::Plan(plan) => {
@@ -59,7 +59,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
             };
             format!("release {version} stays: {why}")
         }
-        Rejection::SeatsInUse { app, naming, port } => format!(
+        Rejection::IdentitiesInUse { app, naming, port } => format!(
             "the nodes of {app} know each other by the names {naming:?} and port {port}; to change these, first roll the app out with `mode = \"off\"` in [distribution]"
         ),
         Rejection::PortTaken { port, app } => format!(
@@ -117,7 +117,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
         Rejection::Stopped { app } => {
             format!("app {app} is stopped; start it with `relupctl app start {app}`")
         }
-        Rejection::NoEarlierPair { app } => format!(
+        Rejection::NoEarlierRevision { app } => format!(
             "app {app} has nothing to go back to: no version and no settings from before the current ones are left; \
              see `relupctl app show {app} --history`"
         ),
@@ -241,7 +241,7 @@ const fn action(what: RolloutAction) -> &'static str {
 
 fn superseded(late: &Superseded, names: &dyn Names) -> String {
     match late {
-        Superseded::Revision { rollout, is, decided } => {
+        Superseded::Sequence { rollout, is, decided } => {
             format!("the decision is for revision {decided} of {rollout}, which is now at {is}")
         }
         Superseded::Full { rollout, limit } => {

@@ -5,7 +5,7 @@ use crate::format::Told;
 use crate::rollout::Waiting;
 use crate::state::app::Order;
 use crate::state::rollout::{
-    Because, HaltReason, LeftOut, Phase, Refusal, RelupBack, Stranded, Stuck, TriedRung, Unready,
+    Because, HaltReason, LeftOut, Phase, Refusal, RelupBack, Stranded, Stuck, TriedStrategy, Unready,
 };
 use std::time::Duration;
 
@@ -122,7 +122,7 @@ pub fn halt_reason(reason: &HaltReason, names: &dyn Names) -> String {
 pub fn left_out(reason: &LeftOut) -> String {
     match reason {
         LeftOut::OutOfReach { silent_for } => format!("out of reach for {}", whole_seconds(*silent_for)),
-        LeftOut::Sick => "not healthy before the rollout".to_owned(),
+        LeftOut::Unhealthy => "not healthy before the rollout".to_owned(),
         LeftOut::HealthUnknown => "health unknown before the rollout".to_owned(),
         LeftOut::Removed => "removed from the cluster".to_owned(),
     }
@@ -140,10 +140,10 @@ fn unready(why: &Unready) -> String {
         Unready::CannotFetch { reason } | Unready::NotHot { reason, .. } => reason.clone(),
         Unready::OutOfReach => "the node is out of reach".to_owned(),
         Unready::Slow => "the node did not finish preparing in time".to_owned(),
-        Unready::Sick => "the app was not healthy before the rollout".to_owned(),
+        Unready::Unhealthy => "the app was not healthy before the rollout".to_owned(),
         Unready::HealthUnknown => "the app's health was unknown before the rollout".to_owned(),
-        Unready::TooManySick { sick, limit } => {
-            format!("{sick} nodes are sick or of unknown health, but `max_unavailable` is {limit}")
+        Unready::TooManyUnhealthy { unhealthy, limit } => {
+            format!("{unhealthy} nodes are sick or of unknown health, but `max_unavailable` is {limit}")
         }
         Unready::NobodyLeft => "every node was left out".to_owned(),
         Unready::TaskFailed { reason } => reason.clone(),
@@ -168,10 +168,10 @@ pub fn refusal_remedy(refusal: &Refusal) -> String {
             "bring it back, remove it with `relupctl cluster remove NODE`, or set `unreachable = \"skip\"`"
         }
         Unready::Slow => "see its daemon's log; if fetching is slow, raise `progress_deadline`",
-        Unready::Sick | Unready::HealthUnknown => {
+        Unready::Unhealthy | Unready::HealthUnknown => {
             "repair the app first, or set `already_sick` to \"skip\" or \"count\""
         }
-        Unready::TooManySick { .. } => "repair them first",
+        Unready::TooManyUnhealthy { .. } => "repair them first",
         Unready::NobodyLeft => "see `relupctl rollout show` for the reasons",
         Unready::TaskFailed { .. } => {
             "its output is in `relupctl rollout show`; correct the task or what it works on, then plan again"
@@ -195,7 +195,7 @@ pub fn stranded(stranded: &Stranded) -> String {
             "it could not make the release permanent; its daemon's log says why".to_owned()
         }
         Stuck::NoProgress { .. } => "it did not revert in time; its daemon's log says why".to_owned(),
-        Stuck::NoWayBack { tried, .. } => format!("it could not revert: {}", last_of_each(tried)),
+        Stuck::NoRollback { tried, .. } => format!("it could not revert: {}", last_of_each(tried)),
     })
 }
 
@@ -208,14 +208,14 @@ pub fn stranded_remedy(stranded: &Stranded, names: &dyn Names) -> String {
         Stuck::OutOfReach { order } | Stuck::NoProgress { order } => {
             let first = match stuck {
                 Stuck::OutOfReach { .. } => "bring it back",
-                Stuck::NoProgress { .. } | Stuck::NoWayBack { .. } => "fix the cause",
+                Stuck::NoProgress { .. } | Stuck::NoRollback { .. } => "fix the cause",
             };
             let then = if *order == Order::Commit { "continues" } else { "reverts" };
             format!(
                 "{first}, and it {then} by itself; if it is gone for good, run `relupctl cluster remove {node}`"
             )
         }
-        Stuck::NoWayBack { app, .. } => {
+        Stuck::NoRollback { app, .. } => {
             format!(
                 "fix the cause (see its daemon's log), then run `relupctl node repair {node} --app {app}`"
             )
@@ -224,11 +224,12 @@ pub fn stranded_remedy(stranded: &Stranded, names: &dyn Names) -> String {
 }
 
 /// The last result of each rung.
-fn last_of_each(tried: &[TriedRung]) -> String {
-    let is_last =
-        |(index, one): &(usize, &TriedRung)| tried[index + 1..].iter().all(|later| later.rung != one.rung);
+fn last_of_each(tried: &[TriedStrategy]) -> String {
+    let is_last = |(index, one): &(usize, &TriedStrategy)| {
+        tried[index + 1..].iter().all(|later| later.strategy != one.strategy)
+    };
     let last = tried.iter().enumerate().filter(is_last);
-    last.map(|(_, one)| format!("{}: {}", one.rung, one.reason)).collect::<Vec<_>>().join("; ")
+    last.map(|(_, one)| format!("{}: {}", one.strategy, one.reason)).collect::<Vec<_>>().join("; ")
 }
 
 /// Why a node is upgraded hot or by restart.

@@ -1,6 +1,8 @@
 //! What commands change, and what they leave alone.
 
-use super::world::{Misbehaviour, World, app, first_pair, node, observation, pair, release, spec, version};
+use super::world::{
+    Misbehaviour, World, app, first_revision, node, observation, release, revision, spec, version,
+};
 use jiff::Timestamp;
 use relupd_core::driver::{Method, Observation, Running};
 use relupd_core::ids::{BootNonce, Digest, Generation, RolloutId};
@@ -39,12 +41,12 @@ pub fn with_relup(of: &str) -> Command {
 fn a_release_is_in_use_while_any_node_runs_it_or_is_ordered_to() {
     type Use = fn(&mut World);
     let uses: [(&str, Use); 5] = [
-        ("settled", |world| instance(world, 1).settled = Some(pair("0.2.0"))),
-        ("permanent", |world| instance(world, 1).observed = Some(observation(Some(&pair("0.2.0"))))),
+        ("settled", |world| instance(world, 1).settled = Some(revision("0.2.0"))),
+        ("permanent", |world| instance(world, 1).observed = Some(observation(Some(&revision("0.2.0"))))),
         ("on trial", |world| {
             let running =
                 Running::Up { version: version("0.2.0").into(), boot_nonce: BootNonce("b".to_owned()) };
-            let observed = Observation { running, ..observation(Some(&pair("0.1.0"))) };
+            let observed = Observation { running, ..observation(Some(&revision("0.1.0"))) };
             instance(world, 1).observed = Some(observed);
         }),
         ("ordered", |world| {
@@ -53,12 +55,12 @@ fn a_release_is_in_use_while_any_node_runs_it_or_is_ordered_to() {
                 rollout: RolloutId(1),
                 order: Order::Commit,
                 from: None,
-                to: pair("0.2.0"),
+                to: revision("0.2.0"),
                 method: Method::First,
                 position: 0,
             });
         }),
-        ("current", |world| world.state.apps.get_mut(&app()).unwrap().current = Some(pair("0.2.0"))),
+        ("current", |world| world.state.apps.get_mut(&app()).unwrap().current = Some(revision("0.2.0"))),
     ];
     let replace = |used: Option<Use>| {
         let mut world = World::empty(1, spec());
@@ -154,11 +156,11 @@ fn a_plan_rests_on_what_was_seen_and_not_on_how_often() {
         world.apply(seen).unwrap();
         basis(world) - before
     };
-    let settled = observation(Some(&first_pair("0.1.0")));
+    let settled = observation(Some(&first_revision("0.1.0")));
     instance(&mut world, 2).observed = None;
     assert_eq!(see(&mut world, &settled), 0, "it is where the cluster settled it");
     assert_eq!(see(&mut world, &settled), 0);
-    let moved = observation(Some(&pair("0.2.0")));
+    let moved = observation(Some(&revision("0.2.0")));
     assert_eq!(see(&mut world, &moved), 1);
     assert_eq!(see(&mut world, &moved), 0);
     assert_eq!(see(&mut world, &settled), 0, "it is back where it belongs");
@@ -246,7 +248,7 @@ fn a_failed_catch_up_is_remembered_with_the_release_it_failed_on() {
     let rollout = world.catch_up().unwrap();
     world.run(rollout);
     let failed = |number| world.state.apps[&app()].instances[&node(number)].catch_up_failed.clone();
-    assert_eq!([failed(1), failed(2), failed(3)], [None, None, Some(first_pair("0.1.0"))]);
+    assert_eq!([failed(1), failed(2), failed(3)], [None, None, Some(first_revision("0.1.0"))]);
 }
 
 #[test]
@@ -254,9 +256,9 @@ fn a_canary_is_promoted_once() {
     let mut world = World::settled(2, spec());
     let rollout = world.start("0.2.0");
     world.apply(Command::Promote { rollout }).unwrap();
-    let (revision, events) = (world.rollout(rollout).revision, world.state.events.len());
+    let (sequence, events) = (world.rollout(rollout).sequence, world.state.events.len());
     world.apply(Command::Promote { rollout }).unwrap();
-    assert_eq!((world.rollout(rollout).revision, world.state.events.len()), (revision, events));
+    assert_eq!((world.rollout(rollout).sequence, world.state.events.len()), (sequence, events));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Commands that are refused, and input that is damaged or too new.
 
-use super::world::{World, app, node, pair, release, spec, version};
+use super::world::{World, app, node, release, revision, spec, version};
 use relupd_core::driver::{Condition, Observation, Running};
 use relupd_core::format::Format;
 use relupd_core::ids::BootNonce;
@@ -43,7 +43,7 @@ fn a_trial_must_end_before_the_next_plan() {
         permanent: Some(version("0.1.0").into()),
         running: Running::Up { version: version("0.2.0").into(), boot_nonce: BootNonce("b".to_owned()) },
         condition: Condition::Trial,
-        beside: None,
+        old_instance: None,
     };
     let seen = |observation| Command::Observe {
         node: node(2),
@@ -60,7 +60,7 @@ fn a_trial_must_end_before_the_next_plan() {
         assert_eq!(refused, Rejection::OnTrial { app: app(), nodes: vec![node(2)] });
         assert!(refused.to_string().contains("relupctl node repair"), "{refused}");
     }
-    world.apply(seen(super::world::observation(Some(&pair("0.1.0"))))).unwrap();
+    world.apply(seen(super::world::observation(Some(&revision("0.1.0"))))).unwrap();
     world.plan("0.2.0").unwrap();
 }
 
@@ -69,7 +69,7 @@ fn rejections_are_stored_as_values() {
     let mut world = World::settled(2, spec());
     let rollout = world.start("0.2.0");
     let decisions = vec![Decision::Assign { node: node(1), order: Order::Upgrade }];
-    let early = world.apply(Command::Decide { rollout, revision: 0, decisions });
+    let early = world.apply(Command::Decide { rollout, sequence: 0, decisions });
     let late = Superseded::Order { node: node(1), order: Order::Upgrade };
     assert_eq!(early, Err(Rejection::Superseded(late)));
     let report = Report::Committed;
@@ -165,9 +165,9 @@ fn a_decision_against_an_old_revision_changes_nothing() {
     let mut world = World::settled(2, spec());
     let rollout = world.start("0.2.0");
     let decisions = vec![Decision::Assign { node: node(1), order: Order::Prepare }];
-    world.apply(Command::Decide { rollout, revision: 0, decisions: decisions.clone() }).unwrap();
+    world.apply(Command::Decide { rollout, sequence: 0, decisions: decisions.clone() }).unwrap();
     let before = world.state.apps.clone();
-    assert!(world.apply(Command::Decide { rollout, revision: 0, decisions }).is_err());
+    assert!(world.apply(Command::Decide { rollout, sequence: 0, decisions }).is_err());
     assert_eq!(before, world.state.apps);
 }
 
@@ -182,7 +182,7 @@ fn an_upgrade_before_everybody_is_prepared_is_refused_by_apply() {
         Decision::Assign { node: node(1), order: Order::Upgrade },
         Decision::Assign { node: node(1), order: Order::Revert },
     ] {
-        let decide = Command::Decide { rollout, revision: 0, decisions: vec![decision.clone()] };
+        let decide = Command::Decide { rollout, sequence: 0, decisions: vec![decision.clone()] };
         assert!(world.apply(decide).is_err(), "{decision:?}");
     }
 }

@@ -3,7 +3,7 @@
 use super::world::{World, app, node, spec};
 use jiff::Timestamp;
 use relupd_core::state::command::Command;
-use relupd_core::state::event::{Mishap, Visit};
+use relupd_core::state::event::{Incident, Visit};
 use relupd_core::state::node::{Certificate, OperatorRecord, Role};
 use std::time::Duration;
 
@@ -29,13 +29,13 @@ fn consoles_and_crashes_become_events() {
         let visit = Visit { is_console: true, lasted };
         Command::RecordVisit { app: app(), node: Some(node(1)), visit }
     };
-    let report = |mishap| Command::ReportMishap { node: node(1), app: app(), mishap };
+    let report = |incident| Command::ReportIncident { node: node(1), app: app(), incident };
     for command in [
         Command::SetConsoleRight { name, console: true },
         visit(None),
         visit(Some(Duration::from_secs(90))),
-        report(Mishap::Ill { why: "the VM is not running".to_owned() }),
-        report(Mishap::Dumped { name: "erl_crash.dump".to_owned(), slogan: "out of memory".to_owned() }),
+        report(Incident::Unhealthy { why: "the VM is not running".to_owned() }),
+        report(Incident::Dumped { name: "erl_crash.dump".to_owned(), slogan: "out of memory".to_owned() }),
     ] {
         let events = world.state.events.len();
         world.apply(command.clone()).unwrap();

@@ -1,10 +1,10 @@
 //! Every limit, one moment before it and exactly at it.
 
-use super::world::{Misbehaviour, World, app, node, observation, pair, spec};
+use super::world::{Misbehaviour, World, app, node, observation, revision, spec};
 use relupd_core::clock::Monotonic;
 use relupd_core::rollout::reconciler::{Review, Timers};
 use relupd_core::rollout::{OUT_OF_REACH, Waiting};
-use relupd_core::spec::{AlreadySick, Promote, Unreachable};
+use relupd_core::spec::{AlreadyUnhealthy, Promote, Unreachable};
 use relupd_core::state::command::{Command, Decision, Spent};
 use relupd_core::state::rollout::{AbortMode, Elapsed, Phase, Step, Turn};
 use std::time::Duration;
@@ -38,11 +38,11 @@ fn a_node_that_is_never_heard_from_is_waited_for_until_the_deadline() {
 
 #[test]
 fn a_first_verdict_is_waited_for_until_the_deadline() {
-    for policy in [AlreadySick::Refuse, AlreadySick::Count] {
+    for policy in [AlreadyUnhealthy::Refuse, AlreadyUnhealthy::Count] {
         let mut spec = spec();
-        spec.upgrade.already_sick = policy;
+        spec.upgrade.already_unhealthy = policy;
         let mut world = World::settled(2, spec);
-        let observation = observation(Some(&pair("0.1.0")));
+        let observation = observation(Some(&revision("0.1.0")));
         let unknown = Command::Observe {
             node: node(2),
             app: app(),
@@ -65,7 +65,7 @@ fn a_first_verdict_is_waited_for_until_the_deadline() {
 #[test]
 fn an_app_that_does_not_run_is_sick_whatever_its_checks_said_last() {
     let mut world = World::settled(2, spec());
-    let mut down = observation(Some(&pair("0.1.0")));
+    let mut down = observation(Some(&revision("0.1.0")));
     down.running = relupd_core::driver::Running::Down;
     let seen = Command::Observe {
         node: node(2),
@@ -193,7 +193,7 @@ fn a_new_leader_goes_on_from_the_time_that_was_committed() {
     let elapsed = first.of(rollout).unwrap().worth_recording(world.rollout(rollout)).unwrap();
     assert_eq!(elapsed, Elapsed { rollout: Duration::from_secs(50), revert: Duration::ZERO });
     let decisions = vec![Decision::RecordElapsed { elapsed }];
-    world.apply(Command::Decide { rollout, revision: 0, decisions }).unwrap();
+    world.apply(Command::Decide { rollout, sequence: 0, decisions }).unwrap();
     let mut second = Timers::default();
     second.advance(&world.state, at(7));
     second.advance(&world.state, at(9));

@@ -3,7 +3,7 @@
 use super::applying::instance;
 use super::settings::{complete, draft, raise_format, start};
 use super::world::{
-    AppSpec, Misbehaviour, Unreachable, World, admission, app, node, observation, pair, spec, version,
+    AppSpec, Misbehaviour, Unreachable, World, admission, app, node, observation, revision, spec, version,
 };
 use relupd_core::agent::action::{Action, Attempt, Effect, RootFate};
 use relupd_core::agent::core::{Core, Snapshot};
@@ -66,19 +66,19 @@ fn run(world: &mut World, name: &AppName, running: bool) -> Result<(), Rejection
 
 /// What the app's agent does on this node after it has seen that 0.1.0 runs.
 pub fn next(world: &World, name: &AppName, number: u64) -> Action {
-    let (now, lives) = (Monotonic::default(), Liveness::Unknown);
+    let (now, slots) = (Monotonic::default(), Liveness::Unknown);
     let snapshot = Snapshot {
         state: Arc::new(world.state.clone()).as_kept_by(node(number)),
         health: Health::UNKNOWN,
-        liveness: lives.clone(),
+        liveness: slots.clone(),
         contact_age: Duration::ZERO,
         differs: BTreeSet::new(),
         now,
     };
     let spec = world.state.apps[name].spec.clone();
-    let mut core = Core::new(node(number), spec, "boot".to_owned(), LedgerEntry::default(), lives, now);
+    let mut core = Core::new(node(number), spec, "boot".to_owned(), LedgerEntry::default(), slots, now);
     core.refresh(&snapshot);
-    let seen = Ended::Observed(Ok(observation(Some(&pair("0.1.0")))));
+    let seen = Ended::Observed(Ok(observation(Some(&revision("0.1.0")))));
     let _follow_up = core.take_in(&Attempt::Observe.into(), seen, now, now);
     core.next(&snapshot).unwrap()
 }
@@ -129,8 +129,8 @@ fn a_plan_that_only_takes_the_app_away_commits_no_other_version() {
             generation: Generation(0),
             rollout: RolloutId(1),
             order: Order::Revert,
-            from: Some(pair("0.1.0")),
-            to: pair("0.2.0"),
+            from: Some(revision("0.1.0")),
+            to: revision("0.2.0"),
             method: Method::Hot,
             position: 0,
         });

@@ -1,13 +1,15 @@
 //! Plans: which nodes take part, where they come from, the method, and the way back.
 
-use super::world::{World, app, first_pair, methods, node, observation, pair, release, spec, version};
-use relupd_core::driver::{Method, Rung};
+use super::world::{
+    World, app, first_revision, methods, node, observation, release, revision, spec, version,
+};
+use relupd_core::driver::{Method, RollbackStrategy};
 use relupd_core::ids::{Digest, Generation, PlanId, RolloutId};
 use relupd_core::samples::{admission, pushed};
 use relupd_core::spec::{CheckPolicy, MethodPolicy};
 use relupd_core::state::app::{Assignment, Instance, Order};
 use relupd_core::state::command::Command;
-use relupd_core::state::release::PairId;
+use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::PlanStep;
 use relupd_core::words;
 use std::collections::BTreeMap;
@@ -92,7 +94,7 @@ fn a_node_that_never_had_the_app_is_forgotten_with_its_label() {
         rollout: RolloutId(1),
         order: Order::Revert,
         from: None,
-        to: pair("0.1.0"),
+        to: revision("0.1.0"),
         method: Method::First,
         position: 0,
     });
@@ -106,16 +108,16 @@ fn a_node_that_never_had_the_app_is_forgotten_with_its_label() {
 #[test]
 fn a_plan_starts_from_the_version_that_the_host_boots() {
     let mut world = World::settled(3, spec());
-    instance(&mut world, 1).settled = Some(pair("0.2.0"));
+    instance(&mut world, 1).settled = Some(revision("0.2.0"));
     instance(&mut world, 2).settled = None;
-    instance(&mut world, 2).observed = Some(observation(Some(&pair("0.2.0"))));
+    instance(&mut world, 2).observed = Some(observation(Some(&revision("0.2.0"))));
     let plan = world.plan("0.2.0").unwrap();
     let from: Vec<_> = steps(&world, plan).iter().map(|step| (step.node, step.from.clone())).collect();
     let expected = [
-        (node(1), Some(first_pair("0.1.0"))),
+        (node(1), Some(first_revision("0.1.0"))),
         // The node boots 0.2.0 already, but the cluster has not settled it there.
-        (node(2), Some(pair("0.2.0"))),
-        (node(3), Some(first_pair("0.1.0"))),
+        (node(2), Some(revision("0.2.0"))),
+        (node(3), Some(first_revision("0.1.0"))),
     ];
     assert_eq!(from, expected);
 }
@@ -123,7 +125,7 @@ fn a_plan_starts_from_the_version_that_the_host_boots() {
 #[test]
 fn a_node_comes_from_the_content_that_it_was_settled_on() {
     let mut world = World::settled(1, spec());
-    let before = PairId { manifest: Digest::of(b"before its relup was made"), ..first_pair("0.1.0") };
+    let before = RevisionId { manifest: Digest::of(b"before its relup was made"), ..first_revision("0.1.0") };
     instance(&mut world, 1).settled = Some(before.clone());
     let plan = world.plan("0.2.0").unwrap();
     assert_eq!(steps(&world, plan)[0].from, Some(before));
@@ -131,18 +133,18 @@ fn a_node_comes_from_the_content_that_it_was_settled_on() {
 
 #[test]
 fn the_way_back_is_planned_with_the_way_there() {
-    let back = |world: &World, plan| steps(world, plan)[0].way_back.clone();
+    let back = |world: &World, plan| steps(world, plan)[0].rollback.clone();
     let mut world = World::empty(1, spec());
     let first = world.plan("0.1.0").unwrap();
-    assert_eq!(back(&world, first), [Rung::Unplace]);
+    assert_eq!(back(&world, first), [RollbackStrategy::Unplace]);
     let mut world = World::settled(1, spec());
     let hot = world.plan("0.2.0").unwrap();
-    assert_eq!(back(&world, hot), [Rung::RelupDown, Rung::Restart]);
+    assert_eq!(back(&world, hot), [RollbackStrategy::RelupDown, RollbackStrategy::Restart]);
     let mut policy = spec();
     policy.upgrade.method = MethodPolicy::Restart;
     world.apply(Command::ApplyApp { spec: policy }).unwrap();
     let restart = world.plan("0.2.0").unwrap();
-    assert_eq!(back(&world, restart), [Rung::Restart]);
+    assert_eq!(back(&world, restart), [RollbackStrategy::Restart]);
 }
 
 /// Preflight refuses a relup without a way back, unless the policy sets P3b to `warn`.

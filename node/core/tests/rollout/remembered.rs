@@ -2,7 +2,7 @@
 //! and raft ids. If one did not rise, stale commands would pass.
 
 use super::applying::{basis, instance, with_relup};
-use super::world::{World, app, node, pair, spec, version};
+use super::world::{World, app, node, revision, spec, version};
 use relupd_core::driver::Method;
 use relupd_core::ids::{CommandId, Generation, RolloutId};
 use relupd_core::state::app::{Assignment, Order};
@@ -104,8 +104,8 @@ fn the_newest_64_ended_rollouts_are_kept_and_those_with_pending_orders() {
         generation: Generation(0),
         rollout: first,
         order: Order::Revert,
-        from: Some(pair("0.1.0")),
-        to: pair("0.2.0"),
+        from: Some(revision("0.1.0")),
+        to: revision("0.2.0"),
         method: Method::Hot,
         position: 1,
     });
@@ -150,12 +150,12 @@ fn each_decision_and_each_command_of_an_operator_is_a_revision() {
     let mut world = World::settled(2, spec());
     let rollout = world.start("0.2.0");
     let prepare = |number| vec![Decision::Assign { node: node(number), order: Order::Prepare }];
-    world.apply(Command::Decide { rollout, revision: 0, decisions: prepare(1) }).unwrap();
-    assert_eq!(world.rollout(rollout).revision, 1);
+    world.apply(Command::Decide { rollout, sequence: 0, decisions: prepare(1) }).unwrap();
+    assert_eq!(world.rollout(rollout).sequence, 1);
     // The decision is legal, but belongs to an old revision.
-    assert!(world.apply(Command::Decide { rollout, revision: 0, decisions: prepare(2) }).is_err());
-    world.apply(Command::Decide { rollout, revision: 1, decisions: prepare(2) }).unwrap();
-    let mut revision = 2;
+    assert!(world.apply(Command::Decide { rollout, sequence: 0, decisions: prepare(2) }).is_err());
+    world.apply(Command::Decide { rollout, sequence: 1, decisions: prepare(2) }).unwrap();
+    let mut sequence = 2;
     for command in [
         Command::Pause { rollout },
         Command::Resume { rollout },
@@ -163,8 +163,8 @@ fn each_decision_and_each_command_of_an_operator_is_a_revision() {
         Command::Abort { rollout, mode: AbortMode::Hold },
     ] {
         world.apply(command.clone()).unwrap();
-        revision += 1;
-        assert_eq!(world.rollout(rollout).revision, revision, "{command:?}");
+        sequence += 1;
+        assert_eq!(world.rollout(rollout).sequence, sequence, "{command:?}");
     }
 }
 
@@ -173,18 +173,18 @@ fn each_report_and_each_removal_is_a_revision() {
     let mut world = World::settled(3, spec());
     let rollout = world.start("0.2.0");
     let prepare = vec![Decision::Assign { node: node(2), order: Order::Prepare }];
-    world.apply(Command::Decide { rollout, revision: 0, decisions: prepare }).unwrap();
+    world.apply(Command::Decide { rollout, sequence: 0, decisions: prepare }).unwrap();
     let generation = instance(&mut world, 2).assignment.as_ref().unwrap().generation;
     let report = Report::Prepared { method: Method::Hot, checks: vec![] };
     world.apply(Command::Report { node: node(2), app: app(), generation, report }).unwrap();
-    assert_eq!(world.rollout(rollout).revision, 2);
+    assert_eq!(world.rollout(rollout).sequence, 2);
     world.run_until(rollout, |rollout| matches!(rollout.nodes[&node(1)].step, Step::Healthy { .. }));
     let outcome = OrphanOutcome::Back { version: Some(version("0.1.0").into()) };
     let orphaned = Command::ReportOrphan { node: node(1), app: app(), rollout, outcome };
     for command in [Command::RemoveNode { node: node(3), unavailable: None }, orphaned] {
-        let before = world.rollout(rollout).revision;
+        let before = world.rollout(rollout).sequence;
         world.apply(command.clone()).unwrap();
-        assert!(world.rollout(rollout).revision > before, "{command:?}");
+        assert!(world.rollout(rollout).sequence > before, "{command:?}");
     }
 }
 

@@ -42,7 +42,7 @@ fn what_runs_and_what_a_rollback_or_a_plan_leads_to_stays() {
     let mut world = World::settled(2, spec());
     roll(&mut world, &["1.0", "2.0", "3.0"]);
     assert_eq!(remove(&mut world, "3.0", true), needed("3.0", Need::Use { node: Some(node(1)) }));
-    assert_eq!(remove(&mut world, "2.0", true), needed("2.0", Need::WayBack));
+    assert_eq!(remove(&mut world, "2.0", true), needed("2.0", Need::Rollback));
     let plan = world.plan("1.0").unwrap();
     assert_eq!(remove(&mut world, "1.0", false), needed("1.0", Need::Plan(plan)));
     remove(&mut world, "1.0", true).unwrap();

@@ -2,7 +2,7 @@
 
 use super::applying::instance;
 use super::world::{
-    AppSpec, MethodPolicy, Misbehaviour, World, app, methods, node, observation, pair, spec, version,
+    AppSpec, MethodPolicy, Misbehaviour, World, app, methods, node, observation, revision, spec, version,
 };
 use relupd_core::driver::Method;
 use relupd_core::format::{Format, Told};
@@ -11,7 +11,7 @@ use relupd_core::rollout::plan::{self, Draft, Goal};
 use relupd_core::state::app::Removal;
 use relupd_core::state::command::{Applied, Command};
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::release::PairId;
+use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Because, Phase};
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,21 +52,21 @@ fn apply_port(world: &mut World, port: &str) {
     world.apply(Command::ApplyApp { spec: with_port(port) }).unwrap();
 }
 
-fn show(world: &World, pair: &PairId) -> String {
-    let spec = world.state.apps[&app()].spec_with(pair.settings);
-    format!("{} at port {}", pair.version, spec.environment["PORT"])
+fn show(world: &World, revision: &RevisionId) -> String {
+    let spec = world.state.apps[&app()].spec_with(revision.settings);
+    format!("{} at port {}", revision.version, spec.environment["PORT"])
 }
 
 fn history(world: &World) -> Vec<String> {
-    world.state.apps[&app()].history.iter().map(|past| show(world, &past.pair)).collect()
+    world.state.apps[&app()].history.iter().map(|past| show(world, &past.revision)).collect()
 }
 
-fn settled_pairs(world: &World) -> Vec<PairId> {
+fn settled_revisions(world: &World) -> Vec<RevisionId> {
     world.state.apps[&app()].instances.values().map(|instance| instance.settled.clone().unwrap()).collect()
 }
 
 fn settled(world: &World) -> Vec<String> {
-    settled_pairs(world).iter().map(|pair| show(world, pair)).collect()
+    settled_revisions(world).iter().map(|revision| show(world, revision)).collect()
 }
 
 fn nothing_to_do(text: &str) -> Result<Draft, Rejection> {
@@ -152,13 +152,13 @@ fn a_policy_of_hot_upgrades_only_takes_new_settings_in_a_plan_of_their_own() {
 #[test]
 fn a_restart_of_one_node_leaves_the_others_alone() {
     let mut world = World::settled(3, with_port("80"));
-    let before = settled_pairs(&world);
+    let before = settled_revisions(&world);
     let restart = Goal::Restart { only: Some(node(2)) };
     let planned = draft(&world, &restart).unwrap();
     let ordered = Told::Fact(Because::Ordered);
     assert_eq!(nodes_and_reasons(&planned), [(node(2), Method::Restart, ordered)]);
     complete(&mut world, &restart);
-    let after = settled_pairs(&world);
+    let after = settled_revisions(&world);
     let is_same: Vec<bool> = before.iter().zip(&after).map(|(before, after)| before == after).collect();
     assert_eq!(is_same, [true, false, true]);
     assert_eq!(world.catch_up(), None);
@@ -173,8 +173,8 @@ fn a_restart_brings_the_same_settings_and_version_again() {
     complete(&mut world, &Goal::Restart { only: Some(node(2)) });
     assert_eq!(settled(&world), ["0.1.0 at port 80"; 3], "the port waits for its plan");
     assert_eq!(world.catch_up(), None);
-    instance(&mut world, 3).settled = Some(pair("0.2.0"));
-    instance(&mut world, 3).observed = Some(observation(Some(&pair("0.2.0"))));
+    instance(&mut world, 3).settled = Some(revision("0.2.0"));
+    instance(&mut world, 3).observed = Some(observation(Some(&revision("0.2.0"))));
     let planned = draft(&world, &Goal::Restart { only: None }).unwrap();
     let nodes: Vec<NodeId> = planned.steps.iter().map(|step| step.node).collect();
     assert_eq!(nodes, [node(1), node(2)], "n3 would get another version");
@@ -204,7 +204,7 @@ fn each_rollback_leads_one_pair_further_back() {
         assert_eq!(settled(&world), [format!("0.1.0 at port {port}"), format!("0.1.0 at port {port}")]);
         assert_eq!(history(&world).len(), left);
     }
-    assert_eq!(draft(&world, &Goal::Earlier), Err(Rejection::NoEarlierPair { app: app() }));
+    assert_eq!(draft(&world, &Goal::Earlier), Err(Rejection::NoEarlierRevision { app: app() }));
     assert_eq!(world.catch_up(), None);
     complete(&mut world, &Goal::Settings);
     assert_eq!(settled(&world), ["0.1.0 at port 81"; 2], "the spec has not gone back");
@@ -239,7 +239,7 @@ fn a_rollback_passes_over_what_runs_already() {
     apply_port(&mut world, "80");
     complete(&mut world, &to("0.1.0"));
     quarantine(&mut world, "0.2.0");
-    assert_eq!(draft(&world, &Goal::Earlier), Err(Rejection::NoEarlierPair { app: app() }));
+    assert_eq!(draft(&world, &Goal::Earlier), Err(Rejection::NoEarlierRevision { app: app() }));
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn a_decided_pair_is_in_the_history_even_if_a_node_never_got_it() {
     world.run_without(rollout, 2);
     assert!(matches!(world.rollout(rollout).phase, Phase::NeedsOperator { .. }));
     assert_eq!(history(&world), ["0.1.0 at port 80", "0.2.0 at port 80"]);
-    let earlier = plan::earlier_pair(&world.state, &world.state.apps[&app()]).unwrap();
+    let earlier = plan::earlier_revision(&world.state, &world.state.apps[&app()]).unwrap();
     assert_eq!(show(&world, earlier), "0.1.0 at port 80");
 }
 
@@ -260,7 +260,7 @@ fn settings_that_have_changed_on_a_host_are_planned_for_that_host() {
     let seen = Command::Observe {
         node: node(2),
         app: app(),
-        observation: observation(Some(&settled_pairs(&world)[1])),
+        observation: observation(Some(&settled_revisions(&world)[1])),
         healthy: Some(true),
         noted: None,
         differs: ["TOKEN".to_owned()].into(),
@@ -312,6 +312,6 @@ fn what_runs_when_the_format_is_raised_is_the_first_pair() {
     complete(&mut world, &Goal::Settings);
     assert_eq!(settled(&world), ["0.1.0 at port 81"; 2]);
     complete(&mut world, &Goal::Earlier);
-    assert!(settled_pairs(&world).iter().all(|pair| pair.settings == SettingsId::FOUND));
+    assert!(settled_revisions(&world).iter().all(|revision| revision.settings == SettingsId::FOUND));
     assert_eq!(settled(&world), ["0.1.0 at port 80"; 2]);
 }

@@ -1,13 +1,13 @@
 //! Turns, orphans, and rollouts that lose their nodes.
 
-use super::world::{Misbehaviour, World, app, first_pair, node, spec, version};
-use relupd_core::driver::Rung;
+use super::world::{Misbehaviour, World, app, first_revision, node, spec, version};
+use relupd_core::driver::RollbackStrategy;
 use relupd_core::rollout::Waiting;
 use relupd_core::samples::told;
 use relupd_core::spec::Permanent;
 use relupd_core::state::command::{Command, Decision, OrphanOutcome, Report};
 use relupd_core::state::rejection::{Rejection, Superseded};
-use relupd_core::state::rollout::{AbortMode, Failure, Phase, Step, TriedRung, Turn};
+use relupd_core::state::rollout::{AbortMode, Failure, Phase, Step, TriedStrategy, Turn};
 use std::time::Duration;
 
 const LONG: Duration = Duration::from_secs(100_000);
@@ -29,8 +29,8 @@ fn late_reverts_and_the_next_rollout_share_the_turns() {
     let waiting = world.look(rollout).waiting;
     assert!(matches!(&waiting[..], [Waiting::Turn { node: late, .. }] if *late == node(2)), "{waiting:?}");
     let decisions = vec![Decision::GiveTurn { node: node(2) }];
-    let revision = world.rollout(rollout).revision;
-    let early = world.apply(Command::Decide { rollout, revision, decisions });
+    let sequence = world.rollout(rollout).sequence;
+    let early = world.apply(Command::Decide { rollout, sequence, decisions });
     assert_eq!(early, Err(Rejection::Superseded(Superseded::Full { rollout, limit: 1 })));
     world.run(next);
     world.run(rollout);
@@ -109,7 +109,10 @@ fn a_removed_orphan_does_not_halt_the_rollout() {
 /// Seed 3047: the node had reverted, or was stuck, before it saw its order to commit.
 #[test]
 fn an_orphan_that_has_its_order_to_commit_turns_its_rollout_round() {
-    let tried = vec![TriedRung { rung: Rung::Restart, reason: "the VM ended while it booted".to_owned() }];
+    let tried = vec![TriedStrategy {
+        strategy: RollbackStrategy::Restart,
+        reason: "the VM ended while it booted".to_owned(),
+    }];
     for (outcome, end) in [
         (OrphanOutcome::Back { version: Some(version("0.1.0").into()) }, "reverted"),
         (OrphanOutcome::Stuck { tried }, "needs operator"),
@@ -123,7 +126,7 @@ fn an_orphan_that_has_its_order_to_commit_turns_its_rollout_round() {
         assert_eq!(world.state.apps[&app()].instances[&node(1)].assignment, None);
         world.run(rollout);
         assert_eq!(world.rollout(rollout).phase.name(), end);
-        assert_eq!(world.state.apps[&app()].current, Some(first_pair("0.1.0")));
+        assert_eq!(world.state.apps[&app()].current, Some(first_revision("0.1.0")));
     }
 }
 
@@ -189,5 +192,5 @@ fn a_rollout_never_completes_on_nobody() {
     world.apply(Command::RemoveNode { node: node(1), unavailable: None }).unwrap();
     world.run(rollout);
     assert!(!matches!(world.rollout(rollout).phase, Phase::Completed));
-    assert_eq!(world.state.apps[&app()].current, Some(first_pair("0.1.0")));
+    assert_eq!(world.state.apps[&app()].current, Some(first_revision("0.1.0")));
 }

@@ -13,12 +13,12 @@ use relupd_core::ids::{
 };
 use relupd_core::rollout::{Assessment, OUT_OF_REACH, View, plan, step};
 use relupd_core::samples;
-pub use relupd_core::samples::{admission, app, node, pair, release, version};
+pub use relupd_core::samples::{admission, app, node, release, revision, version};
 pub use relupd_core::spec::*;
 use relupd_core::state::app::Order;
 use relupd_core::state::command::{Actor, Admission, Applied, Command, Decision, Entry, Report};
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::release::PairId;
+use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Elapsed, Failure, Phase, Rollout, Stage, Step, Turn};
 use relupd_core::state::task::{Printed, TaskEnd, TaskOrder, TaskReport};
 use relupd_core::state::{ClusterState, Outcome};
@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The pair of a world that was settled in the newest format: its first plan has brought the settings.
-pub fn first_pair(text: &str) -> PairId {
+pub fn first_revision(text: &str) -> RevisionId {
     release(text).with(SettingsId(1))
 }
 
@@ -109,7 +109,7 @@ impl World {
             }
         }
         let settings = match versions.first() {
-            Some(Some(first)) if format.has(Change::Pairs) => world.install(first),
+            Some(Some(first)) if format.has(Change::Revisions) => world.install(first),
             _ => SettingsId::FOUND,
         };
         let settled =
@@ -136,7 +136,7 @@ impl World {
         self.run(rollout);
         assert_eq!(self.rollout(rollout).phase, Phase::Completed);
         self.apply(Command::ApplyApp { spec: wanted }).unwrap();
-        self.state.apps[&app()].current.as_ref().unwrap().pair().settings
+        self.state.apps[&app()].current.as_ref().unwrap().revision().settings
     }
 
     pub fn issue_token(&mut self, number: u64) -> TokenId {
@@ -228,8 +228,8 @@ impl World {
                 self.stalled.remove(node);
             }
         }
-        let revision = self.rollout(id).revision;
-        self.apply(Command::Decide { rollout: id, revision, decisions }).unwrap();
+        let sequence = self.rollout(id).sequence;
+        self.apply(Command::Decide { rollout: id, sequence, decisions }).unwrap();
         true
     }
 
@@ -351,19 +351,19 @@ impl World {
     }
 }
 
-pub fn observation(settled: Option<&PairId>) -> Observation {
+pub fn observation(settled: Option<&RevisionId>) -> Observation {
     match settled {
         None => Observation {
             permanent: None,
             running: Running::Down,
             condition: Condition::Absent,
-            beside: None,
+            old_instance: None,
         },
         Some(settled) => Observation {
-            permanent: Some(settled.pair()),
-            running: Running::Up { version: settled.pair(), boot_nonce: BootNonce("b".to_owned()) },
+            permanent: Some(settled.revision()),
+            running: Running::Up { version: settled.revision(), boot_nonce: BootNonce("b".to_owned()) },
             condition: Condition::Clean,
-            beside: None,
+            old_instance: None,
         },
     }
 }

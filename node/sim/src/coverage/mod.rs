@@ -75,7 +75,7 @@ impl Coverage {
         }
         for (id, now) in &after.rollouts {
             match before.rollouts.get(id) {
-                Some(was) if std::sync::Arc::ptr_eq(was, now) || was.revision == now.revision => {}
+                Some(was) if std::sync::Arc::ptr_eq(was, now) || was.sequence == now.sequence => {}
                 Some(was) => self.moved(was, now),
                 None => {
                     self.reach(&now.phase);
@@ -98,7 +98,7 @@ impl Coverage {
         self.reach(report);
         match report {
             Report::Failed { failure } => self.reach(failure),
-            Report::Reverted { by: Some(rung), .. } => self.reach(rung),
+            Report::Reverted { by: Some(strategy), .. } => self.reach(strategy),
             Report::Prepared { checks, .. } | Report::PrepareFailed { checks } => {
                 for check in checks {
                     self.reach::<CheckResult>(&check.result);

@@ -3,7 +3,7 @@
 use super::{Coverage, Named};
 use crate::host::HostFault;
 use relupd_core::agent::action::{Attempt, Authority, Effect};
-use relupd_core::driver::{CheckResult, Condition, Rung, Running};
+use relupd_core::driver::{CheckResult, Condition, RollbackStrategy, Running};
 use relupd_core::rollout::Waiting;
 use relupd_core::state::app::Order;
 use relupd_core::state::command::{Command, Decision, Report};
@@ -151,7 +151,7 @@ names! {
         Attempt::Preflight { .. } => "preflight",
         Attempt::Verify { .. } => "verify",
         Attempt::Drain { .. } => "drain",
-        Attempt::DrainBeside => "drain the life beside",
+        Attempt::DrainOld => "drain the life beside",
         Attempt::Report { .. } => "report",
         Attempt::ReportOrphan { .. } => "report an orphan",
         Attempt::Announce { .. } => "announce",
@@ -160,19 +160,19 @@ names! {
     Effect as "effect" {
         Effect::Install { .. } => "install",
         Effect::Commit { .. } => "commit",
-        Effect::RollBack { ill: true, .. } => "restart of what is ill after a relup down",
-        Effect::RollBack { by: Authority::Order(_), rung: Rung::RelupDown, .. } => "relup down by order",
-        Effect::RollBack { by: Authority::Order(_), rung: Rung::Restart, .. } => "restart back by order",
-        Effect::RollBack { by: Authority::Order(_), rung: Rung::Unplace, .. } => "unplace by order",
-        Effect::RollBack { by: Authority::Orphan(_), rung: Rung::RelupDown, .. } => "relup down as an orphan",
-        Effect::RollBack { by: Authority::Orphan(_), rung: Rung::Restart, .. } => "restart back as an orphan",
-        Effect::RollBack { by: Authority::Orphan(_), rung: Rung::Unplace, .. } => "unplace as an orphan",
-        Effect::RollBack { by: Authority::Order(_), rung: Rung::Overlap, .. } => "overlap back by order",
-        Effect::RollBack { by: Authority::Orphan(_), rung: Rung::Overlap, .. } => "overlap back as an orphan",
+        Effect::RollBack { unhealthy: true, .. } => "restart of what is ill after a relup down",
+        Effect::RollBack { by: Authority::Order(_), strategy: RollbackStrategy::RelupDown, .. } => "relup down by order",
+        Effect::RollBack { by: Authority::Order(_), strategy: RollbackStrategy::Restart, .. } => "restart back by order",
+        Effect::RollBack { by: Authority::Order(_), strategy: RollbackStrategy::Unplace, .. } => "unplace by order",
+        Effect::RollBack { by: Authority::Orphan(_), strategy: RollbackStrategy::RelupDown, .. } => "relup down as an orphan",
+        Effect::RollBack { by: Authority::Orphan(_), strategy: RollbackStrategy::Restart, .. } => "restart back as an orphan",
+        Effect::RollBack { by: Authority::Orphan(_), strategy: RollbackStrategy::Unplace, .. } => "unplace as an orphan",
+        Effect::RollBack { by: Authority::Order(_), strategy: RollbackStrategy::Overlap, .. } => "overlap back by order",
+        Effect::RollBack { by: Authority::Orphan(_), strategy: RollbackStrategy::Overlap, .. } => "overlap back as an orphan",
         Effect::HandOver { by_order: true } => "hand over",
         Effect::HandOver { by_order: false } => "hand back",
-        Effect::SwapLives => "give a life up",
-        Effect::EndBeside => "end the life beside",
+        Effect::SwapSlots => "give a life up",
+        Effect::EndOld => "end the life beside",
         Effect::Repair { ordered: None, .. } => "repair by itself",
         Effect::Repair { ordered: Some(_), .. } => "repair by order",
         Effect::Start => "start",
@@ -196,11 +196,11 @@ names! {
         Running::Up { .. } => "up",
         Running::Unknown { .. } => "unknown",
     }
-    Rung as "rung" {
-        Rung::RelupDown => "relup down",
-        Rung::Restart => "restart",
-        Rung::Unplace => "unplace",
-        Rung::Overlap => "overlap",
+    RollbackStrategy as "rung" {
+        RollbackStrategy::RelupDown => "relup down",
+        RollbackStrategy::Restart => "restart",
+        RollbackStrategy::Unplace => "unplace",
+        RollbackStrategy::Overlap => "overlap",
     }
     CheckResult as "check" {
         CheckResult::Passed => "passed",
@@ -220,7 +220,7 @@ names! {
         Command::UndrainNode { .. } => "undrain node",
 Command::Certify { .. } => "certify",
 Command::RemoveRelease { .. } => "remove release",
-        Command::ReportMishap { .. } => "report mishap",
+        Command::ReportIncident { .. } => "report mishap",
         Command::SealAuthorityKey { .. } => "seal authority key",
         Command::AddOperator { .. } => "add operator",
         Command::RevokeOperator { .. } => "revoke operator",

@@ -154,10 +154,10 @@ impl Daemon {
         });
         disk.model().step_began = now;
         let mut random = random;
-        let life = random.next_u64();
+        let boot = random.next_u64();
         let options = settings.options.clone();
         let member =
-            SteppedMember::new(storage, machine, send, options, life).map_err(|error| died(&error))?;
+            SteppedMember::new(storage, machine, send, options, boot).map_err(|error| died(&error))?;
         let process = ProcessClock::start(access.clock, now);
         let begin = process.monotonic(access.clock, now);
         let mut daemon = Self {
@@ -169,7 +169,7 @@ impl Daemon {
             outbox,
             records,
             process,
-            boot: life,
+            boot,
             // So that hosts do not tick at the same time.
             next_tick: begin + Duration::from_micros(random.below(settings.options.tick.as_micros() as u64)),
             settings,

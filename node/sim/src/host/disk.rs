@@ -5,8 +5,8 @@
 use super::state::HostState;
 use super::{ChangeCause, ChangedVersion, OperationId, VersionChange};
 use relupd::driver::erlang::simulated::Files;
-use relupd::driver::pairs::Pointers;
-use relupd_core::driver::Pair;
+use relupd::driver::revisions::Pointers;
+use relupd_core::driver::Revision;
 use relupd_core::ids::{Digest, ReleaseName, ReleaseVersion, SettingsId};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -84,7 +84,7 @@ pub(super) struct Disk {
     /// `versions/.settings`, which never has a trial.
     pub settings: Pointers,
     /// In `/run`.
-    pub settings_trial: Option<Pair>,
+    pub settings_trial: Option<Revision>,
     /// The mark that keeps the app stopped when its host boots.
     pub is_stopped: bool,
     /// Complete releases, with the digests of their manifests.
@@ -119,10 +119,10 @@ impl Disk {
     }
 
     /// What the host boots when no trial is left.
-    pub(super) fn permanent(&self) -> Option<Pair> {
+    pub(super) fn permanent(&self) -> Option<Revision> {
         let version = self.pointer.whole()?.clone();
         let settings = self.settings.permanent.get(&version).copied().unwrap_or(SettingsId::FOUND);
-        Some(Pair { version, settings })
+        Some(Revision { version, settings })
     }
 
     /// Empties the release root, and with it the mark.

@@ -5,7 +5,7 @@ use super::state::ProcessState;
 use super::{ChangeCause, ServiceManager, SimulatedApp};
 use relupd::driver::Liveness;
 use relupd_core::ids::ReleaseVersion;
-use relupd_core::lives::Lives;
+use relupd_core::slots::Slots;
 use std::io;
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ impl SimulatedApp {
             let mut state = self.state.borrow_mut();
             match fault {
                 HostFault::VmKilled => {
-                    if state.beside().is_some() && state.random.chance(500) {
+                    if state.old_instance().is_some() && state.random.chance(500) {
                         state.other = ProcessState::None;
                     } else if !matches!(state.process, ProcessState::None) {
                         state.process_ended();
@@ -149,7 +149,7 @@ impl SimulatedApp {
         self.daemon_died(now);
         let mut state = self.state.borrow_mut();
         (state.process, state.other) = (ProcessState::None, ProcessState::None);
-        state.lives = Lives::default();
+        state.slots = Slots::default();
         state.restarts_at = None;
         state.disk.trial = FileContent::Absent;
         state.disk.settings_trial = None;

@@ -41,16 +41,16 @@ fn why_unhealthy(state: &mut HostState) -> Option<&'static str> {
     if vm.unmigrated {
         return Some("500: function_clause");
     }
-    if state.behaviour_with(vm.settings) == SettingsBehaviour::Sick {
+    if state.behaviour_with(vm.settings) == SettingsBehaviour::Unhealthy {
         return Some("503: wrong settings");
     }
     let Some(code) = &vm.code else { return None };
     let age = state.now.saturating_sub(vm.since);
     match state.catalog.on(state.setup.host, code).health {
         HealthBehaviour::Good | HealthBehaviour::DiesAfter(_) => None,
-        HealthBehaviour::Sick => Some("503"),
-        HealthBehaviour::SickAfter(after) if age >= after => Some("503: out of memory"),
-        HealthBehaviour::SickAfter(_) => None,
+        HealthBehaviour::Unhealthy => Some("503"),
+        HealthBehaviour::UnhealthyAfter(after) if age >= after => Some("503: out of memory"),
+        HealthBehaviour::UnhealthyAfter(_) => None,
         HealthBehaviour::Flaps { per_mille } => state.random.chance(per_mille).then_some("timeout"),
     }
 }

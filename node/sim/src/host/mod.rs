@@ -8,9 +8,9 @@ mod disk;
 mod driver;
 mod fault;
 mod health;
-mod lives;
 mod release;
 mod settings;
+mod slots;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -28,7 +28,7 @@ use disk::{FileContent, RegisteredVersions};
 use driver::{Driver, Executor};
 use relupd_core::agent::action::RootFate;
 use relupd_core::driver::{
-    Check, Drained, DriverError, Liveness, Observation, Pair, Purge, Rung, Transition,
+    Check, Drained, DriverError, Liveness, Observation, Purge, Revision, RollbackStrategy, Transition,
 };
 use relupd_core::ids::{AppName, BootNonce, Digest, ReleaseName, ReleaseVersion, SettingsId};
 use relupd_core::spec::AppSpec;
@@ -62,7 +62,7 @@ pub enum ServiceManager {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(pub u64);
 
-/// A call of `relupd::driver::PairDriver` as data.
+/// A call of `relupd::driver::RevisionDriver` as data.
 #[derive(Clone, Debug)]
 pub enum Operation {
     Observe,
@@ -76,12 +76,12 @@ pub enum Operation {
     Verify(Transition),
     Drain(Transition, Purge),
     Commit(Transition),
-    RollBack(Transition, Rung),
-    Repair(Option<Pair>),
+    RollBack(Transition, RollbackStrategy),
+    Repair(Option<Revision>),
     HandOver,
-    SwapLives,
-    DrainBeside,
-    EndBeside,
+    SwapSlots,
+    DrainOld,
+    EndOld,
     Start,
     /// `stop`, then `stay_stopped`.
     Stop,
@@ -117,12 +117,12 @@ pub struct VersionChange {
 pub enum ChangedVersion {
     /// With the settings that the VM was started with.
     Runs {
-        from: Option<Pair>,
-        to: Option<Pair>,
+        from: Option<Revision>,
+        to: Option<Revision>,
     },
     Permanent {
-        from: Option<Pair>,
-        to: Option<Pair>,
+        from: Option<Revision>,
+        to: Option<Revision>,
     },
 }
 
@@ -214,8 +214,8 @@ impl SimulatedApp {
     }
 
     /// Whether relupd took the app down since the last call.
-    pub fn take_fall(&mut self) -> bool {
-        std::mem::take(&mut self.state.borrow_mut().fell)
+    pub fn take_crash(&mut self) -> bool {
+        std::mem::take(&mut self.state.borrow_mut().crashed)
     }
 
     /// Only for the promises.
@@ -254,7 +254,7 @@ impl SimulatedApp {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Truth {
     /// The version in `start_erl.data`, with the settings that it boots with; `None` if it cannot be read.
-    pub permanent: Option<Pair>,
+    pub permanent: Option<Revision>,
     /// Time since somebody truncated `start_erl.data`.
     pub pointer_torn_for: Option<Duration>,
     /// The time since somebody last loaded code by hand.
@@ -263,7 +263,7 @@ pub struct Truth {
     pub pointers_agree: bool,
     pub process: ProcessTruth,
     /// Whether a process beside that one gets the new connections; `None` if there is none.
-    pub beside: Option<bool>,
+    pub old_instance: Option<bool>,
     /// relupd took it down, and it is not up again.
     pub down_by_us: bool,
 }
@@ -271,7 +271,7 @@ pub struct Truth {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProcessTruth {
     None,
-    Booting(Pair),
+    Booting(Revision),
     Up(VmTruth),
 }
 
@@ -300,7 +300,7 @@ impl Truth {
     fn of(state: &HostState) -> Self {
         let process = match &state.process {
             ProcessState::None => ProcessTruth::None,
-            ProcessState::Booting(boot) => ProcessTruth::Booting(boot.pair.clone()),
+            ProcessState::Booting(boot) => ProcessTruth::Booting(boot.revision.clone()),
             ProcessState::Up(vm) => ProcessTruth::Up(VmTruth {
                 nonce: vm.nonce.clone(),
                 code: vm.code.clone(),
@@ -321,8 +321,8 @@ impl Truth {
                 .then(|| state.now.saturating_sub(state.pointer_torn_at)),
             pointers_agree: state.disk.agrees(),
             process,
-            beside: (!matches!(state.other, ProcessState::None))
-                .then(|| state.lives.serving() != state.lives.current),
+            old_instance: (!matches!(state.other, ProcessState::None))
+                .then(|| state.slots.serving() != state.slots.current),
             down_by_us: state.down_by_us,
         }
     }

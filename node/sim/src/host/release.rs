@@ -29,9 +29,9 @@ impl ReleaseBehaviour {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HealthBehaviour {
     Good,
-    Sick,
+    Unhealthy,
     /// Passes at first, possibly for longer than a bake.
-    SickAfter(Duration),
+    UnhealthyAfter(Duration),
     /// Single rounds fail.
     Flaps {
         per_mille: u64,
@@ -143,8 +143,8 @@ fn draw_flaw(random: &mut Random) -> ReleaseBehaviour {
     let seconds = |random: &mut Random, low, high| Duration::from_secs(random.between(low, high));
     let good = ReleaseBehaviour::GOOD;
     match random.below(14) {
-        0 => ReleaseBehaviour { health: HealthBehaviour::Sick, ..good },
-        1 => ReleaseBehaviour { health: HealthBehaviour::SickAfter(seconds(random, 1, 120)), ..good },
+        0 => ReleaseBehaviour { health: HealthBehaviour::Unhealthy, ..good },
+        1 => ReleaseBehaviour { health: HealthBehaviour::UnhealthyAfter(seconds(random, 1, 120)), ..good },
         2 => {
             ReleaseBehaviour { health: HealthBehaviour::Flaps { per_mille: random.between(50, 500) }, ..good }
         }
@@ -158,11 +158,19 @@ fn draw_flaw(random: &mut Random) -> ReleaseBehaviour {
         9 => ReleaseBehaviour { boot: BootBehaviour::Fails, ..good },
         10 => ReleaseBehaviour { boot: BootBehaviour::Hangs, ..good },
         // Sick, and without a relup back.
-        11 if random.chance(500) => {
-            ReleaseBehaviour { health: HealthBehaviour::Sick, relup_down: RelupBehaviour::Missing, ..good }
-        }
+        11 if random.chance(500) => ReleaseBehaviour {
+            health: HealthBehaviour::Unhealthy,
+            relup_down: RelupBehaviour::Missing,
+            ..good
+        },
         // Sick, and the relup back leaves the old version sick until it is restarted.
-        11 => ReleaseBehaviour { health: HealthBehaviour::Sick, relup_down: RelupBehaviour::Lies, ..good },
-        _ => ReleaseBehaviour { health: HealthBehaviour::Sick, relup_down: RelupBehaviour::Crashes, ..good },
+        11 => {
+            ReleaseBehaviour { health: HealthBehaviour::Unhealthy, relup_down: RelupBehaviour::Lies, ..good }
+        }
+        _ => ReleaseBehaviour {
+            health: HealthBehaviour::Unhealthy,
+            relup_down: RelupBehaviour::Crashes,
+            ..good
+        },
     }
 }

@@ -23,7 +23,7 @@ pub struct Setting {
 pub enum SettingsBehaviour {
     Works,
     /// The app runs, and fails its health checks.
-    Sick,
+    Unhealthy,
     /// The VM ends while it boots.
     CannotBoot,
 }
@@ -38,7 +38,7 @@ impl Setting {
                 return Self::GOOD;
             }
             let flawed =
-                if random.chance(500) { SettingsBehaviour::Sick } else { SettingsBehaviour::CannotBoot };
+                if random.chance(500) { SettingsBehaviour::Unhealthy } else { SettingsBehaviour::CannotBoot };
             if random.chance(odds.on_one_host) {
                 let host = usize::try_from(random.below(hosts as u64)).unwrap_or_default();
                 Self { only_on: Some((host, flawed)), ..Self::GOOD }

@@ -8,9 +8,9 @@ use super::vm::{JobStep, LivingVm, ReleaseHandler, RelupJob};
 use super::{AppSetup, ChangeCause, ChangedVersion, HostEvent, OperationId, ServiceManager, VersionChange};
 use crate::random::Random;
 use relupd::driver::Liveness;
-use relupd_core::driver::Pair;
+use relupd_core::driver::Revision;
 use relupd_core::ids::{BootNonce, ReleaseVersion, SettingsId};
-use relupd_core::lives::Lives;
+use relupd_core::slots::Slots;
 use relupd_core::spec::AppSpec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -30,7 +30,7 @@ pub(super) enum ProcessState {
 /// A VM that is starting.
 #[derive(Clone, Debug)]
 pub(super) struct Booting {
-    pub pair: Pair,
+    pub revision: Revision,
     /// `None` if it hangs.
     pub ends_at: Option<Duration>,
     pub succeeds: bool,
@@ -58,7 +58,7 @@ pub(super) struct HostState {
     pub disk: Disk,
     pub process: ProcessState,
     /// The daemon's record of the two lives. `process` is the current one.
-    pub lives: Lives,
+    pub slots: Slots,
     pub other: ProcessState,
     /// When the life beside has no connections left.
     pub idle_at: Duration,
@@ -70,8 +70,8 @@ pub(super) struct HostState {
     pub boots: u64,
     /// relupd took it down, and it is not up again.
     pub down_by_us: bool,
-    /// relupd took it down since the last `take_fall`.
-    pub fell: bool,
+    /// relupd took it down since the last `take_crash`.
+    pub crashed: bool,
     /// Every VM ends while it boots.
     pub cannot_boot: bool,
     /// When somebody last truncated `start_erl.data`.
@@ -93,7 +93,7 @@ pub(super) struct HostState {
     pub events: Vec<HostEvent>,
     pub changes: Vec<VersionChange>,
     /// What ran last, to distinguish a change from a restart.
-    last_running: Option<Pair>,
+    last_running: Option<Revision>,
 }
 
 impl HostState {
@@ -105,7 +105,7 @@ impl HostState {
             catalog,
             random,
             process: ProcessState::None,
-            lives: Lives::default(),
+            slots: Slots::default(),
             other: ProcessState::None,
             idle_at: Duration::ZERO,
             link: VmLink { daemon_up: false, dials_at: None, connected: None, known: Liveness::Unknown },
@@ -114,7 +114,7 @@ impl HostState {
             restarts_at: None,
             boots: 0,
             down_by_us: false,
-            fell: false,
+            crashed: false,
             cannot_boot: false,
             pointer_torn_at: Duration::ZERO,
             patched_at: None,
@@ -156,10 +156,7 @@ impl HostState {
             ProcessState::Up(vm) => vm.next_due(self.now),
         };
         let alarm = self.alarms.first().copied();
-        [process, self.beside_ends_at(), alarm, self.restarts_at, self.link.dials_at]
-            .into_iter()
-            .flatten()
-            .min()
+        [process, self.old_ends_at(), alarm, self.restarts_at, self.link.dials_at].into_iter().flatten().min()
     }
 
     /// Does what is due now.
@@ -168,7 +165,7 @@ impl HostState {
             self.alarms.pop_first();
         }
         self.tick_process();
-        if self.beside_ends_at().is_some_and(|at| at <= self.now) {
+        if self.old_ends_at().is_some_and(|at| at <= self.now) {
             self.other = ProcessState::None;
         }
         if self.restarts_at.is_some_and(|at| at <= self.now) {
@@ -195,8 +192,8 @@ impl HostState {
             ProcessState::Booting(boot) if due(boot.stops_at) => self.process_ended(),
             ProcessState::Booting(boot) if due(boot.ends_at) => {
                 if boot.succeeds {
-                    let (pair, cause) = (boot.pair.clone(), boot.cause.clone());
-                    self.come_up(pair, cause);
+                    let (revision, cause) = (boot.revision.clone(), boot.cause.clone());
+                    self.come_up(revision, cause);
                 } else {
                     self.process_ended();
                 }
@@ -211,7 +208,7 @@ impl HostState {
                         if let Some(vm) = self.vm_mut() {
                             vm.dies_at = dies;
                             let settings = vm.settings;
-                            self.note_running(Pair { version: to, settings }, ChangeCause::Operation(by));
+                            self.note_running(Revision { version: to, settings }, ChangeCause::Operation(by));
                         }
                     }
                     (JobStep::Restarts(by), _) => self.restart_itself(by),
@@ -225,8 +222,8 @@ impl HostState {
         match self.catalog.on(self.setup.host, version).health {
             HealthBehaviour::DiesAfter(after) => Some(self.now + after),
             HealthBehaviour::Good
-            | HealthBehaviour::Sick
-            | HealthBehaviour::SickAfter(_)
+            | HealthBehaviour::Unhealthy
+            | HealthBehaviour::UnhealthyAfter(_)
             | HealthBehaviour::Flaps { .. } => None,
         }
     }
@@ -243,42 +240,42 @@ impl HostState {
             None => self.process_ended(),
             Some(version) => {
                 let settings = self.next_settings(&version);
-                self.boot_pair(Pair { version, settings }, cause, 300, 1500);
+                self.boot_revision(Revision { version, settings }, cause, 300, 1500);
             }
         }
     }
 
-    fn boot_pair(&mut self, pair: Pair, cause: ChangeCause, low_ms: u64, high_ms: u64) {
+    fn boot_revision(&mut self, revision: Revision, cause: ChangeCause, low_ms: u64, high_ms: u64) {
         let can_boot =
-            !self.cannot_boot && self.behaviour_with(pair.settings) != SettingsBehaviour::CannotBoot;
-        let (ends_at, succeeds) = match self.catalog.on(self.setup.host, &pair.version).boot {
+            !self.cannot_boot && self.behaviour_with(revision.settings) != SettingsBehaviour::CannotBoot;
+        let (ends_at, succeeds) = match self.catalog.on(self.setup.host, &revision.version).boot {
             BootBehaviour::Succeeds if can_boot => (Some(self.now + self.delay(low_ms, high_ms)), true),
             BootBehaviour::Succeeds | BootBehaviour::Fails => {
                 (Some(self.now + self.delay(50, high_ms)), false)
             }
             BootBehaviour::Hangs => (None, false),
         };
-        self.process = ProcessState::Booting(Booting { pair, ends_at, succeeds, cause, stops_at: None });
+        self.process = ProcessState::Booting(Booting { revision, ends_at, succeeds, cause, stops_at: None });
     }
 
     /// `init:restart`: the same process boots again. The operation that began the relup counts as the cause.
     fn restart_itself(&mut self, by: OperationId) {
         let Some(vm) = self.vm() else { return };
-        let pair = Pair { version: vm.restarts_into.clone(), settings: vm.settings };
+        let revision = Revision { version: vm.restarts_into.clone(), settings: vm.settings };
         self.disconnect(Liveness::Down);
         self.taken_down();
-        self.boot_pair(pair, ChangeCause::RestartedItself(by), 1500, 2200);
+        self.boot_revision(revision, ChangeCause::RestartedItself(by), 1500, 2200);
     }
 
-    fn come_up(&mut self, pair: Pair, cause: ChangeCause) {
+    fn come_up(&mut self, revision: Revision, cause: ChangeCause) {
         self.boots += 1;
         let nonce = BootNonce(format!("h{}-life{}", self.setup.host, self.boots));
-        let handler = self.read_releases(&pair.version);
-        let dies = self.dies_at(&pair.version);
-        let vm = LivingVm::booted(nonce, pair.clone(), handler, self.now, dies);
+        let handler = self.read_releases(&revision.version);
+        let dies = self.dies_at(&revision.version);
+        let vm = LivingVm::booted(nonce, revision.clone(), handler, self.now, dies);
         self.process = ProcessState::Up(Box::new(vm));
         self.down_by_us = false;
-        self.note_running(pair, cause);
+        self.note_running(revision, cause);
         if self.link.daemon_up {
             self.link.dials_at = Some(self.now + self.delay(5, 200));
         }
@@ -351,7 +348,7 @@ impl HostState {
             ProcessState::Booting(boot) => boot.succeeds,
             ProcessState::Up(_) => true,
         };
-        if ours && serves && self.lives.serving() == self.lives.current {
+        if ours && serves && self.slots.serving() == self.slots.current {
             self.taken_down();
         }
         let at = Some(self.now + self.delay(100, 2500));
@@ -407,14 +404,14 @@ impl HostState {
     }
 
     pub(super) const fn taken_down(&mut self) {
-        self.fell |= !self.down_by_us;
+        self.crashed |= !self.down_by_us;
         self.down_by_us = true;
     }
 
-    pub(super) fn note_running(&mut self, pair: Pair, cause: ChangeCause) {
-        if self.last_running.as_ref() != Some(&pair) {
-            let from = self.last_running.replace(pair.clone());
-            let what = ChangedVersion::Runs { from, to: Some(pair) };
+    pub(super) fn note_running(&mut self, revision: Revision, cause: ChangeCause) {
+        if self.last_running.as_ref() != Some(&revision) {
+            let from = self.last_running.replace(revision.clone());
+            let what = ChangedVersion::Runs { from, to: Some(revision) };
             self.changes.push(VersionChange { at: self.now, what, cause });
         }
     }

@@ -1,4 +1,4 @@
-mod pairs;
+mod revisions;
 
 use super::*;
 use relupd_core::driver::{Condition, Method, Running};
@@ -106,32 +106,32 @@ impl TestHost {
 
 fn up(method: Method) -> Transition {
     let operation = "shop-g1-install".to_owned();
-    Transition { from: Some(pair("1.0.0", 0)), to: pair("2.0.0", 0), method, operation }
+    Transition { from: Some(revision("1.0.0", 0)), to: revision("2.0.0", 0), method, operation }
 }
 
-fn pair(text: &str, settings: u64) -> Pair {
-    Pair { version: version(text), settings: SettingsId(settings) }
+fn revision(text: &str, settings: u64) -> Revision {
+    Revision { version: version(text), settings: SettingsId(settings) }
 }
 
 fn is_up(seen: &Observation, text: &str) -> bool {
-    matches!(&seen.running, Running::Up { version: pair, .. } if pair.version.as_str() == text)
+    matches!(&seen.running, Running::Up { version: revision, .. } if revision.version.as_str() == text)
 }
 
 #[test]
 fn a_hot_upgrade_is_a_trial_until_it_is_committed() {
     let mut host = TestHost::new(ReleaseBehaviour::GOOD);
     assert_eq!(host.seen().condition, Condition::Clean);
-    let life = host.app.liveness();
+    let boot = host.app.liveness();
     assert!(matches!(host.install(Method::Hot), OperationResult::Done(Ok(()))));
     let seen = host.seen();
     assert!(is_up(&seen, "2.0.0"));
-    assert_eq!((seen.condition, seen.permanent), (Condition::Trial, Some(pair("1.0.0", 0))));
-    assert_eq!(host.app.liveness(), life);
+    assert_eq!((seen.condition, seen.permanent), (Condition::Trial, Some(revision("1.0.0", 0))));
+    assert_eq!(host.app.liveness(), boot);
     host.done(Operation::Verify(up(Method::Hot)));
     host.done(Operation::Drain(up(Method::Hot), Purge::Soft));
     host.done(Operation::Commit(up(Method::Hot)));
     let seen = host.seen();
-    assert_eq!((seen.condition, seen.permanent), (Condition::Clean, Some(pair("2.0.0", 0))));
+    assert_eq!((seen.condition, seen.permanent), (Condition::Clean, Some(revision("2.0.0", 0))));
     assert_eq!(host.app.truth().runs(), Some(&version("2.0.0")));
 }
 
@@ -176,7 +176,7 @@ fn an_early_failure_leaves_half_an_environment_and_a_repair_cures_it() {
     assert!(matches!(host.install(Method::Hot), OperationResult::Done(Err(_))));
     assert!(matches!(host.seen().condition, Condition::HalfEnvironment { .. }));
     assert!(host.app.truth().is_mixed());
-    host.done(Operation::Repair(Some(pair("1.0.0", 0))));
+    host.done(Operation::Repair(Some(revision("1.0.0", 0))));
     assert_eq!(host.seen().condition, Condition::Clean);
 }
 
@@ -256,7 +256,7 @@ fn what_does_not_come_up_is_said_and_the_restart_back_cures_it() {
     );
     assert!(matches!(host.install(Method::Restart), OperationResult::Done(Err(DriverError::Failed { .. }))));
     assert!(host.app.truth().down_by_us);
-    host.done(Operation::RollBack(up(Method::Restart), Rung::Restart));
+    host.done(Operation::RollBack(up(Method::Restart), RollbackStrategy::Restart));
     let seen = host.seen();
     assert!(is_up(&seen, "1.0.0"));
     assert_eq!(seen.condition, Condition::Clean);
@@ -268,11 +268,11 @@ fn the_relup_leads_down_and_what_was_committed_is_taken_back() {
     assert!(matches!(host.install(Method::Hot), OperationResult::Done(Ok(()))));
     host.pass(10);
     host.done(Operation::Commit(up(Method::Hot)));
-    let life = host.app.liveness();
-    host.done(Operation::RollBack(up(Method::Hot), Rung::RelupDown));
+    let boot = host.app.liveness();
+    host.done(Operation::RollBack(up(Method::Hot), RollbackStrategy::RelupDown));
     assert_eq!(host.seen().condition, Condition::Clean);
-    assert_eq!(host.app.truth().permanent, Some(pair("1.0.0", 0)));
-    assert_eq!(host.app.liveness(), life);
+    assert_eq!(host.app.truth().permanent, Some(revision("1.0.0", 0)));
+    assert_eq!(host.app.liveness(), boot);
 }
 
 #[test]
@@ -282,10 +282,10 @@ fn a_disk_that_refuses_is_told_and_leaves_the_old_pointers() {
     host.app.inject(host.now, HostFault::DiskRefuses(std::io::ErrorKind::StorageFull));
     let error = host.fails(Operation::Commit(up(Method::Hot)));
     assert!(matches!(error, DriverError::Io { .. }));
-    assert_eq!(host.app.truth().permanent, Some(pair("1.0.0", 0)));
+    assert_eq!(host.app.truth().permanent, Some(revision("1.0.0", 0)));
     host.app.inject(host.now, HostFault::DiskRecovers);
     host.done(Operation::Commit(up(Method::Hot)));
-    assert_eq!(host.app.truth().permanent, Some(pair("2.0.0", 0)));
+    assert_eq!(host.app.truth().permanent, Some(revision("2.0.0", 0)));
 }
 
 #[test]
@@ -299,7 +299,7 @@ fn accidents_are_seen_and_repaired_towards_the_decided_version() {
         host.app.inject(host.now, fault.clone());
         assert_ne!(host.seen().condition, Condition::Clean, "{fault:?}");
         host.pass(10);
-        host.done(Operation::Repair(Some(pair("1.0.0", 0))));
+        host.done(Operation::Repair(Some(revision("1.0.0", 0))));
         host.pass(10);
         assert_eq!(host.seen().condition, Condition::Clean, "{fault:?}");
     }

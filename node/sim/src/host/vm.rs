@@ -3,7 +3,7 @@
 
 use super::OperationId;
 use super::release::RelupBehaviour;
-use relupd_core::driver::Pair;
+use relupd_core::driver::Revision;
 use relupd_core::ids::{BootNonce, ReleaseVersion, SettingsId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -81,12 +81,12 @@ pub(super) enum JobStep {
 impl LivingVm {
     pub(super) fn booted(
         nonce: BootNonce,
-        pair: Pair,
+        revision: Revision,
         handler: ReleaseHandler,
         now: Duration,
         dies_at: Option<Duration>,
     ) -> Self {
-        let Pair { version, settings } = pair;
+        let Revision { version, settings } = revision;
         Self {
             nonce,
             booted: version.clone(),

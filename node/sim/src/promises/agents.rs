@@ -6,13 +6,13 @@ use super::{Violation, broken};
 use crate::host::{ProcessTruth, Truth, VmTruth};
 use relupd_core::agent::action::{self, Authority};
 use relupd_core::agent::ledger::LedgerEntry;
-use relupd_core::driver::{Method, Pair, Running};
+use relupd_core::driver::{Method, Revision, Running};
 use relupd_core::format::Told;
 use relupd_core::ids::{AppName, BootNonce, Generation, NodeId};
 use relupd_core::spec::{AppSpec, Orphan, Permanent};
 use relupd_core::state::app::Order;
 use relupd_core::state::command::{Command, Entry, Report};
-use relupd_core::state::release::PairId;
+use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Cause, Failure, Phase};
 use relupd_core::state::{ClusterState, Outcome};
 use std::collections::BTreeMap;
@@ -51,8 +51,8 @@ impl BegunEffect {
             | action::Effect::Repair { by: None, .. }
             | action::Effect::Retire { .. }
             | action::Effect::HandOver { by_order: false }
-            | action::Effect::SwapLives
-            | action::Effect::EndBeside
+            | action::Effect::SwapSlots
+            | action::Effect::EndOld
             | action::Effect::Start
             | action::Effect::Stop => None,
         }
@@ -121,7 +121,7 @@ pub(super) fn a_repair_writes_what_was_decided(effect: &BegunEffect) -> Option<V
         Some((order, Order::Revert)) => order.from.as_ref(),
         Some((_, Order::Prepare | Order::Upgrade | Order::Drain)) | None => instance.settled.as_ref(),
     };
-    let decided = decided.map(PairId::pair);
+    let decided = decided.map(RevisionId::revision);
     if decided.as_ref() == Some(written) { None } else { effect.broken(format!("{decided:?} was decided")) }
 }
 
@@ -167,12 +167,12 @@ pub(super) fn an_effect_is_in_the_ledger_before_it_begins(effect: &BegunEffect) 
         action::Effect::Install { trial, .. } => on_disk
             .and_then(|ledger| ledger.trial.as_ref())
             .is_some_and(|noted| noted.generation == trial.generation && noted.attempt == trial.attempt),
-        action::Effect::RollBack { rung, by: Authority::Order(generation), .. } => on_disk
-            .and_then(|ledger| ledger.ladder_of(*generation))
-            .is_some_and(|ladder| ladder.begun == Some(*rung)),
-        action::Effect::RollBack { rung, by: Authority::Orphan(rollout), .. } => on_disk
+        action::Effect::RollBack { strategy, by: Authority::Order(generation), .. } => on_disk
+            .and_then(|ledger| ledger.fallback_of(*generation))
+            .is_some_and(|fallback| fallback.begun == Some(*strategy)),
+        action::Effect::RollBack { strategy, by: Authority::Orphan(rollout), .. } => on_disk
             .and_then(|ledger| ledger.orphaned(*rollout))
-            .is_some_and(|ladder| ladder.begun == Some(*rung)),
+            .is_some_and(|fallback| fallback.begun == Some(*strategy)),
         _ => true,
     };
     if noted { None } else { effect.broken(format!("the ledger on disk says {on_disk:?}")) }
@@ -200,7 +200,7 @@ impl BegunInstallations {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum OperationPurpose {
     /// It leads to this pair, or to none.
-    To(Option<Pair>),
+    To(Option<Revision>),
     /// It may lead to any pair that the pointers name.
     Anything,
 }
@@ -218,7 +218,7 @@ impl OperationPurpose {
     }
 
     /// `is_meant` compares a pair with what has changed.
-    pub(super) fn allows(&self, is_meant: impl Fn(Option<&Pair>) -> bool) -> bool {
+    pub(super) fn allows(&self, is_meant: impl Fn(Option<&Revision>) -> bool) -> bool {
         match self {
             Self::To(meant) => is_meant(meant.as_ref()),
             Self::Anything => true,
@@ -264,13 +264,13 @@ pub(super) fn what_a_node_says_of_itself_is_so(
 ) -> Option<Violation> {
     let order = said.applied.apps.get(&said.app)?.instances.get(&said.node)?.assignment.as_ref()?;
     let rollout = said.applied.rollouts.get(&order.rollout)?;
-    let (to, from) = (order.to.pair(), order.from.as_ref().map(PairId::pair));
+    let (to, from) = (order.to.revision(), order.from.as_ref().map(RevisionId::revision));
     let patched_just_now = said.truth.since_patch.is_some_and(|since| since < BETWEEN_LOOK_AND_REPORT);
     // Whether a VM runs this pair, by its version and by the settings that it was started with.
-    let runs = |pair: Option<&Pair>, vm: &VmTruth| {
+    let runs = |revision: Option<&Revision>, vm: &VmTruth| {
         vm.code
             .as_ref()
-            .map_or(patched_just_now, |code| settings.is_run_by(&said.app, pair, code, vm.settings))
+            .map_or(patched_just_now, |code| settings.is_run_by(&said.app, revision, code, vm.settings))
     };
     let runs_to = |vm: &VmTruth| runs(Some(&to), vm);
     let found = match &said.report {
@@ -330,8 +330,8 @@ fn has_not_baked(said: &AgentReport, spec: &AppSpec) -> Option<String> {
     if vm.rounds_passed < u64::from(health.healthy_after) {
         return Some(format!("{} rounds have passed since it runs", vm.rounds_passed));
     }
-    let is_ill = vm.rounds_failed_in_a_row >= u64::from(health.unhealthy_after);
-    is_ill.then(|| format!("{} rounds in a row have failed", vm.rounds_failed_in_a_row))
+    let is_unhealthy = vm.rounds_failed_in_a_row >= u64::from(health.unhealthy_after);
+    is_unhealthy.then(|| format!("{} rounds in a row have failed", vm.rounds_failed_in_a_row))
 }
 
 /// Time between an observation and the report based on it. A file that is torn in between, or code that is loaded by
@@ -339,9 +339,13 @@ fn has_not_baked(said: &AgentReport, spec: &AppSpec) -> Option<String> {
 const BETWEEN_LOOK_AND_REPORT: Duration = Duration::from_millis(100);
 
 /// What the host boots or runs instead of this pair.
-fn stands_elsewhere(truth: &Truth, pair: Option<&Pair>, is_it: impl Fn(&VmTruth) -> bool) -> Option<String> {
+fn stands_elsewhere(
+    truth: &Truth,
+    revision: Option<&Revision>,
+    is_it: impl Fn(&VmTruth) -> bool,
+) -> Option<String> {
     let torn_just_now = truth.pointer_torn_for.is_some_and(|torn| torn < BETWEEN_LOOK_AND_REPORT);
-    if truth.permanent.as_ref() != pair && !torn_just_now {
+    if truth.permanent.as_ref() != revision && !torn_just_now {
         return Some(format!("{:?} is permanent", truth.permanent));
     }
     match &truth.process {

@@ -3,7 +3,7 @@
 use super::{GroundTruth, Violation, broken, changed_rollouts};
 use relupd_core::agent::action::{Authority, Effect};
 use relupd_core::ids::{AppName, Generation, NodeId, RolloutId};
-use relupd_core::spec::AlreadySick;
+use relupd_core::spec::AlreadyUnhealthy;
 use relupd_core::state::ClusterState;
 use relupd_core::state::rollout::{Phase, Rollout, Step, Turn};
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,7 +95,7 @@ pub(super) struct LostTurns(BTreeSet<(RolloutId, NodeId)>);
 impl LostTurns {
     pub(super) fn note(&mut self, before: &ClusterState, after: &ClusterState, hosts: &dyn GroundTruth) {
         for rollout in changed_rollouts(Some(before), after) {
-            let Some(was) = before.rollouts.get(&rollout.id).filter(|was| was.revision != rollout.revision)
+            let Some(was) = before.rollouts.get(&rollout.id).filter(|was| was.sequence != rollout.sequence)
             else {
                 continue;
             };
@@ -209,7 +209,8 @@ pub(super) fn a_rollout_takes_along_no_more_that_are_down_than_its_policy_allows
     let mut begun = after.rollouts.values().map(AsRef::as_ref).filter(|rollout| is_begun(before, rollout));
     begun.find_map(|rollout| {
         let policy = &rollout.spec.upgrade;
-        let limit = if policy.already_sick == AlreadySick::Count { policy.max_unavailable } else { 0 };
+        let limit =
+            if policy.already_unhealthy == AlreadyUnhealthy::Count { policy.max_unavailable } else { 0 };
         let takes_part = rollout.nodes.iter().filter(|(_, now)| !matches!(now.step, Step::Skipped { .. }));
         let down: Vec<_> = takes_part
             .map(|(node, _)| *node)

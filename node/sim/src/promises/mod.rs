@@ -4,11 +4,11 @@
 
 mod agents;
 mod in_flight;
-mod lives;
 mod replicas;
 mod rollouts;
 mod settings;
 mod settled;
+mod slots;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -35,7 +35,7 @@ use in_flight::{
     a_rollout_takes_along_no_more_that_are_down_than_its_policy_allows,
     no_more_than_max_in_flight_are_down_or_unjudged_by_our_doing,
 };
-use relupd_core::driver::Pair;
+use relupd_core::driver::Revision;
 use relupd_core::ids::{AppName, CommandId, Digest, NodeId};
 use relupd_core::state::app::{App, Instance};
 use relupd_core::state::command::Entry;
@@ -250,22 +250,26 @@ impl Auditor {
         self.found.extend(an_app_ends_only_where_it_is_taken_away(effect));
         self.found.extend(only_an_orphan_goes_back_by_itself_and_never_after_the_decision(effect));
         self.found.extend(self.begun.an_installation_is_begun_once(effect));
-        self.found.extend(lives::a_life_gets_connections_only_after_it_has_passed_its_checks(effect));
-        self.found.extend(lives::the_life_that_serves_is_not_ended_beside_another(effect));
+        self.found.extend(slots::a_life_gets_connections_only_after_it_has_passed_its_checks(effect));
+        self.found.extend(slots::the_life_that_serves_is_not_ended_beside_another(effect));
         self.unordered.note(&effect.app, effect.node, &effect.action, effect.truth.down_by_us);
         let key = (effect.node, effect.app.clone(), operation);
         self.purposes.insert(key, OperationPurpose::of(&effect.action));
     }
 
     /// A host begins a task. `beside`: another host of the cluster that runs one of this app.
-    pub fn begins_task(&mut self, app: &AppName, task: CommandId, beside: Option<NodeId>) {
-        self.found.extend(self.begun_tasks.a_task_begins_once_and_never_beside_another(app, task, beside));
+    pub fn begins_task(&mut self, app: &AppName, task: CommandId, old_instance: Option<NodeId>) {
+        self.found.extend(self.begun_tasks.a_task_begins_once_and_never_beside_another(
+            app,
+            task,
+            old_instance,
+        ));
     }
 
     /// An agent is about to report to the cluster.
     pub fn reports(&mut self, report: &AgentReport) {
         self.found.extend(what_a_node_says_of_itself_is_so(report, &self.settings));
-        self.found.extend(lives::a_node_that_has_arrived_has_one_life(report));
+        self.found.extend(slots::a_node_that_has_arrived_has_one_life(report));
     }
 
     /// A pair changed on a host.
@@ -276,7 +280,7 @@ impl Auditor {
         };
         if let ChangeCause::Operation(operation) = change.cause {
             let purpose = self.purposes.get(&(node, app.clone(), operation));
-            let is_meant = |meant: Option<&Pair>| match (to, is_pointer) {
+            let is_meant = |meant: Option<&Revision>| match (to, is_pointer) {
                 (Some(to), false) => self.settings.is_run_by(app, meant, &to.version, to.settings),
                 (to, _) => to == meant,
             };
@@ -322,7 +326,7 @@ impl Auditor {
             self.found.extend(self.acknowledged.nothing_acknowledged_is_lost(*node, *applied, &self.log));
             self.found.extend(every_rollout_has_ended(state));
             self.found.extend(no_survivor_still_has_to_go(state, survivors, hosts));
-            self.found.extend(lives::no_second_life_is_left(state, survivors, hosts));
+            self.found.extend(slots::no_second_slot_is_left(state, survivors, hosts));
             self.found.extend(a_mix_of_two_versions_is_known_and_repaired(state, hosts));
             self.found.extend(every_vm_has_the_settings_of_its_pair(state, hosts, &self.settings));
         }
@@ -332,7 +336,7 @@ impl Auditor {
 /// S4: an operation changes only what it was begun for.
 fn a_change_is_what_its_operation_was_for(
     node: NodeId,
-    is_meant: impl Fn(Option<&Pair>) -> bool,
+    is_meant: impl Fn(Option<&Revision>) -> bool,
     change: &VersionChange,
     purpose: Option<&OperationPurpose>,
 ) -> Option<Violation> {

@@ -4,13 +4,13 @@
 
 use super::settings::KnownSettings;
 use super::{Violation, broken, changed_instances};
-use relupd_core::driver::Pair;
+use relupd_core::driver::Revision;
 use relupd_core::format::Told;
 use relupd_core::ids::{AppName, NodeId, RolloutId};
 use relupd_core::spec::Permanent;
 use relupd_core::state::app::Order;
 use relupd_core::state::command::{Command, Entry};
-use relupd_core::state::release::PairId;
+use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Because, NodeProgress, Phase, PlanStep, Rollout, Step};
 use relupd_core::state::{ClusterState, Outcome};
 use relupd_core::words::failure;
@@ -62,7 +62,7 @@ pub(super) fn a_restart_brings_the_same_settings(
         let current = before.apps.get(&plan.app)?.current.as_ref().filter(|_| is_restart)?;
         let is_same = settings.start_alike(&plan.app, current.settings, plan.to.settings);
         (!is_same).then(|| {
-            let detail = format!("{} restarts {} with {}", rollout.id, current.pair(), plan.to.settings);
+            let detail = format!("{} restarts {} with {}", rollout.id, current.revision(), plan.to.settings);
             broken("plan", detail)
         })
     })
@@ -104,10 +104,10 @@ pub(super) fn decisions_count_for_their_revision_only(
     outcome: &Outcome,
     before: &ClusterState,
 ) -> Option<Violation> {
-    let Command::Decide { rollout, revision, .. } = &entry.command else { return None };
-    let is = before.rollouts.get(rollout)?.revision;
-    (outcome.is_ok() && is != *revision).then(|| {
-        broken("S3", format!("{rollout} was at revision {is}, and decisions for {revision} were applied"))
+    let Command::Decide { rollout, sequence, .. } = &entry.command else { return None };
+    let is = before.rollouts.get(rollout)?.sequence;
+    (outcome.is_ok() && is != *sequence).then(|| {
+        broken("S3", format!("{rollout} was at revision {is}, and decisions for {sequence} were applied"))
     })
 }
 
@@ -159,13 +159,13 @@ const fn is_ordered(step: &Step) -> bool {
 pub(super) fn nothing_is_permanent_before_its_verdict_and_the_decision(
     node: NodeId,
     app: &AppName,
-    to: &Pair,
+    to: &Revision,
     state: &ClusterState,
     judged: &Verdicts,
 ) -> Option<Violation> {
     let rollout = state.apps.get(app)?.rollout.and_then(|id| state.rollout(id).ok())?;
-    let from = rollout.from_of(node).map(PairId::pair);
-    if rollout.plan.to.pair() != *to || from.as_ref() == Some(to) || !rollout.nodes.contains_key(&node) {
+    let from = rollout.from_of(node).map(RevisionId::revision);
+    if rollout.plan.to.revision() != *to || from.as_ref() == Some(to) || !rollout.nodes.contains_key(&node) {
         return None;
     }
     let step = &rollout.nodes.get(&node)?.step;

@@ -3,7 +3,7 @@
 use super::{BegunEffect, GroundTruth, Violation, broken};
 use crate::host::{ProcessTruth, Truth};
 use relupd_core::agent::action;
-use relupd_core::driver::{Pair, Running};
+use relupd_core::driver::{Revision, Running};
 use relupd_core::ids::{AppName, ReleaseVersion, SettingsId};
 use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
@@ -39,12 +39,12 @@ impl KnownSettings {
     pub(super) fn is_run_by(
         &self,
         app: &AppName,
-        pair: Option<&Pair>,
+        revision: Option<&Revision>,
         version: &ReleaseVersion,
         started_with: SettingsId,
     ) -> bool {
-        pair.is_some_and(|pair| {
-            pair.version == *version && self.start_alike(app, pair.settings, started_with)
+        revision.is_some_and(|revision| {
+            revision.version == *version && self.start_alike(app, revision.settings, started_with)
         })
     }
 }

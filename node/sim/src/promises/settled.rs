@@ -7,7 +7,7 @@ use crate::host::{ProcessTruth, Truth};
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Instance, Order};
-use relupd_core::state::release::PairId;
+use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{NodeProgress, Phase, Rollout, Step};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -70,7 +70,7 @@ fn unsettled(
 ) -> Option<String> {
     let (to, from) = (Some(&rollout.plan.to), rollout.from_of(node));
     let elsewhere =
-        |truth: &Truth, should: Option<&PairId>| elsewhere(truth, &rollout.plan.app, should, settings);
+        |truth: &Truth, should: Option<&RevisionId>| elsewhere(truth, &rollout.plan.app, should, settings);
     let away_from_from = || progress.touched.and_then(|_| elsewhere(truth, from));
     match &rollout.phase {
         Phase::Completed => elsewhere(truth, to),
@@ -90,16 +90,16 @@ fn unsettled(
 fn elsewhere(
     truth: &Truth,
     app: &AppName,
-    should: Option<&PairId>,
+    should: Option<&RevisionId>,
     settings: &KnownSettings,
 ) -> Option<String> {
-    let should = should.map(PairId::pair);
+    let should = should.map(RevisionId::revision);
     if truth.pointer_torn_for.is_none() && truth.permanent != should {
         return Some(format!("should boot {should:?}, would boot {:?}", truth.permanent));
     }
     let (version, started_with) = match &truth.process {
         ProcessTruth::None => return None,
-        ProcessTruth::Booting(pair) => (&pair.version, pair.settings),
+        ProcessTruth::Booting(revision) => (&revision.version, revision.settings),
         // S9 covers modules of several versions.
         ProcessTruth::Up(vm) => (vm.code.as_ref()?, vm.settings),
     };

@@ -14,9 +14,9 @@ impl BegunTasks {
         &mut self,
         app: &AppName,
         task: CommandId,
-        beside: Option<NodeId>,
+        old_instance: Option<NodeId>,
     ) -> Option<Violation> {
-        if let Some(node) = beside {
+        if let Some(node) = old_instance {
             return Some(broken("S13", format!("{app}: {task} begins, and node {node} runs another task")));
         }
         let is_new = self.0.insert(task);

@@ -53,7 +53,7 @@ pub struct RequestOrigin {
 /// When a message was sent, and in which run of the daemon.
 #[derive(Clone, Copy, Debug)]
 pub struct Departure {
-    pub life: u64,
+    pub boot: u64,
     pub at: Duration,
 }
 

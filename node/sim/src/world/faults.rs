@@ -189,7 +189,7 @@ impl World {
     /// cluster survives the loss of its majority.
     pub(super) fn can_spare(&self, host: usize) -> bool {
         let state = self.newest_state();
-        let lives = |raft: &RaftId| {
+        let slots = |raft: &RaftId| {
             let place = self.place_of(*raft).filter(|place| *place != host && !self.nodes[*place].dead);
             place
                 .and_then(|place| state.nodes.get(&self.nodes[place].id))
@@ -198,7 +198,7 @@ impl World {
         let statuses = self.nodes.iter().filter_map(|node| Some(node.daemon.as_ref()?.status()));
         statuses.max_by_key(|status| status.applied).is_none_or(|status| {
             [&status.membership.voters, &status.membership.outgoing].into_iter().all(|voters| {
-                voters.is_empty() || 2 * voters.iter().filter(|id| lives(id)).count() > voters.len()
+                voters.is_empty() || 2 * voters.iter().filter(|id| slots(id)).count() > voters.len()
             })
         })
     }

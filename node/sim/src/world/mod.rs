@@ -268,7 +268,7 @@ impl World {
         let records: Vec<MachineRecord> = running.records.try_iter().collect();
         let spent = running.take_disk_time();
         node.busy_until = now + spent;
-        self.record_falls(place);
+        self.record_crashes(place);
         self.record_replica(place, records);
         for output in outputs {
             self.handle_output(place, output);
@@ -312,9 +312,9 @@ impl World {
     }
 
     /// Tells the witness about apps that relupd took down.
-    fn record_falls(&mut self, place: usize) {
+    fn record_crashes(&mut self, place: usize) {
         for app in self.nodes[place].apps.values_mut() {
-            if app.take_fall() {
+            if app.take_crash() {
                 self.witness.app_taken_down(place);
             }
         }
@@ -322,7 +322,7 @@ impl World {
 
     /// Tells the witness which versions changed on the host.
     fn record_version_changes(&mut self, place: usize) {
-        self.record_falls(place);
+        self.record_crashes(place);
         let (now, node) = (self.now, &mut self.nodes[place]);
         for (name, app) in &mut node.apps {
             for change in app.take_changes() {

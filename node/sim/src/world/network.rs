@@ -266,7 +266,7 @@ impl World {
                     *bytes += u64::from(message.compute_size());
                 }
                 let copies = self.network.send(place, to);
-                let left = Departure { life: self.nodes[place].life(), at: self.now + after };
+                let left = Departure { boot: self.nodes[place].boot(), at: self.now + after };
                 for latency in copies.into_iter().flatten() {
                     let message = Box::new(message.clone());
                     self.after(after + latency, SimEvent::Message { to, from: place, message, left });

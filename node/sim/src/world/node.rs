@@ -152,13 +152,13 @@ impl Node {
     }
 
     /// The number of this run of the daemon.
-    pub fn life(&self) -> u64 {
+    pub fn boot(&self) -> u64 {
         self.starts
     }
 
     /// Whether the daemon had ended before the message was sent.
     pub fn is_unsent(&self, departure: Departure) -> bool {
-        self.ended.get(&departure.life).is_some_and(|ended| *ended < departure.at)
+        self.ended.get(&departure.boot).is_some_and(|ended| *ended < departure.at)
     }
 
     pub fn power_off(&mut self, now: Duration) {

@@ -78,9 +78,9 @@ impl World {
     /// The same, unless a client is already working on this order. One whose daemon has died never gets an answer.
     pub(super) fn order_once(&mut self, order: OperatorOrder) {
         let nodes = &self.nodes;
-        let lives =
-            |(place, life): (usize, u64)| nodes[place].daemon.is_some() && nodes[place].life() == life;
-        self.operators.clients.retain(|_, client| client.order != order || client.asked.is_none_or(lives));
+        let slots =
+            |(place, boot): (usize, u64)| nodes[place].daemon.is_some() && nodes[place].boot() == boot;
+        self.operators.clients.retain(|_, client| client.order != order || client.asked.is_none_or(slots));
         if self.operators.clients.values().all(|client| client.order != order) {
             self.give_order(order);
         }
@@ -102,7 +102,7 @@ impl World {
         }
         let Some(client) = self.operators.clients.get_mut(&number) else { return };
         client.tries += 1;
-        client.asked = Some((place, self.nodes[place].life()));
+        client.asked = Some((place, self.nodes[place].boot()));
         if client.tries > TRIES {
             self.trace.line(now, || format!("op  gives up: {:?}", client.order));
             self.operators.clients.remove(&number);
@@ -277,7 +277,7 @@ fn awaited_orders(state: &ClusterState) -> Vec<OperatorOrder> {
     for rollout in state.rollouts.values().filter(|rollout| !rollout.phase.is_terminal()) {
         let app = rollout.plan.app.clone();
         if open_task(rollout).is_some() {
-            let again = rollout.revision % 2 == 0;
+            let again = rollout.sequence % 2 == 0;
             orders.push(OperatorOrder::SettleTask { app: app.clone(), again });
         }
         if rollout.paused.is_some() {
@@ -324,7 +324,7 @@ fn command_for(
             // `basis` rises with each change, so every spec is another one.
             let basis = state.apps.get(app)?.basis;
             let spec = genesis::spec(app.as_str(), &mut Random::new(basis, "another policy"));
-            let spec = match state.format.has(Change::Lives) {
+            let spec = match state.format.has(Change::Slots) {
                 true => genesis::with_overlap(spec, &mut Random::new(basis, "lives")),
                 false => spec,
             };

@@ -234,8 +234,8 @@ impl Witness {
         self.auditor.begins(operation, effect);
     }
 
-    pub fn begins_task(&mut self, app: &AppName, task: CommandId, beside: Option<NodeId>) {
-        self.auditor.begins_task(app, task, beside);
+    pub fn begins_task(&mut self, app: &AppName, task: CommandId, old_instance: Option<NodeId>) {
+        self.auditor.begins_task(app, task, old_instance);
     }
 
     pub fn reports(&mut self, report: &AgentReport) {

@@ -7,7 +7,7 @@ use crate::agent::{self, AgentContext, ContextError, OpenedApp};
 use crate::clock::{Monotonic, monotonic};
 use crate::driver::fake::{FakeHost, FakeStep};
 use crate::driver::{
-    DriverError, Liveness, PairDriver, ReleaseDriver, SettingsSource, StagedRelease, StartSettings, Taken,
+    DriverError, Liveness, ReleaseDriver, RevisionDriver, SettingsSource, StagedRelease, StartSettings, Taken,
 };
 use crate::health::{Health, Verdict};
 use async_trait::async_trait;
@@ -59,7 +59,7 @@ impl Cluster {
             quorum: watch::Sender::new(true),
             reads: watch::Sender::new((true, 0)),
             contact_age: AtomicU64::new(0),
-            sick: watch::Sender::new(BTreeSet::new()),
+            unhealthy: watch::Sender::new(BTreeSet::new()),
             forbidden: watch::Sender::new(BTreeSet::new()),
         });
         let leader = tokio::spawn(lead(Arc::clone(&shared)));
@@ -211,8 +211,8 @@ impl Cluster {
     }
 
     fn sicken(&self, number: u64, text: &str) {
-        self.shared.sick.send_modify(|sick| {
-            sick.insert((node(number), version(text)));
+        self.shared.unhealthy.send_modify(|unhealthy| {
+            unhealthy.insert((node(number), version(text)));
         });
     }
 
@@ -251,7 +251,7 @@ async fn lead(shared: Arc<Shared>) {
             let view = View::new(&state, rollout, &silence, Elapsed::default(), &stalled).unwrap();
             let decisions = step(&view).decisions;
             if !decisions.is_empty() {
-                let command = Command::Decide { rollout: rollout.id, revision: rollout.revision, decisions };
+                let command = Command::Decide { rollout: rollout.id, sequence: rollout.sequence, decisions };
                 let _ = shared.apply(Actor::Reconciler(node(1)), command).await;
             }
         }
@@ -272,7 +272,7 @@ struct Shared {
     /// How long ago the last contact was, in milliseconds.
     contact_age: AtomicU64,
     /// Versions that fail their health check, by node.
-    sick: watch::Sender<BTreeSet<(NodeId, ReleaseVersion)>>,
+    unhealthy: watch::Sender<BTreeSet<(NodeId, ReleaseVersion)>>,
     /// Nodes that may not work on the app.
     forbidden: watch::Sender<BTreeSet<NodeId>>,
 }
@@ -364,7 +364,7 @@ impl AgentContext for FakeContext {
         let (sender, health) = watch::channel(Health::UNKNOWN);
         tokio::spawn(probe(self.node, self.host.clone(), Arc::clone(&self.shared), sender));
         let settings = Arc::clone(&self.shared) as Arc<dyn SettingsSource>;
-        let driver = Arc::new(PairDriver::new(self.host.driver(), settings));
+        let driver = Arc::new(RevisionDriver::new(self.host.driver(), settings));
         Ok(OpenedApp { driver, health, differs: watch::channel(BTreeSet::new()).1 })
     }
 
@@ -382,19 +382,19 @@ async fn probe(node: NodeId, host: FakeHost, shared: Arc<Shared>, sender: watch:
     let liveness = host.driver().liveness();
     let mut since: Option<(Liveness, Monotonic)> = None;
     while !sender.is_closed() {
-        let lives = liveness.borrow().clone();
-        if since.as_ref().is_none_or(|(life, _)| *life != lives) {
-            since = Some((lives, monotonic()));
+        let slots = liveness.borrow().clone();
+        if since.as_ref().is_none_or(|(slot, _)| *slot != slots) {
+            since = Some((slots, monotonic()));
         }
-        if let (Some((version, life)), Some((_, since))) = (host.running().await, &since) {
-            let sick = shared.sick.borrow().contains(&(node, version));
-            let verdict = if sick {
+        if let (Some((version, slot)), Some((_, since))) = (host.running().await, &since) {
+            let unhealthy = shared.unhealthy.borrow().contains(&(node, version));
+            let verdict = if unhealthy {
                 Verdict::Unhealthy { check: "http".to_owned(), reason: "500".to_owned() }
             } else {
                 Verdict::Healthy { since: *since }
             };
             sender.send_replace(Health {
-                boot_nonce: Some(life),
+                boot_nonce: Some(slot),
                 judged_at: monotonic(),
                 failing_since: None,
                 verdict,

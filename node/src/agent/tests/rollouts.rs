@@ -3,7 +3,7 @@
 
 use super::{Cluster, spec};
 use crate::driver::fake::{FakeStep, Fault};
-use crate::driver::{CheckResult, Rung};
+use crate::driver::{CheckResult, RollbackStrategy};
 use relupd_core::samples::{app, node};
 use relupd_core::spec::{MethodPolicy, Orphan};
 use relupd_core::state::rollout::{Failure, HaltReason, Phase, Stage, Step};
@@ -18,16 +18,16 @@ fn both(version: &str) -> (Option<String>, Option<String>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hot_rollout_makes_every_node_permanent_and_takes_each_step_once() {
     let cluster = Cluster::settled(3, spec()).await;
-    let mut lives = vec![];
+    let mut slots = vec![];
     for number in 1..=3 {
         assert_eq!(cluster.versions(number).await, both("0.1.0"));
-        lives.push(cluster.host(number).running().await.unwrap().1);
+        slots.push(cluster.host(number).running().await.unwrap().1);
     }
     let rollout = cluster.start("0.2.0").await;
     assert_eq!(cluster.end_of(rollout).await, Phase::Completed);
     for number in 1..=3_u64 {
         assert_eq!(cluster.versions(number).await, both("0.2.0"));
-        assert_eq!(cluster.host(number).running().await.unwrap().1, lives.remove(0), "the VM lived on");
+        assert_eq!(cluster.host(number).running().await.unwrap().1, slots.remove(0), "the VM lived on");
         let steps = cluster.steps(number).await;
         // Two rollouts, each with one installation and one commit.
         assert_eq!(steps.len(), 4, "{steps:?}");
@@ -50,7 +50,7 @@ async fn failed_health_takes_touched_nodes_back_hot_and_touches_nobody_else() {
     }
     for number in 1..=2 {
         let step = &cluster.rollout(rollout).nodes[&node(number)].step;
-        assert_eq!(step, &Step::Reverted { by: Some(Rung::RelupDown) });
+        assert_eq!(step, &Step::Reverted { by: Some(RollbackStrategy::RelupDown) });
         assert!(cluster.steps(number).await.values().all(|count| *count == 1));
     }
     assert_eq!(cluster.steps(3).await.len(), 2, "only the first installation");
@@ -104,11 +104,11 @@ async fn a_vm_that_dies_during_its_bake_is_a_failed_verdict() {
 async fn a_gentle_rung_that_fails_leads_to_the_next() {
     let cluster = Cluster::settled(1, spec()).await;
     cluster.sicken(1, "0.2.0");
-    cluster.host(1).script(FakeStep::RollBack(Rung::RelupDown), Fault::Lie).await;
+    cluster.host(1).script(FakeStep::RollBack(RollbackStrategy::RelupDown), Fault::Lie).await;
     let rollout = cluster.start("0.2.0").await;
     assert!(matches!(cluster.end_of(rollout).await, Phase::Reverted { .. }));
     let step = cluster.rollout(rollout).nodes[&node(1)].step.clone();
-    assert_eq!(step, Step::Reverted { by: Some(Rung::Restart) });
+    assert_eq!(step, Step::Reverted { by: Some(RollbackStrategy::Restart) });
     assert_eq!(cluster.versions(1).await, both("0.1.0"));
 }
 
@@ -116,15 +116,20 @@ async fn a_gentle_rung_that_fails_leads_to_the_next() {
 async fn when_no_rung_leads_back_the_operator_is_called() {
     let cluster = Cluster::settled(1, spec()).await;
     cluster.sicken(1, "0.2.0");
-    let taken = [Rung::RelupDown, Rung::Restart, Rung::Restart, Rung::Restart];
-    for rung in taken {
-        cluster.host(1).script(FakeStep::RollBack(rung), Fault::Fail("no".to_owned())).await;
+    let taken = [
+        RollbackStrategy::RelupDown,
+        RollbackStrategy::Restart,
+        RollbackStrategy::Restart,
+        RollbackStrategy::Restart,
+    ];
+    for strategy in taken {
+        cluster.host(1).script(FakeStep::RollBack(strategy), Fault::Fail("no".to_owned())).await;
     }
     let rollout = cluster.start("0.2.0").await;
     assert!(matches!(cluster.end_of(rollout).await, Phase::NeedsOperator { .. }));
     let step = cluster.rollout(rollout).nodes[&node(1)].step.clone();
     let Step::RevertFailed { tried } = step else { panic!("{step:?}") };
-    assert_eq!(tried.iter().map(|tried| tried.rung).collect::<Vec<_>>(), taken);
+    assert_eq!(tried.iter().map(|tried| tried.strategy).collect::<Vec<_>>(), taken);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -132,8 +137,8 @@ async fn a_vm_that_dies_under_the_last_rung_needs_no_operator() {
     for fault in [Fault::Fail("the VM died".to_owned()), Fault::Lie] {
         let cluster = Cluster::settled(1, spec()).await;
         cluster.sicken(1, "0.2.0");
-        cluster.host(1).script(FakeStep::RollBack(Rung::RelupDown), Fault::Lie).await;
-        cluster.host(1).script(FakeStep::RollBack(Rung::Restart), fault).await;
+        cluster.host(1).script(FakeStep::RollBack(RollbackStrategy::RelupDown), Fault::Lie).await;
+        cluster.host(1).script(FakeStep::RollBack(RollbackStrategy::Restart), fault).await;
         let rollout = cluster.start("0.2.0").await;
         assert!(matches!(cluster.end_of(rollout).await, Phase::Reverted { .. }));
         assert_eq!(cluster.versions(1).await, both("0.1.0"));
@@ -203,7 +208,7 @@ async fn a_dead_app_is_started_again_and_a_stopped_one_stays_down() {
     cluster.host(1).until_running("0.1.0").await;
     cluster.apply(Command::SetRunning { app: app(), running: false }).await;
     let mut liveness = cluster.host(1).liveness();
-    liveness.wait_for(|lives| *lives == crate::driver::Liveness::Down).await.unwrap();
+    liveness.wait_for(|slots| *slots == crate::driver::Liveness::Down).await.unwrap();
     cluster
         .until("seen down", |state| {
             let instance = &state.apps[&app()].instances[&node(1)];
@@ -276,12 +281,12 @@ async fn a_daemon_killed_after_the_commit_and_before_its_report() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_daemon_killed_on_a_rung_of_the_way_back() {
     for fault in [Fault::HangBefore, Fault::HangAfter] {
-        let rung = FakeStep::RollBack(Rung::RelupDown);
+        let strategy = FakeStep::RollBack(RollbackStrategy::RelupDown);
         let mut cluster = Cluster::settled(1, spec()).await;
         cluster.sicken(1, "0.2.0");
-        cluster.host(1).script(rung, fault).await;
+        cluster.host(1).script(strategy, fault).await;
         let rollout = cluster.start("0.2.0").await;
-        cluster.fault_struck(1, rung).await;
+        cluster.fault_struck(1, strategy).await;
         cluster.kill_agent(1).await;
         cluster.start_agent(1);
         assert!(matches!(cluster.end_of(rollout).await, Phase::Reverted { .. }));

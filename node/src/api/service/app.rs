@@ -15,7 +15,7 @@ use relupd_core::state::app::{App, Removal};
 use relupd_core::state::command::{Actor, Applied, Command};
 use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::release::PairId;
+use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::Plan;
 use relupd_proto::api::v1;
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,7 +93,7 @@ impl v1::app_service_server::AppService for AppApi {
         let spec = spec::parse(&request.into_inner().spec).map_err(|errors| invalid(errors.to_string()))?;
         let name = spec.name.clone();
         let mut state = self.0.local_state()?;
-        if state.format.has(Change::Pairs) {
+        if state.format.has(Change::Revisions) {
             // The newest spec before this one, to tell what changes.
             state = self.0.fresh_state().await?;
         }
@@ -170,8 +170,8 @@ impl v1::app_service_server::AppService for AppApi {
         inquiries::await_variables(&self.0, &name).await;
         let state = self.0.fresh_state().await?;
         let app = resolve::app(&state, name.as_str())?;
-        if !state.format.has(Change::Pairs) {
-            let needs = Change::Pairs.since();
+        if !state.format.has(Change::Revisions) {
+            let needs = Change::Revisions.since();
             return Err(self.0.status(Rejection::FormatNotRaised { needs, format: state.format }));
         }
         let Some(current) = &app.current else {
@@ -279,7 +279,7 @@ impl PlanApi {
     }
 
     /// A task runs a program of the release.
-    async fn refuse_missing_programs(&self, spec: &AppSpec, to: &PairId) -> Result<(), Status> {
+    async fn refuse_missing_programs(&self, spec: &AppSpec, to: &RevisionId) -> Result<(), Status> {
         let member = self.0.member()?;
         for task in &spec.programs.tasks {
             let Some(program) = task.run.first() else { continue };

@@ -116,12 +116,12 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<String> {
         Some(format!("on {}, {disk}", node_name(state, *node)))
     }));
     for app in state.apps.values() {
-        let ill = app
+        let unhealthy = app
             .instances
             .keys()
             .filter_map(|node| Some((node, input.observed.trouble(state, *node, app.name())?)));
         notes.extend(
-            ill.map(|(node, why)| format!("app {} on {}: {why}", app.name(), node_name(state, *node))),
+            unhealthy.map(|(node, why)| format!("app {} on {}: {why}", app.name(), node_name(state, *node))),
         );
     }
     notes.extend(drain_notes(state));

@@ -6,14 +6,14 @@ use crate::driver::Condition;
 use crate::membership::{GossipPeer, PeerLiveness};
 use crate::preflight::NoAnswer;
 use crate::upgrade::{DaemonReport, InstallPhase, Progress};
-use relupd_core::driver::{Observation, Pair, Running};
+use relupd_core::driver::{Observation, Revision, Running};
 use relupd_core::format::Told;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::spec::BEFORE_STOP_FAILED;
 use relupd_core::spec::to_toml;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Assignment, Instance, Order};
-use relupd_core::state::event::{Happened, Mishap};
+use relupd_core::state::event::{Happened, Incident};
 use relupd_core::state::node::{Drain, NodeRecord};
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
@@ -74,7 +74,7 @@ fn failed_hooks(state: &ClusterState, node: NodeId) -> Vec<String> {
         match &event.what {
             Told::Fact(Happened::DrainOrdered { .. }) => is_drained = true,
             Told::Fact(Happened::DrainEnded) => (failed, is_drained) = (Vec::new(), false),
-            Told::Fact(Happened::Mishap(Mishap::Ill { why }))
+            Told::Fact(Happened::Incident(Incident::Unhealthy { why }))
                 if is_drained && why.starts_with(BEFORE_STOP_FAILED) =>
             {
                 failed.push(format!("app {}: {why}", super::optional(event.app.as_ref())));
@@ -148,8 +148,8 @@ fn instance(
         trouble: seen.trouble(state, node, app).unwrap_or_default().to_owned(),
         drained,
         beside: observed
-            .and_then(|seen| seen.beside.as_deref())
-            .map(relupd_core::words::beside)
+            .and_then(|seen| seen.old_instance.as_deref())
+            .map(relupd_core::words::old_instance)
             .unwrap_or_default(),
     }
 }
@@ -162,7 +162,7 @@ const fn health(healthy: Option<bool>) -> v1::Health {
     }
 }
 
-const fn run_state(running: Option<&Running>) -> (v1::RunState, Option<&Pair>) {
+const fn run_state(running: Option<&Running>) -> (v1::RunState, Option<&Revision>) {
     match running {
         None | Some(Running::Unknown { .. }) => (v1::RunState::Unknown, None),
         Some(Running::Down) => (v1::RunState::Down, None),

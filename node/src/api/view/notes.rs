@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn app_notes(state: &ClusterState) -> Vec<String> {
     let foreign = state.apps.values().flat_map(|app| without_relupd(state, app));
-    if !state.format.has(Change::Pairs) {
+    if !state.format.has(Change::Revisions) {
         return foreign.collect();
     }
     // During a rollout nothing can be planned, and it may bring what is missing.

@@ -1,18 +1,20 @@
 //! Plans and rollouts.
 
 use super::{node_name, node_names, optional, optional_node_name, settings, time};
-use crate::driver::{Check, CheckResult, Foreseen, Measured, Method, Outlook, Rung, log_of_task};
+use crate::driver::{
+    Check, CheckResult, Measured, Method, Outlook, PlannedCheck, RollbackStrategy, log_of_task,
+};
 use crate::preflight::{PreflightAnswer, expected_method};
 use crate::service::home;
 use relupd_core::ids::{NodeId, ReleaseVersion, RolloutId};
-use relupd_core::rollout::method::way_back;
+use relupd_core::rollout::method::rollback;
 use relupd_core::rollout::plan::drained;
 use relupd_core::spec::{AppSpec, root_on};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
-use relupd_core::state::release::PairId;
+use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{
-    NodeProgress, Phase, Plan, PlanStep, Purpose, Refusal, Rollout, Stage, Step, Stranded, TriedRung,
+    NodeProgress, Phase, Plan, PlanStep, Purpose, Refusal, Rollout, Stage, Step, Stranded, TriedStrategy,
 };
 use relupd_core::state::task::{TaskEnd, TaskRun};
 use relupd_core::words;
@@ -72,7 +74,7 @@ pub(crate) fn plan(
 }
 
 /// The plan is made from the catalog. The node's checks may already tell that it will go another way.
-fn show_expected_method(shown: &mut v1::PlanStep, app: &App, expected: Method, checks: &[Foreseen]) {
+fn show_expected_method(shown: &mut v1::PlanStep, app: &App, expected: Method, checks: &[PlannedCheck]) {
     if shown.method() == method(expected) {
         return;
     }
@@ -83,7 +85,7 @@ fn show_expected_method(shown: &mut v1::PlanStep, app: &App, expected: Method, c
     shown.because = not_hot
         .unwrap_or_else(|| format!("{}; it cannot overlap, because the app does not run", shown.because));
     shown.set_method(method(expected));
-    shown.way_back = way_back(app, expected).into_iter().map(|found| rung(found).into()).collect();
+    shown.way_back = rollback(app, expected).into_iter().map(|found| strategy(found).into()).collect();
 }
 
 fn task_names(app: &App) -> Vec<String> {
@@ -100,7 +102,7 @@ fn plan_step(state: &ClusterState, plan: &Plan, order: u32, step: &PlanStep) -> 
         to: plan.to.version.to_string(),
         method: method(step.method).into(),
         because: because(state, plan, step),
-        way_back: step.way_back.iter().map(|found| rung(*found).into()).collect(),
+        way_back: step.rollback.iter().map(|found| strategy(*found).into()).collect(),
         canary: step.canary,
         checks: checked.map(|(_, checks)| checks.iter().map(check).collect()).unwrap_or_default(),
         checked_by: checked.map(|(rollout, _)| rollout.to_string()).unwrap_or_default(),
@@ -129,7 +131,8 @@ fn last_preflight<'a>(
     let is_same = |rollout: &&Arc<Rollout>| {
         rollout.plan.app == plan.app
             && rollout.plan.to.release() == plan.to.release()
-            && rollout.from_of(step.node).map(PairId::release) == step.from.as_ref().map(PairId::release)
+            && rollout.from_of(step.node).map(RevisionId::release)
+                == step.from.as_ref().map(RevisionId::release)
     };
     let checks = |rollout: &'a Arc<Rollout>| {
         let checks = rollout.nodes.get(&step.node)?.preflight();
@@ -141,7 +144,7 @@ fn last_preflight<'a>(
 fn preflight(answer: &PreflightAnswer) -> v1::Preflight {
     match answer {
         Ok(found) => v1::Preflight {
-            checks: found.iter().map(foreseen).collect(),
+            checks: found.iter().map(planned_checks).collect(),
             no_answer: String::new(),
             coming: found.iter().any(|found| found.outlook == Outlook::Coming),
         },
@@ -149,7 +152,7 @@ fn preflight(answer: &PreflightAnswer) -> v1::Preflight {
     }
 }
 
-fn foreseen(found: &Foreseen) -> v1::Check {
+fn planned_checks(found: &PlannedCheck) -> v1::Check {
     let unknown = |reason: &str| v1::Check {
         name: found.name.clone(),
         result: v1::CheckResult::Unknown.into(),
@@ -193,12 +196,12 @@ const fn method(method: Method) -> v1::Method {
     }
 }
 
-const fn rung(rung: Rung) -> v1::Rung {
-    match rung {
-        Rung::RelupDown => v1::Rung::RelupDown,
-        Rung::Restart => v1::Rung::Restart,
-        Rung::Overlap => v1::Rung::Overlap,
-        Rung::Unplace => v1::Rung::Unplace,
+const fn strategy(strategy: RollbackStrategy) -> v1::Rung {
+    match strategy {
+        RollbackStrategy::RelupDown => v1::Rung::RelupDown,
+        RollbackStrategy::Restart => v1::Rung::Restart,
+        RollbackStrategy::Overlap => v1::Rung::Overlap,
+        RollbackStrategy::Unplace => v1::Rung::Unplace,
     }
 }
 
@@ -206,7 +209,7 @@ pub(crate) fn rollout(state: &ClusterState, rollout: &Rollout) -> v1::Rollout {
     let nodes = rollout.plan.steps.iter().map(|step| node(state, rollout, step)).collect();
     v1::Rollout {
         summary: Some(summary(state, rollout)),
-        revision: rollout.revision,
+        revision: rollout.sequence,
         plan_id: rollout.plan.id.to_string(),
         nodes,
         promoted: rollout.promoted,
@@ -389,11 +392,11 @@ fn step(progress: &NodeProgress) -> (v1::NodeStep, String) {
         Step::ReadyToCommit { .. } => (v1::NodeStep::ReadyToCommit, String::new()),
         Step::Committing { .. } => (v1::NodeStep::Committing, String::new()),
         Step::Committed => (v1::NodeStep::Committed, String::new()),
-        Step::Reverting { tried, .. } => (v1::NodeStep::Reverting, tried_rungs(tried)),
+        Step::Reverting { tried, .. } => (v1::NodeStep::Reverting, tried_strategies(tried)),
         Step::Reverted { by } => {
-            (v1::NodeStep::Reverted, by.map(|rung| format!("by {rung}")).unwrap_or_default())
+            (v1::NodeStep::Reverted, by.map(|strategy| format!("by {strategy}")).unwrap_or_default())
         }
-        Step::RevertFailed { tried } => (v1::NodeStep::RevertFailed, tried_rungs(tried)),
+        Step::RevertFailed { tried } => (v1::NodeStep::RevertFailed, tried_strategies(tried)),
     }
 }
 
@@ -424,8 +427,8 @@ fn not_passed(checks: &[Check]) -> String {
     lines.join("; ")
 }
 
-fn tried_rungs(tried: &[TriedRung]) -> String {
-    let lines: Vec<String> = tried.iter().map(|one| format!("{}: {}", one.rung, one.reason)).collect();
+fn tried_strategies(tried: &[TriedStrategy]) -> String {
+    let lines: Vec<String> = tried.iter().map(|one| format!("{}: {}", one.strategy, one.reason)).collect();
     lines.join("; ")
 }
 
@@ -451,7 +454,7 @@ mod tests {
 
     #[test]
     fn processes_in_old_code_are_named_only_while_the_node_drains() {
-        let boot_nonce = samples::life("1-1");
+        let boot_nonce = samples::boot("1-1");
         let draining = lingering(Step::Draining { generation: Generation(2), boot_nonce });
         assert_eq!(old_code_processes(&draining), ["<0.7.0> in shop"]);
         assert_eq!(step(&draining).1, "still in old code: <0.7.0> in shop");

@@ -7,7 +7,7 @@ use relupd_core::ids::SettingsId;
 use relupd_core::spec::{AppSpec, ServiceKind, to_toml};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Past};
-use relupd_core::state::release::PairId;
+use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Because, Plan, PlanStep, Purpose};
 use relupd_core::words;
 use relupd_proto::api::v1;
@@ -20,7 +20,7 @@ const PLACEMENT: &str = "nodes.labels";
 
 /// Warnings about settings without effect. Since format 11 the environment of the spec counts with systemd, too.
 pub(crate) fn ignored(spec: &AppSpec, format: Format) -> Vec<String> {
-    if !format.has(Change::Pairs) {
+    if !format.has(Change::Revisions) {
         return spec.ignored_settings();
     }
     let as_child = AppSpec { service: ServiceKind::Child, ..spec.clone() };
@@ -30,7 +30,7 @@ pub(crate) fn ignored(spec: &AppSpec, format: Format) -> Vec<String> {
 
 /// The number of settings. Before format 11 there is none.
 pub(crate) fn number(state: &ClusterState, settings: SettingsId) -> String {
-    if state.format.has(Change::Pairs) { settings.to_string() } else { String::new() }
+    if state.format.has(Change::Revisions) { settings.to_string() } else { String::new() }
 }
 
 /// The spec whose settings the app is committed to; `None` before the first rollout, and before format 11.
@@ -61,7 +61,7 @@ pub(crate) fn changes(state: &ClusterState, app: &App, before: Option<&AppSpec>)
 }
 
 /// What runs, compared with the spec as it was applied last.
-pub(crate) fn diff(state: &ClusterState, app: &App, current: &PairId) -> v1::DiffAppResponse {
+pub(crate) fn diff(state: &ClusterState, app: &App, current: &RevisionId) -> v1::DiffAppResponse {
     let hosts = app.instances.iter().filter(|(_, instance)| !instance.differs.is_empty());
     let hosts = hosts.map(|(node, instance)| v1::HostDiff {
         node_id: node.to_string(),
@@ -128,25 +128,25 @@ fn add_values(section: &str, table: &Table, values: &mut BTreeMap<String, String
 /// The pairs that the app was committed to, newest first.
 pub(crate) fn history(state: &ClusterState, app: &App) -> Vec<v1::PastPair> {
     let befores = std::iter::once(None).chain(app.history.iter().map(Some));
-    let pairs = app.history.iter().zip(befores).map(|(past, before)| past_pair(state, app, past, before));
-    let mut pairs: Vec<v1::PastPair> = pairs.collect();
-    pairs.reverse();
-    pairs
+    let revisions = app.history.iter().zip(befores).map(|(past, before)| past_pair(state, app, past, before));
+    let mut revisions: Vec<v1::PastPair> = revisions.collect();
+    revisions.reverse();
+    revisions
 }
 
 fn past_pair(state: &ClusterState, app: &App, past: &Past, before: Option<&Past>) -> v1::PastPair {
     v1::PastPair {
-        version: past.pair.version.to_string(),
-        settings: past.pair.settings.to_string(),
+        version: past.revision.version.to_string(),
+        settings: past.revision.settings.to_string(),
         since: Some(time(past.at)),
         by: past.by.as_ref().map(|by| by.words(words::actor)).unwrap_or_default(),
         rollout: optional(past.rollout.as_ref()),
-        changed: before.map(|before| changed(app, &before.pair, &past.pair)).unwrap_or_default(),
-        unusable: unusable(state, &past.pair),
+        changed: before.map(|before| changed(app, &before.revision, &past.revision)).unwrap_or_default(),
+        unusable: unusable(state, &past.revision),
     }
 }
 
-fn changed(app: &App, from: &PairId, to: &PairId) -> Vec<String> {
+fn changed(app: &App, from: &RevisionId, to: &RevisionId) -> Vec<String> {
     let mut names = Vec::new();
     if !to.is_of(&from.release()) {
         names.push("version".to_owned());
@@ -161,22 +161,22 @@ fn changed(app: &App, from: &PairId, to: &PairId) -> Vec<String> {
 }
 
 /// Why no rollback leads to this pair; empty if one can.
-fn unusable(state: &ClusterState, pair: &PairId) -> String {
-    let record = state.release(&pair.name, &pair.version);
-    match state.quarantine.get(&pair.manifest) {
+fn unusable(state: &ClusterState, revision: &RevisionId) -> String {
+    let record = state.release(&revision.name, &revision.version);
+    match state.quarantine.get(&revision.manifest) {
         Some(quarantine) => format!("quarantined: {}", quarantine.reason.words(words::failure)),
         None if record.is_err() => "this release was removed; push it again".to_owned(),
-        None if record.is_ok_and(|record| pair.is_of(&record.id)) => String::new(),
+        None if record.is_ok_and(|record| revision.is_of(&record.id)) => String::new(),
         None => "this version has other content now".to_owned(),
     }
 }
 
 /// The unusable pairs between the current one and an earlier one; `None` if `to` is no earlier one.
-pub(crate) fn passed_over(state: &ClusterState, app: &App, to: &PairId) -> Option<Vec<v1::PastPair>> {
+pub(crate) fn passed_over(state: &ClusterState, app: &App, to: &RevisionId) -> Option<Vec<v1::PastPair>> {
     let current = app.current.as_ref()?;
-    let before = app.history.iter().rev().skip_while(|past| past.pair != *current).skip(1);
+    let before = app.history.iter().rev().skip_while(|past| past.revision != *current).skip(1);
     let before: Vec<&Past> = before.collect();
-    let place = before.iter().position(|past| past.pair == *to)?;
+    let place = before.iter().position(|past| past.revision == *to)?;
     let between = before[..place].iter().map(|past| past_pair(state, app, past, None));
     Some(between.filter(|past| !past.unusable.is_empty()).collect())
 }
@@ -214,7 +214,7 @@ mod tests {
         AppSpec { environment: [("PORT".to_owned(), port.to_owned())].into(), ..samples::spec() }
     }
 
-    fn pair(version: &str, settings: u64) -> PairId {
+    fn revision(version: &str, settings: u64) -> RevisionId {
         samples::release(version).with(SettingsId(settings))
     }
 
@@ -228,10 +228,10 @@ mod tests {
         app.settings = [(1, "81"), (2, "81"), (3, "83")]
             .map(|(id, port)| (SettingsId(id), Arc::new(with_port(port))))
             .into();
-        let pairs = [pair("1.0.0", 1), pair("2.0.0", 2), pair("1.0.0", 3)];
-        app.current = pairs.last().cloned();
-        let past = |pair| Past { pair, rollout: None, by: None, at: Timestamp::UNIX_EPOCH };
-        app.history = pairs.map(past).into();
+        let revisions = [revision("1.0.0", 1), revision("2.0.0", 2), revision("1.0.0", 3)];
+        app.current = revisions.last().cloned();
+        let past = |revision| Past { revision, rollout: None, by: None, at: Timestamp::UNIX_EPOCH };
+        app.history = revisions.map(past).into();
         for instance in app.instances.values_mut() {
             Arc::make_mut(instance).settled = app.current.clone();
         }
@@ -290,7 +290,7 @@ mod tests {
         let app = state.apps.get_mut(&samples::app()).unwrap();
         let instance = app.instances.values_mut().next().unwrap();
         Arc::make_mut(instance).differs.insert("PASSWORD".to_owned());
-        let diff = diff(&state, &state.apps[&samples::app()], &pair("1.0.0", 3));
+        let diff = diff(&state, &state.apps[&samples::app()], &revision("1.0.0", 3));
         let (key, runs, spec) = ("environment.PORT".to_owned(), "\"83\"".to_owned(), "\"84\"".to_owned());
         assert_eq!(diff.changes, [v1::SettingDiff { key, runs, spec }]);
         assert_eq!(diff.hosts[0].names, ["PASSWORD"]);
@@ -311,11 +311,11 @@ mod tests {
         let mut state = cluster();
         quarantine(&mut state, "2.0.0");
         let app = &state.apps[&samples::app()];
-        let passed = passed_over(&state, app, &pair("1.0.0", 1)).unwrap();
+        let passed = passed_over(&state, app, &revision("1.0.0", 1)).unwrap();
         assert_eq!((passed.len(), passed[0].version.as_str()), (1, "2.0.0"));
         assert!(passed[0].unusable.starts_with("quarantined: health check ready failed"), "{passed:?}");
-        assert_eq!(passed_over(&state, app, &pair("2.0.0", 2)), Some(Vec::new()));
-        assert_eq!(passed_over(&state, app, &pair("1.0.0", 3)), None, "that is where the app is");
+        assert_eq!(passed_over(&state, app, &revision("2.0.0", 2)), Some(Vec::new()));
+        assert_eq!(passed_over(&state, app, &revision("1.0.0", 3)), None, "that is where the app is");
     }
 
     #[test]
@@ -323,7 +323,7 @@ mod tests {
         let rollout = samples::rollout(Phase::Preparing, [Step::Planned]);
         let because = |to: &str, because: Because| {
             let mut plan = Plan::clone(&rollout.plan);
-            plan.to = pair(to, 2);
+            plan.to = revision(to, 2);
             plan.steps[0].because = Told::Fact(because);
             goal(&plan)
         };

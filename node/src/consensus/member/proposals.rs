@@ -109,7 +109,7 @@ mod tests {
     type Answer = oneshot::Receiver<Result<AppliedEntry<u32>, Lost>>;
 
     fn id(number: u64) -> RequestId {
-        RequestId { origin: RaftId(1), life: 7, number }
+        RequestId { origin: RaftId(1), slot: 7, number }
     }
 
     fn at(index: u64, term: u64) -> Position {

@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_read_waits_for_its_index_to_be_applied() {
-        let id = RequestId { origin: RaftId(1), life: 1, number: 1 };
+        let id = RequestId { origin: RaftId(1), slot: 1, number: 1 };
         let mut reads = Reads::default();
         let (waiter, mut answer) = oneshot::channel();
         reads.add(waiter);
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_read_that_arrives_after_the_request_gets_a_request_of_its_own() {
-        let first = RequestId { origin: RaftId(1), life: 1, number: 1 };
+        let first = RequestId { origin: RaftId(1), slot: 1, number: 1 };
         let mut reads = Reads::default();
         let (early, _early) = oneshot::channel();
         let (late, mut late_answer) = oneshot::channel();
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_repeated_read_gets_another_context_and_its_answer_the_old_one() {
-        let id = RequestId { origin: RaftId(2), life: 7, number: 3 };
+        let id = RequestId { origin: RaftId(2), slot: 7, number: 3 };
         let mut first = message(MessageType::MsgReadIndex, id.to_bytes());
         let mut again = first.clone();
         make_context_unique(&mut first, 10);

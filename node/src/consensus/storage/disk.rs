@@ -138,7 +138,7 @@ impl RedbDisk {
         }
         if let Some(Marker { owner, journal: Some(key), format: _ }) = disk.marker()? {
             let left =
-                journal::read(&Journal::beside(path), key).map_err(|error| disk.journal_error(error))?;
+                journal::read(&Journal::path_for(path), key).map_err(|error| disk.journal_error(error))?;
             disk.write(&left.0, &Batch { marker: Some(owner), ..Batch::default() }, None)?;
         }
         Ok(disk)
@@ -176,7 +176,7 @@ impl RedbDisk {
 
     /// Writes a batch behind what the journal holds, and goes on with an empty journal or without one.
     fn turn_over(&mut self, owner: Owner, batch: &Batch<'_>, goes_on: bool) -> Result<(), StorageError> {
-        let path = Journal::beside(&self.path);
+        let path = Journal::path_for(&self.path);
         let records = self.journal.as_ref().map(|(_, journal)| journal.records(&path)).transpose();
         let records = records.map_err(|error| self.journal_error(error))?.unwrap_or_default();
         let next = goes_on.then(|| Journal::begin(&path)).transpose();
@@ -249,7 +249,7 @@ impl RedbDisk {
 
     fn journal_error(&self, error: io::Error) -> StorageError {
         if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) {
-            self.damaged(format!("its journal {}: {error}", Journal::beside(&self.path).display()))
+            self.damaged(format!("its journal {}: {error}", Journal::path_for(&self.path).display()))
         } else {
             self.read_error(error.into())
         }

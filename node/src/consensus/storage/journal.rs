@@ -65,7 +65,7 @@ impl Record {
 }
 
 impl Journal {
-    pub(super) fn beside(state_file: &Path) -> PathBuf {
+    pub(super) fn path_for(state_file: &Path) -> PathBuf {
         state_file.with_extension("journal")
     }
 

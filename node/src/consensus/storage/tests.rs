@@ -76,7 +76,7 @@ impl File {
     }
 
     fn journal(&self) -> std::path::PathBuf {
-        journal::Journal::beside(&self.path())
+        journal::Journal::path_for(&self.path())
     }
 
     fn spoil_journal(&self, at: usize) {

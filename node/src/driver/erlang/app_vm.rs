@@ -6,12 +6,12 @@ use super::start::ADDRESS_FLAG;
 use super::vm::{VmClient, member};
 use crate::audit::{CookieStrength, DistributionFacts, ProcessFacts, VmFacts};
 use crate::driver::DriverError;
-use crate::service::errand::Errand;
+use crate::service::job::Job;
 use crate::service::{Service, ServiceState, process};
 use jiff::Timestamp;
 use relupd_core::chain;
 use relupd_core::ids::AppName;
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_release::terms::Term;
 use std::ffi::OsString;
 use std::net::IpAddr;
@@ -53,7 +53,7 @@ impl ErlangDriver {
             app: self.settings.app.clone(),
             root: self.settings.root.clone(),
             relupd: self.settings.relupd.clone(),
-            user: self.errands_user(),
+            user: self.jobs_user(),
             link: self.link.borrowed(),
             service: Arc::clone(&self.service),
             redirect_failure: self.redirect_failure.subscribe(),
@@ -76,8 +76,8 @@ impl AppVm {
 
     /// The life that it is.
     #[must_use]
-    pub fn life(&self) -> Life {
-        self.link.life()
+    pub fn slot(&self) -> Slot {
+        self.link.slot()
     }
 
     /// Whether something in it listens on this port.
@@ -130,7 +130,7 @@ impl AppVm {
 
     /// What the kernel tells the app's user about a process.
     pub(super) async fn inspect(&self, pid: u32) -> Result<ProcessFacts, DriverError> {
-        let errand = Errand {
+        let job = Job {
             program: self.relupd.clone(),
             arguments: vec![
                 "inspect".into(),
@@ -139,9 +139,9 @@ impl AppVm {
                 pid.to_string().into(),
             ],
             user: self.user,
-            ..Errand::default()
+            ..Job::default()
         };
-        let told = self.service.errand(errand, PATIENCE).await.map_err(|error| failed(chain(&error)))?;
+        let told = self.service.job(job, PATIENCE).await.map_err(|error| failed(chain(&error)))?;
         serde_json::from_str(&told).map_err(|error| failed(error.to_string()))
     }
 

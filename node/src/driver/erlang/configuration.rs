@@ -14,7 +14,7 @@ use crate::driver::files::{
     AtPath, PathError, blocking, exists, link_durably, read_optional, replace_durably,
 };
 use crate::driver::{CheckResult, DriverError};
-use crate::service::errand::{Errand, ErrandError};
+use crate::service::job::{Job, JobError};
 use crate::variables::START_VARIABLES;
 use relupd_core::chain;
 use relupd_core::ids::ReleaseVersion;
@@ -138,7 +138,7 @@ impl ErlangDriver {
         let rendered = self.run_render(version, RenderMode::Keep, environment).await;
         let rendered = rendered.map_err(|error| {
             let why = match error {
-                ErrandError::Ended { output, .. } => output,
+                JobError::Ended { output, .. } => output,
                 error => chain(&error),
             };
             RenderError::Script { version: version.clone(), why }
@@ -151,7 +151,7 @@ impl ErlangDriver {
         version: &ReleaseVersion,
         mode: RenderMode,
         environment: BTreeMap<OsString, OsString>,
-    ) -> Result<String, ErrandError> {
+    ) -> Result<String, JobError> {
         let text = |text: &str| OsString::from(text);
         let mut arguments = vec![
             text("render"),
@@ -164,16 +164,16 @@ impl ErlangDriver {
             text(version.as_str()),
         ];
         arguments.extend((mode == RenderMode::Try).then(|| text("--try")));
-        let errand = Errand {
+        let job = Job {
             program: self.settings.relupd.clone(),
             arguments,
             environment: environment.into_iter().collect(),
-            user: self.errands_user(),
-            ..Errand::default()
+            user: self.jobs_user(),
+            ..Job::default()
         };
         // Each run begins with an empty directory for what scripts write.
         let _lock = self.rendering.lock().await;
-        self.service.errand(errand, RENDER_TIMEOUT).await
+        self.service.job(job, RENDER_TIMEOUT).await
     }
 
     /// The environment that the app's next start will have: that of the running VM, without the variables that its
@@ -201,7 +201,7 @@ impl ErlangDriver {
         };
         match self.run_render(version, RenderMode::Try, environment).await {
             Ok(said) => StartAttempt::read(&said),
-            Err(ErrandError::Ended { status, output }) => {
+            Err(JobError::Ended { status, output }) => {
                 // Output of the release's scripts may come before relupd's own message.
                 let own = output.rsplit_once("relupd: ").map(|(_, own)| own.to_owned());
                 let reason = own.unwrap_or_else(|| format!("its script ends with {status} and starts no VM"));

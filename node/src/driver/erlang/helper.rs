@@ -3,7 +3,7 @@
 
 use crate::driver::launch::{LaunchError, io_error};
 use crate::service::child::MARK;
-use crate::service::errand::Errand;
+use crate::service::job::Job;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -31,7 +31,7 @@ impl Helper {
     /// Evaluates an expression, which must end the VM. The expression gets the arguments by
     /// `init:get_plain_arguments/0`.
     #[must_use]
-    pub fn eval(&self, expression: &str, plain: &[OsString]) -> Errand {
+    pub fn eval(&self, expression: &str, plain: &[OsString]) -> Job {
         let binaries = self.root.join(format!("erts-{}", self.erts)).join("bin");
         let mut environment: BTreeMap<OsString, OsString> = BTreeMap::from([("HOME".into(), "/".into())]);
         let own = self.environment.iter().filter(|(name, _)| !controls_the_vm(name));
@@ -54,12 +54,12 @@ impl Helper {
         arguments
             .extend(["-noshell", "-noinput", "+S", "1:1", "-eval", expression, "-extra"].map(OsString::from));
         arguments.extend_from_slice(plain);
-        Errand {
+        Job {
             program: binaries.join("erlexec"),
             arguments,
             environment: environment.into_iter().collect(),
             user: self.user,
-            ..Errand::default()
+            ..Job::default()
         }
     }
 }

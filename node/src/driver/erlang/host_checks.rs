@@ -9,7 +9,7 @@ use crate::driver::checks::{failed, not_hot};
 use crate::driver::files::{AtPath, PathError};
 use crate::driver::{AppUser, CheckResult};
 use crate::service::Service;
-use crate::service::errand::ErrandError;
+use crate::service::job::JobError;
 use relupd_core::ids::ReleaseVersion;
 use relupd_release::elf::{ElfFile, Finding, HostLibraries, Machine, read_binary};
 use std::collections::BTreeSet;
@@ -254,14 +254,14 @@ pub(super) async fn smoke_boot(service: &dyn Service, helper: &Helper, release: 
         );
     };
     let helper = Helper { boot: Some(boot), ..helper.clone() };
-    let errand = helper.eval("io:put_chars(erlang:system_info(version)), halt(0).", &[]);
-    match service.errand(errand, SMOKE_BOOT_TIMEOUT).await {
+    let job = helper.eval("io:put_chars(erlang:system_info(version)), halt(0).", &[]);
+    match service.job(job, SMOKE_BOOT_TIMEOUT).await {
         Ok(version) if version == helper.erts => CheckResult::Passed,
         Ok(other) => failed(
             format!("the runtime system says that it is {other:?}, not {}", helper.erts),
             "build the release again from a clean directory",
         ),
-        Err(error @ ErrandError::Nobody { .. }) => {
+        Err(error @ JobError::Nobody { .. }) => {
             CheckResult::Warning { reason: format!("it could not be tried: {error}") }
         }
         Err(error) => failed(

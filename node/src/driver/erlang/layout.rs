@@ -12,9 +12,9 @@
 //! permanent pointer is `ROOT/releases/start_erl.data`, which counts while there is no `current`.
 
 use crate::driver::launch;
-use crate::service::lives::LivesFile;
+use crate::service::slots::SlotsFile;
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_release::pointer::StartErl;
 use relupd_release::{ApplicationName, ApplicationVersion, ErtsVersion};
 use std::io;
@@ -47,8 +47,8 @@ impl Layout {
     }
 
     /// Where the VM of this life finds the link.
-    pub(super) fn socket(&self, life: Life) -> PathBuf {
-        self.run.join(life.of(&["link.sock", "b.sock"]))
+    pub(super) fn socket(&self, slot: Slot) -> PathBuf {
+        self.run.join(slot.of(&["link.sock", "b.sock"]))
     }
 
     /// Where a VM sends its listening socket when the daemon asks for it.
@@ -56,8 +56,8 @@ impl Layout {
         self.run.join("lend.sock")
     }
 
-    pub(super) fn lives(&self) -> LivesFile {
-        LivesFile::within(&self.run)
+    pub(super) fn slots(&self) -> SlotsFile {
+        SlotsFile::within(&self.run)
     }
 
     pub(super) fn trial(&self) -> PathBuf {
@@ -69,7 +69,7 @@ impl Layout {
         self.root.join("versions")
     }
 
-    pub(super) fn roster(&self) -> PathBuf {
+    pub(super) fn peer_list(&self) -> PathBuf {
         self.versions().join(".roster")
     }
 

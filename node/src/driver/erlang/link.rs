@@ -8,7 +8,7 @@ use crate::driver::Liveness;
 use crate::fail_point;
 use crate::redact::Redactor;
 use relupd_core::ids::BootNonce;
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_release::terms::Term;
 use std::io;
 use std::path::PathBuf;
@@ -59,7 +59,7 @@ struct Connection {
 /// The VMs of both lives.
 #[derive(Debug)]
 struct Vms {
-    current: Life,
+    current: Slot,
     each: [(Option<Connection>, Liveness); 2],
 }
 
@@ -85,7 +85,7 @@ impl Switchboard {
 pub struct Link {
     board: Switchboard,
     /// Another life than the current one to talk to.
-    pinned: Option<Life>,
+    pinned: Option<Slot>,
     uid: Arc<AtomicU32>,
     pub(super) redactor: Redactor,
     _open: Arc<DropGuard>,
@@ -100,17 +100,17 @@ impl std::fmt::Debug for Connection {
 impl Link {
     /// Listens for the VMs of an app that runs as `uid`. Only relupd may write to the directory: anybody who
     /// can put a socket there speaks for the daemon.
-    pub fn listen(sockets: &[(Life, PathBuf)], uid: u32) -> Result<Self, LinkError> {
-        let vms = Vms { current: Life::A, each: Life::BOTH.map(|_| (None, Liveness::Unknown)) };
+    pub fn listen(sockets: &[(Slot, PathBuf)], uid: u32) -> Result<Self, LinkError> {
+        let vms = Vms { current: Slot::A, each: Slot::BOTH.map(|_| (None, Liveness::Unknown)) };
         let board =
             Switchboard { vms: watch::Sender::new(vms), liveness: watch::Sender::new(Liveness::Unknown) };
         let closed = CancellationToken::new();
         let _open = Arc::new(closed.clone().drop_guard());
         let uid = Arc::new(AtomicU32::new(uid));
-        for (life, path) in sockets {
+        for (slot, path) in sockets {
             let listener = bind(path).map_err(|source| LinkError::Listen { path: path.clone(), source })?;
             let acceptor = Acceptor {
-                life: *life,
+                slot: *slot,
                 uid: Arc::clone(&uid),
                 board: board.clone(),
                 refused: watch::Sender::new(None),
@@ -122,18 +122,18 @@ impl Link {
     }
 
     /// This life is the current one from now on.
-    pub(super) fn follow(&self, life: Life) {
-        if self.board.vms.borrow().current != life {
-            self.board.change(|vms| vms.current = life);
+    pub(super) fn follow(&self, slot: Slot) {
+        if self.board.vms.borrow().current != slot {
+            self.board.change(|vms| vms.current = slot);
         }
     }
 
     /// A clone that talks to this life, whichever is current.
-    pub(super) fn of(&self, life: Life) -> Self {
-        Self { pinned: Some(life), ..self.clone() }
+    pub(super) fn of(&self, slot: Slot) -> Self {
+        Self { pinned: Some(slot), ..self.clone() }
     }
 
-    pub(super) fn life(&self) -> Life {
+    pub(super) fn slot(&self) -> Slot {
         self.pinned.unwrap_or_else(|| self.board.vms.borrow().current)
     }
 
@@ -169,9 +169,9 @@ impl Link {
 
     /// The service manager says that there is no process, so an unknown VM is down.
     pub fn no_process(&self) {
-        let life = self.life();
+        let slot = self.slot();
         self.board.change(|vms| {
-            if let (_, liveness @ Liveness::Unknown) = &mut vms.each[life as usize] {
+            if let (_, liveness @ Liveness::Unknown) = &mut vms.each[slot as usize] {
                 *liveness = Liveness::Down;
             }
         });

@@ -15,17 +15,17 @@ mod host_checks;
 mod install;
 pub mod layout;
 pub mod link;
-mod lives;
 mod observe;
+pub mod peer_list;
 mod place;
 mod preflight;
 mod process;
 mod relup_checks;
 mod roll_back;
-pub mod roster;
 mod settings;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulated;
+mod slots;
 pub(super) mod start;
 mod steering;
 mod vm;
@@ -41,11 +41,12 @@ use super::removal::{PlacedReleases, Removal, placed_in};
 use super::settings::{AppSettings, SETTINGS, StartSettings, started_version};
 use super::start::{Direction, clear_stopped, mark_stopped, prepare_run_directory, retire};
 use super::{
-    Check, Condition, Drained, DriverError, Foreseen, Liveness, Measured, Method, Observation,
-    PlannedTransition, Purge, ReleaseDriver, Rung, Running, SettingsStore, StagedRelease, Transition, Wanted,
+    Check, Condition, Drained, DriverError, Liveness, Measured, Method, Observation, PlannedCheck,
+    PlannedTransition, Purge, ReleaseDriver, RollbackStrategy, Running, SettingsStore, StagedRelease,
+    Transition, Wanted,
 };
 use crate::redact::Redactor;
-use crate::service::lives::{CurrentLife, LivesFile};
+use crate::service::slots::{CurrentSlot, SlotsFile};
 use crate::service::{Service, ServiceState};
 use async_trait::async_trait;
 use layout::Layout;
@@ -53,7 +54,7 @@ use link::{Link, LinkError};
 use observe::VmState;
 use relupd_core::agent::action::RootFate;
 use relupd_core::ids::{ReleaseVersion, SettingsId};
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_core::words::torn;
 use relupd_release::Digest;
 use relupd_release::manifest::Manifest;
@@ -75,9 +76,9 @@ pub struct ErlangDriver {
     /// Like `link` and `vm`, it stands for the current life.
     service: Arc<dyn Service>,
     both: Arc<dyn Service>,
-    record: LivesFile,
+    record: SlotsFile,
     /// The life that the kernel was last told to give new connections to, if that is known.
-    steered: Mutex<Option<Life>>,
+    steered: Mutex<Option<Slot>>,
     /// Why root's step has failed the last time, if it has.
     redirect_failure: watch::Sender<Option<String>>,
     link: Link,
@@ -97,14 +98,14 @@ impl ErlangDriver {
     /// Opens the link's socket. If the app's VM runs, it connects within a second.
     pub fn open(settings: ErlangSettings, both: Arc<dyn Service>) -> Result<Self, DriverError> {
         let layout = Layout::new(&settings.root, &settings.run_directory, &settings.app);
-        let record = layout.lives();
-        let service = CurrentLife::of(Arc::clone(&both), record.clone(), &settings.app);
+        let record = layout.slots();
+        let service = CurrentSlot::of(Arc::clone(&both), record.clone(), &settings.app);
         // The app may still run as another user than the spec says by now. The link must accept it.
         let planned = settings.user.as_ref();
         let runs_as = service.user(settings.app.as_str());
         let runs_as = runs_as.unwrap_or_else(|| planned.map(|user| user.name.clone()));
         let uid = prepare_run_directory(layout.run(), planned, runs_as.as_deref())?;
-        let link = Link::listen(&Life::BOTH.map(|life| (life, layout.socket(life))), uid);
+        let link = Link::listen(&Slot::BOTH.map(|slot| (slot, layout.socket(slot))), uid);
         let mut link = link.map_err(|error| from_link("open the link", error))?;
         link.redactor = Redactor::of(settings.app.as_str());
         link.follow(record.current());
@@ -233,9 +234,9 @@ impl ReleaseDriver for ErlangDriver {
         self.preflight_checks(transition).await
     }
 
-    async fn foresee(&self, planned: &PlannedTransition) -> Result<Vec<Foreseen>, DriverError> {
+    async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {
         let _looking = self.looking.read().await;
-        self.foreseen(planned).await
+        self.planned_checks(planned).await
     }
 
     async fn install(&self, transition: &Transition) -> Result<(), DriverError> {
@@ -265,9 +266,13 @@ impl ReleaseDriver for ErlangDriver {
         Ok(self.service.forget_previous(self.instance()).await?)
     }
 
-    async fn roll_back(&self, transition: &Transition, rung: Rung) -> Result<(), DriverError> {
+    async fn roll_back(
+        &self,
+        transition: &Transition,
+        strategy: RollbackStrategy,
+    ) -> Result<(), DriverError> {
         let _lock = self.step_lock.lock().await;
-        self.take_rung(transition, rung).await
+        self.try_strategy(transition, strategy).await
     }
 
     async fn repair(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {

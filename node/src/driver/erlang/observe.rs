@@ -111,7 +111,7 @@ pub(super) fn classify(sources: &Sources) -> Observation {
         }
         other => other,
     };
-    Observation { permanent, running, condition, beside: None }
+    Observation { permanent, running, condition, old_instance: None }
 }
 
 fn permanent(disk: &DiskState) -> Option<ReleaseVersion> {

@@ -45,7 +45,7 @@ impl ErlangDriver {
             return Err(DriverError::Refused { what, reason: found.reason(self.layout.root()), remedy });
         }
         if !self.start_settings.listens().await {
-            self.return_to_life_a().await?;
+            self.return_to_slot_a().await?;
         }
         let mut launch =
             self.start_settings.launch(&*self.service, self.launch(), version, direction).await?;

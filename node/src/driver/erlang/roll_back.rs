@@ -10,30 +10,33 @@ use crate::driver::checks::or_nothing;
 use crate::driver::files::{AtPath, PathError, blocking, directories, read_optional};
 use crate::driver::removal::marker;
 use crate::driver::start::Direction;
-use crate::driver::{Condition, DriverError, Method, Observation, Rung, Transition};
+use crate::driver::{Condition, DriverError, Method, Observation, RollbackStrategy, Transition};
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_core::words::seen;
 use relupd_release::rel::Rel;
 
 impl ErlangDriver {
-    pub(super) async fn take_rung(&self, transition: &Transition, rung: Rung) -> Result<(), DriverError> {
-        match (rung, &transition.from) {
-            (Rung::RelupDown, Some(from)) => self.relup_down(transition, from).await,
-            (Rung::Restart | Rung::Overlap, Some(from)) => {
+    pub(super) async fn try_strategy(
+        &self,
+        transition: &Transition,
+        strategy: RollbackStrategy,
+    ) -> Result<(), DriverError> {
+        match (strategy, &transition.from) {
+            (RollbackStrategy::RelupDown, Some(from)) => self.relup_down(transition, from).await,
+            (RollbackStrategy::Restart | RollbackStrategy::Overlap, Some(from)) => {
                 self.restart_as("restart back", from, Direction::Back).await
             }
-            (Rung::Unplace, None) => self.unplace(&transition.to).await,
-            (Rung::RelupDown | Rung::Restart | Rung::Overlap, None) | (Rung::Unplace, Some(_)) => {
-                Err(DriverError::Refused {
-                    what: "roll back",
-                    reason: format!(
-                        "the rung `{rung}` does not lead from {} to {}",
-                        transition.to,
-                        or_nothing(transition.from.as_ref())
-                    ),
-                    remedy: "use another rung".to_owned(),
-                })
-            }
+            (RollbackStrategy::Unplace, None) => self.unplace(&transition.to).await,
+            (RollbackStrategy::RelupDown | RollbackStrategy::Restart | RollbackStrategy::Overlap, None)
+            | (RollbackStrategy::Unplace, Some(_)) => Err(DriverError::Refused {
+                what: "roll back",
+                reason: format!(
+                    "the rung `{strategy}` does not lead from {} to {}",
+                    transition.to,
+                    or_nothing(transition.from.as_ref())
+                ),
+                remedy: "use another rung".to_owned(),
+            }),
         }
     }
 
@@ -91,7 +94,7 @@ impl ErlangDriver {
         const WHAT: &str = "relup down";
         let cleared = async {
             let modules = self.replaced_modules(WHAT, from, to).await?;
-            let lingering = self.wait_for_old_code(&modules, self.settings.timeouts.way_back).await?;
+            let lingering = self.wait_for_old_code(&modules, self.settings.timeouts.rollback).await?;
             if !lingering.modules.is_empty() {
                 let (app, processes) = (&self.settings.app, lingering.processes.join("; "));
                 tracing::warn!(%app, processes, "the rollback kills the processes that still run old code");

@@ -57,7 +57,7 @@ pub struct Timeouts {
     /// For the last process to leave old code, in one attempt to drain.
     pub drain: Duration,
     /// For the last process to leave old code before a relup down, which kills the others.
-    pub way_back: Duration,
+    pub rollback: Duration,
     /// For a supervised process to answer a system message.
     pub answer: Duration,
     /// For all requests of one observation together, so that a VM that hangs is noticed in time. The release handler
@@ -74,7 +74,7 @@ impl Default for Timeouts {
             abandon: None,
             install: Duration::from_secs(300),
             drain: Duration::from_secs(1),
-            way_back: Duration::from_secs(30),
+            rollback: Duration::from_secs(30),
             answer: Duration::from_secs(5),
             observe: Duration::from_secs(20),
         }

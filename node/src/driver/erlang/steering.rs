@@ -14,7 +14,7 @@ use crate::service::ServiceState;
 use nix::libc;
 use nix::sys::socket::{setsockopt, sockopt::AttachReusePortCbpf};
 use relupd_core::chain;
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_core::spec::{ListenBy, Listening};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use std::fs::{self, Permissions};
@@ -34,33 +34,33 @@ const WHAT: &str = "steer connections";
 const KNOCK: Duration = Duration::from_secs(1);
 
 impl ErlangDriver {
-    pub(super) fn vm_of(&self, life: Life) -> VmClient {
-        VmClient::new(self.link.of(life))
+    pub(super) fn vm_of(&self, slot: Slot) -> VmClient {
+        VmClient::new(self.link.of(slot))
     }
 
     /// Does nothing if this daemon has steered to that life last.
     pub(super) async fn steer(&self) -> Result<(), DriverError> {
         let mut steered = self.steered.lock().await;
-        let life = self.lives().await?.serving();
-        if *steered == Some(life) {
+        let slot = self.slots().await?.serving();
+        if *steered == Some(slot) {
             return Ok(());
         }
         *steered = None;
-        let (vm, asked) = (self.vm_of(life), |error| from_link(WHAT, error));
+        let (vm, asked) = (self.vm_of(slot), |error| from_link(WHAT, error));
         match vm.listening().await.map_err(asked)? {
             Some(Listening { by: ListenBy::Socket, address, .. }) => {
                 self.redirect_to(None).await?;
-                self.prefer_socket(&vm, life, address).await?;
+                self.prefer_socket(&vm, slot, address).await?;
             }
             Some(listening @ Listening { by: ListenBy::Redirect, .. }) => {
-                let redirected = self.redirect_to(Some((Permit::from(&listening), life))).await;
+                let redirected = self.redirect_to(Some((Permit::from(&listening), slot))).await;
                 self.redirect_failure.send_replace(redirected.as_ref().err().map(|error| chain(error)));
                 redirected?;
                 vm.serve(None).await.map_err(asked)?;
             }
             None => self.redirect_to(None).await?,
         }
-        *steered = Some(life);
+        *steered = Some(slot);
         Ok(())
     }
 
@@ -80,9 +80,9 @@ impl ErlangDriver {
     /// Whether the last try has failed, or the serving life takes connections on its own port while the app's address
     /// refuses them. Reloading a firewall usually removes all rules.
     pub async fn has_lost_redirect(&self) -> bool {
-        let Some(life) = *self.steered.lock().await else { return true };
+        let Some(slot) = *self.steered.lock().await else { return true };
         let Ok(Some(Listening { by: ListenBy::Redirect, address, ports, .. })) =
-            self.vm_of(life).listening().await
+            self.vm_of(slot).listening().await
         else {
             return false;
         };
@@ -94,10 +94,10 @@ impl ErlangDriver {
         let opens = async |port| {
             tokio::time::timeout(KNOCK, TcpStream::connect((ip, port))).await.is_ok_and(|made| made.is_ok())
         };
-        !opens(address.port()).await && opens(*life.of(&ports)).await
+        !opens(address.port()).await && opens(*slot.of(&ports)).await
     }
 
-    pub(super) async fn redirect_to(&self, to: Option<(Permit, Life)>) -> Result<(), DriverError> {
+    pub(super) async fn redirect_to(&self, to: Option<(Permit, Slot)>) -> Result<(), DriverError> {
         if to.is_none() && !self.has_redirect() {
             return Ok(());
         }
@@ -126,8 +126,8 @@ impl ErlangDriver {
     }
 
     /// The kernel numbers the sockets of an address from 0, in the order in which they began to listen.
-    async fn prefer_socket(&self, vm: &VmClient, life: Life, address: SocketAddr) -> Result<(), DriverError> {
-        let is_younger = match (self.state_of(life).await?, self.state_of(life.other()).await?) {
+    async fn prefer_socket(&self, vm: &VmClient, slot: Slot, address: SocketAddr) -> Result<(), DriverError> {
+        let is_younger = match (self.state_of(slot).await?, self.state_of(slot.other()).await?) {
             (
                 ServiceState::Running { start_time: own, .. },
                 ServiceState::Running { start_time: other, .. },
@@ -180,7 +180,7 @@ fn prefer(socket: &TcpListener, number: u32) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::driver::erlang::start::life::listen;
+    use crate::driver::erlang::start::slot::listen;
 
     #[test]
     fn only_the_preferred_socket_gets_connections_and_the_other_keeps_its_queue() {

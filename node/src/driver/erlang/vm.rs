@@ -10,7 +10,7 @@ pub(super) use answers::{
 use super::Timeouts;
 use super::link::{Link, LinkError};
 use answers::{
-    HandlerRelease, InstallRecord, LinkRevision, Unsuspendable, atoms, environment_fault, handler_release,
+    HandlerRelease, InstallRecord, LinkVersion, Unsuspendable, atoms, environment_fault, handler_release,
     loaded_module, parse_list,
 };
 use relupd_core::spec::{LISTEN_VARIABLE, Listening, SOCKET_DESCRIPTOR};
@@ -95,17 +95,19 @@ impl VmClient {
         if modules.peek().is_none() {
             return Ok(Some(Vec::new()));
         }
-        if self.facts().await?.link < LinkRevision::HARMLESS {
+        if self.facts().await?.link < LinkVersion::HARMLESS {
             return Ok(None);
         }
         let millis = Term::Integer(i32::try_from(limit.as_millis()).unwrap_or(i32::MAX).into());
         let request = Term::Tuple(vec![Term::atom("unanswering"), atoms(modules), millis]);
         let answer = self.link.request(request, 3 * limit + QUERY_TIMEOUT).await?;
         let parsed = match answer.as_tuple() {
-            Some([_asked, unsuspendable]) => parse_list(unsuspendable, |pair| match pair.as_tuple()? {
-                [process, why] => Some(Unsuspendable { process: as_text(process)?, why: as_text(why)? }),
-                _ => None,
-            }),
+            Some([_asked, unsuspendable]) => {
+                parse_list(unsuspendable, |revision| match revision.as_tuple()? {
+                    [process, why] => Some(Unsuspendable { process: as_text(process)?, why: as_text(why)? }),
+                    _ => None,
+                })
+            }
             _ => None,
         };
         parsed.map(Some).ok_or_else(|| malformed("unanswering", &answer))
@@ -145,15 +147,15 @@ impl VmClient {
         &self,
         modules: &BTreeSet<String>,
     ) -> Result<ProcessesInOldCode, LinkError> {
-        let harmless = self.facts().await?.link >= LinkRevision::HARMLESS;
+        let harmless = self.facts().await?.link >= LinkVersion::HARMLESS;
         let question = if harmless { "lingering" } else { "in_old_code" };
         let (mut found, mut count) = (ProcessesInOldCode::default(), 0);
         let modules: Vec<&str> = modules.iter().map(String::as_str).collect();
         for part in modules.chunks(MODULES_AT_ONCE) {
             let answer =
                 self.query(Term::Tuple(vec![Term::atom(question), atoms(part.iter().copied())])).await?;
-            let pairs = |pairs: &Term| {
-                parse_list(pairs, |pair| match pair.as_tuple()? {
+            let revisions = |revisions: &Term| {
+                parse_list(revisions, |revision| match revision.as_tuple()? {
                     [process, module] => Some((as_text(process)?, as_text(module)?)),
                     _ => None,
                 })
@@ -161,13 +163,13 @@ impl VmClient {
             let parsed = match answer.as_tuple() {
                 Some([count, named, modules]) => Some((
                     usize::try_from(count.as_u64().unwrap_or_default()).unwrap_or(usize::MAX),
-                    pairs(named).ok_or_else(|| malformed(question, &answer))?,
+                    revisions(named).ok_or_else(|| malformed(question, &answer))?,
                     parse_list(modules, |module| module.as_atom().map(str::to_owned)).unwrap_or_default(),
                 )),
                 // An older link names all of them.
-                _ => pairs(&answer).map(|pairs| {
-                    let modules = pairs.iter().map(|(_, module)| module.clone()).collect();
-                    (pairs.len(), pairs, modules)
+                _ => revisions(&answer).map(|revisions| {
+                    let modules = revisions.iter().map(|(_, module)| module.clone()).collect();
+                    (revisions.len(), revisions, modules)
                 }),
             };
             let (more, named, modules) = parsed.ok_or_else(|| malformed(question, &answer))?;
@@ -223,7 +225,7 @@ impl VmClient {
         let link = self.facts().await?.link;
         // An older link cannot watch the suspensions, so OTP's own limit has to do.
         let code_change =
-            timeouts.abandon.filter(|_| link < LinkRevision::LIMITS).unwrap_or(timeouts.code_change);
+            timeouts.abandon.filter(|_| link < LinkVersion::LIMITS).unwrap_or(timeouts.code_change);
         let option = |name, value| Term::Tuple(vec![Term::atom(name), value]);
         // OTP silently skips a process that does not suspend in time. The process would meet the new code with its
         // old state, so it gets a long time.
@@ -234,10 +236,10 @@ impl VmClient {
             option("error_action", Term::atom("restart")),
         ]);
         let mut work = vec![Term::atom("install"), Term::string(to), options];
-        if link >= LinkRevision::HARMLESS {
+        if link >= LinkVersion::HARMLESS {
             work.push(atoms(replaced.iter().map(String::as_str)));
         }
-        work.extend(timeouts.abandon.filter(|_| link >= LinkRevision::LIMITS).map(millis));
+        work.extend(timeouts.abandon.filter(|_| link >= LinkVersion::LIMITS).map(millis));
         let work = Term::Tuple(work);
         let answer = self.run(operation, work, timeouts.install).await?;
         as_text(&answer).ok_or_else(|| malformed("install", &answer))

@@ -12,8 +12,8 @@ use super::removal::{PlacedReleases, Removal, placed_in};
 use super::settings::{AppSettings, SETTINGS, StartSettings, started_version};
 use super::start::{Direction, clear_stopped, mark_stopped, prepare_run_directory, retire};
 use super::{
-    AppUser, Check, Drained, DriverError, Foreseen, Liveness, Measured, Observation, PlannedTransition,
-    Purge, ReleaseDriver, Rung, SettingsStore, StagedRelease, Transition, Wanted,
+    AppUser, Check, Drained, DriverError, Liveness, Measured, Observation, PlannedCheck, PlannedTransition,
+    Purge, ReleaseDriver, RollbackStrategy, SettingsStore, StagedRelease, Transition, Wanted,
 };
 use crate::service::{self, Launch, Service, ServiceState};
 use async_trait::async_trait;
@@ -204,8 +204,8 @@ impl ReleaseDriver for RestartDriver {
         self.preflight_checks(transition).await
     }
 
-    async fn foresee(&self, planned: &PlannedTransition) -> Result<Vec<Foreseen>, DriverError> {
-        self.foreseen(planned).await
+    async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {
+        self.planned_checks(planned).await
     }
 
     async fn install(&self, transition: &Transition) -> Result<(), DriverError> {
@@ -232,9 +232,13 @@ impl ReleaseDriver for RestartDriver {
         Ok(self.service.forget_previous(self.instance()).await?)
     }
 
-    async fn roll_back(&self, transition: &Transition, rung: Rung) -> Result<(), DriverError> {
+    async fn roll_back(
+        &self,
+        transition: &Transition,
+        strategy: RollbackStrategy,
+    ) -> Result<(), DriverError> {
         let _lock = self.step_lock.lock().await;
-        self.take_rung(transition, rung).await
+        self.try_strategy(transition, strategy).await
     }
 
     async fn repair(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {

@@ -7,8 +7,8 @@ use crate::driver::files::{AtPath, PathError, blocking};
 use crate::driver::launch::{self, LEFTOVER_TRIAL};
 use crate::driver::removal::{MARKER, marker};
 use crate::driver::{
-    Check, CheckResult, Condition, DriverError, Foreseen, Method, Observation, Outlook, PlannedTransition,
-    Running, Transition,
+    Check, CheckResult, Condition, DriverError, Method, Observation, Outlook, PlannedCheck,
+    PlannedTransition, Running, Transition,
 };
 use crate::service::foreign;
 use relupd_core::ids::{AppName, BootNonce, ReleaseVersion};
@@ -141,18 +141,21 @@ impl RestartDriver {
         Ok(checks)
     }
 
-    pub(super) async fn foreseen(&self, planned: &PlannedTransition) -> Result<Vec<Foreseen>, DriverError> {
+    pub(super) async fn planned_checks(
+        &self,
+        planned: &PlannedTransition,
+    ) -> Result<Vec<PlannedCheck>, DriverError> {
         let PlannedTransition { transition, manifest, description: _, size: _ } = planned;
         let is_here = self.placed(&transition.to, manifest).await?;
         let target = placed_name(&transition.to);
-        let foresee = |check: Check| {
+        let dry_run = |check: Check| {
             if is_here || check.name != target {
                 return check.into();
             }
             let reason = "not known yet: the release is not on this node";
-            Foreseen { name: check.name, outlook: Outlook::Unknown { reason: reason.to_owned() } }
+            PlannedCheck { name: check.name, outlook: Outlook::Unknown { reason: reason.to_owned() } }
         };
-        Ok(self.preflight_checks(transition).await?.into_iter().map(foresee).collect())
+        Ok(self.preflight_checks(transition).await?.into_iter().map(dry_run).collect())
     }
 }
 
@@ -193,7 +196,7 @@ fn classify(disk: Disk, process: AppProcess) -> Observation {
         }
         (_, condition) => condition,
     };
-    Observation { permanent, running, condition, beside: None }
+    Observation { permanent, running, condition, old_instance: None }
 }
 
 fn placed_name(version: &ReleaseVersion) -> String {

@@ -7,11 +7,11 @@ use crate::driver::files::{
     AtPath, PathError, PlannedReleases, blocking, directories, exists, move_tree, remove_durably,
     remove_tree, replace_durably, sync_tree,
 };
-use crate::driver::removal::{MARKER, Remains, Removal, marker, set_aside};
+use crate::driver::removal::{MARKER, Remains, Removal, begin_overlap, marker};
 use crate::driver::start::Direction;
 use crate::driver::{
-    Condition, DriverError, Method, Observation, ReleaseDriver as _, Rung, Running, StagedRelease,
-    Transition, Wanted,
+    Condition, DriverError, Method, Observation, ReleaseDriver as _, RollbackStrategy, Running,
+    StagedRelease, Transition, Wanted,
 };
 use relupd_core::ids::{BootNonce, ReleaseVersion};
 use relupd_core::words::seen;
@@ -84,21 +84,27 @@ impl RestartDriver {
         self.point_at(WHAT, version).await
     }
 
-    pub(super) async fn take_rung(&self, transition: &Transition, rung: Rung) -> Result<(), DriverError> {
-        match (rung, &transition.from) {
-            (Rung::Restart, Some(from)) => self.restart_as("restart back", from, Direction::Back).await,
-            (Rung::Unplace, None) => self.unplace(&transition.to).await,
-            (Rung::RelupDown | Rung::Overlap, _) | (Rung::Restart, None) | (Rung::Unplace, Some(_)) => {
-                Err(DriverError::Refused {
-                    what: "roll back",
-                    reason: format!(
-                        "the rung `{rung}` does not lead from {} to {} with this driver",
-                        transition.to,
-                        or_nothing(transition.from.as_ref())
-                    ),
-                    remedy: "use another rung".to_owned(),
-                })
+    pub(super) async fn try_strategy(
+        &self,
+        transition: &Transition,
+        strategy: RollbackStrategy,
+    ) -> Result<(), DriverError> {
+        match (strategy, &transition.from) {
+            (RollbackStrategy::Restart, Some(from)) => {
+                self.restart_as("restart back", from, Direction::Back).await
             }
+            (RollbackStrategy::Unplace, None) => self.unplace(&transition.to).await,
+            (RollbackStrategy::RelupDown | RollbackStrategy::Overlap, _)
+            | (RollbackStrategy::Restart, None)
+            | (RollbackStrategy::Unplace, Some(_)) => Err(DriverError::Refused {
+                what: "roll back",
+                reason: format!(
+                    "the rung `{strategy}` does not lead from {} to {} with this driver",
+                    transition.to,
+                    or_nothing(transition.from.as_ref())
+                ),
+                remedy: "use another rung".to_owned(),
+            }),
         }
     }
 
@@ -173,7 +179,7 @@ impl RestartDriver {
         }
         self.start_settings.files.forget(version).await?;
         let (tree, aside) = (self.layout.version(version), Remains::of(self.layout.root()).tree(manifest));
-        blocking("remove a release", move || set_aside(&tree, &aside)).await?;
+        blocking("remove a release", move || begin_overlap(&tree, &aside)).await?;
         Ok(Removal::Gone)
     }
 

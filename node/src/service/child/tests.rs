@@ -68,13 +68,13 @@ async fn a_running_instance_is_left_as_it_is() {
 
 #[tokio::test]
 async fn the_next_life_of_the_daemon_finds_the_app() {
-    let (directory, first_life) = service();
-    first_life.start(&shell("exec sleep 60")).await.expect("started");
-    let identity = running(&first_life).await.expect("it runs");
-    drop(first_life);
-    let second_life = ChildService::open(directory.path()).expect("a service");
-    assert_eq!(running(&second_life).await, Some(identity));
-    second_life.stop("shop", GRACE).await.expect("stopped");
+    let (directory, first_slot) = service();
+    first_slot.start(&shell("exec sleep 60")).await.expect("started");
+    let identity = running(&first_slot).await.expect("it runs");
+    drop(first_slot);
+    let second_instance = ChildService::open(directory.path()).expect("a service");
+    assert_eq!(running(&second_instance).await, Some(identity));
+    second_instance.stop("shop", GRACE).await.expect("stopped");
     assert!(!process::is_alive(identity).expect("/proc"));
 }
 

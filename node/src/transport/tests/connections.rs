@@ -137,7 +137,7 @@ fn a_restarted_peer_ends_the_connections_of_its_former_life() {
     let b = killed_runtime.block_on(async { Node::start(identity.clone()) });
     let address = b.address();
     let (kill, killed) = tokio::sync::oneshot::channel::<()>();
-    let life = std::thread::spawn(move || {
+    let slot = std::thread::spawn(move || {
         let _ = killed_runtime.block_on(killed);
         drop(killed_runtime); // no task runs again, no packet leaves
     });
@@ -145,7 +145,7 @@ fn a_restarted_peer_ends_the_connections_of_its_former_life() {
     let binding = Binding { address, interface: None };
 
     drop(kill);
-    life.join().unwrap();
+    slot.join().unwrap();
     drop(b);
 
     survivor_runtime.block_on(async {

@@ -35,7 +35,7 @@ struct Remote {
 }
 
 /// A key and a certificate, PEM.
-struct Pass {
+struct Login {
     serial: Serial,
     certificate: String,
     key: String,
@@ -54,18 +54,18 @@ impl Remote {
         Self { ca, state: parts.cluster, address, _stop: stop.drop_guard(), _directory: parts.directory }
     }
 
-    fn sign(&self, ca: &CertificateAuthority, name: &str, role: Role) -> Pass {
+    fn sign(&self, ca: &CertificateAuthority, name: &str, role: Role) -> Login {
         let key = PrivateKey::generate().unwrap();
         let serial = Serial::from_random(random());
         let request = key.signing_request().unwrap();
         let signed = ca.sign_operator(&request, &name.parse().unwrap(), role, serial, wall()).unwrap();
-        Pass { serial, certificate: pem::encode(&signed), key: key.to_pem() }
+        Login { serial, certificate: pem::encode(&signed), key: key.to_pem() }
     }
 
     /// An operator of the cluster, with this role.
-    async fn operator(&self, name: &str, role: Role) -> Pass {
-        let pass = self.sign(&self.ca, name, role);
-        let certificate = Certificate { serial: pass.serial.to_string(), not_after: Timestamp::MAX };
+    async fn operator(&self, name: &str, role: Role) -> Login {
+        let login = self.sign(&self.ca, name, role);
+        let certificate = Certificate { serial: login.serial.to_string(), not_after: Timestamp::MAX };
         let added_at = Timestamp::UNIX_EPOCH;
         self.state
             .change(Command::AddOperator {
@@ -78,13 +78,13 @@ impl Remote {
                 },
             })
             .await;
-        pass
+        login
     }
 
-    async fn connect(&self, pass: &Pass) -> Result<Channel, tonic::transport::Error> {
+    async fn connect(&self, login: &Login) -> Result<Channel, tonic::transport::Error> {
         let tls = ClientTlsConfig::new()
             .ca_certificate(tonic::transport::Certificate::from_pem(pem::encode(self.ca.certificate())))
-            .identity(Identity::from_pem(&pass.certificate, &pass.key))
+            .identity(Identity::from_pem(&login.certificate, &login.key))
             .domain_name(api_server_name(cluster()));
         Endpoint::from_shared(format!("https://{}", self.address)).unwrap().tls_config(tls)?.connect().await
     }
@@ -155,14 +155,14 @@ async fn a_certificate_that_the_cluster_did_not_record_is_refused() {
 #[tokio::test]
 async fn a_certificate_of_a_foreign_authority_gets_no_connection() {
     let remote = Remote::start().await;
-    let pass = remote.sign(&authority(cluster()), "eve", Role::Admin);
-    let ask = async |pass: &Pass| -> anyhow::Result<()> {
-        let mut client = ClusterServiceClient::new(remote.connect(pass).await?);
+    let login = remote.sign(&authority(cluster()), "eve", Role::Admin);
+    let ask = async |login: &Login| -> anyhow::Result<()> {
+        let mut client = ClusterServiceClient::new(remote.connect(login).await?);
         client.get_status(v1::GetStatusRequest::default()).await?;
         Ok(())
     };
     // A TLS 1.3 client learns of the refusal when it first reads, which may be before or after it has connected.
-    let error = ask(&pass).await.unwrap_err();
+    let error = ask(&login).await.unwrap_err();
     let answer =
         error.downcast_ref::<tonic::Status>().and_then(|status| status.metadata().get("relupd-code"));
     assert_eq!(answer, None, "the request reached the API: {error:?}");

@@ -11,11 +11,11 @@ use relupd::config::{self, Overrides};
 use relupd::consensus::{
     Leadership, MemberStatus, ProposeError, RaftMembership, RaftRole, ReadError, TransferError,
 };
-use relupd::driver::{CheckResult, Foreseen, Outlook};
+use relupd::driver::{CheckResult, Outlook, PlannedCheck};
 use relupd::history::EventHistory;
 use relupd::identity::{CertificateAuthority, NodeIdentity, Serial, pem, random};
 use relupd::inquiry::{AppHost, HostError, Inquiries, Inquiry};
-use relupd::membership::{GossipPeer, GossipView, PeerLiveness, Roster};
+use relupd::membership::{GossipPeer, GossipView, PeerList, PeerLiveness};
 use relupd::peers::Peers;
 use relupd::preflight::{NoAnswer, PreflightAnswer, PreflightPeers, PreflightQuestion};
 use relupd::releases::NodeReleases;
@@ -143,8 +143,9 @@ impl PreflightPeers for FirstNode {
         if asked != node(1) {
             return Err(NoAnswer("did not answer: it is away".to_owned()));
         }
-        let known = Foreseen { name: "P8 space".to_owned(), outlook: Outlook::Known(CheckResult::Passed) };
-        Ok(vec![known, Foreseen { name: "P1 placed".to_owned(), outlook: Outlook::Coming }])
+        let known =
+            PlannedCheck { name: "P8 space".to_owned(), outlook: Outlook::Known(CheckResult::Passed) };
+        Ok(vec![known, PlannedCheck { name: "P1 placed".to_owned(), outlook: Outlook::Coming }])
     }
 }
 
@@ -231,7 +232,7 @@ impl Parts {
         let memory = Arc::new(MemoryCluster::new(world));
         let cluster = Cluster::new(node(1), memory.clone(), Metrics::new());
         // No other node has an address, so each is a stranger.
-        let peers = Peers::new(transport, watch::channel(Arc::new(Roster::new())).1);
+        let peers = Peers::new(transport, watch::channel(Arc::new(PeerList::new())).1);
         let stores = Arc::new(peers.clone());
         let bus = SystemBus::default();
         let releases = NodeReleases::open(&settings, cluster.clone(), stores.clone(), bus, false);

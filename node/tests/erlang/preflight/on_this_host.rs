@@ -172,8 +172,8 @@ mod needs_mounts {
         let space = async |size| {
             let (transition, manifest) = (other.clone(), Digest::of(b"0.2.0"));
             let planned = PlannedTransition { transition, manifest, description: None, size };
-            let foreseen = host.driver.foresee(&planned).await.unwrap();
-            foreseen.into_iter().find(|found| found.name.starts_with("P8")).unwrap().outlook
+            let planned_checks = host.driver.dry_run(&planned).await.unwrap();
+            planned_checks.into_iter().find(|found| found.name.starts_with("P8")).unwrap().outlook
         };
         assert!(matches!(space(0).await, Outlook::Known(CheckResult::Failed { .. })));
         // The release's size counts, too: there is enough space for the running app, but not for another release.

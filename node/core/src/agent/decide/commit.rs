@@ -37,7 +37,7 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     if order.said_committed() {
         return None;
     }
-    let Some((version, life)) = up(&seen.running) else {
+    let Some((version, boot)) = up(&seen.running) else {
         return Some(match (&seen.running, permanent) {
             (Running::Down, true) if !input.app.running => order.report(Report::Committed),
             (Running::Down, true) => Effect::Start.into(),
@@ -66,12 +66,12 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
         return Some(if restarts { order.in_turn(repair(order)) } else { repair(order) });
     }
     if !permanent {
-        return Some(make_permanent(input, order, life));
+        return Some(make_permanent(input, order, boot));
     }
     // The VM boot that was verified before the decision needs no second verdict; any other boot does.
     let judged =
-        verified(input, order).is_some_and(|(trial, verified)| verified == life && trial.attempt == 1);
-    let healthy = judged || input.health.proves(life, input.memory.judge_from).is_some();
+        verified(input, order).is_some_and(|(trial, verified)| verified == boot && trial.attempt == 1);
+    let healthy = judged || input.health.proves(boot, input.memory.judge_from).is_some();
     Some(if healthy { order.report(Report::Committed) } else { wait(WaitingFor::Health) })
 }
 
@@ -83,28 +83,28 @@ fn repair(order: &Ordered<'_>) -> Action {
 /// up. An unfinished step is no failure.
 fn verdict(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation, permanent: bool) -> Option<Failure> {
     match up(&seen.running) {
-        Some((version, life)) if version == order.to() => {
-            let proved = permanent || verified(input, order).is_some_and(|(_, verified)| verified == life);
-            match input.health.of(life, input.memory.judge_from) {
+        Some((version, boot)) if version == order.to() => {
+            let proved = permanent || verified(input, order).is_some_and(|(_, verified)| verified == boot);
+            match input.health.of(boot, input.memory.judge_from) {
                 Verdict::Unhealthy { check, reason } if proved => {
                     Some(Failure::Health { check: check.clone(), reason: reason.clone() })
                 }
                 Verdict::Unhealthy { .. } | Verdict::Unknown | Verdict::Healthy { .. } => None,
             }
         }
-        Some(_) if falls(input, order, seen) >= STARTS => Some(fell(input, order)),
+        Some(_) if crashes(input, order, seen) >= STARTS => Some(crashed(input, order)),
         Some(_) => None,
         None if !input.app.running => None,
-        None if permanent && input.memory.start_failures >= STARTS => Some(fell(input, order)),
-        None if !permanent && falls(input, order, seen) >= STARTS => Some(fell(input, order)),
+        None if permanent && input.memory.start_failures >= STARTS => Some(crashed(input, order)),
+        None if !permanent && crashes(input, order, seen) >= STARTS => Some(crashed(input, order)),
         None => None,
     }
 }
 
 /// A verified VM that answers nothing any more can only be judged by its health checks.
 fn hung(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
-    let (_, life) = verified(input, order).filter(|_| is_hung(input))?;
-    match input.health.of(life, input.memory.judge_from) {
+    let (_, boot) = verified(input, order).filter(|_| is_hung(input))?;
+    match input.health.of(boot, input.memory.judge_from) {
         Verdict::Unhealthy { check, reason } => {
             Some(order.fail(Failure::Health { check: check.clone(), reason: reason.clone() }))
         }
@@ -112,20 +112,20 @@ fn hung(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     }
 }
 
-fn fell(input: &Input<'_>, order: &Ordered<'_>) -> Failure {
+fn crashed(input: &Input<'_>, order: &Ordered<'_>) -> Failure {
     let (to, accident) = (order.to().clone(), input.memory.accident);
-    Failure::VmDied { detail: Told::Fact(Cause::Fell { to, starts: STARTS, accident }) }
+    Failure::VmDied { detail: Told::Fact(Cause::Crashed { to, starts: STARTS, accident }) }
 }
 
 /// How often the new version was installed and did not stay up, under this order and host boot. A reboot is
 /// not the release's fault, and a failed installation is counted elsewhere.
-fn falls(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation) -> u32 {
+fn crashes(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation) -> u32 {
     let Some(trial) = input.ledger.trial.as_ref() else { return 0 };
     if trial.generation != order.generation() || trial.host_boot != input.host_boot {
         return 0;
     }
     let ran = matches!(trial.progress, TrialProgress::Verified { .. });
-    trial.falls + u32::from(ran || seen.running == Running::Down)
+    trial.crashes + u32::from(ran || seen.running == Running::Down)
 }
 
 fn verified<'a>(input: &Input<'a>, order: &Ordered<'_>) -> Option<(&'a Trial, &'a BootNonce)> {
@@ -137,15 +137,15 @@ fn verified<'a>(input: &Input<'a>, order: &Ordered<'_>) -> Option<(&'a Trial, &'
 }
 
 /// Only a verified VM boot is made permanent (S6).
-fn make_permanent(input: &Input<'_>, order: &Ordered<'_>, life: &BootNonce) -> Action {
-    if verified(input, order).is_some_and(|(_, verified)| verified == life) {
+fn make_permanent(input: &Input<'_>, order: &Ordered<'_>, boot: &BootNonce) -> Action {
+    if verified(input, order).is_some_and(|(_, verified)| verified == boot) {
         return Effect::Commit { transition: order.transition(order.assignment.method, "commit") }.into();
     }
     let trial = match input.ledger.trial_of(order.assignment.rollout) {
         Some(trial) => Trial { attempt: trial.attempt.max(2), ..trial.clone() },
-        None => trial(input, order, Some(life), 2, order.assignment.method),
+        None => trial(input, order, Some(boot), 2, order.assignment.method),
     };
-    Attempt::Verify { transition: order.transition(trial.method, "install"), trial, life: life.clone() }
+    Attempt::Verify { transition: order.transition(trial.method, "install"), trial, boot: boot.clone() }
         .into()
 }
 
@@ -160,11 +160,11 @@ fn install(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation) -> Action
         }
         return Attempt::Place { release: order.assignment.to.release() }.into();
     }
-    let life = up(&seen.running).map(|(_, life)| life);
+    let boot = up(&seen.running).map(|(_, boot)| boot);
     let earlier = input.ledger.trial.as_ref().filter(|trial| trial.generation == order.generation());
     let attempt = earlier.map_or(1, |trial| trial.attempt) + 1;
-    let falls = falls(input, order, seen);
-    let hot = order.assignment.method == Method::Hot && life.is_some() && earlier.is_none();
+    let crashes = crashes(input, order, seen);
+    let hot = order.assignment.method == Method::Hot && boot.is_some() && earlier.is_none();
     let method = match order.assignment.method {
         Method::Hot if hot => Method::Hot,
         // After the decision nothing is judged beside the old version any more.
@@ -174,7 +174,7 @@ fn install(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation) -> Action
     let what = format!("install-{attempt}");
     Effect::Install {
         transition: order.transition(method, &what),
-        trial: Trial { falls, ..trial(input, order, life, attempt, method) },
+        trial: Trial { crashes, ..trial(input, order, boot, attempt, method) },
     }
     .into()
 }
@@ -182,7 +182,7 @@ fn install(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation) -> Action
 fn trial(
     input: &Input<'_>,
     order: &Ordered<'_>,
-    life: Option<&BootNonce>,
+    boot: Option<&BootNonce>,
     attempt: u32,
     method: Method,
 ) -> Trial {
@@ -190,9 +190,9 @@ fn trial(
         rollout: order.assignment.rollout,
         generation: order.generation(),
         attempt,
-        falls: 0,
+        crashes: 0,
         method,
-        life_before: life.cloned(),
+        boot_before: boot.cloned(),
         was_healthy: order.was_healthy(input),
         host_boot: input.host_boot.to_owned(),
         progress: TrialProgress::Begun,

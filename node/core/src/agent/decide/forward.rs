@@ -20,7 +20,7 @@ use crate::words;
 
 /// Places and checks the release. Loads no code and changes nothing that runs.
 pub(super) fn prepare(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
-    if order.said_prepared() || overlap::beside(input).is_some() {
+    if order.said_prepared() || overlap::old_instance(input).is_some() {
         return None;
     }
     // Nothing is repaired during a rollout, so waiting would not make damage go away.
@@ -163,18 +163,18 @@ fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
         rollout: order.assignment.rollout,
         generation: order.generation(),
         attempt: 1,
-        falls: 0,
+        crashes: 0,
         method: order.assignment.method,
-        life_before: up(&seen.running).map(|(_, life)| life.clone()),
+        boot_before: up(&seen.running).map(|(_, boot)| boot.clone()),
         was_healthy: order.was_healthy(input),
         host_boot: input.host_boot.to_owned(),
         progress: TrialProgress::Begun,
         measured: None,
     };
-    if let Some((version, life)) = up(&seen.running)
+    if let Some((version, boot)) = up(&seen.running)
         && version == order.to()
     {
-        return prove(input, order, &trial, life);
+        return prove(input, order, &trial, boot);
     }
     if order.assignment.order == Order::Drain {
         return vm_died(order, Cause::TrialGone { to: order.to().clone(), seen: Box::new(seen.clone()) });
@@ -252,7 +252,7 @@ fn resume(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial) -> Action {
             prove(input, order, trial, boot_nonce)
         }
         Running::Up { version, .. } if Some(version) != order.from() => other_runs(false),
-        Running::Up { boot_nonce, .. } if Some(boot_nonce) != trial.life_before.as_ref() => {
+        Running::Up { boot_nonce, .. } if Some(boot_nonce) != trial.boot_before.as_ref() => {
             cut_off(Interruption::VmRestarted)
         }
         Running::Up { .. } | Running::Down if input.memory.installed => other_runs(true),
@@ -264,27 +264,27 @@ fn resume(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial) -> Action {
     }
 }
 
-fn prove(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, life: &BootNonce) -> Action {
+fn prove(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce) -> Action {
     match &input.memory.verify_failed {
         Some(cause) => verify_failed(order, cause.clone()),
         None => Attempt::Verify {
             transition: order.transition(trial.method, "install"),
             trial: trial.clone(),
-            life: life.clone(),
+            boot: boot.clone(),
         }
         .into(),
     }
 }
 
 /// Watches the trial's VM and its health until the next order.
-fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, life: &BootNonce) -> Action {
-    match vital(input, trial, life) {
+fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce) -> Action {
+    match vital(input, trial, boot) {
         Vital::Alive => {}
         Vital::Unsure => return Attempt::Observe.into(),
         Vital::Gone(cause) => return vm_died(order, cause),
     }
     let judge_from = input.memory.judge_from;
-    if let Verdict::Unhealthy { check, reason } = input.health.of(life, judge_from) {
+    if let Verdict::Unhealthy { check, reason } = input.health.of(boot, judge_from) {
         return order.fail(Failure::Health { check: check.clone(), reason: reason.clone() });
     }
     if let Some(condition) = mixed(input).cloned() {
@@ -293,7 +293,7 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, life: &BootNonce
     if let Some(cause) = suspended_too_long(order, trial) {
         return verify_failed(order, cause);
     }
-    let since = input.health.proves(life, judge_from).map(|since| since.max(judge_from));
+    let since = input.health.proves(boot, judge_from).map(|since| since.max(judge_from));
     if trial.method == Method::Overlap
         && let Some(action) = overlap::forward(input, order, since.is_some())
     {
@@ -302,15 +302,15 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, life: &BootNonce
     // A bake counts while the version has clients.
     let since = since.map(|since| since.max(overlap::serves_since(input)));
     if order.assignment.order == Order::Drain {
-        return drain(input, order, life, since.is_some());
+        return drain(input, order, boot, since.is_some());
     }
-    if order.said_healthy(life) {
+    if order.said_healthy(boot) {
         return wait(WaitingFor::Order);
     }
     let bake = order.spec.upgrade.bake;
     match since {
         Some(since) if input.now.since(since) >= bake => {
-            let healthy = Report::Healthy { boot_nonce: life.clone() };
+            let healthy = Report::Healthy { boot_nonce: boot.clone() };
             after_a_look(input, order, since + bake, healthy)
         }
         Some(since) => progress(order, Action::Wait { until: Some(since + bake), reason: WaitingFor::Bake }),
@@ -318,8 +318,8 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, life: &BootNonce
     }
 }
 
-fn drain(input: &Input<'_>, order: &Ordered<'_>, life: &BootNonce, healthy: bool) -> Action {
-    if order.said_ready(life) {
+fn drain(input: &Input<'_>, order: &Ordered<'_>, boot: &BootNonce, healthy: bool) -> Action {
+    if order.said_ready(boot) {
         return wait(WaitingFor::Order);
     }
     if let Some(cause) = &input.memory.drain_failed {
@@ -330,8 +330,8 @@ fn drain(input: &Input<'_>, order: &Ordered<'_>, life: &BootNonce, healthy: bool
     }
     match &input.memory.drained {
         // Draining clears earlier observations, so this one is new.
-        Some(drained) if drained == life => {
-            let ready = Report::ReadyToCommit { boot_nonce: life.clone() };
+        Some(drained) if drained == boot => {
+            let ready = Report::ReadyToCommit { boot_nonce: boot.clone() };
             after_a_look(input, order, input.memory.judge_from, ready)
         }
         Some(_) | None => leave_old_code(input, order),
@@ -396,23 +396,23 @@ enum Vital {
 
 /// Whether the verified VM still runs. Liveness alone decides once it has shown this VM boot. Before that it
 /// may still describe the previous one, and an observation decides.
-fn vital(input: &Input<'_>, trial: &Trial, life: &BootNonce) -> Vital {
+fn vital(input: &Input<'_>, trial: &Trial, boot: &BootNonce) -> Vital {
     let gone = |next: Option<&BootNonce>| {
         let rebooted = trial.host_boot != input.host_boot;
-        Vital::Gone(Cause::LifeEnded { life: life.clone(), next: next.cloned(), rebooted })
+        Vital::Gone(Cause::VmEnded { boot: boot.clone(), next: next.cloned(), rebooted })
     };
     let pushed = match input.liveness {
-        Liveness::Up { boot_nonce } if boot_nonce == life => return Vital::Alive,
+        Liveness::Up { boot_nonce } if boot_nonce == boot => return Vital::Alive,
         Liveness::Up { boot_nonce } => Some(gone(Some(boot_nonce))),
         Liveness::Down => Some(gone(None)),
         Liveness::Unknown => None,
     };
     match (pushed, known(input)) {
-        (Some(gone), _) if input.memory.life_seen => gone,
+        (Some(gone), _) if input.memory.boot_seen => gone,
         (_, None) => Vital::Unsure,
         (pushed, Some(seen)) => match up(&seen.running) {
-            Some((_, seen)) if seen == life => Vital::Alive,
-            running => pushed.unwrap_or_else(|| gone(running.map(|(_, life)| life))),
+            Some((_, seen)) if seen == boot => Vital::Alive,
+            running => pushed.unwrap_or_else(|| gone(running.map(|(_, boot)| boot))),
         },
     }
 }

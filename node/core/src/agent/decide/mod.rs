@@ -15,13 +15,13 @@ use super::action::{Action, Attempt, Effect, RootFate, WaitingFor};
 use super::ledger::LedgerEntry;
 use super::memory::{Announcement, Memory};
 use crate::clock::Monotonic;
-use crate::driver::{Condition, Liveness, Method, Observation, Pair, Running, Transition};
+use crate::driver::{Condition, Liveness, Method, Observation, Revision, Running, Transition};
 use crate::health::{Health, Verdict};
 use crate::ids::{BootNonce, Generation, NodeId};
 use crate::spec::AppSpec;
 use crate::state::app::{App, Assignment, Instance, Order, Removal};
 use crate::state::command::{Noted, Report};
-use crate::state::release::PairId;
+use crate::state::release::RevisionId;
 use crate::state::rollout::{Failure, Notes, Phase, Rollout, Step, Turn};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -96,9 +96,9 @@ fn known<'a>(input: &Input<'a>) -> Option<&'a Observation> {
 /// The observation of a running VM whose version is unknown because of damage that a repair mends: RELEASES,
 /// or the loaded modules. If the VM is merely silent, the node waits.
 fn mendable<'a>(input: &Input<'a>) -> Option<&'a Observation> {
-    let lives = matches!(input.liveness, Liveness::Up { .. });
+    let slots = matches!(input.liveness, Liveness::Up { .. });
     input.observation.filter(|seen| {
-        lives && !matches!(seen.condition, Condition::Unknown { .. }) && seen.condition.is_torn()
+        slots && !matches!(seen.condition, Condition::Unknown { .. }) && seen.condition.is_torn()
     })
 }
 
@@ -111,7 +111,7 @@ fn is_hung(input: &Input<'_>) -> bool {
     input.observation.is_some() && known(input).is_none() && input.memory.unknown_observations >= HUNG_AFTER
 }
 
-const fn up(running: &Running) -> Option<(&Pair, &BootNonce)> {
+const fn up(running: &Running) -> Option<(&Revision, &BootNonce)> {
     match running {
         Running::Up { version, boot_nonce } => Some((version, boot_nonce)),
         Running::Down | Running::Unknown { .. } => None,
@@ -129,8 +129,8 @@ const fn wait(reason: WaitingFor) -> Action {
 #[derive(Clone, Debug)]
 struct Ordered<'a> {
     assignment: &'a Assignment,
-    from: Option<Pair>,
-    to: Pair,
+    from: Option<Revision>,
+    to: Revision,
     rollout: Option<&'a Rollout>,
     spec: &'a AppSpec,
     step: Option<&'a Step>,
@@ -143,8 +143,8 @@ impl<'a> Ordered<'a> {
         let rollout = input.rollout.filter(|rollout| rollout.id == assignment.rollout);
         Some(Self {
             assignment,
-            from: assignment.from.as_ref().map(PairId::pair),
-            to: assignment.to.pair(),
+            from: assignment.from.as_ref().map(RevisionId::revision),
+            to: assignment.to.revision(),
             rollout,
             spec: rollout.map_or(&input.app.spec, |rollout| &rollout.spec),
             step: rollout.and_then(|rollout| rollout.nodes.get(&input.node)).map(|node| &node.step),
@@ -184,11 +184,11 @@ impl<'a> Ordered<'a> {
         self.rollout?.nodes.get(&input.node)?.touched
     }
 
-    const fn from(&self) -> Option<&Pair> {
+    const fn from(&self) -> Option<&Revision> {
         self.from.as_ref()
     }
 
-    const fn to(&self) -> &Pair {
+    const fn to(&self) -> &Revision {
         &self.to
     }
 
@@ -198,8 +198,8 @@ impl<'a> Ordered<'a> {
             return trial.was_healthy;
         }
         let runs = known(input).and_then(|seen| up(&seen.running));
-        runs.filter(|(version, _)| Some(*version) == self.from()).is_some_and(|(_, life)| {
-            matches!(input.health.of(life, Monotonic::default()), Verdict::Healthy { .. })
+        runs.filter(|(version, _)| Some(*version) == self.from()).is_some_and(|(_, boot)| {
+            matches!(input.health.of(boot, Monotonic::default()), Verdict::Healthy { .. })
         })
     }
 
@@ -229,7 +229,7 @@ impl<'a> Ordered<'a> {
     /// starting the app right now. So a node without a turn starts the app, which stops nothing, until it is
     /// clear that it does not stay up.
     fn in_turn_or_down(&self, input: &Input<'_>, seen: &Observation, action: Action) -> Action {
-        if seen.running != Running::Down || seen.beside.is_some() {
+        if seen.running != Running::Down || seen.old_instance.is_some() {
             return self.in_turn(action);
         }
         let has_turn = self.step.and_then(Step::turn) == Some(Turn::Given);
@@ -264,14 +264,14 @@ impl<'a> Ordered<'a> {
     }
 
     /// Whether this VM boot was reported healthy.
-    fn said_healthy(&self, life: &BootNonce) -> bool {
-        matches!(self.answered, Some(Report::Healthy { boot_nonce }) if boot_nonce == life)
-            || matches!(self.step, Some(Step::Healthy { boot_nonce }) if boot_nonce == life)
+    fn said_healthy(&self, boot: &BootNonce) -> bool {
+        matches!(self.answered, Some(Report::Healthy { boot_nonce }) if boot_nonce == boot)
+            || matches!(self.step, Some(Step::Healthy { boot_nonce }) if boot_nonce == boot)
     }
 
-    fn said_ready(&self, life: &BootNonce) -> bool {
-        matches!(self.answered, Some(Report::ReadyToCommit { boot_nonce }) if boot_nonce == life)
-            || matches!(self.step, Some(Step::ReadyToCommit { boot_nonce }) if boot_nonce == life)
+    fn said_ready(&self, boot: &BootNonce) -> bool {
+        matches!(self.answered, Some(Report::ReadyToCommit { boot_nonce }) if boot_nonce == boot)
+            || matches!(self.step, Some(Step::ReadyToCommit { boot_nonce }) if boot_nonce == boot)
     }
 
     const fn said_committed(&self) -> bool {
@@ -318,7 +318,7 @@ fn decide_without_order(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Actio
     if let Some(action) = overlap::settle(input, order) {
         return if is_to_stop { Effect::Stop.into() } else { action };
     }
-    let decided = decided_pair(input, order);
+    let decided = decided_revision(input, order);
     let seen = known(input).or_else(|| mendable(input));
     // An ordered repair also goes ahead if the VM hangs.
     if input.instance.repair > input.ledger.repaired && (seen.is_some() || is_hung(input)) {
@@ -346,8 +346,8 @@ fn decide_without_order(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Actio
 }
 
 /// The pair that the cluster decided on for this node.
-fn decided_pair(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Option<Pair> {
-    let settled = input.instance.settled.as_ref().map(PairId::pair);
+fn decided_revision(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Option<Revision> {
+    let settled = input.instance.settled.as_ref().map(RevisionId::revision);
     match order.map(|order| (order, order.assignment.order)) {
         Some((order, Order::Commit)) => Some(order.to.clone()),
         Some((order, Order::Revert)) => order.from.clone(),

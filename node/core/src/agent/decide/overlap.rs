@@ -5,11 +5,11 @@ use super::{Action, Attempt, Effect, Input, Ordered, WaitingFor, announce, is_hu
 use crate::clock::Monotonic;
 use crate::driver::Running;
 use crate::health::Verdict;
-use crate::lives::{Beside, Role};
+use crate::slots::{OldInstance, Role};
 
 /// Also known while the current life does not answer.
-pub(super) fn beside<'a>(input: &Input<'a>) -> Option<&'a Beside> {
-    input.observation?.beside.as_deref()
+pub(super) fn old_instance<'a>(input: &Input<'a>) -> Option<&'a OldInstance> {
+    input.observation?.old_instance.as_deref()
 }
 
 /// Since when the current life has the connections, as far as this agent knows.
@@ -22,7 +22,7 @@ pub(super) fn forward(input: &Input<'_>, order: &Ordered<'_>, is_healthy: bool) 
     if input.observation.is_none() {
         return Some(Attempt::Observe.into());
     }
-    Some(match beside(input)?.role {
+    Some(match old_instance(input)?.role {
         Role::Serving if is_healthy => Effect::HandOver { by_order: true }.into(),
         Role::Serving => wait(WaitingFor::Health),
         Role::Draining | Role::Ending => finish(input, Some(order))?,
@@ -32,11 +32,11 @@ pub(super) fn forward(input: &Input<'_>, order: &Ordered<'_>, is_healthy: bool) 
 /// Nobody judges the current life any more, so the one that serves stays. If that has died, the permanent version beside it
 /// serves again.
 pub(super) fn settle(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Option<Action> {
-    let (seen, beside) = (input.observation?, beside(input)?);
-    match beside.role {
-        Role::Serving => Some(Effect::SwapLives.into()),
-        Role::Draining if seen.running == Running::Down && beside.pair == seen.permanent => {
-            Some(Effect::SwapLives.into())
+    let (seen, old_instance) = (input.observation?, old_instance(input)?);
+    match old_instance.role {
+        Role::Serving => Some(Effect::SwapSlots.into()),
+        Role::Draining if seen.running == Running::Down && old_instance.revision == seen.permanent => {
+            Some(Effect::SwapSlots.into())
         }
         Role::Draining | Role::Ending => finish(input, order),
     }
@@ -46,49 +46,50 @@ pub(super) fn settle(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Option<A
 pub(super) fn finish(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Option<Action> {
     let spec = order.map_or(&input.app.spec, |order| order.spec);
     let drain = spec.upgrade.overlap.as_ref().map(|overlap| overlap.drain).unwrap_or_default();
-    let is_over = input.memory.beside_is_idle || input.now.since(serves_since(input)) >= drain;
-    Some(match beside(input)?.role {
-        Role::Draining if !is_over => announce(input).unwrap_or_else(|| Attempt::DrainBeside.into()),
-        Role::Serving | Role::Draining | Role::Ending => Effect::EndBeside.into(),
+    let is_over = input.memory.old_is_idle || input.now.since(serves_since(input)) >= drain;
+    Some(match old_instance(input)?.role {
+        Role::Draining if !is_over => announce(input).unwrap_or_else(|| Attempt::DrainOld.into()),
+        Role::Serving | Role::Draining | Role::Ending => Effect::EndOld.into(),
     })
 }
 
 /// What two lives mean for a revert.
-pub(super) enum WayBack {
+pub(super) enum Rollback {
     /// The rung `overlap` makes `from` the current life: it runs beside, or its start was cut off.
-    TakeRung,
+    TryStrategy,
     Do(Box<Action>),
     /// `from` was started beside the life that serves, and is not healthy.
     Failed(String),
 }
 
 /// `None` for a host with one life. `until`: how long `from` may take to become healthy.
-pub(super) fn way_back(input: &Input<'_>, order: &Ordered<'_>, until: Monotonic) -> Option<WayBack> {
-    let (beside, from) = (beside(input)?, order.from()?);
-    let action = |action| Some(WayBack::Do(Box::new(action)));
-    if beside.still_runs(from) {
-        return Some(WayBack::TakeRung);
+pub(super) fn rollback(input: &Input<'_>, order: &Ordered<'_>, until: Monotonic) -> Option<Rollback> {
+    let (old_instance, from) = (old_instance(input)?, order.from()?);
+    let action = |action| Some(Rollback::Do(Box::new(action)));
+    if old_instance.still_runs(from) {
+        return Some(Rollback::TryStrategy);
     }
-    if beside.role != Role::Serving {
+    if old_instance.role != Role::Serving {
         return action(finish(input, Some(order))?);
     }
     let seen = known(input).filter(|seen| seen.is_whole());
-    let Some((_, life)) = seen.and_then(|seen| up(&seen.running)).filter(|(pair, _)| *pair == from) else {
+    let Some((_, boot)) = seen.and_then(|seen| up(&seen.running)).filter(|(revision, _)| *revision == from)
+    else {
         return match known(input) {
             // It may be booting.
             None if input.now < until || !is_hung(input) => action(Attempt::Observe.into()),
-            None => Some(WayBack::Failed("it does not answer".to_owned())),
-            Some(_) => Some(WayBack::TakeRung),
+            None => Some(Rollback::Failed("it does not answer".to_owned())),
+            Some(_) => Some(Rollback::TryStrategy),
         };
     };
-    match input.health.of(life, input.memory.judge_from) {
+    match input.health.of(boot, input.memory.judge_from) {
         Verdict::Healthy { .. } => action(Effect::HandOver { by_order: false }.into()),
         Verdict::Unhealthy { check, reason } => {
-            Some(WayBack::Failed(format!("health check {check} failed: {reason}")))
+            Some(Rollback::Failed(format!("health check {check} failed: {reason}")))
         }
         Verdict::Unknown if input.now < until => {
             action(Action::Wait { until: Some(until), reason: WaitingFor::Recovery })
         }
-        Verdict::Unknown => Some(WayBack::Failed("it did not become healthy in time".to_owned())),
+        Verdict::Unknown => Some(Rollback::Failed("it did not become healthy in time".to_owned())),
     }
 }

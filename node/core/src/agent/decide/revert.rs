@@ -10,17 +10,17 @@
 //! (`permanent = "per-node"`). Its report may already be on its way, and would hit a node that had gone
 //! forward again.
 
-use super::overlap::{self, WayBack};
+use super::overlap::{self, Rollback};
 use super::{Action, Attempt, Effect, Input, Ordered, WaitingFor, is_hung, known, up, wait};
 use crate::agent::action::Authority;
-use crate::agent::ledger::{Ladder, TrialProgress};
+use crate::agent::ledger::{RollbackProgress, TrialProgress};
 use crate::clock::Monotonic;
-use crate::driver::{Condition, Method, Observation, Pair, Rung, Running, Transition};
+use crate::driver::{Condition, Method, Observation, Revision, RollbackStrategy, Running, Transition};
 use crate::health::Verdict;
 use crate::spec::{Orphan, Permanent};
 use crate::state::app::Order;
 use crate::state::command::{OrphanOutcome, Report};
-use crate::state::rollout::TriedRung;
+use crate::state::rollout::TriedStrategy;
 use crate::words;
 use std::time::Duration;
 
@@ -28,21 +28,21 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     if order.said_reverted() {
         return None;
     }
-    let ladder = input.ledger.ladder_of(order.generation()).cloned().unwrap_or_default();
-    Some(match next_rung(input, order, &ladder, Authority::Order(order.generation())) {
-        NextRung::Observe => Attempt::Observe.into(),
-        NextRung::WaitForHealth { until } => wait_for_recovery(until),
-        NextRung::Finish(action) => *action,
-        NextRung::Back => order.report(Report::Reverted { by: ladder.begun, tried: ladder.tried }),
-        NextRung::Exhausted(tried) => order.report(Report::RevertFailed { tried }),
-        NextRung::Take(action) => match known(input) {
+    let fallback = input.ledger.fallback_of(order.generation()).cloned().unwrap_or_default();
+    Some(match next_strategy(input, order, &fallback, Authority::Order(order.generation())) {
+        NextStrategy::Observe => Attempt::Observe.into(),
+        NextStrategy::WaitForHealth { until } => wait_for_recovery(until),
+        NextStrategy::Finish(action) => *action,
+        NextStrategy::Back => order.report(Report::Reverted { by: fallback.begun, tried: fallback.tried }),
+        NextStrategy::Exhausted(tried) => order.report(Report::RevertFailed { tried }),
+        NextStrategy::Take(action) => match known(input) {
             Some(seen) => order.in_turn_or_down(input, seen, *action),
             None => order.in_turn(*action),
         },
     })
 }
 
-enum NextRung {
+enum NextStrategy {
     /// It is unknown what runs: observe first.
     Observe,
     /// The node runs `from`. Wait until this time for its health to recover.
@@ -54,93 +54,119 @@ enum NextRung {
     /// The node has two lives, and this leads to one.
     Finish(Box<Action>),
     /// Every rung failed.
-    Exhausted(Vec<TriedRung>),
+    Exhausted(Vec<TriedStrategy>),
 }
 
 const fn wait_for_recovery(until: Monotonic) -> Action {
     Action::Wait { until: Some(until), reason: WaitingFor::Recovery }
 }
 
-fn next_rung(input: &Input<'_>, order: &Ordered<'_>, ladder: &Ladder, by: Authority) -> NextRung {
+fn next_strategy(
+    input: &Input<'_>,
+    order: &Ordered<'_>,
+    fallback: &RollbackProgress,
+    by: Authority,
+) -> NextStrategy {
     let seen = known(input);
-    let failed_beside = match overlap::way_back(input, order, input.memory.judge_from + recovery_time(order))
-    {
-        Some(WayBack::Do(action)) => return NextRung::Finish(action),
-        Some(WayBack::Failed(reason)) => Some(reason),
-        None if seen.is_none() && !is_hung(input) => return NextRung::Observe,
-        Some(WayBack::TakeRung) | None => None,
-    };
+    let failed_in_overlap =
+        match overlap::rollback(input, order, input.memory.judge_from + recovery_time(order)) {
+            Some(Rollback::Do(action)) => return NextStrategy::Finish(action),
+            Some(Rollback::Failed(reason)) => Some(reason),
+            None if seen.is_none() && !is_hung(input) => return NextStrategy::Observe,
+            Some(Rollback::TryStrategy) | None => None,
+        };
     let stands = seen.filter(|seen| stands_on(order.from(), seen, input.app.running));
-    let ill = match stands.filter(|_| !is_to_be_cleared(input, order, ladder)) {
-        None => failed_beside,
-        Some(seen) if may_be_stopping(input, order, ladder, seen) => {
+    let unhealthy = match stands.filter(|_| !is_to_be_cleared(input, order, fallback)) {
+        None => failed_in_overlap,
+        Some(seen) if may_be_stopping(input, order, fallback, seen) => {
             Some("what was cut off may have begun to stop it".to_owned())
         }
-        Some(seen) => match after_relup_down(input, order, ladder, seen) {
-            Verdict::Healthy { .. } => return NextRung::Back,
+        Some(seen) => match after_relup_down(input, order, fallback, seen) {
+            Verdict::Healthy { .. } => return NextStrategy::Back,
             Verdict::Unhealthy { check, reason } => Some(format!("health check {check} failed: {reason}")),
             Verdict::Unknown => {
                 let until = input.memory.judge_from + recovery_time(order);
                 // Unknown health is no failure.
-                return if input.now < until { NextRung::WaitForHealth { until } } else { NextRung::Back };
+                return if input.now < until {
+                    NextStrategy::WaitForHealth { until }
+                } else {
+                    NextStrategy::Back
+                };
             }
         },
     };
-    let rungs = rungs(input, order, ill.is_some());
-    let mut noted = Ladder { begun: None, ended: false, tried: ladder.tried.clone() };
-    if let Some(begun) = ladder.begun.filter(|begun| !ladder.is_spent(*begun)) {
+    let strategies = strategies(input, order, unhealthy.is_some());
+    let mut noted = RollbackProgress { begun: None, ended: false, tried: fallback.tried.clone() };
+    if let Some(begun) = fallback.begun.filter(|begun| !fallback.is_spent(*begun)) {
         // After an interruption the last rung is worth another try, and an overlap goes on where it was. A relup down
         // leads to the next rung.
-        let goes_on = rungs.last() == Some(&begun) || (begun == Rung::Overlap && rungs.contains(&begun));
-        if ladder.ended || !goes_on {
-            let how = if ladder.ended { "seemed to succeed" } else { "was interrupted" };
-            let found = ill.clone().or_else(|| seen.map(words::seen));
+        let goes_on = strategies.last() == Some(&begun)
+            || (begun == RollbackStrategy::Overlap && strategies.contains(&begun));
+        if fallback.ended || !goes_on {
+            let how = if fallback.ended { "seemed to succeed" } else { "was interrupted" };
+            let found = unhealthy.clone().or_else(|| seen.map(words::seen));
             let found = found.unwrap_or_else(|| "it could not be observed".to_owned());
-            noted.tried.push(TriedRung { rung: begun, reason: format!("it {how}, but {found}") });
+            noted.tried.push(TriedStrategy { strategy: begun, reason: format!("it {how}, but {found}") });
         }
     }
-    match rungs.into_iter().find(|rung| !noted.is_spent(*rung)) {
-        Some(rung) => {
-            noted.begun = Some(rung);
-            let transition = transition(order, by, rung);
-            let revert = Effect::RollBack { transition, rung, ladder: noted, by, ill: ill.is_some() };
-            NextRung::Take(Box::new(revert.into()))
+    match strategies.into_iter().find(|strategy| !noted.is_spent(*strategy)) {
+        Some(strategy) => {
+            noted.begun = Some(strategy);
+            let transition = transition(order, by, strategy);
+            let revert = Effect::RollBack {
+                transition,
+                strategy,
+                fallback: noted,
+                by,
+                unhealthy: unhealthy.is_some(),
+            };
+            NextStrategy::Take(Box::new(revert.into()))
         }
-        None => NextRung::Exhausted(noted.tried),
+        None => NextStrategy::Exhausted(noted.tried),
     }
 }
 
 /// Whether the app may be stopping although it still runs. An installation by restart begins with a stop, and
 /// so does a restart of the old version. That stop continues after it was cut off or the daemon died, and no
 /// observation shows it. Only another VM boot is safe.
-fn may_be_stopping(input: &Input<'_>, order: &Ordered<'_>, ladder: &Ladder, seen: &Observation) -> bool {
-    let Some((_, life)) = up(&seen.running) else { return false };
+fn may_be_stopping(
+    input: &Input<'_>,
+    order: &Ordered<'_>,
+    fallback: &RollbackProgress,
+    seen: &Observation,
+) -> bool {
+    let Some((_, boot)) = up(&seen.running) else { return false };
     let begun = match input.ledger.trial_of(order.assignment.rollout) {
         Some(trial) => {
             let installing = trial.method == Method::Restart && trial.progress == TrialProgress::Begun;
-            let restarting = ladder.begun == Some(Rung::Restart) && !ladder.ended;
-            trial.life_before.as_ref() == Some(life) && (installing || restarting)
+            let restarting = fallback.begun == Some(RollbackStrategy::Restart) && !fallback.ended;
+            trial.boot_before.as_ref() == Some(boot) && (installing || restarting)
         }
         // The ledger, and with it the earlier VM boot, is lost. Only a restart makes sure.
         None => {
             order.assignment.method == Method::Restart
-                && !ladder.ended
+                && !fallback.ended
                 && order.touched(input).is_some_and(|upgrade| input.ledger.lost(upgrade))
         }
     };
-    begun && !ladder.is_spent(Rung::Restart)
+    begun && !fallback.is_spent(RollbackStrategy::Restart)
 }
 
 /// Health of a node that runs `from` again. Settings that the app made with `application:set_env` at its
 /// start are lost after a relup up and down, and a restart brings them back. So this asks only if the same VM
 /// boot went up and down, was healthy before, and can still be restarted. Otherwise the node counts as
 /// healthy.
-fn after_relup_down(input: &Input<'_>, order: &Ordered<'_>, ladder: &Ladder, seen: &Observation) -> Verdict {
+fn after_relup_down(
+    input: &Input<'_>,
+    order: &Ordered<'_>,
+    fallback: &RollbackProgress,
+    seen: &Observation,
+) -> Verdict {
     let (rollout, judge_from) = (order.assignment.rollout, input.memory.judge_from);
-    let asked = !ladder.is_spent(Rung::Restart) && !is_told(input, order);
+    let asked = !fallback.is_spent(RollbackStrategy::Restart) && !is_told(input, order);
     match up(&seen.running) {
-        Some((_, life)) if asked && input.ledger.went_back_hot(rollout, life) => {
-            input.health.of(life, judge_from).clone()
+        Some((_, boot)) if asked && input.ledger.went_back_hot(rollout, boot) => {
+            input.health.of(boot, judge_from).clone()
         }
         Some(_) | None => Verdict::Healthy { since: judge_from },
     }
@@ -153,8 +179,8 @@ fn recovery_time(order: &Ordered<'_>) -> Duration {
 }
 
 /// Whether the node has reached the target of the revert.
-fn stands_on(from: Option<&Pair>, seen: &Observation, should_run: bool) -> bool {
-    if seen.permanent.as_ref() != from || seen.condition.is_torn() || seen.beside.is_some() {
+fn stands_on(from: Option<&Revision>, seen: &Observation, should_run: bool) -> bool {
+    if seen.permanent.as_ref() != from || seen.condition.is_torn() || seen.old_instance.is_some() {
         return false;
     }
     match (&seen.running, from) {
@@ -169,14 +195,14 @@ fn stands_on(from: Option<&Pair>, seen: &Observation, should_run: bool) -> bool 
 
 /// Whether a first installation may have left files: that nothing runs and nothing boots does not prove that
 /// nothing is there.
-fn is_to_be_cleared(input: &Input<'_>, order: &Ordered<'_>, ladder: &Ladder) -> bool {
-    order.from().is_none() && !ladder.ended && input.ledger.trial_of(order.assignment.rollout).is_some()
+fn is_to_be_cleared(input: &Input<'_>, order: &Ordered<'_>, fallback: &RollbackProgress) -> bool {
+    order.from().is_none() && !fallback.ended && input.ledger.trial_of(order.assignment.rollout).is_some()
 }
 
 /// The rungs that fit the observation, gentlest first.
-fn rungs(input: &Input<'_>, order: &Ordered<'_>, is_ill: bool) -> Vec<Rung> {
+fn strategies(input: &Input<'_>, order: &Ordered<'_>, is_unhealthy: bool) -> Vec<RollbackStrategy> {
     if order.from().is_none() {
-        return vec![Rung::Unplace];
+        return vec![RollbackStrategy::Unplace];
     }
     let whole = known(input).is_some_and(|seen| {
         let orderly =
@@ -184,20 +210,20 @@ fn rungs(input: &Input<'_>, order: &Ordered<'_>, is_ill: bool) -> Vec<Rung> {
         orderly && up(&seen.running).is_some_and(|(version, _)| version == order.to())
     });
     match order.assignment.method {
-        Method::Hot if whole => vec![Rung::RelupDown, Rung::Restart],
-        Method::Overlap if !is_ill && (whole || overlap::beside(input).is_some()) => {
-            vec![Rung::Overlap, Rung::Restart]
+        Method::Hot if whole => vec![RollbackStrategy::RelupDown, RollbackStrategy::Restart],
+        Method::Overlap if !is_unhealthy && (whole || overlap::old_instance(input).is_some()) => {
+            vec![RollbackStrategy::Overlap, RollbackStrategy::Restart]
         }
-        Method::Hot | Method::Overlap | Method::Restart | Method::First => vec![Rung::Restart],
+        Method::Hot | Method::Overlap | Method::Restart | Method::First => vec![RollbackStrategy::Restart],
     }
 }
 
-fn transition(order: &Ordered<'_>, by: Authority, rung: Rung) -> Transition {
-    let name = match rung {
-        Rung::RelupDown => "relup-down",
-        Rung::Restart => "restart",
-        Rung::Unplace => "unplace",
-        Rung::Overlap => "overlap",
+fn transition(order: &Ordered<'_>, by: Authority, strategy: RollbackStrategy) -> Transition {
+    let name = match strategy {
+        RollbackStrategy::RelupDown => "relup-down",
+        RollbackStrategy::Restart => "restart",
+        RollbackStrategy::Unplace => "unplace",
+        RollbackStrategy::Overlap => "overlap",
     };
     let what = match by {
         Authority::Order(_) => name.to_owned(),
@@ -222,16 +248,16 @@ pub(super) fn decide_as_orphan(input: &Input<'_>, order: &Ordered<'_>) -> Option
     if begun.is_none() && (input.contact_age < contact_deadline(order)? || !may_hold_trial(input, order)) {
         return None;
     }
-    let ladder = begun.cloned().unwrap_or_default();
+    let fallback = begun.cloned().unwrap_or_default();
     if begun.is_none() && known(input).is_some_and(|seen| stands_on(order.from(), seen, input.app.running)) {
         return None;
     }
-    let outcome = match next_rung(input, order, &ladder, Authority::Orphan(rollout)) {
-        NextRung::Observe => return Some(Attempt::Observe.into()),
-        NextRung::WaitForHealth { until } => return Some(wait_for_recovery(until)),
-        NextRung::Take(action) | NextRung::Finish(action) => return Some(*action),
-        NextRung::Back => OrphanOutcome::Back { version: order.from().cloned() },
-        NextRung::Exhausted(tried) => OrphanOutcome::Stuck { tried },
+    let outcome = match next_strategy(input, order, &fallback, Authority::Orphan(rollout)) {
+        NextStrategy::Observe => return Some(Attempt::Observe.into()),
+        NextStrategy::WaitForHealth { until } => return Some(wait_for_recovery(until)),
+        NextStrategy::Take(action) | NextStrategy::Finish(action) => return Some(*action),
+        NextStrategy::Back => OrphanOutcome::Back { version: order.from().cloned() },
+        NextStrategy::Exhausted(tried) => OrphanOutcome::Stuck { tried },
     };
     let told = is_told(input, order);
     Some(if told { wait(WaitingFor::Order) } else { Attempt::ReportOrphan { rollout, outcome }.into() })

@@ -1,15 +1,15 @@
 //! Applies commands on apps, and what nodes report of them.
 
 use super::{About, Context, DONE, first};
-use crate::driver::{Observation, Pair, Running};
+use crate::driver::{Observation, Revision, Running};
 use crate::format::{Change, Told};
 use crate::ids::{AppName, Digest, NodeId};
 use crate::spec::AppSpec;
 use crate::state::app::App;
 use crate::state::command::Noted;
-use crate::state::event::{Happened, Mishap, Visit};
+use crate::state::event::{Happened, Incident, Visit};
 use crate::state::rejection::{Rejection, SpecLock};
-use crate::state::release::{PairId, ReleaseId};
+use crate::state::release::{ReleaseId, RevisionId};
 use crate::state::{ClusterState, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
@@ -52,11 +52,11 @@ impl ClusterState {
                     let (app, when) = (name.clone(), self.told(SpecLock::Installed, first::spec_lock));
                     return Err(Rejection::SpecConflict { app, field: field.to_owned(), when });
                 }
-                if self.format.has(Change::Pairs) {
+                if self.format.has(Change::Revisions) {
                     // An earlier app of this name, or of another one, may have left its settings here.
                     let seen =
                         app.instances.values().filter_map(|instance| instance.observed.as_ref()?.version());
-                    for settings in seen.map(|pair| pair.settings).collect::<Vec<_>>() {
+                    for settings in seen.map(|revision| revision.settings).collect::<Vec<_>>() {
                         app.settings.entry(settings).or_insert_with(|| Arc::new(app.spec.clone()));
                     }
                 }
@@ -136,9 +136,9 @@ impl ClusterState {
         let app = self.apps.get_mut(name).ok_or_else(|| Rejection::NoSuchApp(name.clone()))?;
         let idle = app.rollout.is_none();
         let instance = app.instances.get_mut(&node).map(Arc::make_mut).ok_or(Rejection::NoSuchNode(node))?;
-        let settled = instance.settled.as_ref().map(PairId::pair);
-        let known = instance.observed.as_ref().map(pairs_of);
-        let now = pairs_of(observation);
+        let settled = instance.settled.as_ref().map(RevisionId::revision);
+        let known = instance.observed.as_ref().map(revisions_of);
+        let now = revisions_of(observation);
         let moved = known != Some(now) && now != (settled.as_ref(), settled.as_ref());
         let moved = moved || instance.differs != *differs;
         instance.differs.clone_from(differs);
@@ -156,17 +156,17 @@ impl ClusterState {
         DONE
     }
 
-    pub(super) fn report_mishap(
+    pub(super) fn report_incident(
         &mut self,
         context: Context<'_>,
         node: NodeId,
         app: &AppName,
-        mishap: &Mishap,
+        incident: &Incident,
     ) -> Outcome {
         self.present(node)?;
         self.app(app)?;
         let about = About { app: Some(app), node: Some(node), rollout: None };
-        self.add_frequent_event(context, about, Happened::Mishap(mishap.clone()));
+        self.add_frequent_event(context, about, Happened::Incident(incident.clone()));
         DONE
     }
 
@@ -202,7 +202,7 @@ impl ClusterState {
 }
 
 /// What plans rest on: the permanent pair and the running one.
-pub(super) fn pairs_of(observation: &Observation) -> (Option<&Pair>, Option<&Pair>) {
+pub(super) fn revisions_of(observation: &Observation) -> (Option<&Revision>, Option<&Revision>) {
     let permanent = observation.permanent.as_ref();
     match &observation.running {
         Running::Up { version, .. } => (permanent, Some(version)),

@@ -6,7 +6,7 @@ use crate::format::Change;
 use crate::ids::{NodeId, RolloutId};
 use crate::spec::{AFTER_START, OnFailure};
 use crate::state::app::App;
-use crate::state::release::PairId;
+use crate::state::release::RevisionId;
 use crate::state::rollout::{Failure, HaltReason, Phase, Purpose, Rollout};
 use crate::state::{ClusterState, Quarantine};
 use std::sync::Arc;
@@ -71,8 +71,9 @@ impl ClusterState {
                 && earlier.spec.listen == spec.listen
                 && (overlaps(earlier) || !overlaps(rollout))
         };
-        let taken = |pair: &PairId| self.apps.get(&rollout.plan.app)?.variables.get(&pair.settings);
-        let since = |pair: &PairId| taken(pair).map(|variables| variables.since);
+        let taken =
+            |revision: &RevisionId| self.apps.get(&rollout.plan.app)?.variables.get(&revision.settings);
+        let since = |revision: &RevisionId| taken(revision).map(|variables| variables.since);
         let is_new = rollout.plan.purpose != Purpose::Return
             && taken(&rollout.plan.to).is_some_and(|variables| !variables.changed.is_empty())
             && since(&rollout.plan.to) != rollout.previous.as_ref().and_then(since);
@@ -82,8 +83,9 @@ impl ClusterState {
     /// Whether the version before has passed these health checks. Since format 11 new ones come with a rollout.
     fn checks_are_proven(&self, rollout: &Rollout, failure: &Failure) -> bool {
         let app = self.apps.get(&rollout.plan.app);
-        let known =
-            app.zip(rollout.previous.as_ref()).and_then(|(app, pair)| app.settings.get(&pair.settings));
+        let known = app
+            .zip(rollout.previous.as_ref())
+            .and_then(|(app, revision)| app.settings.get(&revision.settings));
         !matches!(failure, Failure::Health { .. })
             || known.is_none_or(|known| known.health.checks == rollout.spec.health.checks)
     }
@@ -91,7 +93,8 @@ impl ClusterState {
     /// Whether another node is committed to this release and will stay on it after this rollout.
     fn is_committed_elsewhere(&self, rollout: &Rollout) -> bool {
         let to = rollout.plan.to.release();
-        let is_it = |pair: &Option<PairId>| pair.as_ref().is_some_and(|pair| pair.is_of(&to));
+        let is_it =
+            |revision: &Option<RevisionId>| revision.as_ref().is_some_and(|revision| revision.is_of(&to));
         let holds = rollout.spec.upgrade.on_failure == OnFailure::Hold;
         let stays = |app: &App| {
             let is_other = *app.name() != rollout.plan.app;
@@ -108,7 +111,7 @@ impl ClusterState {
 mod tests {
     use crate::driver::Method;
     use crate::format::{Format, Told};
-    use crate::samples::{app, cluster_with, node, pair, progress, release, rollout};
+    use crate::samples::{app, cluster_with, node, progress, release, revision, rollout};
     use crate::spec::OnFailure;
     use crate::state::ClusterState;
     use crate::state::rollout::{Failure, HaltReason, Phase, Rollout, Step};
@@ -161,7 +164,7 @@ mod tests {
     fn a_release_that_another_node_is_committed_to_is_not_quarantined() {
         let settle = |state: &mut ClusterState, number: u64| {
             let instances = &mut state.apps.get_mut(&app()).unwrap().instances;
-            Arc::make_mut(instances.entry(node(number)).or_default()).settled = Some(pair("2.0.0"));
+            Arc::make_mut(instances.entry(node(number)).or_default()).settled = Some(revision("2.0.0"));
         };
         assert!(blamed(|state, _| settle(state, 2)), "it goes back as well");
         assert!(!blamed(|state, _| settle(state, 3)), "it takes no part");
@@ -169,11 +172,11 @@ mod tests {
             settle(state, 2);
             rollout.spec.upgrade.on_failure = OnFailure::Hold;
         }));
-        assert!(!blamed(|_, rollout| rollout.previous = Some(pair("2.0.0"))));
+        assert!(!blamed(|_, rollout| rollout.previous = Some(revision("2.0.0"))));
         assert!(!blamed(|state, _| {
             let mut other = state.apps[&app()].clone();
             other.spec.name = "staging".parse().unwrap();
-            other.current = Some(pair("2.0.0"));
+            other.current = Some(revision("2.0.0"));
             state.apps.insert(other.spec.name.clone(), other);
         }));
     }

@@ -233,7 +233,7 @@ impl ClusterState {
             let releases = Arc::make_mut(&mut self.releases).values_mut().flat_map(BTreeMap::values_mut);
             releases.for_each(|release| release.has_run = true);
         }
-        if to.has(Change::Pairs) && !self.format.has(Change::Pairs) {
+        if to.has(Change::Revisions) && !self.format.has(Change::Revisions) {
             self.begin_history(context);
         }
         if to.has(Change::Secrets) && !self.format.has(Change::Secrets) {

@@ -7,7 +7,7 @@ use crate::state::app::Order;
 use crate::state::command::{Decision, Spent};
 use crate::state::event::{Ending, Happened};
 use crate::state::rejection::{Rejection, RolloutAction, Superseded};
-use crate::state::release::PairId;
+use crate::state::release::RevisionId;
 use crate::state::rollout::{HaltReason, Phase, Purpose, Rollout, Stage, Step, Turn};
 use crate::state::{ClusterState, Outcome};
 use std::sync::Arc;
@@ -18,13 +18,13 @@ impl ClusterState {
         &mut self,
         context: Context<'_>,
         id: RolloutId,
-        revision: u64,
+        sequence: u64,
         decisions: &[Decision],
     ) -> Outcome {
         let rollout = self.rollout_with_leader(id)?;
-        if rollout.revision != revision {
-            let is = rollout.revision;
-            let late = Superseded::Revision { rollout: id, is, decided: revision };
+        if rollout.sequence != sequence {
+            let is = rollout.sequence;
+            let late = Superseded::Sequence { rollout: id, is, decided: sequence };
             return Err(Rejection::Superseded(late));
         }
         let before = self.clone();
@@ -42,7 +42,7 @@ impl ClusterState {
         if !rollout.permits(decision) {
             return Err(wrong_phase(rollout, RolloutAction::Decide));
         }
-        rollout.revision += 1;
+        rollout.sequence += 1;
         let app = rollout.plan.app.clone();
         let takes_room =
             matches!(decision, Decision::GiveTurn { .. } | Decision::Assign { order: Order::Upgrade, .. });
@@ -212,7 +212,7 @@ impl ClusterState {
         rollout.phase = Phase::Halted { reason: reason.clone() };
         // The revert must not wait for a forgotten `resume`.
         rollout.paused = None;
-        rollout.revision += 1;
+        rollout.sequence += 1;
         let name = rollout.plan.app.clone();
         let not_begun: Vec<NodeId> = rollout
             .nodes
@@ -299,7 +299,7 @@ fn nodes_to_finish(rollout: &Rollout) -> Vec<NodeId> {
 }
 
 /// A catch-up that did not complete is repeated only after `node repair`.
-fn failed_catch_up(rollout: &Rollout) -> Option<(NodeId, PairId)> {
+fn failed_catch_up(rollout: &Rollout) -> Option<(NodeId, RevisionId)> {
     match (&rollout.plan.purpose, &rollout.phase) {
         (Purpose::Roll | Purpose::Return, _) | (Purpose::CatchUp, Phase::Completed) => None,
         (Purpose::CatchUp, _) => rollout.plan.steps.first().map(|step| (step.node, rollout.plan.to.clone())),

@@ -3,7 +3,7 @@
 //! people read.
 
 use super::About;
-use crate::driver::Rung;
+use crate::driver::RollbackStrategy;
 use crate::format::Told;
 use crate::state::app::Order;
 use crate::state::command::{Actor, Spent};
@@ -26,7 +26,7 @@ pub(super) fn event(about: &About<'_>, what: &Happened) -> String {
         | Happened::DrainOrdered { .. }
         | Happened::DrainEnded
         | Happened::ReleaseRemoved { .. }
-        | Happened::Mishap(_)
+        | Happened::Incident(_)
         | Happened::Visit(_)
         | Happened::ConsoleRight { .. }
         | Happened::SecretSet { .. }
@@ -93,10 +93,10 @@ fn answer(answer: &Answer) -> String {
         Answer::ReadyToCommit => "ready to commit".to_owned(),
         Answer::AskedTurn => "asks for its turn".to_owned(),
         Answer::Committed => "made permanent".to_owned(),
-        Answer::Reverted { by: Some(Rung::RelupDown) } => "back by relup down".to_owned(),
-        Answer::Reverted { by: Some(Rung::Restart) } => "back by restart".to_owned(),
-        Answer::Reverted { by: Some(Rung::Overlap) } => "back by overlap".to_owned(),
-        Answer::Reverted { by: Some(Rung::Unplace) } => "back by unplace".to_owned(),
+        Answer::Reverted { by: Some(RollbackStrategy::RelupDown) } => "back by relup down".to_owned(),
+        Answer::Reverted { by: Some(RollbackStrategy::Restart) } => "back by restart".to_owned(),
+        Answer::Reverted { by: Some(RollbackStrategy::Overlap) } => "back by overlap".to_owned(),
+        Answer::Reverted { by: Some(RollbackStrategy::Unplace) } => "back by unplace".to_owned(),
         Answer::Reverted { by: None } => "back".to_owned(),
         Answer::RevertFailed => "no way back was found".to_owned(),
     }
@@ -112,7 +112,7 @@ pub(super) fn failure(failure: &Failure) -> String {
     }
 }
 
-pub(super) fn another_life(_: &Cause) -> String {
+pub(super) fn another_vm(_: &Cause) -> String {
     "it lives another life than the one that was judged healthy".to_owned()
 }
 
@@ -171,7 +171,7 @@ pub(super) fn left_out(reason: &LeftOut) -> String {
     match reason {
         LeftOut::Removed => "removed from the cluster".to_owned(),
         // The leader proposes these as text.
-        LeftOut::OutOfReach { .. } | LeftOut::Sick | LeftOut::HealthUnknown => String::new(),
+        LeftOut::OutOfReach { .. } | LeftOut::Unhealthy | LeftOut::HealthUnknown => String::new(),
     }
 }
 

@@ -6,11 +6,11 @@ mod cluster;
 mod decisions;
 mod drains;
 mod first;
+mod identities;
 mod operators;
 mod placement;
 mod releases;
 mod reports;
-mod seats;
 mod secrets;
 mod settings;
 mod tasks;
@@ -92,9 +92,11 @@ impl ClusterState {
             Command::RemoveRelease { release, drops_plans } => {
                 self.remove_release(context, release, *drops_plans)
             }
-            Command::ReportMishap { node, app, mishap } => self.report_mishap(context, *node, app, mishap),
-            Command::Certify { app, number, authority, passes } => {
-                self.certify(app, *number, authority, passes)
+            Command::ReportIncident { node, app, incident } => {
+                self.report_incident(context, *node, app, incident)
+            }
+            Command::Certify { app, number, authority, credentials } => {
+                self.certify(app, *number, authority, credentials)
             }
             Command::ApplyApp { spec } => self.apply_app(context, spec),
             Command::SetRunning { app, running } => self.set_running(context, app, *running),
@@ -109,8 +111,8 @@ impl ClusterState {
             Command::Abort { rollout, mode } => self.abort(context, *rollout, *mode),
             Command::LiftQuarantine { digest } => self.lift_quarantine(context, *digest),
             Command::RepairNode { node, app } => self.repair_node(context, *node, app.as_ref()),
-            Command::Decide { rollout, revision, decisions } => {
-                self.decide(context, *rollout, *revision, decisions)
+            Command::Decide { rollout, sequence, decisions } => {
+                self.decide(context, *rollout, *sequence, decisions)
             }
             Command::Report { node, app, generation, report } => {
                 self.report(context, *node, app, *generation, report)

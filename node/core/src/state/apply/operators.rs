@@ -5,7 +5,7 @@ use crate::ids::{AppName, NodeId, PlanId, RolloutId};
 use crate::state::command::Applied;
 use crate::state::event::Happened;
 use crate::state::rejection::{Rejection, RolloutAction};
-use crate::state::release::PairId;
+use crate::state::release::RevisionId;
 use crate::state::rollout::{
     AbortMode, Elapsed, HaltReason, LeftOut, NodeProgress, Notes, Paused, Phase, Plan, PlanStep, Purpose,
     Rollout, Step,
@@ -26,7 +26,7 @@ impl ClusterState {
         context: Context<'_>,
         name: &AppName,
         basis: u64,
-        to: PairId,
+        to: RevisionId,
         steps: &[PlanStep],
         purpose: &Purpose,
         leaving: &[NodeId],
@@ -84,7 +84,7 @@ impl ClusterState {
                 .collect(),
             spec: app.spec_with(plan.to.settings),
             previous: app.current.clone(),
-            revision: 0,
+            sequence: 0,
             phase: Phase::Preparing,
             paused: None,
             promoted: false,
@@ -118,7 +118,7 @@ impl ClusterState {
         }
         if rollout.paused.is_none() {
             rollout.paused = Some(Paused { by, at: context.at });
-            rollout.revision += 1;
+            rollout.sequence += 1;
             let app = rollout.plan.app.clone();
             self.add_event(context, About::rollout(&app, id), Happened::Paused);
         }
@@ -128,7 +128,7 @@ impl ClusterState {
     pub(super) fn resume(&mut self, context: Context<'_>, id: RolloutId) -> Outcome {
         let rollout = self.running_rollout(id, RolloutAction::Resume)?;
         if rollout.paused.take().is_some() {
-            rollout.revision += 1;
+            rollout.sequence += 1;
             let app = rollout.plan.app.clone();
             self.add_event(context, About::rollout(&app, id), Happened::Resumed);
         }
@@ -140,7 +140,7 @@ impl ClusterState {
         match rollout.phase {
             Phase::Preparing | Phase::Rolling if !rollout.promoted => {
                 rollout.promoted = true;
-                rollout.revision += 1;
+                rollout.sequence += 1;
                 let app = rollout.plan.app.clone();
                 self.add_event(context, About::rollout(&app, id), Happened::Promoted);
                 DONE
@@ -179,7 +179,7 @@ impl ClusterState {
         for rollout in on_their_way.map(Arc::make_mut) {
             if let Some(progress) = rollout.nodes.get_mut(&node).map(Arc::make_mut) {
                 progress.step = Step::Skipped { reason: reason.clone() };
-                rollout.revision += 1;
+                rollout.sequence += 1;
             }
         }
     }
@@ -226,7 +226,7 @@ fn new_progress(step: &PlanStep, position: u32) -> NodeProgress {
     }
 }
 
-fn stale(plan: PlanId, app: &AppName, was: u64, is: u64, to: &PairId) -> Rejection {
+fn stale(plan: PlanId, app: &AppName, was: u64, is: u64, to: &RevisionId) -> Rejection {
     Rejection::StalePlan { plan, app: app.clone(), was, is, version: to.version.clone() }
 }
 

@@ -1,6 +1,6 @@
 //! Which nodes have an instance of an app, and how apps end there. The app's files stay, unless they are to be purged.
 
-use super::seats::seat;
+use super::identities::identity;
 use super::{About, Context, DONE};
 use crate::format::Change;
 use crate::ids::{AppName, NodeId, RolloutId};
@@ -43,7 +43,7 @@ impl ClusterState {
                     app.instances.remove(&node.id);
                 }
             }
-            seat(app, &nodes);
+            identity(app, &nodes);
             if !app.instances.keys().copied().eq(before) {
                 app.basis += 1;
             }
@@ -80,7 +80,7 @@ impl ClusterState {
             |node: &NodeId| self.present(*node).is_ok_and(|record| !record.carries(&app.spec.placement));
         let stays = app.instances.iter().filter(|(_, instance)| !instance.leaves && !instance.is_empty());
         let nodes = stays.map(|(node, _)| *node).filter(is_misplaced).collect();
-        if self.format.has(Change::Pairs) { nodes } else { Vec::new() }
+        if self.format.has(Change::Revisions) { nodes } else { Vec::new() }
     }
 
     /// Ends the app on the nodes that a completed rollout takes it away from.
@@ -109,7 +109,7 @@ impl ClusterState {
             for progress in rollout.nodes.values_mut().filter(|progress| progress.step.turn().is_some()) {
                 Arc::make_mut(progress).step = Step::Skipped { reason: reason.clone() };
             }
-            rollout.revision += 1;
+            rollout.sequence += 1;
         }
         if let Some(app) = self.apps.get_mut(name) {
             app.removal = Some(removal);
@@ -159,7 +159,7 @@ impl ClusterState {
     /// Two apps in one release root would start each other's versions. Apps that are stopped do not count, so that an
     /// app can be renamed. Apps that share a root since before this rule go on.
     pub(crate) fn refuse_shared_root(&self, spec: &AppSpec) -> Result<(), Rejection> {
-        if !self.format.has(Change::Pairs) {
+        if !self.format.has(Change::Revisions) {
             return Ok(());
         }
         let mut nodes = self.present_nodes().filter(|node| node.carries(&spec.placement));
@@ -196,6 +196,6 @@ impl ClusterState {
         let Ok(record) = self.present(node) else { return false };
         let is_stopped = !app.running && self.shares_root_with(app, node).is_some();
         let ends = app.ends_on(node) && self.others_in_root(&app.spec, record).next().is_some();
-        self.format.has(Change::Pairs) && (is_stopped || ends)
+        self.format.has(Change::Revisions) && (is_stopped || ends)
     }
 }

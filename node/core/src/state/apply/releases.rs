@@ -1,13 +1,13 @@
 //! Applies commands on the catalog of releases: what comes, what may be replaced, and what may go.
 
-use super::apps::pairs_of;
+use super::apps::revisions_of;
 use super::{About, Context, DONE};
 use crate::format::Change;
 use crate::ids::{AppName, NodeId, ReleaseName, ReleaseVersion};
 use crate::state::app::{App, Instance};
 use crate::state::event::Happened;
 use crate::state::rejection::Rejection;
-use crate::state::release::{Need, PairId, ReleaseId, ReleaseRecord, RemovedRelease};
+use crate::state::release::{Need, ReleaseId, ReleaseRecord, RemovedRelease, RevisionId};
 use crate::state::{ClusterState, Outcome};
 use relupd_release::order;
 use std::collections::BTreeMap;
@@ -119,7 +119,7 @@ impl ClusterState {
     /// An app that uses the release or is about to, and the node, if it is one in particular.
     fn app_using(&self, release: &ReleaseId) -> Option<(AppName, Option<NodeId>)> {
         let mut apps = self.apps.values().filter(|app| app.spec.release == release.name);
-        let is_it = |pair: &PairId| pair.is_of(release);
+        let is_it = |revision: &RevisionId| revision.is_of(release);
         apps.find_map(|app| {
             let rolled = app.rollout.and_then(|id| self.rollouts.get(&id));
             let rolls = rolled.is_some_and(|rollout| {
@@ -131,8 +131,11 @@ impl ClusterState {
                 instance.settled.as_ref().is_some_and(is_it)
                     || instance.assignment.as_ref().is_some_and(|order| is_it(&order.to))
                     || observed.is_some_and(|observed| {
-                        let (permanent, running) = pairs_of(observed);
-                        [permanent, running].iter().flatten().any(|pair| pair.version == release.version)
+                        let (permanent, running) = revisions_of(observed);
+                        [permanent, running]
+                            .iter()
+                            .flatten()
+                            .any(|revision| revision.version == release.version)
                     })
             };
             let node = app.instances.iter().find(|(_, instance)| used(instance)).map(|(node, _)| *node);
@@ -177,7 +180,8 @@ impl ClusterState {
 
     /// Releases that the app has come through count first, newest first. Those that it may still come to do not count.
     fn beyond_keep(&self, app: &App) -> Vec<&ReleaseRecord> {
-        let current = app.current.as_ref().and_then(|pair| self.release(&pair.name, &pair.version).ok());
+        let current =
+            app.current.as_ref().and_then(|revision| self.release(&revision.name, &revision.version).ok());
         let (Some(keep), Some(current)) = (app.spec.keep, current) else { return Vec::new() };
         let turn =
             |record: &ReleaseRecord| app.committed.iter().position(|version| *version == record.id.version);
@@ -188,7 +192,7 @@ impl ClusterState {
         let mut behind: Vec<_> =
             self.releases[&current.id.name].values().filter(|record| !is_ahead(record)).collect();
         let last_run =
-            |record: &ReleaseRecord| app.history.iter().rposition(|past| past.pair.is_of(&record.id));
+            |record: &ReleaseRecord| app.history.iter().rposition(|past| past.revision.is_of(&record.id));
         behind.sort_by_key(|record| (last_run(record), turn(record), record.pushed_at));
         behind.truncate(behind.len().saturating_sub(keep as usize));
         behind
@@ -199,17 +203,18 @@ impl ClusterState {
         if let Some((app, node)) = self.app_using(release) {
             return Some((app, Need::Use { node }));
         }
-        let is_it = |pair: &PairId| pair.is_of(release);
+        let is_it = |revision: &RevisionId| revision.is_of(release);
         let going_back = |app: &App| {
             let ordered = app.instances.iter().find(|(_, instance)| {
                 instance.assignment.iter().filter_map(|order| order.from.as_ref()).any(is_it)
             });
             let ordered = ordered.map(|(node, _)| Need::Use { node: Some(*node) });
             // The first rollbacks may change the settings alone.
-            let is_other =
-                |pair: &&PairId| app.current.as_ref().is_some_and(|current| current.version != pair.version);
-            let earlier = self.earlier_pairs(app).find(is_other).is_some_and(is_it);
-            Some((app.name().clone(), ordered.or(earlier.then_some(Need::WayBack))?))
+            let is_other = |revision: &&RevisionId| {
+                app.current.as_ref().is_some_and(|current| current.version != revision.version)
+            };
+            let earlier = self.earlier_revisions(app).find(is_other).is_some_and(is_it);
+            Some((app.name().clone(), ordered.or(earlier.then_some(Need::Rollback))?))
         };
         self.apps.values().find_map(going_back).or_else(|| {
             let mut plans = self.plans.values().filter(|plan| is_it(&plan.to));

@@ -8,7 +8,7 @@ use crate::state::app::{Assignment, Order};
 use crate::state::command::{OrphanOutcome, Report};
 use crate::state::event::Happened;
 use crate::state::rejection::{Rejection, Superseded};
-use crate::state::release::PairId;
+use crate::state::release::RevisionId;
 use crate::state::rollout::{Cause, Failure, NodeProgress, Step};
 use crate::state::{ClusterState, Outcome};
 use std::sync::Arc;
@@ -20,10 +20,10 @@ enum Effect {
     /// The order is done.
     Done,
     /// The order is done, and the node is settled on this pair.
-    Settled(Option<PairId>),
+    Settled(Option<RevisionId>),
     /// The node is settled on this pair, but the order stays until the rollout ends: a failed verdict may
     /// still turn the rollout round.
-    Watched(PairId),
+    Watched(RevisionId),
 }
 
 impl ClusterState {
@@ -42,12 +42,12 @@ impl ClusterState {
             return Err(Rejection::StaleGeneration { node, reported: generation, newest });
         };
         let id = assignment.rollout;
-        let another_life = self.told(Cause::AnotherLife, first::another_life);
+        let another_vm = self.told(Cause::AnotherVm, first::another_vm);
         let rollout = self.rollout_mut(id)?;
         let ended = rollout.phase.is_terminal();
         let progress = rollout.nodes.get_mut(&node).map(Arc::make_mut).ok_or(Rejection::NoSuchNode(node))?;
-        let effect = take_report(progress, &assignment, report, ended, another_life)?;
-        rollout.revision += 1;
+        let effect = take_report(progress, &assignment, report, ended, another_vm)?;
+        rollout.sequence += 1;
         if let Some(instance) =
             self.apps.get_mut(name).and_then(|app| app.instances.get_mut(&node).map(Arc::make_mut))
         {
@@ -125,7 +125,7 @@ impl ClusterState {
                 false
             }
         };
-        rollout.revision += 1;
+        rollout.sequence += 1;
         if let Some(instance) =
             self.apps.get_mut(name).and_then(|app| app.instances.get_mut(&node).map(Arc::make_mut))
         {
@@ -148,7 +148,7 @@ fn take_report(
     assignment: &Assignment,
     report: &Report,
     ended: bool,
-    another_life: Told<Cause>,
+    another_vm: Told<Cause>,
 ) -> Result<Effect, Rejection> {
     let (next, effect) = match (assignment.order, report, &progress.step) {
         (Order::Prepare, Report::CannotFetch { reason }, Step::Preparing { generation, .. }) => {
@@ -175,7 +175,7 @@ fn take_report(
             let next = if boot_nonce == judged {
                 Step::ReadyToCommit { boot_nonce: boot_nonce.clone() }
             } else {
-                Step::Failed { failure: Failure::VmDied { detail: another_life } }
+                Step::Failed { failure: Failure::VmDied { detail: another_vm } }
             };
             (next, Effect::Stays)
         }

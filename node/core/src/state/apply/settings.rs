@@ -5,7 +5,7 @@ use crate::format::{Change, Told};
 use crate::ids::{ReleaseVersion, RolloutId, SettingsId};
 use crate::state::ClusterState;
 use crate::state::app::{App, HostVariables, Instance, Past};
-use crate::state::release::PairId;
+use crate::state::release::RevisionId;
 use crate::state::rollout::{Because, Plan, Purpose};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,13 +16,13 @@ const REMEMBERED: usize = 20;
 
 impl ClusterState {
     /// The pair with the settings that the next plan brings.
-    pub(super) fn with_next_settings(&self, pair: &PairId) -> PairId {
-        PairId { settings: SettingsId(self.next.plan), ..pair.clone() }
+    pub(super) fn with_next_settings(&self, revision: &RevisionId) -> RevisionId {
+        RevisionId { settings: SettingsId(self.next.plan), ..revision.clone() }
     }
 
     /// Keeps the settings that the plan brings, under its number.
     pub(super) fn keep_settings(&mut self, context: Context<'_>, plan: &Plan) {
-        let app = self.apps.get_mut(&plan.app).filter(|_| self.format.has(Change::Pairs));
+        let app = self.apps.get_mut(&plan.app).filter(|_| self.format.has(Change::Revisions));
         if let Some(app) = app.filter(|app| !app.settings.contains_key(&plan.to.settings)) {
             app.keep_settings(plan, context.at);
         }
@@ -31,16 +31,18 @@ impl ClusterState {
     /// Adds the pair that a rollout has committed the app to, to its history. A rollback takes back what came after its
     /// pair.
     pub(super) fn remember(&mut self, context: Context<'_>, id: RolloutId) {
-        let Some(rollout) = self.rollouts.get(&id).filter(|_| self.format.has(Change::Pairs)) else { return };
+        let Some(rollout) = self.rollouts.get(&id).filter(|_| self.format.has(Change::Revisions)) else {
+            return;
+        };
         let Some(app) = self.apps.get_mut(&rollout.plan.app) else { return };
-        let pair = rollout.plan.to.clone();
-        if rollout.plan.purpose != Purpose::CatchUp && app.current.as_ref() == Some(&pair) {
+        let revision = rollout.plan.to.clone();
+        if rollout.plan.purpose != Purpose::CatchUp && app.current.as_ref() == Some(&revision) {
             let returns = rollout.plan.purpose == Purpose::Return;
             let by = Some(rollout.started_by.clone());
-            if self.format.has(Change::Secrets) && !app.committed.contains(&pair.version) {
-                app.committed.push(pair.version.clone());
+            if self.format.has(Change::Secrets) && !app.committed.contains(&revision.version) {
+                app.committed.push(revision.version.clone());
             }
-            app.remember(Past { pair, rollout: Some(id), by, at: context.at }, returns);
+            app.remember(Past { revision, rollout: Some(id), by, at: context.at }, returns);
         }
     }
 
@@ -54,7 +56,7 @@ impl ClusterState {
             let mut before: Vec<_> = releases.into_iter().flat_map(BTreeMap::values).collect();
             before.retain(|release| release.has_run && Some(release.pushed_at) < pushed(&current.version));
             before.sort_by_key(|release| release.pushed_at);
-            let past = app.history.iter().map(|past| &past.pair.version);
+            let past = app.history.iter().map(|past| &past.revision.version);
             let past: Vec<_> = past.chain([&current.version]).collect();
             let before = before.into_iter().map(|release| &release.id.version);
             let mut order: Vec<ReleaseVersion> = Vec::new();
@@ -75,8 +77,8 @@ impl ClusterState {
             app.settings.insert(SettingsId::FOUND, Arc::new(app.spec.clone()));
             app.variables.insert(SettingsId::FOUND, variables);
             let running = app.rollout.and_then(|id| self.rollouts.get(&id));
-            let pair = running.map_or_else(|| app.current.clone(), |rollout| rollout.previous.clone());
-            let found = pair.map(|pair| Past { pair, rollout: None, by: None, at: context.at });
+            let revision = running.map_or_else(|| app.current.clone(), |rollout| rollout.previous.clone());
+            let found = revision.map(|revision| Past { revision, rollout: None, by: None, at: context.at });
             app.history = found.into_iter().collect();
         }
     }
@@ -107,13 +109,13 @@ impl App {
     }
 
     fn remember(&mut self, past: Past, returns: bool) {
-        let known = self.history.iter().rposition(|known| known.pair == past.pair);
+        let known = self.history.iter().rposition(|known| known.revision == past.revision);
         if let Some(known) = known.filter(|known| returns || known + 1 == self.history.len()) {
             self.history.truncate(known + 1);
             return;
         }
         // A restart brings the same again, so nobody wants to go back to what was before it.
-        if self.history.last().is_some_and(|last| self.is_same(&last.pair, &past.pair)) {
+        if self.history.last().is_some_and(|last| self.is_same(&last.revision, &past.revision)) {
             self.history.pop();
         }
         self.history.push(past);
@@ -123,7 +125,12 @@ impl App {
 
     /// Drops the settings that nothing refers to. Call it when no rollout is running.
     pub(super) fn forget_settings(&mut self) {
-        let past = self.history.iter().map(|past| &past.pair).chain(&self.current).map(|pair| pair.settings);
+        let past = self
+            .history
+            .iter()
+            .map(|past| &past.revision)
+            .chain(&self.current)
+            .map(|revision| revision.settings);
         let needed: BTreeSet<SettingsId> =
             self.instances.values().flat_map(|one| settings_of(one)).chain(past).collect();
         self.settings.retain(|settings, _| needed.contains(settings));
@@ -138,7 +145,7 @@ impl App {
 /// The settings that a node runs with, or may have to.
 fn settings_of(instance: &Instance) -> Vec<SettingsId> {
     let ordered = instance.assignment.iter().flat_map(|order| order.from.iter().chain([&order.to]));
-    let pairs = instance.settled.iter().chain(&instance.catch_up_failed).chain(ordered);
+    let revisions = instance.settled.iter().chain(&instance.catch_up_failed).chain(ordered);
     let observed = instance.observed.iter().flat_map(|seen| seen.permanent.iter().chain(seen.version()));
-    pairs.map(|pair| pair.settings).chain(observed.map(|pair| pair.settings)).collect()
+    revisions.map(|revision| revision.settings).chain(observed.map(|revision| revision.settings)).collect()
 }

@@ -57,7 +57,7 @@ impl ClusterState {
             let run = rollout.tasks.iter_mut().find(|run| run.id == *id)?;
             run.output.push(printed);
             run.end.clone_from(end);
-            rollout.revision += u64::from(end.is_some());
+            rollout.sequence += u64::from(end.is_some());
             Some((rollout.id, run.name.clone()))
         });
         if let Some(end) = end {
@@ -83,7 +83,7 @@ impl ClusterState {
         let run = rollout.tasks.iter_mut().find(is_it).ok_or(Rejection::NoOpenTask { rollout: id })?;
         run.end = Some(if again { TaskEnd::ToRepeat } else { TaskEnd::Done });
         let name = run.name.clone();
-        rollout.revision += 1;
+        rollout.sequence += 1;
         let app = rollout.plan.app.clone();
         self.add_event(context, About::rollout(&app, id), Happened::TaskSettled { name, again });
         DONE

@@ -1,6 +1,6 @@
 use super::*;
 use crate::driver::CheckResult;
-use crate::samples::{aborted, life, node, pair, phases, progress, rollout, steps, told};
+use crate::samples::{aborted, boot, node, phases, progress, revision, rollout, steps, told};
 use crate::state::command::Spent;
 use crate::state::rollout::Elapsed;
 use std::collections::BTreeSet;
@@ -24,11 +24,11 @@ fn prepared() -> Step {
 }
 
 fn healthy() -> Step {
-    Step::Healthy { boot_nonce: life("a") }
+    Step::Healthy { boot_nonce: boot("a") }
 }
 
 fn ready() -> Step {
-    Step::ReadyToCommit { boot_nonce: life("a") }
+    Step::ReadyToCommit { boot_nonce: boot("a") }
 }
 
 fn skipped() -> Step {
@@ -204,8 +204,8 @@ fn an_order_contains_the_nodes_part_of_the_plan() {
         generation: Generation(9),
         rollout: rolling.id,
         order: Order::Upgrade,
-        from: Some(pair("1.0.0")),
-        to: pair("2.0.0"),
+        from: Some(revision("1.0.0")),
+        to: revision("2.0.0"),
         method: crate::driver::Method::Hot,
         position: 1,
     };

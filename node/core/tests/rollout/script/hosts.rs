@@ -1,19 +1,21 @@
 //! The hosts of a scenario: what they boot and run, and how their agents answer orders.
 
 use crate::world::{World, app, node, version};
-use relupd_core::driver::{Check, CheckResult, Condition, Method, Observation, Pair, Rung, Running};
+use relupd_core::driver::{
+    Check, CheckResult, Condition, Method, Observation, Revision, RollbackStrategy, Running,
+};
 use relupd_core::format::Told;
 use relupd_core::ids::{BootNonce, ReleaseVersion, SettingsId};
 use relupd_core::samples::told;
 use relupd_core::state::app::{App, Assignment, Order};
 use relupd_core::state::command::{Command, OrphanOutcome, Report};
-use relupd_core::state::release::PairId;
-use relupd_core::state::rollout::{Cause, Failure, Phase, Stage, Step, TriedRung, Turn};
+use relupd_core::state::release::RevisionId;
+use relupd_core::state::rollout::{Cause, Failure, Phase, Stage, Step, TriedStrategy, Turn};
 use std::collections::BTreeMap;
 
 pub struct Host {
-    pub permanent: Option<Pair>,
-    pub running: Option<Pair>,
+    pub permanent: Option<Revision>,
+    pub running: Option<Revision>,
     pub healthy: Option<bool>,
     pub reachable: bool,
     /// Reactions to orders, by the order's verb. Other orders are simply obeyed.
@@ -24,7 +26,7 @@ pub struct Host {
     environments: BTreeMap<SettingsId, BTreeMap<String, String>>,
     /// It reverted by itself while it was out of reach.
     orphaned: bool,
-    life: u32,
+    boot: u32,
     /// The VM boot that was verified; another one is a failed verdict.
     judged: Option<u32>,
 }
@@ -38,24 +40,24 @@ pub enum Fault {
 }
 
 impl Host {
-    pub fn on(pair: Option<Pair>) -> Self {
+    pub fn on(revision: Option<Revision>) -> Self {
         Self {
-            started_with: pair.as_ref().map_or(SettingsId::FOUND, |pair| pair.settings),
-            permanent: pair.clone(),
-            running: pair,
+            started_with: revision.as_ref().map_or(SettingsId::FOUND, |revision| revision.settings),
+            permanent: revision.clone(),
+            running: revision,
             healthy: Some(true),
             reachable: true,
             faults: BTreeMap::new(),
             environments: BTreeMap::new(),
             orphaned: false,
-            life: 1,
+            boot: 1,
             judged: None,
         }
     }
 
     pub fn reboots(&mut self) {
         self.running = self.permanent.clone();
-        self.life += 1;
+        self.boot += 1;
         self.boot();
     }
 
@@ -67,7 +69,7 @@ impl Host {
 
     /// Another VM has the settings that belong to what runs.
     fn boot(&mut self) {
-        self.started_with = self.running.as_ref().map_or(SettingsId::FOUND, |pair| pair.settings);
+        self.started_with = self.running.as_ref().map_or(SettingsId::FOUND, |revision| revision.settings);
     }
 
     fn hear_of_settings(&mut self, app: &App) {
@@ -85,7 +87,7 @@ impl Host {
     }
 
     fn nonce(&self) -> BootNonce {
-        BootNonce(format!("life {}", self.life))
+        BootNonce(format!("life {}", self.boot))
     }
 
     pub fn observation(&self) -> Observation {
@@ -99,13 +101,13 @@ impl Host {
             (running, permanent) if running == permanent => Condition::Clean,
             (Some(_), _) => Condition::Trial,
         };
-        Observation { permanent: self.permanent.clone(), running, condition, beside: None }
+        Observation { permanent: self.permanent.clone(), running, condition, old_instance: None }
     }
 
     /// The host's next answer to its order, and the effect on the host.
     fn answer(&mut self, assignment: &Assignment, step: &Step, ended: bool) -> Option<Report> {
-        let (from, to) = (assignment.from.as_ref().map(PairId::pair), &assignment.to.pair());
-        let trial_lost = self.judged.is_some_and(|judged| judged != self.life);
+        let (from, to) = (assignment.from.as_ref().map(RevisionId::revision), &assignment.to.revision());
+        let trial_lost = self.judged.is_some_and(|judged| judged != self.boot);
         let fault = self.faults.get(assignment.order.verb());
         if matches!(fault, Some(Fault::Hangs)) {
             return None;
@@ -133,8 +135,8 @@ impl Host {
             _ if ended && !matches!(assignment.order, Order::Commit | Order::Revert) => None,
             (Order::Upgrade | Order::Drain, Step::Failed { .. }) => None,
             (Order::Upgrade | Order::Drain, _) if trial_lost => {
-                let life = BootNonce(format!("life {}", self.judged.unwrap_or_default()));
-                let ended = Cause::LifeEnded { life, next: Some(self.nonce()), rebooted: true };
+                let boot = BootNonce(format!("life {}", self.judged.unwrap_or_default()));
+                let ended = Cause::VmEnded { boot, next: Some(self.nonce()), rebooted: true };
                 Some(Report::Failed { failure: Failure::VmDied { detail: Told::Fact(ended) } })
             }
             (Order::Upgrade, Step::Upgrading { stage: Stage::Assigned, .. }) => {
@@ -142,7 +144,7 @@ impl Host {
             }
             (Order::Upgrade, Step::Upgrading { stage: Stage::Installing, .. }) => {
                 self.install(to, assignment.method);
-                self.judged = Some(self.life);
+                self.judged = Some(self.boot);
                 Some(Report::Stage { stage: Stage::Baking })
             }
             (Order::Upgrade, Step::Upgrading { stage: Stage::Baking, .. }) => Some(match failed {
@@ -171,20 +173,24 @@ impl Host {
                 if self.running == from && self.permanent == from {
                     return Some(Report::Reverted { by: None, tried: vec![] });
                 }
-                let rung = match (&from, assignment.method) {
-                    (None, _) => Rung::Unplace,
-                    (Some(_), Method::Hot) if self.running.as_ref() == Some(to) => Rung::RelupDown,
-                    (Some(_), _) => Rung::Restart,
+                let strategy = match (&from, assignment.method) {
+                    (None, _) => RollbackStrategy::Unplace,
+                    (Some(_), Method::Hot) if self.running.as_ref() == Some(to) => {
+                        RollbackStrategy::RelupDown
+                    }
+                    (Some(_), _) => RollbackStrategy::Restart,
                 };
                 self.in_turn(*turn, |host| {
                     if let Some(reason) = failed {
-                        return Some(Report::RevertFailed { tried: vec![TriedRung { rung, reason }] });
+                        return Some(Report::RevertFailed {
+                            tried: vec![TriedStrategy { strategy, reason }],
+                        });
                     }
                     (host.running, host.permanent) = (from.clone(), from);
-                    if rung != Rung::RelupDown {
+                    if strategy != RollbackStrategy::RelupDown {
                         host.boot();
                     }
-                    Some(Report::Reverted { by: Some(rung), tried: vec![] })
+                    Some(Report::Reverted { by: Some(strategy), tried: vec![] })
                 })
             }
             _ => None,
@@ -199,10 +205,10 @@ impl Host {
         }
     }
 
-    fn install(&mut self, version: &Pair, method: Method) {
+    fn install(&mut self, version: &Revision, method: Method) {
         self.running = Some(version.clone());
         if method != Method::Hot {
-            self.life += 1;
+            self.boot += 1;
             self.boot();
         }
     }

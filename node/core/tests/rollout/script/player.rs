@@ -11,7 +11,7 @@ use relupd_core::rollout::reconciler::{Review, Timers};
 use relupd_core::spec::{self, AppSpec};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Applied, Command};
-use relupd_core::state::release::PairId;
+use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{AbortMode, NodeProgress, Phase, Rollout, Stage, Step};
 use relupd_core::words;
 use std::collections::BTreeMap;
@@ -86,11 +86,11 @@ impl Player {
             ["nodes", versions @ ..] => self.begin(versions)?,
             ["release", text, "by", "restart"] => self.world.push(text, &[]),
             ["release", text, "hot", "from", from @ ..] => self.world.push(text, from),
-            ["start", "settings"] => self.start_pair(&Goal::Settings),
+            ["start", "settings"] => self.start_revision(&Goal::Settings),
             ["start", text] => self.start(&Goal::Version(version(text))),
-            ["restart"] => self.start_pair(&Goal::Restart { only: None }),
-            ["restart", name] => self.start_pair(&Goal::Restart { only: Some(node(numbered(name)?)) }),
-            ["rollback"] => self.start_pair(&Goal::Earlier),
+            ["restart"] => self.start_revision(&Goal::Restart { only: None }),
+            ["restart", name] => self.start_revision(&Goal::Restart { only: Some(node(numbered(name)?)) }),
+            ["rollback"] => self.start_revision(&Goal::Earlier),
             ["run"] => self.run_until(line, |_| false),
             ["at", moment] => self.reach(moment)?,
             ["time", text] => {
@@ -174,7 +174,7 @@ impl Player {
             }
         }
         for (number, instance) in (1..).zip(self.world.state.apps[&app()].instances.values()) {
-            self.hosts.insert(number, Host::on(instance.settled.as_ref().map(PairId::pair)));
+            self.hosts.insert(number, Host::on(instance.settled.as_ref().map(RevisionId::revision)));
         }
         answer_all(&mut self.world, &mut self.hosts);
         self.transcript.forget(&self.world);
@@ -193,7 +193,7 @@ impl Player {
         self.try_to(Command::ApplyApp { spec });
     }
 
-    fn start_pair(&mut self, goal: &Goal) {
+    fn start_revision(&mut self, goal: &Goal) {
         self.transcript.names_settings = true;
         self.start(goal);
     }
@@ -204,7 +204,7 @@ impl Player {
             Err(rejection) => return self.transcript.say(&format!("refused: {rejection}")),
         };
         for step in &draft.steps {
-            let from = self.transcript.pair(step.from.as_ref());
+            let from = self.transcript.revision(step.from.as_ref());
             let canary = if step.canary { ", canary" } else { "" };
             self.transcript.say(&format!(
                 "{} from {from}, {}{canary}: {}",
@@ -215,7 +215,7 @@ impl Player {
         }
         let Ok(Applied::Plan(plan)) = self.world.apply(draft.into_command()) else { panic!("no plan") };
         if self.transcript.names_settings {
-            let to = self.transcript.pair(Some(&self.world.state.plans[&plan].to));
+            let to = self.transcript.revision(Some(&self.world.state.plans[&plan].to));
             self.transcript.say(&format!("leads to {to}"));
         }
         self.try_to(Command::StartRollout { plan });
@@ -323,7 +323,7 @@ impl Player {
         let round = Review::of(&state, &silence, &self.timers);
         let mut moved = false;
         for (rollout, decisions) in round.decisions.into_iter().filter(|(_, due)| !due.is_empty()) {
-            let decide = Command::Decide { rollout: rollout.id, revision: rollout.revision, decisions };
+            let decide = Command::Decide { rollout: rollout.id, sequence: rollout.sequence, decisions };
             self.world.apply(decide).unwrap();
             moved = true;
         }

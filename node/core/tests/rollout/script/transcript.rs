@@ -1,7 +1,7 @@
 //! The lines that an operator would see.
 
 use crate::world::{World, app, node};
-use relupd_core::state::release::PairId;
+use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Phase, Step, Turn};
 use relupd_core::words::{self, Names};
 
@@ -27,11 +27,11 @@ impl Transcript {
         self.lines.push(format!("== {text}"));
     }
 
-    pub fn pair(&self, pair: Option<&PairId>) -> String {
-        match pair {
+    pub fn revision(&self, revision: Option<&RevisionId>) -> String {
+        match revision {
             None => "nothing".to_owned(),
-            Some(pair) if self.names_settings => pair.pair().to_string(),
-            Some(pair) => pair.version.to_string(),
+            Some(revision) if self.names_settings => revision.revision().to_string(),
+            Some(revision) => revision.version.to_string(),
         }
     }
 
@@ -73,10 +73,10 @@ impl Transcript {
             }
         }
         let app = &world.state.apps[&app()];
-        let current = self.pair(app.current.as_ref());
+        let current = self.revision(app.current.as_ref());
         self.lines.push(format!("== the app is committed to {current}"));
         for (node, instance) in &app.instances {
-            let settled = self.pair(instance.settled.as_ref());
+            let settled = self.revision(instance.settled.as_ref());
             let order =
                 instance.assignment.as_ref().map(|order| format!(", ordered to {}", order.order.verb()));
             self.say(&format!("{node} is settled on {settled}{}", order.unwrap_or_default()));
@@ -129,7 +129,7 @@ fn step(step: &Step) -> String {
     match step {
         Step::Skipped { reason } => format!("left out: {}", reason.words(words::left_out)),
         Step::Failed { failure } => format!("failed: {failure}"),
-        Step::Reverted { by: Some(rung) } => format!("reverted by {rung}"),
+        Step::Reverted { by: Some(strategy) } => format!("reverted by {strategy}"),
         Step::Reverted { by: None } => "reverted".to_owned(),
         other => {
             let text = format!("{other:?}");

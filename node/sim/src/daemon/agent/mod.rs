@@ -16,7 +16,7 @@ use relupd_core::agent::core::{Core, Snapshot};
 use relupd_core::agent::ledger::LedgerEntry;
 use relupd_core::agent::outcome::Ended;
 use relupd_core::agent::work::{NextTask, TaskResult, Work};
-use relupd_core::driver::Pair;
+use relupd_core::driver::Revision;
 use relupd_core::ids::{AppName, Generation, NodeId};
 use relupd_core::spec::{AppSpec, HealthPolicy};
 use relupd_core::state::ClusterState;
@@ -289,12 +289,12 @@ impl Agent {
 }
 
 /// What the node ran when it last told the cluster, else what it was settled on.
-fn last_seen(instance: &Instance) -> Option<Pair> {
+fn last_seen(instance: &Instance) -> Option<Revision> {
     let observed = instance.observed.as_ref().and_then(|seen| seen.version().cloned());
-    observed.or_else(|| instance.settled.as_ref().map(|settled| settled.pair()))
+    observed.or_else(|| instance.settled.as_ref().map(|settled| settled.revision()))
 }
 
-fn health_of<'a>(app: &'a App, runs: Option<&Pair>) -> &'a HealthPolicy {
+fn health_of<'a>(app: &'a App, runs: Option<&Revision>) -> &'a HealthPolicy {
     let settings = runs.and_then(|runs| app.settings.get(&runs.settings));
     settings.map_or(&app.spec.health, |spec| &spec.health)
 }

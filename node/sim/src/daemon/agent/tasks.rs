@@ -161,7 +161,7 @@ impl Agent {
             Attempt::Preflight { transition } => Operation::Preflight(transition.clone()),
             Attempt::Verify { transition, .. } => Operation::Verify(transition.clone()),
             Attempt::Drain { transition, purge } => Operation::Drain(transition.clone(), *purge),
-            Attempt::DrainBeside => Operation::DrainBeside,
+            Attempt::DrainOld => Operation::DrainOld,
             Attempt::Place { release } if context.fetched.contains(&release.manifest) => {
                 return self.place(release.clone(), context);
             }
@@ -206,12 +206,14 @@ impl Agent {
                 Operation::Install(transition.clone())
             }
             Effect::Commit { transition } => Operation::Commit(transition.clone()),
-            Effect::RollBack { ill: true, .. } => Operation::Restart,
-            Effect::RollBack { transition, rung, .. } => Operation::RollBack(transition.clone(), *rung),
+            Effect::RollBack { unhealthy: true, .. } => Operation::Restart,
+            Effect::RollBack { transition, strategy, .. } => {
+                Operation::RollBack(transition.clone(), *strategy)
+            }
             Effect::Repair { decided, .. } => Operation::Repair(decided.clone()),
             Effect::HandOver { .. } => Operation::HandOver,
-            Effect::SwapLives => Operation::SwapLives,
-            Effect::EndBeside => Operation::EndBeside,
+            Effect::SwapSlots => Operation::SwapSlots,
+            Effect::EndOld => Operation::EndOld,
             Effect::Start => Operation::Start,
             Effect::Stop => Operation::Stop,
             Effect::Retire { root } => Operation::Retire(*root),
@@ -306,8 +308,12 @@ pub(super) fn ended(action: &Action, result: OperationResult) -> Ended {
 pub(super) fn summary(ended: &Ended) -> String {
     match ended {
         Ended::Observed(Ok(seen)) => {
-            let beside = seen.beside.as_ref().map(|beside| format!(" {beside:?}")).unwrap_or_default();
-            format!("{:?} {:?}{beside}", seen.running, seen.condition)
+            let old_instance = seen
+                .old_instance
+                .as_ref()
+                .map(|old_instance| format!(" {old_instance:?}"))
+                .unwrap_or_default();
+            format!("{:?} {:?}{old_instance}", seen.running, seen.condition)
         }
         Ended::Answered(Ok(Ok(_))) => "ok".to_owned(),
         Ended::Answered(Ok(Err(rejection))) => format!("rejected: {rejection}"),

@@ -6,14 +6,16 @@ use super::super::ChangeCause;
 use super::super::disk::{Disk, FileContent, RegisteredVersions};
 use super::super::state::ProcessState;
 use super::{DRAIN, Driver, down_operation, failed, found, refused, until};
-use relupd::driver::{Condition, Drained, DriverError, Method, Observation, Purge, Rung, Transition};
+use relupd::driver::{
+    Condition, Drained, DriverError, Method, Observation, Purge, RollbackStrategy, Transition,
+};
 use relupd_core::agent::action::RootFate;
 use relupd_core::ids::ReleaseVersion;
 
 impl Driver {
     pub(super) async fn drain(&self, transition: &Transition, purge: Purge) -> Result<Drained, DriverError> {
         const WHAT: &str = "drain old code";
-        let Some(before) = self.connected_life() else { return Err(DriverError::VmGone { what: WHAT }) };
+        let Some(before) = self.connected_slot() else { return Err(DriverError::VmGone { what: WHAT }) };
         if transition.method == Method::Hot {
             // RELEASES names the modules that may run old code.
             self.registered_versions(WHAT)?;
@@ -38,7 +40,7 @@ impl Driver {
             until(&self.state, lingers, |state| state.linked_vm().is_none().then_some(())).await;
         }
         // The drained VM may have been replaced by another one.
-        if self.connected_life().as_ref() == Some(&before) {
+        if self.connected_slot().as_ref() == Some(&before) {
             Ok(Drained::Clear(before))
         } else {
             Err(DriverError::VmGone { what: WHAT })
@@ -131,13 +133,20 @@ impl Driver {
 }
 
 impl Driver {
-    pub(super) async fn take_rung(&self, transition: &Transition, rung: Rung) -> Result<(), DriverError> {
-        match (rung, &transition.from) {
-            (Rung::RelupDown, Some(from)) => self.relup_down(transition, from).await,
-            (Rung::Restart | Rung::Overlap, Some(from)) => self.restart_as("restart back", from).await,
-            (Rung::Unplace, None) => self.unplace(&transition.to).await,
-            (Rung::RelupDown | Rung::Restart | Rung::Overlap, None) | (Rung::Unplace, Some(_)) => {
-                let reason = format!("the rung `{rung}` does not lead back from {}", transition.to);
+    pub(super) async fn try_strategy(
+        &self,
+        transition: &Transition,
+        strategy: RollbackStrategy,
+    ) -> Result<(), DriverError> {
+        match (strategy, &transition.from) {
+            (RollbackStrategy::RelupDown, Some(from)) => self.relup_down(transition, from).await,
+            (RollbackStrategy::Restart | RollbackStrategy::Overlap, Some(from)) => {
+                self.restart_as("restart back", from).await
+            }
+            (RollbackStrategy::Unplace, None) => self.unplace(&transition.to).await,
+            (RollbackStrategy::RelupDown | RollbackStrategy::Restart | RollbackStrategy::Overlap, None)
+            | (RollbackStrategy::Unplace, Some(_)) => {
+                let reason = format!("the rung `{strategy}` does not lead back from {}", transition.to);
                 Err(refused("roll back", reason, "take another rung"))
             }
         }
@@ -216,7 +225,7 @@ impl Driver {
     pub(super) async fn end(&self, root: RootFate) -> Result<(), DriverError> {
         const WHAT: &str = "stop";
         self.halt(false).await?;
-        self.end_beside().await;
+        self.end_old().await;
         if root == RootFate::Inherited {
             return Ok(());
         }

@@ -39,8 +39,8 @@ impl Driver {
                 }
             });
             checks.push(check("P3 relup both ways", relup));
-            let lives = self.connected_life().is_some();
-            let handler = if lives { CheckResult::Passed } else { not_hot("the app does not run") };
+            let slots = self.connected_slot().is_some();
+            let handler = if slots { CheckResult::Passed } else { not_hot("the app does not run") };
             checks.push(check("P9 release handler", handler));
         }
         Ok(checks)
@@ -176,7 +176,7 @@ impl Driver {
         to: &ReleaseVersion,
     ) -> Result<(), DriverError> {
         self.pause(1, 5).await;
-        let Some(vm_boot) = self.connected_life() else { return Err(DriverError::VmGone { what }) };
+        let Some(vm_boot) = self.connected_slot() else { return Err(DriverError::VmGone { what }) };
         self.with(|state| state.begin_job(self.id, operation, to));
         let answer = until(&self.state, INSTALL, |state| match state.linked_vm() {
             Some(vm) if vm.nonce == vm_boot => vm.done.get(operation).copied().map(Some),
@@ -222,7 +222,7 @@ impl Driver {
         }
         self.pause(1, 50).await;
         // A skipped process still answers system messages. Only health checks find it.
-        self.connected_life().map(drop).ok_or(DriverError::VmGone { what: WHAT })
+        self.connected_slot().map(drop).ok_or(DriverError::VmGone { what: WHAT })
     }
 }
 

@@ -4,14 +4,14 @@
 
 mod commit;
 mod install;
-mod lives;
 mod settings;
+mod slots;
 
 use super::disk::{FileContent, RegisteredVersions};
 use super::state::{HostState, ProcessState};
 use super::{HostEvent, Operation, OperationId, OperationResult};
 use relupd::driver::erlang::simulated;
-use relupd::driver::pairs::{self, of_versions};
+use relupd::driver::revisions::{self, of_versions};
 use relupd::driver::{DriverError, Liveness, Observation, StagedRelease, Transition};
 use relupd_core::agent::action::RootFate;
 use relupd_core::ids::{BootNonce, ReleaseVersion};
@@ -62,16 +62,16 @@ impl Driver {
 
     pub(super) async fn carry_out(self, operation: Operation) -> OperationResult {
         match operation {
-            Operation::Observe => OperationResult::Observed(self.observe_pair().await),
+            Operation::Observe => OperationResult::Observed(self.observe_revision().await),
             Operation::Preflight(transition) => {
                 OperationResult::Checked(self.preflight(&of_versions(&transition)).await)
             }
-            Operation::Verify(transition) => OperationResult::Done(self.verify_pair(&transition).await),
+            Operation::Verify(transition) => OperationResult::Done(self.verify_revision(&transition).await),
             Operation::Drain(transition, purge) => {
                 let _lock = self.lock_step().await;
                 OperationResult::Drained(self.drain(&of_versions(&transition), purge).await)
             }
-            Operation::DrainBeside => OperationResult::Done(self.drain_beside().await),
+            Operation::DrainOld => OperationResult::Done(self.drain_old().await),
             effect => {
                 let _lock = self.lock_step().await;
                 OperationResult::Done(self.effect(effect).await)
@@ -86,21 +86,23 @@ impl Driver {
                 let staged = StagedRelease { version, manifest, tree: PathBuf::new(), whole: true };
                 self.place(&staged).await
             }
-            Operation::Install(transition) => pairs::install(self, &transition).await,
-            Operation::Commit(transition) => pairs::commit(self, &transition).await,
-            Operation::RollBack(transition, rung) => pairs::roll_back(self, &transition, rung).await,
-            Operation::Repair(decided) => pairs::repair(self, decided.as_ref()).await,
+            Operation::Install(transition) => revisions::install(self, &transition).await,
+            Operation::Commit(transition) => revisions::commit(self, &transition).await,
+            Operation::RollBack(transition, strategy) => {
+                revisions::roll_back(self, &transition, strategy).await
+            }
+            Operation::Repair(decided) => revisions::repair(self, decided.as_ref()).await,
             Operation::HandOver => self.hand_over().await,
-            Operation::SwapLives => pairs::swap_lives(self).await,
-            Operation::EndBeside => {
-                self.end_beside().await;
+            Operation::SwapSlots => revisions::swap_slots(self).await,
+            Operation::EndOld => {
+                self.end_old().await;
                 Ok(())
             }
-            Operation::Start => pairs::start(self).await,
+            Operation::Start => revisions::start(self).await,
             Operation::Stop => self.end(RootFate::Kept).await,
             Operation::Restart => {
-                pairs::stop(self).await?;
-                pairs::start(self).await
+                revisions::stop(self).await?;
+                revisions::start(self).await
             }
             Operation::Retire(root) => {
                 self.end(root).await?;
@@ -112,7 +114,7 @@ impl Driver {
             | Operation::Preflight(_)
             | Operation::Verify(_)
             | Operation::Drain(..)
-            | Operation::DrainBeside => {
+            | Operation::DrainOld => {
                 unreachable!("not an effect")
             }
         }
@@ -269,7 +271,7 @@ impl Driver {
         let _in_time = until(&self.state, START, |state| state.link.connected.clone()).await;
     }
 
-    fn connected_life(&self) -> Option<BootNonce> {
+    fn connected_slot(&self) -> Option<BootNonce> {
         self.with(|state| state.link.connected.clone())
     }
 }

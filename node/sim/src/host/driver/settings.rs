@@ -3,33 +3,36 @@
 
 use super::super::ChangeCause;
 use super::Driver;
-use relupd::driver::pairs::{self, PairHost, Pointers, of_versions};
-use relupd::driver::{DriverError, Method, Observation, Rung, Transition};
-use relupd_core::driver::{self as of_pairs, Condition, Pair, Running};
+use relupd::driver::revisions::{self, Pointers, RevisionHost, of_versions};
+use relupd::driver::{DriverError, Method, Observation, RollbackStrategy, Transition};
+use relupd_core::driver::{self as of_revisions, Condition, Revision, Running};
 use relupd_core::ids::{ReleaseVersion, SettingsId};
-use relupd_core::lives::{Beside, Role};
+use relupd_core::slots::{OldInstance, Role};
 
 impl Driver {
     /// While a step is at work, a contradiction means nothing.
-    pub(super) async fn observe_pair(&self) -> Result<of_pairs::Observation, DriverError> {
+    pub(super) async fn observe_revision(&self) -> Result<of_revisions::Observation, DriverError> {
         let is_busy = || self.with(|state| state.step_lock.is_some());
         let was_busy = is_busy();
-        let seen = pairs::observe(self).await?;
+        let seen = revisions::observe(self).await?;
         if !seen.condition.is_contradictory() || !(was_busy || is_busy()) {
             return Ok(seen);
         }
         let reason = format!("a step is at work: {:?}", seen.condition);
         let condition = Condition::Unknown { reason: reason.clone() };
-        Ok(of_pairs::Observation { running: Running::Unknown { reason }, condition, ..seen })
+        Ok(of_revisions::Observation { running: Running::Unknown { reason }, condition, ..seen })
     }
 
-    pub(super) async fn verify_pair(&self, transition: &of_pairs::Transition) -> Result<(), DriverError> {
+    pub(super) async fn verify_revision(
+        &self,
+        transition: &of_revisions::Transition,
+    ) -> Result<(), DriverError> {
         self.verify(&of_versions(transition)).await?;
-        pairs::verify(self, &transition.to).await
+        revisions::verify(self, &transition.to).await
     }
 }
 
-impl PairHost for Driver {
+impl RevisionHost for Driver {
     async fn pointers(&self) -> Result<Pointers, DriverError> {
         Ok(self.with(|state| state.disk.pointers()))
     }
@@ -46,7 +49,7 @@ impl PairHost for Driver {
         Ok(())
     }
 
-    async fn write_trial(&self, trial: Option<&Pair>) -> Result<(), DriverError> {
+    async fn write_trial(&self, trial: Option<&Revision>) -> Result<(), DriverError> {
         self.pause(1, 3).await;
         self.with(|state| state.disk.settings_trial = trial.cloned());
         Ok(())
@@ -78,8 +81,12 @@ impl PairHost for Driver {
         self.make_permanent(&transition.to).await
     }
 
-    async fn roll_back(&self, transition: &Transition, rung: Rung) -> Result<(), DriverError> {
-        self.take_rung(transition, rung).await
+    async fn roll_back(
+        &self,
+        transition: &Transition,
+        strategy: RollbackStrategy,
+    ) -> Result<(), DriverError> {
+        self.try_strategy(transition, strategy).await
     }
 
     async fn repair(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {
@@ -94,31 +101,31 @@ impl PairHost for Driver {
         self.halt(true).await
     }
 
-    async fn beside(&self) -> Result<Option<Beside>, DriverError> {
-        Ok(self.with(|state| state.beside()))
+    async fn old_instance(&self) -> Result<Option<OldInstance>, DriverError> {
+        Ok(self.with(|state| state.old_instance()))
     }
 
-    async fn set_aside(&self, running: &Pair) -> Result<(), DriverError> {
+    async fn begin_overlap(&self, running: &Revision) -> Result<(), DriverError> {
         self.pause(1, 20).await;
-        self.connected_life().ok_or(DriverError::VmGone { what: "steer connections" })?;
-        self.with(|state| state.swap_lives(Some(running.clone()), self.id));
+        self.connected_slot().ok_or(DriverError::VmGone { what: "steer connections" })?;
+        self.with(|state| state.swap_slots(Some(running.clone()), self.id));
         Ok(())
     }
 
-    async fn swap(&self, running: Option<&Pair>) -> Result<(), DriverError> {
+    async fn swap(&self, running: Option<&Revision>) -> Result<(), DriverError> {
         self.forget_trial()?;
         self.pause(1, 3).await;
-        self.with(|state| state.swap_lives(running.cloned(), self.id));
+        self.with(|state| state.swap_slots(running.cloned(), self.id));
         Ok(())
     }
 
-    async fn stop_beside(&self) -> Result<(), DriverError> {
+    async fn stop_old(&self) -> Result<(), DriverError> {
         self.with(|state| {
-            if state.beside().is_some_and(|beside| beside.role == Role::Serving) {
+            if state.old_instance().is_some_and(|old_instance| old_instance.role == Role::Serving) {
                 state.taken_down();
             }
         });
-        self.end_beside().await;
+        self.end_old().await;
         Ok(())
     }
 }

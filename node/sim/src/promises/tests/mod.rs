@@ -8,11 +8,11 @@ mod settings;
 use super::*;
 use crate::host::{ChangeCause, ChangedVersion, OperationId, ProcessTruth, VersionChange, VmTruth};
 use relupd_core::agent::action::{self, Authority};
-use relupd_core::agent::ledger::{Ladder, LedgerEntry, OrphanRevert, Trial, TrialProgress};
-use relupd_core::driver::{Condition, Method, Observation, Rung, Running, Transition};
+use relupd_core::agent::ledger::{LedgerEntry, OrphanRevert, RollbackProgress, Trial, TrialProgress};
+use relupd_core::driver::{Condition, Method, Observation, RollbackStrategy, Running, Transition};
 use relupd_core::ids::{BootNonce, CommandId, Generation, RolloutId, SettingsId};
-use relupd_core::samples::{self, aborted, app, node, pair, release, told, version};
-use relupd_core::spec::{AlreadySick, Orphan};
+use relupd_core::samples::{self, aborted, app, node, release, revision, told, version};
+use relupd_core::spec::{AlreadyUnhealthy, Orphan};
 use relupd_core::state::app::{Assignment, Order};
 use relupd_core::state::command::{Actor, Applied, Command, Entry, Report};
 use relupd_core::state::rollout::{Phase, Rollout, Stage, Step, Stranded, Turn};
@@ -24,7 +24,7 @@ use std::time::Duration;
 const AT: Duration = Duration::from_secs(100);
 const ROLLOUT: RolloutId = RolloutId(1);
 
-fn life() -> BootNonce {
+fn boot() -> BootNonce {
     BootNonce("life".to_owned())
 }
 
@@ -35,7 +35,7 @@ fn state(phase: Phase, step: &Step) -> ClusterState {
     rollout.spec.upgrade.bake = Duration::from_secs(10);
     let mut state = samples::cluster_with(rollout);
     if is_completed {
-        state.apps.get_mut(&app()).expect("the app").current = Some(pair("2.0.0"));
+        state.apps.get_mut(&app()).expect("the app").current = Some(revision("2.0.0"));
     }
     state.next.rollout = 1;
     state
@@ -47,8 +47,8 @@ fn order(state: &mut ClusterState, number: u64, generation: u64, order: Order) {
         generation: Generation(generation),
         rollout: ROLLOUT,
         order,
-        from: Some(pair("1.0.0")),
-        to: pair("2.0.0"),
+        from: Some(revision("1.0.0")),
+        to: revision("2.0.0"),
         method: Method::Hot,
         position: 0,
     });
@@ -80,7 +80,7 @@ fn over(before: ClusterState, after: ClusterState, fleet: &Fleet) -> BTreeSet<&'
 }
 
 fn healthy() -> Step {
-    Step::Healthy { boot_nonce: life() }
+    Step::Healthy { boot_nonce: boot() }
 }
 
 fn upgrading() -> Step {
@@ -132,13 +132,13 @@ impl GroundTruth for Fleet {
 
 fn truth(permanent: &str, runs: &str) -> Truth {
     Truth {
-        beside: None,
+        old_instance: None,
         permanent: Some(version(permanent).into()),
         pointer_torn_for: None,
         since_patch: None,
         pointers_agree: true,
         process: ProcessTruth::Up(VmTruth {
-            nonce: life(),
+            nonce: boot(),
             code: Some(version(runs)),
             environment: version(runs),
             settings: SettingsId::FOUND,

@@ -124,10 +124,10 @@ fn trial(generation: u64) -> Trial {
         rollout: ROLLOUT,
         generation: Generation(generation),
         attempt: 1,
-        falls: 0,
+        crashes: 0,
         was_healthy: true,
         method: Method::Hot,
-        life_before: None,
+        boot_before: None,
         host_boot: String::new(),
         progress: TrialProgress::Begun,
         measured: None,
@@ -192,10 +192,15 @@ fn s4_an_effect_that_is_not_in_the_ledger_is_found() {
 
 #[test]
 fn s4_an_orphan_that_goes_back_too_soon_or_after_the_decision_is_found() {
-    let ladder = Ladder::default();
+    let fallback = RollbackProgress::default();
     let by = Authority::Orphan(ROLLOUT);
-    let back =
-        action::Effect::RollBack { transition: transition(), rung: Rung::Restart, ladder, by, ill: false };
+    let back = action::Effect::RollBack {
+        transition: transition(),
+        strategy: RollbackStrategy::Restart,
+        fallback,
+        by,
+        unhealthy: false,
+    };
     // The policy in these tests is to hold.
     assert!(begun(&back, None, true, Phase::Rolling).contains("S4"));
     assert!(begun(&back, None, true, Phase::Committing { decided: true }).contains("S4"));
@@ -210,9 +215,10 @@ fn s4_a_way_back_that_an_orphan_has_begun_is_gone_to_its_end() {
         let rollout = Arc::make_mut(applied.rollouts.get_mut(&ROLLOUT).expect("a rollout"));
         let after = Duration::from_secs(15);
         rollout.spec.upgrade.orphan = Orphan::Revert { after, stagger: Duration::ZERO };
-        let ladder = Ladder { begun: Some(Rung::Restart), ..Ladder::default() };
+        let fallback =
+            RollbackProgress { begun: Some(RollbackStrategy::Restart), ..RollbackProgress::default() };
         let ledger = LedgerEntry {
-            orphan: Some(OrphanRevert { rollout: ROLLOUT, ladder: ladder.clone() }),
+            orphan: Some(OrphanRevert { rollout: ROLLOUT, fallback: fallback.clone() }),
             ..LedgerEntry::default()
         };
         let by = Authority::Orphan(ROLLOUT);
@@ -224,10 +230,10 @@ fn s4_a_way_back_that_an_orphan_has_begun_is_gone_to_its_end() {
                 app: app(),
                 action: action::Effect::RollBack {
                     transition: transition(),
-                    rung: Rung::Restart,
-                    ladder,
+                    strategy: RollbackStrategy::Restart,
+                    fallback,
                     by,
-                    ill: false,
+                    unhealthy: false,
                 },
                 applied: Arc::new(applied),
                 read_asked_at: None,
@@ -306,7 +312,7 @@ fn s4_a_report_that_answers_an_older_order_is_found() {
             &Fleet::default(),
         );
         auditor.take_violations();
-        let report = Report::Healthy { boot_nonce: life() };
+        let report = Report::Healthy { boot_nonce: boot() };
         let command =
             Command::Report { node: node(1), app: app(), generation: Generation(generation), report };
         let said = Entry { command, ..entry(2) };
@@ -335,7 +341,7 @@ fn says(report: &Report, truth: &Truth) -> BTreeSet<&'static str> {
 
 #[test]
 fn s6_a_verdict_on_another_life_another_version_or_half_a_bake_is_found() {
-    let report = Report::Healthy { boot_nonce: life() };
+    let report = Report::Healthy { boot_nonce: boot() };
     let good = truth("1.0.0", "2.0.0");
     let with = |change: &dyn Fn(&mut VmTruth)| {
         let mut truth = good.clone();
@@ -358,7 +364,7 @@ fn s6_a_node_cannot_know_of_code_that_was_loaded_since_it_looked() {
         if let ProcessTruth::Up(vm) = &mut truth.process {
             vm.code = None;
         }
-        says(&Report::ReadyToCommit { boot_nonce: life() }, &truth)
+        says(&Report::ReadyToCommit { boot_nonce: boot() }, &truth)
     };
     assert_eq!(after(2), BTreeSet::new());
     assert_eq!(after(500), BTreeSet::from(["S6"]));
@@ -376,14 +382,15 @@ fn s5_a_node_that_says_it_is_there_is_there() {
 #[test]
 fn s5_a_node_that_says_what_it_saw_before_its_last_effect_is_found() {
     let saw = |boot_nonce| {
-        let (old, new) = (Pair::from(version("1.0.0")), Pair::from(version("2.0.0")));
+        let (old, new) = (Revision::from(version("1.0.0")), Revision::from(version("2.0.0")));
         let running = Running::Up { version: old.clone(), boot_nonce };
-        let seen = Observation { permanent: Some(old), running, condition: Condition::Clean, beside: None };
+        let seen =
+            Observation { permanent: Some(old), running, condition: Condition::Clean, old_instance: None };
         let cause = Cause::NotRunning { to: new, seemed_well: true, seen: Box::new(seen) };
         Report::Failed { failure: Failure::Verify { reason: Told::Fact(cause) } }
     };
-    assert_eq!(says(&saw(life()), &truth("1.0.0", "1.0.0")), BTreeSet::new());
-    assert_eq!(says(&saw(life()), &truth("1.0.0", "2.0.0")), BTreeSet::from(["S5"]));
+    assert_eq!(says(&saw(boot()), &truth("1.0.0", "1.0.0")), BTreeSet::new());
+    assert_eq!(says(&saw(boot()), &truth("1.0.0", "2.0.0")), BTreeSet::from(["S5"]));
     let earlier = BootNonce("earlier".to_owned());
     assert_eq!(says(&saw(earlier), &truth("1.0.0", "2.0.0")), BTreeSet::new());
 }

@@ -34,16 +34,16 @@ fn s3_an_order_that_nobody_has_begun_does_not_outlive_the_halt() {
 #[test]
 fn s3_decisions_for_another_revision_that_are_applied_are_found() {
     let rolling = Arc::new(state(Phase::Rolling, &healthy()));
-    let applied = |revision| {
+    let applied = |sequence| {
         let mut auditor = Auditor::new(1);
         auditor.applied(AT, node(1), 1, Some((&entry(1), &DONE)), &rolling, &Fleet::default());
         auditor.take_violations();
-        let command = Command::Decide { rollout: ROLLOUT, revision, decisions: vec![] };
+        let command = Command::Decide { rollout: ROLLOUT, sequence, decisions: vec![] };
         let decided = Entry { command, ..entry(2) };
         auditor.applied(AT, node(1), 2, Some((&decided, &DONE)), &rolling, &Fleet::default());
         broken_by(auditor)
     };
-    let newest = rolling.rollouts[&ROLLOUT].revision;
+    let newest = rolling.rollouts[&ROLLOUT].sequence;
     assert_eq!(applied(newest), BTreeSet::new());
     assert_eq!(applied(newest - 1), BTreeSet::from(["S3"]));
 }
@@ -121,7 +121,7 @@ fn found(state: &ClusterState, fleet: &Fleet, before: impl FnOnce(&mut Auditor))
 
 fn with_step(mut state: ClusterState, number: u64, step: Step) -> ClusterState {
     let rollout = Arc::make_mut(state.rollouts.get_mut(&ROLLOUT).expect("a rollout"));
-    rollout.revision += 1;
+    rollout.sequence += 1;
     Arc::make_mut(rollout.nodes.get_mut(&node(number)).expect("a node")).step = step;
     state
 }
@@ -144,13 +144,14 @@ fn s2_a_node_down_by_our_doing_counts_beside_one_without_a_verdict() {
 fn s2_an_orphan_on_its_way_back_does_not_count_and_anybody_else_does() {
     let rolling = with_step(state(Phase::Rolling, &healthy()), 2, upgrading());
     let goes_back = |by: Authority| {
-        let ladder = Ladder { begun: Some(Rung::Restart), ended: false, tried: vec![] };
+        let fallback =
+            RollbackProgress { begun: Some(RollbackStrategy::Restart), ended: false, tried: vec![] };
         let action = action::Effect::RollBack {
             transition: nodes::transition(),
-            rung: Rung::Restart,
-            ladder,
+            strategy: RollbackStrategy::Restart,
+            fallback,
             by,
-            ill: false,
+            unhealthy: false,
         };
         move |auditor: &mut Auditor| {
             nodes::begin(auditor, &action, Some(250), true, Phase::Rolling);
@@ -196,19 +197,19 @@ fn s2_on_the_way_back_a_node_counts_until_its_turn_is_taken_away() {
 /// Seeds 6301 and 100078: nobody knew that a repair had left an app down.
 #[test]
 fn s2_a_rollout_that_takes_along_who_is_down_against_its_policy_is_found() {
-    let begins = |already_sick, max_unavailable| {
+    let begins = |already_unhealthy, max_unavailable| {
         let [before, after] = [Phase::Preparing, Phase::Rolling].map(|phase| {
             let mut state = state(phase, &Step::Prepared { checks: vec![] });
             let rollout = Arc::make_mut(state.rollouts.get_mut(&ROLLOUT).expect("a rollout"));
-            rollout.spec.upgrade.already_sick = already_sick;
+            rollout.spec.upgrade.already_unhealthy = already_unhealthy;
             rollout.spec.upgrade.max_unavailable = max_unavailable;
             state
         });
         over(before, after, &down(1))
     };
-    assert_eq!(begins(AlreadySick::Refuse, 0), BTreeSet::from(["S2"]));
-    assert_eq!(begins(AlreadySick::Count, 0), BTreeSet::from(["S2"]));
-    assert_eq!(begins(AlreadySick::Count, 1), BTreeSet::new());
+    assert_eq!(begins(AlreadyUnhealthy::Refuse, 0), BTreeSet::from(["S2"]));
+    assert_eq!(begins(AlreadyUnhealthy::Count, 0), BTreeSet::from(["S2"]));
+    assert_eq!(begins(AlreadyUnhealthy::Count, 1), BTreeSet::new());
 }
 
 /// Seed 4817: a node's VM hung while booting when the rollout began to revert, and could not be reached.
@@ -337,7 +338,7 @@ fn s6_a_pointer_that_moves_before_the_decision_is_found() {
         auditor.changed(node(1), &app(), &VersionChange { at: AT, what, cause: ChangeCause::Manager });
         broken_by(auditor)
     };
-    let ready = Step::ReadyToCommit { boot_nonce: life() };
+    let ready = Step::ReadyToCommit { boot_nonce: boot() };
     assert_eq!(moved(Phase::Committing { decided: true }, ready.clone()), BTreeSet::new());
     assert_eq!(moved(Phase::Committing { decided: false }, ready), BTreeSet::from(["S6"]));
     assert_eq!(moved(Phase::Committing { decided: true }, upgrading()), BTreeSet::from(["S6"]));
@@ -350,12 +351,12 @@ fn s9_a_mix_that_lasts_is_found_unless_it_is_known_and_left_to_an_operator() {
         let instance = end.apps.get_mut(&app()).and_then(|app| app.instances.get_mut(&node(1)));
         let instance = instance.expect("an instance");
         let instance = Arc::make_mut(instance);
-        instance.settled = Some(pair("1.0.0"));
+        instance.settled = Some(revision("1.0.0"));
         instance.observed = known.then(|| Observation {
             permanent: Some(version("1.0.0").into()),
-            running: Running::Up { version: version("1.0.0").into(), boot_nonce: life() },
+            running: Running::Up { version: version("1.0.0").into(), boot_nonce: boot() },
             condition: Condition::HalfEnvironment { detail: String::new() },
-            beside: None,
+            old_instance: None,
         });
         if waits {
             order(&mut end, 1, 1, Order::Drain);

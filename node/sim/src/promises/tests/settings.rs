@@ -21,15 +21,15 @@ fn renewed(phase: Phase, step: &Step) -> ClusterState {
     state
 }
 
-fn new_pair(settings: u64) -> Pair {
-    Pair { version: version("2.0.0"), settings: SettingsId(settings) }
+fn new_revision(settings: u64) -> Revision {
+    Revision { version: version("2.0.0"), settings: SettingsId(settings) }
 }
 
 /// Three hosts that run 2.0.0.
 fn fleet(permanent: u64, started_with: u64) -> Fleet {
     (1..=3).fold(Fleet::on("2.0.0", "2.0.0"), |fleet, number| {
         fleet.change(number, |truth| {
-            truth.permanent = Some(new_pair(permanent));
+            truth.permanent = Some(new_revision(permanent));
             if let ProcessTruth::Up(vm) = &mut truth.process {
                 vm.settings = SettingsId(started_with);
             }
@@ -58,10 +58,10 @@ fn s5_a_vm_with_other_settings_than_the_cluster_knows_or_has_decided_on_is_found
             instance.settled = Some(release("2.0.0").with(SettingsId(1)));
         } else {
             instance.observed = Some(Observation {
-                permanent: Some(new_pair(1)),
-                running: Running::Up { version: new_pair(1), boot_nonce: life() },
+                permanent: Some(new_revision(1)),
+                running: Running::Up { version: new_revision(1), boot_nonce: boot() },
                 condition: Condition::Clean,
-                beside: None,
+                old_instance: None,
             });
         }
         let (end, fleet) = (Arc::new(end), fleet(1, started_with));

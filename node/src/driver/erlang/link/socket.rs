@@ -6,7 +6,7 @@ use crate::driver::erlang::vm::{Facts, as_text, tagged};
 use crate::fail_point;
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_release::terms::{Term, external};
 use std::collections::HashMap;
 use std::io;
@@ -48,7 +48,7 @@ pub(super) fn bind(path: &Path) -> io::Result<UnixListener> {
 
 #[derive(Clone)]
 pub(super) struct Acceptor {
-    pub(super) life: Life,
+    pub(super) slot: Slot,
     pub(super) uid: Arc<AtomicU32>,
     pub(super) board: Switchboard,
     /// Why the last connection was refused.
@@ -116,20 +116,20 @@ impl Acceptor {
         self.refused.send_replace(None);
         let (requests, received) = mpsc::channel(16);
         let connection = Connection { boot_nonce: facts.boot_nonce.clone(), requests: requests.clone() };
-        let (life, boot_nonce) = (self.life, facts.boot_nonce);
-        info!(%boot_nonce, os_pid = facts.os_pid, %life, "link: the VM is connected");
+        let (slot, boot_nonce) = (self.slot, facts.boot_nonce);
+        info!(%boot_nonce, os_pid = facts.os_pid, %slot, "link: the VM is connected");
         let up = Liveness::Up { boot_nonce: boot_nonce.clone() };
-        self.board.change(|vms| vms.each[life as usize] = (Some(connection), up));
+        self.board.change(|vms| vms.each[slot as usize] = (Some(connection), up));
 
         let end = exchange(frames, received).await;
 
         // A newer connection may have taken over while this one was ending.
         let mine = |connection: &Connection| connection.requests.same_channel(&requests);
         self.board.change(|vms| {
-            let vm = &mut vms.each[life as usize];
+            let vm = &mut vms.each[slot as usize];
             if vm.0.as_ref().is_some_and(mine) {
                 let (liveness, reason) = end.meaning();
-                info!(%boot_nonce, reason, %life, "link: the VM is disconnected");
+                info!(%boot_nonce, reason, %slot, "link: the VM is disconnected");
                 *vm = (None, liveness);
             }
         });

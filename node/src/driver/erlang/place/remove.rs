@@ -7,7 +7,7 @@ use crate::driver::erlang::link::LinkError;
 use crate::driver::erlang::observe::ReleasesFile;
 use crate::driver::erlang::{ErlangDriver, from_link, writable};
 use crate::driver::files::{AtPath as _, PathError, PlannedReleases, blocking, remove_durably, remove_tree};
-use crate::driver::removal::{Remains, Removal, set_aside};
+use crate::driver::removal::{Remains, Removal, begin_overlap};
 use crate::driver::{Condition, DriverError, Running, StagedRelease, Wanted};
 use relupd_core::ids::{Digest, ReleaseVersion};
 use std::collections::BTreeSet;
@@ -193,7 +193,7 @@ impl Parts {
     fn unregister(&self, registered: &RegisteredReleases, script: &Path) -> Result<(), PathError> {
         for directory in &self.directories {
             let to = if self.is_whole { self.aside.clone() } else { self.aside.join(directory) };
-            set_aside(&self.layout.root().join(directory), &to)?;
+            begin_overlap(&self.layout.root().join(directory), &to)?;
         }
         if self.is_whole {
             writable::unlink_from_shared(&self.aside, &self.layout.release(&self.version))?;
@@ -214,7 +214,7 @@ impl Parts {
             rescue(&directory, &self.aside.join("written"))?;
             remove_tree(&directory)
         } else {
-            set_aside(&directory, &self.aside.join(self.handler_directory()))
+            begin_overlap(&directory, &self.aside.join(self.handler_directory()))
         }
     }
 }
@@ -226,7 +226,7 @@ fn rescue(directory: &Path, to: &Path) -> Result<(), PathError> {
         if path.is_dir() {
             rescue(&path, &to.join(name))?;
         } else if !whole::is_made_by_relupd(&path)? {
-            set_aside(&path, &to.join(name))?;
+            begin_overlap(&path, &to.join(name))?;
         }
     }
     Ok(())

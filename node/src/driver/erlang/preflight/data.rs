@@ -12,13 +12,13 @@ use crate::driver::settings::Environment;
 use crate::driver::start::foreign_vm;
 use crate::driver::{Check, CheckResult, DriverError, NextStart};
 use crate::redact::fingerprint;
-use crate::service::errand::Errand;
-use crate::service::lives::LIFE_VARIABLE;
+use crate::service::job::Job;
+use crate::service::slots::SLOT_VARIABLE;
 use crate::service::{ServiceState, process};
 use crate::variables::is_ordinary;
 use relupd_core::chain;
 use relupd_core::ids::ReleaseVersion;
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_core::spec::{DistributionMode, Listening, MODE_VARIABLE};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -99,18 +99,18 @@ impl ErlangDriver {
     }
 
     async fn identify(&self, next: &NextStart<'_>) -> Result<Identity, String> {
-        let errand = self.identify_errand(next).await.map_err(|error| chain(&error))?;
+        let job = self.identify_job(next).await.map_err(|error| chain(&error))?;
         let _lock = self.rendering.lock().await;
         let said = self
             .service
-            .errand(errand, SCRIPT_TIMEOUT)
+            .job(job, SCRIPT_TIMEOUT)
             .await
             .map_err(|error| format!("its start script failed: {error}"))?;
         Identity::read(&said).ok_or_else(|| "its start script starts no VM".to_owned())
     }
 
     /// The other life has another name by design, so the next start is tried as the current one.
-    async fn identify_errand(&self, next: &NextStart<'_>) -> Result<Errand, DriverError> {
+    async fn identify_job(&self, next: &NextStart<'_>) -> Result<Job, DriverError> {
         let (mut environment, mut of_host) = (self.settings.environment.clone(), Vec::<OsString>::new());
         if let Some(settings) = &next.settings {
             environment = settings.environment.clone().into_iter().chain(settings.secrets.clone()).collect();
@@ -120,9 +120,9 @@ impl ErlangDriver {
                 None => of_host.extend(HostArgs::of(settings.host)),
             }
         }
-        if let Some(listening) = Listening::of(&environment).filter(|_| self.link.life() == Life::B) {
+        if let Some(listening) = Listening::of(&environment).filter(|_| self.link.slot() == Slot::B) {
             environment
-                .extend(listening.of_b.into_iter().chain([(LIFE_VARIABLE.to_owned(), Life::B.to_string())]));
+                .extend(listening.of_b.into_iter().chain([(SLOT_VARIABLE.to_owned(), Slot::B.to_string())]));
         }
         if environment
             .get(MODE_VARIABLE)
@@ -130,7 +130,7 @@ impl ErlangDriver {
             .is_some_and(DistributionMode::has_tls)
         {
             // It waits for a roster that is on its way.
-            self.check_roster().await;
+            self.check_peer_list().await;
         }
         let script = ScriptArgs {
             app: self.settings.app.clone(),
@@ -139,13 +139,13 @@ impl ErlangDriver {
             release: next.transition.to.clone(),
             home: self.settings.home.clone(),
         };
-        Ok(Errand {
+        Ok(Job {
             program: self.settings.relupd.clone(),
             reads_variables: !of_host.is_empty(),
             arguments: ["identify".into()].into_iter().chain(script.words()).chain(of_host).collect(),
             environment: environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
-            user: self.errands_user(),
-            ..Errand::default()
+            user: self.jobs_user(),
+            ..Job::default()
         })
     }
 }

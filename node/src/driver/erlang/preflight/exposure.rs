@@ -3,7 +3,7 @@
 use super::WHAT;
 use crate::audit::{CLOSE_DISTRIBUTION, Opening, open_epmd};
 use crate::driver::checks::{self, check, failed};
-use crate::driver::erlang::roster::OwnSeat;
+use crate::driver::erlang::peer_list::OwnAppIdentity;
 use crate::driver::erlang::{ErlangDriver, start};
 use crate::driver::files::blocking;
 use crate::driver::{Check, CheckResult, DriverError, Transition};
@@ -15,12 +15,12 @@ impl ErlangDriver {
         let (layout, to, environment) =
             (self.layout.clone(), transition.to.clone(), self.settings.environment.clone());
         let from = transition.from.clone();
-        let (opened, opens, seat) = blocking(WHAT, move || {
+        let (opened, opens, identity) = blocking(WHAT, move || {
             let opens = |version| start::opens_distribution(&layout, version, &environment);
             Ok((
                 from.as_ref().is_some_and(opens),
                 opens(&to),
-                OwnSeat::read(&layout.roster(), layout.lives().current()).ok(),
+                OwnAppIdentity::read(&layout.peer_list(), layout.slots().current()).ok(),
             ))
         })
         .await?;
@@ -43,7 +43,7 @@ impl ErlangDriver {
         };
         let closed = match closed {
             // If a closed VM runs from files that say the same, the host's own variables overrule them.
-            CheckResult::Passed if opens && (private.is_none() || !opened || seat.is_some()) => failed(
+            CheckResult::Passed if opens && (private.is_none() || !opened || identity.is_some()) => failed(
                 format!("{} starts distribution on all addresses, without TLS", transition.to),
                 CLOSE_DISTRIBUTION,
             ),

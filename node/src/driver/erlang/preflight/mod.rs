@@ -2,9 +2,9 @@
 //! on disk, then what only the running VM knows.
 
 mod data;
+mod dry_run;
 mod exposure;
-mod foresee;
-mod second_life;
+mod second_instance;
 
 use super::configuration::{StartAttempt, StartOutcome, check_boot_files, check_vm_args};
 use super::disk::{RegisteredRelease, RegisteredReleases};
@@ -229,7 +229,7 @@ impl ErlangDriver {
     }
 
     /// The user that errands run as, if it is not the daemon's own.
-    pub(super) fn errands_user(&self) -> Option<(u32, u32)> {
+    pub(super) fn jobs_user(&self) -> Option<(u32, u32)> {
         self.settings.user.as_ref().filter(|_| is_root()).map(|user| (user.uid, user.gid))
     }
 
@@ -239,7 +239,7 @@ impl ErlangDriver {
             root: self.layout.tree(version).root().to_owned(),
             erts: entry.erts.to_string(),
             boot: None,
-            user: self.errands_user(),
+            user: self.jobs_user(),
             environment: os_strings(&self.settings.environment),
         }
     }

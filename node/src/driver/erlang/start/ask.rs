@@ -116,7 +116,7 @@ impl RunningVm {
     /// Finds the process that was started to connect to the app's socket. Anybody can start a process with such
     /// arguments, so its user or group must be the app's.
     fn find(layout: &Layout) -> Result<Option<Self>, LaunchError> {
-        let mark = format!("relupd_link:start(\"{}\")", layout.socket(layout.lives().current()).display());
+        let mark = format!("relupd_link:start(\"{}\")", layout.socket(layout.slots().current()).display());
         let Ok(run) = fs::metadata(layout.run()) else { return Ok(None) };
         let proc = Path::new("/proc");
         let entries = fs::read_dir(proc).map_err(|source| io_error("read", proc, source))?;

@@ -4,7 +4,7 @@
 
 use super::arguments::{self, VmArguments};
 use super::script::{NodeName, TEMPORARY_NAME};
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::io::{Read as _, Write as _};
@@ -27,7 +27,7 @@ pub(super) struct DistributionSettings<'a> {
     pub(super) cookie: Option<&'a str>,
     /// The content of the configuration that the VM boots with.
     pub(super) configuration: &'a [u8],
-    pub(super) life: Life,
+    pub(super) slot: Slot,
 }
 
 /// PURE. Corrects the arguments, and returns whether the VM is reachable on this host alone. If only the script names
@@ -66,7 +66,7 @@ pub(super) fn set_distribution(
         NAMES.iter().find_map(|flag| arguments.value(flag)).map(|name| name.to_string_lossy().into_owned());
     let Some(name) = name.filter(|_| by_script && !names_address(arguments, settings)) else { return false };
     // No other host knows the name, so each life can have its own.
-    let name = settings.life.node_name(&name);
+    let name = settings.slot.node_name(&name);
     let is_local = !is_taken(&name);
     if is_local {
         if let Some(flag) = NAMES.iter().find(|flag| arguments.value(flag).is_some()) {
@@ -185,7 +185,7 @@ mod tests {
             node: row.node.as_ref(),
             cookie: row.cookie,
             configuration: row.configuration.as_bytes(),
-            life: Life::A,
+            slot: Slot::A,
         };
         let is_local = set_distribution(&mut all, &settings, |name| name == "taken");
         let said: Vec<_> = all.flags.iter().map(|flag| flag.to_str().unwrap()).collect();

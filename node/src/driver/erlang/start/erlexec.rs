@@ -7,10 +7,10 @@ use super::distribution::{self, DistributionSettings, epmd_variables, is_name_ta
 use super::modules::LinkCode;
 use super::render::{self, try_vm};
 use super::script::{ErlexecTask, HANDOVER, Handover, PROGRAM_VARIABLE, TEMPORARY_NAME};
-use super::{evaluate, identity, life, managed};
+use super::{evaluate, identity, managed, slot};
 use crate::driver::dumps;
 use crate::driver::launch::{LaunchError, execute, io_error};
-use crate::service::lives::LivesFile;
+use crate::service::slots::SlotsFile;
 use std::convert::Infallible;
 use std::env;
 use std::ffi::OsString;
@@ -56,7 +56,7 @@ pub(in crate::driver) fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError
         }
         ErlexecTask::Identify => {
             let (all, _) = with_distribution(&given, &handover, |_| false)?;
-            identity::report(all, &handover.roster, &handover.home)
+            identity::report(all, &handover.peer_list, &handover.home)
         }
         ErlexecTask::Evaluate { expressions } => {
             evaluate::become_vm(given, command(), &handover, expressions)
@@ -90,7 +90,7 @@ fn with_distribution(
         node: handover.node.as_ref(),
         cookie: handover.cookie.as_deref(),
         configuration: &configuration,
-        life: life::own(),
+        slot: slot::own(),
     };
     let is_local =
         !managed::mode().is_closed() && distribution::set_distribution(&mut all, &settings, is_taken);
@@ -120,10 +120,10 @@ fn become_app(
     }
     let link = LinkCode::prepare();
     let mut link = link.map_err(|source| io_error("prepare", Path::new("the link's modules"), source))?;
-    let all = managed::take_over(all, &mut command, &handover.roster, &mut link)?;
+    let all = managed::take_over(all, &mut command, &handover.peer_list, &mut link)?;
     command.args(link.arguments(&handover.socket)).args(all.into_vec()).current_dir(&handover.home);
     let run = handover.socket.parent().unwrap_or(Path::new("/"));
-    let _inherited = life::open_socket(&LivesFile::within(run))?;
+    let _inherited = slot::open_socket(&SlotsFile::within(run))?;
     Err(execute(&mut command))
 }
 

@@ -4,8 +4,8 @@
 use super::arguments::{self, VmArguments};
 use super::render::{all_arguments, print_result};
 use super::script::ErlexecTask;
-use super::{life, managed};
-use crate::driver::erlang::roster::OwnSeat;
+use super::{managed, slot};
+use crate::driver::erlang::peer_list::OwnAppIdentity;
 use crate::driver::launch::{LaunchError, ScriptArgs, io_error};
 use crate::redact::fingerprint;
 use relupd_core::ids::Digest;
@@ -42,14 +42,16 @@ pub(in crate::driver) fn identify(script: &ScriptArgs) -> Result<(), LaunchError
     let layout = script.layout();
     let own = layout.tree(&script.release).release(&script.release).join("vm.args");
     let flags = if own.exists() { vec!["-args_file".into(), own.into()] } else { Vec::new() };
-    report(VmArguments { flags, extra: Vec::new() }, &layout.roster(), &script.home)
+    report(VmArguments { flags, extra: Vec::new() }, &layout.peer_list(), &script.home)
 }
 
 /// Prints the identity of a VM that gets these arguments and the environment of this process.
-pub(super) fn report(given: VmArguments, roster: &Path, home: &Path) -> Result<(), LaunchError> {
+pub(super) fn report(given: VmArguments, peer_list: &Path, home: &Path) -> Result<(), LaunchError> {
     let name = match managed::mode() {
         mode if mode.has_tls() => {
-            OwnSeat::read(roster, life::own()).map_err(|source| io_error("read", roster, source))?.name
+            OwnAppIdentity::read(peer_list, slot::own())
+                .map_err(|source| io_error("read", peer_list, source))?
+                .name
         }
         mode if mode.is_closed() => NO_NAME.to_owned(),
         _ => node_name(&all_arguments(given.flags, &mut Command::new("erlexec"))?.flags),

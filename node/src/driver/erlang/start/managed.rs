@@ -1,11 +1,11 @@
 //! Distribution as `[distribution]` in the spec says, in place of the release's own.
 
 use super::arguments::{VmArguments, of_variable};
-use super::life;
 use super::modules::LinkCode;
 use super::render::file_of;
 use super::script::ErlexecTask;
-use crate::driver::erlang::roster::OwnSeat;
+use super::slot;
+use crate::driver::erlang::peer_list::OwnAppIdentity;
 use crate::driver::launch::{LaunchError, io_error};
 use relupd_core::spec::{DistributionMode, MODE_VARIABLE};
 use std::env;
@@ -48,7 +48,7 @@ pub(super) fn for_helpers(task: &ErlexecTask) -> &'static [&'static str] {
 pub(super) fn take_over(
     given: VmArguments,
     command: &mut Command,
-    roster: &Path,
+    peer_list: &Path,
     modules: &mut LinkCode,
 ) -> Result<VmArguments, LaunchError> {
     let mode = mode();
@@ -56,21 +56,21 @@ pub(super) fn take_over(
         return Ok(given);
     }
     let mut all = with_variables(given, command)?;
-    let seat = mode.has_tls().then(|| OwnSeat::read(roster, life::own())).transpose();
-    let seat = seat.map_err(|source| io_error("read", roster, source))?;
+    let identity = mode.has_tls().then(|| OwnAppIdentity::read(peer_list, slot::own())).transpose();
+    let identity = identity.map_err(|source| io_error("read", peer_list, source))?;
     let plain =
         format!("{}_dist", all.value("-proto_dist").map_or("inet_tcp".into(), |own| own.to_string_lossy()));
-    replace(&mut all, mode, seat.as_ref());
-    if let Some(seat) = seat {
+    replace(&mut all, mode, identity.as_ref());
+    if let Some(identity) = identity {
         if !sets_partition_rule(&all, command) {
             all.flags.extend(["-kernel", PARTITION_RULE, "false"].map(OsString::from));
         }
-        let options = modules.tls_options(roster, (!mode.is_closed()).then_some(&plain));
+        let options = modules.tls_options(peer_list, (!mode.is_closed()).then_some(&plain));
         all.set(
             "-ssl_dist_optfile",
-            &options.map_err(|source| io_error("prepare TLS with", roster, source))?,
+            &options.map_err(|source| io_error("prepare TLS with", peer_list, source))?,
         );
-        command.env("RELEASE_NODE", seat.name);
+        command.env("RELEASE_NODE", identity.name);
     }
     Ok(all)
 }
@@ -111,14 +111,14 @@ pub(super) fn with_variables(given: VmArguments, command: &mut Command) -> Resul
 }
 
 /// PURE.
-fn replace(all: &mut VmArguments, mode: DistributionMode, seat: Option<&OwnSeat>) {
+fn replace(all: &mut VmArguments, mode: DistributionMode, identity: Option<&OwnAppIdentity>) {
     REPLACED.iter().chain(OF_PLAIN.iter().filter(|_| mode.is_closed())).for_each(|flag| all.remove_all(flag));
     let mut add = |words: &[&str]| all.flags.extend(words.iter().map(OsString::from));
     if mode.is_closed() {
         add(&["-start_epmd", "false", "-nocookie"]);
     }
     // Without a protocol not even the app itself can start distribution.
-    let Some(OwnSeat { name, address, .. }) = seat else { return add(&["-proto_dist", "none"]) };
+    let Some(OwnAppIdentity { name, address, .. }) = identity else { return add(&["-proto_dist", "none"]) };
     add(&[if name.contains(['.', ':']) { "-name" } else { "-sname" }, name]);
     add(&["-epmd_module", "relupd_cluster", ADDRESS_FLAG, &address.to_string()]);
     add(&["-proto_dist", if address.is_ipv6() { "inet6_tls" } else { "inet_tls" }]);
@@ -139,9 +139,12 @@ mod tests {
                 "-sname old -setcookie a@b x +S 2 -proto_dist inet6_tcp -setcookie y".into(),
             ));
             let mut all = VmArguments { flags, extra: Vec::new() };
-            let seat =
-                address.parse().ok().map(|address| OwnSeat { name: name.to_owned(), address, port: 7410 });
-            replace(&mut all, mode, seat.as_ref());
+            let identity = address.parse().ok().map(|address| OwnAppIdentity {
+                name: name.to_owned(),
+                address,
+                port: 7410,
+            });
+            replace(&mut all, mode, identity.as_ref());
             all.flags.join(" ".as_ref()).into_string().unwrap()
         };
         assert_eq!(

@@ -8,13 +8,13 @@ mod distribution;
 pub(in crate::driver) mod erlexec;
 pub(in crate::driver) mod evaluate;
 pub(in crate::driver) mod identity;
-pub(super) mod life;
 mod managed;
 mod modules;
 #[cfg(any(test, feature = "testing"))]
 pub(super) mod proc;
 pub(in crate::driver) mod render;
 mod script;
+pub(super) mod slot;
 
 pub(super) use distribution::LOOPBACK;
 pub(super) use erlexec::SCRIPT_VARIABLES;
@@ -48,11 +48,11 @@ use std::process::Command;
 
 /// Becomes the app's VM. Returns only if that fails.
 pub(in crate::driver) fn launch(layout: &Layout, app: &AppName) -> Result<Infallible, LaunchError> {
-    life::expect_current(&layout.lives(), app)?;
+    slot::expect_current(&layout.slots(), app)?;
     let trial = (layout.trial(), read_pointer(&layout.trial()));
     let pointer = choose_version(app, [trial, (layout.start_erl(), layout.read_permanent())])?;
     start_with_settings(app, &SettingsFiles::new(layout.root(), layout.run()), &pointer.release)?;
-    life::start_with_own_port()?;
+    slot::start_with_own_port()?;
     let home = Home::find(layout.root(), app)?;
     if !layout.tree(&pointer.release).is_whole(layout) {
         return launch_without_script(layout, &pointer, &home);
@@ -181,7 +181,7 @@ fn launch_without_script(
     if is_whole {
         command.current_dir(home.directory()).env("HOME", home.variable());
     }
-    let _inherited = life::open_socket(&layout.lives())?;
+    let _inherited = slot::open_socket(&layout.slots())?;
     Err(execute(&mut command))
 }
 
@@ -224,9 +224,13 @@ fn direct_command(
         command.args(["-boot_var", variable]).arg(tree.libraries());
     }
     let flags = if vm_args.exists() { vec!["-args_file".into(), vm_args.into()] } else { Vec::new() };
-    let own =
-        managed::take_over(VmArguments { flags, extra: Vec::new() }, &mut command, &layout.roster(), link)?;
-    command.args(link.arguments(&layout.socket(life::own()))).args(own.into_vec());
+    let own = managed::take_over(
+        VmArguments { flags, extra: Vec::new() },
+        &mut command,
+        &layout.peer_list(),
+        link,
+    )?;
+    command.args(link.arguments(&layout.socket(slot::own()))).args(own.into_vec());
     Ok(command)
 }
 
@@ -234,7 +238,7 @@ fn direct_command(
 const PRIVATE: &str = ".release";
 
 /// Follows the version in the name of life b's directory there. Both lives may run the same version.
-const OF_LIFE_B: &str = "@b";
+const OF_SLOT_B: &str = "@b";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Home {
@@ -292,7 +296,7 @@ impl Home {
         for entry in fs::read_dir(self.private()).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             let version =
-                [".config", OF_LIFE_B].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(&name);
+                [".config", OF_SLOT_B].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(&name);
             // relupd's other names here are words.
             let is_version = version.contains(|c: char| c.is_ascii_digit()) && !version.starts_with('.');
             if is_version && layout.releases().join(version).try_exists().is_ok_and(|is_placed| !is_placed) {

@@ -40,10 +40,10 @@ impl LinkCode {
 
     /// The path of a `-ssl_dist_optfile`. OTP evaluates it right before distribution starts, long before any `-eval`, so it
     /// loads the modules, too. `plain` is the module of the release's own distribution, if that stays.
-    pub(super) fn tls_options(&mut self, roster: &Path, plain: Option<&str>) -> io::Result<String> {
-        let (roster, plain) = (erlang_string(&roster.to_string_lossy()), plain.unwrap_or("none"));
+    pub(super) fn tls_options(&mut self, peer_list: &Path, plain: Option<&str>) -> io::Result<String> {
+        let (peer_list, plain) = (erlang_string(&peer_list.to_string_lossy()), plain.unwrap_or("none"));
         let text = format!(
-            "%% coding: latin-1\nbegin {},relupd_cluster:boot(<<{roster}>>,'{plain}') end.\n",
+            "%% coding: latin-1\nbegin {},relupd_cluster:boot(<<{peer_list}>>,'{plain}') end.\n",
             loading(&self.modules)
         );
         Ok(path_of(self.tls_options.insert(sealed("relupd_tls_options", text.as_bytes())?)))

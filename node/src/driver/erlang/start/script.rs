@@ -1,6 +1,6 @@
 //! A release's own start script, and what relupd hands through it to `relupd erlexec`.
 
-use super::{Home, OF_LIFE_B, life};
+use super::{Home, OF_SLOT_B, slot};
 use crate::driver::erlang::layout::{Layout, script_tree};
 use crate::driver::launch::{LaunchError, io_error, set_default, set_defaults};
 use relupd_core::ids::ReleaseVersion;
@@ -91,7 +91,8 @@ pub(super) struct Handover {
     pub(super) releases: PathBuf,
     pub(super) socket: PathBuf,
     #[serde(default)]
-    pub(super) roster: PathBuf,
+    #[serde(rename = "roster")]
+    pub(super) peer_list: PathBuf,
     /// The app's working directory.
     pub(super) home: PathBuf,
     /// The directory for files that only the app may read.
@@ -131,8 +132,8 @@ impl Handover {
             stand: real(&script_tree(&layout.release(&pointer.release)))?,
             tree: real(layout.tree(&pointer.release).root())?,
             releases: layout.releases(),
-            socket: layout.socket(life::own()),
-            roster: layout.roster(),
+            socket: layout.socket(slot::own()),
+            peer_list: layout.peer_list(),
             home: home.directory().to_owned(),
             private: home.private(),
             given: std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned()).collect(),
@@ -177,7 +178,7 @@ impl StartScript {
         // Files of an earlier start are removed, but not those of the running VM.
         let private = match handover.task {
             ErlexecTask::Boot => {
-                home.make_private(&format!("{}{}", handover.release, life::own().of(&["", OF_LIFE_B])))?
+                home.make_private(&format!("{}{}", handover.release, slot::own().of(&["", OF_SLOT_B])))?
             }
             ErlexecTask::Render { .. } | ErlexecTask::Rehearse => home.make_private("render")?,
             ErlexecTask::Identify => home.make_private("identify")?,

@@ -27,13 +27,13 @@ pub(in super::super) struct Facts {
     /// The target of the last installation since the VM booted, if that did not succeed.
     pub(in super::super) unfinished: Option<String>,
     /// The revision of the link in the VM. A VM keeps the link that it was launched with.
-    pub(in super::super) link: LinkRevision,
+    pub(in super::super) link: LinkVersion,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in super::super) struct LinkRevision(u64);
+pub(in super::super) struct LinkVersion(u64);
 
-impl LinkRevision {
+impl LinkVersion {
     /// The first revision that can ask processes without harm. Older links treat an application's top process as a
     /// supervisor, and the VM ends if it is none.
     pub(super) const HARMLESS: Self = Self(2);
@@ -48,10 +48,11 @@ impl Facts {
             [_name, version] => as_text(version)?,
             _ => return None,
         };
-        let applications = member(term, "loaded")?.as_list()?.iter().map(|pair| match pair.as_tuple()? {
-            [name, version] => Some((name.as_atom()?.to_owned(), as_text(version)?)),
-            _ => None,
-        });
+        let applications =
+            member(term, "loaded")?.as_list()?.iter().map(|revision| match revision.as_tuple()? {
+                [name, version] => Some((name.as_atom()?.to_owned(), as_text(version)?)),
+                _ => None,
+            });
         let running =
             member(term, "running")?.as_list()?.iter().map(|name| name.as_atom().map(str::to_owned));
         Some(Self {
@@ -65,7 +66,7 @@ impl Facts {
             stopping: member(term, "phase")?.as_atom()? == "stopping",
             // An older link does not say.
             unfinished: member(term, "unfinished").and_then(as_text),
-            link: LinkRevision(member(term, "revision").and_then(Term::as_u64).unwrap_or(1)),
+            link: LinkVersion(member(term, "revision").and_then(Term::as_u64).unwrap_or(1)),
         })
     }
 }
@@ -223,8 +224,8 @@ pub(in super::super) fn tagged<'a>(term: &'a Term, tag: &str) -> Option<&'a Term
 
 /// The value of an atom key in a map.
 pub(in super::super) fn member<'a>(term: &'a Term, key: &str) -> Option<&'a Term> {
-    let Term::Map(pairs) = term else { return None };
-    pairs.iter().find(|(name, _)| name.as_atom() == Some(key)).map(|(_, value)| value)
+    let Term::Map(revisions) = term else { return None };
+    revisions.iter().find(|(name, _)| name.as_atom() == Some(key)).map(|(_, value)| value)
 }
 
 /// How many characters of a term are shown. The rest is a stack trace, which the app's own log has, too.

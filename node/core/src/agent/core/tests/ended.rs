@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::agent::decide::tests::ROLLOUT;
-use crate::agent::ledger::{Ladder, OrphanRevert, Trial};
+use crate::agent::ledger::{OrphanRevert, RollbackProgress, Trial};
 use crate::agent::outcome::{FollowUp, PlaceError};
 use crate::chain;
-use crate::driver::{Drained, DriverError, Measured, Purge, Rung};
-use crate::samples::{life, release};
+use crate::driver::{Drained, DriverError, Measured, Purge, RollbackStrategy};
+use crate::samples::{boot, release};
 use crate::spec::OldCode;
 use crate::state::rejection::Rejection;
 use crate::state::rollout::Notes;
@@ -101,7 +101,7 @@ fn a_failed_preflight_is_reported_and_an_interrupted_one_is_repeated() {
 
 #[test]
 fn an_app_that_has_run_is_not_started_again_to_prepare() {
-    let mut script = Script::new(Case::ordered(Order::Prepare).lives(Liveness::Unknown));
+    let mut script = Script::new(Case::ordered(Order::Prepare).slots(Liveness::Unknown));
     script.looks(&stands());
     script.expect("place");
     script.later(30);
@@ -112,8 +112,8 @@ fn an_app_that_has_run_is_not_started_again_to_prepare() {
 #[test]
 fn old_code_is_drained_in_the_life_that_was_judged() {
     for (drained, expected) in [
-        (Ok(Drained::Clear(life("a"))), "ReadyToCommit"),
-        (Ok(Drained::Clear(life("b"))), "drain"),
+        (Ok(Drained::Clear(boot("a"))), "ReadyToCommit"),
+        (Ok(Drained::Clear(boot("b"))), "drain"),
         (Err(failed()), "failed Commit"),
         (Err(refused()), "failed Commit"),
         (Err(gone()), "drain"),
@@ -178,7 +178,7 @@ fn a_verification_is_noted_with_its_vm_boot_and_the_measured_cost() {
     let (script, follow) = proved();
     assert_eq!(follow, FollowUp { store: true, prompt_health: true });
     let noted = script.core.ledger().trial.clone().expect("it was noted");
-    assert_eq!(noted.progress, TrialProgress::Verified { boot_nonce: life("a") });
+    assert_eq!(noted.progress, TrialProgress::Verified { boot_nonce: boot("a") });
     assert_eq!(noted.measured.expect("it was measured").suspended, 3);
 }
 
@@ -258,15 +258,15 @@ fn knows(script: &mut Script, (instance, notes): Known) {
 
 /// Cases with something to report: another VM boot, unknown health, and the cost of an installation.
 fn news() -> [(Script, Observation); 3] {
-    let mut sick = Case::idle();
-    sick.instance.healthy = None;
+    let mut unhealthy = Case::idle();
+    unhealthy.instance.healthy = None;
     let mut measured = Case::ordered(Order::Upgrade).verified().baking();
     measured.rollout.spec.upgrade.bake = Duration::from_secs(1000);
     let cost = Measured { suspended: 3, ..Measured::default() };
     measured.ledger.trial.as_mut().expect("it is on trial").measured = Some(Box::new(cost));
     [
         (Script::new(Case::idle()), seen(Some(("0.1.0", "b")), Some("0.1.0"))),
-        (Script::new(sick), stands()),
+        (Script::new(unhealthy), stands()),
         (Script::new(measured), trial()),
     ]
 }
@@ -305,8 +305,8 @@ fn a_report_is_not_repeated_even_if_the_cluster_rejected_it() {
 #[test]
 fn an_orphan_reports_its_revert_once() {
     let mut case = Case::ordered(Order::Upgrade).verified().sees(stands());
-    let ladder = Ladder { begun: Some(Rung::RelupDown), ended: true, tried: vec![] };
-    case.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, ladder });
+    let fallback = RollbackProgress { begun: Some(RollbackStrategy::RelupDown), ended: true, tried: vec![] };
+    case.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, fallback });
     let mut script = Script::new(case);
     script.looks(&stands());
     script.says("reportorphan");

@@ -3,10 +3,10 @@
 use super::*;
 use crate::agent::action::Authority;
 use crate::agent::decide::tests::{ROLLOUT, healthy};
-use crate::agent::ledger::{Ladder, LedgerEntry, OrphanRevert};
+use crate::agent::ledger::{LedgerEntry, OrphanRevert, RollbackProgress};
 use crate::driver::{Condition, DriverError, Method, Running};
 use crate::health::Verdict;
-use crate::samples::life;
+use crate::samples::boot;
 use crate::spec::Orphan;
 use crate::state::command::Report;
 use crate::state::rollout::{Phase, Stage};
@@ -51,7 +51,7 @@ fn an_order_needs_an_observation_from_after_its_arrival() {
 #[test]
 fn an_orphan_observes_again_before_each_report() {
     let mut case = Case::ordered(Order::Revert).verified().sees(stands());
-    case.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, ladder: Ladder::default() });
+    case.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, fallback: RollbackProgress::default() });
     case.rollout.spec.upgrade.orphan =
         Orphan::Revert { after: Duration::from_secs(60), stagger: Duration::ZERO };
     case.contact_age = Duration::from_secs(60);
@@ -75,7 +75,7 @@ fn an_orphan_observes_again_before_each_report() {
 #[test]
 fn a_node_observes_again_after_a_wait_before_it_reports_success() {
     let mut orphan = Case::ordered(Order::Revert).verified().sees(stands());
-    orphan.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, ladder: Ladder::default() });
+    orphan.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, fallback: RollbackProgress::default() });
     orphan.memory.orphan_reported = Some(ROLLOUT);
     orphan.rollout.spec.upgrade.orphan =
         Orphan::Revert { after: Duration::from_secs(60), stagger: Duration::ZERO };
@@ -87,7 +87,7 @@ fn a_node_observes_again_after_a_wait_before_it_reports_success() {
         script.looks(&sight);
         assert_eq!(script.moves(), None, "it waits for contact, or for its health");
         script.case.contact_age = Duration::ZERO;
-        script.case.health.boot_nonce = Some(life("b"));
+        script.case.health.boot_nonce = Some(boot("b"));
         script.case.health.verdict = healthy(99);
         script.case.instance.healthy = Some(true);
         script.looks(&sight);
@@ -125,7 +125,7 @@ fn an_orphan_does_not_revert_if_the_decision_arrives_during_its_note() {
 #[test]
 fn an_app_that_does_not_start_is_reported_between_its_starts() {
     let down = seen(None, Some("0.1.0"));
-    let mut case = Case::idle().lives(Liveness::Down);
+    let mut case = Case::idle().slots(Liveness::Down);
     case.app.rollout = None;
     let mut script = Script::new(case);
     script.looks(&down);
@@ -195,7 +195,10 @@ fn an_app_that_may_be_stopping_has_reverted_only_after_a_restart() {
         let mut script = Script::new(case);
         script.looks(&stands());
         let back = script.begins("roll back by restart");
-        assert!(matches!(back, Effect::RollBack { ill: true, .. }), "the driver would take it for done");
+        assert!(
+            matches!(back, Effect::RollBack { unhealthy: true, .. }),
+            "the driver would take it for done"
+        );
         let noted = script.core.note(&back).expect("it was not noted before");
         script.core.noted(noted);
         script.core.acted();
@@ -208,7 +211,7 @@ fn an_app_that_may_be_stopping_has_reverted_only_after_a_restart() {
 #[test]
 fn a_node_reports_its_observation_before_it_reports_prepared() {
     let down = seen(None, Some("0.1.0"));
-    let mut case = Case::ordered(Order::Prepare).lives(Liveness::Down);
+    let mut case = Case::ordered(Order::Prepare).slots(Liveness::Down);
     (case.memory.placed, case.memory.seen_up, case.memory.checks) = (true, true, Some(vec![]));
     let mut script = Script::new(case);
     script.looks(&down);

@@ -10,7 +10,7 @@ use crate::agent::decide::tests::{Case, GENERATION, name, seen};
 use crate::agent::outcome::Ended;
 use crate::driver::DriverError;
 use crate::ids::ClusterId;
-use crate::samples::{life, node, spec};
+use crate::samples::{boot, node, spec};
 use crate::state::app::Order;
 use crate::state::command::Applied;
 use crate::state::rollout::Step;
@@ -155,13 +155,13 @@ fn an_app_that_has_stayed_up_for_half_a_minute_has_not_failed_to_start() {
     for (stays_up, expected) in [(29, "failed VmDied"), (30, "start")] {
         let down = seen(None, Some("0.2.0"));
         let up = seen(Some(("0.2.0", "a")), Some("0.2.0"));
-        let mut script = Script::new(Case::ordered(Order::Commit).lives(Liveness::Down));
+        let mut script = Script::new(Case::ordered(Order::Commit).slots(Liveness::Down));
         for _ in 0..3 {
             script.looks(&down);
             let start = script.expect("start");
             script.core.acted();
             script.ends(&start, Ended::Done(Ok(())));
-            script.case.liveness = Liveness::Up { boot_nonce: life("a") };
+            script.case.liveness = Liveness::Up { boot_nonce: boot("a") };
             script.looks(&up);
             script.later(stays_up);
             script.core.refresh(&script.snapshot());
@@ -190,7 +190,7 @@ fn an_effect_is_noted_once_and_other_notes_stay() {
     let back = script.begins("roll back by relup down");
     let noted = script.core.note(&back).expect("it was not noted before");
     assert_eq!(noted.trial, script.case.ledger.trial);
-    assert!(noted.ladder_of(GENERATION).is_some());
+    assert!(noted.fallback_of(GENERATION).is_some());
     script.core.noted(noted.clone());
     assert_eq!(script.core.ledger(), &noted);
     assert_eq!(script.core.note(&back), None);

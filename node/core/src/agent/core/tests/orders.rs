@@ -52,7 +52,7 @@ fn a_node_that_lost_its_turn_neither_begins_nor_continues() {
 fn an_effect_without_a_turn_cannot_lose_it() {
     for turn in [Turn::NotAsked, Turn::Asked] {
         let step = Step::Reverting { generation: GENERATION, turn, tried: vec![] };
-        let mut case = Case::ordered(Order::Revert).at(step).lives(Liveness::Down);
+        let mut case = Case::ordered(Order::Revert).at(step).slots(Liveness::Down);
         case.memory.start_failures = 3;
         let mut script = Script::new(case);
         script.looks(&seen(None, Some("0.1.0")));
@@ -64,7 +64,7 @@ fn an_effect_without_a_turn_cannot_lose_it() {
 
 #[test]
 fn an_effect_without_an_order_begins_even_if_an_order_has_arrived() {
-    let mut script = Script::new(Case::idle().lives(Liveness::Down));
+    let mut script = Script::new(Case::idle().slots(Liveness::Down));
     script.looks(&seen(None, Some("0.1.0")));
     let start = script.begins("start");
     script.receives(Order::Prepare);
@@ -246,7 +246,7 @@ fn an_effect_without_an_order_has_limited_time_once_an_order_has_arrived() {
 
 #[test]
 fn deliberate_stops_do_not_delay_the_next_start() {
-    let mut case = Case::idle().lives(Liveness::Down);
+    let mut case = Case::idle().slots(Liveness::Down);
     case.app.rollout = None;
     let mut script = Script::new(case);
     for _ in 0..12 {
@@ -255,7 +255,7 @@ fn deliberate_stops_do_not_delay_the_next_start() {
         let start = script.expect("start");
         script.core.acted();
         script.ends(&start, Ended::Done(Ok(())));
-        script.case.liveness = Liveness::Up { boot_nonce: life("a") };
+        script.case.liveness = Liveness::Up { boot_nonce: boot("a") };
         script.case.app.running = false;
         script.looks(&stands());
         let stop = script.expect("stop");

@@ -5,13 +5,13 @@ use crate::agent::action::{Action, Attempt, Effect};
 use crate::agent::ledger::TrialProgress;
 use crate::driver::{Condition, Liveness, Observation, Running};
 use crate::health::Verdict;
-use crate::samples::{life, version};
+use crate::samples::{boot, version};
 use crate::state::app::Order;
 use crate::state::rollout::{Phase, Step, Turn};
 
 #[test]
 fn a_decided_commit_goes_forward_from_wherever_the_node_is() {
-    let verified = TrialProgress::Verified { boot_nonce: life("a") };
+    let verified = TrialProgress::Verified { boot_nonce: boot("a") };
     let trial = seen(Some(("0.2.0", "a")), Some("0.1.0"));
     let done = seen(Some(("0.2.0", "a")), Some("0.2.0"));
     let commit = || Case::ordered(Order::Commit).trial(verified.clone());
@@ -28,8 +28,8 @@ fn a_decided_commit_goes_forward_from_wherever_the_node_is() {
     let unproved = Case::ordered(Order::Commit).sees(trial);
     assert_eq!(unproved.name(), "verify");
     let mut restarted = commit().sees(seen(Some(("0.2.0", "b")), Some("0.2.0"))).feels(Verdict::Unknown);
-    restarted.health.boot_nonce = Some(life("b"));
-    restarted.liveness = Liveness::Up { boot_nonce: life("b") };
+    restarted.health.boot_nonce = Some(boot("b"));
+    restarted.liveness = Liveness::Up { boot_nonce: boot("b") };
     assert_eq!(restarted.name(), "wait for Health");
     assert_eq!(restarted.feels(healthy(60)).name(), "Committed");
 }
@@ -46,7 +46,7 @@ fn a_torn_releases_file_does_not_stop_a_decided_commit() {
     case.instance.healthy = None;
     assert_eq!(case.name(), "repair");
     assert_eq!(case_in(Turn::NotAsked, &case).name(), "AskTurn", "mending may restart it");
-    assert_eq!(case.lives(Liveness::Unknown).name(), "observe", "a silent VM is waited for");
+    assert_eq!(case.slots(Liveness::Unknown).name(), "observe", "a silent VM is waited for");
 }
 
 /// Seed 9002: the host lost power, and RELEASES was torn.
@@ -60,7 +60,7 @@ fn a_torn_releases_file_is_repaired_first_if_nothing_can_be_placed() {
     case.memory.place_failed = Some("RELEASES cannot be read".to_owned());
     assert_eq!(case.name(), "repair");
     let running = Observation {
-        running: Running::Up { version: version("0.1.0").into(), boot_nonce: life("a") },
+        running: Running::Up { version: version("0.1.0").into(), boot_nonce: boot("a") },
         ..case.observation.clone().unwrap()
     };
     assert_eq!(case.sees(running).name(), "place", "what serves is not taken down for it");
@@ -68,7 +68,7 @@ fn a_torn_releases_file_is_repaired_first_if_nothing_can_be_placed() {
 
 #[test]
 fn a_vm_that_hangs_after_the_decision_fails_by_its_health_checks() {
-    let verified = TrialProgress::Verified { boot_nonce: life("a") };
+    let verified = TrialProgress::Verified { boot_nonce: boot("a") };
     let mute = Observation {
         running: Running::Unknown { reason: "hung".to_owned() },
         ..seen(Some(("0.2.0", "a")), Some("0.1.0"))
@@ -125,7 +125,7 @@ fn an_app_that_does_not_stay_up_after_the_decision_is_a_failed_verdict_in_the_en
     for attempt in 2..=4 {
         assert_eq!(case.name(), format!("install restart {attempt}"));
         let Action::Effect(Effect::Install { mut trial, .. }) = case.decide() else { panic!() };
-        trial.progress = TrialProgress::Verified { boot_nonce: life("x") };
+        trial.progress = TrialProgress::Verified { boot_nonce: boot("x") };
         case.ledger.trial = Some(trial);
     }
     assert_eq!(case.name(), "failed VmDied");
@@ -156,7 +156,7 @@ fn case_in(turn: Turn, like: &Case) -> Case {
 
 /// 0.2.0 is noted as verified in VM boot `a`.
 fn commit() -> Case {
-    Case::ordered(Order::Commit).trial(TrialProgress::Verified { boot_nonce: life("a") })
+    Case::ordered(Order::Commit).trial(TrialProgress::Verified { boot_nonce: boot("a") })
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn only_a_verified_vm_boot_of_the_new_version_can_fail_its_health() {
     assert_eq!(commit().sees(trial("a")).feels(unhealthy()).name(), "failed Health");
     // An unverified VM boot is verified before it is judged.
     let mut unproved = commit().sees(trial("b")).feels(unhealthy());
-    unproved.health.boot_nonce = Some(life("b"));
+    unproved.health.boot_nonce = Some(boot("b"));
     assert_eq!(unproved.name(), "verify");
     let Action::Attempt(Attempt::Verify { trial, .. }) = unproved.decide() else { panic!() };
     assert_eq!(trial.attempt, 2, "it is judged, unlike the life that was judged before the decision");
@@ -185,9 +185,9 @@ fn a_stopped_app_is_committed_without_running() {
 fn a_version_that_died_counts_as_a_failed_start() {
     let down = || seen(None, Some("0.1.0"));
     let old = || seen(Some(("0.1.0", "b")), Some("0.1.0"));
-    let ran = || TrialProgress::Verified { boot_nonce: life("a") };
+    let ran = || TrialProgress::Verified { boot_nonce: boot("a") };
     let refused = || TrialProgress::Failed { reason: "no relup".to_owned(), accident: None };
-    for (falls, progress, sight, expected) in [
+    for (crashes, progress, sight, expected) in [
         (2, ran(), old(), "failed VmDied"),
         (2, ran(), down(), "failed VmDied"),
         (2, TrialProgress::Begun, down(), "failed VmDied"),
@@ -197,8 +197,8 @@ fn a_version_that_died_counts_as_a_failed_start() {
         (2, refused(), old(), "install restart 2"),
     ] {
         let mut case = Case::ordered(Order::Commit).trial(progress.clone()).sees(sight.clone());
-        case.ledger.trial.as_mut().unwrap().falls = falls;
+        case.ledger.trial.as_mut().unwrap().crashes = crashes;
         case.memory.placed = true;
-        assert_eq!(case.name(), expected, "{falls} {progress:?} {sight:?}");
+        assert_eq!(case.name(), expected, "{crashes} {progress:?} {sight:?}");
     }
 }

@@ -7,7 +7,7 @@ use crate::agent::memory::Lingering;
 use crate::driver::{Condition, Liveness, Measured, Method, Observation, Purge, Running};
 use crate::format::Told;
 use crate::health::Verdict;
-use crate::samples::{life, told};
+use crate::samples::{boot, told};
 use crate::spec::OldCode;
 use crate::state::app::Order;
 use crate::state::command::Report;
@@ -17,7 +17,7 @@ use std::time::Duration;
 const ORDERS: [Order; 5] = [Order::Prepare, Order::Upgrade, Order::Drain, Order::Commit, Order::Revert];
 
 fn up(nonce: &str) -> Liveness {
-    Liveness::Up { boot_nonce: life(nonce) }
+    Liveness::Up { boot_nonce: boot(nonce) }
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn a_verdict_needs_an_observation_that_is_no_older() {
     baked.observed_at = at(60) + BAKE;
     assert_eq!(baked.name(), "Healthy");
     let mut drained = Case::ordered(Order::Drain).verified();
-    drained.memory.drained = Some(life("a"));
+    drained.memory.drained = Some(boot("a"));
     assert_eq!(drained.name(), "ReadyToCommit");
     assert_eq!(drained.unobserved().name(), "observe");
     let elsewhere = Case::ordered(Order::Upgrade).verified().sees(seen(Some(("0.1.0", "a")), Some("0.1.0")));
@@ -163,15 +163,15 @@ fn a_bake_never_ends_healthy_while_the_newest_round_has_failed() {
     baked.health.failing_since = Some(at(99));
     assert_eq!(baked.name(), "wait for Health", "too short a streak for a verdict, and no proof either");
     let mut ready = Case::ordered(Order::Drain).verified();
-    ready.memory.drained = Some(life("a"));
+    ready.memory.drained = Some(boot("a"));
     ready.health.failing_since = Some(at(99));
     assert_eq!(ready.name(), "wait for Health");
 }
 
 #[test]
 fn a_dead_vm_is_reported_at_once_in_every_step_that_watches() {
-    let healthy_said = Report::Healthy { boot_nonce: life("a") };
-    let ready_said = Report::ReadyToCommit { boot_nonce: life("a") };
+    let healthy_said = Report::Healthy { boot_nonce: boot("a") };
+    let ready_said = Report::ReadyToCommit { boot_nonce: boot("a") };
     for (order, said) in [
         (Order::Upgrade, None),
         (Order::Upgrade, Some(healthy_said)),
@@ -180,7 +180,7 @@ fn a_dead_vm_is_reported_at_once_in_every_step_that_watches() {
     ] {
         for liveness in [Liveness::Down, up("b")] {
             // No observation is needed.
-            let mut case = Case::ordered(order).verified().unobserved().lives(liveness);
+            let mut case = Case::ordered(order).verified().unobserved().slots(liveness);
             case.memory.answered = said.clone();
             assert_eq!(case.name(), "failed VmDied", "{order:?} {said:?}");
         }
@@ -192,14 +192,14 @@ fn a_dead_vm_is_reported_at_once_in_every_step_that_watches() {
 
 #[test]
 fn an_observation_decides_until_liveness_has_shown_the_new_vm_boot() {
-    let mut case = Case::ordered(Order::Upgrade).verified().lives(up("of the old VM")).unobserved();
-    case.memory.life_seen = false;
+    let mut case = Case::ordered(Order::Upgrade).verified().slots(up("of the old VM")).unobserved();
+    case.memory.boot_seen = false;
     assert_eq!(case.decide(), Action::Attempt(Attempt::Observe));
     let case = case.sees(seen(Some(("0.2.0", "a")), Some("0.1.0")));
     assert_ne!(case.name(), "failed VmDied");
     let case = case.sees(seen(Some(("0.1.0", "b")), Some("0.1.0")));
     assert_eq!(case.name(), "failed VmDied");
-    let case = Case::ordered(Order::Upgrade).verified().lives(Liveness::Unknown).unobserved();
+    let case = Case::ordered(Order::Upgrade).verified().slots(Liveness::Unknown).unobserved();
     assert_eq!(case.decide(), Action::Attempt(Attempt::Observe));
 }
 
@@ -207,14 +207,14 @@ fn an_observation_decides_until_liveness_has_shown_the_new_vm_boot() {
 fn drain_answers_only_for_the_life_that_was_judged() {
     let mut case = Case::ordered(Order::Drain).verified();
     assert_eq!(case.name(), "drain");
-    case.memory.drained = Some(life("b"));
+    case.memory.drained = Some(boot("b"));
     assert_eq!(case.name(), "drain");
-    case.memory.drained = Some(life("a"));
+    case.memory.drained = Some(boot("a"));
     assert_eq!(
         case.decide(),
         Action::Attempt(Attempt::Report {
             generation: super::GENERATION,
-            report: Report::ReadyToCommit { boot_nonce: life("a") },
+            report: Report::ReadyToCommit { boot_nonce: boot("a") },
         })
     );
     let case = Case::ordered(Order::Drain).verified().feels(Verdict::Unknown);
@@ -229,12 +229,12 @@ fn after_its_answer_an_order_causes_no_more_actions() {
         (Case::ordered(Order::Prepare).at(Step::Prepared { checks: vec![] }), "wait for Nothing"),
         (Case::ordered(Order::Prepare).at(Step::PrepareFailed { checks: vec![] }), "wait for Nothing"),
         (
-            Case::ordered(Order::Upgrade).verified().at(Step::Healthy { boot_nonce: life("a") }),
+            Case::ordered(Order::Upgrade).verified().at(Step::Healthy { boot_nonce: boot("a") }),
             "wait for Order",
         ),
         (Case::ordered(Order::Upgrade).verified().said(failed()), "wait for Order"),
         (
-            Case::ordered(Order::Drain).verified().at(Step::ReadyToCommit { boot_nonce: life("a") }),
+            Case::ordered(Order::Drain).verified().at(Step::ReadyToCommit { boot_nonce: boot("a") }),
             "wait for Order",
         ),
         (

@@ -15,7 +15,7 @@ use crate::clock::Monotonic;
 use crate::driver::{Condition, Liveness, Method, Observation, Running};
 use crate::health::{Health, Verdict};
 use crate::ids::{Generation, PlanId, RolloutId};
-use crate::samples::{app, life, node, pair, spec, told, version};
+use crate::samples::{app, boot, node, revision, spec, told, version};
 use crate::state::app::{App, Assignment, Instance, Order};
 use crate::state::command::Report;
 use crate::state::rollout::{
@@ -59,10 +59,10 @@ pub(in crate::agent) fn seen(running: Option<(&str, &str)>, permanent: Option<&s
         (None, None) => Condition::Absent,
     };
     let running = match running {
-        Some((running, nonce)) => Running::Up { version: version(running).into(), boot_nonce: life(nonce) },
+        Some((running, nonce)) => Running::Up { version: version(running).into(), boot_nonce: boot(nonce) },
         None => Running::Down,
     };
-    Observation { permanent: permanent.map(|at| version(at).into()), running, condition, beside: None }
+    Observation { permanent: permanent.map(|at| version(at).into()), running, condition, old_instance: None }
 }
 
 pub(in crate::agent) fn torn(mut seen: Observation) -> Observation {
@@ -77,17 +77,17 @@ impl Case {
         spec.upgrade.bake = BAKE;
         let steps = (1..=3).map(|number| PlanStep {
             node: node(number),
-            from: Some(pair("0.1.0")),
+            from: Some(revision("0.1.0")),
             method: Method::Hot,
             because: told(""),
-            way_back: vec![],
+            rollback: vec![],
             canary: false,
         });
         let plan = Plan {
             id: PlanId(1),
             app: app(),
             basis: 1,
-            to: pair("0.2.0"),
+            to: revision("0.2.0"),
             steps: steps.collect(),
             purpose: Purpose::Roll,
             made_by: told(""),
@@ -110,7 +110,7 @@ impl Case {
             plan: plan.into(),
             spec: spec.clone(),
             previous: None,
-            revision: 1,
+            sequence: 1,
             phase: Phase::Rolling,
             paused: None,
             promoted: false,
@@ -123,7 +123,7 @@ impl Case {
         };
         let observation = seen(Some(("0.1.0", "a")), Some("0.1.0"));
         let instance = Instance {
-            settled: Some(pair("0.1.0")),
+            settled: Some(revision("0.1.0")),
             observed: Some(observation.clone()),
             healthy: Some(true),
             ..Instance::default()
@@ -151,9 +151,9 @@ impl Case {
             memory: Memory::new(at(50)),
             observation: Some(observation),
             observed_at: at(100),
-            liveness: Liveness::Up { boot_nonce: life("a") },
+            liveness: Liveness::Up { boot_nonce: boot("a") },
             health: Health {
-                boot_nonce: Some(life("a")),
+                boot_nonce: Some(boot("a")),
                 judged_at: at(99),
                 failing_since: None,
                 verdict: healthy(60),
@@ -169,8 +169,8 @@ impl Case {
             generation: GENERATION,
             rollout: ROLLOUT,
             order,
-            from: Some(pair("0.1.0")),
-            to: pair("0.2.0"),
+            from: Some(revision("0.1.0")),
+            to: revision("0.2.0"),
             method: Method::Hot,
             position: 1,
         });
@@ -178,7 +178,7 @@ impl Case {
         let step = match order {
             Order::Prepare => Step::Preparing { generation: GENERATION, cannot_fetch: None },
             Order::Upgrade => Step::Upgrading { generation: GENERATION, stage: Stage::Assigned },
-            Order::Drain => Step::Draining { generation: GENERATION, boot_nonce: life("a") },
+            Order::Drain => Step::Draining { generation: GENERATION, boot_nonce: boot("a") },
             Order::Commit => Step::Committing { generation: GENERATION, turn: Turn::Given },
             Order::Revert => Step::Reverting { generation: GENERATION, turn: Turn::Given, tried: vec![] },
         };
@@ -245,7 +245,7 @@ impl Case {
         self
     }
 
-    pub(in crate::agent) fn lives(mut self, liveness: Liveness) -> Self {
+    pub(in crate::agent) fn slots(mut self, liveness: Liveness) -> Self {
         self.liveness = liveness;
         self
     }
@@ -255,9 +255,9 @@ impl Case {
             rollout: ROLLOUT,
             generation: GENERATION,
             attempt: 1,
-            falls: 0,
+            crashes: 0,
             method: self.instance.assignment.as_ref().map_or(Method::Hot, |order| order.method),
-            life_before: Some(life("a")),
+            boot_before: Some(boot("a")),
             was_healthy: true,
             host_boot: "boot".to_owned(),
             progress,
@@ -269,9 +269,9 @@ impl Case {
     /// 0.2.0 is on trial in VM boot `a`: verified, healthy since second 60, judged since second 50.
     pub(in crate::agent) fn verified(self) -> Self {
         let mut case = self
-            .trial(TrialProgress::Verified { boot_nonce: life("a") })
+            .trial(TrialProgress::Verified { boot_nonce: boot("a") })
             .sees(seen(Some(("0.2.0", "a")), Some("0.1.0")));
-        case.memory.life_seen = true;
+        case.memory.boot_seen = true;
         case
     }
 
@@ -338,7 +338,7 @@ pub(in crate::agent) fn name(action: &Action) -> String {
         Action::Effect(Effect::Install { trial, .. }) => {
             format!("install {} {}", trial.method, trial.attempt)
         }
-        Action::Effect(Effect::RollBack { rung, .. }) => format!("roll back by {rung}"),
+        Action::Effect(Effect::RollBack { strategy, .. }) => format!("roll back by {strategy}"),
         Action::Attempt(Attempt::Report { report: said, .. }) => report(said),
         Action::Wait { reason, .. } => format!("wait for {reason:?}"),
         Action::Attempt(attempt) => first_word(&format!("{attempt:?}")),

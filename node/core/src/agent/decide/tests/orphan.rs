@@ -1,12 +1,12 @@
 use super::{Case, GENERATION, ROLLOUT, at, seen, unhealthy};
 use crate::agent::action::{Action, Attempt, Authority, Effect};
-use crate::agent::ledger::{Ladder, OrphanRevert};
-use crate::driver::Rung;
-use crate::samples::{life, node, told, version};
+use crate::agent::ledger::{OrphanRevert, RollbackProgress};
+use crate::driver::RollbackStrategy;
+use crate::samples::{boot, node, told, version};
 use crate::spec::{Orphan, Permanent};
 use crate::state::app::Order;
 use crate::state::command::{OrphanOutcome, Report};
-use crate::state::rollout::{Failure, HaltReason, Phase, Step, TriedRung, Turn};
+use crate::state::rollout::{Failure, HaltReason, Phase, Step, TriedStrategy, Turn};
 use std::time::Duration;
 
 #[test]
@@ -23,10 +23,10 @@ fn orphans_revert_one_after_the_other_the_last_of_the_plan_first() {
     for (position, due) in [(2, 60), (1, 70), (0, 80)] {
         let due = Duration::from_secs(due);
         assert!(!matches!(orphan(position, due - second).decide(), Action::Effect(Effect::RollBack { .. })));
-        let Action::Effect(Effect::RollBack { rung, by, .. }) = orphan(position, due).decide() else {
+        let Action::Effect(Effect::RollBack { strategy, by, .. }) = orphan(position, due).decide() else {
             panic!("{position}")
         };
-        assert_eq!((rung, by), (Rung::RelupDown, Authority::Orphan(ROLLOUT)));
+        assert_eq!((strategy, by), (RollbackStrategy::RelupDown, Authority::Orphan(ROLLOUT)));
         assert!(!orphan(position, due).decide().needs_barrier(), "there is nobody to ask");
         let early = orphan(position, second).decide();
         assert!(!matches!(early, Action::Effect(Effect::RollBack { .. })), "{early:?}");
@@ -59,7 +59,7 @@ fn an_orphan_that_has_reverted_reports_only_that() {
     let mut case = Case::ordered(Order::Upgrade).verified().sees(seen(Some(("0.1.0", "a")), Some("0.1.0")));
     case.ledger.orphan = Some(OrphanRevert {
         rollout: ROLLOUT,
-        ladder: Ladder { begun: Some(Rung::RelupDown), ended: true, tried: vec![] },
+        fallback: RollbackProgress { begun: Some(RollbackStrategy::RelupDown), ended: true, tried: vec![] },
     });
     let outcome = OrphanOutcome::Back { version: Some(version("0.1.0").into()) };
     assert_eq!(case.decide(), Action::Attempt(Attempt::ReportOrphan { rollout: ROLLOUT, outcome }));
@@ -70,16 +70,16 @@ fn an_orphan_that_has_reverted_reports_only_that() {
 #[test]
 fn an_orphan_that_is_sick_after_its_relup_down_restarts_before_it_reports() {
     let mut case = Case::ordered(Order::Upgrade).verified().sees(seen(Some(("0.1.0", "a")), Some("0.1.0")));
-    let ladder = Ladder { begun: Some(Rung::RelupDown), ended: true, tried: vec![] };
-    case.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, ladder });
+    let fallback = RollbackProgress { begun: Some(RollbackStrategy::RelupDown), ended: true, tried: vec![] };
+    case.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, fallback });
     case.memory.judge_from = at(100);
     assert_eq!(case.name(), "wait for Recovery");
     case.memory.judge_from = at(90);
     case = case.feels(unhealthy());
-    let Action::Effect(Effect::RollBack { rung, by, ill, .. }) = case.decide() else {
+    let Action::Effect(Effect::RollBack { strategy, by, unhealthy, .. }) = case.decide() else {
         panic!("{:?}", case.decide())
     };
-    assert_eq!((rung, by, ill), (Rung::Restart, Authority::Orphan(ROLLOUT), true));
+    assert_eq!((strategy, by, unhealthy), (RollbackStrategy::Restart, Authority::Orphan(ROLLOUT), true));
     case.memory.orphan_reported = Some(ROLLOUT);
     assert_eq!(case.name(), "wait for Order", "what happens to it later is another matter");
 }
@@ -92,10 +92,10 @@ fn an_orphan_reports_its_revert_before_it_goes_forward() {
         let seen = if spent { seen(None, Some("0.1.0")) } else { seen(Some(("0.1.0", "a")), Some("0.1.0")) };
         let mut case = Case::ordered(Order::Commit).in_phase(phase).verified().sees(seen);
         case.rollout.spec.upgrade.permanent = Permanent::PerNode;
-        let tried = TriedRung { rung: Rung::Restart, reason: String::new() };
+        let tried = TriedStrategy { strategy: RollbackStrategy::Restart, reason: String::new() };
         let tried = if spent { vec![tried; 3] } else { vec![] };
-        let ladder = Ladder { begun: None, ended: false, tried };
-        case.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, ladder });
+        let fallback = RollbackProgress { begun: None, ended: false, tried };
+        case.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, fallback });
         case
     };
     let decided = Phase::Committing { decided: true };
@@ -123,7 +123,7 @@ fn an_orphan_reports_its_revert_before_it_goes_forward() {
 #[test]
 fn a_node_that_goes_forward_is_no_orphan_any_more() {
     let mut case = Case::ordered(Order::Commit).sees(seen(None, Some("0.1.0")));
-    case.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, ladder: Ladder::default() });
+    case.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, fallback: RollbackProgress::default() });
     case.memory.placed = true;
     let Action::Effect(effect @ Effect::Install { .. }) = case.decide() else {
         panic!("{:?}", case.decide())
@@ -158,7 +158,7 @@ fn an_order_to_revert_is_obeyed_as_an_order_while_a_leader_can_confirm_it() {
     }
     // Also if it had begun to revert by itself.
     let mut begun = revert(0);
-    begun.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, ladder: Ladder::default() });
+    begun.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, fallback: RollbackProgress::default() });
     assert_eq!(authority(&begun), Some(order));
     // Nothing begins again after the report.
     let said = revert(1000).at(Step::Reverted { by: None });
@@ -168,12 +168,12 @@ fn an_order_to_revert_is_obeyed_as_an_order_while_a_leader_can_confirm_it() {
 #[test]
 fn a_wait_ends_when_the_orphan_rule_would_apply() {
     let upgraded = || {
-        let healthy = Report::Healthy { boot_nonce: life("a") };
+        let healthy = Report::Healthy { boot_nonce: boot("a") };
         Case::ordered(Order::Upgrade).verified().said(healthy)
     };
     let failed = || Report::Failed { failure: Failure::Install { reason: told("no relup") } };
     let drained = || {
-        let ready = Report::ReadyToCommit { boot_nonce: life("a") };
+        let ready = Report::ReadyToCommit { boot_nonce: boot("a") };
         Case::ordered(Order::Drain).verified().said(ready)
     };
     let reverting = Step::Reverting { generation: GENERATION, turn: Turn::Asked, tried: vec![] };

@@ -3,17 +3,17 @@
 use super::{Case, GENERATION, at, healthy, seen, unhealthy};
 use crate::driver::{Method, Observation};
 use crate::health::Verdict;
-use crate::lives::{Beside, Role};
 use crate::samples::version;
+use crate::slots::{OldInstance, Role};
 use crate::spec::Overlap;
 use crate::state::app::Order;
 use crate::state::rollout::{Step, Turn};
 use std::time::Duration;
 
 /// `current` is `None` if that life has died.
-fn two_lives(current: Option<&str>, other: &str, role: Role) -> Observation {
-    let beside = Some(Beside { pair: Some(version(other).into()), role }.into());
-    Observation { beside, ..seen(current.map(|current| (current, "a")), Some("0.1.0")) }
+fn two_instances(current: Option<&str>, other: &str, role: Role) -> Observation {
+    let old_instance = Some(OldInstance { revision: Some(version(other).into()), role }.into());
+    Observation { old_instance, ..seen(current.map(|current| (current, "a")), Some("0.1.0")) }
 }
 
 /// With a drain of 30 s. The connections were last handed over at second 90.
@@ -27,12 +27,12 @@ fn overlapping(mut case: Case) -> Case {
 
 fn on_trial(role: Role) -> Case {
     let case = overlapping(Case::ordered(Order::Upgrade)).by(Method::Overlap).verified().baking();
-    case.sees(two_lives(Some("0.2.0"), "0.1.0", role))
+    case.sees(two_instances(Some("0.2.0"), "0.1.0", role))
 }
 
-fn reverting(lives: Observation) -> Case {
+fn reverting(slots: Observation) -> Case {
     let step = Step::Reverting { generation: GENERATION, turn: Turn::Given, tried: vec![] };
-    overlapping(Case::ordered(Order::Revert)).by(Method::Overlap).at(step).sees(lives)
+    overlapping(Case::ordered(Order::Revert)).by(Method::Overlap).at(step).sees(slots)
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn the_old_life_ends_when_it_is_idle_or_its_time_is_up() {
     case.now = at(120);
     assert_eq!(case.name(), "endbeside");
     let mut idle = on_trial(Role::Draining);
-    idle.memory.beside_is_idle = true;
+    idle.memory.old_is_idle = true;
     assert_eq!(idle.name(), "endbeside");
     assert_eq!(on_trial(Role::Ending).name(), "endbeside", "a stop that was cut off goes on");
 }
@@ -68,25 +68,25 @@ fn the_bake_counts_from_the_hand_over() {
 fn the_way_back_takes_the_old_life_if_it_was_not_told_to_stop() {
     for current in [Some("0.2.0"), None] {
         for role in [Role::Serving, Role::Draining] {
-            assert_eq!(reverting(two_lives(current, "0.1.0", role)).name(), "roll back by overlap");
+            assert_eq!(reverting(two_instances(current, "0.1.0", role)).name(), "roll back by overlap");
         }
-        assert_eq!(reverting(two_lives(current, "0.1.0", Role::Ending)).name(), "endbeside");
+        assert_eq!(reverting(two_instances(current, "0.1.0", Role::Ending)).name(), "endbeside");
     }
 }
 
 #[test]
 fn the_old_version_is_judged_before_it_gets_the_connections_back() {
-    let beside_the_new = || reverting(two_lives(Some("0.1.0"), "0.2.0", Role::Serving));
+    let beside_the_new = || reverting(two_instances(Some("0.1.0"), "0.2.0", Role::Serving));
     assert_eq!(beside_the_new().name(), "handover");
     assert_eq!(beside_the_new().feels(Verdict::Unknown).name(), "wait for Recovery");
-    assert_eq!(reverting(two_lives(Some("0.1.0"), "0.2.0", Role::Draining)).name(), "drainbeside");
+    assert_eq!(reverting(two_instances(Some("0.1.0"), "0.2.0", Role::Draining)).name(), "drainbeside");
 }
 
 #[test]
 fn without_an_order_the_life_that_serves_stays() {
-    let left = |role| overlapping(Case::idle()).sees(two_lives(Some("0.2.0"), "0.1.0", role)).name();
+    let left = |role| overlapping(Case::idle()).sees(two_instances(Some("0.2.0"), "0.1.0", role)).name();
     assert_eq!(left(Role::Serving), "swaplives");
     assert_eq!(left(Role::Draining), "drainbeside");
-    let died = overlapping(Case::idle()).sees(two_lives(None, "0.1.0", Role::Draining));
+    let died = overlapping(Case::idle()).sees(two_instances(None, "0.1.0", Role::Draining));
     assert_eq!(died.name(), "swaplives", "the only VM that lives is not ended");
 }

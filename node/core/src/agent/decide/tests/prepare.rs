@@ -60,7 +60,7 @@ fn damage_that_hides_what_runs_refuses_at_once_and_silence_does_not() {
     let mut hidden = torn(seen(None, Some("0.1.0")));
     hidden.running = Running::Unknown { reason: "its modules cannot be read".to_owned() };
     let mut case = Case::ordered(Order::Prepare).sees(hidden);
-    case.liveness = Liveness::Up { boot_nonce: super::life("a") };
+    case.liveness = Liveness::Up { boot_nonce: super::boot("a") };
     assert_eq!(case.name(), "PrepareFailed");
     case.liveness = Liveness::Unknown;
     assert_eq!(case.name(), "observe");
@@ -118,15 +118,15 @@ fn after_a_reboot_the_app_is_started_once_before_it_is_judged() {
     let mut tried = down();
     tried.memory.start_failures = 1;
     assert_eq!(tried.name(), "place");
-    let mut fell = down();
-    fell.memory.seen_up = true;
-    assert_eq!(fell.name(), "place");
+    let mut crashed = down();
+    crashed.memory.seen_up = true;
+    assert_eq!(crashed.name(), "place");
 }
 
 #[test]
 fn the_app_is_kept_as_it_was_decided() {
     let settled = seen(Some(("0.1.0", "a")), Some("0.1.0"));
-    let stopped = || Case::idle().sees(seen(None, Some("0.1.0"))).lives(Liveness::Down);
+    let stopped = || Case::idle().sees(seen(None, Some("0.1.0"))).slots(Liveness::Down);
     assert_eq!(Case::idle().name(), "wait for Nothing");
     assert_eq!(stopped().name(), "start");
     assert_eq!(Case::idle().sees(seen(None, None)).name(), "wait for Nothing", "there is nothing to start");
@@ -162,7 +162,7 @@ fn damage_is_repaired_even_if_it_hides_the_running_version() {
         permanent: Some(version("0.1.0").into()),
         running: Running::Unknown { reason },
         condition: Condition::TornPointers { detail: "RELEASES cannot be read".to_owned() },
-        beside: None,
+        old_instance: None,
     };
     let mut case = Case::idle().sees(hidden);
     case.app.rollout = None;

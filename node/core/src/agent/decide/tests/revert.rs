@@ -2,16 +2,16 @@
 
 use super::{Case, GENERATION, ROLLOUT, at, seen, torn, unhealthy};
 use crate::agent::action::{Action, Attempt, Effect};
-use crate::agent::ledger::{Ladder, LedgerEntry, OrphanRevert, TrialProgress, WayBack};
-use crate::driver::{Condition, Method, Observation, Rung, Running};
+use crate::agent::ledger::{LedgerEntry, OrphanRevert, Rollback, RollbackProgress, TrialProgress};
+use crate::driver::{Condition, Method, Observation, RollbackStrategy, Running};
 use crate::health::Verdict;
 use crate::ids::Generation;
 use crate::state::app::Order;
 use crate::state::command::Report;
-use crate::state::rollout::{Step, TriedRung, Turn};
+use crate::state::rollout::{Step, TriedStrategy, Turn};
 
-fn tried(rung: Rung) -> TriedRung {
-    TriedRung { rung, reason: "no".to_owned() }
+fn tried(strategy: RollbackStrategy) -> TriedStrategy {
+    TriedStrategy { strategy, reason: "no".to_owned() }
 }
 
 #[test]
@@ -90,35 +90,48 @@ fn the_rung_depends_on_the_observation() {
 
 #[test]
 fn a_gentle_rung_is_never_repeated_and_the_last_one_only_a_few_times() {
-    let on_ladder = |ladder: Ladder| {
+    let on_fallback = |fallback: RollbackProgress| {
         let mut case = Case::ordered(Order::Revert).sees(seen(Some(("0.2.0", "a")), Some("0.1.0")));
-        case.ledger.way_back = Some(WayBack { generation: GENERATION, ladder });
+        case.ledger.rollback = Some(Rollback { generation: GENERATION, fallback });
         case
     };
-    let ladder = |begun, ended, tried| Ladder { begun, ended, tried };
+    let fallback = |begun, ended, tried| RollbackProgress { begun, ended, tried };
     let after_restarts = |count| {
-        let restarts = std::iter::repeat_n(Rung::Restart, count);
-        std::iter::once(Rung::RelupDown).chain(restarts).map(tried).collect::<Vec<_>>()
+        let restarts = std::iter::repeat_n(RollbackStrategy::Restart, count);
+        std::iter::once(RollbackStrategy::RelupDown).chain(restarts).map(tried).collect::<Vec<_>>()
     };
     for (noted, expected) in [
-        (ladder(None, false, vec![tried(Rung::RelupDown)]), "roll back by restart"),
+        (fallback(None, false, vec![tried(RollbackStrategy::RelupDown)]), "roll back by restart"),
         // The rung did not help, or was interrupted: take the next one.
-        (ladder(Some(Rung::RelupDown), true, vec![]), "roll back by restart"),
-        (ladder(Some(Rung::RelupDown), false, vec![]), "roll back by restart"),
+        (fallback(Some(RollbackStrategy::RelupDown), true, vec![]), "roll back by restart"),
+        (fallback(Some(RollbackStrategy::RelupDown), false, vec![]), "roll back by restart"),
         // The last rung is repeated after an interruption, and a few times after a failure.
-        (ladder(Some(Rung::Restart), false, vec![tried(Rung::RelupDown)]), "roll back by restart"),
-        (ladder(Some(Rung::Restart), true, after_restarts(0)), "roll back by restart"),
-        (ladder(None, false, after_restarts(2)), "roll back by restart"),
-        (ladder(Some(Rung::Restart), false, after_restarts(2)), "roll back by restart"),
-        (ladder(Some(Rung::Restart), true, after_restarts(2)), "RevertFailed"),
-        (ladder(None, false, after_restarts(3)), "RevertFailed"),
+        (
+            fallback(Some(RollbackStrategy::Restart), false, vec![tried(RollbackStrategy::RelupDown)]),
+            "roll back by restart",
+        ),
+        (fallback(Some(RollbackStrategy::Restart), true, after_restarts(0)), "roll back by restart"),
+        (fallback(None, false, after_restarts(2)), "roll back by restart"),
+        (fallback(Some(RollbackStrategy::Restart), false, after_restarts(2)), "roll back by restart"),
+        (fallback(Some(RollbackStrategy::Restart), true, after_restarts(2)), "RevertFailed"),
+        (fallback(None, false, after_restarts(3)), "RevertFailed"),
     ] {
-        assert_eq!(on_ladder(noted.clone()).name(), expected, "{noted:?}");
+        assert_eq!(on_fallback(noted.clone()).name(), expected, "{noted:?}");
     }
-    let back = on_ladder(ladder(Some(Rung::Restart), true, vec![tried(Rung::RelupDown)]))
-        .sees(seen(Some(("0.1.0", "b")), Some("0.1.0")));
+    let back = on_fallback(fallback(
+        Some(RollbackStrategy::Restart),
+        true,
+        vec![tried(RollbackStrategy::RelupDown)],
+    ))
+    .sees(seen(Some(("0.1.0", "b")), Some("0.1.0")));
     let Action::Attempt(Attempt::Report { report, .. }) = back.decide() else { panic!() };
-    assert_eq!(report, Report::Reverted { by: Some(Rung::Restart), tried: vec![tried(Rung::RelupDown)] });
+    assert_eq!(
+        report,
+        Report::Reverted {
+            by: Some(RollbackStrategy::Restart),
+            tried: vec![tried(RollbackStrategy::RelupDown)]
+        }
+    );
 }
 
 #[test]
@@ -148,8 +161,8 @@ fn a_node_that_runs_its_old_version_has_reverted() {
     // A first installation is reverted once its files are gone.
     let mut first = Case::ordered(Order::Revert).first().trial(TrialProgress::Begun);
     assert_eq!(first.name(), "roll back by unplace");
-    let ladder = Ladder { begun: Some(Rung::Unplace), ended: true, tried: vec![] };
-    first.ledger.way_back = Some(WayBack { generation: GENERATION, ladder });
+    let fallback = RollbackProgress { begun: Some(RollbackStrategy::Unplace), ended: true, tried: vec![] };
+    first.ledger.rollback = Some(Rollback { generation: GENERATION, fallback });
     assert_eq!(first.name(), "Reverted");
 }
 
@@ -168,8 +181,12 @@ fn only_an_installation_that_may_have_begun_with_a_stop_costs_a_restart() {
             case.observation = Some(seen(Some(("0.1.0", "b")), Some("0.1.0")));
         }),
         ("it could not be restarted", |case| {
-            let ladder = Ladder { begun: None, ended: false, tried: vec![tried(Rung::Restart); 3] };
-            case.ledger.way_back = Some(WayBack { generation: GENERATION, ladder });
+            let fallback = RollbackProgress {
+                begun: None,
+                ended: false,
+                tried: vec![tried(RollbackStrategy::Restart); 3],
+            };
+            case.ledger.rollback = Some(Rollback { generation: GENERATION, fallback });
         }),
     ];
     for (why, change) in cases {
@@ -196,8 +213,8 @@ fn a_lost_ledger_costs_a_restart_if_the_installation_begins_with_a_stop() {
 fn went_back_hot() -> Case {
     let mut case = Case::ordered(Order::Revert).verified().sees(seen(Some(("0.1.0", "a")), Some("0.1.0")));
     case.ledger.trial.as_mut().unwrap().generation = Generation(GENERATION.0 - 1);
-    let ladder = Ladder { begun: Some(Rung::RelupDown), ended: true, tried: vec![] };
-    case.ledger.way_back = Some(WayBack { generation: GENERATION, ladder });
+    let fallback = RollbackProgress { begun: Some(RollbackStrategy::RelupDown), ended: true, tried: vec![] };
+    case.ledger.rollback = Some(Rollback { generation: GENERATION, fallback });
     case.memory.judge_from = at(90);
     case
 }
@@ -205,26 +222,32 @@ fn went_back_hot() -> Case {
 #[test]
 fn an_app_that_is_sick_after_a_relup_down_restarts_in_its_turn() {
     assert_eq!(went_back_hot().name(), "Reverted", "it is healthy");
-    let ill = went_back_hot().feels(unhealthy());
-    let Action::Effect(Effect::RollBack { rung, ladder, ill: is_ill, .. }) = ill.decide() else {
-        panic!("{:?}", ill.decide())
+    let unhealthy = went_back_hot().feels(unhealthy());
+    let Action::Effect(Effect::RollBack { strategy, fallback, unhealthy: is_unhealthy, .. }) =
+        unhealthy.decide()
+    else {
+        panic!("{:?}", unhealthy.decide())
     };
-    assert_eq!((rung, is_ill), (Rung::Restart, true));
+    assert_eq!((strategy, is_unhealthy), (RollbackStrategy::Restart, true));
     let reason = "it seemed to succeed, but health check http failed: 500".to_owned();
-    assert_eq!(ladder.tried, [TriedRung { rung: Rung::RelupDown, reason }]);
-    let waits = ill.at(Step::Reverting { generation: GENERATION, turn: Turn::Asked, tried: vec![] });
+    assert_eq!(fallback.tried, [TriedStrategy { strategy: RollbackStrategy::RelupDown, reason }]);
+    let waits = unhealthy.at(Step::Reverting { generation: GENERATION, turn: Turn::Asked, tried: vec![] });
     assert_eq!(waits.name(), "wait for Turn");
 }
 
 #[test]
 fn an_interrupted_restart_is_repeated_while_the_old_vm_boot_still_runs() {
     let mut case = went_back_hot();
-    let restart = |ended| Ladder { begun: Some(Rung::Restart), ended, tried: vec![tried(Rung::RelupDown)] };
-    case.ledger.way_back.as_mut().unwrap().ladder = restart(false);
+    let restart = |ended| RollbackProgress {
+        begun: Some(RollbackStrategy::Restart),
+        ended,
+        tried: vec![tried(RollbackStrategy::RelupDown)],
+    };
+    case.ledger.rollback.as_mut().unwrap().fallback = restart(false);
     assert_eq!(case.name(), "roll back by restart", "it is healthy, and may be stopping");
-    case.ledger.way_back.as_mut().unwrap().ladder = restart(true);
+    case.ledger.rollback.as_mut().unwrap().fallback = restart(true);
     assert_eq!(case.name(), "Reverted");
-    case.ledger.way_back.as_mut().unwrap().ladder = restart(false);
+    case.ledger.rollback.as_mut().unwrap().fallback = restart(false);
     assert_eq!(case.sees(seen(Some(("0.1.0", "b")), Some("0.1.0"))).name(), "Reverted");
 }
 
@@ -254,12 +277,12 @@ fn health_matters_only_after_a_relup_down_that_may_have_harmed_it() {
         ("it was restarted since", |case| {
             case.observation = Some(seen(Some(("0.1.0", "b")), Some("0.1.0")));
         }),
-        ("nothing was taken back", |case| case.ledger.way_back = None),
+        ("nothing was taken back", |case| case.ledger.rollback = None),
         ("that was an earlier way back", |case| {
-            case.ledger.way_back.as_mut().unwrap().generation = Generation(GENERATION.0 - 1);
+            case.ledger.rollback.as_mut().unwrap().generation = Generation(GENERATION.0 - 1);
         }),
         ("it could not be restarted", |case| {
-            case.ledger.way_back.as_mut().unwrap().ladder.tried = vec![tried(Rung::Restart); 3];
+            case.ledger.rollback.as_mut().unwrap().fallback.tried = vec![tried(RollbackStrategy::Restart); 3];
         }),
         ("it took itself back, and the cluster knows", |case| case.memory.orphan_reported = Some(ROLLOUT)),
     ];
@@ -270,13 +293,14 @@ fn health_matters_only_after_a_relup_down_that_may_have_harmed_it() {
     }
     // The driver reported a failure, but the relup down succeeded after all.
     let mut late = went_back_hot().feels(unhealthy());
-    let ladder = Ladder { begun: None, ended: false, tried: vec![tried(Rung::RelupDown)] };
-    late.ledger.way_back.as_mut().unwrap().ladder = ladder;
+    let fallback =
+        RollbackProgress { begun: None, ended: false, tried: vec![tried(RollbackStrategy::RelupDown)] };
+    late.ledger.rollback.as_mut().unwrap().fallback = fallback;
     assert_eq!(late.name(), "roll back by restart");
     // The node reverted by itself, and now has an order to revert.
     let mut orphan = went_back_hot().feels(unhealthy());
-    let ladder = orphan.ledger.way_back.take().unwrap().ladder;
-    orphan.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, ladder });
+    let fallback = orphan.ledger.rollback.take().unwrap().fallback;
+    orphan.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, fallback });
     assert_eq!(orphan.name(), "roll back by restart");
 }
 

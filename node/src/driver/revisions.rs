@@ -10,11 +10,11 @@
 //! A hot upgrade keeps the VM, and with it what the VM was started with. Its settings count as the new ones then.
 
 use super::launch::LEFTOVER_TRIAL;
-use super::{Condition, DriverError, Method, Observation, Rung, Running, Transition};
-use relupd_core::driver as pairs;
-use relupd_core::driver::Pair;
+use super::{Condition, DriverError, Method, Observation, RollbackStrategy, Running, Transition};
+use relupd_core::driver as revisions;
+use relupd_core::driver::Revision;
 use relupd_core::ids::{ReleaseVersion, SettingsId};
-use relupd_core::lives::Beside;
+use relupd_core::slots::OldInstance;
 use relupd_core::words::seen;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ pub struct Pointers {
     pub started_as: BTreeMap<SettingsId, SettingsId>,
     /// The pair on trial. Not in the same file, because a reboot has to remove it.
     #[serde(skip)]
-    pub trial: Option<Pair>,
+    pub trial: Option<Revision>,
 }
 
 impl Pointers {
@@ -49,25 +49,25 @@ impl Pointers {
         self.permanent.get(version).copied().unwrap_or(SettingsId::FOUND)
     }
 
-    fn pair(&self, version: &ReleaseVersion) -> Pair {
-        Pair { version: version.clone(), settings: self.boots_with(version) }
+    fn revision(&self, version: &ReleaseVersion) -> Revision {
+        Revision { version: version.clone(), settings: self.boots_with(version) }
     }
 
     /// The pair that a VM runs, if it was started with these settings and runs this version.
-    fn running(&self, version: &ReleaseVersion, started_with: SettingsId) -> Pair {
-        let is_it = |pair: &Pair| {
-            pair.version == *version && self.start_of(pair.settings) == self.start_of(started_with)
+    fn running(&self, version: &ReleaseVersion, started_with: SettingsId) -> Revision {
+        let is_it = |revision: &Revision| {
+            revision.version == *version && self.start_of(revision.settings) == self.start_of(started_with)
         };
-        let known = self.trial.iter().cloned().chain([self.pair(version)]).find(is_it);
-        known.unwrap_or_else(|| Pair { version: version.clone(), settings: started_with })
+        let known = self.trial.iter().cloned().chain([self.revision(version)]).find(is_it);
+        known.unwrap_or_else(|| Revision { version: version.clone(), settings: started_with })
     }
 
     #[must_use]
-    fn with_permanent(&self, pair: &Pair) -> Self {
+    fn with_permanent(&self, revision: &Revision) -> Self {
         let mut pointers = self.clone();
-        match pair.settings {
-            SettingsId::FOUND => pointers.permanent.remove(&pair.version),
-            settings => pointers.permanent.insert(pair.version.clone(), settings),
+        match revision.settings {
+            SettingsId::FOUND => pointers.permanent.remove(&revision.version),
+            settings => pointers.permanent.insert(revision.version.clone(), settings),
         };
         let trial = self.trial.as_ref().map(|trial| trial.settings);
         let booted: Vec<SettingsId> = pointers.permanent.values().copied().chain(trial).collect();
@@ -79,13 +79,13 @@ impl Pointers {
 
 /// What the steps need of a host. Each call leaves files as they were, or completely changed.
 #[expect(async_fn_in_trait, reason = "the callers know whether their futures can be sent")]
-pub trait PairHost {
+pub trait RevisionHost {
     async fn pointers(&self) -> Result<Pointers, DriverError>;
 
     /// Writes everything but the trial.
     async fn write_pointers(&self, pointers: &Pointers) -> Result<(), DriverError>;
 
-    async fn write_trial(&self, trial: Option<&Pair>) -> Result<(), DriverError>;
+    async fn write_trial(&self, trial: Option<&Revision>) -> Result<(), DriverError>;
 
     /// Makes these settings those of the next start, by the daemon or without it. `start_as` is what their VM was
     /// started with.
@@ -97,23 +97,24 @@ pub trait PairHost {
     async fn observe(&self) -> Result<Observation, DriverError>;
     async fn install(&self, transition: &Transition) -> Result<(), DriverError>;
     async fn commit(&self, transition: &Transition) -> Result<(), DriverError>;
-    async fn roll_back(&self, transition: &Transition, rung: Rung) -> Result<(), DriverError>;
+    async fn roll_back(&self, transition: &Transition, strategy: RollbackStrategy)
+    -> Result<(), DriverError>;
     async fn repair(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError>;
     async fn start(&self) -> Result<(), DriverError>;
     /// Stops the current life.
     async fn stop(&self) -> Result<(), DriverError>;
 
-    // As in `LifeSteps`.
-    async fn beside(&self) -> Result<Option<Beside>, DriverError>;
-    async fn set_aside(&self, running: &Pair) -> Result<(), DriverError>;
-    async fn swap(&self, running: Option<&Pair>) -> Result<(), DriverError>;
-    async fn stop_beside(&self) -> Result<(), DriverError>;
+    // As in `OverlapSteps`.
+    async fn old_instance(&self) -> Result<Option<OldInstance>, DriverError>;
+    async fn begin_overlap(&self, running: &Revision) -> Result<(), DriverError>;
+    async fn swap(&self, running: Option<&Revision>) -> Result<(), DriverError>;
+    async fn stop_old(&self) -> Result<(), DriverError>;
 }
 
 /// The same step, as the driver of versions knows it.
 #[must_use]
-pub fn of_versions(transition: &pairs::Transition) -> Transition {
-    let pairs::Transition { from, to, method, operation } = transition;
+pub fn of_versions(transition: &revisions::Transition) -> Transition {
+    let revisions::Transition { from, to, method, operation } = transition;
     Transition {
         from: from.as_ref().map(|from| from.version.clone()),
         to: to.version.clone(),
@@ -122,34 +123,35 @@ pub fn of_versions(transition: &pairs::Transition) -> Transition {
     }
 }
 
-pub async fn observe<H: PairHost>(host: &H) -> Result<pairs::Observation, DriverError> {
+pub async fn observe<H: RevisionHost>(host: &H) -> Result<revisions::Observation, DriverError> {
     // The pointers are read first: a step that ends in between then looks unfinished, and is looked at again.
     let pointers = host.pointers().await?;
-    let beside = host.beside().await?.map(Box::new);
+    let old_instance = host.old_instance().await?.map(Box::new);
     let Observation { permanent, running, condition, .. } = host.observe().await?;
     let running = match running {
-        Running::Down => pairs::Running::Down,
-        Running::Unknown { reason } => pairs::Running::Unknown { reason },
+        Running::Down => revisions::Running::Down,
+        Running::Unknown { reason } => revisions::Running::Unknown { reason },
         Running::Up { version, boot_nonce } => {
             let version = pointers.running(&version, host.started_with().await?);
-            pairs::Running::Up { version, boot_nonce }
+            revisions::Running::Up { version, boot_nonce }
         }
     };
-    let permanent = permanent.as_ref().map(|version| pointers.pair(version));
+    let permanent = permanent.as_ref().map(|version| pointers.revision(version));
     let condition = condition_of(&pointers, permanent.as_ref(), &running, condition);
-    Ok(pairs::Observation { permanent, running, condition, beside })
+    Ok(revisions::Observation { permanent, running, condition, old_instance })
 }
 
 /// PURE. What the settings change in the condition that the versions are in.
 fn condition_of(
     pointers: &Pointers,
-    permanent: Option<&Pair>,
-    running: &pairs::Running,
+    permanent: Option<&Revision>,
+    running: &revisions::Running,
     condition: Condition,
 ) -> Condition {
-    let pairs::Running::Up { version: running, .. } = running else { return condition };
-    let is_left =
-        |trial: &Pair| trial.version == running.version && (trial != running || permanent == Some(running));
+    let revisions::Running::Up { version: running, .. } = running else { return condition };
+    let is_left = |trial: &Revision| {
+        trial.version == running.version && (trial != running || permanent == Some(running))
+    };
     match condition {
         Condition::Clean | Condition::Debris { .. } if permanent != Some(running) => Condition::Trial,
         Condition::Clean | Condition::Debris { .. } | Condition::Trial
@@ -161,8 +163,11 @@ fn condition_of(
     }
 }
 
-pub async fn install<H: PairHost>(host: &H, transition: &pairs::Transition) -> Result<(), DriverError> {
-    let pairs::Transition { from, to, method, .. } = transition;
+pub async fn install<H: RevisionHost>(
+    host: &H,
+    transition: &revisions::Transition,
+) -> Result<(), DriverError> {
+    let revisions::Transition { from, to, method, .. } = transition;
     let observed = observe(host).await?;
     if observed.is_whole() && observed.version() == Some(to) {
         return Ok(());
@@ -206,23 +211,23 @@ pub async fn install<H: PairHost>(host: &H, transition: &pairs::Transition) -> R
 }
 
 /// Sets the life that runs aside, unless that is done. An app that is down has nothing to overlap with.
-async fn make_room<H: PairHost>(host: &H, observed: &pairs::Observation) -> Result<(), DriverError> {
-    match (&observed.running, &observed.beside) {
-        (pairs::Running::Up { version, .. }, None) => host.set_aside(version).await,
+async fn make_room<H: RevisionHost>(host: &H, observed: &revisions::Observation) -> Result<(), DriverError> {
+    match (&observed.running, &observed.old_instance) {
+        (revisions::Running::Up { version, .. }, None) => host.begin_overlap(version).await,
         // It may well be serving.
-        (pairs::Running::Unknown { reason }, None) => Err(DriverError::Refused {
+        (revisions::Running::Unknown { reason }, None) => Err(DriverError::Refused {
             what: "start a second life",
             reason: reason.clone(),
             remedy: "plan again when the app answers".to_owned(),
         }),
-        (pairs::Running::Down, None) | (_, Some(_)) => Ok(()),
+        (revisions::Running::Down, None) | (_, Some(_)) => Ok(()),
     }
 }
 
 /// Makes the life beside the current one again. No trial is left, so a restart of it leads to the permanent pair.
-pub async fn swap_lives<H: PairHost>(host: &H) -> Result<(), DriverError> {
+pub async fn swap_slots<H: RevisionHost>(host: &H) -> Result<(), DriverError> {
     let observed = observe(host).await?;
-    if observed.beside.is_none() {
+    if observed.old_instance.is_none() {
         return Ok(());
     }
     write_trial(host, None).await?;
@@ -230,19 +235,19 @@ pub async fn swap_lives<H: PairHost>(host: &H) -> Result<(), DriverError> {
 }
 
 /// Stops all lives. The hook `before_stop` runs for the current one, so that goes first.
-pub async fn stop<H: PairHost>(host: &H) -> Result<(), DriverError> {
+pub async fn stop<H: RevisionHost>(host: &H) -> Result<(), DriverError> {
     host.stop().await?;
-    host.stop_beside().await
+    host.stop_old().await
 }
 
 /// New settings alone keep the version.
 #[must_use]
-pub fn changes_version(transition: &pairs::Transition) -> bool {
+pub fn changes_version(transition: &revisions::Transition) -> bool {
     transition.from.as_ref().is_none_or(|from| from.version != transition.to.version)
 }
 
 /// Proves that the app was started with the settings of `to`. The driver proves its version.
-pub async fn verify<H: PairHost>(host: &H, to: &Pair) -> Result<(), DriverError> {
+pub async fn verify<H: RevisionHost>(host: &H, to: &Revision) -> Result<(), DriverError> {
     let observed = observe(host).await?;
     if observed.version() == Some(to) {
         return Ok(());
@@ -250,7 +255,10 @@ pub async fn verify<H: PairHost>(host: &H, to: &Pair) -> Result<(), DriverError>
     Err(DriverError::Failed { what: "verify", reason: format!("{to} should run, but {}", seen(&observed)) })
 }
 
-pub async fn commit<H: PairHost>(host: &H, transition: &pairs::Transition) -> Result<(), DriverError> {
+pub async fn commit<H: RevisionHost>(
+    host: &H,
+    transition: &revisions::Transition,
+) -> Result<(), DriverError> {
     let to = &transition.to;
     let observed = observe(host).await?;
     if observed.version() != Some(to) {
@@ -267,36 +275,36 @@ pub async fn commit<H: PairHost>(host: &H, transition: &pairs::Transition) -> Re
     write_trial(host, None).await
 }
 
-pub async fn roll_back<H: PairHost>(
+pub async fn roll_back<H: RevisionHost>(
     host: &H,
-    transition: &pairs::Transition,
-    rung: Rung,
+    transition: &revisions::Transition,
+    strategy: RollbackStrategy,
 ) -> Result<(), DriverError> {
     let versions = of_versions(transition);
     let Some(from) = &transition.from else {
-        host.roll_back(&versions, rung).await?;
+        host.roll_back(&versions, strategy).await?;
         return write_trial(host, None).await;
     };
-    if rung == Rung::RelupDown {
+    if strategy == RollbackStrategy::RelupDown {
         if changes_version(transition) {
-            host.roll_back(&versions, rung).await?;
+            host.roll_back(&versions, strategy).await?;
         }
         point_at(host, from).await?;
         return write_trial(host, None).await;
     }
-    if rung == Rung::Overlap {
+    if strategy == RollbackStrategy::Overlap {
         let observed = observe(host).await?;
-        if observed.beside.as_ref().is_some_and(|beside| beside.still_runs(from)) {
-            return swap_lives(host).await;
+        if observed.old_instance.as_ref().is_some_and(|old_instance| old_instance.still_runs(from)) {
+            return swap_slots(host).await;
         }
         make_room(host, &observed).await?;
-    } else if host.beside().await?.is_some() {
+    } else if host.old_instance().await?.is_some() {
         stop(host).await?;
     }
     prepare(host, from.settings).await?;
     if changes_version(transition) {
         point_at(host, from).await?;
-        host.roll_back(&versions, rung).await?;
+        host.roll_back(&versions, strategy).await?;
         // Until now the version on trial could start again, and needed its settings.
         write_trial(host, None).await?;
     } else {
@@ -304,32 +312,32 @@ pub async fn roll_back<H: PairHost>(
         host.stop().await?;
         point_at(host, from).await?;
         write_trial(host, None).await?;
-        host.roll_back(&versions, rung).await?;
+        host.roll_back(&versions, strategy).await?;
     }
     run(host, from).await
 }
 
 /// Repairs towards the decided pair, else towards the permanent one.
-pub async fn repair<H: PairHost>(host: &H, decided: Option<&Pair>) -> Result<(), DriverError> {
+pub async fn repair<H: RevisionHost>(host: &H, decided: Option<&Revision>) -> Result<(), DriverError> {
     let (found, pointers) = (observe(host).await?, host.pointers().await?);
-    let pair = decided.or(found.permanent.as_ref());
+    let revision = decided.or(found.permanent.as_ref());
     // Not even for a moment does one version run with the settings of another.
     let started_with = match &found.running {
-        pairs::Running::Down => None,
-        pairs::Running::Up { version, .. } => Some(version.settings),
+        revisions::Running::Down => None,
+        revisions::Running::Up { version, .. } => Some(version.settings),
         // The VM may know its settings all the same. One that does not answer is restarted in any case.
-        pairs::Running::Unknown { .. } => host.started_with().await.ok(),
+        revisions::Running::Unknown { .. } => host.started_with().await.ok(),
     };
-    let restarts = started_with
-        .zip(pair)
-        .is_some_and(|(started, pair)| pointers.start_of(started) != pointers.start_of(pair.settings));
-    if let Some(pair) = pair {
-        prepare(host, pair.settings).await?;
+    let restarts = started_with.zip(revision).is_some_and(|(started, revision)| {
+        pointers.start_of(started) != pointers.start_of(revision.settings)
+    });
+    if let Some(revision) = revision {
+        prepare(host, revision.settings).await?;
         if restarts {
             // As on the way back.
             host.stop().await?;
         }
-        point_at(host, pair).await?;
+        point_at(host, revision).await?;
     }
     write_trial(host, None).await?;
     host.repair(decided.map(|decided| &decided.version)).await?;
@@ -344,9 +352,9 @@ pub async fn repair<H: PairHost>(host: &H, decided: Option<&Pair>) -> Result<(),
 }
 
 /// Starts the permanent pair, unless something runs.
-pub async fn start<H: PairHost>(host: &H) -> Result<(), DriverError> {
+pub async fn start<H: RevisionHost>(host: &H) -> Result<(), DriverError> {
     let observed = observe(host).await?;
-    if observed.running == pairs::Running::Down {
+    if observed.running == revisions::Running::Down {
         write_trial(host, None).await?;
     }
     if observed.version().is_none()
@@ -358,22 +366,22 @@ pub async fn start<H: PairHost>(host: &H) -> Result<(), DriverError> {
 }
 
 /// Restarts the app if it runs with other settings. If nothing tells what runs, the next observation decides.
-async fn run<H: PairHost>(host: &H, pair: &Pair) -> Result<(), DriverError> {
+async fn run<H: RevisionHost>(host: &H, revision: &Revision) -> Result<(), DriverError> {
     let observed = observe(host).await?;
-    if observed.version().is_none_or(|running| running == pair) {
+    if observed.version().is_none_or(|running| running == revision) {
         return Ok(());
     }
     host.stop().await?;
-    prepare(host, pair.settings).await?;
+    prepare(host, revision.settings).await?;
     host.start().await?;
-    verify(host, pair).await
+    verify(host, revision).await
 }
 
 /// Writes again what is there already: an earlier write may not have reached the disk. Hosts whose settings have no
 /// numbers never get a file.
-async fn point_at<H: PairHost>(host: &H, pair: &Pair) -> Result<(), DriverError> {
+async fn point_at<H: RevisionHost>(host: &H, revision: &Revision) -> Result<(), DriverError> {
     let pointers = host.pointers().await?;
-    let pointing = pointers.with_permanent(pair);
+    let pointing = pointers.with_permanent(revision);
     if pointing == pointers && pointing.permanent.is_empty() {
         return Ok(());
     }
@@ -381,13 +389,13 @@ async fn point_at<H: PairHost>(host: &H, pair: &Pair) -> Result<(), DriverError>
 }
 
 /// Prepares what a VM is started with to run these settings.
-async fn prepare<H: PairHost>(host: &H, settings: SettingsId) -> Result<(), DriverError> {
+async fn prepare<H: RevisionHost>(host: &H, settings: SettingsId) -> Result<(), DriverError> {
     let start_as = host.pointers().await?.start_of(settings);
     host.prepare_start(settings, start_as).await
 }
 
 /// Hosts whose settings have no numbers never get a file for a trial, because they boot with the same anyway.
-async fn write_trial<H: PairHost>(host: &H, trial: Option<&Pair>) -> Result<(), DriverError> {
+async fn write_trial<H: RevisionHost>(host: &H, trial: Option<&Revision>) -> Result<(), DriverError> {
     let pointers = host.pointers().await?;
     let trial = trial.filter(|trial| pointers.boots_with(&trial.version) != trial.settings);
     if pointers.trial.as_ref() == trial { Ok(()) } else { host.write_trial(trial).await }

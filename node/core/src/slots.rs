@@ -1,20 +1,20 @@
 //! An app may have two lives on a host while it restarts: two VMs, each with its own port, name, link and log. Everything
 //! else in relupd looks at the current life. The other one stands beside it until it has ended.
 
-use crate::driver::Pair;
+use crate::driver::Revision;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// Overlapping restarts use them by turns. A host boots into `A`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Life {
+pub enum Slot {
     #[default]
     A,
     B,
 }
 
-impl Life {
+impl Slot {
     pub const BOTH: [Self; 2] = [Self::A, Self::B];
 
     #[must_use]
@@ -35,7 +35,7 @@ impl Life {
 
     #[must_use]
     pub fn of_word(word: &str) -> Option<Self> {
-        Self::BOTH.into_iter().find(|life| life.word() == word)
+        Self::BOTH.into_iter().find(|slot| slot.word() == word)
     }
 
     /// Its name as an Erlang node, from `NAME` or `NAME@HOST`, which is that of life a.
@@ -51,7 +51,7 @@ impl Life {
     }
 }
 
-impl fmt::Display for Life {
+impl fmt::Display for Slot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.word())
     }
@@ -59,9 +59,10 @@ impl fmt::Display for Life {
 
 /// The life beside the current one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Beside {
+pub struct OldInstance {
     /// What it runs. `None` if the host has no record of it.
-    pub pair: Option<Pair>,
+    #[serde(rename = "pair")]
+    pub revision: Option<Revision>,
     pub role: Role,
 }
 
@@ -76,52 +77,53 @@ pub enum Role {
     Ending,
 }
 
-impl Beside {
+impl OldInstance {
     /// Whether it runs this pair, and could go on with it.
     #[must_use]
-    pub fn still_runs(&self, pair: &Pair) -> bool {
-        self.role != Role::Ending && self.pair.as_ref() == Some(pair)
+    pub fn still_runs(&self, revision: &Revision) -> bool {
+        self.role != Role::Ending && self.revision.as_ref() == Some(revision)
     }
 }
 
 /// A host's record of an app's lives. It does not survive a reboot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lives {
+pub struct Slots {
     /// Only this one is ever started.
-    pub current: Life,
-    pub beside: Option<Beside>,
+    pub current: Slot,
+    #[serde(rename = "beside")]
+    pub old_instance: Option<OldInstance>,
 }
 
-impl Lives {
+impl Slots {
     /// The life that gets new connections.
     #[must_use]
-    pub fn serving(&self) -> Life {
-        match self.beside {
-            Some(Beside { role: Role::Serving, .. }) => self.current.other(),
+    pub fn serving(&self) -> Slot {
+        match self.old_instance {
+            Some(OldInstance { role: Role::Serving, .. }) => self.current.other(),
             Some(_) | None => self.current,
         }
     }
 
     /// The other life becomes the current one; `running` is what this one runs. The same life serves as before.
     #[must_use]
-    pub fn swapped(&self, running: Option<Pair>) -> Self {
+    pub fn swapped(&self, running: Option<Revision>) -> Self {
         let role = if self.serving() == self.current { Role::Serving } else { Role::Draining };
-        Self { current: self.current.other(), beside: Some(Beside { pair: running, role }) }
+        Self { current: self.current.other(), old_instance: Some(OldInstance { revision: running, role }) }
     }
 
     /// The life beside has come this far. It never goes back to an earlier role.
     #[must_use]
     pub fn with_role(&self, role: Role) -> Self {
-        let later = |beside: &Beside| Beside {
-            role: if beside.role == Role::Ending { Role::Ending } else { role },
-            ..beside.clone()
+        let later = |old_instance: &OldInstance| OldInstance {
+            role: if old_instance.role == Role::Ending { Role::Ending } else { role },
+            ..old_instance.clone()
         };
-        Self { current: self.current, beside: self.beside.as_ref().map(later) }
+        Self { current: self.current, old_instance: self.old_instance.as_ref().map(later) }
     }
 
     #[must_use]
     pub const fn alone(&self) -> Self {
-        Self { current: self.current, beside: None }
+        Self { current: self.current, old_instance: None }
     }
 }
 
@@ -132,25 +134,25 @@ mod tests {
 
     #[test]
     fn only_a_hand_over_changes_who_serves() {
-        let [old, new]: [Pair; 2] = ["0.1.0", "0.2.0"].map(|text| version(text).into());
-        let judged = Lives::default().swapped(Some(old.clone()));
-        assert_eq!((judged.current, judged.serving()), (Life::B, Life::A));
+        let [old, new]: [Revision; 2] = ["0.1.0", "0.2.0"].map(|text| version(text).into());
+        let judged = Slots::default().swapped(Some(old.clone()));
+        assert_eq!((judged.current, judged.serving()), (Slot::B, Slot::A));
         let given_up = judged.swapped(Some(new.clone()));
-        assert_eq!((given_up.current, given_up.serving()), (Life::A, Life::A));
+        assert_eq!((given_up.current, given_up.serving()), (Slot::A, Slot::A));
 
         let handed_over = judged.with_role(Role::Draining);
-        assert_eq!((handed_over.current, handed_over.serving()), (Life::B, Life::B));
-        let on_the_way_back = handed_over.swapped(Some(new));
-        assert_eq!((on_the_way_back.current, on_the_way_back.serving()), (Life::A, Life::B));
-        assert_eq!(handed_over.alone(), Lives { current: Life::B, beside: None });
-        assert!(handed_over.beside.is_some_and(|beside| beside.still_runs(&old)));
+        assert_eq!((handed_over.current, handed_over.serving()), (Slot::B, Slot::B));
+        let during_rollback = handed_over.swapped(Some(new));
+        assert_eq!((during_rollback.current, during_rollback.serving()), (Slot::A, Slot::B));
+        assert_eq!(handed_over.alone(), Slots { current: Slot::B, old_instance: None });
+        assert!(handed_over.old_instance.is_some_and(|old_instance| old_instance.still_runs(&old)));
     }
 
     #[test]
     fn a_life_that_was_told_to_stop_is_no_way_back() {
-        let old: Pair = version("0.1.0").into();
-        let ending = Lives::default().swapped(Some(old.clone())).with_role(Role::Ending);
+        let old: Revision = version("0.1.0").into();
+        let ending = Slots::default().swapped(Some(old.clone())).with_role(Role::Ending);
         assert_eq!(ending.with_role(Role::Draining), ending);
-        assert!(ending.beside.is_some_and(|beside| !beside.still_runs(&old)));
+        assert!(ending.old_instance.is_some_and(|old_instance| !old_instance.still_runs(&old)));
     }
 }

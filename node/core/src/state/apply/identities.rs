@@ -6,7 +6,7 @@ use crate::spec::AppSpec;
 use crate::spec::distribution::is_node_name;
 use crate::spec::resolve::text_on;
 use crate::state::app::App;
-use crate::state::app_cluster::{AppCluster, Pass, Seat};
+use crate::state::app_cluster::{AppCluster, AppCredentials, AppIdentity};
 use crate::state::node::NodeRecord;
 use crate::state::rejection::Rejection;
 use crate::state::{ClusterState, Outcome};
@@ -31,7 +31,7 @@ impl ClusterState {
             let is_renamed = wanted.name.as_ref().is_some_and(|name| *name != cluster.naming);
             if is_renamed || wanted.port.is_some_and(|port| port != cluster.port) {
                 let (app, naming, port) = (spec.name.clone(), cluster.naming.clone(), cluster.port);
-                return Err(Rejection::SeatsInUse { app, naming, port });
+                return Err(Rejection::IdentitiesInUse { app, naming, port });
             }
             return Ok(known);
         }
@@ -53,7 +53,7 @@ impl ClusterState {
                 naming,
                 port,
                 authority: Vec::new(),
-                seats: BTreeMap::new(),
+                identities: BTreeMap::new(),
             },
         })))
     }
@@ -64,7 +64,7 @@ impl ClusterState {
         name: &AppName,
         number: u64,
         authority: &[u8],
-        passes: &BTreeMap<NodeId, Pass>,
+        credentials: &BTreeMap<NodeId, AppCredentials>,
     ) -> Outcome {
         let cluster = self.apps.get_mut(name).and_then(|app| app.cluster.as_mut());
         let Some(cluster) = cluster.filter(|cluster| cluster.number == number).map(Arc::make_mut) else {
@@ -73,9 +73,9 @@ impl ClusterState {
         if cluster.authority.is_empty() {
             cluster.authority = authority.to_vec();
         }
-        for (node, pass) in passes {
-            if let Some(seat) = cluster.seats.get_mut(node) {
-                Arc::make_mut(seat).pass = Some(pass.clone());
+        for (node, credentials) in credentials {
+            if let Some(identity) = cluster.identities.get_mut(node) {
+                Arc::make_mut(identity).credentials = Some(credentials.clone());
             }
         }
         DONE
@@ -85,22 +85,25 @@ impl ClusterState {
 /// Whether some node runs with TLS, on trial too, or would start with it.
 fn uses_tls(app: &App) -> bool {
     app.instances.values().any(|instance| {
-        let runs = instance.observed.as_ref().and_then(|seen| seen.version()).map(|pair| pair.settings);
-        let settings = instance.settled.iter().map(|pair| pair.settings).chain(runs);
+        let runs =
+            instance.observed.as_ref().and_then(|seen| seen.version()).map(|revision| revision.settings);
+        let settings = instance.settled.iter().map(|revision| revision.settings).chain(runs);
         settings.filter_map(|id| app.settings.get(&id)).any(|spec| spec.distribution.mode.has_tls())
     })
 }
 
 /// A node keeps its seat for as long as it belongs to relupd's cluster, also while the app is not placed there.
-pub(super) fn seat(app: &mut App, nodes: &[Arc<NodeRecord>]) {
+pub(super) fn identity(app: &mut App, nodes: &[Arc<NodeRecord>]) {
     let Some(cluster) = &mut app.cluster else { return };
     for node in nodes {
-        let is_seated = cluster.seats.contains_key(&node.id);
-        if is_seated && !node.is_present() {
-            Arc::make_mut(cluster).seats.remove(&node.id);
-        } else if !is_seated && app.instances.contains_key(&node.id) {
+        let is_app_peer = cluster.identities.contains_key(&node.id);
+        if is_app_peer && !node.is_present() {
+            Arc::make_mut(cluster).identities.remove(&node.id);
+        } else if !is_app_peer && app.instances.contains_key(&node.id) {
             let name = free_name(cluster, node, &app.spec.name);
-            Arc::make_mut(cluster).seats.insert(node.id, Arc::new(Seat { name, pass: None }));
+            Arc::make_mut(cluster)
+                .identities
+                .insert(node.id, Arc::new(AppIdentity { name, credentials: None }));
         }
     }
 }
@@ -114,13 +117,13 @@ fn free_name(cluster: &AppCluster, node: &NodeRecord, app: &AppName) -> String {
     let (name, host) = wanted.split_once('@').unwrap_or((&wanted, &short));
 
     // OTP connects no long name with a short one, so the first seat decides.
-    let host = match cluster.seats.values().next().map(|seat| seat.name.contains(LONG)) {
+    let host = match cluster.identities.values().next().map(|identity| identity.name.contains(LONG)) {
         Some(true) if !host.contains(LONG) => format!("{host}.internal"),
         Some(false) => host.replace(LONG, "-"),
         Some(true) | None => host.to_owned(),
     };
     let first = format!("{name}@{host}");
-    if cluster.seats.values().any(|seat| seat.name == first) {
+    if cluster.identities.values().any(|identity| identity.name == first) {
         format!("{name}-{}@{host}", node.raft_id.0)
     } else {
         first

@@ -3,13 +3,13 @@
 
 use super::link::LinkError;
 use super::{ErlangDriver, from_link};
-use crate::driver::{DriverError, LifeSteps};
+use crate::driver::{DriverError, OverlapSteps};
 use crate::durable::blocking;
 use crate::service::ServiceState;
-use crate::service::lives::instance;
+use crate::service::slots::instance;
 use async_trait::async_trait;
-use relupd_core::driver::Pair;
-use relupd_core::lives::{Beside, Life, Lives, Role};
+use relupd_core::driver::Revision;
+use relupd_core::slots::{OldInstance, Role, Slot, Slots};
 use std::time::Duration;
 
 /// A life is idle after two looks without a connection. Handshakes that began before the hand-over end meanwhile.
@@ -17,36 +17,36 @@ const LOOK: Duration = Duration::from_millis(250);
 
 impl ErlangDriver {
     /// The record, corrected by what runs.
-    pub(super) async fn lives(&self) -> Result<Lives, DriverError> {
-        let lives = self.record.read()?;
-        let other = lives.current.other();
-        self.link.follow(lives.current);
-        Ok(match &lives.beside {
+    pub(super) async fn slots(&self) -> Result<Slots, DriverError> {
+        let slots = self.record.read()?;
+        let other = slots.current.other();
+        self.link.follow(slots.current);
+        Ok(match &slots.old_instance {
             None if self.link.of(other).boot_nonce().is_some() => {
-                Lives { beside: Some(Beside { pair: None, role: Role::Ending }), ..lives }
+                Slots { old_instance: Some(OldInstance { revision: None, role: Role::Ending }), ..slots }
             }
-            Some(_) if self.state_of(other).await? == ServiceState::Stopped => lives.with_role(Role::Ending),
-            Some(_) | None => lives,
+            Some(_) if self.state_of(other).await? == ServiceState::Stopped => slots.with_role(Role::Ending),
+            Some(_) | None => slots,
         })
     }
 
-    pub(super) async fn state_of(&self, life: Life) -> Result<ServiceState, DriverError> {
-        Ok(self.both.state(&instance(self.instance(), life)).await?)
+    pub(super) async fn state_of(&self, slot: Slot) -> Result<ServiceState, DriverError> {
+        Ok(self.both.state(&instance(self.instance(), slot)).await?)
     }
 
     /// A failed write may have replaced the file all the same, so the link follows what is there.
-    async fn note(&self, lives: Lives) -> Result<(), DriverError> {
+    async fn note(&self, slots: Slots) -> Result<(), DriverError> {
         let record = self.record.clone();
-        let written = blocking(move || record.write(&lives)).await;
+        let written = blocking(move || record.write(&slots)).await;
         self.link.follow(self.record.current());
         Ok(written?)
     }
 
     /// An app without `[listen]` has no use for the name and the unit of life b. Call this before a start.
-    pub(super) async fn return_to_life_a(&self) -> Result<(), DriverError> {
-        let is_b_alone = self.record.read()? == Lives { current: Life::B, beside: None };
-        if is_b_alone && self.state_of(Life::B).await? == ServiceState::Stopped {
-            self.note(Lives::default()).await?;
+    pub(super) async fn return_to_slot_a(&self) -> Result<(), DriverError> {
+        let is_b_alone = self.record.read()? == Slots { current: Slot::B, old_instance: None };
+        if is_b_alone && self.state_of(Slot::B).await? == ServiceState::Stopped {
+            self.note(Slots::default()).await?;
         }
         Ok(())
     }
@@ -62,28 +62,28 @@ impl ErlangDriver {
 }
 
 #[async_trait]
-impl LifeSteps for ErlangDriver {
-    async fn beside(&self) -> Result<Option<Beside>, DriverError> {
-        Ok(self.lives().await?.beside)
+impl OverlapSteps for ErlangDriver {
+    async fn old_instance(&self) -> Result<Option<OldInstance>, DriverError> {
+        Ok(self.slots().await?.old_instance)
     }
 
-    async fn set_aside(&self, running: &Pair) -> Result<(), DriverError> {
+    async fn begin_overlap(&self, running: &Revision) -> Result<(), DriverError> {
         let _lock = self.step_lock.lock().await;
         // The kernel must prefer this life before the other one listens.
         self.steer_anew().await?;
-        self.note(self.lives().await?.swapped(Some(running.clone()))).await
+        self.note(self.slots().await?.swapped(Some(running.clone()))).await
     }
 
-    async fn swap(&self, running: Option<&Pair>) -> Result<(), DriverError> {
+    async fn swap(&self, running: Option<&Revision>) -> Result<(), DriverError> {
         let _lock = self.step_lock.lock().await;
         // The life beside is never a trial that is to go on.
         self.forget_trial()?;
-        self.note(self.lives().await?.swapped(running.cloned())).await
+        self.note(self.slots().await?.swapped(running.cloned())).await
     }
 
     async fn hand_over(&self) -> Result<(), DriverError> {
         let _lock = self.step_lock.lock().await;
-        let before = self.lives().await?;
+        let before = self.slots().await?;
         self.note(before.with_role(Role::Draining)).await?;
         let steered = self.steer().await;
         if steered.is_err() {
@@ -92,10 +92,10 @@ impl LifeSteps for ErlangDriver {
         steered
     }
 
-    async fn drain_beside(&self) -> Result<(), DriverError> {
+    async fn drain_old(&self) -> Result<(), DriverError> {
         const WHAT: &str = "drain the old life";
         self.steer_away().await?;
-        let old = self.lives().await?.current.other();
+        let old = self.slots().await?.current.other();
         let (vm, mut idle_looks) = (self.vm_of(old), 0);
         let port = match vm.listening().await {
             Ok(listening) => listening.map(|listening| listening.port_of_clients(old)),
@@ -112,22 +112,22 @@ impl LifeSteps for ErlangDriver {
         Ok(())
     }
 
-    async fn end_beside(&self) -> Result<(), DriverError> {
+    async fn end_old(&self) -> Result<(), DriverError> {
         self.steer_away().await?;
-        self.stop_beside().await
+        self.stop_old().await
     }
 
-    async fn stop_beside(&self) -> Result<(), DriverError> {
+    async fn stop_old(&self) -> Result<(), DriverError> {
         let _lock = self.step_lock.lock().await;
-        let lives = self.lives().await?;
-        if lives.beside.is_none() {
+        let slots = self.slots().await?;
+        if slots.old_instance.is_none() {
             return Ok(());
         }
-        let old = lives.current.other();
-        self.note(lives.with_role(Role::Ending)).await?;
+        let old = slots.current.other();
+        self.note(slots.with_role(Role::Ending)).await?;
         self.both.stop(&instance(self.instance(), old), self.settings.stop_grace).await?;
         // A life that is still connected would look like one without a record.
         self.link.of(old).disconnected().await;
-        self.note(lives.alone()).await
+        self.note(slots.alone()).await
     }
 }

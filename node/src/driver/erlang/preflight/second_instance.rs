@@ -1,15 +1,15 @@
 //! `P18` and `P19`: whether a second life has memory, a port and a name beside the VM that runs.
 
 use crate::driver::checks::{check, failed};
-use crate::driver::erlang::roster::OwnSeat;
+use crate::driver::erlang::peer_list::OwnAppIdentity;
 use crate::driver::erlang::start::{ADDRESS_FLAG, LOOPBACK};
 use crate::driver::erlang::{ErlangDriver, from_link};
-use crate::driver::{Check, CheckResult, DriverError, Foreseen, Outlook};
+use crate::driver::{Check, CheckResult, DriverError, Outlook, PlannedCheck};
 use crate::redirect::Permit;
 use crate::service::ServiceState;
 use relupd_core::chain;
 use relupd_core::ids::AppName;
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_core::spec::{ListenBy, Listening};
 use std::fs;
 use std::io::ErrorKind;
@@ -19,32 +19,34 @@ const REDIRECT: &str = "P19 root has set the redirect up";
 
 impl ErlangDriver {
     /// None if the app does not run: then nothing overlaps.
-    pub async fn second_life_checks(&self) -> Result<Vec<Foreseen>, DriverError> {
+    pub async fn second_instance_checks(&self) -> Result<Vec<PlannedCheck>, DriverError> {
         let ServiceState::Running { pid, .. } = self.service.state(self.instance()).await? else {
             return Ok(Vec::new());
         };
         let listening = self.vm.listening().await.map_err(|error| from_link("preflight", error))?;
         let Some(listening) = listening else { return Ok(Vec::new()) };
-        let life = self.lives().await?.current;
+        let slot = self.slots().await?.current;
         let line = String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default())
             .into_owned();
-        let lacking = taken_port(listening.address.ip(), *life.other().of(&listening.ports))
-            .or_else(|| lacks_name(&line.split('\0').collect::<Vec<_>>(), *life.of(&listening.ports)))
-            .or_else(|| self.taken_seat(&line, life));
+        let lacking = taken_port(listening.address.ip(), *slot.other().of(&listening.ports))
+            .or_else(|| lacks_name(&line.split('\0').collect::<Vec<_>>(), *slot.of(&listening.ports)))
+            .or_else(|| self.taken_identity(&line, slot));
         let used = kilobytes(&format!("/proc/{pid}/status"), "VmRSS:");
         let outlook = match used.zip(kilobytes("/proc/meminfo", "MemAvailable:")) {
             Some((used, free)) => room(used, free),
             None => Outlook::Unknown { reason: "/proc does not tell how much memory is in use".to_owned() },
         };
-        let second = check(Check::SECOND_LIFE, lacking.unwrap_or(CheckResult::Passed));
-        Ok(vec![Foreseen { name: Check::ROOM.to_owned(), outlook }, second.into()])
+        let second = check(Check::SECOND_INSTANCE, lacking.unwrap_or(CheckResult::Passed));
+        Ok(vec![PlannedCheck { name: Check::MEMORY.to_owned(), outlook }, second.into()])
     }
 
     /// Under TLS the second life has the second port of the app's Erlang cluster.
-    fn taken_seat(&self, line: &str, life: Life) -> Option<CheckResult> {
-        let seat =
-            line.contains(ADDRESS_FLAG).then(|| OwnSeat::read(&self.layout.roster(), life.other()))?.ok()?;
-        taken_port(seat.address, seat.port)
+    fn taken_identity(&self, line: &str, slot: Slot) -> Option<CheckResult> {
+        let identity = line
+            .contains(ADDRESS_FLAG)
+            .then(|| OwnAppIdentity::read(&self.layout.peer_list(), slot.other()))?
+            .ok()?;
+        taken_port(identity.address, identity.port)
     }
 
     /// For settings that are to come, if they have a redirect.

@@ -2,9 +2,9 @@
 //! holds that socket, so clients are refused as soon as no life is left.
 
 use crate::driver::launch::{LaunchError, execute, io_error};
-use crate::service::lives::{LIFE_VARIABLE, LivesFile};
+use crate::service::slots::{SLOT_VARIABLE, SlotsFile};
 use relupd_core::ids::AppName;
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_core::spec::{LISTEN_VARIABLE, ListenBy, Listening, SOCKET_DESCRIPTOR};
 use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd};
 use socket2::{Domain, Socket, Type};
@@ -18,8 +18,8 @@ use std::{env, io};
 const BACKLOG: i32 = 1024;
 
 /// The life of this process.
-pub(in crate::driver::erlang) fn own() -> Life {
-    env::var(LIFE_VARIABLE).ok().and_then(|word| Life::of_word(&word)).unwrap_or_default()
+pub(in crate::driver::erlang) fn own() -> Slot {
+    env::var(SLOT_VARIABLE).ok().and_then(|word| Slot::of_word(&word)).unwrap_or_default()
 }
 
 fn listening() -> Option<Listening> {
@@ -27,14 +27,14 @@ fn listening() -> Option<Listening> {
 }
 
 /// A service manager that restarts the life beside would start the current one's version a second time.
-pub(super) fn expect_current(record: &LivesFile, app: &AppName) -> Result<(), LaunchError> {
+pub(super) fn expect_current(record: &SlotsFile, app: &AppName) -> Result<(), LaunchError> {
     let current = record.current();
-    if own() == current { Ok(()) } else { Err(LaunchError::OtherLife { app: app.clone(), current }) }
+    if own() == current { Ok(()) } else { Err(LaunchError::OtherSlot { app: app.clone(), current }) }
 }
 
 /// Starts this program again with the variables of life b. Returns if it has them, or is life a.
 pub(super) fn start_with_own_port() -> Result<(), LaunchError> {
-    let Some(Listening { of_b, .. }) = listening().filter(|_| own() == Life::B) else { return Ok(()) };
+    let Some(Listening { of_b, .. }) = listening().filter(|_| own() == Slot::B) else { return Ok(()) };
     if of_b.iter().all(|(name, value)| env::var(name).as_ref() == Ok(value)) {
         return Ok(());
     }
@@ -43,10 +43,10 @@ pub(super) fn start_with_own_port() -> Result<(), LaunchError> {
 }
 
 /// The socket that the VM inherits, if the app takes one. Keep it until then.
-pub(super) fn open_socket(record: &LivesFile) -> Result<Option<OwnedFd>, LaunchError> {
+pub(super) fn open_socket(record: &SlotsFile) -> Result<Option<OwnedFd>, LaunchError> {
     let Some(Listening { address, by: ListenBy::Socket, .. }) = listening() else { return Ok(None) };
     let open = || {
-        let socket = listen(address, record.read().is_ok_and(|lives| lives.beside.is_some()))?;
+        let socket = listen(address, record.read().is_ok_and(|slots| slots.old_instance.is_some()))?;
         let inherited = fcntl_dupfd_cloexec(socket, SOCKET_DESCRIPTOR)?;
         fcntl_setfd(&inherited, FdFlags::empty())?;
         match inherited.as_raw_fd() {

@@ -4,20 +4,24 @@
 use super::state::{HostState, ProcessState};
 use super::{ChangeCause, OperationId};
 use relupd::driver::Liveness;
-use relupd_core::driver::Pair;
-use relupd_core::lives::{Beside, Role};
+use relupd_core::driver::Revision;
+use relupd_core::slots::{OldInstance, Role};
 use std::time::Duration;
 
 impl HostState {
     /// The record, corrected by what runs.
-    pub(super) fn beside(&self) -> Option<Beside> {
+    pub(super) fn old_instance(&self) -> Option<OldInstance> {
         let has_ended = matches!(self.other, ProcessState::None);
-        if has_ended { self.lives.with_role(Role::Ending).beside } else { self.lives.beside.clone() }
+        if has_ended {
+            self.slots.with_role(Role::Ending).old_instance
+        } else {
+            self.slots.old_instance.clone()
+        }
     }
 
     /// The other process becomes the current one. `running`: what this one runs.
-    pub(super) fn swap_lives(&mut self, running: Option<Pair>, by: OperationId) {
-        self.lives = self.lives.swapped(running);
+    pub(super) fn swap_slots(&mut self, running: Option<Revision>, by: OperationId) {
+        self.slots = self.slots.swapped(running);
         std::mem::swap(&mut self.process, &mut self.other);
         self.disconnect(Liveness::Down);
         self.restarts_at = None;
@@ -25,7 +29,7 @@ impl HostState {
         self.idle_at = self.now + self.delay(0, 20_000);
         let Some(vm) = self.vm() else { return };
         let (nonce, runs) =
-            (vm.nonce.clone(), vm.code.clone().map(|version| Pair { version, settings: vm.settings }));
+            (vm.nonce.clone(), vm.code.clone().map(|version| Revision { version, settings: vm.settings }));
         self.link.connected = Some(nonce.clone());
         self.report_liveness(Liveness::Up { boot_nonce: nonce });
         if let Some(runs) = runs {
@@ -34,8 +38,8 @@ impl HostState {
     }
 
     /// Asks the service manager to stop the life beside.
-    pub(super) fn order_stop_beside(&mut self) {
-        self.lives = self.lives.with_role(Role::Ending);
+    pub(super) fn order_stop_old(&mut self) {
+        self.slots = self.slots.with_role(Role::Ending);
         let at = Some(self.now + self.delay(100, 2500));
         match &mut self.other {
             ProcessState::None => {}
@@ -45,7 +49,7 @@ impl HostState {
     }
 
     /// When the process beside ends. No service manager starts it again.
-    pub(super) fn beside_ends_at(&self) -> Option<Duration> {
+    pub(super) fn old_ends_at(&self) -> Option<Duration> {
         match &self.other {
             ProcessState::None => None,
             ProcessState::Booting(boot) => boot.stops_at,

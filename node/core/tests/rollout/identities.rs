@@ -5,7 +5,7 @@ use jiff::{SignedDuration, Timestamp};
 use relupd_core::driver::Method;
 use relupd_core::samples;
 use relupd_core::spec::{AppSpec, DistributionMode, MethodPolicy};
-use relupd_core::state::app_cluster::{AppCluster, Pass};
+use relupd_core::state::app_cluster::{AppCluster, AppCredentials};
 use relupd_core::state::command::Command;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::rollout::Phase;
@@ -37,9 +37,10 @@ fn under_tls() -> World {
     push(&mut world, "1.0", "0.1.0", "11");
     let rollout = world.start("1.0");
     assert_eq!(world.look(rollout).decisions, [], "no node begins without its certificate");
-    let pass = Pass { certificate: vec![1], sealed: vec![2], until: day(30) };
-    let (number, passes) = (cluster(&world).number, [1, 2].map(|one| (node(one), pass.clone())).into());
-    world.apply(Command::Certify { app: app(), number, authority: vec![3], passes }).unwrap();
+    let credentials = AppCredentials { certificate: vec![1], sealed: vec![2], until: day(30) };
+    let (number, credentials) =
+        (cluster(&world).number, [1, 2].map(|one| (node(one), credentials.clone())).into());
+    world.apply(Command::Certify { app: app(), number, authority: vec![3], credentials }).unwrap();
     world.run(rollout);
     assert_eq!(world.rollout(rollout).phase, Phase::Completed);
     world
@@ -72,16 +73,16 @@ fn names_and_ports_are_unique_and_stay_while_they_are_used() {
     let mut named = tls();
     named.distribution.name = Some("db@localhost".to_owned());
     let refused = under_tls().apply(Command::ApplyApp { spec: named.clone() });
-    assert!(matches!(refused, Err(Rejection::SeatsInUse { .. })));
+    assert!(matches!(refused, Err(Rejection::IdentitiesInUse { .. })));
 
     let mut world = World::settled(2, spec());
     let mut of_environment = tls();
     of_environment.environment.insert("ERL_FLAGS".to_owned(), "+S 2 -name own@{{node.address}}".to_owned());
     world.apply(Command::ApplyApp { spec: of_environment }).unwrap();
     let address = world.state.nodes[&node(1)].address.ip();
-    assert_eq!(cluster(&world).seats[&node(1)].name, format!("own@{address}"));
+    assert_eq!(cluster(&world).identities[&node(1)].name, format!("own@{address}"));
     world.apply(Command::ApplyApp { spec: named }).unwrap();
-    let names: Vec<_> = cluster(&world).seats.values().map(|seat| seat.name.as_str()).collect();
+    let names: Vec<_> = cluster(&world).identities.values().map(|identity| identity.name.as_str()).collect();
     assert_eq!(names, ["db@localhost", "db-2@localhost"]);
 
     let mut other = AppSpec { name: "blog".parse().unwrap(), root: "/opt/blog".to_owned(), ..tls() };

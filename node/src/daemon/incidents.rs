@@ -6,7 +6,7 @@ use crate::driver::TaskHost;
 use relupd_core::format::Change;
 use relupd_core::spec::AppSpec;
 use relupd_core::state::command::{Actor, Command};
-use relupd_core::state::event::Mishap;
+use relupd_core::state::event::Incident;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -18,7 +18,7 @@ const AFTERMATH: Duration = Duration::from_secs(1);
 /// Falls are forgotten after this time without another one. It is also the longest pause between two events.
 const CALM: Duration = Duration::from_secs(600);
 
-pub(super) struct MishapReporter {
+pub(super) struct IncidentReporter {
     pub(super) cluster: Cluster,
     pub(super) spec: AppSpec,
     /// `None` for an app without processes.
@@ -28,10 +28,10 @@ pub(super) struct MishapReporter {
     pub(super) troubles: watch::Sender<Troubles>,
 }
 
-impl MishapReporter {
+impl IncidentReporter {
     /// Runs for as long as the app is open.
     pub(super) async fn run(self) {
-        tokio::join!(self.follow_falls(), self.make_events());
+        tokio::join!(self.follow_crashes(), self.make_events());
     }
 
     fn now(&self) -> AppTroubles {
@@ -49,7 +49,7 @@ impl MishapReporter {
         }
     }
 
-    async fn follow_falls(&self) {
+    async fn follow_crashes(&self) {
         let is_down_again = |now: &AppTroubles, before: &AppTroubles| {
             // A failed start quotes its output already.
             now.counts().0 > before.counts().0
@@ -60,7 +60,7 @@ impl MishapReporter {
                 let lines = self.last_lines().await;
                 change(&self.troubles, &self.spec.name, |own| own.last_lines = lines);
             } else {
-                change(&self.troubles, &self.spec.name, AppTroubles::forget_falls);
+                change(&self.troubles, &self.spec.name, AppTroubles::forget_crashes);
             }
         }
     }
@@ -71,7 +71,7 @@ impl MishapReporter {
 
     /// Each event is an entry of the log, so an app that keeps failing is told of less and less often.
     async fn make_events(&self) {
-        if !self.cluster.state().format.has(Change::Mishaps) {
+        if !self.cluster.state().format.has(Change::Incidents) {
             return;
         }
         let (mut seen, mut pause) = (self.now(), AFTERMATH);
@@ -86,7 +86,7 @@ impl MishapReporter {
             pause = CALM.min(pause * 2);
             seen = self.now();
             if let Some(why) = seen.text().or(first) {
-                self.tell(Mishap::Ill { why }).await;
+                self.tell(Incident::Unhealthy { why }).await;
             }
         }
     }
@@ -96,7 +96,7 @@ impl MishapReporter {
         let Ok(found) = host.dumps().await else { return };
         let newest = tokio::fs::read_to_string(&self.told).await.unwrap_or_default();
         for dump in found.into_iter().filter(|dump| dump.name > newest) {
-            self.tell(Mishap::Dumped { name: dump.name.clone(), slogan: dump.slogan }).await;
+            self.tell(Incident::Dumped { name: dump.name.clone(), slogan: dump.slogan }).await;
             let noted = async {
                 tokio::fs::create_dir_all(self.told.with_file_name("")).await?;
                 tokio::fs::write(&self.told, dump.name).await
@@ -107,9 +107,9 @@ impl MishapReporter {
     }
 
     /// Waits for a quorum.
-    async fn tell(&self, mishap: Mishap) {
+    async fn tell(&self, incident: Incident) {
         let (node, app) = (self.cluster.me(), self.spec.name.clone());
-        let command = Command::ReportMishap { node, app, mishap };
+        let command = Command::ReportIncident { node, app, incident };
         while self.cluster.propose(Actor::Agent(node), command.clone()).await.is_err() {
             sleep(10 * AFTERMATH).await;
         }

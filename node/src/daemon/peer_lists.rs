@@ -2,11 +2,11 @@
 
 use super::local_settings::NodeSettings;
 use crate::driver::ReleaseDriver;
-use crate::driver::erlang::roster::{AppRoster, RosterEntry};
-use crate::identity::seat_number;
+use crate::driver::erlang::peer_list::{AppPeerList, PeerListEntry};
+use crate::identity::identity_number;
 use relupd_core::chain;
 use relupd_core::ids::AppName;
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_core::state::ClusterState;
 use std::error::Error;
 use std::sync::Weak;
@@ -19,16 +19,16 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs for as long as the app is open. A node that has lost its seat keeps its last roster, and nobody lets it in.
-pub(super) async fn keep_roster(node: NodeSettings, app: AppName, driver: Weak<dyn ReleaseDriver>) {
+pub(super) async fn keep_peer_list(node: NodeSettings, app: AppName, driver: Weak<dyn ReleaseDriver>) {
     let (mut states, mut written, mut logged) = (node.cluster.states(), None, None);
     loop {
-        let roster = roster_of(&node, &states.borrow_and_update().clone(), &app);
-        if let Some(roster) = roster.filter(|roster| Some(roster) != written.as_ref()) {
-            let failure = write(&node, &roster, &driver).await.err().map(|error| chain(&*error));
+        let peer_list = peer_list_of(&node, &states.borrow_and_update().clone(), &app);
+        if let Some(peer_list) = peer_list.filter(|peer_list| Some(peer_list) != written.as_ref()) {
+            let failure = write(&node, &peer_list, &driver).await.err().map(|error| chain(&*error));
             if failure.is_some() && failure != logged {
                 tracing::warn!(%app, error = failure, "cannot tell the app's VM about its peers; trying again");
             }
-            (written, logged) = (failure.is_none().then_some(roster), failure);
+            (written, logged) = (failure.is_none().then_some(peer_list), failure);
         }
         let pause = if logged.is_some() { 10 * PAUSE } else { LOOK_INTERVAL };
         match tokio::time::timeout(pause, states.changed()).await {
@@ -42,46 +42,46 @@ pub(super) async fn keep_roster(node: NodeSettings, app: AppName, driver: Weak<d
 
 async fn write(
     node: &NodeSettings,
-    roster: &AppRoster,
+    peer_list: &AppPeerList,
     driver: &Weak<dyn ReleaseDriver>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let secrets = node.secrets.open_pass(&roster.pass)?;
+    let secrets = node.secrets.open_credentials(&peer_list.credentials)?;
     if let Some(erlang) = driver.upgrade().as_deref().and_then(ReleaseDriver::erlang) {
-        erlang.keep_roster(roster.encode(secrets.key(), &secrets.cookie())).await?;
+        erlang.keep_peer_list(peer_list.encode(secrets.key(), &secrets.cookie())).await?;
     }
     Ok(())
 }
 
-fn roster_of(node: &NodeSettings, state: &ClusterState, app: &AppName) -> Option<AppRoster> {
+fn peer_list_of(node: &NodeSettings, state: &ClusterState, app: &AppName) -> Option<AppPeerList> {
     let me = node.cluster.me();
     let app = state.apps.get(app).filter(|app| !app.ends_on(me) && !state.leaves_root_alone(app, me))?;
     let cluster = app.cluster.as_ref()?;
-    let (_, _, own) = state.seated(app).find(|(node, ..)| *node == me)?;
-    let has_two_lives = app.settings.values().any(|settings| settings.listen.is_some());
-    let peers = state.seated(app).flat_map(|(node, address, seat)| {
-        let first = RosterEntry {
-            name: seat.name.clone(),
+    let (_, _, own) = state.app_peers(app).find(|(node, ..)| *node == me)?;
+    let has_two_instances = app.settings.values().any(|settings| settings.listen.is_some());
+    let peers = state.app_peers(app).flat_map(|(node, address, identity)| {
+        let first = PeerListEntry {
+            name: identity.name.clone(),
             address,
             port: cluster.port,
-            seat: seat_number(node),
+            identity: identity_number(node),
             is_expected: true,
         };
         [
-            RosterEntry {
-                name: Life::B.node_name(&seat.name),
+            PeerListEntry {
+                name: Slot::B.node_name(&identity.name),
                 port: cluster.port + 1,
-                is_expected: has_two_lives,
+                is_expected: has_two_instances,
                 ..first.clone()
             },
             first,
         ]
     });
-    Some(AppRoster {
+    Some(AppPeerList {
         name: own.name.clone(),
         // After a move the state has the new address only once there is a quorum again.
         address: node.node.listen.ip(),
         authority: cluster.authority.clone(),
-        pass: own.pass.clone()?,
+        credentials: own.credentials.clone()?,
         peers: peers.collect(),
     })
 }

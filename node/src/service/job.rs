@@ -30,7 +30,7 @@ const OUTPUT_PATIENCE: Duration = Duration::from_millis(100);
 
 /// A program to run. It has no `Debug`, because its environment may contain secrets.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Errand {
+pub struct Job {
     /// An absolute path.
     pub program: PathBuf,
     /// They must not contain secrets: everybody on the host can read them.
@@ -42,7 +42,8 @@ pub struct Errand {
     pub directory: Option<PathBuf>,
     /// Takes environment and directory from this process of the same user.
     #[serde(default)]
-    pub beside: Option<u32>,
+    #[serde(rename = "beside")]
+    pub app_process: Option<u32>,
     /// User and group, if they are not the daemon's own. Only root can change to others.
     pub user: Option<(u32, u32)>,
     /// It has begun once it prints something, and then outlives the daemon.
@@ -59,11 +60,11 @@ pub struct Errand {
     pub declared: BTreeSet<Digest>,
 }
 
-impl Errand {
+impl Job {
     /// With the environment and the directory of the process that it runs beside.
-    fn placed(self) -> Result<Self, ErrandError> {
-        let Some(pid) = self.beside else { return Ok(self) };
-        let nobody = |reason: String| ErrandError::Nobody { reason };
+    fn placed(self) -> Result<Self, JobError> {
+        let Some(pid) = self.app_process else { return Ok(self) };
+        let nobody = |reason: String| JobError::Nobody { reason };
         let mut environment = process::variables_of(pid).map_err(|error| nobody(error.to_string()))?;
         if environment.is_empty() {
             return Err(nobody("the app has ended".to_owned()));
@@ -86,7 +87,7 @@ impl Errand {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum ErrandError {
+pub enum JobError {
     #[error("{source}{}", why_not_found(program, source))]
     Start { program: PathBuf, source: io::Error },
     #[error("it ended with {status}: {output}")]
@@ -118,23 +119,23 @@ fn why_not_found(program: &Path, error: &io::Error) -> &'static str {
 ///
 /// # Errors
 /// If it cannot be started, if its exit status is not 0, or if it takes too long.
-pub async fn run_here(errand: Errand, patience: Duration) -> Result<String, ErrandError> {
-    let errand = errand.placed()?;
+pub async fn run_here(job: Job, patience: Duration) -> Result<String, JobError> {
+    let job = job.placed()?;
     let running = async {
-        if errand.is_detached {
+        if job.is_detached {
             // Dropped, it runs on.
-            return begin(errand).await.map(|_child| String::new());
+            return begin(job).await.map(|_child| String::new());
         }
-        let hidden = errand.hidden();
-        output(start(errand)?, &hidden).await
+        let hidden = job.hidden();
+        output(start(job)?, &hidden).await
     };
-    tokio::time::timeout(patience, running).await.unwrap_or(Err(ErrandError::TimedOut { after: patience }))
+    tokio::time::timeout(patience, running).await.unwrap_or(Err(JobError::TimedOut { after: patience }))
 }
 
 /// Starts a detached errand, and waits until it has begun.
-pub(super) async fn begin(errand: Errand) -> Result<Child, ErrandError> {
-    let hidden = errand.hidden();
-    let mut child = start(errand)?;
+pub(super) async fn begin(job: Job) -> Result<Child, JobError> {
+    let hidden = job.hidden();
+    let mut child = start(job)?;
     let mut said = [0];
     if let Some(stdout) = &mut child.stdout
         && stdout.read_exact(&mut said).await.is_ok()
@@ -142,12 +143,12 @@ pub(super) async fn begin(errand: Errand) -> Result<Child, ErrandError> {
         return Ok(child);
     }
     let ended = output(child, &hidden).await;
-    Err(ended.err().unwrap_or_else(|| ErrandError::Nobody { reason: "it ended too early".to_owned() }))
+    Err(ended.err().unwrap_or_else(|| JobError::Nobody { reason: "it ended too early".to_owned() }))
 }
 
 /// Starts an errand in a process group of its own.
-fn start(errand: Errand) -> Result<Child, ErrandError> {
-    let Errand { program, arguments, environment, directory, user, is_detached, .. } = errand;
+fn start(job: Job) -> Result<Child, JobError> {
+    let Job { program, arguments, environment, directory, user, is_detached, .. } = job;
     let mut command = Command::new(&program);
     command
         .args(arguments)
@@ -162,12 +163,12 @@ fn start(errand: Errand) -> Result<Child, ErrandError> {
     if let Some((uid, gid)) = user {
         command.uid(uid).gid(gid);
     }
-    command.spawn().map_err(|source| ErrandError::Start { program, source })
+    command.spawn().map_err(|source| JobError::Start { program, source })
 }
 
 /// Waits for the end. If this is dropped before, the whole process group is killed. The error does not show the values of
 /// `hidden`.
-async fn output(mut child: Child, hidden: &Redactor) -> Result<String, ErrandError> {
+async fn output(mut child: Child, hidden: &Redactor) -> Result<String, JobError> {
     let mut group = ProcessGroup::of(&child);
     let (mut output, mut errors) = (Vec::new(), Vec::new());
     let status = {
@@ -185,7 +186,7 @@ async fn output(mut child: Child, hidden: &Redactor) -> Result<String, ErrandErr
             // Late output is worth little, and its absence is no failure.
             let _late = tokio::time::timeout(OUTPUT_PATIENCE, &mut reading).await;
         }
-        status.map_err(|error| ErrandError::Nobody { reason: error.to_string() })?
+        status.map_err(|error| JobError::Nobody { reason: error.to_string() })?
     };
     let text = String::from_utf8_lossy(&output).into_owned();
     if status.success() {
@@ -193,7 +194,7 @@ async fn output(mut child: Child, hidden: &Redactor) -> Result<String, ErrandErr
     }
     let said = format!("{} {}", text.trim(), String::from_utf8_lossy(&errors).trim());
     let output = hidden.mask(end_of(said.trim()));
-    Err(ErrandError::Ended { status: status.to_string(), output })
+    Err(JobError::Ended { status: status.to_string(), output })
 }
 
 /// The end of the output tells why it failed. A word that is cut is left out, because a short rest of a secret could not be

@@ -9,8 +9,8 @@ use crate::driver::erlang::relup_checks::{self, ReleasePair, UnplacedRelease};
 use crate::driver::erlang::{ErlangDriver, host_checks};
 use crate::driver::files::{AtPath as _, blocking, exists};
 use crate::driver::{
-    Check, CheckResult, Condition, Description, DriverError, Foreseen, Method, Outlook, PlannedTransition,
-    Transition,
+    Check, CheckResult, Condition, Description, DriverError, Method, Outlook, PlannedCheck,
+    PlannedTransition, Transition,
 };
 use crate::service::ServiceState;
 use relupd_core::ids::ReleaseVersion;
@@ -30,10 +30,10 @@ const LEFT_FOR_LATER: &str = "left to the rollout: it depends on a check that fa
 const NOT_HERE: &str = "not known yet: the release is not on this node";
 
 impl ErlangDriver {
-    pub(in super::super) async fn foreseen(
+    pub(in super::super) async fn planned_checks(
         &self,
         planned: &PlannedTransition,
-    ) -> Result<Vec<Foreseen>, DriverError> {
+    ) -> Result<Vec<PlannedCheck>, DriverError> {
         let transition = &planned.transition;
         // A new spec opens a new link, which the VM needs a moment to find.
         if self.service.state(self.instance()).await? != ServiceState::Stopped {
@@ -43,7 +43,7 @@ impl ErlangDriver {
         let is_known =
             !matches!(sources.process, VmState::Answers(_)) || self.handler_knows(&transition.to).await?;
         if is_known && self.placed(&transition.to, &planned.manifest).await? {
-            return self.foresee_placed(&sources, transition).await;
+            return self.dry_run_placed(&sources, transition).await;
         }
         let registered = registered_releases(&sources);
         let mut found = vec![unknown(checks::PLACED)];
@@ -51,21 +51,21 @@ impl ErlangDriver {
             found.push(self.check_boot(from).await?.into());
         }
         found.push(unknown(&checks::boot_files_name(&transition.to)));
-        found.extend(foresee_position(&sources, transition));
+        found.extend(dry_run_position(&sources, transition));
         found.push(unknown(checks::LIBRARIES));
-        found.push(self.foresee_permissions(planned, &registered).await?);
+        found.push(self.dry_run_permissions(planned, &registered).await?);
         if !self.settings.required_hardening.is_empty() {
             found.push(unknown(checks::HARDENED));
         }
         found.push(unknown(checks::SMOKE_BOOT));
-        found.extend(self.check_new_vm_name(transition.from.as_ref()).await?.map(Foreseen::from));
+        found.extend(self.check_new_vm_name(transition.from.as_ref()).await?.map(PlannedCheck::from));
         if let (Method::Hot, Some(from)) = (transition.method, &transition.from) {
             let described = planned.description.as_deref();
             let pair =
                 described.and_then(|described| self.pair(&registered, from, &transition.to, described));
             found.extend(match pair.zip(registered.entry(from)) {
-                Some((pair, from)) => self.foresee_hot_by_description(&sources, pair, from).await?,
-                None => self.foresee_hot_without_description(&sources).await?,
+                Some((pair, from)) => self.dry_run_hot_by_description(&sources, pair, from).await?,
+                None => self.dry_run_hot_without_description(&sources).await?,
             });
         }
         Ok(found)
@@ -73,16 +73,17 @@ impl ErlangDriver {
 
     /// Runs all checks except those that would carry out something in the VM, or that depend on a check that fails.
     /// The rollout's preparation runs them.
-    async fn foresee_placed(
+    async fn dry_run_placed(
         &self,
         sources: &Sources,
         transition: &Transition,
-    ) -> Result<Vec<Foreseen>, DriverError> {
+    ) -> Result<Vec<PlannedCheck>, DriverError> {
         let checks = self.checks_of(sources, transition, CheckedFor::Plan).await?;
-        let position = foresee_position(sources, transition);
+        let position = dry_run_position(sources, transition);
         let is_of_these = |check: &Check| position.iter().any(|found| found.name == check.name);
         let others: Vec<_> = checks.into_iter().filter(|check| !is_of_these(check)).collect();
-        let mut found: Vec<Foreseen> = others.into_iter().map(Foreseen::from).chain(position).collect();
+        let mut found: Vec<PlannedCheck> =
+            others.into_iter().map(PlannedCheck::from).chain(position).collect();
         if transition.method == Method::Hot && transition.from.is_some() {
             for name in checks::HOT {
                 if !found.iter().any(|known| known.name == name) {
@@ -110,13 +111,13 @@ impl ErlangDriver {
     }
 
     /// The checks that need the relup and the running VM, but not the target's code.
-    async fn foresee_hot_by_description(
+    async fn dry_run_hot_by_description(
         &self,
         sources: &Sources,
         pair: ReleasePair,
         from: &RegisteredRelease,
-    ) -> Result<Vec<Foreseen>, DriverError> {
-        let mut found: Vec<Foreseen> = vec![check(checks::SAME_ERTS, pair.same_erts()).into()];
+    ) -> Result<Vec<PlannedCheck>, DriverError> {
+        let mut found: Vec<PlannedCheck> = vec![check(checks::SAME_ERTS, pair.same_erts()).into()];
         let from_version = pair.from.clone();
         let layout = self.layout.clone();
         let read = blocking(WHAT, move || relup_checks::read(&layout, &pair)).await?;
@@ -173,7 +174,10 @@ impl ErlangDriver {
         .await
     }
 
-    async fn foresee_hot_without_description(&self, sources: &Sources) -> Result<Vec<Foreseen>, DriverError> {
+    async fn dry_run_hot_without_description(
+        &self,
+        sources: &Sources,
+    ) -> Result<Vec<PlannedCheck>, DriverError> {
         let of_both = [
             checks::SAME_ERTS,
             checks::RELUP_THERE,
@@ -187,11 +191,11 @@ impl ErlangDriver {
     }
 
     /// `P8`, for what is placed and for the space that the target needs.
-    async fn foresee_permissions(
+    async fn dry_run_permissions(
         &self,
         planned: &PlannedTransition,
         registered: &RegisteredReleases,
-    ) -> Result<Foreseen, DriverError> {
+    ) -> Result<PlannedCheck, DriverError> {
         let (layout, user, coming) = (self.layout.clone(), self.settings.user.clone(), planned.size);
         let from =
             planned.transition.from.clone().and_then(|from| Some((registered.entry(&from)?.clone(), from)));
@@ -208,26 +212,26 @@ impl ErlangDriver {
             None => {
                 let root = self.layout.root().display();
                 let reason = format!("{root} does not exist yet; the preparation of a rollout creates it");
-                Foreseen { name: checks::PERMISSIONS.to_owned(), outlook: Outlook::Unknown { reason } }
+                PlannedCheck { name: checks::PERMISSIONS.to_owned(), outlook: Outlook::Unknown { reason } }
             }
         })
     }
 }
 
 /// `P6` and `P13`. They are unknown if it is unknown what runs: a rollout would look again.
-fn foresee_position(sources: &Sources, transition: &Transition) -> Vec<Foreseen> {
+fn dry_run_position(sources: &Sources, transition: &Transition) -> Vec<PlannedCheck> {
     match classify(sources).condition {
         Condition::Unknown { reason } => {
             [checks::POINTERS_AGREE, checks::NOT_HALF].map(|name| unknown_because(name, &reason)).into()
         }
-        _ => check_position(sources, transition).into_iter().map(Foreseen::from).collect(),
+        _ => check_position(sources, transition).into_iter().map(PlannedCheck::from).collect(),
     }
 }
 
-fn unknown(name: &str) -> Foreseen {
+fn unknown(name: &str) -> PlannedCheck {
     unknown_because(name, NOT_HERE)
 }
 
-fn unknown_because(name: &str, reason: &str) -> Foreseen {
-    Foreseen { name: name.to_owned(), outlook: Outlook::Unknown { reason: reason.to_owned() } }
+fn unknown_because(name: &str, reason: &str) -> PlannedCheck {
+    PlannedCheck { name: name.to_owned(), outlook: Outlook::Unknown { reason: reason.to_owned() } }
 }

@@ -4,13 +4,13 @@ use super::*;
 
 /// Another version with new settings, or the new settings alone.
 fn renewing(to: &str) -> Transition {
-    Transition { to: pair(to, 7), ..up(Method::Restart) }
+    Transition { to: revision(to, 7), ..up(Method::Restart) }
 }
 
 /// What runs, with the settings that its VM was started with.
-fn running(host: &TestHost) -> Option<Pair> {
+fn running(host: &TestHost) -> Option<Revision> {
     match host.app.truth().process {
-        ProcessTruth::Up(vm) => Some(Pair { version: vm.code?, settings: vm.settings }),
+        ProcessTruth::Up(vm) => Some(Revision { version: vm.code?, settings: vm.settings }),
         ProcessTruth::None | ProcessTruth::Booting(_) => None,
     }
 }
@@ -27,16 +27,16 @@ fn settings_are_on_trial_until_they_are_committed_and_the_way_back_takes_them_al
         host.place();
         host.done(Operation::Install(renewing(to)));
         let seen = host.seen();
-        assert_eq!((seen.condition, seen.permanent), (Condition::Trial, Some(pair("1.0.0", 0))));
-        assert_eq!(running(&host), Some(pair(to, 7)));
+        assert_eq!((seen.condition, seen.permanent), (Condition::Trial, Some(revision("1.0.0", 0))));
+        assert_eq!(running(&host), Some(revision(to, 7)));
         host.done(Operation::Verify(renewing(to)));
         host.done(Operation::Commit(renewing(to)));
         let seen = host.seen();
-        assert_eq!((seen.condition, seen.permanent), (Condition::Clean, Some(pair(to, 7))));
-        host.done(Operation::RollBack(renewing(to), Rung::Restart));
+        assert_eq!((seen.condition, seen.permanent), (Condition::Clean, Some(revision(to, 7))));
+        host.done(Operation::RollBack(renewing(to), RollbackStrategy::Restart));
         let seen = host.seen();
-        assert_eq!((seen.condition, seen.permanent), (Condition::Clean, Some(pair("1.0.0", 0))));
-        assert_eq!(running(&host), Some(pair("1.0.0", 0)));
+        assert_eq!((seen.condition, seen.permanent), (Condition::Clean, Some(revision("1.0.0", 0))));
+        assert_eq!(running(&host), Some(revision("1.0.0", 0)));
     }
 }
 
@@ -54,8 +54,9 @@ fn a_loss_of_power_at_any_point_of_a_commit_leaves_one_of_the_two_pairs() {
         host.app.host_booted(host.now);
         host.pass(10);
         let booted = running(&host);
-        let known =
-            [pair("1.0.0", 0), pair("2.0.0", 7)].iter().position(|pair| booted.as_ref() == Some(pair));
+        let known = [revision("1.0.0", 0), revision("2.0.0", 7)]
+            .iter()
+            .position(|revision| booted.as_ref() == Some(revision));
         left[known.unwrap_or_else(|| panic!("cut {cut}: {booted:?}"))] += 1;
     }
     assert!(left.iter().all(|count| *count > 0), "{left:?}");
@@ -81,10 +82,11 @@ fn a_plan_may_lead_back_to_settings_from_before_they_had_numbers() {
         let mut host = TestHost::with(ReleaseBehaviour::GOOD, manager);
         host.done(Operation::Install(renewing("1.0.0")));
         host.done(Operation::Commit(renewing("1.0.0")));
-        let back = Transition { from: Some(pair("1.0.0", 7)), to: pair("1.0.0", 0), ..renewing("1.0.0") };
+        let back =
+            Transition { from: Some(revision("1.0.0", 7)), to: revision("1.0.0", 0), ..renewing("1.0.0") };
         host.done(Operation::Install(back.clone()));
-        assert_eq!(running(&host), Some(pair("1.0.0", 0)));
+        assert_eq!(running(&host), Some(revision("1.0.0", 0)));
         host.done(Operation::Commit(back));
-        assert_eq!(host.app.truth().permanent, Some(pair("1.0.0", 0)));
+        assert_eq!(host.app.truth().permanent, Some(revision("1.0.0", 0)));
     }
 }

@@ -18,19 +18,19 @@ pub(super) fn a_life_gets_connections_only_after_it_has_passed_its_checks(
 }
 
 pub(super) fn the_life_that_serves_is_not_ended_beside_another(effect: &BegunEffect) -> Option<Violation> {
-    let is_ended = effect.action == Effect::EndBeside && effect.truth.beside == Some(true);
+    let is_ended = effect.action == Effect::EndOld && effect.truth.old_instance == Some(true);
     is_ended.then(|| broken("S14", format!("node {} ends the life that serves", effect.node)))
 }
 
 pub(super) fn a_node_that_has_arrived_has_one_life(said: &AgentReport) -> Option<Violation> {
     let has_arrived =
         matches!(said.report, Report::Healthy { .. } | Report::Committed | Report::Reverted { .. });
-    (has_arrived && said.truth.beside.is_some())
+    (has_arrived && said.truth.old_instance.is_some())
         .then(|| broken("S14", format!("node {} says {:?}, but has two lives", said.node, said.report)))
 }
 
 /// Checked at the end.
-pub(super) fn no_second_life_is_left(
+pub(super) fn no_second_slot_is_left(
     state: &ClusterState,
     survivors: &[Survivor],
     hosts: &dyn GroundTruth,
@@ -38,6 +38,6 @@ pub(super) fn no_second_life_is_left(
     let mut all =
         survivors.iter().flat_map(|survivor| state.apps.keys().map(move |app| (survivor.node, app)));
     let (node, app) =
-        all.find(|(node, app)| hosts.truth(*node, app).is_some_and(|truth| truth.beside.is_some()))?;
+        all.find(|(node, app)| hosts.truth(*node, app).is_some_and(|truth| truth.old_instance.is_some()))?;
     Some(broken("S14", format!("{app} still has two lives on node {node}")))
 }

@@ -1,12 +1,12 @@
 //! Programs of an operator's that run beside an app, as its user and in its environment: health checks and hooks.
 
-use super::errand::{self, Errand, ErrandError};
-use super::lives::life_of;
+use super::job::{self, Job, JobError};
+use super::slots::slot_of;
 use super::user::{self, User};
 use super::{LOCALE, Launch, Service, ServiceState};
 use crate::redact::Redactor;
 use async_trait::async_trait;
-use relupd_core::lives::Life;
+use relupd_core::slots::Slot;
 use relupd_core::spec::Listening;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -18,33 +18,33 @@ use std::time::Duration;
 #[async_trait]
 pub trait ProgramRunner: fmt::Debug + Send + Sync {
     /// Runs a program with its arguments, and returns its output.
-    async fn run(&self, command: &[String], patience: Duration) -> Result<String, ErrandError>;
+    async fn run(&self, command: &[String], patience: Duration) -> Result<String, JobError>;
 
     /// Masks a text of the app. `None` if that is not possible now.
     async fn mask(&self, text: &str) -> Option<String>;
 }
 
 /// Runs programs where the app is running.
-pub struct BesideApp {
+pub struct AppProgramRunner {
     pub service: Arc<dyn Service>,
     pub app: String,
 }
 
-impl fmt::Debug for BesideApp {
+impl fmt::Debug for AppProgramRunner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "BesideApp({})", self.app)
     }
 }
 
-impl BesideApp {
-    async fn errand(&self, command: &[String]) -> Result<Errand, ErrandError> {
-        let nobody = |reason: String| ErrandError::Nobody { reason };
+impl AppProgramRunner {
+    async fn job(&self, command: &[String]) -> Result<Job, JobError> {
+        let nobody = |reason: String| JobError::Nobody { reason };
         let launched =
             self.service.last_launch(&self.app).await.map_err(|error| nobody(error.to_string()))?;
         if let Some(Launch { instance, mut environment, directory, user, .. }) = launched {
-            let listening = Listening::of(&environment).filter(|_| life_of(&instance) == Life::B);
+            let listening = Listening::of(&environment).filter(|_| slot_of(&instance) == Slot::B);
             environment.extend(listening.into_iter().flat_map(|listening| listening.of_b));
-            return Surroundings { environment, directory, user }.errand(command);
+            return Surroundings { environment, directory, user }.job(command);
         }
         // systemd has started the app. Only its own user can read its environment.
         let state = self.service.state(&self.app).await.map_err(|error| nobody(error.to_string()))?;
@@ -53,20 +53,20 @@ impl BesideApp {
         };
         let (program, arguments) = command.split_first().ok_or_else(|| nobody("no program".to_owned()))?;
         let arguments = arguments.iter().map(OsString::from).collect();
-        Ok(Errand {
+        Ok(Job {
             program: program.into(),
             arguments,
-            beside: Some(pid),
+            app_process: Some(pid),
             hides_values: true,
-            ..Errand::default()
+            ..Job::default()
         })
     }
 }
 
 #[async_trait]
-impl ProgramRunner for BesideApp {
-    async fn run(&self, command: &[String], patience: Duration) -> Result<String, ErrandError> {
-        self.service.errand(self.errand(command).await?, patience).await
+impl ProgramRunner for AppProgramRunner {
+    async fn run(&self, command: &[String], patience: Duration) -> Result<String, JobError> {
+        self.service.job(self.job(command).await?, patience).await
     }
 
     async fn mask(&self, text: &str) -> Option<String> {
@@ -90,12 +90,12 @@ impl fmt::Debug for Surroundings {
 }
 
 impl Surroundings {
-    fn errand(mut self, command: &[String]) -> Result<Errand, ErrandError> {
+    fn job(mut self, command: &[String]) -> Result<Job, JobError> {
         self.environment.entry(LOCALE.0.to_owned()).or_insert_with(|| LOCALE.1.to_owned());
-        let nobody = |reason: String| ErrandError::Nobody { reason };
+        let nobody = |reason: String| JobError::Nobody { reason };
         let (program, arguments) = command.split_first().ok_or_else(|| nobody("no program".to_owned()))?;
         let user = user::to_change_to(self.user.as_deref()).map_err(|error| nobody(error.to_string()))?;
-        Ok(Errand {
+        Ok(Job {
             program: program.into(),
             arguments: arguments.iter().map(OsString::from).collect(),
             environment: self
@@ -106,15 +106,15 @@ impl Surroundings {
             directory: Some(self.directory),
             user: user.map(|User { uid, gid }| (uid, gid)),
             hides_values: true,
-            ..Errand::default()
+            ..Job::default()
         })
     }
 }
 
 #[async_trait]
 impl ProgramRunner for Surroundings {
-    async fn run(&self, command: &[String], patience: Duration) -> Result<String, ErrandError> {
-        errand::run_here(self.clone().errand(command)?, patience).await
+    async fn run(&self, command: &[String], patience: Duration) -> Result<String, JobError> {
+        job::run_here(self.clone().job(command)?, patience).await
     }
 
     async fn mask(&self, text: &str) -> Option<String> {

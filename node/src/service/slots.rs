@@ -1,12 +1,12 @@
 //! The two lives of an app as a service manager sees them: two instances, and the record that says which is current.
 
-use super::errand::{Errand, ErrandError};
+use super::job::{Job, JobError};
 use super::{Launch, PreviousLaunch, Service, ServiceError, ServiceState};
 use crate::durable;
 use crate::redact::Redactor;
 use async_trait::async_trait;
 use relupd_core::ids::{AppName, ReleaseVersion};
-use relupd_core::lives::{Life, Lives};
+use relupd_core::slots::{Slot, Slots};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
@@ -15,16 +15,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Tells a process which life it is. Life a may be without it.
-pub(crate) const LIFE_VARIABLE: &str = "RELUPD_LIFE";
+pub(crate) const SLOT_VARIABLE: &str = "RELUPD_LIFE";
 
 /// Ends the name of life b's instance. No app has a dot in its name.
 const OF_B: &str = ".b";
 
 /// The instance that runs this life of an app.
-pub(crate) fn instance(app: &str, life: Life) -> String {
-    match life {
-        Life::A => app.to_owned(),
-        Life::B => format!("{app}{OF_B}"),
+pub(crate) fn instance(app: &str, slot: Slot) -> String {
+    match slot {
+        Slot::A => app.to_owned(),
+        Slot::B => format!("{app}{OF_B}"),
     }
 }
 
@@ -32,15 +32,15 @@ pub(super) fn app_of(instance: &str) -> &str {
     instance.strip_suffix(OF_B).unwrap_or(instance)
 }
 
-pub(super) fn life_of(instance: &str) -> Life {
-    if instance.ends_with(OF_B) { Life::B } else { Life::A }
+pub(super) fn slot_of(instance: &str) -> Slot {
+    if instance.ends_with(OF_B) { Slot::B } else { Slot::A }
 }
 
 /// The record, in the app's run directory. An app that has only ever had life a has no file.
 #[derive(Clone, Debug)]
-pub struct LivesFile(PathBuf);
+pub struct SlotsFile(PathBuf);
 
-impl LivesFile {
+impl SlotsFile {
     #[must_use]
     pub fn new(run_directory: &Path, app: &AppName) -> Self {
         Self::within(&run_directory.join(app.as_str()))
@@ -51,22 +51,22 @@ impl LivesFile {
     }
 
     /// A damaged record counts as none. If life b runs then, it connects and is ended.
-    pub(crate) fn read(&self) -> Result<Lives, ServiceError> {
+    pub(crate) fn read(&self) -> Result<Slots, ServiceError> {
         match std::fs::read(&self.0) {
             Ok(text) => Ok(serde_json::from_slice(&text).unwrap_or_default()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Lives::default()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Slots::default()),
             Err(source) => Err(ServiceError::Io { path: self.0.clone(), source }),
         }
     }
 
     /// For those who only look.
-    pub(crate) fn current(&self) -> Life {
+    pub(crate) fn current(&self) -> Slot {
         self.read().unwrap_or_default().current
     }
 
-    pub(crate) fn write(&self, lives: &Lives) -> Result<(), ServiceError> {
-        let text = serde_json::to_vec(lives).expect("it has only texts");
-        let written = match *lives == Lives::default() {
+    pub(crate) fn write(&self, slots: &Slots) -> Result<(), ServiceError> {
+        let text = serde_json::to_vec(slots).expect("it has only texts");
+        let written = match *slots == Slots::default() {
             true => durable::remove(&self.0),
             false => durable::replace(&self.0, &text, 0o644),
         };
@@ -75,15 +75,15 @@ impl LivesFile {
 }
 
 /// A service whose instance is the app's current life. What ran before settings had numbers was always life a.
-pub struct CurrentLife {
+pub struct CurrentSlot {
     both: Arc<dyn Service>,
-    record: LivesFile,
+    record: SlotsFile,
     redactor: Redactor,
 }
 
-impl CurrentLife {
+impl CurrentSlot {
     #[must_use]
-    pub fn of(both: Arc<dyn Service>, record: LivesFile, app: &AppName) -> Arc<dyn Service> {
+    pub fn of(both: Arc<dyn Service>, record: SlotsFile, app: &AppName) -> Arc<dyn Service> {
         Arc::new(Self { both, record, redactor: Redactor::of(app.as_str()) })
     }
 
@@ -93,11 +93,11 @@ impl CurrentLife {
 }
 
 #[async_trait]
-impl Service for CurrentLife {
+impl Service for CurrentSlot {
     async fn start(&self, launch: &Launch) -> Result<(), ServiceError> {
         let mut launch = Launch { instance: self.instance(&launch.instance)?, ..launch.clone() };
-        if life_of(&launch.instance) == Life::B {
-            launch.environment.insert(LIFE_VARIABLE.to_owned(), Life::B.to_string());
+        if slot_of(&launch.instance) == Slot::B {
+            launch.environment.insert(SLOT_VARIABLE.to_owned(), Slot::B.to_string());
         }
         self.both.start(&launch).await
     }
@@ -138,11 +138,11 @@ impl Service for CurrentLife {
         self.both.own_variables().await
     }
 
-    async fn errand(&self, errand: Errand, patience: Duration) -> Result<String, ErrandError> {
-        let declared = if errand.hides_values { self.redactor.declared() } else { errand.declared };
-        self.both.errand(Errand { declared, ..errand }, patience).await.map_err(|error| match error {
-            ErrandError::Ended { status, output } => {
-                ErrandError::Ended { status, output: self.redactor.mask(&output) }
+    async fn job(&self, job: Job, patience: Duration) -> Result<String, JobError> {
+        let declared = if job.hides_values { self.redactor.declared() } else { job.declared };
+        self.both.job(Job { declared, ..job }, patience).await.map_err(|error| match error {
+            JobError::Ended { status, output } => {
+                JobError::Ended { status, output: self.redactor.mask(&output) }
             }
             error => error,
         })

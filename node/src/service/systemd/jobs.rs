@@ -7,7 +7,7 @@
 
 use super::SystemdService;
 use crate::service::STATE_DIRECTORIES;
-use crate::service::errand::{self, Errand, ErrandError};
+use crate::service::job::{self, Job, JobError};
 use relupd_core::ids::AppName;
 use serde::{Deserialize, Serialize};
 use std::fs::Permissions;
@@ -58,13 +58,9 @@ enum Answer {
 }
 
 impl SystemdService {
-    pub(super) async fn send_on_errand(
-        &self,
-        errand: Errand,
-        patience: Duration,
-    ) -> Result<String, ErrandError> {
-        let failed = |source| ErrandError::Start { program: socket(&self.run), source };
-        let asked = serde_json::to_vec(&errand).map_err(|error| failed(error.into()))?;
+    pub(super) async fn run_job(&self, job: Job, patience: Duration) -> Result<String, JobError> {
+        let failed = |source| JobError::Start { program: socket(&self.run), source };
+        let asked = serde_json::to_vec(&job).map_err(|error| failed(error.into()))?;
         let handing_over = async {
             loop {
                 // One that waited may have left meanwhile.
@@ -74,24 +70,24 @@ impl SystemdService {
             }
         };
         let taken = tokio::time::timeout(TAKEN_WITHIN, handing_over).await;
-        let mut caller = taken.map_err(|_| ErrandError::Nobody {
+        let mut caller = taken.map_err(|_| JobError::Nobody {
             reason: format!("relupd-run@{0} takes nothing; see `journalctl -u relupd-run@{0}`", self.app),
         })??;
         let answer = tokio::time::timeout(patience, next(&mut caller)).await;
-        match answer.map_err(|_| ErrandError::TimedOut { after: patience })?.map_err(ErrandError::Lost)? {
+        match answer.map_err(|_| JobError::TimedOut { after: patience })?.map_err(JobError::Lost)? {
             Answer::Done { output } => Ok(output),
-            Answer::Ended { status, output } => Err(ErrandError::Ended { status, output }),
-            Answer::NotRun { reason } => Err(ErrandError::Nobody { reason }),
+            Answer::Ended { status, output } => Err(JobError::Ended { status, output }),
+            Answer::NotRun { reason } => Err(JobError::Nobody { reason }),
             Answer::Taken => Err(failed(io::ErrorKind::InvalidData.into())),
         }
     }
 
     /// The next call from the app's unit, which is started if it does not run.
-    async fn caller(&self) -> Result<UnixStream, ErrandError> {
-        let listening = Arc::clone(self.bus.errands.lock().await.entry(self.app.clone()).or_default());
+    async fn caller(&self) -> Result<UnixStream, JobError> {
+        let listening = Arc::clone(self.bus.jobs.lock().await.entry(self.app.clone()).or_default());
         let mut listening = listening.lock().await;
         let path = socket(&self.run);
-        let failed = |source| ErrandError::Start { program: path.clone(), source };
+        let failed = |source| JobError::Start { program: path.clone(), source };
         // The directory may have been made anew.
         let listener = match listening.take().filter(|_| path.exists()) {
             Some(listener) => listener,
@@ -108,7 +104,7 @@ impl SystemdService {
             return called.map_err(failed);
         }
         loop {
-            self.start_unit(&unit).await.map_err(|error| ErrandError::Nobody {
+            self.start_unit(&unit).await.map_err(|error| JobError::Nobody {
                 reason: format!(
                     "{unit} does not start ({error}): run `relupctl app setup {}` as root on this node",
                     self.app
@@ -135,9 +131,9 @@ impl SystemdService {
 type Caller = BufReader<UnixStream>;
 
 /// Returns the caller once it has taken the errand.
-async fn hand_over(caller: UnixStream, errand: &[u8]) -> Option<Caller> {
+async fn hand_over(caller: UnixStream, job: &[u8]) -> Option<Caller> {
     let mut caller = BufReader::new(caller);
-    caller.write_all(errand).await.ok()?;
+    caller.write_all(job).await.ok()?;
     caller.write_all(b"\n").await.ok()?;
     (next(&mut caller).await.ok()? == Answer::Taken).then_some(caller)
 }
@@ -152,7 +148,7 @@ async fn next(caller: &mut Caller) -> io::Result<Answer> {
 ///
 /// # Errors
 /// If the runtime of this process does not start.
-pub fn run_errands(app: &AppName, run_directory: &Path) -> io::Result<()> {
+pub fn run_jobs(app: &AppName, run_directory: &Path) -> io::Result<()> {
     let variables = PathBuf::from(format!("/etc/relupd/apps/{app}.env"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(serve(&socket(&run_directory.join(app.as_str())), &variables));
@@ -172,8 +168,8 @@ async fn serve(socket: &Path, variables: &Path) {
             return;
         }
         match asked {
-            Ok(Ok((caller, errand))) if !(is_outdated && errand.reads_variables) => {
-                at_work.spawn(carry_out(caller, errand));
+            Ok(Ok((caller, job))) if !(is_outdated && job.reads_variables) => {
+                at_work.spawn(carry_out(caller, job));
             }
             Ok(_) | Err(_) if at_work.is_empty() => return,
             Ok(_) | Err(_) => tokio::time::sleep(CALL_AGAIN).await,
@@ -186,7 +182,7 @@ fn changed_at(file: &Path) -> Option<(i64, i64)> {
     file.metadata().ok().map(|found| (found.ctime(), found.ctime_nsec()))
 }
 
-async fn take(socket: &Path) -> io::Result<(Caller, Errand)> {
+async fn take(socket: &Path) -> io::Result<(Caller, Job)> {
     let mut caller = BufReader::new(UnixStream::connect(socket).await?);
     let mut asked = String::new();
     caller.read_line(&mut asked).await?;
@@ -200,16 +196,16 @@ async fn answer(caller: &mut Caller, answer: &Answer) -> io::Result<()> {
 }
 
 /// Ends the errand if the daemon hangs up, unless it outlives the daemon.
-async fn carry_out(mut caller: Caller, mut errand: Errand) {
+async fn carry_out(mut caller: Caller, mut job: Job) {
     if answer(&mut caller, &Answer::Taken).await.is_err() {
         return;
     }
     // What is completed here belongs to the app's state, and the host's own variables are a credential of the unit.
     for name in ["STATE_DIRECTORY", "CREDENTIALS_DIRECTORY"] {
-        errand.environment.extend(std::env::var_os(name).map(|directory| (name.into(), directory)));
+        job.environment.extend(std::env::var_os(name).map(|directory| (name.into(), directory)));
     }
-    if errand.is_detached {
-        let begun = errand::begin(errand).await;
+    if job.is_detached {
+        let begun = job::begin(job).await;
         let told = told(begun.as_ref().map(|_| String::new()));
         let _nobody_listens = answer(&mut caller, &told).await;
         if let Ok(mut child) = begun {
@@ -219,16 +215,16 @@ async fn carry_out(mut caller: Caller, mut errand: Errand) {
         return;
     }
     let ended = tokio::select! {
-        ended = errand::run_here(errand, FOR_EVER) => ended,
+        ended = job::run_here(job, FOR_EVER) => ended,
         _ = caller.read_u8() => return,
     };
     let _nobody_listens = answer(&mut caller, &told(ended.as_ref().map(Clone::clone))).await;
 }
 
-fn told(ended: Result<String, &ErrandError>) -> Answer {
+fn told(ended: Result<String, &JobError>) -> Answer {
     match ended {
         Ok(output) => Answer::Done { output },
-        Err(ErrandError::Ended { status, output }) => {
+        Err(JobError::Ended { status, output }) => {
             Answer::Ended { status: status.clone(), output: output.clone() }
         }
         Err(error) => Answer::NotRun { reason: error.to_string() },
@@ -241,18 +237,18 @@ mod tests {
     use std::ffi::{OsStr, OsString};
     use std::os::unix::ffi::OsStrExt as _;
 
-    fn shell(script: &str) -> Errand {
-        Errand {
+    fn shell(script: &str) -> Job {
+        Job {
             program: "/bin/sh".into(),
             arguments: ["-c", script].map(OsString::from).into(),
             environment: vec![("PATH".into(), "/usr/bin:/bin".into())],
-            ..Errand::default()
+            ..Job::default()
         }
     }
 
-    async fn send(listener: &UnixListener, errand: &Errand) -> Caller {
+    async fn send(listener: &UnixListener, job: &Job) -> Caller {
         let (caller, _) = listener.accept().await.expect("it calls");
-        hand_over(caller, &serde_json::to_vec(errand).expect("a text")).await.expect("it takes the errand")
+        hand_over(caller, &serde_json::to_vec(job).expect("a text")).await.expect("it takes the errand")
     }
 
     #[tokio::test]
@@ -264,10 +260,10 @@ mod tests {
             tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move { serve(&path, &path).await }));
         let mut slow = send(&listener, &shell("exec sleep 60")).await;
         let latin = OsStr::from_bytes(b"M\xfcller").to_owned();
-        let mut errand = shell("test \"$NAME\" = \"$0\" && echo same; exit 3");
-        errand.arguments.push(latin.clone());
-        errand.environment.push(("NAME".into(), latin));
-        let mut quick = send(&listener, &errand).await;
+        let mut job = shell("test \"$NAME\" = \"$0\" && echo same; exit 3");
+        job.arguments.push(latin.clone());
+        job.environment.push(("NAME".into(), latin));
+        let mut quick = send(&listener, &job).await;
         let Answer::Ended { status, output } = next(&mut quick).await.expect("an answer") else { panic!() };
         assert_eq!((status.as_str(), output.as_str()), ("exit status: 3", "same"));
         assert!(tokio::time::timeout(Duration::ZERO, next(&mut slow)).await.is_err(), "it still runs");
@@ -283,7 +279,7 @@ mod tests {
         let script = format!("echo $$ > {0}.new; mv {0}.new {0}; echo begun; exec sleep 61", file.display());
         for is_detached in [false, true] {
             let _old = std::fs::remove_file(&file);
-            let caller = send(&listener, &Errand { is_detached, ..shell(&script) }).await;
+            let caller = send(&listener, &Job { is_detached, ..shell(&script) }).await;
             let pid = loop {
                 match std::fs::read_to_string(&file) {
                     Ok(pid) => break pid.trim().parse::<u32>().expect("a pid"),
@@ -291,15 +287,15 @@ mod tests {
                 }
             };
             drop(caller);
-            let lives =
+            let slots =
                 || crate::service::process::stat(pid).expect("/proc").is_some_and(|stat| stat.is_alive());
             if is_detached {
                 tokio::time::sleep(Duration::from_millis(50)).await;
-                assert!(lives(), "nobody ends it");
+                assert!(slots(), "nobody ends it");
                 let pid = rustix::process::Pid::from_raw(i32::try_from(pid).expect("a pid")).expect("a pid");
                 rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("ours");
             }
-            while lives() {
+            while slots() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         }

@@ -8,8 +8,8 @@ use crate::driver::checks::{check, failed};
 use crate::driver::files::{AtPath as _, blocking, read_optional, replace_durably};
 use crate::driver::{Check, CheckResult};
 use backon::{ConstantBuilder, Retryable as _};
-use relupd_core::lives::Life;
-use relupd_core::state::app_cluster::Pass;
+use relupd_core::slots::Slot;
+use relupd_core::state::app_cluster::AppCredentials;
 use relupd_release::terms::{Term, external};
 use std::io;
 use std::net::IpAddr;
@@ -17,37 +17,37 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AppRoster {
+pub struct AppPeerList {
     pub name: String,
     /// Where the VM listens.
     pub address: IpAddr,
     /// DER.
     pub authority: Vec<u8>,
-    pub pass: Pass,
+    pub credentials: AppCredentials,
     /// With this node itself.
-    pub peers: Vec<RosterEntry>,
+    pub peers: Vec<PeerListEntry>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RosterEntry {
+pub struct PeerListEntry {
     pub name: String,
     pub address: IpAddr,
     pub port: u16,
     /// How the serial numbers of its certificates end.
-    pub seat: u64,
+    pub identity: u64,
     /// Whether to keep dialling it.
     pub is_expected: bool,
 }
 
-impl AppRoster {
+impl AppPeerList {
     /// The file's content.
     #[must_use]
     pub fn encode(&self, key: Vec<u8>, cookie: &str) -> Vec<u8> {
-        let peer = |peer: &RosterEntry| {
+        let peer = |peer: &PeerListEntry| {
             let facts = map([
                 ("address", address_term(peer.address)),
                 ("port", Term::Integer(peer.port.into())),
-                ("seat", Term::Integer(peer.seat.into())),
+                ("seat", Term::Integer(peer.identity.into())),
                 ("is_expected", Term::atom(&peer.is_expected.to_string())),
             ]);
             (Term::atom(&peer.name), facts)
@@ -57,8 +57,8 @@ impl AppRoster {
             ("address", address_term(self.address)),
             ("cookie", Term::atom(cookie)),
             ("authority", Term::Binary(self.authority.clone())),
-            ("certificate", Term::Binary(self.pass.certificate.clone())),
-            ("until", Term::Integer(self.pass.until.as_second().into())),
+            ("certificate", Term::Binary(self.credentials.certificate.clone())),
+            ("until", Term::Integer(self.credentials.until.as_second().into())),
             ("key", Term::Binary(key)),
             ("peers", Term::Map(self.peers.iter().map(peer).collect())),
         ]))
@@ -85,31 +85,31 @@ fn address_of(term: &Term) -> Option<IpAddr> {
 
 /// What the arguments of a VM need of its roster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct OwnSeat {
+pub(super) struct OwnAppIdentity {
     pub(super) name: String,
     pub(super) address: IpAddr,
     pub(super) port: u16,
 }
 
-impl OwnSeat {
-    pub(super) fn read(path: &Path, life: Life) -> io::Result<Self> {
-        let roster = external::decode(&std::fs::read(path)?).ok();
-        let seat = roster.and_then(|roster| {
-            let name = life.node_name(member(&roster, "name")?.as_atom()?);
-            let Term::Map(peers) = member(&roster, "peers")? else { return None };
+impl OwnAppIdentity {
+    pub(super) fn read(path: &Path, slot: Slot) -> io::Result<Self> {
+        let peer_list = external::decode(&std::fs::read(path)?).ok();
+        let identity = peer_list.and_then(|peer_list| {
+            let name = slot.node_name(member(&peer_list, "name")?.as_atom()?);
+            let Term::Map(peers) = member(&peer_list, "peers")? else { return None };
             let (_, own) = peers.iter().find(|(node, _)| node.as_atom() == Some(&name))?;
             let port = member(own, "port")?.as_u64()?.try_into().ok()?;
-            Some(Self { name, address: address_of(member(&roster, "address")?)?, port })
+            Some(Self { name, address: address_of(member(&peer_list, "address")?)?, port })
         });
-        seat.ok_or_else(|| io::Error::other("it is damaged; relupd writes it anew within a minute"))
+        identity.ok_or_else(|| io::Error::other("it is damaged; relupd writes it anew within a minute"))
     }
 }
 
 impl ErlangDriver {
     /// Fails if a VM with TLS could not start. The roster may be on its way to the disk just now.
-    pub(in crate::driver) async fn check_roster(&self) -> Check {
-        let path = self.layout.roster();
-        let read = (|| async { OwnSeat::read(&path, Life::A) }).retry(ConstantBuilder::new()).await;
+    pub(in crate::driver) async fn check_peer_list(&self) -> Check {
+        let path = self.layout.peer_list();
+        let read = (|| async { OwnAppIdentity::read(&path, Slot::A) }).retry(ConstantBuilder::new()).await;
         let remedy = "the log of this node's daemon says why it cannot write the file";
         let result = read.map_or_else(
             |error| failed(format!("{}: {error}", path.display()), remedy),
@@ -119,11 +119,11 @@ impl ErlangDriver {
     }
 
     /// Only relupd and the app's group can read it.
-    pub async fn keep_roster(&self, content: Vec<u8>) -> Result<(), DriverError> {
+    pub async fn keep_peer_list(&self, content: Vec<u8>) -> Result<(), DriverError> {
         let (layout, placement) = (self.layout.clone(), self.whole_placement());
         let group = self.settings.user.as_ref().map(|user| user.gid);
         blocking("write the roster of the app's nodes", move || {
-            let path = layout.roster();
+            let path = layout.peer_list();
             placement.make_directories(&layout)?;
             let inherited = layout.versions().metadata().at(&path)?.gid();
             let mode = if group == Some(inherited) { 0o640 } else { 0o600 };
