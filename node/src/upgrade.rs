@@ -1,11 +1,10 @@
-//! Upgrades relupd itself on one host. The daemon takes an order, fetches the package, and hands both to the
-//! host's installer. That runs as root: `relupd install-package`, started as relupd-upgrade.service.
+//! Upgrades relupd itself on one host. The daemon accepts an install order, fetches the package and hands both to the
+//! host's installer, `relupd install-package`, which runs as root in relupd-upgrade.service.
 //!
 //! Invariants:
-//! - The daemon cannot make the installer install a package, unless a key has signed it that root has pinned
-//!   on this host.
-//! - Only root can still change what the installer verifies.
-//! - At any time the host has a package that is known to work. After a crash the installer goes back to it.
+//! - The daemon cannot make the installer install a package unless it is signed by a key that root pinned on this host.
+//! - Only root can modify the files that the installer verifies.
+//! - The host always has a package that is known to work. After a crash the installer rolls back to it.
 
 pub mod host;
 mod order;
@@ -36,13 +35,13 @@ use tokio::sync::Mutex;
 use tokio::task::JoinError;
 use zbus::Connection;
 
-/// How long a report waits for the quorum. It has to arrive soon, even if it is not confirmed.
-const CONFIRM_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a report waits for the quorum. It must be returned promptly, even if unconfirmed.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Below the state directory.
+/// Relative to the state directory.
 const STAGED: &str = "upgrade";
 
-/// What a daemon reports about itself.
+/// A daemon's version and upgrade status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DaemonReport {
     /// The version of the package, or of the program if it was not installed from a package.
@@ -51,23 +50,23 @@ pub struct DaemonReport {
     pub architecture: Option<String>,
     /// The newest format that it reads.
     pub reads: u16,
-    /// Whether a quorum has just confirmed that the node has everything.
+    /// Whether a quorum has just confirmed that the node is up to date.
     pub confirmed: bool,
     /// The digests of the keys that the host accepts packages from.
     pub trusted: Vec<String>,
     pub progress: Option<Progress>,
 }
 
-/// Why this node does not take a package.
+/// Why this node rejects an order.
 #[derive(Debug, thiserror::Error)]
-pub enum TakeError {
-    #[error("this node is already taking another order")]
+pub enum OrderError {
+    #[error("this node is already processing another upgrade request")]
     Busy,
     #[error("the installer is still upgrading from {from} to {to}")]
-    AtWork { from: String, to: String },
+    InProgress { from: String, to: String },
     #[error(transparent)]
     Untrusted(#[from] Untrusted),
-    #[error("it has no quorum: {0}")]
+    #[error("the node has no quorum: {0}")]
     NoQuorum(ReadError),
     #[error("cannot fetch the package")]
     Fetch(#[source] FetchError),
@@ -76,10 +75,10 @@ pub enum TakeError {
     #[error(transparent)]
     Package(#[from] PackageError),
     #[error(
-        "the package reads format {reads}, but the cluster writes format {writes}, which cannot be lowered: choose a newer package"
+        "the package reads format {reads}, but the cluster writes format {writes}, which cannot be lowered; hint: choose a newer package"
     )]
     Format { reads: u16, writes: Format },
-    #[error("the package is for {package}, and this host is {host}")]
+    #[error("the package is for {package}, but this host is {host}")]
     Architecture { package: String, host: String },
     #[error("cannot stage the package in {path}")]
     Stage {
@@ -88,12 +87,12 @@ pub enum TakeError {
         source: io::Error,
     },
     #[error("staging the package was interrupted")]
-    Ended(#[from] JoinError),
+    Interrupted(#[from] JoinError),
     #[error(transparent)]
     Installer(#[from] InstallerError),
 }
 
-/// Takes orders to upgrade this node's host.
+/// Handles orders to upgrade relupd on this host.
 pub struct Upgrades {
     settings: UpgradeSettings,
     staged: PathBuf,
@@ -104,7 +103,7 @@ pub struct Upgrades {
     taking: Mutex<()>,
 }
 
-/// The directory in which the daemon leaves orders.
+/// The directory in which the daemon stages orders.
 #[must_use]
 pub fn staged(state_dir: &Path) -> PathBuf {
     state_dir.join(STAGED)
@@ -123,39 +122,36 @@ impl Upgrades {
     }
 
     pub async fn report(&self) -> DaemonReport {
-        let confirmed = tokio::time::timeout(CONFIRM_PATIENCE, self.cluster.read_barrier()).await;
+        let confirmed = tokio::time::timeout(CONFIRM_TIMEOUT, self.cluster.read_barrier()).await;
         let program = program();
         DaemonReport {
             version: program.version.clone(),
             architecture: program.architecture.clone(),
             reads: Format::NEWEST.0,
             confirmed: matches!(confirmed, Ok(Ok(()))),
-            // If the keys cannot be read, the host trusts nobody. The answer to an order tells why.
+            // If the keys cannot be read, none is trusted. The reply to an order reports the reason.
             trusted: self.trusted_keys().map(|keys| keys.fingerprints()).unwrap_or_default(),
             progress: Progress::read(&self.settings.directory),
         }
     }
 
-    /// Fetches the package and hands it to the installer, which will stop this daemon. `giver` is the first
-    /// node that is asked for the file.
-    ///
-    /// # Errors
-    /// If nothing was handed over.
-    pub async fn take(&self, giver: NodeId, order: PackageOrder) -> Result<(), TakeError> {
-        let _one = self.taking.try_lock().map_err(|_| TakeError::Busy)?;
+    /// Fetches the package, trying `sender` first, and hands it to the installer, which will stop this daemon. An error
+    /// means that nothing was handed over.
+    pub async fn take(&self, sender: NodeId, order: PackageOrder) -> Result<(), OrderError> {
+        let _one = self.taking.try_lock().map_err(|_| OrderError::Busy)?;
         if let Some(progress) =
             Progress::read(&self.settings.directory).filter(|last| last.phase.is_unfinished())
         {
-            return Err(TakeError::AtWork { from: progress.from, to: progress.to });
+            return Err(OrderError::InProgress { from: progress.from, to: progress.to });
         }
         let keys = self.trusted_keys()?;
         let statement = keys.verify(&order.statement, &order.signature, wall().as_second())?;
         // The cluster may need this node for its quorum. The installer checks this again.
-        self.cluster.read_barrier().await.map_err(TakeError::NoQuorum)?;
-        self.fetch(giver, &statement).await?;
+        self.cluster.read_barrier().await.map_err(OrderError::NoQuorum)?;
+        self.fetch(sender, &statement).await?;
         self.check(&statement).await?;
         if let Err(error) = self.store.keep_only_package(statement.digest).await {
-            tracing::warn!(error = relupd_core::chain(&error), "older packages of relupd stay in the store");
+            tracing::warn!(error = relupd_core::chain(&error), "cannot delete old relupd packages");
         }
         let (store, digest) = (self.store.clone(), statement.digest);
         let staged = self.staged.clone();
@@ -163,8 +159,8 @@ impl Upgrades {
         let staging = tokio::task::spawn_blocking(move || {
             order.stage(&staged, |path| store.link(digest, path).map_err(io::Error::other))
         });
-        staging.await?.map_err(|source| TakeError::Stage { path: self.staged.clone(), source })?;
-        tracing::info!(order = name, version = statement.version, %giver, "handing a package of relupd to the installer");
+        staging.await?.map_err(|source| OrderError::Stage { path: self.staged.clone(), source })?;
+        tracing::info!(order = name, version = statement.version, giver = %sender, "handing a relupd package to the installer");
         Ok(start(&self.settings.installer, &self.staged).await?)
     }
 
@@ -172,27 +168,26 @@ impl Upgrades {
         TrustedKeys::read(&self.settings.keys, None)
     }
 
-    async fn fetch(&self, giver: NodeId, statement: &Statement) -> Result<(), TakeError> {
+    async fn fetch(&self, sender: NodeId, statement: &Statement) -> Result<(), OrderError> {
         let state = self.cluster.state();
-        let others = state.present_nodes().map(|node| node.id).filter(|id| *id != giver);
+        let others = state.present_nodes().map(|node| node.id).filter(|id| *id != sender);
         let peers: Vec<NodeId> =
-            std::iter::once(giver).chain(others).filter(|id| *id != self.cluster.me()).collect();
+            std::iter::once(sender).chain(others).filter(|id| *id != self.cluster.me()).collect();
         let fetched = fetch_file(&self.store, &*self.peers, &peers, statement.digest, statement.size).await;
-        fetched.map_err(TakeError::Fetch)
+        fetched.map_err(OrderError::Fetch)
     }
 
-    /// Checks what the installer would refuse, and what would otherwise only show when the new daemon does
-    /// not start.
-    async fn check(&self, statement: &Statement) -> Result<(), TakeError> {
+    /// Catches packages that the installer would refuse, or whose daemon would fail to start.
+    async fn check(&self, statement: &Statement) -> Result<(), OrderError> {
         let content = self.store.read(statement.digest).await?;
         let facts = package::read(content.as_ref())?;
         let writes = self.cluster.state().format;
         if Format(facts.format) < writes {
-            return Err(TakeError::Format { reads: facts.format, writes });
+            return Err(OrderError::Format { reads: facts.format, writes });
         }
         match &program().architecture {
             Some(own) if *own != facts.architecture => {
-                Err(TakeError::Architecture { package: facts.architecture, host: own.clone() })
+                Err(OrderError::Architecture { package: facts.architecture, host: own.clone() })
             }
             Some(_) | None => Ok(()),
         }
@@ -202,13 +197,13 @@ impl Upgrades {
 /// The only unit that polkit lets the daemon's user start, apart from those of apps.
 const UNIT: &str = "relupd-upgrade.service";
 
-const PATIENCE: Duration = Duration::from_secs(25);
+const START_TIMEOUT: Duration = Duration::from_secs(25);
 
 #[derive(Debug, thiserror::Error)]
 pub enum InstallerError {
     #[error("cannot start {UNIT}: {0}")]
     Unit(zbus::Error),
-    #[error("cannot start {UNIT}: systemd does not answer")]
+    #[error("cannot start {UNIT}: systemd is not responding")]
     Silent,
     #[error("cannot run the installer {path}")]
     Program {
@@ -218,13 +213,10 @@ pub enum InstallerError {
     },
 }
 
-/// Tells the installer to look for an order in `staged`. The installer writes down the result.
-///
-/// # Errors
-/// If it could not be started.
+/// Starts the installer, which looks for an order in `staged` and records the result.
 async fn start(installer: &Installer, staged: &Path) -> Result<(), InstallerError> {
     match installer {
-        Installer::Unit => match tokio::time::timeout(PATIENCE, start_unit()).await {
+        Installer::Unit => match tokio::time::timeout(START_TIMEOUT, start_unit()).await {
             Ok(started) => started.map_err(InstallerError::Unit),
             Err(_) => Err(InstallerError::Silent),
         },
@@ -233,7 +225,7 @@ async fn start(installer: &Installer, staged: &Path) -> Result<(), InstallerErro
             command.arg(staged).stdin(Stdio::null()).process_group(0);
             let failed = |source| InstallerError::Program { path: program.clone(), source };
             let mut child = command.spawn().map_err(failed)?;
-            // Somebody has to reap it when it ends.
+            // Reap the child when it exits.
             tokio::spawn(async move { child.wait().await });
             Ok(())
         }

@@ -1,5 +1,6 @@
-//! The CA and the cookie of an app's Erlang cluster. Both are derived from the key of relupd's own CA, one way: each voter
-//! can sign without another secret to keep, and nothing that an app holds means anything to a daemon, or to another app.
+//! The CA and cookie of an app's Erlang cluster. Both are derived from relupd's CA key with a one-way function, so
+//! every voter can sign without storing another secret, and an app's credentials are useless against a daemon or
+//! another app.
 
 use super::authority::{CA_LIFETIME, dns, params, validity};
 use super::{AuthorityError, CaKey, Serial, random};
@@ -11,7 +12,7 @@ use rcgen::{
 use relupd_core::ids::{AppName, NodeId};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
-/// What stands before the 32 bytes of an Ed25519 key in PKCS #8, version 1 (RFC 8410). OTP 25 reads no other version.
+/// The prefix of a 32-byte Ed25519 key in PKCS #8 version 1 (RFC 8410). OTP 25 reads no other version.
 const PKCS8: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 pub(crate) struct AppAuthority {
@@ -21,7 +22,7 @@ pub(crate) struct AppAuthority {
     cookie: [u8; 32],
 }
 
-/// What only one node may know: the key of its certificate, then the cookie.
+/// The secret part of a node's credentials: the certificate's key, followed by the cookie.
 pub(crate) struct CredentialSecrets(pub(crate) [u8; 64]);
 
 impl CredentialSecrets {
@@ -35,14 +36,14 @@ impl CredentialSecrets {
     }
 }
 
-/// The end of the serial number in all certificates of a node. VMs let in only those that they know.
+/// The suffix of the serial number in all of a node's certificates. VMs accept only suffixes that they know.
 pub(crate) fn identity_number(node: NodeId) -> u64 {
     let digest = blake3::hash(node.to_string().as_bytes());
     u64::from_be_bytes(std::array::from_fn(|at| digest.as_bytes()[at]))
 }
 
 impl AppAuthority {
-    /// `number` tells apps of the same name apart.
+    /// `number` distinguishes apps with the same name.
     pub(crate) fn derive(
         root: &CaKey,
         app: &AppName,
@@ -60,7 +61,8 @@ impl AppAuthority {
         Ok(Self { certificate, issuer: Issuer::new(params, key), cookie })
     }
 
-    /// A certificate (DER) with a new key. The node need not ask, so one that is away finds a valid one when it returns.
+    /// Issues a certificate (DER) and a new key. This needs no request, so a node that was offline has a valid
+    /// certificate when it rejoins.
     pub(crate) fn certify(
         &self,
         node: NodeId,
@@ -73,7 +75,7 @@ impl AppAuthority {
         secrets[32..].copy_from_slice(&self.cookie);
         let mut params =
             params(&format!("VM on {node}"), Serial::from_random(serial), validity(now, lifetime));
-        // OTP wants a name to compare.
+        // OTP requires a name to verify.
         params.subject_alt_names = vec![dns("vm.relupd.internal".to_owned())?];
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -95,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_voter_derives_the_same_and_no_two_apps_do() {
+    fn derivation_is_deterministic_and_unique_per_app() {
         let derived = |root: &[u8], app: &str, number| {
             let root = CaKey::from_pkcs8(root.to_vec());
             let authority =

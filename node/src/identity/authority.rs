@@ -1,5 +1,4 @@
-//! The cluster's own CA. From a signing request it takes only the public key: the caller decides whom the
-//! certificate names.
+//! The cluster's CA. It takes only the public key from a signing request; the caller chooses the certificate's subject.
 
 use super::{CaKey, OperatorName, PeerIdentity, Role, Serial, Validity};
 use jiff::{SignedDuration, Timestamp};
@@ -12,12 +11,12 @@ use relupd_core::ids::{ClusterId, Digest, NodeId};
 use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, PrivatePkcs8KeyDer};
 use std::time::Duration;
 
-/// A node's certificate is renewed after half of this time.
+/// A node's certificate is renewed halfway through this period.
 pub const NODE_LIFETIME: SignedDuration = SignedDuration::from_hours(30 * 24);
-/// `relupctl operator revoke` ends it earlier.
+/// `relupctl operator revoke` invalidates a certificate earlier.
 pub const OPERATOR_LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);
 pub(super) const CA_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
-/// Certificates are valid from a little before they are made, for peers whose clocks are slow.
+/// Certificates are backdated by this much, for peers whose clocks are behind.
 const CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 
 /// The cluster's CA with its private key. Only voters have it.
@@ -29,18 +28,20 @@ pub struct CertificateAuthority {
 
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    /// Does not happen as long as the system supplies random numbers.
-    #[error("cannot make the cluster's CA")]
+    /// Occurs only if the system cannot supply random numbers.
+    #[error("cannot create the cluster's CA")]
     Create(#[source] rcgen::Error),
-    #[error("the CA key is not an Ed25519 key: restore it from another voter")]
+    #[error("the CA key is not an Ed25519 key; hint: restore it from another voter")]
     Key(#[source] rcgen::Error),
-    #[error("the CA certificate is not readable: restore the state from another voter")]
+    #[error("cannot parse the CA certificate; hint: restore the state from another voter")]
     Certificate(#[source] rcgen::Error),
-    #[error("the CA key does not belong to the CA certificate: restore it from another voter")]
+    #[error("the CA key does not match the CA certificate; hint: restore it from another voter")]
     KeyMismatch,
-    #[error("the certificate signing request is malformed or not signed by its own key: make a new one")]
+    #[error(
+        "the certificate signing request is malformed or not signed by its own key; hint: create a new one"
+    )]
     Request(#[source] rcgen::Error),
-    #[error("the certificate signing request is for a key that is not Ed25519: make an Ed25519 key")]
+    #[error("the certificate signing request is not for an Ed25519 key; hint: generate an Ed25519 key")]
     RequestKey,
     #[error("cannot sign the certificate")]
     Sign(#[source] rcgen::Error),
@@ -86,13 +87,13 @@ impl CertificateAuthority {
         &self.certificate
     }
 
-    /// The digest for join tokens.
+    /// The digest that identifies this CA in join tokens.
     #[must_use]
     pub fn digest(&self) -> Digest {
         certificate_digest(&self.certificate)
     }
 
-    /// Certifies a node, as a server for peers and clients of the API, and as a client of its peers.
+    /// Issues a node's certificate, valid as a server for peers and API clients, and as a client of its peers.
     pub fn sign_node(
         &self,
         request: &[u8],
@@ -108,7 +109,7 @@ impl CertificateAuthority {
         self.sign(params, request)
     }
 
-    /// Certifies an operator, as a client only: with this certificate nobody can pose as a daemon.
+    /// Issues an operator's certificate. It is client-only, so it cannot be used to impersonate a daemon.
     pub fn sign_operator(
         &self,
         request: &[u8],
@@ -143,8 +144,8 @@ impl CertificateAuthority {
     }
 }
 
-/// The DNS name in every node's certificate, for clients that accept any node of the cluster and check names
-/// in the usual way. It is never resolved (`.internal` is reserved for private use).
+/// The DNS name in every node's certificate, for clients that accept any node of the cluster and use standard name
+/// verification. It is never resolved (`.internal` is reserved for private use).
 #[must_use]
 pub fn api_server_name(cluster: ClusterId) -> String {
     format!("{cluster}.relupd.internal").to_ascii_lowercase()
@@ -243,12 +244,12 @@ mod tests {
     }
 
     #[test]
-    fn a_signing_request_decides_nothing_but_the_key() {
+    fn only_the_key_is_taken_from_a_signing_request() {
         let (ca, node) = (authority(1), NodeId::from_parts(5, 5));
         let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
-        let mut wishes = CertificateParams::new(vec!["evil.example".to_owned()]).unwrap();
-        wishes.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let request = wishes.serialize_request(&key).unwrap();
+        let mut requested = CertificateParams::new(vec!["evil.example".to_owned()]).unwrap();
+        requested.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let request = requested.serialize_request(&key).unwrap();
         let certificate = ca.sign_node(request.der(), node, serial(2), now()).unwrap();
         let (_, issued) = x509_parser::parse_x509_certificate(&certificate).unwrap();
         assert!(!issued.is_ca());

@@ -1,4 +1,4 @@
-//! What certificates say about their holders: names, serial numbers, validity and revocation.
+//! The contents of certificates: names, serial numbers, validity and revocation.
 
 use jiff::Timestamp;
 use relupd_core::ids::{ClusterId, InvalidId, NodeId};
@@ -12,7 +12,7 @@ use x509_parser::prelude::X509Certificate;
 
 const SCHEME: &str = "relupd://";
 
-/// The name of an operator, in certificates and in the history of commands.
+/// The name of an operator, as it appears in certificates and the command history.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct OperatorName(String);
@@ -35,13 +35,13 @@ pub enum PeerIdentity {
     },
 }
 
-/// Why a certificate names no valid holder.
+/// Why a certificate does not identify a valid holder.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidPeer {
-    #[error("the certificate is not readable as X.509")]
+    #[error("the certificate is not valid X.509")]
     NotX509,
-    /// With several names it would not be clear which one counts.
-    #[error("the certificate has {0} relupd:// names and must have exactly one")]
+    /// Several names would be ambiguous.
+    #[error("the certificate has {0} relupd:// names but must have exactly one")]
     Names(usize),
     #[error(
         "the certificate's name {0:?} is neither relupd://CLUSTER/node/NODE nor relupd://CLUSTER/operator/NAME?role=ROLE"
@@ -144,7 +144,7 @@ fn sole_name(certificate: &X509Certificate<'_>) -> Result<String, InvalidPeer> {
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("not an operator's name: {0:?} (expected a letter, then up to 63 of a-z 0-9 . _ -)")]
+#[error("invalid operator name {0:?} (expected a letter, then up to 63 of a-z 0-9 . _ -)")]
 pub struct InvalidOperatorName(String);
 
 impl FromStr for OperatorName {
@@ -186,19 +186,17 @@ impl fmt::Debug for OperatorName {
 
 const SERIAL_LENGTH: usize = 16;
 
-/// The serial number of a certificate: 127 random bits, so that two voters can issue certificates at the same
-/// time.
+/// The serial number of a certificate: 126 random bits, so that two voters can issue certificates concurrently.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Serial([u8; SERIAL_LENGTH]);
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("not a certificate serial: {0:?} (expected 32 lower-case hex digits)")]
+#[error("invalid certificate serial {0:?} (expected 32 lower-case hex digits)")]
 pub struct InvalidSerial(String);
 
 impl Serial {
-    /// Sets the top bits, so that the DER integer is positive and always sixteen bytes long (RFC 5280,
-    /// 4.1.2.2).
+    /// Sets the top bits so that the DER integer is positive and always 16 bytes long (RFC 5280, 4.1.2.2).
     #[must_use]
     pub const fn from_random(mut bytes: [u8; SERIAL_LENGTH]) -> Self {
         bytes[0] = bytes[0] & 0x7f | 0x40;
@@ -211,7 +209,7 @@ impl Serial {
         &self.0
     }
 
-    /// Reads the content of a certificate's DER integer. Another length means that relupd did not issue it.
+    /// Parses the content of a certificate's DER integer. Any other length means that relupd did not issue it.
     pub fn from_der_integer(bytes: &[u8]) -> Result<Self, InvalidSerial> {
         bytes.try_into().map(Self).map_err(|_| InvalidSerial(data_encoding::HEXLOWER.encode(bytes)))
     }
@@ -256,7 +254,6 @@ impl TryFrom<String> for Serial {
     }
 }
 
-/// The validity period of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
     pub from: Timestamp,
@@ -264,7 +261,7 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// Half of the period: with a period of thirty days that leaves fifteen to notice that renewal fails.
+    /// The midpoint of the period. For a 30-day certificate, that leaves 15 days to notice that renewal is failing.
     #[must_use]
     pub fn renew_at(&self) -> Timestamp {
         let (from, until) = (self.from.as_second(), self.until.as_second());
@@ -278,12 +275,11 @@ impl Validity {
     }
 }
 
-/// Revoked certificates and removed nodes. They are checked at every handshake, and open connections of these
-/// peers are closed. The id of a node is never used again, so revoking it also covers a certificate that was
-/// just being renewed.
+/// Revoked certificates and removed nodes. Every handshake checks them, and open connections to these peers are closed.
+/// Node ids are never reused, so revoking one also covers a certificate that was being renewed at the time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Revocations {
-    /// Single certificates, e.g. of an operator.
+    /// Individual certificates, such as an operator's.
     pub serials: BTreeSet<Serial>,
     pub nodes: BTreeSet<NodeId>,
 }
@@ -304,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn renews_at_half_life_and_not_before() {
+    fn renews_at_the_midpoint_and_not_before() {
         let day = |days: i64| Timestamp::from_second(days * 86_400).unwrap();
         let validity = Validity { from: day(100), until: day(130) };
         assert!(!validity.renewal_due(day(114)));

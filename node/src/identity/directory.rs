@@ -1,5 +1,5 @@
-//! The identity of a node on disk: one file that is replaced as a whole and synced, so that key, certificate
-//! and ids always belong together. The directory is locked while it is in use.
+//! Stores a node's identity in one file that is replaced atomically and synced, so that the key, certificate and ids
+//! always match. The directory is locked while it is in use.
 
 use super::{
     Candidate, InvalidMembership, InvalidPeer, KeyError, NodeIdentity, PrivateKey, SealingSecret, pem,
@@ -36,35 +36,37 @@ pub enum DirectoryError {
         source: io::Error,
     },
     #[error(
-        "state directory {0:?} is in use by another relupd: stop it, or configure a directory of its own"
+        "state directory {0:?} is in use by another relupd; hint: stop it, or configure a separate directory"
     )]
     InUse(PathBuf),
-    #[error("{path:?} has mode {mode:04o}, which lets others in: run `chmod {expected:04o} {path:?}`")]
+    #[error(
+        "{path:?} has mode {mode:04o}, so other users can access it; hint: run `chmod {expected:04o} {path:?}`"
+    )]
     Exposed { path: PathBuf, mode: u32, expected: u32 },
     #[error(
-        "{path:?} is damaged ({what}): restore the state directory from a backup, or empty it and join as a new node"
+        "{path:?} is corrupt ({what}); hint: restore the state directory from a backup, or empty it and join as a new node"
     )]
     Damaged { path: PathBuf, what: &'static str },
-    #[error("there is no usable key in {path:?}")]
+    #[error("no usable key in {path:?}")]
     Key {
         path: PathBuf,
         #[source]
         source: KeyError,
     },
-    #[error("there is no usable certificate in {path:?}")]
+    #[error("no usable certificate in {path:?}")]
     Certificate {
         path: PathBuf,
         #[source]
         source: InvalidPeer,
     },
-    #[error("{path:?} has format {found}, this relupd knows {FORMAT}: install the newer relupd again")]
+    #[error("{path:?} has format {found}, but this relupd reads {FORMAT}; hint: reinstall the newer relupd")]
     Newer { path: PathBuf, found: u32 },
     #[error(
-        "state directory {path:?} belongs to node {found:?}, and this is node {expected:?}: point `state_dir` to this node's own directory, or remove that node and empty the directory"
+        "state directory {path:?} belongs to node {found:?}, but this is node {expected:?}; hint: point `state_dir` to this node's own directory, or remove that node and empty the directory"
     )]
     OtherNode { path: PathBuf, found: String, expected: String },
     #[error(
-        "state directory {path:?} belongs to cluster {found}, not to {expected}: remove the node there first and empty the directory"
+        "state directory {path:?} belongs to cluster {found}, not to {expected}; hint: remove the node from its cluster, then empty the directory"
     )]
     OtherCluster { path: PathBuf, found: ClusterId, expected: ClusterId },
 }
@@ -95,7 +97,7 @@ impl IdentityDirectory {
         Ok(Self { path: path.to_owned(), _lock: lock })
     }
 
-    /// Reads the identity of a host with this name.
+    /// Loads the identity. `name` is the host's current name.
     pub fn load(&self, name: &str) -> Result<Stored, DirectoryError> {
         let file = self.file();
         let text = match fs::read_to_string(&file) {
@@ -105,12 +107,12 @@ impl IdentityDirectory {
         };
         refuse_exposed(&file, 0o600)?;
         let mut content: Content =
-            serde_json::from_str(&text).map_err(|_| self.damaged("it is not the JSON that relupd writes"))?;
+            serde_json::from_str(&text).map_err(|_| self.damaged("it is not a valid identity file"))?;
         if content.format > FORMAT {
             return Err(DirectoryError::Newer { path: file, found: content.format });
         }
-        // A host may change its name. A member stays the node that it is. The file gets the new name, because
-        // an older relupd, which may be reinstalled, requires the host's own name here.
+        // A renamed host remains the same node. The new name is written to the file because an older relupd, which may
+        // be reinstalled, requires it to match the host's name.
         if content.name != name {
             name.clone_into(&mut content.name);
             self.write(&content)?;
@@ -124,10 +126,10 @@ impl IdentityDirectory {
         fs::read_to_string(&file).map_err(io_error("read", &file))
     }
 
-    /// Parses the content of a backup, which must be that of a member. Stores nothing.
+    /// Parses a member's identity from a backup without storing it.
     pub fn parse_member(&self, text: &str) -> Result<NodeIdentity, DirectoryError> {
         let content =
-            serde_json::from_str(text).map_err(|_| self.damaged("it is not the JSON that relupd writes"))?;
+            serde_json::from_str(text).map_err(|_| self.damaged("it is not a valid identity file"))?;
         match self.parse(content)? {
             Stored::Member(identity) => Ok(identity),
             Stored::Empty | Stored::Candidate(_) => {
@@ -136,7 +138,7 @@ impl IdentityDirectory {
         }
     }
 
-    /// Stores the identity from a backup. Fails if this host is a member already.
+    /// Stores the identity from a backup. Fails if this host is already a member.
     pub fn take_over(&self, identity: &NodeIdentity) -> Result<(), DirectoryError> {
         if let Stored::Member(_) = self.load(&identity.name)? {
             return Err(self.damaged("a backup must not replace a member"));
@@ -144,7 +146,7 @@ impl IdentityDirectory {
         self.write(&Content::of(&identity.clone().into_candidate(), Some(identity)))
     }
 
-    /// Stores a candidate. Fails if there is a member: leaving a cluster is another operation.
+    /// Stores a candidate. Fails if this host is already a member: leaving a cluster is a separate operation.
     pub fn store_candidate(&self, candidate: &Candidate) -> Result<(), DirectoryError> {
         if let Stored::Member(_) = self.load(&candidate.name)? {
             return Err(self.damaged("a candidate must not replace a member"));
@@ -152,7 +154,7 @@ impl IdentityDirectory {
         self.write(&Content::of(candidate, None))
     }
 
-    /// Stores a member. Fails if another node, or a node of another cluster, is there.
+    /// Stores a member. Fails if the directory belongs to another node or cluster.
     pub fn store(&self, identity: &NodeIdentity) -> Result<(), DirectoryError> {
         if let Stored::Member(present) = self.load(&identity.name)? {
             self.expect_cluster(&present, identity.cluster)?;
@@ -208,7 +210,7 @@ impl IdentityDirectory {
             InvalidMembership::Certificate(source) => {
                 DirectoryError::Certificate { path: self.file(), source }
             }
-            InvalidMembership::OtherName { .. } => self.damaged("its certificate is another node's"),
+            InvalidMembership::OtherName { .. } => self.damaged("its certificate is for another node"),
             InvalidMembership::OtherKey => self.damaged("its certificate is for another key"),
             InvalidMembership::NoAuthority => self.damaged("it has no CA certificate"),
         })
@@ -299,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_a_candidate_and_then_the_member_it_became() {
+    fn stores_a_candidate_and_then_the_member_it_became() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("state");
         let directory = IdentityDirectory::open(&path).unwrap();

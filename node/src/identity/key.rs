@@ -1,7 +1,7 @@
-//! Private keys, and the sealing of the CA's key and of apps' secrets.
+//! Private keys, and encryption (sealing) of the CA key and app secrets.
 //!
-//! The CA's key is stored sealed (X25519 sealed boxes) to each voter. The voter's secret is in its state
-//! directory and never in the replicated state. So the log and a backup of the state reveal nothing.
+//! The CA key is stored sealed to each voter (X25519 sealed boxes). A voter's sealing secret is in its state directory,
+//! never in the replicated state, so neither the log nor a backup of the state reveals the key.
 
 use crypto_box::aead::OsRng as SealingRng;
 use rand::TryRngCore;
@@ -11,10 +11,10 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use std::fmt;
 use std::sync::Arc;
 
-/// `N` random bytes from the operating system, good enough for keys.
+/// `N` cryptographically secure random bytes from the operating system.
 ///
 /// # Panics
-/// If the operating system supplies none: no key made after that could be trusted.
+/// If the operating system cannot supply them, because no key generated afterwards could be trusted.
 #[must_use]
 pub fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
@@ -22,18 +22,18 @@ pub fn random<const N: usize>() -> [u8; N] {
     bytes
 }
 
-/// The private key of a node or an operator. It never leaves the host on which it was made.
+/// The private key of a node or an operator. It never leaves the host that generated it.
 #[derive(Clone)]
 pub struct PrivateKey(Arc<KeyPair>);
 
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// Does not happen as long as the system supplies random numbers.
-    #[error("cannot make an Ed25519 key")]
+    /// Occurs only if the system cannot supply random numbers.
+    #[error("cannot generate an Ed25519 key")]
     Generate(#[source] rcgen::Error),
-    #[error("not an Ed25519 private key in PKCS #8: restore the state directory or join again")]
+    #[error("not an Ed25519 private key in PKCS #8; hint: restore the state directory or join again")]
     Parse(#[source] rcgen::Error),
-    #[error("cannot make a certificate signing request")]
+    #[error("cannot create a certificate signing request")]
     Request(#[source] rcgen::Error),
 }
 
@@ -66,7 +66,7 @@ impl PrivateKey {
         self.0.public_key_raw()
     }
 
-    /// A certificate signing request in DER. It contains no name, because the CA decides that.
+    /// A certificate signing request in DER. It has no subject, because the CA chooses that.
     pub fn signing_request(&self) -> Result<Vec<u8>, KeyError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -81,7 +81,7 @@ impl fmt::Debug for PrivateKey {
     }
 }
 
-/// Opens what was sealed to this node.
+/// Decrypts data that was sealed to this node.
 #[derive(Clone)]
 pub struct SealingSecret(crypto_box::SecretKey);
 
@@ -93,19 +93,19 @@ pub struct SealingPublic([u8; 32]);
 #[derive(Clone, PartialEq, Eq)]
 pub struct CaKey(Vec<u8>);
 
-/// The CA's private key, sealed to one voter. It may be in the replicated state.
+/// The CA's private key, sealed to one voter. Safe to store in the replicated state.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SealedKey(Vec<u8>);
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum SealError {
     #[error(
-        "it does not open with this node's sealing secret: it was sealed to another node or is damaged; another voter can seal it anew"
+        "cannot decrypt it with this node's sealing secret: it was sealed to another node or is corrupt; another voter can reseal it"
     )]
     DoesNotOpen,
-    #[error("cannot seal it to this node's public sealing key")]
+    #[error("cannot encrypt it with this node's public sealing key")]
     CannotSeal,
-    #[error("a public sealing key has 32 bytes, and this one has {0}")]
+    #[error("a public sealing key must be 32 bytes long, but this one has {0}")]
     Length(usize),
 }
 
@@ -145,7 +145,7 @@ impl SealingPublic {
         bytes.try_into().map(Self).map_err(|_| SealError::Length(bytes.len()))
     }
 
-    /// Seals the CA's key to this node. Each result is different, because sealing uses random numbers.
+    /// Seals the CA key to this node. Sealing is randomized, so the result differs each time.
     pub fn seal(&self, key: &CaKey) -> Result<SealedKey, SealError> {
         self.seal_bytes(&key.0).map(SealedKey)
     }
@@ -207,15 +207,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_addressee_opens_a_sealed_key() {
-        let (addressee, other) = (SealingSecret::from_bytes([1; 32]), SealingSecret::from_bytes([2; 32]));
+    fn only_the_recipient_opens_a_sealed_key() {
+        let (recipient, other) = (SealingSecret::from_bytes([1; 32]), SealingSecret::from_bytes([2; 32]));
         let key = CaKey::from_pkcs8(b"the CA's key".to_vec());
-        let sealed = addressee.public().seal(&key).unwrap();
-        assert_eq!(addressee.open(&sealed), Ok(key.clone()));
+        let sealed = recipient.public().seal(&key).unwrap();
+        assert_eq!(recipient.open(&sealed), Ok(key.clone()));
         assert_eq!(other.open(&sealed), Err(SealError::DoesNotOpen));
 
         let restored = SealedKey::from_bytes(sealed.as_bytes().to_vec());
-        assert_eq!(addressee.open(&restored), Ok(key));
+        assert_eq!(recipient.open(&restored), Ok(key));
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! Identities: the cluster's own CA, certificates, join tokens, revocations, and how a node stores its
-//! identity. Time and random numbers are arguments; only [`IdentityDirectory`] touches files.
+//! The cluster's CA, certificates, join tokens, revocations, and the node's identity on disk. Time and random numbers
+//! are passed in; only [`IdentityDirectory`] accesses files.
 //!
-//! Invariants: a private key never leaves the host on which it was made, except the CA's, and that only
-//! sealed to a voter; `Debug` never shows a secret.
+//! Invariants: a private key never leaves the host that generated it, except for the CA key, which leaves only sealed
+//! to a voter; `Debug` never prints a secret.
 
 mod app_authority;
 mod authority;

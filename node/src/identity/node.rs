@@ -1,19 +1,18 @@
-//! The identity of a host that wants to join, and that of a node. In every [`NodeIdentity`] key, certificate
-//! and ids belong together: only the checked constructors create one.
+//! The identity of a joining host and of a node. Only validating constructors create a [`NodeIdentity`], so its key,
+//! certificate and ids always match.
 
 use super::{InvalidPeer, PeerIdentity, PrivateKey, SealingSecret, Validity};
 use relupd_core::ids::{ClusterId, NodeId};
 use rustls::pki_types::CertificateDer;
 
-/// A host that is not a node yet. It is stored on disk, so that after a lost reply the host asks again as the
-/// same node.
+/// A host that is not a node yet. It is stored on disk, so that after a lost reply the host retries as the same node.
 #[derive(Clone, Debug)]
 pub struct Candidate {
     /// The id that it will have.
     pub node: NodeId,
     pub name: String,
     pub key: PrivateKey,
-    /// Opens the CA's key, if this node becomes a voter.
+    /// Decrypts the CA key if this node becomes a voter.
     pub sealing: SealingSecret,
 }
 
@@ -26,7 +25,7 @@ pub struct NodeIdentity {
     pub certificate: CertificateDer<'static>,
     /// The CAs that it trusts.
     pub ca_certificates: Vec<CertificateDer<'static>>,
-    /// Opens the CA's key, if this node is a voter.
+    /// Decrypts the CA key if this node is a voter.
     pub sealing: SealingSecret,
 }
 
@@ -53,7 +52,7 @@ pub enum InvalidMembership {
         "the certificate belongs to {found} of cluster {of}, not to node {expected} of cluster {cluster}"
     )]
     OtherName { found: PeerIdentity, of: ClusterId, expected: NodeId, cluster: ClusterId },
-    #[error("the certificate is for another private key")]
+    #[error("the certificate is for a different private key")]
     OtherKey,
     #[error("there is no CA certificate")]
     NoAuthority,
@@ -66,7 +65,7 @@ impl NodeIdentity {
         Candidate { node, name, key, sealing }
     }
 
-    /// Checks that key, certificate and ids belong together. Returns what the certificate says.
+    /// Checks that the key, certificate and ids match. Returns the certificate's holder and validity.
     pub fn check(&self) -> Result<(PeerIdentity, Validity), InvalidMembership> {
         let (found, validity) = PeerIdentity::from_certificate(&self.certificate)?;
         let (cluster, expected) = (self.cluster, self.node);

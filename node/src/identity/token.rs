@@ -1,5 +1,5 @@
-//! Join tokens: they expire, and each admits one node. The text contains what the joining host needs to find
-//! and recognise the cluster. The cluster stores only a hash of the secret.
+//! Join tokens. Each expires and admits one node. The text contains everything that the joining host needs to find and
+//! authenticate the cluster. The cluster stores only a hash of the secret.
 
 use jiff::Timestamp;
 use prost::Message;
@@ -15,7 +15,7 @@ const HASH_CONTEXT: &str = "relupd 2026-11 hash of a join token's secret";
 const CHECKSUM_CONTEXT: &str = "relupd 2026-11 checksum of a join token's text";
 const CHECKSUM_LENGTH: usize = 4;
 
-/// A token that was copied in more pieces than this is not recognised.
+/// A token that was split into more pieces than this when it was copied is not recognised.
 const MAX_PARTS: usize = 100;
 
 #[derive(Clone)]
@@ -32,7 +32,7 @@ impl TokenSecret {
         bytes.try_into().ok().map(Self)
     }
 
-    /// For the one message that shows it to the cluster.
+    /// Only for the message that presents the token to the cluster.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
@@ -51,29 +51,31 @@ impl fmt::Debug for TokenSecret {
     }
 }
 
-/// A join token, as the operator carries it from host to host.
+/// A join token, which the operator copies to the joining host.
 #[derive(Clone, Debug)]
 pub struct JoinToken {
     pub cluster: ClusterId,
     pub id: TokenId,
     /// Proves that an operator of the cluster has invited the host.
     pub secret: TokenSecret,
-    /// Digest of the CA's certificate, by which the host recognises the cluster.
+    /// The digest of the CA certificate, with which the host authenticates the cluster.
     pub ca_digest: Digest,
-    /// Nodes to ask, in this order.
+    /// The nodes to contact, in order.
     pub seeds: Vec<SocketAddr>,
 }
 
-/// The text is not a complete join token. That says nothing about trust.
+/// The text is not a complete join token. This does not mean that the token is forged.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum TokenTextError {
-    #[error("not a join token: it must begin with {PREFIX:?}; make one with `relupctl cluster token`")]
+    #[error(
+        "not a join token: it must start with {PREFIX:?}; hint: create one with `relupctl cluster token`"
+    )]
     Prefix,
     /// Characters are missing, added or changed.
-    #[error("the join token is damaged (its checksum does not match): copy it again, whole")]
+    #[error("the join token is corrupt (checksum mismatch); hint: copy the whole token again")]
     Checksum,
-    /// The token is complete, but made by a newer version.
-    #[error("cannot read the content of the join token: is this relupd older than the one that made it?")]
+    /// The token is complete, but was created by a newer version.
+    #[error("cannot decode the join token; hint: check whether a newer version of relupd created it")]
     Content,
 }
 
@@ -84,14 +86,14 @@ impl JoinToken {
         TokenRecord { id: self.id, secret_hash: self.secret.hash(), expires_at, created_by, used_by: None }
     }
 
-    /// The part that the joining host shows to the cluster.
+    /// The part that the joining host sends to the cluster.
     #[must_use]
     pub fn presented(&self) -> PresentedToken {
         PresentedToken { cluster: self.cluster, id: self.id, secret: self.secret.clone() }
     }
 
-    /// The text for the operator. It is secret until it is used or expired. There is no `Display`, so that it
-    /// is not printed by accident.
+    /// The text for the operator. It is secret until it is used or expires. The type has no `Display`, so that it is
+    /// not printed by accident.
     #[must_use]
     pub fn to_text(&self) -> String {
         let message = wire::JoinToken {
@@ -111,12 +113,11 @@ impl FromStr for JoinToken {
     type Err = TokenTextError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        // Phones capitalise the first letter, and word processors replace hyphens. The checksum covers the
-        // rest.
+        // Phones capitalise the first letter and word processors replace hyphens. The checksum catches anything else.
         let text: String =
             text.chars().map(|c| if ('\u{2010}'..='\u{2015}').contains(&c) { '-' } else { c }).collect();
-        let begins = text.to_ascii_lowercase().find(PREFIX).ok_or(TokenTextError::Prefix)?;
-        let encoded = text.get(begins + PREFIX.len()..).unwrap_or_default();
+        let start = text.to_ascii_lowercase().find(PREFIX).ok_or(TokenTextError::Prefix)?;
+        let encoded = text.get(start + PREFIX.len()..).unwrap_or_default();
         let content = decode_copied(encoded).ok_or(TokenTextError::Checksum)?;
         let message = wire::JoinToken::decode(content.as_slice()).map_err(|_| TokenTextError::Content)?;
         Self::from_wire(&message).ok_or(TokenTextError::Content)
@@ -135,8 +136,8 @@ impl JoinToken {
     }
 }
 
-/// Reads the token as terminals, mails and chats pass it on: on several lines, in quotes, with invisible
-/// characters and with text behind it. The token ends where the checksum matches.
+/// Decodes a token that was pasted from a terminal, email or chat. It may span lines, be quoted, contain invisible
+/// characters or be followed by other text. The token ends where the checksum matches.
 fn decode_copied(text: &str) -> Option<Vec<u8>> {
     let mut encoded = String::new();
     text.split_whitespace().take(MAX_PARTS).find_map(|part| {
@@ -152,7 +153,7 @@ fn checksum(content: &[u8]) -> [u8; CHECKSUM_LENGTH] {
     *hash.first_chunk().expect("a hash of 32 bytes is longer than a checksum")
 }
 
-/// What a joining host shows to the cluster.
+/// The part of a token that a joining host sends to the cluster.
 #[derive(Clone, Debug)]
 pub struct PresentedToken {
     pub cluster: ClusterId,
@@ -160,30 +161,30 @@ pub struct PresentedToken {
     pub secret: TokenSecret,
 }
 
-/// Why a token admits nobody.
+/// Why a token is rejected.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum TokenError {
     #[error(
-        "join token {id} belongs to cluster {theirs}, and this is cluster {ours}: make one here with `relupctl cluster token`"
+        "join token {id} belongs to cluster {theirs}, but this is cluster {ours}; hint: create one here with `relupctl cluster token`"
     )]
     OtherCluster { id: TokenId, theirs: ClusterId, ours: ClusterId },
-    /// The cluster has never issued it, or with another secret.
+    /// The cluster never issued it, or issued it with a different secret.
     #[error(
-        "join token {id} was not made by this cluster (forged, or its record was deleted): make one with `relupctl cluster token`"
+        "join token {id} was not issued by this cluster (forged, or its record was deleted); hint: create one with `relupctl cluster token`"
     )]
     Forged { id: TokenId },
-    #[error("join token {id} expired at {at}: make a new one with `relupctl cluster token`")]
+    #[error("join token {id} expired at {at}; hint: create a new one with `relupctl cluster token`")]
     Expired { id: TokenId, at: Timestamp },
     #[error(
-        "join token {id} was already used by node {by}: a token admits one node, make a new one with `relupctl cluster token`"
+        "join token {id} was already used by node {by}; hint: create one token per node with `relupctl cluster token`"
     )]
     Used { id: TokenId, by: NodeId },
 }
 
-/// Checks whether a token admits `node` now. `record` is what cluster `ours` has stored under the token's id.
-/// The secret is checked first: without it, an expired token looks like a forged one.
+/// Checks whether a token admits `node` at `now`. `record` is the entry that cluster `ours` stores for the token's id.
+/// The secret is checked first, so a caller without it cannot distinguish an expired token from a forged one.
 ///
-/// The node that has used the token may use it again until it expires, because it may have missed the reply.
+/// The node that used the token may reuse it until it expires, because the reply may have been lost.
 pub fn check_token(
     ours: ClusterId,
     record: Option<&TokenRecord>,
@@ -267,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn any_changed_letter_is_told_apart_from_a_forgery() {
+    fn any_changed_letter_is_distinguished_from_a_forgery() {
         let text = token().to_text();
         for position in PREFIX.len()..text.len() {
             let mut damaged = text.clone().into_bytes();

@@ -1,5 +1,5 @@
-//! Fetches releases from peers into this node's store. What the store already has is not fetched again, so an
-//! interrupted fetch continues where it stopped.
+//! Fetches releases from peers into this node's store. Files that are already stored are skipped, so an interrupted
+//! fetch resumes where it stopped.
 
 use super::protocol::{self, ReplyStream, StorePeers};
 use super::{Store, StoreError, StoreKey, Writer, WrongContent};
@@ -19,20 +19,16 @@ use tokio::io::AsyncReadExt as _;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-/// How many files are fetched at once: enough to hide the fsync of one behind the transfer of others.
-const AT_ONCE: usize = 8;
-const PIECE: usize = 64 * 1024;
-/// The largest manifest, in bytes. A file takes some 150 bytes, so this is enough for hundreds of thousands
-/// of files.
+/// The number of concurrent transfers: enough to overlap one file's fsync with the transfer of others.
+const CONCURRENCY: usize = 8;
+const CHUNK: usize = 64 * 1024;
+/// The maximum manifest size in bytes. At about 150 bytes per file, this allows hundreds of thousands of files.
 const MANIFEST_LIMIT: u64 = 64 * 1024 * 1024;
-/// A peer that sends nothing for this long is not asked again during this fetch.
+/// A peer that sends nothing for this long is skipped for the rest of the fetch.
 const STALL: Duration = Duration::from_secs(10);
 
-/// Fetches all files of the release with this manifest, from any of `peers`. The first peers are asked first
-/// for the manifest, and the files are spread over all peers.
-///
-/// # Errors
-/// If no peer delivers one of the files, or if this node cannot keep it. What was fetched so far is kept.
+/// Fetches all files of a release from `peers`, which are tried in order for the manifest. The files are spread across
+/// all peers. After an error, the files fetched so far are kept.
 pub async fn fetch(
     store: &Store,
     dialer: &dyn StorePeers,
@@ -43,9 +39,6 @@ pub async fn fetch(
 }
 
 /// Fetches only the files that `wanted` selects.
-///
-/// # Errors
-/// As [`fetch`].
 pub async fn fetch_some(
     store: &Store,
     dialer: &dyn StorePeers,
@@ -53,7 +46,7 @@ pub async fn fetch_some(
     manifest: Digest,
     wanted: impl Fn(&ManifestEntry) -> bool,
 ) -> Result<Manifest, FetchError> {
-    let fetch = Fetch { store, dialer, peers, manifest, given_up: Mutex::default() };
+    let fetch = Fetch { store, dialer, peers, manifest, skipped: Mutex::default() };
     let manifest = fetch.manifest().await?;
     let sizes = manifest.contents();
     let digest = |entry: &ManifestEntry| match entry.kind {
@@ -63,17 +56,14 @@ pub async fn fetch_some(
     let wanted = manifest.entries().iter().filter(|entry| wanted(entry)).filter_map(digest).collect();
     let missing = store.missing(wanted).await?;
     stream::iter(missing.into_iter().enumerate())
-        .map(|(index, blob)| fetch.ask_any(StoreKey::Blob(blob), sizes[&blob]..=sizes[&blob], index))
-        .buffer_unordered(AT_ONCE)
+        .map(|(index, blob)| fetch.try_peers(StoreKey::Blob(blob), sizes[&blob]..=sizes[&blob], index))
+        .buffer_unordered(CONCURRENCY)
         .try_collect::<()>()
         .await?;
     Ok(manifest)
 }
 
-/// Fetches one file of this size that belongs to no release. The first peers are asked first.
-///
-/// # Errors
-/// If no peer delivers the file, or if this node cannot keep it.
+/// Fetches a single file that is not part of a release. Peers are tried in order.
 pub async fn fetch_file(
     store: &Store,
     dialer: &dyn StorePeers,
@@ -84,8 +74,8 @@ pub async fn fetch_file(
     if store.has(file).await? {
         return Ok(());
     }
-    let fetch = Fetch { store, dialer, peers, manifest: file, given_up: Mutex::default() };
-    fetch.ask_any(StoreKey::Blob(file), size..=size, 0).await
+    let fetch = Fetch { store, dialer, peers, manifest: file, skipped: Mutex::default() };
+    fetch.try_peers(StoreKey::Blob(file), size..=size, 0).await
 }
 
 struct Fetch<'a> {
@@ -93,25 +83,24 @@ struct Fetch<'a> {
     dialer: &'a dyn StorePeers,
     peers: &'a [NodeId],
     manifest: Digest,
-    /// Peers with a failure that the next file would meet again, e.g. a timeout.
-    given_up: Mutex<BTreeMap<NodeId, PeerFailure>>,
+    /// Peers whose failure would recur with the next file, such as a timeout.
+    skipped: Mutex<BTreeMap<NodeId, PeerFailure>>,
 }
 
-/// Why a request to one peer has failed.
 enum RequestFailure {
-    OfPeer(PeerFailure),
-    OfStore(StoreError),
+    Peer(PeerFailure),
+    Store(StoreError),
 }
 
 impl From<StoreError> for RequestFailure {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Mismatch { found, wanted: _ } => Self::OfPeer(PeerFailure::Corrupt(found)),
+            StoreError::Mismatch { found, wanted: _ } => Self::Peer(PeerFailure::Corrupt(found)),
             error @ (StoreError::NoSpace { .. }
             | StoreError::Missing(_)
             | StoreError::Rotted { .. }
             | StoreError::InvalidManifest { .. }
-            | StoreError::Io { .. }) => Self::OfStore(error),
+            | StoreError::Io { .. }) => Self::Store(error),
         }
     }
 }
@@ -123,12 +112,12 @@ impl Fetch<'_> {
             Err(StoreError::Missing(_) | StoreError::Rotted { .. }) => {}
             Err(error) => return Err(error.into()),
         }
-        self.ask_any(StoreKey::Manifest(self.manifest), 0..=MANIFEST_LIMIT, 0).await?;
+        self.try_peers(StoreKey::Manifest(self.manifest), 0..=MANIFEST_LIMIT, 0).await?;
         Ok(self.store.manifest(self.manifest).await?)
     }
 
-    /// Asks the peers one after the other, beginning with number `first`. That spreads the load.
-    async fn ask_any(
+    /// Tries the peers in turn, starting at index `first` to spread the load.
+    async fn try_peers(
         &self,
         wanted: StoreKey,
         size: RangeInclusive<u64>,
@@ -137,17 +126,17 @@ impl Fetch<'_> {
         let mut asked = Vec::new();
         for offset in 0..self.peers.len() {
             let peer = self.peers[(first + offset) % self.peers.len()];
-            if let Some(failure) = self.given_up.lock().await.get(&peer) {
+            if let Some(failure) = self.skipped.lock().await.get(&peer) {
                 asked.push((peer, failure.clone()));
                 continue;
             }
-            match self.ask_one(peer, wanted, &size).await {
+            match self.try_peer(peer, wanted, &size).await {
                 Ok(()) => return Ok(()),
-                Err(RequestFailure::OfStore(error)) => return Err(error.into()),
-                Err(RequestFailure::OfPeer(failure)) => {
-                    tracing::debug!(%peer, %wanted, %failure, "a peer did not deliver a file");
-                    if failure != PeerFailure::Lacks {
-                        self.given_up.lock().await.insert(peer, failure.clone());
+                Err(RequestFailure::Store(error)) => return Err(error.into()),
+                Err(RequestFailure::Peer(failure)) => {
+                    tracing::debug!(%peer, %wanted, %failure, "cannot fetch a file from a peer");
+                    if failure != PeerFailure::NotFound {
+                        self.skipped.lock().await.insert(peer, failure.clone());
                     }
                     asked.push((peer, failure));
                 }
@@ -156,94 +145,94 @@ impl Fetch<'_> {
         Err(FetchError::Unavailable { wanted, manifest: self.manifest, asked })
     }
 
-    async fn ask_one(
+    async fn try_peer(
         &self,
         peer: NodeId,
         wanted: StoreKey,
         size: &RangeInclusive<u64>,
     ) -> Result<(), RequestFailure> {
-        let (mut question, mut answer) = in_time(self.dialer.open(peer)).await?.map_err(unreachable)?;
-        in_time(protocol::write_request(&mut question, wanted)).await?.map_err(broken)?;
-        match in_time(protocol::read_reply(&mut answer)).await?.map_err(broken)? {
-            Outcome::Absent(_) => Err(RequestFailure::OfPeer(PeerFailure::Lacks)),
-            // Otherwise a peer could make this node believe that its disk is full.
+        let (mut request, mut reply) = in_time(self.dialer.open(peer)).await?.map_err(unreachable)?;
+        in_time(protocol::write_request(&mut request, wanted)).await?.map_err(broken)?;
+        match in_time(protocol::read_reply(&mut reply)).await?.map_err(broken)? {
+            Outcome::Absent(_) => Err(RequestFailure::Peer(PeerFailure::NotFound)),
+            // Otherwise a peer could cause a false out-of-space error on this node.
             Outcome::Found(found) if !size.contains(&found.size) => {
-                Err(RequestFailure::OfPeer(PeerFailure::Corrupt(WrongContent::MoreThan {
+                Err(RequestFailure::Peer(PeerFailure::Corrupt(WrongContent::MoreThan {
                     announced: *size.end(),
                 })))
             }
             Outcome::Found(found) => {
                 let writer = self.store.writer_of(wanted, found.size).await?;
-                receive(answer, writer).await
+                receive(reply, writer).await
             }
         }
     }
 }
 
-async fn receive(mut answer: ReplyStream, mut writer: Writer) -> Result<(), RequestFailure> {
+async fn receive(mut reply: ReplyStream, mut writer: Writer) -> Result<(), RequestFailure> {
     loop {
-        let piece = next_piece(&mut answer).await?;
-        if piece.is_empty() {
+        let chunk = next_chunk(&mut reply).await?;
+        if chunk.is_empty() {
             return Ok(writer.finish().await?);
         }
-        writer.write(piece).await?;
+        writer.write(chunk).await?;
     }
 }
 
-/// Reads a whole piece, so that not every packet is a write to the disk. Empty at the end.
-async fn next_piece(answer: &mut ReplyStream) -> Result<Bytes, RequestFailure> {
-    let mut piece = BytesMut::with_capacity(PIECE);
-    while piece.len() < PIECE {
-        if in_time(answer.read_buf(&mut piece)).await?.map_err(broken)? == 0 {
+/// Reads a full chunk, to avoid one disk write per packet. Returns an empty chunk at the end.
+async fn next_chunk(reply: &mut ReplyStream) -> Result<Bytes, RequestFailure> {
+    let mut chunk = BytesMut::with_capacity(CHUNK);
+    while chunk.len() < CHUNK {
+        if in_time(reply.read_buf(&mut chunk)).await?.map_err(broken)? == 0 {
             break;
         }
     }
-    Ok(piece.freeze())
+    Ok(chunk.freeze())
 }
 
 async fn in_time<T>(work: impl Future<Output = T>) -> Result<T, RequestFailure> {
-    timeout(STALL, work).await.map_err(|_| RequestFailure::OfPeer(PeerFailure::Stalled(STALL)))
+    timeout(STALL, work).await.map_err(|_| RequestFailure::Peer(PeerFailure::Stalled(STALL)))
 }
 
 fn unreachable(error: PeerError) -> RequestFailure {
-    RequestFailure::OfPeer(PeerFailure::Unreachable(chain(&error)))
+    RequestFailure::Peer(PeerFailure::Unreachable(chain(&error)))
 }
 
 fn broken(error: io::Error) -> RequestFailure {
-    RequestFailure::OfPeer(PeerFailure::Broken(error.to_string()))
+    RequestFailure::Peer(PeerFailure::Broken(error.to_string()))
 }
 
-/// A release could not be fetched. That says nothing about the release: wait, and try again.
+/// A release could not be fetched. This does not mean that the release is bad: retry later.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    #[error("no peer gave {wanted} of release manifest {}: {}", manifest.short(), Asked(asked))]
+    #[error("no peer provided {wanted} of release manifest {}: {}", manifest.short(), Attempts(asked))]
     Unavailable { wanted: StoreKey, manifest: Digest, asked: Vec<(NodeId, PeerFailure)> },
-    #[error("cannot keep the fetched release")]
+    #[error("cannot store the fetched release")]
     Store(#[from] StoreError),
 }
 
-/// Why a peer did not deliver a file.
+/// Why cannot fetch a file from a peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerFailure {
-    #[error("not reached: {0}")]
+    #[error("unreachable: {0}")]
     Unreachable(String),
     #[error("does not have it")]
-    Lacks,
-    #[error("gave {0}")]
+    NotFound,
+    #[error("sent {0}")]
     Corrupt(WrongContent),
     #[error("sent nothing for {0:?}")]
     Stalled(Duration),
-    #[error("broke off: {0}")]
+    #[error("transfer failed: {0}")]
     Broken(String),
 }
 
-struct Asked<'a>(&'a [(NodeId, PeerFailure)]);
+struct Attempts<'a>(&'a [(NodeId, PeerFailure)]);
 
-impl fmt::Display for Asked<'_> {
+impl fmt::Display for Attempts<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.is_empty() {
             return f
-                .write_str("there is nobody to ask; start a node that holds the release, or push it again");
+                .write_str("no peers available; hint: start a node that has the release, or push it again");
         }
         for (index, (peer, failure)) in self.0.iter().enumerate() {
             let separator = if index == 0 { "" } else { ", " };

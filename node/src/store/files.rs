@@ -1,4 +1,4 @@
-//! The store's files on disk, and how content gets there.
+//! The store's on-disk layout and write path.
 //!
 //! ```text
 //! ROOT/blobs/ab/cdef...       content of a release's file
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Releases contain configuration and cookies, so nobody else may read them here.
+/// Releases contain configuration and cookies, so other users must not read them.
 const PRIVATE_DIRECTORY: u32 = 0o700;
 
 pub(super) struct Files {
@@ -98,7 +98,7 @@ impl Files {
         let path = self.path(wanted);
         match File::open(&path) {
             Ok(file) => {
-                let size = file.metadata().map_err(StoreError::io("look at", &path, 0))?.len();
+                let size = file.metadata().map_err(StoreError::io("inspect", &path, 0))?.len();
                 Ok(Some((file, size)))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -119,7 +119,7 @@ impl Files {
 
     fn holds(&self, wanted: StoreKey) -> Result<bool, StoreError> {
         let path = self.path(wanted);
-        path.try_exists().map_err(StoreError::io("look for", &path, 0))
+        path.try_exists().map_err(StoreError::io("check for", &path, 0))
     }
 
     pub(super) fn read(&self, wanted: StoreKey) -> Result<Vec<u8>, StoreError> {
@@ -129,12 +129,12 @@ impl Files {
         if Digest::of(&content) == wanted.digest() { Ok(content) } else { Err(self.discard(wanted)) }
     }
 
-    /// Removes a damaged file, so that it counts as missing and is fetched again.
+    /// Removes a corrupt file, so that it is treated as missing and fetched again.
     pub(super) fn discard(&self, wanted: StoreKey) -> StoreError {
         let path = self.path(wanted);
         match fs::remove_file(&path) {
             Ok(()) => StoreError::Rotted { wanted, path },
-            Err(error) => StoreError::io("remove the rotted file", &path, 0)(error),
+            Err(error) => StoreError::io("remove the corrupt file", &path, 0)(error),
         }
     }
 }
@@ -145,16 +145,16 @@ fn create_folder(path: &Path) -> Result<(), StoreError> {
     created.map_err(StoreError::io("create the directory", path, 0))
 }
 
-/// Makes the names in a directory durable.
+/// Makes a directory's entries durable.
 pub(super) fn sync_folder(path: &Path) -> Result<(), StoreError> {
     let synced = File::open(path).and_then(|folder| folder.sync_all());
     synced.map_err(StoreError::io("sync the directory", path, 0))
 }
 
-/// Refuses a write before its first byte, if there is no room for all of it.
+/// Fails before the first byte is written if the whole write would not fit.
 pub(super) fn require_space(folder: &Path, needed: u64) -> Result<(), StoreError> {
     let status =
-        rustix::fs::statvfs(folder).map_err(|errno| StoreError::io("look at", folder, 0)(errno.into()))?;
+        rustix::fs::statvfs(folder).map_err(|errno| StoreError::io("inspect", folder, 0)(errno.into()))?;
     if status.f_bavail.saturating_mul(status.f_frsize) < needed {
         return Err(StoreError::NoSpace { path: folder.to_owned(), needed });
     }
@@ -163,11 +163,11 @@ pub(super) fn require_space(folder: &Path, needed: u64) -> Result<(), StoreError
 
 const PRIVATE_FILE: u32 = 0o600;
 
-/// Writes one file into the store. The content goes into a temporary file, and is hashed on the way. The file
-/// gets its name, the digest, only after it was verified and fsynced. If the writer is dropped before
-/// [`Self::finish`] has returned `Ok`, nothing is kept.
+/// Writes one file into the store. The content is hashed as it is written to a temporary file, which is renamed to its
+/// digest only after it has been verified and fsynced. If the writer is dropped before [`Self::finish`] returns `Ok`,
+/// nothing is stored.
 pub struct Writer {
-    // `None` while a piece is being written in the background, and after an error.
+    // `None` while a chunk is being written in the background, and after an error.
     incoming: Option<Incoming>,
 }
 
@@ -178,15 +178,12 @@ impl Writer {
         Ok(Self { incoming: Some(incoming) })
     }
 
-    /// Writes the next piece. If this returns an error, or if its future is dropped, the writer must be
-    /// dropped, too.
-    ///
-    /// # Errors
-    /// If there is more content than announced, or if the disk refuses it.
-    pub async fn write(&mut self, piece: Bytes) -> Result<(), StoreError> {
+    /// Writes the next chunk. Fails if the content exceeds the announced size. After an error, or if the future is
+    /// dropped, the writer must be dropped too.
+    pub async fn write(&mut self, chunk: Bytes) -> Result<(), StoreError> {
         let mut incoming = self.take();
         let (incoming, result) = blocking(move || {
-            let result = incoming.write(&piece);
+            let result = incoming.write(&chunk);
             (incoming, result)
         })
         .await;
@@ -194,10 +191,7 @@ impl Writer {
         result
     }
 
-    /// Verifies the content and keeps it. It survives a power failure from then on.
-    ///
-    /// # Errors
-    /// If it is not what was announced, or if the disk refuses it.
+    /// Verifies and stores the content. Once this returns `Ok`, the file survives a power failure.
     pub async fn finish(mut self) -> Result<(), StoreError> {
         let incoming = self.take();
         blocking(move || incoming.finish()).await
@@ -223,7 +217,7 @@ struct Temporary(PathBuf);
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        // After the rename it no longer exists. What cannot be removed now is removed at the next start.
+        // After the rename the file is already gone. If removal fails, the next start cleans up.
         let _ = point("remove", "store/incoming").and_then(|()| fs::remove_file(&self.0));
     }
 }
@@ -239,14 +233,14 @@ impl Incoming {
         Ok(Self { files, wanted, announced, written: 0, hasher: blake3::Hasher::new(), file, temporary })
     }
 
-    fn write(&mut self, piece: &[u8]) -> Result<(), StoreError> {
-        let length = u64::try_from(piece.len()).expect("memory is smaller than 2^64");
+    fn write(&mut self, chunk: &[u8]) -> Result<(), StoreError> {
+        let length = u64::try_from(chunk.len()).expect("memory is smaller than 2^64");
         if self.announced - self.written < length {
             return Err(self.mismatch(WrongContent::MoreThan { announced: self.announced }));
         }
-        let written = point("write", "store/incoming").and_then(|()| self.file.write_all(piece));
+        let written = point("write", "store/incoming").and_then(|()| self.file.write_all(chunk));
         written.map_err(StoreError::io("write", &self.temporary.0, self.announced))?;
-        self.hasher.update(piece);
+        self.hasher.update(chunk);
         self.written += length;
         Ok(())
     }
@@ -266,14 +260,14 @@ impl Incoming {
 
     fn rename(&self) -> Result<(), StoreError> {
         let path = self.files.path(self.wanted);
-        let shard = path.parent().expect("a blob lies in a shard");
+        let shard = path.parent().expect("a blob is in a shard");
         point("mkdir", "store/shard").map_err(StoreError::io("create the directory", shard, 0))?;
         create_folder(shard)?;
         let renamed = point("rename", "store/content").and_then(|()| fs::rename(&self.temporary.0, &path));
         renamed.map_err(StoreError::io("rename to", &path, self.announced))?;
         self.sync(shard, "store/shard")?;
-        // The shard's directory may be new, so its own name must be durable, too.
-        self.sync(shard.parent().expect("a shard lies in the store"), "store/shards")
+        // The shard directory may be new, so its own entry must be synced too.
+        self.sync(shard.parent().expect("a shard is in the store"), "store/shards")
     }
 
     fn sync(&self, folder: &Path, name: &str) -> Result<(), StoreError> {
@@ -286,7 +280,7 @@ impl Incoming {
     }
 }
 
-/// Fail points need a fixed name, and the temporary file has another one each time.
+/// Fail points need a fixed name, but the temporary file's name changes each time.
 fn point(operation: &str, what: &str) -> io::Result<()> {
     fail_point::file(operation, Path::new(what))
 }

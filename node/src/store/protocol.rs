@@ -1,6 +1,5 @@
-//! The protocol between the stores of two nodes: one request and one reply per stream. A message of
-//! `store.proto` follows its length, which is four bytes in big-endian order. The content of the file follows
-//! the reply.
+//! The store protocol between two nodes: one request and one reply per stream. Each `store.proto` message is prefixed
+//! with its length as four big-endian bytes. The file's content follows the reply.
 
 use super::{Store, StoreError, StoreKey};
 use crate::peers::{PeerError, Peers, answer_each};
@@ -25,8 +24,7 @@ pub type RequestStream = Box<dyn AsyncWrite + Send + Unpin>;
 /// The stream from a peer.
 pub type ReplyStream = Box<dyn AsyncRead + Send + Unpin>;
 
-/// Opens streams to the stores of other nodes. The daemon uses the peers' transport, and tests use streams in
-/// memory.
+/// Opens streams to the stores of other nodes. The daemon uses the peer transport; tests use in-memory streams.
 #[async_trait]
 pub trait StorePeers: Send + Sync {
     /// Opens a stream for one request.
@@ -42,7 +40,7 @@ impl StorePeers for Peers {
     }
 }
 
-/// The reply, with its connection: that ends when its last handle is dropped.
+/// A reply stream that holds on to its connection, which closes when its last handle is dropped.
 struct HeldReply {
     answer: RecvStream,
     _connection: Connection,
@@ -68,10 +66,10 @@ impl Handler for StoreServer {
                 match server.serve(&mut request, &mut reply).await {
                     Ok(()) => {}
                     Err(error @ StoreServeError::Store { .. }) => {
-                        tracing::warn!(%peer, error = chain(&error), "cannot read a file that a peer asked for");
+                        tracing::warn!(%peer, error = chain(&error), "cannot read a file requested by a peer");
                     }
                     Err(error) => {
-                        tracing::debug!(%peer, error = chain(&error), "a peer did not get the file that it asked for");
+                        tracing::debug!(%peer, error = chain(&error), "cannot send a requested file to a peer");
                     }
                 }
             }
@@ -80,17 +78,17 @@ impl Handler for StoreServer {
     }
 }
 
-/// How many requests of all peers are served at once. Each of them holds a file and a buffer: 8 * 64 KiB are
-/// half a megabyte, and eight readers keep any disk busy.
-const AT_ONCE: usize = 8;
+/// The number of requests served concurrently, across all peers. Each holds a file and a buffer: 8 * 64 KiB is half a
+/// megabyte, and eight readers saturate any disk.
+const CONCURRENCY: usize = 8;
 const BUFFER: usize = 64 * 1024;
-/// A request has a few dozen bytes. A peer that needs longer to send it holds up others.
+/// A request is a few dozen bytes. A peer that takes longer to send it delays the others.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// A peer that receives nothing for this long is gone.
+/// A peer that reads nothing for this long is considered gone.
 const STALL: Duration = Duration::from_secs(30);
 
-/// Serves this node's store to peers. A peer that gets this far has a certificate of the cluster, and may
-/// read any release. Cheap to clone: all clones share the limit.
+/// Serves this node's store to peers. Any peer that gets this far has a cluster certificate and may read any release.
+/// Cheap to clone: all clones share the concurrency limit.
 #[derive(Clone)]
 pub struct StoreServer {
     store: Store,
@@ -99,11 +97,11 @@ pub struct StoreServer {
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreServeError {
-    #[error("a peer's request for a file broke off")]
+    #[error("a peer's request for a file was interrupted")]
     Stream(#[from] io::Error),
-    #[error("a peer moved nothing for {0:?}")]
+    #[error("the transfer to a peer stalled for {0:?}")]
     Stalled(Duration),
-    #[error("cannot give {wanted} to a peer")]
+    #[error("cannot send {wanted} to a peer")]
     Store {
         wanted: StoreKey,
         #[source]
@@ -114,14 +112,11 @@ pub enum StoreServeError {
 impl StoreServer {
     #[must_use]
     pub fn new(store: Store) -> Self {
-        Self { store, permits: Arc::new(Semaphore::new(AT_ONCE)) }
+        Self { store, permits: Arc::new(Semaphore::new(CONCURRENCY)) }
     }
 
-    /// Answers the one request of a stream. Waits if too many others are being answered.
-    ///
-    /// # Errors
-    /// If the peer is gone or too slow, or if the file cannot be read. The stream is then cut off, and the
-    /// peer receives less than was announced.
+    /// Serves a stream's single request, waiting if the concurrency limit is reached. If the peer is gone or too slow,
+    /// or the file cannot be read, the stream is aborted and the peer receives less than was announced.
     pub async fn serve(
         &self,
         request: &mut (impl AsyncRead + Unpin),
@@ -145,18 +140,18 @@ async fn copy(file: tokio::fs::File, reply: &mut (impl AsyncWrite + Unpin)) -> R
     use tokio::io::AsyncBufReadExt as _;
     let mut file = BufReader::with_capacity(BUFFER, file);
     loop {
-        let piece = file.fill_buf().await?;
-        if piece.is_empty() {
+        let chunk = file.fill_buf().await?;
+        if chunk.is_empty() {
             return Ok(());
         }
-        let length = piece.len();
-        timeout(STALL, reply.write_all(piece)).await.map_err(|_| StoreServeError::Stalled(STALL))??;
+        let length = chunk.len();
+        timeout(STALL, reply.write_all(chunk)).await.map_err(|_| StoreServeError::Stalled(STALL))??;
         file.consume(length);
     }
 }
 
-/// The longest message, in bytes. A request holds one digest, and a reply one number.
-const LONGEST: u32 = 256;
+/// The maximum message size in bytes. A request holds one digest, and a reply one number.
+const MESSAGE_LIMIT: u32 = 256;
 
 pub(super) async fn write_request(
     stream: &mut (impl AsyncWrite + Unpin),
@@ -175,7 +170,7 @@ pub(super) async fn read_request(stream: &mut (impl AsyncRead + Unpin)) -> io::R
     match request.wanted {
         Some(store_request::Wanted::Manifest(bytes)) => digest(&bytes).map(StoreKey::Manifest),
         Some(store_request::Wanted::Blob(bytes)) => digest(&bytes).map(StoreKey::Blob),
-        None => Err(invalid("a request for nothing")),
+        None => Err(invalid("empty request")),
     }
 }
 
@@ -188,7 +183,7 @@ pub(super) async fn write_reply(
 
 pub(super) async fn read_reply(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<store_reply::Outcome> {
     let reply: StoreReply = read_message(stream).await?;
-    reply.outcome.ok_or_else(|| invalid("a reply that says nothing"))
+    reply.outcome.ok_or_else(|| invalid("empty reply"))
 }
 
 async fn write_message(stream: &mut (impl AsyncWrite + Unpin), message: &impl Message) -> io::Result<()> {
@@ -200,8 +195,8 @@ async fn write_message(stream: &mut (impl AsyncWrite + Unpin), message: &impl Me
 
 async fn read_message<M: Message + Default>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<M> {
     let length = stream.read_u32().await?;
-    if length > LONGEST {
-        return Err(invalid("a message that is too long"));
+    if length > MESSAGE_LIMIT {
+        return Err(invalid("message too long"));
     }
     let mut content = vec![0; length as usize];
     stream.read_exact(&mut content).await?;
@@ -209,7 +204,7 @@ async fn read_message<M: Message + Default>(stream: &mut (impl AsyncRead + Unpin
 }
 
 fn digest(bytes: &[u8]) -> io::Result<Digest> {
-    bytes.try_into().map(Digest::from_bytes).map_err(|_| invalid("a digest that is not 32 bytes"))
+    bytes.try_into().map(Digest::from_bytes).map_err(|_| invalid("digest is not 32 bytes long"))
 }
 
 fn invalid(what: &'static str) -> io::Error {

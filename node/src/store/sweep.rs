@@ -1,5 +1,5 @@
-//! Deletes from the store what nobody needs any more. Only what is known to be surplus goes: this node may hold the only
-//! copy of everything else.
+//! Garbage collection. Only files that are known to be unused are deleted, because this node may hold the only copy of
+//! anything else.
 
 use super::files::Files;
 use super::{Store, StoreError, StoreKey, blocking, parse};
@@ -10,14 +10,12 @@ use std::fs::File;
 use std::io::Read as _;
 use std::sync::Arc;
 
-/// How every Debian package begins.
+/// The first bytes of every Debian package.
 const PACKAGE: &[u8] = b"!<arch>\ndebian-binary";
 
 impl Store {
-    /// Deletes the manifests of removed releases, and the blobs that only they name, except for what is `spared`.
-    ///
-    /// # Errors
-    /// If the disk refuses. The next sweep goes on from there.
+    /// Deletes the manifests of removed releases and the blobs that only they reference, except those that `is_spared`
+    /// selects. After an error, the next sweep picks up where this one stopped.
     pub async fn sweep(
         &self,
         is_removed: impl Fn(&Manifest) -> bool + Send + 'static,
@@ -35,17 +33,14 @@ impl Store {
                     needed.extend(blobs_of(&manifest));
                 }
             }
-            // Manifests go last, because they lead the next sweep to their blobs.
+            // Delete manifests last, because the next sweep needs them to find their blobs.
             let surplus = blobs.difference(&needed).chain(&manifests);
             surplus.filter(|key| !is_spared(**key)).try_for_each(|key| files.delete(*key))
         })
         .await
     }
 
-    /// Deletes all packages of relupd but this one. The installer keeps the way back by itself.
-    ///
-    /// # Errors
-    /// If the disk refuses.
+    /// Deletes all relupd packages except this one. The installer keeps its own package for rollback.
     pub async fn keep_only_package(&self, kept: Digest) -> Result<(), StoreError> {
         let files = Arc::clone(&self.files);
         blocking(move || {
@@ -76,7 +71,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn older_packages_go_and_the_files_of_an_unfinished_push_stay() {
+    async fn deletes_older_packages_but_not_the_files_of_an_unfinished_push() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().to_owned()).await.unwrap();
         let contents = [

@@ -1,4 +1,4 @@
-//! The store on a real disk, and fetching over streams in memory from peers that misbehave.
+//! Tests the store on a real disk, and fetching from misbehaving peers over in-memory streams.
 
 use super::*;
 use crate::peers::PeerError;
@@ -32,7 +32,7 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn rot(store: &Store, wanted: StoreKey) {
+fn corrupt(store: &Store, wanted: StoreKey) {
     let path = store.files.path(wanted);
     let mut content = fs::read(&path).unwrap();
     content[0] ^= 1;
@@ -40,7 +40,7 @@ fn rot(store: &Store, wanted: StoreKey) {
 }
 
 #[tokio::test]
-async fn what_was_put_is_there_after_a_restart() {
+async fn a_stored_blob_survives_a_restart() {
     let (store, folder) = store().await;
     let (digest, content) = blob("a beam file");
     assert!(!store.has(digest).await.unwrap());
@@ -55,7 +55,7 @@ async fn what_was_put_is_there_after_a_restart() {
 }
 
 #[tokio::test]
-async fn content_that_is_not_what_was_announced_is_refused_and_leaves_nothing() {
+async fn mismatched_content_is_refused_and_leaves_nothing() {
     let (store, folder) = store().await;
     let (digest, content) = blob("the announced content");
     let other = store.put(digest, Bytes::from_static(b"some other content!!!")).await.unwrap_err();
@@ -89,7 +89,7 @@ async fn an_interrupted_put_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn what_a_killed_daemon_left_is_removed_at_the_next_start() {
+async fn leftovers_of_a_killed_daemon_are_removed_at_the_next_start() {
     let (store, folder) = store().await;
     let mut writer = store.writer(Digest::of(b"x"), 100).await.unwrap();
     writer.write(Bytes::from_static(b"half")).await.unwrap();
@@ -100,7 +100,7 @@ async fn what_a_killed_daemon_left_is_removed_at_the_next_start() {
 }
 
 #[tokio::test]
-async fn writers_of_one_digest_do_each_other_no_harm() {
+async fn concurrent_writers_of_one_digest_do_not_interfere() {
     let (store, folder) = store().await;
     let (digest, content) = blob(&"twice ".repeat(1000));
     let puts = (0..8).map(|_| store.put(digest, content.clone()));
@@ -112,7 +112,7 @@ async fn writers_of_one_digest_do_each_other_no_harm() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_said_with_path_and_bytes_and_leaves_nothing() {
+async fn a_full_disk_is_reported_with_path_and_bytes_and_leaves_nothing() {
     let (store, folder) = store().await;
     let error = store.writer(Digest::of(b"x"), u64::MAX / 2).await.err().unwrap();
     assert!(matches!(&error, StoreError::NoSpace { needed, .. } if *needed == u64::MAX / 2), "{error}");
@@ -124,11 +124,11 @@ async fn a_full_disk_is_said_with_path_and_bytes_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_rotted_blob_is_never_used_and_counts_as_missing_afterwards() {
+async fn a_corrupt_blob_is_never_used_and_is_missing_afterwards() {
     let (store, _folder) = store().await;
     let (digest, content) = blob("rots");
     store.put(digest, content).await.unwrap();
-    rot(&store, StoreKey::Blob(digest));
+    corrupt(&store, StoreKey::Blob(digest));
     assert!(matches!(store.read(digest).await, Err(StoreError::Rotted { .. })));
     assert!(matches!(store.read(digest).await, Err(StoreError::Missing(_))));
 }
@@ -168,7 +168,7 @@ async fn push(store: &Store) -> Manifest {
 }
 
 #[tokio::test]
-async fn a_manifest_says_what_is_missing() {
+async fn missing_blobs_of_a_manifest_are_listed() {
     let (store, _folder) = store().await;
     let manifest = store.put_manifest(release(&FILES).to_bytes().into()).await.unwrap();
     assert_eq!(store.manifest(manifest.digest()).await.unwrap(), manifest);
@@ -200,29 +200,29 @@ async fn a_tree_is_laid_out_with_its_modes_links_and_empty_directories() {
 }
 
 #[tokio::test]
-async fn a_tree_with_a_rotted_file_is_not_laid_out() {
+async fn a_tree_with_a_corrupt_file_is_not_laid_out() {
     let (store, folder) = store().await;
     let manifest = Arc::new(push(&store).await);
-    let rotted = StoreKey::Blob(Digest::of(b"FOR1"));
-    rot(&store, rotted);
+    let corrupted = StoreKey::Blob(Digest::of(b"FOR1"));
+    corrupt(&store, corrupted);
     let tree = folder.path().join("staging/shop");
     let error = store.materialize(Arc::clone(&manifest), tree.clone()).await.unwrap_err();
-    assert!(matches!(error, StoreError::Rotted { wanted, .. } if wanted == rotted), "{error}");
+    assert!(matches!(error, StoreError::Rotted { wanted, .. } if wanted == corrupted), "{error}");
     assert_eq!(fs::read_dir(folder.path().join("staging")).unwrap().count(), 0);
-    assert_eq!(store.missing_of(&manifest).await.unwrap(), [rotted.digest()]);
+    assert_eq!(store.missing_of(&manifest).await.unwrap(), [corrupted.digest()]);
 }
 
 /// How a peer behaves.
 #[derive(Clone)]
 enum Peer {
     Honest(Store),
-    Away,
-    /// Sends what it was asked for, with one bit flipped.
+    Unreachable,
+    /// Sends the requested file with one bit flipped.
     Corrupt(Store),
     /// Sends this many bytes, then disconnects.
     CutsOff(Store, usize),
-    /// Announces that every file is immense.
-    Boasts,
+    /// Announces a huge size for every file.
+    Oversized,
 }
 
 #[derive(Default)]
@@ -236,7 +236,7 @@ impl StorePeers for Peers {
     async fn open(&self, peer: NodeId) -> Result<(RequestStream, ReplyStream), PeerError> {
         self.opened.fetch_add(1, Ordering::Relaxed);
         let peer = self.peers[&peer].clone();
-        if matches!(peer, Peer::Away) {
+        if matches!(peer, Peer::Unreachable) {
             return Err(PeerError::Stranger);
         }
         let (near, far) = tokio::io::duplex(1 << 20);
@@ -262,7 +262,7 @@ async fn answer(peer: Peer, stream: tokio::io::DuplexStream) {
             content
         }
         Peer::CutsOff(store, length) => honest(store, &mut request).await[..length].to_vec(),
-        Peer::Boasts => {
+        Peer::Oversized => {
             protocol::read_request(&mut request).await.unwrap();
             let mut content = Vec::new();
             let found = relupd_proto::peer::v1::Found { size: u64::MAX };
@@ -271,7 +271,7 @@ async fn answer(peer: Peer, stream: tokio::io::DuplexStream) {
                 .unwrap();
             content
         }
-        Peer::Away => Vec::new(),
+        Peer::Unreachable => Vec::new(),
     };
     let _ = reply.write_all(&sent).await;
     let _ = reply.shutdown().await;
@@ -299,17 +299,17 @@ async fn a_release_is_fetched_whole_from_a_peer() {
 }
 
 #[tokio::test]
-async fn what_misbehaving_peers_give_is_refused_and_the_next_peer_asked() {
+async fn a_bad_reply_is_rejected_and_the_next_peer_tried() {
     let (full, _full) = store().await;
     let manifest = push(&full).await;
     let (without, _without) = store().await;
     let bad = [
-        Peer::Away,
+        Peer::Unreachable,
         Peer::Corrupt(full.clone()),
         Peer::CutsOff(full.clone(), 20),
         Peer::CutsOff(full.clone(), 3),
         Peer::CutsOff(full.clone(), 0),
-        Peer::Boasts,
+        Peer::Oversized,
         Peer::Honest(without),
     ];
     for peer in bad {
@@ -326,7 +326,7 @@ async fn what_misbehaving_peers_give_is_refused_and_the_next_peer_asked() {
 }
 
 #[tokio::test]
-async fn two_peers_that_have_a_part_each_give_the_whole() {
+async fn a_release_is_assembled_from_two_partial_peers() {
     let (one, _one) = store().await;
     let (other, _other) = store().await;
     let manifest = one.put_manifest(release(&FILES).to_bytes().into()).await.unwrap();
@@ -341,7 +341,7 @@ async fn two_peers_that_have_a_part_each_give_the_whole() {
 }
 
 #[tokio::test]
-async fn an_interrupted_fetch_goes_on_where_it_was() {
+async fn an_interrupted_fetch_resumes_where_it_stopped() {
     let (full, _full) = store().await;
     let manifest = push(&full).await;
     let (half, _half) = store().await;
@@ -356,21 +356,21 @@ async fn an_interrupted_fetch_goes_on_where_it_was() {
 }
 
 #[tokio::test]
-async fn a_release_that_nobody_has_is_said_with_who_was_asked_and_why_not() {
+async fn an_unavailable_release_is_reported_with_each_peers_failure() {
     let (empty, _empty) = store().await;
     let (other, _other) = store().await;
-    let (peers, ids) = peers([Peer::Away, Peer::Honest(other)]);
+    let (peers, ids) = peers([Peer::Unreachable, Peer::Honest(other)]);
     let error = fetch(&empty, &peers, &ids, Digest::of(b"x")).await.unwrap_err().to_string();
-    let unknown = "not reached: it is no node of this cluster";
+    let unknown: &str = &format!("unreachable: {}", PeerError::Stranger);
     for part in [&node(1).to_string(), unknown, &node(2).to_string(), "does not have it"] {
         assert!(error.contains(part), "{error}");
     }
-    let nobody = fetch(&empty, &peers, &[], Digest::of(b"x")).await.unwrap_err().to_string();
-    assert!(nobody.contains("nobody to ask"), "{nobody}");
+    let no_peers = fetch(&empty, &peers, &[], Digest::of(b"x")).await.unwrap_err().to_string();
+    assert!(no_peers.contains("no peers available"), "{no_peers}");
 }
 
 #[tokio::test]
-async fn what_describes_a_release_is_fetched_without_the_rest_of_it() {
+async fn release_metadata_is_fetched_without_the_other_files() {
     let (full, _full) = store().await;
     let manifest = push(&full).await;
     let (empty, _empty) = store().await;
@@ -380,7 +380,7 @@ async fn what_describes_a_release_is_fetched_without_the_rest_of_it() {
     let missing = empty.missing_of(&manifest).await.unwrap();
     assert_eq!(missing.len(), 2, "{missing:?}");
     assert!(empty.has(Digest::of(FILES[3].2.as_bytes())).await.unwrap());
-    // This is not a whole release yet.
+    // The release is still incomplete.
     assert!(!empty.is_complete(&manifest).await.unwrap());
     fetch(&empty, &peers, &ids, manifest.digest()).await.unwrap();
     assert!(empty.is_complete(&manifest).await.unwrap());

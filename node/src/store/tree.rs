@@ -1,5 +1,5 @@
-//! Copies a release's files out of the store into a tree on disk. Where the file system can, it clones them.
-//! It never links them: the app's user reads the tree, and a change through a link would damage the store.
+//! Copies a release's files from the store into a directory tree, using reflinks where the file system supports them.
+//! It never uses hard links: the app's user has access to the tree, and a write through a link would corrupt the store.
 
 use super::files::{Files, require_space, sync_folder};
 use super::{StoreError, StoreKey};
@@ -12,12 +12,12 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-const PIECE: usize = 64 * 1024;
-/// The app's own user reads the tree. So the mode is set explicitly, whatever the daemon's umask is.
+const CHUNK: usize = 64 * 1024;
+/// The app's user reads the tree, so the mode is set explicitly, regardless of the daemon's umask.
 const DIRECTORY: u32 = 0o755;
 
-/// Builds the tree beside `into`, makes it durable, then renames it. Once `into` exists, it is complete.
-/// Replaces a tree that an earlier call has left.
+/// Builds the tree next to `into`, syncs it, then renames it, so that `into` is complete once it exists. Replaces a
+/// tree left by an earlier call.
 pub(super) fn build(files: &Files, manifest: &Manifest, into: &Path) -> Result<(), StoreError> {
     let parent = into.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(parent).map_err(StoreError::io("create the directory", parent, 0))?;
@@ -35,7 +35,7 @@ pub(super) fn build(files: &Files, manifest: &Manifest, into: &Path) -> Result<(
         sync_folder(parent)
     });
     if built.is_err() {
-        // The first error tells more than one from the clean-up.
+        // The original error is more useful than one from the cleanup.
         let _ = fs::remove_dir_all(&partial);
     }
     built
@@ -56,7 +56,7 @@ fn fill(files: &Files, manifest: &Manifest, root: &Path) -> Result<(), StoreErro
         }
     }
     fail_point::file("syncfs", Path::new("staging/tree")).map_err(StoreError::io("sync", root, 0))?;
-    // This flushes the file system once, and not once per file: a release has hundreds of files.
+    // Flush the file system once instead of once per file: a release has hundreds of files.
     let folder = File::open(root).map_err(StoreError::io("open", root, 0))?;
     rustix::fs::syncfs(&folder).map_err(|errno| StoreError::io("sync", root, 0)(errno.into()))
 }
@@ -64,24 +64,24 @@ fn fill(files: &Files, manifest: &Manifest, root: &Path) -> Result<(), StoreErro
 fn copy(files: &Files, content: Digest, size: u64, mode: Mode, path: &Path) -> Result<(), StoreError> {
     let wanted = StoreKey::Blob(content);
     let (mut source, _) = files.find(wanted)?.ok_or(StoreError::Missing(wanted))?;
-    // Nobody else can read the file before it has its final mode.
+    // Other users cannot read the file until it has its final mode.
     fail_point::file("create", Path::new("staging/file")).map_err(StoreError::io("create", path, size))?;
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let mut target = opened.map_err(StoreError::io("create", path, size))?;
-    // Shares the blocks if the file system can. The content is read all the same, because a stored file may
-    // be damaged.
+    // Share the blocks if the file system supports it. The content is read anyway, because a stored file may be
+    // corrupt.
     let is_cloned = rustix::fs::ioctl_ficlone(&target, &source).is_ok();
     let mut hasher = blake3::Hasher::new();
-    let mut piece = vec![0; PIECE];
+    let mut chunk = vec![0; CHUNK];
     fail_point::file("write", Path::new("staging/file")).map_err(StoreError::io("write", path, size))?;
     loop {
-        let length = source.read(&mut piece).map_err(StoreError::io("read", &files.path(wanted), 0))?;
+        let length = source.read(&mut chunk).map_err(StoreError::io("read", &files.path(wanted), 0))?;
         if length == 0 {
             break;
         }
-        hasher.update(&piece[..length]);
+        hasher.update(&chunk[..length]);
         if !is_cloned {
-            target.write_all(&piece[..length]).map_err(StoreError::io("write", path, size))?;
+            target.write_all(&chunk[..length]).map_err(StoreError::io("write", path, size))?;
         }
     }
     if Digest::from(hasher.finalize()) != content {

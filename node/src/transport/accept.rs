@@ -1,4 +1,4 @@
-//! Accepts connections. A peer is checked, according to the protocol, before any handler sees it.
+//! Accepts connections. Each peer is checked as its protocol requires before any handler sees it.
 
 use super::credentials::Credentials;
 use super::dial::peer_certificate;
@@ -20,21 +20,21 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
-/// Handshakes in progress. A flood of them delays new peers, but not the existing connections.
+/// The limit on concurrent handshakes. A flood of them delays new peers, but not existing connections.
 const HANDSHAKES: usize = 128;
-/// With more than this many in progress, callers must first prove that they receive packets at their address.
-const HANDSHAKES_UNPROVED: usize = 64;
-/// Hosts that join at the same time. They are strangers until their token is checked.
+/// Above this many concurrent handshakes, clients must first prove that they can receive packets at their address.
+const RETRY_THRESHOLD: usize = 64;
+/// The limit on concurrent joins. These hosts are untrusted until their token is checked.
 const JOINERS: usize = 32;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A node that starts or stops does not serve its peers for a moment. Only what lasts longer is logged.
-const UNSERVED_FOR_LONG: Duration = Duration::from_secs(10);
+/// A node briefly stops serving its peers while it starts or stops. Only longer outages are logged.
+const LOG_UNSERVED_AFTER: Duration = Duration::from_secs(10);
 
 /// Serves one protocol.
 #[async_trait]
 pub trait Handler: Send + Sync + 'static {
-    /// Serves one connection until it ends. The certificate has proved who `peer` is. At shutdown the
-    /// connection ends, and then this call must return.
+    /// Serves one connection until it closes. `peer` is authenticated by its certificate. On shutdown the connection
+    /// closes, and this call must then return.
     async fn handle(&self, peer: NodeId, connection: Connection);
 }
 
@@ -47,9 +47,9 @@ pub(super) struct Handlers {
     apps: OnceLock<Arc<dyn Handler>>,
     join: OnceLock<Arc<dyn JoinHandler>>,
     joiners: Arc<Semaphore>,
-    /// Peers that were refused. Nodes connect from the address at which they listen.
+    /// Peers that were refused. Nodes connect from their listen address.
     refused: Mutex<FailureLog<IpAddr>>,
-    /// Peers that ended the handshake, or whose protocol is not served yet, or no longer.
+    /// Peers that aborted the handshake, or whose protocol is not currently served.
     unserved: Mutex<FailureLog<IpAddr>>,
     /// Hosts that could not join.
     not_joined: Mutex<FailureLog<IpAddr>>,
@@ -67,7 +67,7 @@ impl Handlers {
             join: OnceLock::new(),
             joiners: Arc::new(Semaphore::new(JOINERS)),
             refused: Mutex::new(FailureLog::new(Duration::ZERO)),
-            unserved: Mutex::new(FailureLog::new(UNSERVED_FOR_LONG)),
+            unserved: Mutex::new(FailureLog::new(LOG_UNSERVED_AFTER)),
             not_joined: Mutex::new(FailureLog::new(Duration::ZERO)),
         }
     }
@@ -117,9 +117,9 @@ pub(super) async fn accept(endpoint: Endpoint, shared: Arc<TransportInner>) {
             incoming.refuse();
             continue;
         };
-        let crowded = handshakes.available_permits() < HANDSHAKES - HANDSHAKES_UNPROVED;
+        let crowded = handshakes.available_permits() < HANDSHAKES - RETRY_THRESHOLD;
         if crowded && incoming.may_retry() {
-            // A real caller comes back with a retry token.
+            // A legitimate client comes back with a retry token.
             let _ = incoming.retry();
             continue;
         }
@@ -133,22 +133,22 @@ pub(super) async fn accept(endpoint: Endpoint, shared: Arc<TransportInner>) {
                 Ok(Ok(None)) => {}
                 Ok(Err(error)) => {
                     let failures = match error {
-                        // This side has found something wrong with the peer.
+                        // This side rejected the peer.
                         ConnectionError::TransportError(_) | ConnectionError::VersionMismatch => {
                             &task.handlers.refused
                         }
-                        // The peer has ended it, as one that stops does.
+                        // The peer aborted the handshake, for example because it is stopping.
                         _ => &task.handlers.unserved,
                     };
                     log_refusal(failures, address, &stable_reason(&error)).await;
                 }
-                Err(_) => tracing::debug!(%address, "a peer has not finished its handshake"),
+                Err(_) => tracing::debug!(%address, "handshake with a peer timed out"),
             }
         });
     }
 }
 
-/// An accepted caller and its handler.
+/// An accepted client and its handler.
 enum Service {
     Peer { handler: Arc<dyn Handler>, connection: Connection },
     Joiner { handler: Arc<dyn JoinHandler>, quic: quinn::Connection, _permit: OwnedSemaphorePermit },
@@ -208,8 +208,7 @@ impl TransportInner {
         Some(Service::Joiner { handler, quic, _permit: permit })
     }
 
-    /// The handshake has verified the certificate, if there was one. This requires one, and that it belongs
-    /// to a node.
+    /// Requires a certificate that belongs to a node. The handshake has already verified any that was presented.
     fn require_node(&self, quic: &quinn::Connection) -> Result<(PeerIdentity, NodeId, Validity), CloseCode> {
         let certificate = peer_certificate(quic).ok_or(CloseCode::CertificateRequired)?;
         let (peer, validity) = self.credentials.verify_peer(&certificate).map_err(|_| CloseCode::Revoked)?;

@@ -1,5 +1,5 @@
-//! Sockets on the configured address. Peers talk on a dedicated network. So an address that means "every
-//! interface" is refused, and so is one that the configured interface does not have.
+//! Binds sockets to the configured address. Peers communicate over a dedicated network, so wildcard addresses are
+//! refused, as are addresses that the configured interface does not have.
 
 use super::interfaces::{ip, ip_of};
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// Room for packets that arrive while the single reader is busy. The kernel's default drops bursts of release
+/// Buffers packets that arrive while the single reader is busy. The kernel's default size drops bursts of release
 /// files.
 const UDP_BUFFER: usize = 2 << 20;
 const TCP_BACKLOG: i32 = 128;
@@ -22,32 +22,30 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 pub struct Binding {
     /// The port is UDP for peers and TCP for the API.
     pub address: SocketAddr,
-    /// Without it, the address alone decides.
+    /// If unset, the socket is bound by address only.
     pub interface: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    #[error(
-        "address {0} means every interface: set `listen` to the one address of this host on the cluster's network"
-    )]
+    #[error("{0} is a wildcard address; hint: set `listen` to this host's address on the cluster's network")]
     Unspecified(SocketAddr),
     #[error(
-        "there is no network interface {name:?} on this host (there are: {present}): correct `interface`, or bring it up before relupd starts"
+        "network interface {name:?} does not exist on this host (available: {present}); hint: correct `interface`, or bring it up before relupd starts"
     )]
     NoInterface { name: String, present: String },
     #[error(
-        "interface {interface:?} does not carry address {address} (it carries: {carried}): correct `listen` or `interface`"
+        "interface {interface:?} does not have address {address} (it has: {carried}); hint: correct `listen` or `interface`"
     )]
     NotOnInterface { interface: String, address: IpAddr, carried: String },
     #[error(
-        "no interface of this host carries address {0}: correct `listen`, or bring the interface up before relupd starts"
+        "no interface on this host has address {0}; hint: correct `listen`, or bring the interface up before relupd starts"
     )]
     NotHere(IpAddr),
-    #[error("{transport} port {address} is taken by another process: find it with `ss -lpn 'sport = {port}'` and stop it, or configure another port", port = address.port())]
+    #[error("{transport} port {address} is in use by another process; hint: find it with `ss -lpn 'sport = {port}'` and stop it, or configure another port", port = address.port())]
     Taken { transport: SocketKind, address: SocketAddr },
     #[error(
-        "not permitted to {what}: start relupd as its systemd unit does, which grants the capabilities it needs"
+        "not permitted to {what}; hint: start relupd through its systemd unit, which grants the required capabilities"
     )]
     NotPermitted {
         what: String,
@@ -79,7 +77,7 @@ impl fmt::Display for SocketKind {
 }
 
 impl Binding {
-    /// Checks the settings on this host before anything is bound.
+    /// Validates the settings against this host before anything is bound.
     pub fn check(&self) -> Result<(), BindError> {
         if self.address.ip().is_unspecified() {
             return Err(BindError::Unspecified(self.address));
@@ -93,7 +91,7 @@ impl Binding {
             let present = listed(addresses.iter().map(|entry| entry.interface_name.clone()));
             return Err(BindError::NoInterface { name: name.clone(), present });
         }
-        if !ours.iter().any(|entry| carries(entry, self.address.ip())) {
+        if !ours.iter().any(|entry| has_address(entry, self.address.ip())) {
             let carried = listed(ours.iter().filter_map(|entry| ip_of(entry)).map(|ip| ip.to_string()));
             let (interface, address) = (name.clone(), self.address.ip());
             return Err(BindError::NotOnInterface { interface, address, carried });
@@ -101,16 +99,14 @@ impl Binding {
         Ok(())
     }
 
-    /// Binds the UDP socket.
     pub fn udp(&self) -> Result<UdpSocket, BindError> {
         let socket = self.bind(SocketKind::Udp, Type::DGRAM, Protocol::UDP)?;
-        // The kernel limits both to net.core.{r,w}mem_max. Less room is slower, but not wrong.
+        // The kernel caps both at net.core.{r,w}mem_max. Smaller buffers are slower, but still work.
         let _ = socket.set_recv_buffer_size(UDP_BUFFER);
         let _ = socket.set_send_buffer_size(UDP_BUFFER);
         Ok(socket.into())
     }
 
-    /// Binds the TCP socket and listens.
     pub fn tcp(&self) -> Result<TcpListener, BindError> {
         let socket = self.bind(SocketKind::Tcp, Type::STREAM, Protocol::TCP)?;
         socket.listen(TCP_BACKLOG).map_err(|source| self.io_error(SocketKind::Tcp, source))?;
@@ -122,7 +118,7 @@ impl Binding {
         let error = |source| self.io_error(transport, source);
         let socket = Socket::new(Domain::for_address(self.address), kind, Some(protocol)).map_err(error)?;
         match transport {
-            // A restarted daemon gets its port at once, even if connections are in TIME_WAIT.
+            // Lets a restarted daemon bind immediately, even if connections are in TIME_WAIT.
             SocketKind::Tcp => socket.set_reuse_address(true).map_err(error)?,
             SocketKind::Udp => {}
         }
@@ -143,15 +139,15 @@ impl Binding {
         Ok(socket)
     }
 
-    /// Waits until the peers' port is free again: QUIC closes its socket a little after the endpoint was shut
-    /// down. If it takes longer than `patience`, the next bind reports the error.
-    pub async fn wait_until_free(&self, patience: Duration) {
+    /// Waits until the peer port is free: QUIC closes its socket shortly after the endpoint shuts down. If that takes
+    /// longer than `limit`, the next bind reports the error.
+    pub async fn wait_until_free(&self, limit: Duration) {
         let free = async {
             while matches!(self.udp(), Err(BindError::Taken { .. })) {
                 sleep(CHECK_INTERVAL).await;
             }
         };
-        let _ = timeout(patience, free).await;
+        let _ = timeout(limit, free).await;
     }
 
     pub(super) fn udp_error(&self, source: io::Error) -> BindError {
@@ -171,8 +167,8 @@ impl Binding {
     }
 }
 
-/// The loopback interface has its whole network: 127.0.0.2 is local, though only 127.0.0.1 is listed.
-fn carries(entry: &InterfaceAddress, wanted: IpAddr) -> bool {
+/// The loopback interface owns its whole subnet: 127.0.0.2 is local, although only 127.0.0.1 is listed.
+fn has_address(entry: &InterfaceAddress, wanted: IpAddr) -> bool {
     let Some(own) = ip_of(entry) else { return false };
     if own == wanted {
         return true;
@@ -210,17 +206,17 @@ mod tests {
     }
 
     #[test]
-    fn refuses_a_missing_interface_and_names_those_there_are() {
+    fn refuses_a_missing_interface_and_lists_the_available_ones() {
         let error = binding("127.0.0.1:0", Some("vlan4000")).udp().unwrap_err().to_string();
         assert!(error.contains("\"vlan4000\"") && error.contains("lo"), "{error}");
     }
 
     #[test]
-    fn refuses_an_address_that_the_interface_does_not_carry() {
+    fn refuses_an_address_that_the_interface_does_not_have() {
         let error = binding("192.0.2.1:0", Some("lo")).udp().unwrap_err().to_string();
         assert!(error.contains("192.0.2.1") && error.contains("127.0.0.1"), "{error}");
         let error = binding("192.0.2.1:0", None).udp().unwrap_err().to_string();
-        assert!(error.contains("no interface of this host carries address 192.0.2.1"), "{error}");
+        assert!(error.contains("no interface on this host has address 192.0.2.1"), "{error}");
     }
 
     #[test]
@@ -228,13 +224,13 @@ mod tests {
         let first = binding("127.0.0.1:0", None).udp().unwrap();
         let address = first.local_addr().unwrap();
         let error = binding(&address.to_string(), None).udp().unwrap_err().to_string();
-        assert!(error.contains(&format!("UDP port {address} is taken")), "{error}");
+        assert!(error.contains(&format!("UDP port {address} is in use")), "{error}");
         assert!(error.contains(&format!("sport = {}", address.port())), "{error}");
 
         let first = binding("127.0.0.1:0", None).tcp().unwrap();
         let address = first.local_addr().unwrap();
         let error = binding(&address.to_string(), None).tcp().unwrap_err().to_string();
-        assert!(error.contains(&format!("TCP port {address} is taken")), "{error}");
+        assert!(error.contains(&format!("TCP port {address} is in use")), "{error}");
     }
 
     #[test]

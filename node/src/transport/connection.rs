@@ -1,5 +1,5 @@
-//! A connection to an accepted peer. It ends when its last handle is dropped, when the peer is revoked, and
-//! when the peer's certificate expires.
+//! A connection to an accepted peer. It closes when its last handle is dropped, the peer is revoked, or the peer's
+//! certificate expires.
 
 use super::credentials::Credentials;
 use super::error::CloseCode;
@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A connection to one node for one protocol. Cheap to clone. Keep it as long as its streams.
+/// A connection to one node for one protocol. Cheap to clone. It must outlive its streams.
 #[derive(Clone)]
 pub struct Connection(Arc<Inner>);
 
@@ -42,14 +42,13 @@ impl Connection {
         Self(Arc::new(Inner { quic, node, peer, protocol, credentials }))
     }
 
-    /// The node at the other end, according to its certificate. Compare any sender that a message claims with
-    /// this.
+    /// The remote node, according to its certificate. Check any sender that a message claims against this.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.0.node
     }
 
-    /// The identity at the other end, with the serial of its certificate.
+    /// The remote identity, including its certificate's serial.
     #[must_use]
     pub fn peer(&self) -> &PeerIdentity {
         &self.0.peer
@@ -75,7 +74,7 @@ impl Connection {
         self.0.quic.close_reason().is_none()
     }
 
-    /// Whether it is open and somebody else holds it, too.
+    /// Whether it is open and another handle to it exists.
     pub(super) fn is_used(&self) -> bool {
         self.is_open() && Arc::strong_count(&self.0) > 1
     }
@@ -86,7 +85,7 @@ impl Connection {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Resolves when the connection has ended, with the reason.
+    /// Waits until the connection is closed, and returns the reason.
     pub async fn closed(&self) -> quinn::ConnectionError {
         self.0.quic.closed().await
     }
@@ -95,8 +94,7 @@ impl Connection {
         CloseCode::Done.close(&self.0.quic);
     }
 
-    /// Sends one message on a stream of its own. `Ok` means sent, not received. Messages may overtake each
-    /// other.
+    /// Sends one message on its own stream. `Ok` means sent, not received. Messages may arrive out of order.
     pub async fn send(&self, message: &[u8]) -> Result<(), StreamError> {
         let mut stream = self.open_uni().await?;
         stream.write_all(message).await?;
@@ -104,14 +102,14 @@ impl Connection {
         Ok(())
     }
 
-    /// The next message that the peer has sent with [`Self::send`]. Not cancel-safe.
+    /// Receives the next message that the peer sent with [`Self::send`]. Not cancel-safe.
     pub async fn receive(&self, limit: usize) -> Result<Bytes, StreamError> {
         let mut stream = self.accept_uni().await?;
         let message = read_message(&mut stream, limit).await?;
         self.accept(message)
     }
 
-    /// Sends a request and waits for the answer. After an error the peer may still have acted on it.
+    /// Sends a request and waits for the reply. After an error the peer may still have acted on it.
     pub async fn request(
         &self,
         message: &[u8],
@@ -128,18 +126,18 @@ impl Connection {
         self.accept(answer.map_err(|_| StreamError::Timeout(timeout))??)
     }
 
-    /// The next request of the peer. Cancel-safe. Read and answer it in a task of its own.
+    /// Accepts the peer's next request. Cancel-safe. Read and answer it in a separate task.
     pub async fn next_request(&self) -> Result<Exchange, StreamError> {
         let (send, receive) = self.accept_bi().await?;
         Ok(Exchange { connection: self.clone(), send, receive })
     }
 
-    /// A stream in both directions, for protocols with several messages per stream.
+    /// Opens a bidirectional stream, for protocols with several messages per stream.
     pub async fn open_bi(&self) -> Result<(SendStream, RecvStream), StreamError> {
         Ok(self.0.quic.open_bi().await?)
     }
 
-    /// The next such stream that the peer has opened. Cancel-safe.
+    /// Accepts the peer's next bidirectional stream. Cancel-safe.
     pub async fn accept_bi(&self) -> Result<(SendStream, RecvStream), StreamError> {
         let streams = self.0.quic.accept_bi().await?;
         self.accept(streams)
@@ -149,7 +147,7 @@ impl Connection {
         Ok(self.0.quic.open_uni().await?)
     }
 
-    /// The next one-way stream that the peer has opened. Cancel-safe.
+    /// Accepts the peer's next unidirectional stream. Cancel-safe.
     pub async fn accept_uni(&self) -> Result<RecvStream, StreamError> {
         let stream = self.0.quic.accept_uni().await?;
         self.accept(stream)
@@ -165,8 +163,8 @@ impl Connection {
         self.accept(frame)
     }
 
-    /// Returns data only if the peer is still accepted: it may have sent the data just before its connection
-    /// was closed because of its revocation.
+    /// Returns the data unless the peer is revoked: it may have been sent just before the revocation closed the
+    /// connection.
     fn accept<T>(&self, arrived: T) -> Result<T, StreamError> {
         if self.0.credentials.is_revoked(&self.0.peer) {
             CloseCode::Revoked.close(&self.0.quic);
@@ -175,8 +173,7 @@ impl Connection {
         Ok(arrived)
     }
 
-    /// Ends the connection when the peer's certificate is revoked or expires. Does not keep the connection
-    /// open.
+    /// Closes the connection when the peer's certificate is revoked or expires. Does not keep the connection alive.
     pub(super) fn guard(&self, validity: Validity) -> impl Future<Output = ()> + Send + 'static {
         let (quic, peer) = (self.0.quic.clone(), self.0.peer.clone());
         let mut revocations = self.0.credentials.revocations();
@@ -202,7 +199,7 @@ impl Connection {
     }
 }
 
-/// A request that waits for its answer.
+/// An incoming request that has not been answered yet.
 pub struct Exchange {
     connection: Connection,
     send: SendStream,
@@ -226,7 +223,7 @@ impl Exchange {
         self.connection.node()
     }
 
-    /// For an answer of more than one message.
+    /// For replies that consist of several messages.
     #[must_use]
     pub fn into_streams(self) -> (SendStream, RecvStream) {
         (self.send, self.receive)
@@ -234,12 +231,12 @@ impl Exchange {
 }
 
 fn finish(stream: &mut SendStream) {
-    // It fails only if the stream was finished or reset before.
+    // Fails only if the stream was already finished or reset.
     let _ = stream.finish();
 }
 
-/// Writes one frame: its length in four bytes, big endian, then the content. Frames are for streams with
-/// several messages; a stream with one message ends with it.
+/// Writes one frame: its length as four big-endian bytes, then the content. Only streams with several messages need
+/// frames; a single message is delimited by the end of the stream.
 pub async fn write_frame(stream: &mut SendStream, content: &[u8]) -> Result<(), StreamError> {
     let length =
         u32::try_from(content.len()).map_err(|_| StreamError::TooLong { limit: u32::MAX as usize })?;

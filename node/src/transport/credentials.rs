@@ -1,5 +1,5 @@
-//! What every handshake uses: this node's certificate and key, the trusted CAs and the revocations. All of it
-//! can be replaced without a restart.
+//! The inputs to every handshake: this node's certificate and key, the trusted CAs and the revocations. All of them can
+//! be replaced without a restart.
 
 use super::PeerRefusal;
 use super::tls::provider;
@@ -14,7 +14,7 @@ use rustls::sign::CertifiedKey;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// This node's side of mutual TLS, for the peers' endpoint and for the API.
+/// This node's side of mutual TLS, for the peer endpoint and for the API.
 #[derive(Debug)]
 pub struct Credentials {
     cluster: ClusterId,
@@ -57,8 +57,8 @@ impl Credentials {
         }))
     }
 
-    /// Uses a renewed certificate for all new handshakes. Existing connections continue. After an error the
-    /// old certificate stays in use.
+    /// Uses a renewed certificate for all new handshakes. Existing connections stay open. After an error the old
+    /// certificate stays in use.
     pub fn replace(&self, identity: &NodeIdentity) -> Result<(), CredentialsError> {
         if (identity.cluster, identity.node) != (self.cluster, self.node) {
             let (found, of, node, cluster) = (identity.node, identity.cluster, self.node, self.cluster);
@@ -68,7 +68,7 @@ impl Credentials {
         Ok(())
     }
 
-    /// Refuses these certificates from now on: in new handshakes, and on existing connections, which end.
+    /// Refuses these certificates in new handshakes, and closes existing connections that use them.
     pub fn set_revocations(&self, revocations: Revocations) {
         self.revocations.send_replace(Arc::new(revocations));
     }
@@ -88,7 +88,7 @@ impl Credentials {
         self.current.load().validity
     }
 
-    /// Whether this peer is revoked by now. For connections that live longer than their handshake.
+    /// Whether this peer is currently revoked. For rechecking a connection after its handshake.
     #[must_use]
     pub fn is_revoked(&self, peer: &PeerIdentity) -> bool {
         self.revocations.borrow().covers(peer)
@@ -99,8 +99,7 @@ impl Credentials {
         self.revocations.subscribe()
     }
 
-    /// Returns who a certificate belongs to, if this node accepts that peer. The certificate's chain must be
-    /// verified already.
+    /// Returns the certificate's holder if this node accepts it as a peer. The chain must already be verified.
     pub fn verify_peer(&self, certificate: &[u8]) -> Result<(PeerIdentity, Validity), PeerRefusal> {
         let (peer, validity) =
             PeerIdentity::from_certificate(certificate).map_err(PeerRefusal::Unreadable)?;
@@ -112,7 +111,7 @@ impl Credentials {
     }
 }
 
-/// Returns the peer, if a node of cluster `ours` that knows these revocations accepts it.
+/// Returns the peer if it belongs to cluster `ours` and is not revoked.
 pub fn check_peer(
     peer: PeerIdentity,
     ours: ClusterId,
@@ -132,7 +131,7 @@ impl Current {
     fn of(identity: &NodeIdentity) -> Result<Self, CredentialsError> {
         let (_, validity) = identity.check()?;
         let key = any_eddsa_type(&identity.key.to_der()).map_err(CredentialsError::Key)?;
-        // The CA's certificate is sent along, because a joining host knows only its digest.
+        // Include the CA certificate in the chain, because a joining host knows only its digest.
         let mut chain = vec![identity.certificate.clone()];
         chain.extend(identity.ca_certificates.iter().cloned());
         let mut roots = RootCertStore::empty();

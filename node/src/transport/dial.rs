@@ -1,5 +1,5 @@
-//! Outgoing connections: one per node and protocol, dialed once however many callers ask at the same time. It
-//! counts as connected only after the peer's hello.
+//! Outgoing connections: one per node and protocol, dialed only once even with concurrent callers. A connection is
+//! established only after the peer's hello.
 
 use super::connection::read_message;
 use super::credentials::Credentials;
@@ -23,15 +23,15 @@ use tokio::sync::Mutex;
 
 /// Long enough for one or two lost packets, short enough that a dead node does not hold up its caller.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A restart of a daemon takes a few seconds. Only a node that stays away for longer is logged.
-const AWAY_FOR_LONG: Duration = Duration::from_secs(10);
+/// A daemon restart takes a few seconds. Only nodes that are unreachable for longer are logged.
+const LOG_UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 const HELLO_LIMIT: usize = 4096;
 
-/// A connection, or the place for one. Locked while it is being dialed.
-type Slot = Arc<Mutex<Option<Connection>>>;
+/// The cached connection, if any. Locked while it is being dialed.
+type Entry = Arc<Mutex<Option<Connection>>>;
 
 pub(super) struct Outgoing {
-    slots: Mutex<HashMap<(NodeId, Protocol), Slot>>,
+    entries: Mutex<HashMap<(NodeId, Protocol), Entry>>,
     configs: HashMap<Protocol, ClientConfig>,
     failures: Mutex<FailureLog<(NodeId, Protocol)>>,
 }
@@ -40,30 +40,30 @@ impl Outgoing {
     pub(super) fn new(credentials: &Arc<Credentials>) -> Self {
         let config = |protocol| (protocol, client_config(tls::peer_client_config(credentials, protocol)));
         Self {
-            slots: Mutex::default(),
+            entries: Mutex::default(),
             configs: Protocol::ALL.into_iter().map(config).collect(),
-            failures: Mutex::new(FailureLog::new(AWAY_FOR_LONG)),
+            failures: Mutex::new(FailureLog::new(LOG_UNREACHABLE_AFTER)),
         }
     }
 
     pub(super) async fn clear(&self) {
-        self.slots.lock().await.clear();
+        self.entries.lock().await.clear();
     }
 
-    /// Closes unused connections and forgets those that have ended. Both would keep their buffers, and an
-    /// open connection costs each side two packets a second.
+    /// Closes unused connections and drops closed ones. Both hold on to their buffers, and an open connection costs
+    /// each side two packets per second.
     pub(super) async fn sweep(&self) {
-        self.slots.lock().await.retain(|_, slot| {
-            // A caller that dials holds the slot.
-            let is_dialed = Arc::strong_count(slot) > 1;
-            is_dialed || slot.try_lock().is_ok_and(|slot| slot.as_ref().is_some_and(Connection::is_used))
+        self.entries.lock().await.retain(|_, entry| {
+            // A caller that is dialing holds a reference to the entry.
+            let is_dialed = Arc::strong_count(entry) > 1;
+            is_dialed || entry.try_lock().is_ok_and(|entry| entry.as_ref().is_some_and(Connection::is_used))
         });
     }
 
-    /// A node that connects to this one is back, even if it dials first.
+    /// An incoming connection also shows that the node is reachable again.
     pub(super) async fn heard(&self, node: NodeId, protocol: Protocol) {
         if self.failures.lock().await.recovered(&(node, protocol)) {
-            tracing::info!(%node, %protocol, "a node is back");
+            tracing::info!(%node, %protocol, "a node is reachable again");
         }
     }
 
@@ -73,7 +73,7 @@ impl Outgoing {
         match connected {
             Ok(_) => {
                 if failures.recovered(&(node, protocol)) {
-                    tracing::info!(%node, %address, %protocol, "connected to a node again");
+                    tracing::info!(%node, %address, %protocol, "reconnected to a node");
                 }
             }
             Err(ConnectError::ShutDown) => {}
@@ -86,8 +86,8 @@ impl Outgoing {
         }
     }
 
-    async fn slot(&self, node: NodeId, protocol: Protocol) -> Slot {
-        Arc::clone(self.slots.lock().await.entry((node, protocol)).or_default())
+    async fn entry(&self, node: NodeId, protocol: Protocol) -> Entry {
+        Arc::clone(self.entries.lock().await.entry((node, protocol)).or_default())
     }
 }
 
@@ -107,15 +107,15 @@ impl TransportInner {
     ) -> Result<Connection, ConnectError> {
         let target = Target { node, address, protocol };
         let attempt = async {
-            let slot = self.outgoing.slot(node, protocol).await;
-            let mut slot = slot.lock().await;
+            let entry = self.outgoing.entry(node, protocol).await;
+            let mut entry = entry.lock().await;
             if let Some(live) =
-                slot.as_ref().filter(|live| live.is_open() && live.remote_address() == address)
+                entry.as_ref().filter(|live| live.is_open() && live.remote_address() == address)
             {
                 return Ok(live.clone());
             }
             let connection = self.dial(target).await?;
-            *slot = Some(connection.clone());
+            *entry = Some(connection.clone());
             Ok(connection)
         };
         // The timeout includes waiting for another caller's attempt, so that callers do not queue up behind a
@@ -126,7 +126,7 @@ impl TransportInner {
         connected
     }
 
-    /// Returns which node of this cluster answers at an address. Uses a new connection and closes it at once,
+    /// Returns the node of this cluster that listens at an address. Uses a new connection and closes it immediately,
     /// because the same node may be dialed elsewhere at the same time.
     pub(super) async fn node_at(&self, address: SocketAddr) -> Option<NodeId> {
         let endpoint = self.endpoint.load_full()?;
@@ -135,8 +135,7 @@ impl TransportInner {
         let connecting = endpoint.connect_with(config, address, &any).ok()?;
         let quic = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.ok()?.ok()?;
         let verified = self.credentials.verify_peer(&peer_certificate(&quic)?);
-        // The hello means that the other side has accepted us and noted our address, even if it serves
-        // nothing yet.
+        // The hello means that the peer has accepted us and recorded our address, even if it serves nothing yet.
         let _hello = tokio::time::timeout(CONNECT_TIMEOUT, await_hello(&quic)).await;
         CloseCode::Done.close(&quic);
         match verified.ok()? {
@@ -162,8 +161,7 @@ impl TransportInner {
         let connection = Connection::new(quic.clone(), node, peer, protocol, Arc::clone(&self.credentials));
         self.tasks.spawn(connection.guard(validity));
         await_hello(&quic).await.map_err(|source| {
-            // This counts only from a node that has proved its identity. Before the handshake anybody could
-            // claim it.
+            // Trust this only from an authenticated node. Before the handshake, any host could claim it.
             if says_removed(&source) {
                 self.removed_by.send_modify(|by| by.extend([node]));
             }
@@ -173,12 +171,12 @@ impl TransportInner {
     }
 }
 
-/// For the client the handshake is over before the peer has checked our certificate. Only the hello tells
-/// that we are accepted.
+/// The client's handshake completes before the peer has checked our certificate. Only the hello confirms that the peer
+/// accepted it.
 async fn await_hello(quic: &quinn::Connection) -> Result<(), ConnectionError> {
     let mut stream = quic.accept_uni().await?;
     let hello = read_message(&mut stream, HELLO_LIMIT).await;
-    // The handshake has proved who the peer is. The hello is for the log.
+    // The handshake has authenticated the peer, so the hello's content is only logged.
     match hello.ok().and_then(|content| Hello::decode(content).ok()) {
         Some(hello) => {
             tracing::debug!(node = hello.node_id, version = hello.software_version, "connected");
@@ -189,7 +187,7 @@ async fn await_hello(quic: &quinn::Connection) -> Result<(), ConnectionError> {
 }
 
 impl Target {
-    /// Tells from the end of the connection which side has refused the other.
+    /// Determines from the close reason which side refused the other.
     fn failed(self, source: ConnectionError) -> ConnectError {
         let Self { node, address, protocol } = self;
         match source {

@@ -1,4 +1,4 @@
-//! The endpoint: one UDP socket with its accept loop, its outgoing connections and the settings of QUIC.
+//! The QUIC endpoint: one UDP socket with its accept loop, outgoing connections and settings.
 
 use super::accept::{self, Handler, Handlers};
 use super::bind::{BindError, Binding};
@@ -28,21 +28,21 @@ use tokio::time::{Sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// A silent connection is closed after this time. Several keep-alives must get lost for that.
+/// A silent connection is closed after this time, which takes several lost keep-alives.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// How often unused connections are closed. Dialing again takes a few milliseconds.
 const SWEEP: Duration = Duration::from_secs(10);
-/// Used until the first measurement. Peers share a network, so a lost first packet is repeated after 100 ms,
-/// not after two thirds of a second as on the internet.
+/// Used until the first measurement. Peers share a network, so a lost first packet is resent after 100 ms instead of
+/// the two thirds of a second that suit the internet.
 const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
-/// Raft and gossip use a stream per message, so there may be many at the same time. Each possible stream
-/// costs some 12 bytes per connection, used or not, and a daemon may have connections with a thousand peers.
+/// Raft and gossip use one stream per message, so many may be open at once. Each allowed stream costs about 12 bytes
+/// per connection, used or not, and a daemon may be connected to a thousand peers.
 const MESSAGES_IN_FLIGHT: u32 = 512;
 const REQUESTS_IN_FLIGHT: u32 = 256;
-/// The most that one connection can make this node keep in memory before a handler reads it.
+/// The maximum amount of unread data that this node buffers per connection.
 const RECEIVE_WINDOW: u32 = 16 << 20;
-/// How long peers may take to learn about a shutdown.
+/// How long a shutdown waits for peers to be notified.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// This node's connections to the other daemons. Cheap to clone.
@@ -61,13 +61,12 @@ pub(super) struct TransportInner {
     address: SocketAddr,
 }
 
-/// The address of each peer when it last connected. Its certificate has proved who it is, and nodes send from
-/// the address at which they listen.
+/// The address from which each authenticated peer last connected. Nodes send from their listen address.
 pub type Callers = BTreeMap<NodeId, SocketAddr>;
 
 impl Transport {
-    /// Binds the socket and starts to accept. Callers of a protocol without a handler are told to come back
-    /// later. Needs a tokio runtime.
+    /// Binds the socket and starts accepting. Clients of a protocol that has no handler are refused and can retry
+    /// later. Requires a tokio runtime.
     pub fn bind(
         binding: &Binding,
         credentials: Arc<Credentials>,
@@ -93,18 +92,18 @@ impl Transport {
         Ok(Self(shared))
     }
 
-    /// Serves a protocol from now on. A second handler is ignored.
+    /// Starts serving a protocol. A second handler is ignored.
     pub fn register(&self, protocol: Protocol, handler: Arc<dyn Handler>) {
         self.0.handlers.register(protocol, handler);
     }
 
-    /// Lets hosts join from now on. A second handler is ignored.
+    /// Starts accepting join requests. A second handler is ignored.
     pub fn register_join_handler(&self, handler: Arc<dyn JoinHandler>) {
         self.0.handlers.register_join_handler(handler);
     }
 
-    /// Returns the open connection to this node at this address, or dials a new one. Does not pause: callers
-    /// wait before they try again.
+    /// Returns the open connection to this node at this address, or dials a new one. Callers must back off before they
+    /// retry.
     pub async fn connect(
         &self,
         node: NodeId,
@@ -114,7 +113,7 @@ impl Transport {
         self.0.connect(node, address, protocol).await
     }
 
-    /// Returns which node of this cluster answers at an address.
+    /// Returns the node of this cluster that listens at an address.
     pub async fn node_at(&self, address: SocketAddr) -> Option<NodeId> {
         self.0.node_at(address).await
     }
@@ -130,7 +129,7 @@ impl Transport {
         self.0.removed_by.subscribe()
     }
 
-    /// Forgets these nodes, because a quorum still has this node as a member.
+    /// Clears [`Self::removed_by`], once a quorum confirms that this node is still a member.
     pub fn forget_removals(&self) {
         self.0.removed_by.send_modify(BTreeSet::clear);
     }
@@ -145,7 +144,7 @@ impl Transport {
         &self.0.credentials
     }
 
-    /// Tells every peer, ends all connections and frees the port.
+    /// Notifies every peer, closes all connections and frees the port.
     pub async fn shutdown(&self) {
         self.0.stop.cancel();
         let Some(endpoint) = self.0.endpoint.swap(None) else { return };
@@ -156,7 +155,7 @@ impl Transport {
             endpoint.wait_idle().await;
             self.0.tasks.wait().await;
         };
-        // A peer that does not answer, or a handler that does not return, must not block the shutdown.
+        // An unresponsive peer or a stuck handler must not block the shutdown.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, drained).await;
     }
 }
@@ -210,8 +209,8 @@ fn transport_config() -> TransportConfig {
 const KEY_CONTEXT: &str = "relupd 2026-11 QUIC stateless reset key";
 
 /// Configures the endpoint so that stateless resets (RFC 9000, 10.3) work across restarts: a restarted daemon
-/// recognises packets of its old connections and tells the peers at once that these are gone. Otherwise they
-/// would wait for their idle timeout.
+/// recognises packets from its old connections and resets them immediately. Otherwise the peers would wait for their
+/// idle timeout.
 fn endpoint_config(secret: &SealingSecret) -> EndpointConfig {
     let key = blake3::derive_key(KEY_CONTEXT, &secret.to_bytes());
     let mut config = EndpointConfig::new(Arc::new(ResetKey(key)));
@@ -236,8 +235,8 @@ impl HmacKey for ResetKey {
     }
 }
 
-/// Connection ids that the daemon still accepts as its own after a restart. quinn's default marks them with a
-/// key of the process, and ignores packets with older ids.
+/// Connection ids that the daemon still accepts after a restart. quinn's default generator tags them with a per-process
+/// key and ignores packets with older ids.
 struct RandomIds;
 
 impl RandomIds {
@@ -258,10 +257,10 @@ impl ConnectionIdGenerator for RandomIds {
     }
 }
 
-/// quinn's runtime for tokio, but with timers that are replaced when they move.
+/// quinn's tokio runtime, except that resetting a timer replaces it.
 ///
-/// A connection moves its timer with each packet, usually to a later time. tokio leaves such a timer where it
-/// was and checks it again at the old time. That was a fifth of the wake-ups of an idle leader.
+/// A connection resets its timer with each packet, usually to a later time. tokio leaves such a timer in place and
+/// wakes up at the old deadline, which would account for a fifth of an idle leader's wake-ups.
 #[derive(Debug)]
 struct PunctualRuntime;
 
@@ -302,7 +301,7 @@ mod tests {
     use std::future::poll_fn;
 
     #[tokio::test]
-    async fn a_timer_fires_when_it_was_last_set_to() {
+    async fn a_timer_fires_at_its_latest_deadline() {
         let (now, hour) = (PunctualRuntime.now(), Duration::from_secs(3600));
         let mut timer = PunctualRuntime.new_timer(now);
         timer.as_mut().reset(now + hour);

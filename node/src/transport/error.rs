@@ -1,4 +1,4 @@
-//! Errors between peers, and the codes with which one side tells the other why it closes a connection.
+//! Errors between peers, and the codes that report why a connection was closed.
 
 use super::Protocol;
 use crate::identity::{InvalidPeer, PeerIdentity};
@@ -7,20 +7,20 @@ use relupd_core::ids::{ClusterId, NodeId};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Why a certificate is refused although the CA has signed it.
+/// Why a certificate is refused even though the CA signed it.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerRefusal {
     #[error("the peer's certificate names neither a node nor an operator")]
     Unreadable(#[source] InvalidPeer),
-    #[error("{peer} belongs to cluster {theirs}, and this is cluster {ours}")]
+    #[error("{peer} belongs to cluster {theirs}, but this is cluster {ours}")]
     OtherCluster { peer: PeerIdentity, theirs: ClusterId, ours: ClusterId },
     /// The node was removed from the cluster, or the operator was revoked.
     #[error("the certificate of {0} is revoked")]
     Revoked(PeerIdentity),
-    #[error("{found} answers where node {expected} was expected")]
+    #[error("expected node {expected}, but reached {found}")]
     OtherNode { expected: NodeId, found: PeerIdentity },
     /// The dialed name is in no certificate of this cluster.
-    #[error("{found} answers where {expected:?} was expected")]
+    #[error("expected {expected:?}, but reached {found}")]
     OtherName { expected: String, found: PeerIdentity },
     #[error("{0} is not a node")]
     NotANode(PeerIdentity),
@@ -28,18 +28,18 @@ pub enum PeerRefusal {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    #[error("node {node} at {address} did not answer within {after:?}")]
+    #[error("node {node} at {address} did not respond within {after:?}")]
     Silent { node: NodeId, address: SocketAddr, after: Duration },
     #[error("the host at {address} is not node {node} of this cluster: {reason}")]
     NotTrusted { node: NodeId, address: SocketAddr, reason: String },
     /// The peer does not trust this node, or does not serve this protocol at the moment.
     #[error("node {node} at {address} refused {protocol}: {reason}")]
     Refused { node: NodeId, address: SocketAddr, protocol: Protocol, reason: String },
-    /// By this host's clock the peer's certificate has expired or is not valid yet.
-    #[error("the certificate of node {node} at {address} is not valid by this host's clock")]
+    /// The peer's certificate is expired or not yet valid, according to this host's clock.
+    #[error("the certificate of node {node} at {address} is not valid according to this host's clock")]
     TheirsOutOfTime { node: NodeId, address: SocketAddr },
-    /// By the peer's clock this node's certificate has expired or is not valid yet.
-    #[error("this host's certificate is not valid by the clock of node {node} at {address}")]
+    /// This node's certificate is expired or not yet valid, according to the peer's clock.
+    #[error("this host's certificate is not valid according to the clock of node {node} at {address}")]
     OursOutOfTime { node: NodeId, address: SocketAddr },
     #[error("cannot dial node {node} at {address}")]
     Dial {
@@ -48,7 +48,7 @@ pub enum ConnectError {
         #[source]
         source: quinn::ConnectError,
     },
-    #[error("the connection to node {node} at {address} broke")]
+    #[error("the connection to node {node} at {address} was lost")]
     Broken {
         node: NodeId,
         address: SocketAddr,
@@ -62,7 +62,7 @@ pub enum ConnectError {
 
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
-    #[error("the connection to the peer ended")]
+    #[error("the connection to the peer was closed")]
     Connection(#[from] ConnectionError),
     #[error("the peer stopped reading")]
     Write(#[from] quinn::WriteError),
@@ -70,16 +70,16 @@ pub enum StreamError {
     Read(#[source] quinn::ReadError),
     #[error("the peer's message is longer than {limit} bytes")]
     TooLong { limit: usize },
-    #[error("the peer's message ended early")]
+    #[error("the peer's message is truncated")]
     Truncated,
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(Duration),
-    /// The peer was accepted before, and its certificate was revoked since.
+    /// The peer's certificate was revoked after the handshake.
     #[error("the peer's certificate was revoked")]
     Revoked,
 }
 
-/// Why one side has closed a connection. The other side is told.
+/// Why one side closed a connection. Sent to the other side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CloseCode {
     Done,
@@ -115,7 +115,7 @@ impl CloseCode {
             Self::NotANode => "this protocol is for nodes only",
             Self::Revoked => "the certificate is revoked",
             Self::Expired => "the certificate expired",
-            Self::Busy => "too many hosts join at once, try again in a moment",
+            Self::Busy => "too many hosts are joining, try again in a moment",
         }
     }
 
@@ -133,17 +133,17 @@ pub(super) fn is_alert(code: TransportErrorCode) -> bool {
     (0x100..0x200).contains(&u64::from(code))
 }
 
-/// This side has refused the peer's certificate: by this host's clock it has expired or is not valid yet.
+/// This side refused the peer's certificate as expired or not yet valid.
 pub(super) fn theirs_is_out_of_time(end: &ConnectionError) -> bool {
     matches!(end, ConnectionError::TransportError(error) if u64::from(error.code) == OUT_OF_TIME)
 }
 
-/// The peer has refused our certificate for that reason.
+/// The peer refused our certificate as expired or not yet valid.
 pub(super) fn ours_is_out_of_time(end: &ConnectionError) -> bool {
     matches!(end, ConnectionError::ConnectionClosed(frame) if u64::from(frame.error_code) == OUT_OF_TIME)
 }
 
-/// The peer has refused our certificate because this node was removed.
+/// The peer refused our certificate because this node was removed.
 pub(super) fn says_removed(end: &ConnectionError) -> bool {
     match end {
         ConnectionError::ConnectionClosed(frame) => u64::from(frame.error_code) == REVOKED,
@@ -152,12 +152,12 @@ pub(super) fn says_removed(end: &ConnectionError) -> bool {
     }
 }
 
-/// Why a connection has failed, in a text that is the same each time. For an expired certificate the original
-/// text contains the current time.
+/// Describes why a connection failed, in text that does not vary between attempts. The original text for an expired
+/// certificate contains the current time.
 pub(super) fn stable_reason(end: &ConnectionError) -> String {
     match end {
         end if theirs_is_out_of_time(end) => "its certificate is not valid by this host's clock".to_owned(),
-        end if ours_is_out_of_time(end) => "this host's certificate is not valid by its clock".to_owned(),
+        end if ours_is_out_of_time(end) => "our certificate is not valid by the peer's clock".to_owned(),
         end => end.to_string(),
     }
 }

@@ -1,23 +1,23 @@
-//! Decides which failures are worth a line in the log while the same thing keeps failing. Pure.
+//! Suppresses repeated log lines while the same thing keeps failing.
 
 use crate::clock::Monotonic;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a new cause must last before it is logged. So two causes that alternate give one line, not many.
+/// How long a new cause must persist before it is logged, so that two alternating causes produce only one line.
 const NEW_CAUSE_AFTER: Duration = Duration::from_secs(10);
 
-/// A failure that has not occurred for so long counts as over.
+/// A failure that has not recurred for this long is considered resolved.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 
-/// Failures that are further apart are not one long failure.
+/// Failures further apart than this are treated as separate.
 const INTERRUPTED_AFTER: Duration = Duration::from_secs(60);
 
-/// Callers from outside can have any number of addresses.
+/// External clients can use any number of addresses.
 const MAX_SUBJECTS: usize = 10_000;
 
-/// Remembers what is wrong with each subject, e.g. a peer. A failure is logged once, again if its cause
-/// changes, and once more when it is over.
+/// Tracks the current failure of each subject, such as a peer. A failure is logged once, again if its cause changes,
+/// and once more when it is resolved.
 #[derive(Debug)]
 pub(crate) struct FailureLog<K> {
     /// How long something must keep failing before it is logged.
@@ -38,8 +38,7 @@ impl<K: Ord> FailureLog<K> {
         Self { first_after, failures: BTreeMap::new() }
     }
 
-    /// Notes a failure. Returns whether to log it. The text of a cause must not contain anything that changes
-    /// each time.
+    /// Records a failure and returns whether to log it. `cause` must not contain anything that varies between attempts.
     pub(crate) fn failed(&mut self, subject: K, cause: &str, now: Monotonic) -> bool {
         if self.failures.len() >= MAX_SUBJECTS {
             self.failures.retain(|_, failure| now.since(failure.last) < FORGOTTEN_AFTER);
@@ -73,7 +72,7 @@ impl<K: Ord> FailureLog<K> {
         is_due
     }
 
-    /// Notes that the subject works. Returns whether to log that its failure is over.
+    /// Records a success and returns whether to log the recovery.
     pub(crate) fn recovered(&mut self, subject: &K) -> bool {
         self.failures.remove(subject).is_some_and(|failure| failure.logged.is_some())
     }
@@ -118,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_that_has_not_occurred_for_long_is_logged_again() {
+    fn a_failure_that_recurs_after_a_long_gap_is_logged_again() {
         let mut log = FailureLog::new(Duration::ZERO);
         assert!(log.failed(1, "refused", at(0)));
         assert!(!log.failed(1, "refused", at(599)));

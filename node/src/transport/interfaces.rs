@@ -6,11 +6,11 @@ use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 
-/// The addresses on this interface at which others can reach this host. Addresses with a host netmask come
-/// last: they often belong to a service that moves between hosts.
+/// The addresses on this interface at which other hosts can reach this one. Addresses with a host netmask come last,
+/// because they are often floating addresses of a service.
 pub fn addresses_on(interface: &str) -> io::Result<Vec<IpAddr>> {
     let is_link_local = |ip: &IpAddr| match ip {
-        // A host gives itself such an address when there is no DHCP server.
+        // A host assigns itself such an address when there is no DHCP server.
         IpAddr::V4(ip) => ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),
     };
@@ -22,7 +22,7 @@ pub fn addresses_on(interface: &str) -> io::Result<Vec<IpAddr>> {
     Ok(addresses.into_iter().map(|(_, ip)| ip).collect())
 }
 
-/// The number of the interface that has this address.
+/// The index of the interface that has this address.
 fn index_of(own: IpAddr) -> io::Result<u32> {
     let interface = getifaddrs()?.find(|entry| ip_of(entry) == Some(own));
     let name = interface.ok_or(io::ErrorKind::AddrNotAvailable)?.interface_name;
@@ -46,24 +46,23 @@ pub(super) fn ip(address: &nix::sys::socket::SockaddrStorage) -> Option<IpAddr> 
     v4.or_else(|| address.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip())))
 }
 
-/// The IPv4 address is from the range for use within an organisation (RFC 2365). Datagrams to neither address
-/// leave the link.
+/// The IPv4 address is administratively scoped (RFC 2365). Datagrams to either address stay on the link.
 const GROUP_V4: Ipv4Addr = Ipv4Addr::new(239, 255, 116, 74);
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0x7265, 0x6c75);
 
-/// A fixed port, because nodes may have changed the one at which they listen.
+/// A fixed port, because nodes may have changed their listen port.
 const GROUP_PORT: u16 = 7400;
 
 #[derive(Debug)]
 pub struct MulticastGroup {
-    /// Receives what nodes send to the group.
+    /// Receives the datagrams that nodes send to the group.
     pub receiver: UdpSocket,
     /// Sends to the group, from this node's address.
     pub sender: UdpSocket,
 }
 
 impl MulticastGroup {
-    /// Joins the group on the link on which this host has this address. Fails if the link has no multicast.
+    /// Joins the group on the link that has this address. Fails if the link does not support multicast.
     pub fn join(own: IpAddr) -> io::Result<Self> {
         Ok(Self { receiver: receiver(own)?, sender: sender(own)? })
     }
@@ -104,7 +103,7 @@ fn sender(own: IpAddr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-/// In IPv6 each link has the group of its own, so the address needs the number of the interface.
+/// IPv6 groups are per link, so the address needs the interface index.
 fn address(own: IpAddr) -> io::Result<SocketAddr> {
     Ok(match own {
         IpAddr::V4(_) => (GROUP_V4, GROUP_PORT).into(),

@@ -1,9 +1,8 @@
-//! Connections between daemons: one QUIC endpoint on one configured interface and address, an ALPN name per
-//! protocol, and TLS 1.3 with certificates of the cluster's CA on both sides.
+//! Connections between daemons: one QUIC endpoint on the configured interface and address, one ALPN name per protocol,
+//! and mutual TLS 1.3 with certificates from the cluster's CA.
 //!
-//! Invariants: no byte from a foreign, revoked or expired peer reaches a handler, and its open connections
-//! end; who dials node N talks to node N or to nobody. Only the join protocol accepts a caller without a
-//! certificate.
+//! Invariants: no data from a foreign, revoked or expired peer reaches a handler, and its open connections are closed;
+//! dialing node N either reaches node N or fails. Only the join protocol accepts a client without a certificate.
 
 mod accept;
 mod bind;
@@ -32,20 +31,20 @@ pub use tls::{api_client_config, api_server_config, node_server_name};
 
 use std::fmt;
 
-/// A protocol between daemons. Each has its own ALPN name, so that exactly one handler checks and serves a
-/// connection, and each can change its version separately.
+/// A protocol between daemons. Each has its own ALPN name, so that exactly one handler checks and serves a connection
+/// and each protocol is versioned separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Protocol {
     Gossip,
     Raft,
     Store,
-    /// Questions about a planned upgrade.
+    /// Preflight checks for a planned upgrade.
     Preflight,
-    /// Packages of relupd itself.
+    /// Upgrades of relupd itself.
     Upgrade,
-    /// What operators ask about an app on a host.
+    /// Operators' requests about an app on a host.
     Apps,
-    /// How a host becomes a node. The only protocol for callers without a certificate.
+    /// Joining the cluster. The only protocol open to clients without a certificate.
     Join,
 }
 

@@ -1,7 +1,7 @@
 //! TLS 1.3 for peers and for the API: configurations and verifiers. webpki verifies the chain; the verifiers
 //! here check the name: cluster, node and revocation.
 //!
-//! There is no resumption, no ticket and no early data, because a revoked peer must be checked each time.
+//! Resumption, tickets and early data are disabled, because every connection must be checked for revocation.
 
 use super::credentials::Credentials;
 use super::{PeerRefusal, Protocol};
@@ -29,7 +29,7 @@ pub(super) const SIGNATURES: [SignatureScheme; 1] = [SignatureScheme::ED25519];
 const HTTP2: &[u8] = b"h2";
 const NODE_PREFIX: &str = "node-";
 
-/// TLS for the API's server. ClientVerifier are nodes and operators, with certificates.
+/// TLS for the API server. Its clients are nodes and operators, which must present a certificate.
 #[must_use]
 pub fn api_server_config(credentials: &Arc<Credentials>) -> Arc<ServerConfig> {
     let mut config = server_config(credentials, true);
@@ -37,8 +37,8 @@ pub fn api_server_config(credentials: &Arc<Credentials>) -> Arc<ServerConfig> {
     Arc::new(config)
 }
 
-/// TLS for a daemon that calls the API of another. Dial it by [`node_server_name`], or by
-/// [`crate::identity::api_server_name`] if any node of the cluster will do.
+/// TLS for calling another daemon's API. Dial it by [`node_server_name`], or by [`crate::identity::api_server_name`] if
+/// any node of the cluster will do.
 #[must_use]
 pub fn api_client_config(credentials: &Arc<Credentials>) -> Arc<ClientConfig> {
     let mut config = client_config(credentials);
@@ -46,8 +46,8 @@ pub fn api_client_config(credentials: &Arc<Credentials>) -> Arc<ClientConfig> {
     Arc::new(config)
 }
 
-/// The name to dial for exactly this node. It is not sent, only checked by the verifier. Because of the
-/// prefix, an id that consists of digits is still a valid DNS name.
+/// The server name of one specific node. It is never sent, only checked by the verifier. The prefix keeps an all-digit
+/// id a valid DNS name.
 #[must_use]
 pub fn node_server_name(node: NodeId) -> String {
     format!("{NODE_PREFIX}{node}").to_ascii_lowercase()
@@ -97,7 +97,7 @@ pub(super) fn client_builder() -> rustls::client::danger::DangerousClientConfigB
 pub(super) fn harden(mut config: ClientConfig) -> ClientConfig {
     config.resumption = Resumption::disabled();
     config.enable_early_data = false;
-    // The dialed name contains the node's id, which others need not see.
+    // The dialed name contains the node's id, which should not be sent in the clear.
     config.enable_sni = false;
     config
 }
@@ -153,20 +153,19 @@ macro_rules! signatures_of_tls13 {
 }
 pub(super) use signatures_of_tls13;
 
-/// Verifies clients.
 #[derive(Debug)]
 struct ClientVerifier {
     credentials: Arc<Credentials>,
-    /// Whether the handshake fails without a certificate. The peers' endpoint accepts such a client at first,
-    /// and decides by protocol before a handler sees it.
+    /// Whether the handshake fails without a certificate. The peer endpoint completes it, then checks the client as its
+    /// protocol requires before a handler sees it.
     mandatory: bool,
 }
 
-/// Verifies servers. The dialed name says which node must answer.
+/// Verifies that the server is the node that was dialed.
 #[derive(Debug)]
 pub(super) struct ServerVerifier(pub(super) Arc<Credentials>);
 
-/// Presents this node's certificate, for each handshake the newest one.
+/// Presents this node's latest certificate in each handshake.
 #[derive(Debug)]
 struct OwnCertificate(Arc<Credentials>);
 
@@ -256,8 +255,8 @@ impl ResolvesClientCert for OwnCertificate {
     }
 }
 
-/// The peer gets only an alert: revoked, or a failed handshake. The full reason stays on this side; rustls
-/// shows it after [`OTHER_ERROR`].
+/// The peer receives only an alert: revoked, or handshake failure. The full reason stays on this side, where rustls
+/// prints it after [`OTHER_ERROR`].
 fn refused(refusal: PeerRefusal) -> Error {
     match refusal {
         PeerRefusal::Revoked(_) => Error::InvalidCertificate(CertificateError::Revoked),
@@ -269,5 +268,5 @@ fn refused(refusal: PeerRefusal) -> Error {
     }
 }
 
-/// How rustls begins the text of a custom error.
+/// The prefix that rustls adds to the text of a custom error.
 pub(super) const OTHER_ERROR: &str = "other error: ";

@@ -1,10 +1,9 @@
-//! `relupd install-package`: root's part of an upgrade on one host. It takes the order that the daemon has
-//! left, installs the package, and waits until the new daemon has proved that it works. If it does not, the
-//! previous package is restored. Each step is written down before it is taken, so that a crash at any point
-//! leads back to the previous package.
+//! `relupd install-package`: the privileged part of an upgrade on one host. It reads the order that the daemon staged,
+//! installs the package and waits for the new daemon to become healthy. If it does not, the previous package is
+//! restored. Each step is recorded before it runs, so a crash at any point results in a rollback.
 //!
-//! Only this part has privileges. It is started without arguments, and trusts nothing that the daemon's user
-//! has written, unless a pinned key has signed it.
+//! Only this part runs as root. It takes no arguments, and trusts nothing that the daemon's user has written unless it
+//! is signed by a pinned key.
 
 mod daemon;
 mod dpkg;
@@ -26,18 +25,18 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long a daemon has to prove that it works.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a daemon has to become healthy.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The installer cannot work. If it has begun an upgrade, the result is in its progress file.
+/// The installer failed. If it had started an upgrade, the result is in its progress file.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    #[error("not root: this command installs packages, and relupd-upgrade.service starts it")]
+    #[error("this command installs packages and must run as root; relupd-upgrade.service starts it")]
     NotRoot,
-    /// Others can write to its directory.
-    #[error("cannot work safely")]
+    /// Other users can write to its directory.
+    #[error("the installer's directory is not secure")]
     Unsafe(#[from] Untrusted),
-    #[error("another installer is at work")]
+    #[error("another installer is running")]
     Busy,
     #[error("cannot {what} {path}")]
     Keep {
@@ -48,15 +47,12 @@ pub enum HostError {
     },
     /// The previous package could not be restored.
     #[error(
-        "neither the new package nor the previous one works: {reason}. See `journalctl -u relupd`, then restore the previous one: dpkg --install {path}"
+        "neither the new package nor the previous one works: {reason}; hint: see `journalctl -u relupd`, then restore the previous one with `dpkg --install {path}`"
     )]
     Stuck { reason: String, path: PathBuf },
 }
 
-/// Carries out the order that waits, or continues with one that a crash has interrupted.
-///
-/// # Errors
-/// If nothing can be done, or if neither package works.
+/// Runs the pending order, or resumes one that was interrupted by a crash.
 pub fn run(settings: &Settings) -> Result<(), HostError> {
     if !rustix::process::geteuid().is_root() {
         return Err(HostError::NotRoot);
@@ -66,7 +62,7 @@ pub fn run(settings: &Settings) -> Result<(), HostError> {
         keep: settings.upgrade.directory.clone(),
         keys: settings.upgrade.keys.clone(),
     };
-    let daemon = LocalDaemon { socket: settings.api_socket.clone(), patience: PATIENCE };
+    let daemon = LocalDaemon { socket: settings.api_socket.clone(), patience: HEALTH_TIMEOUT };
     let host = HostUpgrade { directories, packages: &Dpkg, daemon: &daemon, owner: 0 };
     if let Some(Progress { from, to, phase, reason, .. }) = host.work(wall().as_second())? {
         eprintln!("relupd: {from} -> {to}: {phase} {reason}");
@@ -74,14 +70,13 @@ pub fn run(settings: &Settings) -> Result<(), HostError> {
     Ok(())
 }
 
-/// A copy of this program. It can restore the previous package even if the program in the new one does not
-/// work. It exists while an upgrade is unfinished, and relupd-upgrade-resume.service starts it at the next
-/// boot.
+/// A copy of this program, which can restore the previous package even if the new program is broken. It exists while an
+/// upgrade is unfinished, and relupd-upgrade-resume.service runs it at the next boot.
 const PROGRAM: &str = "relupd";
 const INCOMING: &str = "incoming.deb";
 const PREVIOUS: &str = "previous.deb";
 
-/// Why a package was not installed on this host, or was removed again.
+/// Why a package was not installed on this host, or was rolled back.
 #[derive(Debug, thiserror::Error)]
 enum StepError {
     #[error(transparent)]
@@ -96,46 +91,43 @@ enum StepError {
     Swapped,
     #[error("the package is {0:?}, not {name:?}", name = package::NAME)]
     Foreign(String),
-    #[error("the package says something else of itself than its signer does")]
+    #[error("the package's version or architecture does not match the signed statement")]
     Mislabelled,
-    #[error("the package is for {package}, and this host is {host}")]
+    #[error("the package is for {package}, but this host is {host}")]
     Architecture { package: String, host: String },
-    #[error("the daemon is not well as it is: {0}")]
+    #[error("the daemon was unhealthy before the upgrade: {0}")]
     UnhealthyBefore(DaemonProblem),
-    #[error("the daemon was not well in time: {0}")]
+    #[error("the daemon did not become healthy in time: {0}")]
     Unhealthy(DaemonProblem),
-    #[error("cannot keep this program")]
+    #[error("cannot save a copy of the installer")]
     Program(#[source] io::Error),
-    #[error("the host went down before the new daemon had proved itself")]
+    #[error("the host went down before the new daemon passed its health check")]
     HostDown,
     #[error(transparent)]
     Dpkg(#[from] DpkgError),
 }
 
-/// Installs packages.
 trait PackageManager {
     /// The installed version.
     fn installed(&self) -> Result<String, DpkgError>;
-    /// This host's architecture, in Debian's words.
+    /// This host's Debian architecture.
     fn architecture(&self) -> Result<String, DpkgError>;
-    /// Builds a package from what is installed.
+    /// Builds a package from the installed files.
     fn keep(&self, to: &Path) -> Result<(), DpkgError>;
     /// Installs a package. Its scripts restart the daemon.
     fn install(&self, package: &Path) -> Result<(), DpkgError>;
 }
 
-/// Tells whether this host's daemon is healthy.
+/// Checks the health of this host's daemon.
 trait DaemonProbe {
-    /// Whether the daemon runs and has a quorum.
+    /// Checks that the daemon is running and has a quorum.
     fn check_health(&self) -> Result<(), DaemonProblem>;
-    /// Waits until a daemon of this version has been healthy for a while. If that takes too long, this
-    /// returns why it was not.
+    /// Waits until a daemon of this version has stayed healthy for a while. On timeout, returns the last problem.
     fn wait_until_proved(&self, version: &str) -> Result<(), DaemonProblem>;
 }
 
-/// The directories of an upgrade.
 struct Directories {
-    /// The daemon leaves the order and its package here.
+    /// The daemon stages the order and its package here.
     staged: PathBuf,
     /// Root keeps packages and its progress here.
     keep: PathBuf,
@@ -153,12 +145,11 @@ struct HostUpgrade<'a> {
 }
 
 impl HostUpgrade<'_> {
-    /// Does what there is to do. Returns the result, or `None` if there was nothing to do. `now` is in
-    /// seconds since 1970.
+    /// Runs any unfinished or pending upgrade and returns the result, or `None` if there is none. `now` is Unix time.
     fn work(&self, now: i64) -> Result<Option<Progress>, HostError> {
         let keep = &self.directories.keep;
         let made = DirBuilder::new().recursive(true).mode(0o755).create(keep);
-        made.map_err(|source| HostError::Keep { what: "make", path: keep.clone(), source })?;
+        made.map_err(|source| HostError::Keep { what: "create", path: keep.clone(), source })?;
         require_owner(keep, Some(self.owner))?;
         let _lock = self.lock()?;
         let last = Progress::read(keep);
@@ -184,7 +175,7 @@ impl HostUpgrade<'_> {
     /// Checks everything that can be checked before anything is changed.
     fn accept(&self, order: &PackageOrder, now: i64) -> Result<PackageFacts, StepError> {
         let incoming = self.directories.keep.join(INCOMING);
-        // The copy comes first, so that nobody can change the package between check and installation.
+        // Copy first, so that the package cannot be swapped between verification and installation.
         let (digest, size) = PackageOrder::take_package(&self.directories.staged, &incoming)?;
         let keys = TrustedKeys::read(&self.directories.keys, Some(self.owner))?;
         let statement = keys.verify(&order.statement, &order.signature, now)?;
@@ -203,8 +194,8 @@ impl HostUpgrade<'_> {
         if facts.architecture != host {
             return Err(StepError::Architecture { package: facts.architecture, host });
         }
-        // If the daemon is already ill, nothing can be learned about the new one. And an upgrade must not end
-        // a quorum for good.
+        // If the daemon is already unhealthy, the new one's health proves nothing. An upgrade must also never cause a
+        // permanent loss of quorum.
         self.daemon.check_health().map_err(StepError::UnhealthyBefore)?;
         Ok(facts)
     }
@@ -227,14 +218,14 @@ impl HostUpgrade<'_> {
             return self.end(progress);
         }
         progress.phase = InstallPhase::Installing;
-        self.note(&progress)?;
+        self.record(&progress)?;
         if let Err(error) = self.packages.install(&keep.join(INCOMING)) {
-            return self.go_back(progress, chain(&error));
+            return self.roll_back(progress, chain(&error));
         }
         self.check(progress)
     }
 
-    /// Keeps what the way back needs.
+    /// Saves the files that a rollback needs.
     fn keep(&self) -> Result<(), StepError> {
         let keep = &self.directories.keep;
         self.packages.keep(&keep.join(PREVIOUS))?;
@@ -243,27 +234,27 @@ impl HostUpgrade<'_> {
 
     fn check(&self, mut progress: Progress) -> Result<Progress, HostError> {
         progress.phase = InstallPhase::Checking;
-        self.note(&progress)?;
+        self.record(&progress)?;
         match self.daemon.wait_until_proved(&progress.to) {
             Ok(()) => {
                 progress.phase = InstallPhase::Installed;
                 self.end(progress)
             }
-            Err(why) => self.go_back(progress, StepError::Unhealthy(why).to_string()),
+            Err(why) => self.roll_back(progress, StepError::Unhealthy(why).to_string()),
         }
     }
 
-    fn go_back(&self, mut progress: Progress, reason: String) -> Result<Progress, HostError> {
+    fn roll_back(&self, mut progress: Progress, reason: String) -> Result<Progress, HostError> {
         progress.phase = InstallPhase::Reverting;
         progress.reason = reason;
-        self.note(&progress)?;
+        self.record(&progress)?;
         let previous = self.directories.keep.join(PREVIOUS);
         let back = self.packages.install(&previous).map_err(StepError::from);
         let back =
             back.and_then(|()| self.daemon.wait_until_proved(&progress.from).map_err(StepError::Unhealthy));
         if let Err(error) = back {
             progress.phase = InstallPhase::Failed;
-            progress.reason = format!("{}; and on the way back: {}", progress.reason, chain(&error));
+            progress.reason = format!("{}; rollback failed: {}", progress.reason, chain(&error));
             let ended = self.end(progress)?;
             return Err(HostError::Stuck { reason: ended.reason, path: previous });
         }
@@ -271,16 +262,16 @@ impl HostUpgrade<'_> {
         self.end(progress)
     }
 
-    /// The host went down during an upgrade. This goes back at once to the package that is known to work:
-    /// apps start with the installed program, and nobody knows yet whether the new one works.
+    /// Recovers after the host went down during an upgrade. Rolls back immediately, because apps are started by the
+    /// installed program and the new one is still unverified.
     fn resume(&self, unfinished: Progress) -> Result<Progress, HostError> {
         match unfinished.phase {
             InstallPhase::Installing | InstallPhase::Checking => {
-                self.go_back(unfinished, StepError::HostDown.to_string())
+                self.roll_back(unfinished, StepError::HostDown.to_string())
             }
             InstallPhase::Reverting => {
                 let reason = unfinished.reason.clone();
-                self.go_back(unfinished, reason)
+                self.roll_back(unfinished, reason)
             }
             InstallPhase::Installed
             | InstallPhase::Reverted
@@ -299,9 +290,9 @@ impl HostUpgrade<'_> {
         })
     }
 
-    /// The previous package stays, for people. The other files are removed.
+    /// Keeps the previous package for manual recovery and removes the other files.
     fn end(&self, progress: Progress) -> Result<Progress, HostError> {
-        self.note(&progress)?;
+        self.record(&progress)?;
         for name in [INCOMING, PROGRAM] {
             let path = self.directories.keep.join(name);
             match fs::remove_file(&path) {
@@ -314,7 +305,7 @@ impl HostUpgrade<'_> {
         Ok(progress)
     }
 
-    fn note(&self, progress: &Progress) -> Result<(), HostError> {
+    fn record(&self, progress: &Progress) -> Result<(), HostError> {
         let path = || Progress::path(&self.directories.keep);
         progress.write(&self.directories.keep).map_err(|source| HostError::Keep {
             what: "write",

@@ -1,6 +1,6 @@
-//! The files through which the daemon and the installer communicate. The daemon leaves an order and its
-//! package in a directory of its own, and the installer writes its progress into root's. Root does not trust
-//! the daemon's directory: the daemon's user can put anything there at any time.
+//! The files through which the daemon and the installer communicate. The daemon stages an order and its package in its
+//! own directory, and the installer writes its progress to root's. The installer does not trust the daemon's directory,
+//! because the daemon's user can put anything there at any time.
 
 use crate::durable;
 use relupd_release::Digest;
@@ -15,14 +15,14 @@ use std::path::{Path, PathBuf};
 const ORDER: &str = "order.json";
 const PACKAGE: &str = "relupd.deb";
 
-/// The largest order that is read, in bytes. Real ones have some hundred.
+/// The maximum order size in bytes. Real orders are a few hundred bytes.
 const MAX_ORDER: u64 = 64 << 10;
 
-/// The largest package that is copied, in bytes. Real ones have some tens of megabytes. Without a limit the
-/// daemon's user could fill root's disk.
+/// The maximum package size in bytes. Real packages are tens of megabytes. Without a limit the daemon's user could fill
+/// root's disk.
 const MAX_PACKAGE: u64 = 512 << 20;
 
-/// The order to install a package, with the signed statement about it.
+/// An order to install a package, with the signed statement that describes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PackageOrder {
     /// The id of this order.
@@ -33,8 +33,7 @@ pub struct PackageOrder {
     pub signature: Vec<u8>,
 }
 
-/// The order or its package cannot be used. The error does not quote the file: it may be one that only root
-/// can read.
+/// The order or its package is unusable. The error never quotes the file, which might be readable only by root.
 #[derive(Debug, thiserror::Error)]
 pub enum StagedError {
     /// The file is missing, or is not a regular file.
@@ -44,8 +43,8 @@ pub enum StagedError {
         #[source]
         source: io::Error,
     },
-    #[error("{0} is no order")]
-    NoOrder(PathBuf),
+    #[error("{0} is not a valid install order")]
+    InvalidOrder(PathBuf),
     #[error("{0} is too large for a package")]
     TooLarge(PathBuf),
     #[error("cannot write {path}")]
@@ -57,15 +56,15 @@ pub enum StagedError {
 }
 
 impl PackageOrder {
-    /// For the daemon: creates the directory and writes the package into it, then the order. So the installer
-    /// never finds an order before its package is there.
+    /// Called by the daemon. Writes the package before the order, so that the installer never finds an order without
+    /// its package.
     pub(super) fn stage(
         &self,
         directory: &Path,
         package: impl FnOnce(&Path) -> io::Result<()>,
     ) -> io::Result<()> {
         fs::create_dir_all(directory)?;
-        // After a crash there must be no order without its package, or with another one.
+        // A crash must not leave an order with a missing or different package.
         remove(&directory.join(ORDER))?;
         let path = directory.join(PACKAGE);
         remove(&path)?;
@@ -75,7 +74,7 @@ impl PackageOrder {
         durable::replace(&directory.join(ORDER), &text, 0o600)
     }
 
-    /// For the installer: the order that waits, if there is one.
+    /// Called by the installer. Returns the pending order, if any.
     pub(super) fn find(directory: &Path) -> Result<Option<Self>, StagedError> {
         let path = directory.join(ORDER);
         let file = match open(&path) {
@@ -87,11 +86,11 @@ impl PackageOrder {
         file.take(MAX_ORDER)
             .read_to_end(&mut text)
             .map_err(|source| StagedError::Read { path: path.clone(), source })?;
-        serde_json::from_slice(&text).map(Some).map_err(|_| StagedError::NoOrder(path))
+        serde_json::from_slice(&text).map(Some).map_err(|_| StagedError::InvalidOrder(path))
     }
 
-    /// Copies the package to where only root can change it, before anything about it is verified. Returns the
-    /// digest and the length of the copy.
+    /// Copies the package to a location that only root can modify, before any verification. Returns the digest and size
+    /// of the copy.
     pub(super) fn take_package(directory: &Path, to: &Path) -> Result<(Digest, u64), StagedError> {
         let path = directory.join(PACKAGE);
         let unread = |source| StagedError::Read { path: path.clone(), source };
@@ -100,9 +99,9 @@ impl PackageOrder {
         remove(to).map_err(unwritten)?;
         let mut copy =
             File::options().write(true).create_new(true).mode(0o600).open(to).map_err(unwritten)?;
-        let (mut hasher, mut size, mut piece) = (blake3::Hasher::new(), 0, vec![0; 1 << 16]);
+        let (mut hasher, mut size, mut chunk) = (blake3::Hasher::new(), 0, vec![0; 1 << 16]);
         loop {
-            let length = from.read(&mut piece).map_err(unread)?;
+            let length = from.read(&mut chunk).map_err(unread)?;
             if length == 0 {
                 break;
             }
@@ -111,20 +110,20 @@ impl PackageOrder {
                 remove(to).map_err(unwritten)?;
                 return Err(StagedError::TooLarge(path));
             }
-            hasher.update(&piece[..length]);
-            copy.write_all(&piece[..length]).map_err(unwritten)?;
+            hasher.update(&chunk[..length]);
+            copy.write_all(&chunk[..length]).map_err(unwritten)?;
         }
         copy.sync_all().map_err(unwritten)?;
         Ok((hasher.finalize().into(), size))
     }
 }
 
-/// Opens a regular file. Follows no link, and does not wait for a pipe.
+/// Opens a regular file without following a symlink or blocking on a pipe.
 fn open(path: &Path) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC | OFlags::NOCTTY;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
     if !file.metadata()?.is_file() {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no plain file"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
     }
     Ok(file)
 }
@@ -138,28 +137,28 @@ fn remove(path: &Path) -> io::Result<()> {
 
 const FILE: &str = "progress.json";
 
-/// How far an installation is, or how it has ended.
+/// The current phase or the outcome of an installation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum InstallPhase {
-    /// dpkg is at work.
+    /// dpkg is running.
     Installing,
-    /// The new daemon has to prove that it works.
+    /// Waiting for the new daemon to become healthy.
     Checking,
     /// The previous package is being restored.
     Reverting,
-    /// The new daemon runs and is healthy.
+    /// The new daemon is running and healthy.
     Installed,
-    /// The previous daemon runs again.
+    /// The previous daemon is running again.
     Reverted,
     /// Nothing was changed.
     Refused,
-    /// The way back has failed, too.
+    /// The rollback failed too.
     Failed,
 }
 
 impl InstallPhase {
-    /// Whether it has to be continued after a crash.
+    /// Whether it must be resumed after a crash.
     #[must_use]
     pub const fn is_unfinished(self) -> bool {
         match self {
@@ -183,8 +182,8 @@ impl fmt::Display for InstallPhase {
     }
 }
 
-/// The newest upgrade of a host. Root writes this file, and everybody can read it. After a crash the
-/// installer continues from here, and the daemon tells others about it.
+/// A host's latest upgrade. Root writes this world-readable file. The installer resumes from it after a crash, and the
+/// daemon reports it to other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     /// The id of the order.
@@ -194,7 +193,7 @@ pub struct Progress {
     /// The version that was ordered.
     pub to: String,
     pub phase: InstallPhase,
-    /// Empty if all is well.
+    /// Empty unless something failed.
     pub reason: String,
 }
 
@@ -227,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_staged_is_found() {
+    fn a_staged_order_is_found() {
         let root = TempDir::new().unwrap();
         let staged = root.path().join("upgrade");
         assert_eq!(PackageOrder::find(&staged).unwrap(), None);
@@ -248,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn root_is_not_led_elsewhere() {
+    fn symlinks_pipes_and_invalid_orders_are_refused() {
         let root = TempDir::new().unwrap();
         let secret = root.path().join("secret");
         fs::write(&secret, "root:$6$secret").unwrap();

@@ -1,4 +1,4 @@
-//! Reports and orders between daemons: one question and one answer per stream.
+//! The upgrade protocol between daemons, for reports and orders: one request and one reply per stream.
 
 use super::order::{PackageOrder, Progress};
 use super::{DaemonReport, Upgrades};
@@ -14,35 +14,34 @@ use std::time::Duration;
 use v1::upgrade_answer::Outcome;
 use v1::upgrade_question::Asked;
 
-/// The longest message, in bytes. An order with its statement and signature has a few kilobytes, and so has a
-/// report.
+/// The maximum message size in bytes. A report, or an order with its statement and signature, is a few kilobytes.
 const MESSAGE_LIMIT: usize = 64 << 10;
 
-/// A daemon that takes longer to answer a question about itself is not there.
-const REPORT_PATIENCE: Duration = Duration::from_secs(5);
+/// A daemon that takes longer to return its report is considered unreachable.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The node fetches the package before it answers.
-const ORDER_PATIENCE: Duration = Duration::from_secs(300);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Why a daemon has not answered, or has not taken an order.
+/// Why a daemon did not reply, or rejected an order.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
     #[error(transparent)]
     Peer(#[from] PeerError),
-    #[error("no answer within {}", humantime::format_duration(*.0))]
-    Late(Duration),
-    #[error("its answer cannot be read: {0}")]
+    #[error("no response within {}", humantime::format_duration(*.0))]
+    Timeout(Duration),
+    #[error("cannot decode its response: {0}")]
     Unreadable(prost::DecodeError),
-    #[error("its answer is empty; is it of another version?")]
+    #[error("its response is empty; it may be running a different version")]
     Empty,
-    #[error("its answer does not fit the question; is it of another version?")]
-    Another,
+    #[error("its response does not match the request; it may be running a different version")]
+    Unexpected,
     /// The daemon's own message.
     #[error("{0}")]
     Refused(String),
 }
 
-/// Asks other daemons.
+/// The client side of the upgrade protocol.
 #[derive(Clone)]
 pub struct UpgradeClient(Peers);
 
@@ -52,42 +51,35 @@ impl UpgradeClient {
         Self(peers)
     }
 
-    /// Asks a node for its report.
-    ///
-    /// # Errors
-    /// If it does not answer.
     pub async fn report(&self, node: NodeId) -> Result<DaemonReport, AskError> {
         let asked = Asked::Report(v1::ReportWanted {});
-        let answered = tokio::time::timeout(REPORT_PATIENCE, self.ask(node, asked, REPORT_PATIENCE));
-        match answered.await.map_err(|_| AskError::Late(REPORT_PATIENCE))?? {
+        let answered = tokio::time::timeout(REPORT_TIMEOUT, self.ask(node, asked, REPORT_TIMEOUT));
+        match answered.await.map_err(|_| AskError::Timeout(REPORT_TIMEOUT))?? {
             Outcome::Report(report) => Ok(from_wire(report)),
-            Outcome::Taken(_) | Outcome::Refused(_) => Err(AskError::Another),
+            Outcome::Taken(_) | Outcome::Refused(_) => Err(AskError::Unexpected),
         }
     }
 
-    /// Gives an order to a node.
-    ///
-    /// # Errors
-    /// If it does not take the order.
+    /// Sends an order to a node, and fails unless the node accepts it.
     pub async fn order(&self, node: NodeId, order: PackageOrder) -> Result<(), AskError> {
         let PackageOrder { order, statement, signature } = order;
         let asked = Asked::Order(v1::UpgradeOrder { order, statement, signature });
-        match self.ask(node, asked, ORDER_PATIENCE).await? {
+        match self.ask(node, asked, ORDER_TIMEOUT).await? {
             Outcome::Taken(_) => Ok(()),
             Outcome::Refused(reason) => Err(AskError::Refused(reason)),
-            Outcome::Report(_) => Err(AskError::Another),
+            Outcome::Report(_) => Err(AskError::Unexpected),
         }
     }
 
-    async fn ask(&self, node: NodeId, asked: Asked, patience: Duration) -> Result<Outcome, AskError> {
+    async fn ask(&self, node: NodeId, asked: Asked, timeout: Duration) -> Result<Outcome, AskError> {
         let question = v1::UpgradeQuestion { asked: Some(asked) }.encode_to_vec();
-        let answer = self.0.ask(node, Protocol::Upgrade, &question, MESSAGE_LIMIT, patience).await?;
+        let answer = self.0.ask(node, Protocol::Upgrade, &question, MESSAGE_LIMIT, timeout).await?;
         let answer = v1::UpgradeAnswer::decode(answer).map_err(AskError::Unreadable)?;
         answer.outcome.ok_or(AskError::Empty)
     }
 }
 
-/// Answers other daemons.
+/// The server side of the upgrade protocol.
 pub struct UpgradeHandler(Arc<Upgrades>);
 
 impl UpgradeHandler {
@@ -101,8 +93,7 @@ impl UpgradeHandler {
 impl Handler for UpgradeHandler {
     async fn handle(&self, peer: NodeId, connection: Connection) {
         let answers = answer_each(&connection, |exchange| answer(Arc::clone(&self.0), peer, exchange));
-        // Answers that were begun are completed: a daemon that has ordered its own host's upgrade is about to
-        // stop.
+        // Let requests in progress finish: a daemon that ordered its own host's upgrade is about to stop.
         answers.await.detach_all();
     }
 }
@@ -110,7 +101,7 @@ impl Handler for UpgradeHandler {
 async fn answer(upgrades: Arc<Upgrades>, peer: NodeId, mut exchange: Exchange) {
     let question = match exchange.read(MESSAGE_LIMIT).await {
         Ok(question) => question,
-        Err(error) => return tracing::debug!(%peer, %error, "a question broke off"),
+        Err(error) => return tracing::debug!(%peer, %error, "cannot read an upgrade request"),
     };
     let asked = v1::UpgradeQuestion::decode(question).ok().and_then(|question| question.asked);
     let outcome = match asked {
@@ -121,11 +112,11 @@ async fn answer(upgrades: Arc<Upgrades>, peer: NodeId, mut exchange: Exchange) {
                 Err(error) => Outcome::Refused(chain(&error)),
             }
         }
-        None => Outcome::Refused("this daemon does not know what it is asked".to_owned()),
+        None => Outcome::Refused("this daemon does not support the request".to_owned()),
     };
     let answer = v1::UpgradeAnswer { outcome: Some(outcome) }.encode_to_vec();
     if let Err(error) = exchange.reply(&answer).await {
-        tracing::debug!(%peer, %error, "an answer did not get through");
+        tracing::debug!(%peer, %error, "cannot send an upgrade reply");
     }
 }
 
@@ -148,7 +139,7 @@ fn from_wire(report: v1::UpgradeReport) -> DaemonReport {
         reads: u16::try_from(report.reads).unwrap_or_default(),
         confirmed: report.confirmed,
         trusted: report.trusted,
-        // A later version may write it in another way. Then nothing is known about the progress.
+        // A later version may use a different format, in which case the progress is unknown.
         progress: serde_json::from_str::<Progress>(&report.progress).ok(),
     }
 }

@@ -1,6 +1,6 @@
-//! The keys that a host accepts packages from: one Ed25519 key per file, as PEM, in a directory that only
-//! root can write to. The cluster's CA is not among them. Its key is sealed in the daemon's own state, so
-//! whoever takes over a daemon would get root with it.
+//! The keys that a host accepts packages from: one Ed25519 key per PEM file, in a directory that only root can write
+//! to. The cluster's CA is deliberately not trusted: its key is sealed in the daemon's own state, so an attacker who
+//! compromised a daemon could use it to get root.
 
 use relupd_release::package::{Statement, StatementError};
 use relupd_release::{Digest, saved};
@@ -13,10 +13,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// The bytes before the 32 bytes of every Ed25519 key (RFC 8410).
+/// The prefix of every 32-byte Ed25519 public key (RFC 8410).
 const ED25519: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// How far the clocks of hosts and operators may be apart.
+/// The tolerated clock skew between hosts and operators.
 const SKEW_SECONDS: i64 = 3600;
 
 /// The pinned keys of a host, by file name.
@@ -26,32 +26,29 @@ pub struct TrustedKeys {
     keys: BTreeMap<String, [u8; 32]>,
 }
 
-/// The signature of a package does not allow its installation.
+/// Why a package's signature is not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum Untrusted {
     /// No key is pinned.
     #[error(
-        "this host takes packages of relupd from nobody: `relupctl upgrade key` on your computer shows your key, `relupctl upgrade trust KEY.pem` as root on the host pins it"
+        "this host has no trusted keys for relupd packages; hint: print your key with `relupctl upgrade key` on your computer, then run `relupctl upgrade trust KEY.pem` as root on the host"
     )]
     NoKeys,
     #[error(
-        "no key in {directory} has signed this package; pin the signer's with `relupctl upgrade trust KEY.pem`, as root on this host"
+        "no key in {directory} signed this package; hint: run `relupctl upgrade trust KEY.pem` with the signer's key as root on this host"
     )]
     NoSuchKey { directory: PathBuf },
     #[error(transparent)]
     Statement(#[from] StatementError),
-    #[error("the signature is {0}: sign again, and look at the clocks of this host and the signer's")]
+    #[error("the signature is {0}; hint: check the clocks of this host and the signer, then sign again")]
     Time(&'static str),
-    #[error("cannot rely on {path}: {reason}")]
+    #[error("cannot trust {path}: {reason}")]
     Keys { path: PathBuf, reason: String },
 }
 
 impl TrustedKeys {
-    /// Reads the keys in a directory. There are none if it does not exist. If there is an `owner`, nobody
-    /// else may be able to add a key.
-    ///
-    /// # Errors
-    /// If a file there is not a key, or if another user could have put it there.
+    /// Reads the keys in a directory; a missing directory has none. Fails if a `.pem` file is not a key, or if `owner`
+    /// is set and another user could have added one.
     pub fn read(directory: &Path, owner: Option<u32>) -> Result<Self, Untrusted> {
         let mut trusted = Self { directory: directory.to_owned(), keys: BTreeMap::new() };
         let entries = match fs::read_dir(directory) {
@@ -69,7 +66,7 @@ impl TrustedKeys {
             let text = fs::read(&path).map_err(|error| unusable(&path, &error))?;
             let key = public_key(&text).ok_or_else(|| Untrusted::Keys {
                 path: path.clone(),
-                reason: "it is no Ed25519 public key in PEM".to_owned(),
+                reason: "it is not an Ed25519 public key in PEM format".to_owned(),
             })?;
             trusted.keys.insert(path.file_name().unwrap_or_default().to_string_lossy().into_owned(), key);
         }
@@ -82,10 +79,7 @@ impl TrustedKeys {
         self.keys.values().map(|key| Digest::of(key).to_string()).collect()
     }
 
-    /// Verifies a signed statement about a package. `now` is in seconds since 1970.
-    ///
-    /// # Errors
-    /// If no pinned key has signed it, or if it is not valid now.
+    /// Verifies that a pinned key signed the statement and that it is valid at `now` (Unix time).
     pub fn verify(&self, text: &str, signature: &[u8], now: i64) -> Result<Statement, Untrusted> {
         if self.keys.is_empty() {
             return Err(Untrusted::NoKeys);
@@ -95,10 +89,10 @@ impl TrustedKeys {
         }
         let statement = Statement::parse(text)?;
         if statement.signed_at > now.saturating_add(SKEW_SECONDS) {
-            return Err(Untrusted::Time("of the future"));
+            return Err(Untrusted::Time("dated in the future"));
         }
         if statement.expires_at <= now {
-            return Err(Untrusted::Time("too old"));
+            return Err(Untrusted::Time("expired"));
         }
         Ok(statement)
     }
@@ -129,7 +123,7 @@ pub(super) fn require_owner(path: &Path, owner: Option<u32>) -> Result<(), Untru
     } else if found.mode() & 0o022 != 0 {
         "others can write to it".to_owned()
     } else if found.is_symlink() {
-        "it is a link".to_owned()
+        "it is a symlink".to_owned()
     } else {
         return Ok(());
     };
@@ -177,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_pinned_key_has_signed_is_believed() {
+    fn a_statement_signed_by_a_pinned_key_is_accepted() {
         let (ada, bob) = (key(), key());
         let (trusted, _directory) = pinned(&[&ada, &bob]);
         let text = statement().to_text();
@@ -205,12 +199,12 @@ mod tests {
             let refused = trusted.verify(text, &signature, NOW).expect_err("it is not signed");
             assert!(matches!(refused, Untrusted::NoSuchKey { .. }), "{refused}");
         }
-        let (nobody, _directory) = pinned(&[]);
-        assert!(matches!(nobody.verify(&text, &signature, NOW), Err(Untrusted::NoKeys)));
+        let (no_keys, _directory) = pinned(&[]);
+        assert!(matches!(no_keys.verify(&text, &signature, NOW), Err(Untrusted::NoKeys)));
     }
 
     #[test]
-    fn a_signature_counts_only_for_its_time() {
+    fn a_signature_is_refused_outside_its_validity_period() {
         let ada = key();
         let (trusted, _directory) = pinned(&[&ada]);
         let text = statement().to_text();
@@ -222,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_somebody_else_could_have_put_there_counts_for_nothing() {
+    fn a_key_that_another_user_could_have_added_is_refused() {
         let ada = key();
         let (_, directory) = pinned(&[&ada]);
         let owner = rustix::process::geteuid().as_raw();
@@ -234,6 +228,6 @@ mod tests {
         assert!(refused.to_string().contains("others can write"), "{refused}");
         fs::write(&file, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n").unwrap();
         fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
-        assert!(TrustedKeys::read(directory.path(), Some(owner)).is_err(), "a certificate is no key");
+        assert!(TrustedKeys::read(directory.path(), Some(owner)).is_err(), "a certificate is not a key");
     }
 }

@@ -1,5 +1,4 @@
-//! The joining host. It sends the token's secret only to a server whose certificate chain ends in the CA that
-//! the token names.
+//! The client side of a join. It sends the token's secret only to a server whose certificate chains to the token's CA.
 
 use super::{Admitted, JOIN_TIMEOUT, JoinRequest, MESSAGE_LIMIT, wire};
 use crate::clock::wall;
@@ -32,52 +31,52 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const TCP_PATIENCE: Duration = Duration::from_secs(1);
+const TCP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long one seed is tried before the next one is dialed as well.
 const HEAD_START: Duration = Duration::from_millis(300);
 
-/// What the joining host says about itself, besides its key.
+/// The details that the joining host reports about itself, apart from its key.
 #[derive(Clone, Debug)]
 pub struct JoinDetails {
-    /// The address at which it will listen.
+    /// Its listen address.
     pub address: SocketAddr,
     pub labels: BTreeMap<String, String>,
     pub software_version: String,
-    /// The newest format of log and snapshots that it can read.
+    /// The newest log and snapshot format that it can read.
     pub reads: Format,
 }
 
 /// The host did not join. Nothing has changed on it.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinFailure {
-    #[error("the cluster refused: {0}")]
+    #[error("the cluster refused the request: {0}")]
     Refused(String),
     /// The reasons, one per seed.
     #[error(
-        "none of the token's seeds let this host in ({0}): check the network and the daemons there, then join again"
+        "cannot join through any of the token's seeds: {0}; hint: check the network and the daemons on those hosts, then join again"
     )]
     NoSeed(String),
-    #[error("the join token names no seed: make a new one with `relupctl cluster token`")]
+    #[error("the join token lists no seeds; hint: create a new one with `relupctl cluster token`")]
     NoSeeds,
     #[error("cannot use this host's configured address")]
     Bind(#[from] BindError),
-    #[error("this host's key cannot sign")]
+    #[error("cannot sign with this host's key")]
     Key(#[from] KeyError),
-    #[error("the cluster's answer does not fit this host")]
+    #[error("the cluster's reply does not match this host")]
     Membership(#[from] InvalidMembership),
-    #[error("the cluster's answer does not contain the CA that the token names: make a new token")]
+    #[error("the cluster's reply does not contain the token's CA; hint: create a new token")]
     OtherAuthority,
 }
 
 enum SeedError {
-    /// Other seeds would answer the same.
+    /// Other seeds would return the same error.
     Final(JoinFailure),
-    /// Another seed may help.
+    /// Another seed may succeed.
     Next(String),
 }
 
-/// Joins through one of the token's seeds. After an error call it again with the same candidate: the cluster
-/// recognises it by its node id.
+/// Joins through one of the token's seeds. After an error, retry with the same candidate: the cluster recognises it by
+/// its node id.
 pub async fn join(
     token: &JoinToken,
     candidate: &Candidate,
@@ -95,7 +94,7 @@ pub async fn join(
         software_version: details.software_version.clone(),
         reads: details.reads,
     };
-    // The daemon's own port may still be unbound, or bound already, so this uses any free port.
+    // The daemon's own port may already be bound, so use any free port.
     let binding = Binding { address: SocketAddr::new(binding.address.ip(), 0), ..binding.clone() };
     let endpoint = endpoint(&binding, binding.udp()?, EndpointConfig::default(), None)?;
     let admitted = ask_seeds(&endpoint, token, &request).await?;
@@ -123,7 +122,7 @@ async fn ask_seeds(
     loop {
         let next = later.next();
         attempts.extend(next.map(async |seed| (seed, connect(endpoint, token, seed).await)));
-        // If a seed does not answer soon, the next one is dialed meanwhile.
+        // If a seed is slow to respond, dial the next one in parallel.
         let called = match next {
             Some(_) => tokio::time::timeout(HEAD_START, attempts.next()).await.ok(),
             None => Some(attempts.next().await),
@@ -133,7 +132,7 @@ async fn ask_seeds(
             Some(None) => return Err(JoinFailure::NoSeed(failures.join("; "))),
             Some(Some(called)) => called,
         };
-        // The request is sent to one seed at a time, because that seed may admit this host.
+        // Send the request to one seed at a time, because any of them may admit this host.
         let answer = match connected {
             Ok(quic) => ask(&quic, request).await,
             Err(error) => Err(error),
@@ -163,20 +162,20 @@ async fn ask(quic: &quinn::Connection, request: &JoinRequest) -> Result<Admitted
     let exchange = tokio::time::timeout(JOIN_TIMEOUT + CONNECT_TIMEOUT, exchange(quic, request)).await;
     let answer = match exchange {
         Ok(Ok(reply)) => read_reply(reply),
-        Ok(Err(error)) => Err(SeedError::Next(end_of(quic, &error))),
-        Err(_) => Err(SeedError::Next("no reply in time".to_owned())),
+        Ok(Err(error)) => Err(SeedError::Next(failure_reason(quic, &error))),
+        Err(_) => Err(SeedError::Next("timed out waiting for a reply".to_owned())),
     };
     quic.close(0_u32.into(), b"done");
     answer
 }
 
-/// Tries the API, which listens on the same port over TCP.
+/// Probes the API, which listens on the same port over TCP, to detect blocked UDP.
 async fn why_silent(seed: SocketAddr) -> String {
-    match tokio::time::timeout(TCP_PATIENCE, TcpStream::connect(seed)).await {
+    match tokio::time::timeout(TCP_TIMEOUT, TcpStream::connect(seed)).await {
         Ok(Ok(_)) => {
-            format!("answers over TCP, and not over UDP: let UDP port {} through, both ways", seed.port())
+            format!("reachable over TCP but not UDP (open UDP port {} in both directions)", seed.port())
         }
-        Ok(Err(_)) | Err(_) => format!("no answer within {CONNECT_TIMEOUT:?}"),
+        Ok(Err(_)) | Err(_) => format!("no response within {CONNECT_TIMEOUT:?}"),
     }
 }
 
@@ -201,7 +200,7 @@ fn read_reply(reply: JoinReply) -> Result<Admitted, SeedError> {
             | JoinRefusal::OtherCluster
             | JoinRefusal::BadRequest => Err(SeedError::Final(JoinFailure::Refused(refused.message))),
         },
-        None => Err(SeedError::Next("an empty reply".to_owned())),
+        None => Err(SeedError::Next("empty reply".to_owned())),
     }
 }
 
@@ -209,7 +208,7 @@ fn explain(end: &ConnectionError) -> String {
     match end {
         end if theirs_is_out_of_time(end) => {
             format!(
-                "its certificate is not valid by this host's clock, {:.0}: compare `date` on both",
+                "its certificate is not valid at this host's time, {:.0} (compare `date` on both)",
                 wall()
             )
         }
@@ -220,8 +219,8 @@ fn explain(end: &ConnectionError) -> String {
     }
 }
 
-/// The reason with which the server has closed the connection tells more than the error of the stream.
-fn end_of(quic: &quinn::Connection, error: &StreamError) -> String {
+/// The server's close reason is more informative than the stream error.
+fn failure_reason(quic: &quinn::Connection, error: &StreamError) -> String {
     match quic.close_reason() {
         Some(reason) => explain(&reason),
         None => error.to_string(),
@@ -253,7 +252,7 @@ impl CaDigestVerifier {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("another cluster answers there, or the token is old: the token belongs to cluster {0}")]
+#[error("the seed is in another cluster, or the token is outdated: the token belongs to cluster {0}")]
 struct OtherCluster(ClusterId);
 
 impl ServerCertVerifier for CaDigestVerifier {

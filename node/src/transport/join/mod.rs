@@ -1,6 +1,5 @@
-//! How a host becomes a node. The joining host recognises the cluster by the digest of its CA, which is in
-//! the token, and checks that before it sends anything. The cluster recognises the host by the token's
-//! secret.
+//! The join protocol. Before it sends anything, the joining host authenticates the cluster by the CA digest in the
+//! token. The cluster authenticates the host by the token's secret.
 
 mod client;
 mod wire;
@@ -25,25 +24,25 @@ use tokio::sync::Mutex;
 
 /// A request or a reply contains a few certificates and labels.
 const MESSAGE_LIMIT: usize = 64 * 1024;
-/// Admission takes a few commits, and possibly a change of the leader in between.
+/// Admission takes a few commits, possibly with a leader change in between.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A host asks to become a node. Nothing in the request is trusted yet.
+/// A host's request to become a node. Nothing in it is trusted yet.
 #[derive(Clone, Debug)]
 pub struct JoinRequest {
     pub token: PresentedToken,
     /// The id that the host has chosen for itself.
     pub node: NodeId,
     pub name: String,
-    /// The address at which it will listen.
+    /// Its listen address.
     pub address: SocketAddr,
     pub labels: BTreeMap<String, String>,
     /// A certificate signing request in DER.
     pub signing_request: Vec<u8>,
-    /// Used for the CA's key, if the node becomes a voter.
+    /// The CA key is sealed to this key if the node becomes a voter.
     pub sealing_key: SealingPublic,
     pub software_version: String,
-    /// The newest format of log and snapshots that it can read.
+    /// The newest log and snapshot format that it can read.
     pub reads: Format,
 }
 
@@ -69,32 +68,32 @@ pub struct KnownPeer {
 pub enum JoinError {
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// The request is invalid; the text says what to change.
+    /// The request is invalid; the text explains what to change.
     #[error("{0}")]
     BadRequest(String),
-    /// No quorum or no leader. Another seed or another attempt may help.
+    /// No quorum or no leader. Another seed or a retry may succeed.
     #[error("{0}")]
     Unavailable(String),
 }
 
-/// Decides who becomes a node: checks the token, commits the node and signs its certificate.
+/// Handles join requests: checks the token, commits the node and signs its certificate.
 #[async_trait]
 pub trait JoinHandler: Send + Sync + 'static {
-    /// Admits a host. If the same node asks again with the same token, the answer must be the same.
+    /// Admits a host. Must return the same result if the same node retries with the same token.
     async fn admit(&self, request: JoinRequest) -> Result<Admitted, JoinError>;
 }
 
-/// A stranger must send its request within this time.
+/// An unauthenticated client must send its request within this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Serves one host that wants to join. `not_joined` remembers the hosts that were not admitted.
+/// Serves one joining host. `not_joined` tracks the hosts that were not admitted.
 pub(super) async fn serve(
     handler: &dyn JoinHandler,
     quic: quinn::Connection,
     not_joined: &Mutex<FailureLog<IpAddr>>,
 ) {
     let address = quic.remote_address();
-    // A stranger may send just one request.
+    // An unauthenticated client may send only one request.
     quic.set_max_concurrent_uni_streams(VarInt::from_u32(0));
     quic.set_max_concurrent_bi_streams(VarInt::from_u32(1));
     let exchange = async {
@@ -112,8 +111,7 @@ pub(super) async fn serve(
         write(reply, &wire::encode_reply(outcome).encode_to_vec()).await
     };
     match exchange.await {
-        // The joining host closes the connection once it has the reply. Closing it here could overtake the
-        // reply.
+        // The joining host closes the connection once it has the reply. Closing it here could discard the reply.
         Ok(()) => drop(tokio::time::timeout(REQUEST_TIMEOUT, quic.closed()).await),
         Err(error) => log_failure(not_joined, address, &error.to_string()).await,
     }
@@ -132,7 +130,7 @@ async fn read(
     let content = read_message(&mut receive, MESSAGE_LIMIT).await?;
     let request = proto::JoinRequest::decode(content).map_err(|_| {
         JoinError::BadRequest(
-            "the request cannot be read: do both sides run the same version of relupd?".to_owned(),
+            "cannot decode the request; hint: use the same relupd version on both hosts".to_owned(),
         )
     });
     Ok((send, request))
@@ -145,7 +143,7 @@ async fn admit(
     let request = wire::decode_request(request?)?;
     tokio::time::timeout(JOIN_TIMEOUT, handler.admit(request)).await.unwrap_or_else(|_| {
         Err(JoinError::Unavailable(format!(
-            "the cluster did not decide within {JOIN_TIMEOUT:?}: see `relupctl cluster status`, then join again"
+            "the cluster did not process the request within {JOIN_TIMEOUT:?} (see `relupctl cluster status`)"
         )))
     })
 }

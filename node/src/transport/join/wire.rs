@@ -1,4 +1,4 @@
-//! Converts between the messages on the wire and the types of this module. Everything is parsed here.
+//! Converts between wire messages and this module's types. All parsing happens here.
 
 use super::{Admitted, JoinError, JoinRequest, KnownPeer};
 use crate::identity::{PresentedToken, SealingPublic, TokenError, TokenSecret};
@@ -41,7 +41,7 @@ pub(super) fn decode_request(request: wire::JoinRequest) -> Result<JoinRequest, 
         sealing_key: SealingPublic::from_slice(&request.sealing_key)
             .map_err(|error| JoinError::BadRequest(error.to_string()))?,
         software_version: request.software_version,
-        // Versions that do not send it read the first format.
+        // Versions that omit this field read the first format.
         reads: Format(u16::try_from(request.reads).map_err(|_| malformed("format"))?).max(Format::FIRST),
     })
 }
@@ -106,5 +106,5 @@ fn parse<T: FromStr>(what: &str, text: &str) -> Result<T, JoinError> {
 }
 
 fn malformed(what: &str) -> JoinError {
-    JoinError::BadRequest(format!("the {what} is malformed: do both sides run the same version of relupd?"))
+    JoinError::BadRequest(format!("malformed {what}; hint: use the same relupd version on both hosts"))
 }

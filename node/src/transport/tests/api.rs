@@ -26,7 +26,7 @@ async fn serve(node: &Node) -> SocketAddr {
     address
 }
 
-/// Whether the server accepts this client. The client's handshake alone does not tell.
+/// Whether the server accepts this client. The client's handshake alone does not show that.
 async fn call(
     config: impl Into<Arc<ClientConfig>>,
     name: String,
@@ -67,7 +67,7 @@ fn plain_client(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_and_operators_are_let_in_and_nobody_else() {
+async fn nodes_and_operators_are_the_only_accepted_clients() {
     let (cluster, foreign) = (Cluster::new(1), Cluster::new(2));
     let (a, b) = (cluster.node(1), cluster.node(2));
     let address = serve(&a).await;
@@ -77,21 +77,21 @@ async fn nodes_and_operators_are_let_in_and_nobody_else() {
     call(node.clone(), node_server_name(a.id()), address).await.unwrap();
     call(node.clone(), any_node.clone(), address).await.unwrap();
     let error = call(node, node_server_name(b.id()), address).await.unwrap_err().to_string();
-    assert!(error.contains("answers where node"), "{error}");
+    assert!(error.contains("expected node"), "{error}");
 
     call(operator(&cluster, Serial::from_random(random())), any_node.clone(), address).await.unwrap();
-    let nobody = plain_client(cluster.ca.certificate(), None);
-    call(nobody, any_node.clone(), address).await.unwrap_err();
+    let anonymous = plain_client(cluster.ca.certificate(), None);
+    call(anonymous, any_node.clone(), address).await.unwrap_err();
 
-    let stranger = foreign.identity(2);
-    let client = Some((stranger.certificate, stranger.key));
+    let outsider = foreign.identity(2);
+    let client = Some((outsider.certificate, outsider.key));
     let error = call(plain_client(cluster.ca.certificate(), client), any_node, address).await.unwrap_err();
     assert!(error.to_string().contains("UnknownCA"), "{error}");
 }
 
 /// The client configuration is used twice: with a session ticket the second call would resume.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revoked_operator_is_not_let_in_again() {
+async fn a_revoked_operator_cannot_reconnect() {
     let cluster = Cluster::new(1);
     let node = cluster.node(1);
     let address = serve(&node).await;

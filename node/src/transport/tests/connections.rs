@@ -2,7 +2,7 @@ use super::*;
 use crate::transport::{BindError, StreamError, read_frame, write_frame};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_connection_serves_all_who_ask_for_it() {
+async fn concurrent_callers_share_one_connection() {
     let cluster = Cluster::new(1);
     let (a, b) = (cluster.node(1), cluster.node(2));
     let (first, second) = tokio::join!(a.connect(&b), a.connect(&b));
@@ -75,7 +75,7 @@ async fn one_way_messages_arrive_with_their_sender() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_protocol_that_is_not_served_yet_says_so() {
+async fn a_protocol_that_is_not_served_yet_is_refused() {
     let cluster = Cluster::new(1);
     let (a, b) = (cluster.node(1), Node::silent(cluster.identity(2)));
     let error = a.connect(&b).await.err().unwrap();
@@ -83,11 +83,11 @@ async fn a_protocol_that_is_not_served_yet_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_address_is_given_up() {
+async fn dialing_a_silent_address_times_out() {
     let cluster = Cluster::new(1);
     let (a, b) = (cluster.node(1), cluster.identity(2));
-    let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let address = nobody.local_addr().unwrap();
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap();
     let error = a.transport.connect(b.node, address, Protocol::Raft).await.err().unwrap();
     // On a busy machine QUIC's own timeout may come first.
     let timed_out = matches!(error, ConnectError::Broken { source: quinn::ConnectionError::TimedOut, .. });
@@ -95,7 +95,7 @@ async fn a_silent_address_is_given_up() {
 }
 
 #[tokio::test]
-async fn shutdown_tells_the_peers_and_frees_the_port() {
+async fn shutdown_notifies_the_peers_and_frees_the_port() {
     let cluster = Cluster::new(1);
     let (a, b) = (cluster.node(1), cluster.node(2));
     let live = a.connect(&b).await.unwrap();
@@ -111,7 +111,7 @@ async fn shutdown_tells_the_peers_and_frees_the_port() {
 }
 
 #[tokio::test]
-async fn a_connection_that_nobody_talks_on_is_ended() {
+async fn an_unused_connection_is_closed() {
     let cluster = Cluster::new(1);
     let (a, b) = (cluster.node(1), cluster.node(2));
     let held = a.connect(&b).await.unwrap();
@@ -124,10 +124,10 @@ async fn a_connection_that_nobody_talks_on_is_ended() {
     assert_eq!(ask(&a.connect(&b).await.unwrap(), "again").await, "n2: again");
 }
 
-/// The daemon is killed, so nobody closes its connections. After its restart the peers must notice at once,
-/// not after their idle timeout.
+/// The daemon is killed, so its connections are never closed. After it restarts, the peers must notice immediately, not
+/// after their idle timeout.
 #[test]
-fn a_restarted_peer_ends_the_connections_of_its_former_life() {
+fn a_restarted_peer_resets_its_old_connections() {
     let cluster = Cluster::new(1);
     let identity = cluster.identity(2);
     let survivor_runtime = tokio::runtime::Runtime::new().unwrap();
@@ -137,7 +137,7 @@ fn a_restarted_peer_ends_the_connections_of_its_former_life() {
     let b = killed_runtime.block_on(async { Node::start(identity.clone()) });
     let address = b.address();
     let (kill, killed) = tokio::sync::oneshot::channel::<()>();
-    let slot = std::thread::spawn(move || {
+    let daemon = std::thread::spawn(move || {
         let _ = killed_runtime.block_on(killed);
         drop(killed_runtime); // no task runs again, no packet leaves
     });
@@ -145,20 +145,20 @@ fn a_restarted_peer_ends_the_connections_of_its_former_life() {
     let binding = Binding { address, interface: None };
 
     drop(kill);
-    slot.join().unwrap();
+    daemon.join().unwrap();
     drop(b);
 
     survivor_runtime.block_on(async {
         assert!(old.is_open());
         let credentials = Credentials::new(&identity, Revocations::default()).unwrap();
-        let reborn = Transport::bind(&binding, credentials, &identity.sealing).unwrap();
-        reborn.register(Protocol::Raft, Arc::new(Echo("reborn".into())));
-        // A keep-alive may have reached the restarted node before, and then the connection is closed already.
+        let restarted = Transport::bind(&binding, credentials, &identity.sealing).unwrap();
+        restarted.register(Protocol::Raft, Arc::new(Echo("restarted".into())));
+        // A keep-alive may already have reached the restarted node and closed the connection.
         let _ = old.send(b"are you there?").await;
         let end = tokio::time::timeout(PATIENCE, old.closed()).await.unwrap();
         // After an idle timeout the error would be `TimedOut`.
         assert!(matches!(end, quinn::ConnectionError::Reset), "{end}");
         let new = a.transport.connect(identity.node, address, Protocol::Raft).await.unwrap();
-        assert_eq!(ask(&new, "hello").await, "reborn: hello");
+        assert_eq!(ask(&new, "hello").await, "restarted: hello");
     });
 }

@@ -124,16 +124,16 @@ async fn expired_and_forged_tokens_are_refused_with_their_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_secret_is_not_told_to_a_server_of_another_cluster() {
+async fn the_secret_is_not_sent_to_a_server_of_another_cluster() {
     let (host, other) = (Host::start(Cluster::new(1)), Host::start(Cluster::new(2)));
     let token = JoinToken { seeds: vec![other.node.address()], ..host.token(DAY).await };
     let failure = try_join(&token, &candidate(2)).await.unwrap_err().to_string();
-    assert!(failure.contains("another cluster answers there"), "{failure}");
+    assert!(failure.contains("is in another cluster"), "{failure}");
     assert!(other.checker.asked.lock().await.is_empty(), "nothing was sent");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_seed_that_does_not_answer_is_passed_over() {
+async fn a_seed_that_does_not_answer_is_skipped() {
     let host = Host::start(Cluster::new(1));
     let gone = Node::silent(host.checker.cluster.identity(9));
     let seeds = vec![gone.address(), host.node.address()];

@@ -97,7 +97,7 @@ impl Node {
         self.dial(to.id(), to.address(), Protocol::Raft).await
     }
 
-    /// Tries again if the node does not answer in time, because then the machine is busy.
+    /// Retries on a timeout, which only means that the machine is busy.
     async fn dial(
         &self,
         node: NodeId,
@@ -149,5 +149,5 @@ async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
+    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("timed out: {what}"));
 }

@@ -18,22 +18,22 @@ async fn nodes_of_one_cluster_talk_over_every_protocol() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_foreign_ca_is_refused_by_both_sides() {
     let (ours, foreign) = (Cluster::new(1), Cluster::new(2));
-    let (a, stranger) = (ours.node(1), foreign.node(2));
-    let error = a.connect(&stranger).await.err().unwrap();
+    let (a, outsider) = (ours.node(1), foreign.node(2));
+    let error = a.connect(&outsider).await.err().unwrap();
     assert!(matches!(error, ConnectError::NotTrusted { .. }), "{error}");
 
     // This client accepts any server, so our server has to refuse it.
-    let error = dial_without_check(&stranger, &a, Protocol::Raft).await.unwrap_err();
+    let error = dial_without_check(&outsider, &a, Protocol::Raft).await.unwrap_err();
     assert!(error.contains("UnknownIssuer") || error.contains("unknown"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_ca_with_the_same_cluster_id_is_foreign_all_the_same() {
+async fn a_ca_with_the_same_cluster_id_is_still_foreign() {
     let (ours, forged) = (Cluster::new(1), Cluster::new(1));
-    let (a, stranger) = (ours.node(1), forged.node(2));
-    let error = a.connect(&stranger).await.err().unwrap();
+    let (a, outsider) = (ours.node(1), forged.node(2));
+    let error = a.connect(&outsider).await.err().unwrap();
     assert!(matches!(error, ConnectError::NotTrusted { .. }), "{error}");
-    dial_without_check(&stranger, &a, Protocol::Raft).await.unwrap_err();
+    dial_without_check(&outsider, &a, Protocol::Raft).await.unwrap_err();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,7 +43,7 @@ async fn node_a_is_refused_where_node_b_was_dialled() {
     let error = c.dial(b.id(), a.address(), Protocol::Raft).await.err().unwrap();
     let text = error.to_string();
     assert!(matches!(error, ConnectError::NotTrusted { .. }), "{text}");
-    assert!(text.contains(&format!("node {} answers", a.id())), "{text}");
+    assert!(text.contains(&format!("reached node {}", a.id())), "{text}");
     assert!(text.contains(&b.id().to_string()), "{text}");
 }
 
@@ -60,20 +60,20 @@ async fn an_expired_certificate_is_refused_by_both_sides() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_join_admits_a_caller_without_a_certificate() {
-    struct Nobody;
+    struct RefuseAll;
     #[async_trait]
-    impl JoinHandler for Nobody {
+    impl JoinHandler for RefuseAll {
         async fn admit(
             &self,
             _: crate::transport::join::JoinRequest,
         ) -> Result<crate::transport::join::Admitted, crate::transport::join::JoinError> {
-            Err(crate::transport::join::JoinError::Unavailable("nobody joins here".into()))
+            Err(crate::transport::join::JoinError::Unavailable("joining is disabled".into()))
         }
     }
 
     let cluster = Cluster::new(1);
     let node = cluster.node(1);
-    node.transport.register_join_handler(Arc::new(Nobody));
+    node.transport.register_join_handler(Arc::new(RefuseAll));
     for protocol in [Protocol::Gossip, Protocol::Raft, Protocol::Store, Protocol::Preflight] {
         let error = dial(without_certificate(&node, protocol), &node).await.unwrap_err();
         assert!(error.contains("requires a node certificate"), "{protocol}: {error}");
@@ -86,7 +86,7 @@ async fn only_join_admits_a_caller_without_a_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_operator_is_no_node() {
+async fn an_operator_is_not_a_node() {
     let cluster = Cluster::new(1);
     let node = cluster.node(1);
     let key = PrivateKey::generate().unwrap();
@@ -175,7 +175,7 @@ async fn a_revoked_peer_loses_its_live_connections_and_gets_no_new_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_node_is_refused_with_whatever_certificate() {
+async fn a_removed_node_is_refused_with_any_certificate() {
     let cluster = Cluster::new(1);
     let (a, b) = (cluster.node(1), cluster.node(2));
     let live = b.connect(&a).await.unwrap();
@@ -194,7 +194,7 @@ async fn nothing_is_read_from_a_peer_after_its_revocation() {
     let (a, b) = (cluster.node(1), cluster.node(2));
     let connection = a.connect(&b).await.unwrap();
     a.revoke(&b);
-    // Whether or not the connection is closed already, the answer must not count.
+    // Whether or not the connection is closed already, the reply must be discarded.
     let error = connection.request(b"hello", LIMIT, PATIENCE).await.unwrap_err();
     assert!(
         matches!(
@@ -219,7 +219,7 @@ async fn a_renewed_certificate_is_used_without_a_restart() {
     let renewed = a.identity.renewed(key, certificate).unwrap();
     a.transport.credentials().replace(&renewed).unwrap();
 
-    assert_eq!(ask(&live, "live connections go on").await, "n1: live connections go on");
+    assert_eq!(ask(&live, "live connections stay open").await, "n1: live connections stay open");
     assert_eq!(live.peer().serial(), old);
     let fresh = b.dial(a.id(), a.address(), Protocol::Store).await.unwrap();
     assert_eq!(fresh.peer().serial(), serial, "as a server");
@@ -237,7 +237,7 @@ async fn a_certificate_of_another_node_is_not_swapped_in() {
     let (a, b) = (cluster.node(1), cluster.node(2));
     let error = a.transport.credentials().replace(&b.identity).unwrap_err();
     assert!(error.to_string().contains(&b.id().to_string()), "{error}");
-    assert!(b.connect(&a).await.is_ok(), "the present certificate stays in use");
+    assert!(b.connect(&a).await.is_ok(), "the current certificate stays in use");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -245,8 +245,7 @@ async fn a_connection_ends_when_the_peers_certificate_expires() {
     let cluster = Cluster::new(1);
     let a = cluster.node(1);
     let lifetime = crate::identity::NODE_LIFETIME;
-    // A busy machine may need longer to connect than the certificate is valid. Then the next one is valid for
-    // longer.
+    // On a busy machine the certificate may expire before the connection is up, so retry with a longer validity.
     for soon in [2, 4, 8, 16, 32].map(SignedDuration::from_secs) {
         let b = Node::start(cluster.identity_signed_at(2, clock::wall() - lifetime + soon));
         let Ok(live) = b.connect(&a).await else { continue };

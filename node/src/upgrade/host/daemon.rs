@@ -1,4 +1,4 @@
-//! Asks this host's daemon on its own socket whether it is healthy.
+//! Checks the health of this host's daemon through its local socket.
 
 use super::DaemonProbe;
 use crate::clock::{Monotonic, monotonic};
@@ -8,35 +8,35 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tonic::transport::Endpoint;
 
-/// The daemon's answer waits up to two seconds for a quorum.
-const LOOK_PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(250);
+/// The daemon waits up to two seconds for a quorum before it replies.
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A daemon that was healthy for this long has opened its state, joined, and caught up.
+/// A daemon that stays healthy for this long has opened its state, joined and caught up.
 const BAKE: Duration = Duration::from_secs(3);
 
 /// Why the daemon is not healthy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum DaemonProblem {
-    #[error("the daemon does not listen")]
-    Deaf,
-    #[error("no answer within {LOOK_PATIENCE:?}")]
+    #[error("the daemon is not listening")]
+    NotListening,
+    #[error("no response within {POLL_TIMEOUT:?}")]
     Silent,
     /// The daemon's own message.
     #[error("{0}")]
     Says(String),
-    #[error("the daemon's answer is incomplete")]
+    #[error("the daemon's response is incomplete")]
     Incomplete,
-    #[error("it is in no cluster")]
-    Alone,
+    #[error("it is not in a cluster")]
+    NoCluster,
     #[error("it has no quorum")]
     NoQuorum,
-    #[error("the cluster does not know it")]
+    #[error("it is not among the cluster's nodes")]
     Unknown,
-    #[error("relupd {0} still runs")]
-    Another(String),
-    #[error("cannot ask it: {0}")]
-    Unasked(String),
+    #[error("relupd {0} is still running")]
+    OtherVersion(String),
+    #[error("cannot query it: {0}")]
+    Client(String),
 }
 
 pub(super) struct LocalDaemon {
@@ -46,39 +46,39 @@ pub(super) struct LocalDaemon {
 
 impl DaemonProbe for LocalDaemon {
     fn check_health(&self) -> Result<(), DaemonProblem> {
-        block_on(self.look()).map(drop)
+        block_on(self.poll()).map(drop)
     }
 
     fn wait_until_proved(&self, version: &str) -> Result<(), DaemonProblem> {
         block_on(async {
             let mut trial = Trial::new(monotonic(), self.patience);
             loop {
-                let seen = self.look().await.and_then(|found| {
-                    if found == version { Ok(()) } else { Err(DaemonProblem::Another(found)) }
+                let seen = self.poll().await.and_then(|found| {
+                    if found == version { Ok(()) } else { Err(DaemonProblem::OtherVersion(found)) }
                 });
-                if let Some(verdict) = trial.judge(monotonic(), seen) {
+                if let Some(verdict) = trial.evaluate(monotonic(), seen) {
                     return verdict;
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         })
     }
 }
 
 impl LocalDaemon {
-    /// The daemon's version, if it has a quorum and everything that was acknowledged.
-    async fn look(&self) -> Result<String, DaemonProblem> {
-        let looked = tokio::time::timeout(LOOK_PATIENCE, async {
+    /// Returns the daemon's version if it has a quorum and has every acknowledged change.
+    async fn poll(&self) -> Result<String, DaemonProblem> {
+        let polled = tokio::time::timeout(POLL_TIMEOUT, async {
             let endpoint = Endpoint::from_shared(format!("unix://{}", self.socket.display()));
-            let endpoint = endpoint.map_err(|error| DaemonProblem::Unasked(error.to_string()))?;
-            let channel = endpoint.connect().await.map_err(|_| DaemonProblem::Deaf)?;
+            let endpoint = endpoint.map_err(|error| DaemonProblem::Client(error.to_string()))?;
+            let channel = endpoint.connect().await.map_err(|_| DaemonProblem::NotListening)?;
             let answer = ClusterServiceClient::new(channel).get_status(GetStatusRequest::default()).await;
             let answer = answer.map_err(|status| DaemonProblem::Says(status.message().to_owned()))?;
             Ok(answer.into_inner().cluster)
         });
-        let cluster = looked.await.map_err(|_| DaemonProblem::Silent)??.ok_or(DaemonProblem::Incomplete)?;
+        let cluster = polled.await.map_err(|_| DaemonProblem::Silent)??.ok_or(DaemonProblem::Incomplete)?;
         if cluster.cluster_id.is_empty() {
-            return Err(DaemonProblem::Alone);
+            return Err(DaemonProblem::NoCluster);
         }
         if !cluster.confirmed {
             return Err(DaemonProblem::NoQuorum);
@@ -88,30 +88,30 @@ impl LocalDaemon {
     }
 }
 
-/// Judges a series of looks. A daemon has proved itself if it was healthy throughout the bake, and has failed
-/// if it is not healthy when the time is over.
+/// Evaluates a series of polls. A daemon passes if it stays healthy throughout the bake, and fails if it is unhealthy
+/// at the deadline.
 struct Trial {
     end: Monotonic,
-    well_since: Option<Monotonic>,
+    healthy_since: Option<Monotonic>,
 }
 
 impl Trial {
     fn new(now: Monotonic, patience: Duration) -> Self {
-        Self { end: now + patience, well_since: None }
+        Self { end: now + patience, healthy_since: None }
     }
 
-    fn judge(
+    fn evaluate(
         &mut self,
         now: Monotonic,
         seen: Result<(), DaemonProblem>,
     ) -> Option<Result<(), DaemonProblem>> {
         match seen {
             Ok(()) => {
-                let since = *self.well_since.get_or_insert(now);
+                let since = *self.healthy_since.get_or_insert(now);
                 (now.since(since) >= BAKE).then_some(Ok(()))
             }
             Err(why) => {
-                self.well_since = None;
+                self.healthy_since = None;
                 (now >= self.end).then_some(Err(why))
             }
         }
@@ -120,7 +120,7 @@ impl Trial {
 
 fn block_on<T>(work: impl Future<Output = Result<T, DaemonProblem>>) -> Result<T, DaemonProblem> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| DaemonProblem::Unasked(error.to_string()))?.block_on(work)
+    runtime.map_err(|error| DaemonProblem::Client(error.to_string()))?.block_on(work)
 }
 
 #[cfg(test)]
@@ -130,30 +130,30 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_daemon_that_stays_well_is_proved_after_the_bake() {
+    fn a_daemon_that_stays_healthy_passes_after_the_bake() {
         let start = monotonic();
         let mut trial = Trial::new(start, 10 * SECOND);
-        assert_eq!(trial.judge(start + SECOND, Ok(())), None);
-        assert_eq!(trial.judge(start + 2 * SECOND, Ok(())), None);
-        assert_eq!(trial.judge(start + 4 * SECOND, Ok(())), Some(Ok(())));
+        assert_eq!(trial.evaluate(start + SECOND, Ok(())), None);
+        assert_eq!(trial.evaluate(start + 2 * SECOND, Ok(())), None);
+        assert_eq!(trial.evaluate(start + 4 * SECOND, Ok(())), Some(Ok(())));
     }
 
     #[test]
-    fn a_daemon_that_falls_begins_its_bake_again() {
+    fn a_daemon_that_crashes_restarts_its_bake() {
         let start = monotonic();
         let mut trial = Trial::new(start, 10 * SECOND);
-        assert_eq!(trial.judge(start, Ok(())), None);
-        assert_eq!(trial.judge(start + 2 * SECOND, Err(DaemonProblem::Deaf)), None);
-        assert_eq!(trial.judge(start + 4 * SECOND, Ok(())), None);
-        assert_eq!(trial.judge(start + 7 * SECOND, Ok(())), Some(Ok(())));
+        assert_eq!(trial.evaluate(start, Ok(())), None);
+        assert_eq!(trial.evaluate(start + 2 * SECOND, Err(DaemonProblem::NotListening)), None);
+        assert_eq!(trial.evaluate(start + 4 * SECOND, Ok(())), None);
+        assert_eq!(trial.evaluate(start + 7 * SECOND, Ok(())), Some(Ok(())));
     }
 
     #[test]
-    fn a_daemon_that_is_never_well_has_failed_at_the_end() {
+    fn a_daemon_that_is_never_healthy_fails_at_the_deadline() {
         let start = monotonic();
         let mut trial = Trial::new(start, 10 * SECOND);
-        assert_eq!(trial.judge(start + 9 * SECOND, Err(DaemonProblem::Deaf)), None);
-        let verdict = trial.judge(start + 10 * SECOND, Err(DaemonProblem::Deaf));
-        assert_eq!(verdict, Some(Err(DaemonProblem::Deaf)));
+        assert_eq!(trial.evaluate(start + 9 * SECOND, Err(DaemonProblem::NotListening)), None);
+        let verdict = trial.evaluate(start + 10 * SECOND, Err(DaemonProblem::NotListening));
+        assert_eq!(verdict, Some(Err(DaemonProblem::NotListening)));
     }
 }

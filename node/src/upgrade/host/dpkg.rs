@@ -1,4 +1,4 @@
-//! Calls dpkg like an administrator, but with a fixed environment.
+//! Runs dpkg as an administrator would, but with a fixed environment.
 
 use super::PackageManager;
 use relupd_release::package::NAME;
@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-/// Another dpkg or apt holds the lock for as long as it works. After this many tries the installer gives up.
+/// Another dpkg or apt holds the lock while it runs. The installer gives up after this many attempts.
 const LOCK_TRIES: u32 = 120;
 const LOCK_PAUSE: Duration = Duration::from_secs(1);
 
@@ -23,13 +23,13 @@ pub(super) enum DpkgError {
         #[source]
         source: io::Error,
     },
-    #[error("{command} failed: {said}")]
-    Failed { command: String, said: String },
-    #[error("somebody else's dpkg does not end")]
+    #[error("{command} failed: {message}")]
+    Failed { command: String, message: String },
+    #[error("timed out waiting for another process to release the dpkg lock")]
     Locked,
-    #[error("a file of the installed package was changed ({0}): install the package again first")]
+    #[error("a file of the installed package was modified ({0}); hint: reinstall the package first")]
     Changed(String),
-    #[error("cannot make the package of what is installed: {what}")]
+    #[error("cannot repack the installed package: cannot {what}")]
     Repack {
         what: &'static str,
         #[source]
@@ -54,14 +54,14 @@ impl PackageManager for Dpkg {
         let arguments = ["--force-confdef", "--force-confold", "--install", &package.to_string_lossy()];
         for _ in 0..LOCK_TRIES {
             let ended = output("dpkg", &arguments)?;
-            let said = String::from_utf8_lossy(&ended.stderr);
-            eprint!("{said}");
+            let message = String::from_utf8_lossy(&ended.stderr);
+            eprint!("{message}");
             match ended.status.code() {
                 Some(0) => return Ok(()),
-                Some(2) if said.contains("lock") => std::thread::sleep(LOCK_PAUSE),
+                Some(2) if message.contains("lock") => std::thread::sleep(LOCK_PAUSE),
                 Some(_) | None => {
                     let command = "dpkg --install".to_owned();
-                    return Err(DpkgError::Failed { command, said: last_line(&said).to_owned() });
+                    return Err(DpkgError::Failed { command, message: last_line(&message).to_owned() });
                 }
             }
         }
@@ -73,14 +73,14 @@ impl PackageManager for Dpkg {
 fn run(program: &str, arguments: &[&str]) -> Result<String, DpkgError> {
     let ended = output(program, arguments)?;
     if !ended.status.success() {
-        let said = String::from_utf8_lossy(&ended.stderr);
+        let message = String::from_utf8_lossy(&ended.stderr);
         let command = format!("{program} {}", arguments.join(" "));
-        return Err(DpkgError::Failed { command, said: last_line(&said).to_owned() });
+        return Err(DpkgError::Failed { command, message: last_line(&message).to_owned() });
     }
     Ok(String::from_utf8_lossy(&ended.stdout).trim().to_owned())
 }
 
-/// Runs a program, whatever its exit status.
+/// Runs a program without checking its exit status.
 fn output(program: &str, arguments: &[&str]) -> Result<Output, DpkgError> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).env_clear();
@@ -90,10 +90,10 @@ fn output(program: &str, arguments: &[&str]) -> Result<Output, DpkgError> {
 }
 
 fn last_line(text: &str) -> &str {
-    text.trim_end().lines().last().unwrap_or("it does not say why").trim()
+    text.trim_end().lines().last().unwrap_or("no error output").trim()
 }
 
-/// The fields of the control file, in their order.
+/// The fields of the control file, in order.
 const FIELDS: [&str; 12] = [
     "Package",
     "Source",
@@ -109,12 +109,11 @@ const FIELDS: [&str; 12] = [
     "Description",
 ];
 
-/// Slim hosts leave these files out, and nothing needs them.
+/// Minimal installations omit these files, and nothing needs them.
 const DISPENSABLE: [&str; 2] = ["/usr/share/doc/", "/usr/share/man/"];
 
-/// Builds a package from the installed files. So the way back does not depend on a package that somebody has
-/// kept, and it restores exactly what ran here. This works for relupd's package because it has no
-/// configuration files and no diversions, and because all of its files belong to root.
+/// Builds a package from the installed files, so that a rollback needs no saved package and restores exactly what ran
+/// here. This works because relupd's package has no configuration files or diversions, and root owns all of its files.
 fn repack(to: &Path) -> Result<(), DpkgError> {
     verify()?;
     let tree = to.with_extension("tree");
@@ -130,26 +129,26 @@ fn repack(to: &Path) -> Result<(), DpkgError> {
         File::open(to.parent().unwrap_or(Path::new("/")))?.sync_all()?;
         remove(&tree)
     };
-    keep().map_err(failed("keep it"))
+    keep().map_err(failed("save it"))
 }
 
 fn failed(what: &'static str) -> impl FnOnce(io::Error) -> DpkgError {
     move |source| DpkgError::Repack { what, source }
 }
 
-/// Checks that nobody has changed the installed files. The new package would contain the changes as if they
+/// Checks that the installed files are unmodified. Otherwise the repacked package would include the changes as if they
 /// were relupd's own.
 fn verify() -> Result<(), DpkgError> {
-    // It exits with an error if it finds a difference.
-    let said = output("dpkg", &["--verify", NAME])?;
-    let said = String::from_utf8_lossy(&said.stdout).into_owned();
-    match said.lines().find(|line| !is_harmless(line)) {
+    // Ignore the exit status: dpkg fails if it finds any difference.
+    let message = output("dpkg", &["--verify", NAME])?;
+    let message = String::from_utf8_lossy(&message.stdout).into_owned();
+    match message.lines().find(|line| !is_harmless(line)) {
         None => Ok(()),
         Some(line) => Err(DpkgError::Changed(line.trim().to_owned())),
     }
 }
 
-/// A line is `missing PATH`, or nine characters that tell what differs, then the path.
+/// A line is either `missing PATH`, or nine flags for the attributes that differ, followed by the path.
 fn is_harmless(line: &str) -> bool {
     let path = line.find(" /").map_or("", |at| &line[at + 1..]);
     line.starts_with("missing") && DISPENSABLE.iter().any(|place| path.starts_with(place))

@@ -1,4 +1,4 @@
-//! One host, with packages and a daemon that only exist in memory.
+//! Tests the installer with an in-memory package manager and daemon.
 
 use super::*;
 use rcgen::{KeyPair, PKCS_ED25519, SigningKey as _};
@@ -98,10 +98,10 @@ impl World {
         self.host().work(NOW).unwrap().expect("there was something to do")
     }
 
-    /// Expects that the installer's process dies in the middle. Its lock is released then.
+    /// Expects the installer to die midway, which releases its lock.
     fn dies(&self) {
         let died = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.host().work(NOW)));
-        assert!(died.is_err_and(|cut| cut.is::<Cut>()), "it was not cut");
+        assert!(died.is_err_and(|cut| cut.is::<Cut>()), "it was not interrupted");
     }
 
     fn keeps_its_program(&self) -> bool {
@@ -169,7 +169,7 @@ fn without_an_order_nothing_is_done() {
 }
 
 #[test]
-fn a_package_whose_daemon_is_not_well_goes_back_by_itself() {
+fn a_package_whose_daemon_is_unhealthy_is_rolled_back() {
     let world = World { broken: vec![NEW], ..World::new() };
     world.order_version("o1", NEW);
     let ended = world.work();
@@ -182,8 +182,8 @@ fn a_package_whose_daemon_is_not_well_goes_back_by_itself() {
 }
 
 #[test]
-fn where_the_way_back_fails_too_somebody_is_told() {
-    // The old version was healthy when the upgrade began, and is no longer.
+fn a_failed_rollback_is_reported() {
+    // The old version was healthy when the upgrade started, but has failed since.
     let world = World { broken: vec![NEW, OLD], ..World::new() };
     let host = world.host();
     fs::create_dir(&host.directories.keep).unwrap();
@@ -202,7 +202,7 @@ fn where_the_way_back_fails_too_somebody_is_told() {
 }
 
 #[test]
-fn what_somebody_else_has_signed_is_not_installed() {
+fn a_package_signed_by_an_untrusted_key_is_not_installed() {
     let world = World { key: KeyPair::generate_for(&PKCS_ED25519).unwrap(), ..World::new() };
     world.order_version("o1", NEW);
     let ended = world.work();
@@ -212,7 +212,7 @@ fn what_somebody_else_has_signed_is_not_installed() {
 }
 
 #[test]
-fn what_is_not_as_its_signer_says_is_not_installed() {
+fn a_package_that_differs_from_its_statement_is_not_installed() {
     let world = World::new();
     let package = world.package("relupd", NEW);
     let statement = world.statement(&package, NEW);
@@ -222,7 +222,7 @@ fn what_is_not_as_its_signer_says_is_not_installed() {
     for (order, package, statement, reason) in [
         ("tampered", &tampered, statement, "not the one that was signed"),
         ("other name", &other_name, world.statement(&other_name, NEW), "not \"relupd\""),
-        ("other version", &other_version, world.statement(&other_version, NEW), "says something else"),
+        ("other version", &other_version, world.statement(&other_version, NEW), "does not match"),
     ] {
         world.order(order, package, &statement);
         let ended = world.work();
@@ -234,7 +234,7 @@ fn what_is_not_as_its_signer_says_is_not_installed() {
 }
 
 #[test]
-fn root_keeps_nothing_where_somebody_else_could_change_it() {
+fn a_directory_that_others_can_write_to_is_refused() {
     let world = World::new();
     world.order_version("o1", NEW);
     let keep = world.root.path().join("keep");
@@ -246,21 +246,21 @@ fn root_keeps_nothing_where_somebody_else_could_change_it() {
 }
 
 #[test]
-fn a_host_whose_daemon_is_not_well_is_left_alone() {
+fn a_host_whose_daemon_is_unhealthy_is_left_alone() {
     let world = World { broken: vec![OLD], ..World::new() };
     world.order_version("o1", NEW);
     let ended = world.work();
     assert_eq!(ended.phase, InstallPhase::Refused);
-    assert!(ended.reason.contains("not well as it is"), "{}", ended.reason);
+    assert!(ended.reason.contains("unhealthy before the upgrade"), "{}", ended.reason);
 }
 
 #[test]
-fn an_upgrade_that_was_cut_off_goes_back_at_the_next_start() {
+fn an_interrupted_upgrade_is_rolled_back_at_the_next_start() {
     let world = World::new();
     world.order_version("o1", NEW);
     world.cut_at.replace(Some(NEW));
     world.dies();
-    assert!(world.keeps_its_program(), "whoever resumes needs a program that works");
+    assert!(world.keeps_its_program(), "resuming needs a working program");
     let ended = world.work();
     assert_eq!(ended.phase, InstallPhase::Reverted);
     assert_eq!(*world.installed.borrow(), OLD);
@@ -268,7 +268,7 @@ fn an_upgrade_that_was_cut_off_goes_back_at_the_next_start() {
 }
 
 #[test]
-fn a_way_back_that_was_cut_off_is_gone_again() {
+fn an_interrupted_rollback_is_repeated() {
     let world = World { broken: vec![NEW], ..World::new() };
     world.order_version("o1", NEW);
     world.cut_at.replace(Some(OLD));
