@@ -1,11 +1,10 @@
-//! Monotonic time, as an argument of decisions. Nothing here reads a clock.
+//! Monotonic time, passed to decisions as an argument. This module never reads a clock.
 
 use serde::{Deserialize, Serialize};
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A point on this process's monotonic clock, counted from the start of the process. Never compare points of
-/// two processes.
+/// An instant on the monotonic clock, measured from process start. Not comparable across processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Monotonic(Duration);
 

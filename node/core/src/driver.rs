@@ -1,8 +1,7 @@
-//! The interface between agents and drivers: observations, requests and results. The drivers are in the
-//! daemon.
+//! The interface between agents and drivers: observations, requests and results. The daemon implements it.
 //!
-//! Agents and the cluster speak of a [`Revision`]. The drivers in the daemon change versions, and a layer above them
-//! changes settings, so what both need is generic.
+//! Agents and the cluster work with a [`Revision`]. The daemon's drivers change only versions, and a layer above them
+//! changes settings, so the shared types are generic.
 
 mod checks;
 mod error;
@@ -26,7 +25,7 @@ pub enum Method {
     Restart,
     /// First installation.
     First,
-    /// Start a second life, judge it, hand the connections over, end the first. Since format 11.
+    /// Start a new instance, check its health, switch traffic to it, stop the old one. Since format 11.
     Overlap,
 }
 
@@ -41,8 +40,7 @@ impl fmt::Display for Method {
     }
 }
 
-/// A version of the release, with the settings that it runs with. Stored as a text, which is the version alone for
-/// settings from before format 11.
+/// A release version plus its settings. Stored as a string: just the version if the settings predate format 11.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Revision {
@@ -50,7 +48,7 @@ pub struct Revision {
     pub settings: SettingsId,
 }
 
-/// No version can contain it.
+/// Separates the version from the settings. Cannot occur in a version.
 const BEFORE_SETTINGS: char = '@';
 
 impl From<ReleaseVersion> for Revision {
@@ -71,7 +69,7 @@ impl From<Revision> for String {
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("not a version with settings: {0:?}")]
+#[error("invalid revision: {0:?}")]
 pub struct InvalidRevision(String);
 
 impl TryFrom<String> for Revision {
@@ -98,22 +96,21 @@ impl fmt::Display for Revision {
     }
 }
 
-/// What the agent found on its host.
+/// The state of an app as the agent observed it on its host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observation<V = Revision> {
-    /// What the host boots; `None` if nothing is installed.
+    /// The revision that a reboot starts; `None` if nothing is installed.
     pub permanent: Option<V>,
     pub running: Running<V>,
-    /// What all sources together say.
     pub condition: Condition,
-    /// The app's other life, if it has two. All the rest is about the current one. Since format 11.
+    /// The instance in the other slot, if any. The other fields describe the current slot. Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "beside")]
     pub old_instance: Option<Box<OldInstance>>,
 }
 
 impl<V> Observation<V> {
-    /// What runs, if that is known.
+    /// The running revision, if known.
     #[must_use]
     pub const fn version(&self) -> Option<&V> {
         match &self.running {
@@ -122,7 +119,7 @@ impl<V> Observation<V> {
         }
     }
 
-    /// What runs, if it is the app without relupd.
+    /// A description of the running process, if the app was started outside relupd.
     #[must_use]
     pub fn without_relupd(&self) -> Option<&str> {
         match (&self.running, &self.condition) {
@@ -154,9 +151,9 @@ impl<V> Observation<V> {
 pub enum Running<V = Revision> {
     /// No process.
     Down,
-    /// In this VM boot.
+    /// The app responds.
     Up { version: V, boot_nonce: BootNonce },
-    /// There is a process, but it does not answer: neither up nor down.
+    /// A process exists but does not respond, so it is neither up nor down.
     Unknown { reason: String },
 }
 
@@ -166,7 +163,7 @@ pub enum Running<V = Revision> {
 pub enum Condition {
     /// The app is not on this host.
     Absent,
-    /// All sources name the same version, which runs and is permanent.
+    /// All sources agree on one version, which is running and permanent.
     Clean,
     /// The running version is not the permanent one, and all sources agree on that.
     Trial,
@@ -176,19 +173,19 @@ pub enum Condition {
     HalfEnvironment {
         detail: String,
     },
-    /// The pointers on disk disagree. Remedy: write the decided version.
+    /// The pointers on disk disagree. Remedy: write the committed version.
     TornPointers {
         detail: String,
     },
-    /// The release handler names a version that neither disk nor code confirm.
+    /// The release handler reports a version that matches neither the disk nor the loaded code.
     HandlerLies {
         detail: String,
     },
-    /// Modules of several versions, or of none. Remedy: restart.
+    /// The loaded modules belong to several versions, or to none. Remedy: restart.
     MixedCode {
         detail: String,
     },
-    /// Directories of no registered release. Harmless.
+    /// Directories that belong to no registered release. Harmless.
     Debris {
         detail: String,
     },
@@ -198,8 +195,7 @@ pub enum Condition {
 }
 
 impl Condition {
-    /// Whether a repair is due. That includes an unknown condition, but not directories of no registered
-    /// release.
+    /// Whether a repair is needed. True for an unknown condition, false for debris.
     #[must_use]
     pub const fn is_torn(&self) -> bool {
         self.is_contradictory() || matches!(self, Self::Unknown { .. })
@@ -230,27 +226,27 @@ pub struct Transition<V = Revision> {
     pub from: Option<V>,
     pub to: V,
     pub method: Method,
-    /// Id of the step. Repeating it attaches to the first run instead of running it twice.
+    /// Idempotency key: repeating an operation attaches to its first run.
     pub operation: String,
 }
 
-/// One way to revert a node. The gentlest one is tried first.
+/// How one node rolls back. The least disruptive strategy is tried first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RollbackStrategy {
-    /// Relup down in the running VM, then make `from` permanent if it is not.
+    /// Downgrade the running VM by relup, then make `from` permanent if necessary.
     RelupDown,
     /// Make `from` permanent, then restart the app.
     Restart,
     /// For a first installation: stop the app and delete its files.
     Unplace,
-    /// Make `from` the current life: the one that still runs it, else a new one beside. Since format 11.
+    /// Switch to the instance that still runs `from`, or start one in the other slot. Since format 11.
     Overlap,
 }
 
 impl RollbackStrategy {
-    /// Attempts before the rung counts as failed. A gentle rung is tried once, because another one follows.
-    /// After the last rung only an operator can help, and a VM that died once may stay up the next time.
+    /// The number of attempts before the strategy fails. A non-disruptive strategy gets one, because it has a fallback.
+    /// After the last strategy only an operator can help, and a VM that crashed once may stay up the next time.
     #[must_use]
     pub const fn tries(self) -> usize {
         match self {
@@ -271,18 +267,18 @@ impl fmt::Display for RollbackStrategy {
     }
 }
 
-/// Cost of a hot installation for the processes of the VM.
+/// The impact of a hot upgrade on the VM's processes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measured {
-    /// From the call of the release handler to its answer.
+    /// Duration of the release handler call.
     pub took: Duration,
-    /// Suspended processes.
+    /// The number of suspended processes.
     pub suspended: u32,
     /// The longest suspension of one process.
     pub longest_suspend: Duration,
-    /// Calls of `code_change`.
+    /// The number of `code_change` calls.
     pub code_changes: u32,
-    /// Sum over all calls.
+    /// Total time spent in `code_change`.
     pub code_change_time: Duration,
     pub longest_code_change: Duration,
     /// The longest message queue seen on a suspended process.
@@ -308,10 +304,10 @@ pub enum Drained {
     Lingering(Vec<String>),
 }
 
-/// Whether the app's VM runs. Pushed as soon as it changes.
+/// Whether the app's VM is running. Pushed on every change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Liveness {
-    /// E.g. right after the daemon's start.
+    /// For example, right after the daemon starts.
     Unknown,
     Up {
         boot_nonce: BootNonce,
@@ -329,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_without_settings_is_stored_as_its_version() {
+    fn a_revision_without_settings_is_stored_as_its_version() {
         let stored =
             |settings| String::from(Revision { version: version("0.2.0+a"), settings: SettingsId(settings) });
         assert_eq!((stored(0).as_str(), stored(12).as_str()), ("0.2.0+a", "0.2.0+a@s12"));
@@ -343,16 +339,16 @@ mod tests {
     }
 
     #[test]
-    fn the_running_version_is_known_only_of_what_is_up() {
+    fn the_running_version_is_known_only_while_the_app_is_up() {
         let up = Running::Up { version: version("0.2.0").into(), boot_nonce: boot("a") };
-        let mute = Running::Unknown { reason: "no answer".to_owned() };
+        let unresponsive = Running::Unknown { reason: "no answer".to_owned() };
         assert_eq!(seen(up, Condition::Trial).version(), Some(&version("0.2.0").into()));
         assert_eq!(seen(Running::Down, Condition::Stopped).version(), None);
-        assert_eq!(seen(mute, Condition::Clean).version(), None);
+        assert_eq!(seen(unresponsive, Condition::Clean).version(), None);
     }
 
     #[test]
-    fn an_app_is_whole_without_damage_and_unregistered_directories_are_none() {
+    fn an_app_is_whole_unless_damaged_and_debris_is_not_damage() {
         let detail = || "lib/shop".to_owned();
         for (condition, whole) in [
             (Condition::Clean, true),

@@ -1,8 +1,7 @@
 //! Formats of the log and of snapshots.
 //!
-//! Daemons of two versions may share a cluster for a while. Each node reports the newest format that it
-//! reads, and the state holds the one that everybody writes. `RaiseFormat` raises it, for good, once every
-//! node reads the next one.
+//! A cluster may run two daemon versions for a while. Each node reports the newest format it can read, and the state
+//! records the format that all nodes write. `RaiseFormat` raises it permanently once every node can read the next one.
 
 use crate::ids::{CommandId, Digest};
 use crate::spec::template::reads_the_same_in_format_1;
@@ -15,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::marker::PhantomData;
 
-/// A version of the log entries and snapshots, and of what `apply` makes of them.
+/// The version of log entries and snapshots, and of the rules that `apply` follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Format(pub u16);
@@ -30,11 +29,11 @@ impl Format {
     /// The format of 0.3.0.
     pub const OF_0_3: Self = Self(12);
 
-    /// The newest format that this daemon reads; new clusters write it from the start. All changes share it until
-    /// it is released. After that, the first change that an older daemon would misread begins the next one.
+    /// The newest format that this daemon reads; new clusters start with it. All changes share it until it is released.
+    /// After that, the first change that an older daemon would misread needs a new format.
     pub const NEWEST: Self = Self::OF_0_3;
 
-    /// Formats that only development builds wrote. Their rules no longer exist.
+    /// Formats that only development builds wrote. This daemon does not implement them.
     const fn was_never_released(self) -> bool {
         Self::FIRST.0 < self.0 && self.0 < Self::OF_0_2.0
     }
@@ -44,7 +43,7 @@ impl Format {
         if self.was_never_released() { Self::FIRST } else { self }
     }
 
-    /// Default for records of daemons that did not report a format yet.
+    /// The default for daemons that have not reported a format.
     pub(crate) const fn first() -> Self {
         Self::FIRST
     }
@@ -59,41 +58,41 @@ impl fmt::Display for Format {
 /// A rule or stored field that older daemons do not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// The state holds facts ([`Told`]) where format 1 has sentences: in events, failures,
-    /// actors, left-out nodes and calls for an operator.
+    /// The state stores structured facts ([`Told`]) where format 1 has text: in events, failures, actors, skipped nodes
+    /// and requests for operator action.
     Facts,
-    /// A release is quarantined only if it may have caused the failure. In format 1 every failure counts.
+    /// A release is quarantined only if it may have caused the failure. Format 1 quarantines after any failure.
     Blame,
-    /// Each release has a directory of its own, which older daemons cannot find.
+    /// Each release has its own directory, which older daemons cannot find.
     WholeReleases,
     /// A hot upgrade must start and stop the same processes as the release does, unless the operator allows
     /// otherwise (`P4c`).
     WholeUpgrades,
-    /// Node names are compared without regard to case.
+    /// Node names are case-insensitive.
     AnyCase,
-    /// The state remembers which releases have run.
+    /// The state records which releases have run.
     Runs,
-    /// A rollout leads to a release and to settings, and the state remembers both.
+    /// A rollout deploys a revision, and the state records both its release and its settings.
     Revisions,
-    /// The cluster keeps secrets of apps.
+    /// The cluster stores apps' secrets.
     Secrets,
     /// Nodes can be drained.
     Drains,
     /// Releases can be removed.
     Removals,
-    /// Events tell why an app is ill.
+    /// Events record why an app is unhealthy.
     Incidents,
     /// relupd sets up an app's Erlang cluster.
     Distribution,
-    /// Operators can have the console right, and events tell who has used a console.
+    /// Operators can be granted console access, and events record who used a console.
     Consoles,
-    /// An app may have two lives on a host.
+    /// An app may have two instances on a host.
     Slots,
-    /// The state file has a journal beside it, without which it is incomplete after a crash.
+    /// The state file has a journal, without which it is incomplete after a crash.
     Journal,
-    /// A drain or removal is rejected if another one came between its quorum check and its entry.
+    /// A drain or removal is rejected if another one was applied after its quorum check.
     QuorumGuard,
-    /// `P17` and `P20` refuse a rollout that would lose data on disk. Before, they only warn.
+    /// `P17` and `P20` refuse a rollout that would lose data on disk. In earlier formats they only warn.
     DataChecks,
     /// A node that missed a rollout while it was drained catches up before it starts the app.
     CatchUpFirst,
@@ -130,7 +129,7 @@ impl Format {
 }
 
 impl Command {
-    /// The first format with this command.
+    /// The first format that supports this command.
     #[must_use]
     pub fn since(&self) -> Format {
         match self {
@@ -221,13 +220,9 @@ impl AppSpec {
 }
 
 impl ClusterState {
-    /// Refuses commands that some node cannot read. Checked before the command enters the log, because a
-    /// daemon that cannot read an entry must stop. A proposer that has applied a raised format knows that it
-    /// is committed, so no leader can place the command before it.
-    ///
-    /// # Errors
-    ///
-    /// `FormatNotRaised`, or why the format cannot be raised.
+    /// Rejects a command that some node cannot read. This is checked before the command enters the log, because a
+    /// daemon must stop at an entry it cannot read. A proposer that has applied a format raise knows that the raise is
+    /// committed, so no leader can order the command before it.
     pub fn refuse_newer(&self, command: &Command) -> Result<(), Rejection> {
         if let Command::RaiseFormat { to } = command {
             return self.refuse_raising(*to);
@@ -240,18 +235,18 @@ impl ClusterState {
     }
 }
 
-/// A fact, or the sentence that format 1 has in its place. Facts are put into words only when they are shown,
-/// so that a new wording does not change the state. Stored sentences stay as they are.
+/// A structured fact, or the text that format 1 stores instead. Facts are rendered only for display, so rewording a
+/// message does not change the state. Stored text is never rewritten.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told<F> {
     /// Stored as a string, as in format 1.
     Text(String),
-    /// Stored as a list with one element, to tell it from a string.
+    /// Stored as a one-element list, to distinguish it from a string.
     Fact(F),
 }
 
 impl<F> Told<F> {
-    /// The stored sentence, or the fact in words.
+    /// The stored text, or the rendered fact.
     pub fn words(&self, words: impl FnOnce(&F) -> String) -> String {
         match self {
             Self::Text(text) => text.clone(),
@@ -281,7 +276,7 @@ impl<'de, F: Deserialize<'de>> Visitor<'de> for Reader<F> {
     type Value = Told<F>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a sentence, or a fact in a list")
+        f.write_str("a string or a one-element list")
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
@@ -297,10 +292,10 @@ impl<'de, F: Deserialize<'de>> Visitor<'de> for Reader<F> {
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     /// Written by a newer daemon.
-    #[error("{what} has format {found}, this daemon reads up to {reads}; install the newer relupd again")]
+    #[error("{what} has format {found}, this daemon supports up to {reads}; hint: install the newer relupd")]
     NewerFormat { what: &'static str, found: Format, reads: Format },
     #[error(
-        "{what} has format {found}, which only development builds of relupd 0.2.0 wrote; with relupd 0.2.0, run \
+        "{what} has format {found}, which only development builds of relupd 0.2.0 wrote; hint: with relupd 0.2.0, run \
          `relupctl cluster raise-format` and `relupctl cluster backup`, then restore that backup"
     )]
     UnreleasedFormat { what: &'static str, found: Format },
@@ -316,7 +311,7 @@ pub enum DecodeError {
 
 fn encode<T: Serialize>(format: Format, value: &T) -> Vec<u8> {
     let mut bytes = format.0.to_be_bytes().to_vec();
-    ciborium::into_writer(value, &mut bytes).expect("writing to a Vec cannot fail, and no type here refuses");
+    ciborium::into_writer(value, &mut bytes).expect("writing to a Vec cannot fail, nor can these types");
     bytes
 }
 
@@ -335,17 +330,12 @@ fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8], reads: Format) 
 impl Entry {
     #[must_use]
     pub fn encode(&self, format: Format) -> Vec<u8> {
-        // Written in the new format, so that a daemon that cannot read on stops here and does not misread the
-        // entries that follow.
+        // Use the new format, so that a daemon that cannot read it stops here instead of misreading later entries.
         let raised = if let Command::RaiseFormat { to } = self.command { to } else { format };
         encode(raised.max(format), self)
     }
 
-    /// `reads`: the newest format that this daemon reads.
-    ///
-    /// # Errors
-    ///
-    /// If the entry has a newer or an unreleased format, or is damaged.
+    /// `reads` is the newest format that this daemon supports.
     pub fn decode(bytes: &[u8], reads: Format) -> Result<Self, DecodeError> {
         decode("a log entry", bytes, reads)
     }
@@ -357,16 +347,12 @@ impl ClusterState {
         encode(self.format, self)
     }
 
-    /// `reads`: the newest format that this daemon reads.
-    ///
-    /// # Errors
-    ///
-    /// If the snapshot has a newer or an unreleased format, or is damaged.
+    /// `reads` is the newest format that this daemon supports.
     pub fn decode(bytes: &[u8], reads: Format) -> Result<Self, DecodeError> {
         decode("a snapshot", bytes, reads)
     }
 
-    /// The last applied command, which tells how far this state is. A repeated command changes nothing.
+    /// The last applied command, which shows how far this state has advanced. A repeated command does not change it.
     #[must_use]
     pub fn last_command(&self) -> Option<CommandId> {
         self.recent.back().map(|(id, _)| *id)
@@ -472,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sentence_is_stored_as_format_1_stores_it_and_a_fact_reads_back() {
+    fn text_is_stored_as_in_format_1_and_a_fact_round_trips() {
         let text = Told::<Option<u8>>::Text("halted".to_owned());
         assert_eq!(written(&text), written(&"halted"));
         for told in [text, Told::Fact(Some(7)), Told::Fact(None)] {

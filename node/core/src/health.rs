@@ -1,7 +1,7 @@
-//! Turns rounds of health checks into a verdict. PURE.
+//! Turns rounds of health checks into a verdict.
 //!
-//! A missing answer is neither healthy nor failed. A verdict names the VM boot that it judges, and the start
-//! of the oldest round that it uses, so that an answer of the old release never counts for the new one.
+//! Missing results are neither healthy nor unhealthy. A verdict records the VM boot it applies to and the start of the
+//! oldest round it uses, so that a response from the old release is never credited to the new one.
 
 use crate::clock::Monotonic;
 use crate::ids::BootNonce;
@@ -14,10 +14,10 @@ use std::time::Duration;
 pub struct Health {
     /// `None` while no VM runs.
     pub boot_nonce: Option<BootNonce>,
-    /// When the oldest round behind the verdict began.
+    /// When the oldest round behind the verdict started.
     pub judged_at: Monotonic,
-    /// When the current series of failed rounds began; `None` if the newest round passed. The series may
-    /// still be too short for a verdict.
+    /// When the current streak of failed rounds started; `None` if the latest round passed. The streak may still be too
+    /// short for a verdict.
     pub failing_since: Option<Monotonic>,
     pub verdict: Verdict,
 }
@@ -26,9 +26,9 @@ pub struct Health {
 pub enum Verdict {
     /// Not enough rounds yet.
     Unknown,
-    /// Healthy since then. Fewer failures in a row than `unhealthy_after` do not end it.
+    /// Stays healthy until `unhealthy_after` consecutive rounds fail.
     Healthy { since: Monotonic },
-    /// `unhealthy_after` rounds in a row failed.
+    /// `unhealthy_after` consecutive rounds failed.
     Unhealthy { check: String, reason: String },
 }
 
@@ -40,7 +40,7 @@ impl Health {
         verdict: Verdict::Unknown,
     };
 
-    /// The verdict on this VM boot, from rounds that began at `from` or later; else unknown.
+    /// The verdict for this VM boot if it is based on rounds that started at `from` or later, otherwise unknown.
     #[must_use]
     pub fn of(&self, boot: &BootNonce, from: Monotonic) -> &Verdict {
         if self.boot_nonce.as_ref() == Some(boot) && self.judged_at >= from {
@@ -50,8 +50,8 @@ impl Health {
         }
     }
 
-    /// Healthy since when, from rounds that began at `from` or later, and only if the newest round passed. A
-    /// bake ends with this, not with the verdict alone.
+    /// The time since which the VM has been healthy, based on rounds that started at `from` or later. `None` if the
+    /// latest round failed. A bake needs this to finish; the verdict alone is not enough.
     #[must_use]
     pub fn proves(&self, boot: &BootNonce, from: Monotonic) -> Option<Monotonic> {
         match self.of(boot, from) {
@@ -60,7 +60,7 @@ impl Health {
         }
     }
 
-    /// `None` is unknown.
+    /// `None` if the health is unknown.
     #[must_use]
     pub const fn flag(&self) -> Option<bool> {
         match self.verdict {
@@ -75,25 +75,24 @@ impl Health {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Round {
     pub began: Monotonic,
-    /// Failed checks, in the order of the spec. None: the round passed.
+    /// Failed checks, in spec order. Empty if the round passed.
     pub failures: Vec<CheckFailure>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckFailure {
     pub check: String,
-    /// What came instead of the expected answer.
     pub reason: String,
 }
 
-/// Judges one VM boot.
+/// Tracks the health of one VM boot.
 #[derive(Clone, Debug)]
 pub struct Judge {
     healthy_after: usize,
     unhealthy_after: usize,
     grace_until: Monotonic,
-    /// When the rounds of the current series began, newest last, up to the threshold. One of the two is
-    /// always empty.
+    /// Start times of the rounds in the current streak, newest last, up to the threshold. One of the two is always
+    /// empty.
     passes: VecDeque<Monotonic>,
     failures: VecDeque<Monotonic>,
     health: Health,
@@ -104,7 +103,7 @@ impl Judge {
     #[must_use]
     pub fn new(policy: &HealthPolicy, boot: BootNonce, started: Monotonic) -> Self {
         let health = if policy.checks.is_empty() {
-            // Without checks a running VM is healthy, and that is always up to date.
+            // Without checks a running VM is healthy, and that verdict never goes stale.
             Health {
                 boot_nonce: Some(boot),
                 judged_at: Monotonic::from_start(Duration::MAX),
@@ -141,14 +140,14 @@ impl Judge {
         self.health.failing_since = None;
         push_bounded(&mut self.passes, began, self.healthy_after);
         if let (true, Some(oldest)) = (self.passes.len() == self.healthy_after, self.passes.front()) {
-            // The app has started, so failed rounds count from now on. Otherwise a release that starts and
-            // then fails could pass its bake within the grace period.
+            // The app is up, so the grace period ends. Otherwise a release that starts and then fails could pass its
+            // bake within the grace period.
             self.grace_until = Monotonic::default();
             let since = match self.health.verdict {
                 Verdict::Healthy { since } => since,
                 Verdict::Unknown | Verdict::Unhealthy { .. } => began,
             };
-            self.say(*oldest, Verdict::Healthy { since });
+            self.set_verdict(*oldest, Verdict::Healthy { since });
         }
     }
 
@@ -161,11 +160,11 @@ impl Judge {
         push_bounded(&mut self.failures, began, self.unhealthy_after);
         if let (true, Some(oldest)) = (self.failures.len() == self.unhealthy_after, self.failures.front()) {
             let CheckFailure { check, reason } = failure.clone();
-            self.say(*oldest, Verdict::Unhealthy { check, reason });
+            self.set_verdict(*oldest, Verdict::Unhealthy { check, reason });
         }
     }
 
-    fn say(&mut self, judged_at: Monotonic, verdict: Verdict) {
+    fn set_verdict(&mut self, judged_at: Monotonic, verdict: Verdict) {
         self.health.judged_at = judged_at;
         self.health.verdict = verdict;
     }
@@ -221,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_neither_healthy_nor_failed() {
+    fn health_is_unknown_without_results() {
         assert_eq!(judge_at(0).health().verdict, Verdict::Unknown);
         assert_eq!(judge_at(0).health().flag(), None);
     }
@@ -237,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn has_failed_after_enough_failures_in_a_row_and_says_why() {
+    fn is_unhealthy_after_enough_failures_in_a_row_and_reports_why() {
         let mut judge = judge_at(0);
         rounds(&mut judge, 20, "++--+--");
         assert_eq!(judge.health().verdict, Verdict::Healthy { since: at(21) });
@@ -270,7 +269,7 @@ mod tests {
         let mut judge = judge_at(0);
         rounds(&mut judge, 20, "+++");
         let installed = at(23);
-        // The first round after the installation fails; the earlier verdict still stands.
+        // The first round after the installation fails; the earlier verdict still holds.
         rounds(&mut judge, 23, "-+");
         assert_eq!(judge.health().flag(), Some(true));
         assert_eq!(judge.health().of(&boot("a"), installed), &Verdict::Unknown);

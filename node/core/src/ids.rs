@@ -1,4 +1,4 @@
-//! Identifiers. Each has its own type, so that the compiler tells them apart.
+//! Identifiers. Each has its own type, so that they cannot be mixed up.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -23,8 +23,7 @@ macro_rules! ulid_id {
         pub struct $name(Ulid);
 
         impl $name {
-            /// Time in milliseconds and random bits are arguments: nothing here reads a clock or a random
-            /// source.
+            /// The caller supplies the time and the random bits, because this crate has no side effects.
             #[must_use]
             pub const fn from_parts(unix_ms: u64, random: u128) -> Self {
                 Self(Ulid::from_parts(unix_ms, random))
@@ -100,7 +99,7 @@ ulid_id!(
     "a cluster id"
 );
 ulid_id!(
-    /// A proposal. However often it is sent, it is applied once.
+    /// A proposal. It is applied once, however often it is sent.
     CommandId,
     "a command id"
 );
@@ -120,18 +119,17 @@ numbered_id!(
     "r and a number, e.g. r7"
 );
 numbered_id!(
-    /// The number of an order (assignment), rising across the whole cluster. A node obeys only its newest
-    /// one.
+    /// The number of an order (assignment), increasing across the cluster. A node follows only its newest order.
     Generation,
     "a generation",
     "g",
     "g and a number, e.g. g3"
 );
 numbered_id!(
-    /// The settings of an app, numbered by the plan that brought them: plan p12 brings s12. What an app was started
-    /// with before format 11 is s0.
+    /// An app's settings, numbered after the plan that introduced them: p12 introduces s12. Settings that predate
+    /// format 11 are s0.
     SettingsId,
-    "an id of settings",
+    "a settings id",
     "s",
     "s and a number, e.g. s12"
 );
@@ -150,7 +148,7 @@ impl Default for SettingsId {
 }
 
 impl SettingsId {
-    /// What an app was started with before settings had numbers.
+    /// The settings that an app was started with before format 11.
     pub const FOUND: Self = Self(0);
 
     #[must_use]
@@ -171,7 +169,7 @@ impl fmt::Display for BootNonce {
     }
 }
 
-/// The name of an app, part of unit names, socket names and file names.
+/// An app's name, used in unit, socket and file names.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct AppName(String);
@@ -233,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_app_is_named_by_up_to_forty_letters_digits_and_dashes_after_a_letter() {
+    fn an_app_name_starts_with_a_letter_and_has_at_most_forty_characters() {
         let (longest, too_long) = ("s".repeat(40), "s".repeat(41));
         for good in ["s", "shop", "shop-2_b", "z9", &longest] {
             assert_eq!(good.parse::<AppName>().map(|name| name.to_string()), Ok(good.to_owned()));

@@ -1,6 +1,5 @@
-//! The pure core of relupd: the replicated state, rollouts, each agent's next step, health verdicts. Nothing
-//! here reads a clock, does I/O or runs a task. The daemon passes in observations and carries out the
-//! decisions.
+//! The core of relupd: the replicated state, rollouts, agent decisions and health verdicts. This crate never reads a
+//! clock, does I/O or spawns a task. The daemon passes in observations and carries out the decisions.
 
 pub mod agent;
 pub mod clock;
@@ -19,7 +18,7 @@ pub mod words;
 
 use std::error::Error;
 
-/// The error and its sources, outermost first, for places that take a single text.
+/// Formats an error and its sources as one string, outermost first.
 #[must_use]
 pub fn chain(error: &(dyn Error + 'static)) -> String {
     let sources = std::iter::successors(error.source(), |source| (*source).source());

@@ -30,7 +30,7 @@ pub fn node(number: u64) -> NodeId {
     NodeId::from_parts(number, 0)
 }
 
-/// A sentence, as format 1 stores it.
+/// Text, as format 1 stores it.
 pub fn told<F>(text: &str) -> Told<F> {
     Told::Text(text.to_owned())
 }
@@ -51,12 +51,12 @@ pub fn release(text: &str) -> ReleaseId {
     ReleaseId { name: "shop".parse().unwrap(), version: version(text), manifest: Digest::of(text.as_bytes()) }
 }
 
-/// The release, with settings from before they had numbers.
+/// The release with settings that predate format 11.
 pub fn revision(text: &str) -> RevisionId {
     release(text).with(SettingsId::FOUND)
 }
 
-/// A release in the catalog, with relups from these versions and back.
+/// A release in the catalog, with relups from and to the `hot` versions.
 pub fn pushed(text: &str, hot: &[&str]) -> ReleaseRecord {
     let hot: BTreeSet<_> = hot.iter().map(|text| version(text)).collect();
     ReleaseRecord {
@@ -159,7 +159,7 @@ pub fn aborted() -> HaltReason {
     HaltReason::Aborted { by: Told::Text("ann".to_owned()), how: AbortMode::Revert }
 }
 
-/// Every phase, before and after the decision.
+/// Every phase, before and after the commit decision.
 pub fn phases() -> Vec<Phase> {
     vec![
         Phase::Preparing,
@@ -259,12 +259,11 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
     }
 }
 
-/// The progress of this node, to be changed.
 pub fn progress(rollout: &mut Rollout, number: u64) -> &mut NodeProgress {
     Arc::make_mut(rollout.nodes.get_mut(&node(number)).unwrap())
 }
 
-/// A cluster that runs this rollout's app, without orders to its nodes.
+/// A cluster that runs this rollout's app and has issued no orders.
 pub fn cluster_with(rollout: Rollout) -> ClusterState {
     let mut state = genesis();
     let app = App {
@@ -289,7 +288,7 @@ pub fn cluster_with(rollout: Rollout) -> ClusterState {
     state
 }
 
-/// The cluster, with this order to a node.
+/// Adds an order for one node to the cluster.
 pub fn ordered(
     mut state: ClusterState,
     number: u64,

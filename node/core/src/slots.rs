@@ -1,11 +1,11 @@
-//! An app may have two lives on a host while it restarts: two VMs, each with its own port, name, link and log. Everything
-//! else in relupd looks at the current life. The other one stands beside it until it has ended.
+//! During an overlap an app has two instances on a host, each in a slot with its own port, node name, link and log. The
+//! rest of relupd sees only the current slot; the other instance is tracked here until it exits.
 
 use crate::driver::Revision;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Overlapping restarts use them by turns. A host boots into `A`.
+/// Overlaps alternate between the slots. After a reboot the app starts in `A`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Slot {
@@ -38,14 +38,14 @@ impl Slot {
         Self::BOTH.into_iter().find(|slot| slot.word() == word)
     }
 
-    /// Its name as an Erlang node, from `NAME` or `NAME@HOST`, which is that of life a.
+    /// This slot's Erlang node name, derived from that of slot a (`NAME` or `NAME@HOST`).
     #[must_use]
     pub fn node_name(self, first: &str) -> String {
         let (name, host) = first.split_at(first.find('@').unwrap_or(first.len()));
         format!("{name}{}{host}", self.of(&["", "_b"]))
     }
 
-    /// Its own of two things, which are given in the order a, b.
+    /// Selects this slot's element of `[a, b]`.
     pub const fn of<T>(self, both: &[T; 2]) -> &T {
         &both[self as usize]
     }
@@ -57,10 +57,10 @@ impl fmt::Display for Slot {
     }
 }
 
-/// The life beside the current one.
+/// The instance in the slot that is not current.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldInstance {
-    /// What it runs. `None` if the host has no record of it.
+    /// `None` if the host has no record of it.
     #[serde(rename = "pair")]
     pub revision: Option<Revision>,
     pub role: Role,
@@ -69,33 +69,33 @@ pub struct OldInstance {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// It gets the new connections, while the current life is judged.
+    /// Receives new connections while the current instance is being checked.
     Serving,
-    /// The current life gets the new connections. This one finishes those that it has.
+    /// Finishes its open connections; the current instance receives new ones.
     Draining,
-    /// It was told to stop, or has died. It never serves again.
+    /// Was asked to stop, or has crashed. It never serves again.
     Ending,
 }
 
 impl OldInstance {
-    /// Whether it runs this pair, and could go on with it.
+    /// Whether it runs this revision and could keep serving.
     #[must_use]
     pub fn still_runs(&self, revision: &Revision) -> bool {
         self.role != Role::Ending && self.revision.as_ref() == Some(revision)
     }
 }
 
-/// A host's record of an app's lives. It does not survive a reboot.
+/// A host's record of an app's slots. It does not survive a reboot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slots {
-    /// Only this one is ever started.
+    /// relupd only ever starts the instance in this slot.
     pub current: Slot,
     #[serde(rename = "beside")]
     pub old_instance: Option<OldInstance>,
 }
 
 impl Slots {
-    /// The life that gets new connections.
+    /// The slot that receives new connections.
     #[must_use]
     pub fn serving(&self) -> Slot {
         match self.old_instance {
@@ -104,14 +104,14 @@ impl Slots {
         }
     }
 
-    /// The other life becomes the current one; `running` is what this one runs. The same life serves as before.
+    /// Makes the other slot current without moving traffic. `running` is the revision in the slot that was current.
     #[must_use]
     pub fn swapped(&self, running: Option<Revision>) -> Self {
         let role = if self.serving() == self.current { Role::Serving } else { Role::Draining };
         Self { current: self.current.other(), old_instance: Some(OldInstance { revision: running, role }) }
     }
 
-    /// The life beside has come this far. It never goes back to an earlier role.
+    /// Advances the old instance to this role. It never returns to an earlier one.
     #[must_use]
     pub fn with_role(&self, role: Role) -> Self {
         let later = |old_instance: &OldInstance| OldInstance {
@@ -133,7 +133,7 @@ mod tests {
     use crate::samples::version;
 
     #[test]
-    fn only_a_hand_over_changes_who_serves() {
+    fn only_a_handover_moves_traffic() {
         let [old, new]: [Revision; 2] = ["0.1.0", "0.2.0"].map(|text| version(text).into());
         let judged = Slots::default().swapped(Some(old.clone()));
         assert_eq!((judged.current, judged.serving()), (Slot::B, Slot::A));
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_that_was_told_to_stop_is_no_way_back() {
+    fn a_stopping_instance_is_not_a_rollback_target() {
         let old: Revision = version("0.1.0").into();
         let ending = Slots::default().swapped(Some(old.clone())).with_role(Role::Ending);
         assert_eq!(ending.with_role(Role::Draining), ending);

@@ -1,4 +1,4 @@
-//! The checks of a transition: what a node found before it acts, and what a plan foresees of that.
+//! Preflight checks: the results that a node finds before it acts, and the results that a plan predicts.
 
 use crate::format::{Change, Format};
 use crate::spec::DATA_CHECKS;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// E.g. `P3 relup leads there`. The first word is its key.
+    /// The title. Its first word is the key, such as `P3`.
     pub name: String,
     pub result: CheckResult,
 }
@@ -20,13 +20,13 @@ impl Check {
 
     pub const SHARES_NO_FILES: &str = "P20 no data files are open for writing";
 
-    /// Whether it matters only if the node restarts by overlap.
+    /// Whether the check applies only to an overlap.
     #[must_use]
     pub fn is_about_overlap(name: &str) -> bool {
         [Self::MEMORY, Self::SECOND_INSTANCE, Self::SHARES_NO_FILES].contains(&name)
     }
 
-    /// The check as it counts for a rollout of this purpose, in a cluster of this format.
+    /// Downgrades a failed data check to a warning during a rollback, or if the format predates data checks.
     #[must_use]
     pub fn counted(self, purpose: &Purpose, format: Format) -> Self {
         let may_refuse = *purpose != Purpose::Return && format.has(Change::DataChecks);
@@ -44,7 +44,7 @@ impl Check {
         self.name.split(' ').next().unwrap_or(&self.name)
     }
 
-    /// The form that is kept with the rollout: a passed check keeps only its key.
+    /// The form stored with the rollout: a passed check keeps only its key.
     #[must_use]
     pub fn in_brief(&self) -> Self {
         let name = if self.result == CheckResult::Passed { self.key() } else { &self.name };
@@ -72,7 +72,7 @@ pub enum CheckResult {
 }
 
 impl CheckResult {
-    /// Cuts reasons and remedies to this many characters.
+    /// Truncates the reason and the remedy to `longest` characters.
     #[must_use]
     pub fn bounded(self, longest: usize) -> Self {
         let cut = |text: String| match text.char_indices().nth(longest) {
@@ -88,24 +88,23 @@ impl CheckResult {
     }
 }
 
-/// A check of a planned transition, before the release may have reached the node. Never part of the
-/// replicated state.
+/// A check of a planned transition, possibly before the node has the release. Never part of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedCheck {
     pub name: String,
     pub outlook: Outlook,
 }
 
-/// What is known about a check before its release is on the node.
+/// The expected result of a check before the release is on the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outlook {
-    /// The result is known already.
+    /// The result is already known.
     Known(CheckResult),
-    /// It passes, with figures that the plan shows.
+    /// The check passes, and the plan shows the figures in `note`.
     Passes { note: String },
-    /// Neither good nor bad.
+    /// The result cannot be predicted.
     Unknown { reason: String },
-    /// Not yet known: the release is on its way to the node.
+    /// The node is still fetching the release.
     Coming,
 }
 
@@ -121,7 +120,7 @@ impl From<PlannedCheck> for Check {
             Outlook::Known(result) => result,
             Outlook::Passes { .. } => CheckResult::Passed,
             Outlook::Unknown { reason } => CheckResult::Warning { reason },
-            Outlook::Coming => CheckResult::Warning { reason: "the release is on its way".to_owned() },
+            Outlook::Coming => CheckResult::Warning { reason: "still fetching the release".to_owned() },
         };
         Self { name, result }
     }
@@ -141,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_check_refuses_only_a_way_forward_in_format_12() {
+    fn a_data_check_refuses_from_format_12_on_but_never_a_rollback() {
         let refuses = |name: &str, purpose, format| {
             let result = CheckResult::Failed { reason: String::new(), remedy: String::new() };
             let check = Check { name: name.to_owned(), result };

@@ -1,19 +1,19 @@
-//! How the steps of a driver and of a service manager fail.
+//! Errors of drivers and service managers.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Why a driver step failed. After any of these the agent observes before it decides.
+/// A failed driver step. After any of these, the agent observes the host again before its next decision.
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
     /// A precondition does not hold; nothing was changed.
-    #[error("{what} refused: {reason}; {remedy}")]
+    #[error("{what} refused: {reason}; hint: {remedy}")]
     Refused { what: &'static str, reason: String, remedy: String },
-    /// The step began and failed; its effect must be observed.
+    /// The step started and failed; the agent must observe its effect.
     #[error("{what} failed: {reason}")]
     Failed { what: &'static str, reason: String },
-    /// The step did not end in time and may still succeed.
-    #[error("{what} did not end within {after:?}")]
+    /// The step timed out and may still succeed.
+    #[error("{what} timed out after {after:?}")]
     TimedOut { what: &'static str, after: Duration },
     #[error("the VM went away during {what}")]
     VmGone { what: &'static str },
@@ -24,13 +24,13 @@ pub enum DriverError {
         #[source]
         source: std::io::Error,
     },
-    #[error("service manager")]
+    #[error("service manager request failed")]
     Service(#[from] ServiceError),
 }
 
 impl DriverError {
-    /// Whether the host may allow it next time: a full disk can be emptied, a service manager restarted. A
-    /// refused precondition or a failed step fails again.
+    /// Whether a retry may succeed: disk space can be freed and a service manager restarted, but a refused precondition
+    /// or a failed step would fail again.
     #[must_use]
     pub const fn is_transient(&self) -> bool {
         match self {
@@ -49,9 +49,9 @@ impl DriverError {
 pub enum ServiceError {
     #[error("cannot start {instance}: {reason}")]
     Start { instance: String, reason: String },
-    #[error("cannot stop {instance}: still there {after:?} after SIGKILL")]
+    #[error("cannot stop {instance}: still running {after:?} after SIGKILL")]
     Stop { instance: String, after: Duration },
-    #[error("service manager on {instance}: {reason}")]
+    #[error("service manager error for {instance}: {reason}")]
     Manager { instance: String, reason: String },
     /// The list of started processes cannot be read or written.
     #[error("{path}")]

@@ -1,5 +1,5 @@
-//! Rules for texts in a spec. Checked with sample values when the spec is applied, and again on each node
-//! with its own values.
+//! Validates the strings in a spec: with sample values when the spec is applied, and again on each node with that
+//! node's values.
 
 use relupd_release::saved;
 use std::net::SocketAddr;
@@ -8,54 +8,53 @@ use url::{ParseError, Url};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
-    #[error("{0:?} is not a release root: write an absolute path without `..`, e.g. \"/opt/shop\"")]
+    #[error("{0:?} is not a valid release root; use an absolute path without `..`, e.g. \"/opt/shop\"")]
     Root(String),
     #[error(
-        "{0:?} is not a program below the version's directory: write a relative path without `..`, e.g. \"bin/server\""
+        "{0:?} is not a program inside the release; use a relative path without `..`, e.g. \"bin/server\""
     )]
     Program(String),
     #[error(
-        "{0:?} cannot be writable: name a directory or file below the release, e.g. \"lib/tzdata-*/priv\""
+        "{0:?} cannot be writable; use a directory or file inside the release, e.g. \"lib/tzdata-*/priv\""
     )]
     Writable(String),
-    #[error("{0:?} cannot be the name of an Erlang node; write e.g. \"shop@{{{{node.address}}}}\"")]
+    #[error("{0:?} is not a valid Erlang node name; use e.g. \"shop@{{{{node.address}}}}\"")]
     NodeName(String),
-    #[error("{0:?} has no scheme; write e.g. \"http://127.0.0.1:8080/health\"")]
+    #[error("{0:?} has no scheme; use e.g. \"http://127.0.0.1:8080/health\"")]
     NoScheme(String),
-    #[error("{text:?} is not a URL ({why}); write e.g. \"http://127.0.0.1:8080/health\"")]
+    #[error("{text:?} is not a URL ({why}); use e.g. \"http://127.0.0.1:8080/health\"")]
     Url { text: String, why: ParseError },
     #[error("{0:?} is not an http or https URL; to check another protocol, use `tcp` or `exec`")]
     NotHttp(String),
-    #[error("{0:?} has no host; write e.g. \"http://127.0.0.1:8080/health\"")]
+    #[error("{0:?} has no host; use e.g. \"http://127.0.0.1:8080/health\"")]
     NoHost(String),
-    #[error("{0:?} is not an address with a port; write e.g. \"127.0.0.1:5432\" or \"[::1]:5432\"")]
+    #[error("{0:?} is not an address with a port; use e.g. \"127.0.0.1:5432\" or \"[::1]:5432\"")]
     Address(String),
-    #[error("{0:?} is not an IP address with a port; write e.g. \"0.0.0.0:8080\" or \"[::]:8080\"")]
+    #[error("{0:?} is not an IP address with a port; use e.g. \"0.0.0.0:8080\" or \"[::]:8080\"")]
     ListenAddress(String),
-    #[error("{0:?} is not an absolute path; write e.g. [\"/usr/bin/test\", \"-e\", \"/run/shop/ready\"]")]
+    #[error("{0:?} is not an absolute path; use e.g. [\"/usr/bin/test\", \"-e\", \"/run/shop/ready\"]")]
     Command(String),
-    #[error("empty; write the program and its arguments, e.g. [\"/usr/bin/true\"]")]
+    #[error("empty; specify the program and its arguments, e.g. [\"/usr/bin/true\"]")]
     NoCommand,
-    #[error("{0:?} cannot be the name of an environment variable; allowed are A-Z a-z 0-9 _")]
+    #[error("{0:?} is not a valid environment variable name; use only A-Z a-z 0-9 _")]
     VariableName(String),
     #[error(
-        "{name} has {bytes} bytes, and Linux allows {MAX_VARIABLE} for a variable; put the value into a file"
+        "{name} has {bytes} bytes, but Linux limits a variable to {MAX_VARIABLE}; put the value in a file"
     )]
     VariableSize { name: String, bytes: usize },
-    #[error("{0:?} is not the name of an HTTP header; write e.g. x-forwarded-proto")]
+    #[error("{0:?} is not a valid HTTP header name; use e.g. x-forwarded-proto")]
     HeaderName(String),
-    #[error("{0:?} is not the value of an HTTP header: only printable ASCII is allowed")]
+    #[error("{0:?} is not a valid HTTP header value: only printable ASCII is allowed")]
     HeaderValue(String),
-    #[error("{0:?} begins or ends with a space")]
+    #[error("{0:?} starts or ends with a space")]
     Spaced(String),
-    #[error("{0:?}: there is no such variable; use node.name, node.id, node.address or node.labels.KEY")]
+    #[error("{0:?}: no such variable; use node.name, node.id, node.address or node.labels.KEY")]
     Variable(String),
     #[error("{text:?}: {what}")]
     Misleading { text: String, what: String },
 }
 
-/// A release root: absolute, below at least one directory, and without `..`, so that a label cannot lead out
-/// of the intended directory.
+/// A release root must be absolute, not `/`, and free of `..`, so that a label cannot escape the intended directory.
 pub(super) fn root(text: &str) -> Result<PathBuf, Unfit> {
     let path = Path::new(text);
     let plain = path.components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
@@ -66,7 +65,7 @@ pub(super) fn root(text: &str) -> Result<PathBuf, Unfit> {
     }
 }
 
-/// A program below the directory of the placed version.
+/// A program inside the version's directory.
 pub(super) fn relative_program(text: &str) -> Result<PathBuf, Unfit> {
     let path = Path::new(text);
     if !text.is_empty() && path.components().all(|part| matches!(part, Component::Normal(_))) {
@@ -76,12 +75,12 @@ pub(super) fn relative_program(text: &str) -> Result<PathBuf, Unfit> {
     }
 }
 
-/// A path below the release that the app may write: no code, and nothing that the release needs to boot.
+/// A path inside the release that the app may write to. Code and boot files are excluded.
 pub(super) fn writable(text: &str) -> Result<(), Unfit> {
     let parts: Vec<&str> = text.split('/').collect();
     let is_plain =
         parts.iter().all(|part| !part.is_empty() && *part != "." && *part != "..") && !text.contains('\0');
-    let is_taken = match parts.as_slice() {
+    let is_reserved = match parts.as_slice() {
         [first, ..]
             if first.starts_with("erts-") || ["bin", "releases"].contains(first) || first.contains('*') =>
         {
@@ -91,7 +90,7 @@ pub(super) fn writable(text: &str) -> Result<(), Unfit> {
         ["lib", _, below, ..] => *below == "ebin" || below.contains('*'),
         _ => false,
     };
-    if is_plain && !is_taken { Ok(()) } else { Err(Unfit::Writable(text.to_owned())) }
+    if is_plain && !is_reserved { Ok(()) } else { Err(Unfit::Writable(text.to_owned())) }
 }
 
 /// The URL of an HTTP check.
@@ -129,8 +128,7 @@ pub(super) fn header(name: &str, value: &str) -> Result<(), Unfit> {
 /// `MAX_ARG_STRLEN` in execve(2). It includes the name, `=` and the terminating zero.
 const MAX_VARIABLE: usize = 128 << 10;
 
-/// # Errors
-/// If no process can be started with this variable.
+/// Fails if the variable is too large to start a process with.
 pub fn check_variable_size(name: &str, value: &str) -> Result<(), Unfit> {
     match name.len() + value.len() + 2 {
         ..=MAX_VARIABLE => Ok(()),
@@ -153,13 +151,13 @@ pub(super) fn tcp_address(text: &str) -> Result<(), Unfit> {
     }
 }
 
-/// Where clients connect. No name of a host: a boot must not depend on a resolver.
+/// The address that clients connect to. Host names are rejected, because a boot must not depend on DNS.
 pub(super) fn listen_address(text: &str) -> Result<SocketAddr, Unfit> {
     let address = text.parse().ok().filter(|address: &SocketAddr| address.port() != 0);
     address.ok_or_else(|| Unfit::ListenAddress(text.to_owned()))
 }
 
-/// The program of an exec check. An absolute path, so that it does not depend on PATH.
+/// The program of an exec check must be an absolute path, so that it does not depend on PATH.
 pub(super) fn exec_command(command: &[String]) -> Result<(), Unfit> {
     match command.first() {
         Some(program) if Path::new(program).is_absolute() => Ok(()),
@@ -168,7 +166,7 @@ pub(super) fn exec_command(command: &[String]) -> Result<(), Unfit> {
     }
 }
 
-/// Refuses remains of a mistyped variable, and invisible characters.
+/// Rejects mistyped variables and invisible characters.
 pub(super) fn is_plain(text: &str) -> Result<(), Unfit> {
     if text.trim() != text {
         return Err(Unfit::Spaced(text.to_owned()));
@@ -180,7 +178,7 @@ pub(super) fn is_plain(text: &str) -> Result<(), Unfit> {
     what.map_or(Ok(()), |what| Err(Unfit::Misleading { text: text.to_owned(), what }))
 }
 
-/// Secrets are named alike.
+/// Secret names follow the same rule.
 pub(super) fn environment_name(name: &str) -> Result<(), Unfit> {
     let ok = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
@@ -190,25 +188,22 @@ pub(super) fn environment_name(name: &str) -> Result<(), Unfit> {
 /// Why a secret cannot be set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnfitSecret {
-    #[error("{0:?} cannot be the name of a secret; allowed are A-Z a-z 0-9 _, and no digit at the beginning")]
+    #[error("{0:?} is not a valid secret name; hint: use only A-Z a-z 0-9 _, and no leading digit")]
     Name(String),
-    #[error("the value is empty; whatever should have printed it may have failed")]
+    #[error("the value is empty; hint: check that the command that produces it succeeded")]
     Empty,
-    #[error("the value holds a zero byte, which no environment can hold; encode it, as base64 for example")]
+    #[error("the value contains a NUL byte, which a variable cannot hold; hint: encode it, e.g. as base64")]
     Zero,
-    #[error("the value is no UTF-8 text; encode it, as base64 for example")]
+    #[error("the value is not valid UTF-8; hint: encode it, e.g. as base64")]
     NoText,
-    #[error("the value has {0} bytes, and an environment holds at most {MAX_SECRET}; put it into a file")]
+    #[error("the value has {0} bytes, but the limit is {MAX_SECRET}; hint: put it in a file")]
     TooLong(usize),
 }
 
-/// Linux takes variables of 128 KiB. This leaves room for the text around a secret.
+/// Linux limits a variable to 128 KiB. This leaves room for the text around the secret.
 const MAX_SECRET: usize = 64 << 10;
 
-/// Checks the name and the value of a secret. The error never quotes the value.
-///
-/// # Errors
-/// If no environment can hold it.
+/// Checks that a secret fits in an environment variable. The error never quotes the value.
 pub fn check_secret(name: &str, value: &[u8]) -> Result<(), UnfitSecret> {
     if environment_name(name).is_err() {
         return Err(UnfitSecret::Name(name.to_owned()));
@@ -245,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_lies_below_its_version() {
+    fn a_program_is_inside_its_version_directory() {
         let bad = ["", "/bin/server", "../server", "bin/../../server", "./server"];
         table(relative_program, &["server", "bin/server"], &bad);
         assert_eq!(relative_program("bin/server"), Ok(PathBuf::from("bin/server")));
@@ -281,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tcp_check_asks_a_host_at_a_port() {
+    fn a_tcp_check_takes_a_host_and_a_port() {
         let good = ["127.0.0.1:5432", "db.example:1", "localhost:65535", "[::1]:5432"];
         let bad = [
             "",
@@ -301,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_what_an_environment_can_hold() {
+    fn a_secret_must_fit_in_an_environment_variable() {
         assert_eq!(check_secret("DB_PASSWORD", "a line\nand an \u{e4}".as_bytes()), Ok(()));
         assert!(matches!(check_secret("DB-PASSWORD", b"x"), Err(UnfitSecret::Name(_))));
         assert_eq!(check_secret("A", b""), Err(UnfitSecret::Empty));
@@ -311,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_of_the_environment_has_a_name_that_a_shell_could_write() {
+    fn an_environment_variable_name_is_a_shell_identifier() {
         let good = ["A", "z", "_", "_A", "PATH", "a1_b2"];
         table(environment_name, &good, &["", "1A", "A-B", "A B", "A=B", "A\0", "\u{c4}", "A\u{e4}"]);
     }

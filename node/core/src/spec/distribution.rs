@@ -7,18 +7,18 @@ use crate::toml_reader::Section;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Tells `relupd launch` the mode. As a variable it is part of a pair, and comes back with it.
+/// Passes the mode to `relupd launch`. As a variable it is part of the revision, so a rollback restores it.
 pub const MODE_VARIABLE: &str = "RELUPD_DISTRIBUTION";
 
 const DAY: Duration = Duration::from_hours(24);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Distribution {
-    /// A setting. The rest counts as soon as it is applied.
+    /// Takes effect with a rollout. The other fields take effect as soon as the spec is applied.
     pub mode: DistributionMode,
-    /// Of a node, with node variables.
+    /// The Erlang node name. May use node variables.
     pub name: Option<String>,
-    /// The next one is reserved, too. `None`: the cluster chooses.
+    /// The next port is reserved too. `None` lets the cluster choose.
     pub port: Option<u16>,
     pub certificate_lifetime: Duration,
 }
@@ -26,9 +26,9 @@ pub struct Distribution {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DistributionMode {
-    /// As the release and its environment say.
+    /// As configured by the release and its environment.
     Release,
-    /// `Release` and `Tls` side by side, on the way from the one to the other.
+    /// Both `Release` and `Tls`, for migrating between them.
     Both,
     Tls,
     Off,
@@ -57,7 +57,7 @@ impl DistributionMode {
         matches!(self, Self::Both | Self::Tls)
     }
 
-    /// Whether nothing of the release's own distribution is left.
+    /// Whether the release's own distribution is fully disabled.
     #[must_use]
     pub const fn is_closed(self) -> bool {
         matches!(self, Self::Tls | Self::Off)
@@ -77,7 +77,7 @@ impl Distribution {
 }
 
 impl AppSpec {
-    /// The name that the spec gives its nodes, here or in the ways of OTP and mix.
+    /// The Erlang node name that the spec sets, in `[distribution]` or through the variables of OTP and mix.
     pub(crate) fn node_name(&self) -> Option<&str> {
         let flags = ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"]
             .into_iter()
@@ -95,8 +95,8 @@ impl AppSpec {
 
 /// `NAME` or `NAME@HOST`, short enough for an atom with relupd's suffixes.
 pub(crate) fn is_node_name(text: &str) -> bool {
-    let is_of = |part: &str, signs: &str| {
-        !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || signs.contains(c))
+    let is_of = |part: &str, symbols: &str| {
+        !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || symbols.contains(c))
     };
     let (name, host) = text.split_once('@').unwrap_or((text, "host"));
     text.len() <= 240 && !text.starts_with('-') && is_of(name, "-_") && is_of(host, "-_.:")
@@ -106,8 +106,7 @@ pub(super) fn distribution(root: &mut Section<'_, '_>, driver: Option<&DriverKin
     let (mut section, default) = (root.section("distribution"), Distribution::default());
     let mode = section.choice("mode", &MODES, default.mode);
     if mode != default.mode && matches!(driver, Some(DriverKind::Restart { .. })) {
-        section
-            .reject("mode", "needs `driver = \"erlang\"`: relupd does not start the VM of another program");
+        section.reject("mode", "needs `driver = \"erlang\"`: other drivers do not configure distribution");
     }
     let name = section.string("name");
     if let Some(name) = &name {
@@ -116,7 +115,7 @@ pub(super) fn distribution(root: &mut Section<'_, '_>, driver: Option<&DriverKin
         });
     }
     let port = section.has("port").then_some(section.integer("port", 1024..=u16::MAX - 1, 1024));
-    // The leader looks every ten seconds whether half of it is over.
+    // The leader checks every ten seconds whether half of the lifetime has passed.
     let allowed = Duration::from_secs(30)..=365 * DAY;
     let certificate_lifetime =
         section.duration("certificate_lifetime", allowed, default.certificate_lifetime);

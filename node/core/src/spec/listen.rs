@@ -1,4 +1,4 @@
-//! `[listen]`: how clients reach whichever life of an app serves. And `upgrade.restart`, which needs it.
+//! `[listen]`, which routes clients to an app's serving instance, and `upgrade.restart`, which depends on it.
 
 use super::parse::check_text;
 use super::{AppSpec, DriverKind, HealthCheck, Probe, ServiceKind, check, secrets_in};
@@ -11,45 +11,45 @@ use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-/// Holds a [`Listening`]. As a variable it is part of a pair, and comes back with it.
+/// Holds a [`Listening`]. As a variable it is part of the revision, so a rollback restores it.
 pub const LISTEN_VARIABLE: &str = "RELUPD_LISTEN";
 
-/// Tells the app the descriptor of its listening socket.
+/// Passes the descriptor of the listening socket to the app.
 pub const SOCKET_VARIABLE: &str = "RELUPD_SOCKET";
 
-/// The same for every start, so that tasks and rehearsals can read the configuration, too. It lies above all that a start
-/// script and relupd have open.
+/// Constant, so that tasks and dry runs can read the configuration too. It is higher than any descriptor that a start
+/// script or relupd has open.
 pub const SOCKET_DESCRIPTOR: i32 = 64;
 
-/// Without `[listen]` this is text, as it always was.
+/// Without `[listen]` this is literal text.
 static OWN_PORT: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\{\{\s*app\.port\s*\}\}").expect("a regular expression"));
 
 const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
 
-/// A setting. Since format 11.
+/// Takes effect with a rollout. Since format 11.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listen {
     /// Where clients connect. May use node variables.
     pub address: String,
     pub by: ListenBy,
-    /// `{{app.port}}` of the lives a and b.
+    /// `{{app.port}}` in slots a and b.
     pub ports: [u16; 2],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ListenBy {
-    /// Each life gets a listening socket for the address.
+    /// Each instance gets a listening socket for the address.
     Socket,
-    /// The kernel redirects the address to the port of one life.
+    /// The kernel redirects the address to the serving instance's port.
     Redirect,
 }
 
 /// `restart = "overlap"`. Since format 11.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overlap {
-    /// How long the old life may keep its connections.
+    /// How long the old instance may keep its connections.
     pub drain: Duration,
 }
 
@@ -59,7 +59,7 @@ pub struct Listening {
     pub address: SocketAddr,
     pub by: ListenBy,
     pub ports: [u16; 2],
-    /// The variables that have another value in life b. An environment has those of life a.
+    /// The variables whose values differ in slot b. The environment itself has the values for slot a.
     pub of_b: BTreeMap<String, String>,
 }
 
@@ -76,12 +76,12 @@ impl Listening {
     }
 
     pub(super) fn variables(&self) -> impl Iterator<Item = (String, String)> {
-        let own = serde_json::to_string(self).expect("it has only texts and numbers");
+        let own = serde_json::to_string(self).expect("it has only strings and numbers");
         let socket = (self.by == ListenBy::Socket).then(|| (SOCKET_VARIABLE, SOCKET_DESCRIPTOR.to_string()));
         socket.into_iter().chain([(LISTEN_VARIABLE, own)]).map(|(name, value)| (name.to_owned(), value))
     }
 
-    /// The local port of the connections that clients have with this life.
+    /// The local port of client connections to this slot.
     #[must_use]
     pub const fn port_of_clients(&self, slot: Slot) -> u16 {
         match self.by {
@@ -106,7 +106,7 @@ impl HealthCheck {
 }
 
 impl Probe {
-    /// The texts that may use variables.
+    /// The strings that may use variables.
     pub(super) fn texts(&self) -> &[String] {
         match self {
             Self::Http { url: text, .. } | Self::Tcp { address: text } => std::slice::from_ref(text),
@@ -116,8 +116,8 @@ impl Probe {
 }
 
 impl AppSpec {
-    /// Why a VM with these settings cannot run beside one with `next`; `None` if it can. The way back judges this
-    /// one beside the other, so its checks count, too.
+    /// Why a VM with these settings cannot overlap with one that has `next`; `None` if it can. A rollback checks this
+    /// VM while the other is still running, so the health checks of both must be per slot.
     #[must_use]
     pub fn against_overlap(&self, next: &Self) -> Option<&'static str> {
         let tells_slots_apart = |spec: &Self| spec.health.checks.iter().all(HealthCheck::names_port);
@@ -126,7 +126,7 @@ impl AppSpec {
         } else if self.user != next.user {
             Some("the user changes")
         } else if self.distribution.mode != next.distribution.mode {
-            Some("the mode of distribution changes")
+            Some("the distribution mode changes")
         } else if !tells_slots_apart(self) || !tells_slots_apart(next) {
             Some("a health check of the earlier settings lacks {{app.port}}")
         } else {
@@ -134,18 +134,18 @@ impl AppSpec {
         }
     }
 
-    /// `{{app.port}}` in `[environment]` is no mistake without `[listen]`, but it is hardly meant as text.
+    /// Without `[listen]`, `{{app.port}}` in `[environment]` is valid, but probably not meant literally.
     pub(super) fn port_stays_text(&self) -> Option<String> {
         let (name, _) =
             self.environment.iter().find(|(_, value)| self.listen.is_none() && names_port(value))?;
-        Some(format!("`{{{{app.port}}}}` in {name} stays text, because the spec has no `[listen]`"))
+        Some(format!("`{{{{app.port}}}}` in {name} is not expanded, because the spec has no `[listen]`"))
     }
 }
 
 pub(super) fn listen(root: &mut Section<'_, '_>) -> Option<Listen> {
-    let is_there = root.has("listen");
+    let is_present = root.has("listen");
     let mut section = root.section("listen");
-    if !is_there {
+    if !is_present {
         return None;
     }
     let address = section.required("address", "\"0.0.0.0:8080\"");
@@ -155,7 +155,7 @@ pub(super) fn listen(root: &mut Section<'_, '_>) -> Option<Listen> {
     if !section.has("by") {
         section.reject(
             "by",
-            "missing; write \"socket\" if the app takes a listening socket, or \"redirect\" if it only takes a port",
+            "missing; use \"socket\" if the app accepts a listening socket, or \"redirect\" if it only accepts a port",
         );
     }
     let by = section.choice(
@@ -167,7 +167,7 @@ pub(super) fn listen(root: &mut Section<'_, '_>) -> Option<Listen> {
     let ports = match section.integers("ports", 1024..=u16::MAX).as_deref() {
         Some(&[a, b]) if a != b && ![Some(a), Some(b)].contains(&public) => [a, b],
         Some(_) | None => {
-            let remedy = "name one port for each life, e.g. [8081, 8082]: two different ones above 1023, and not that of `address`";
+            let remedy = "expected two different ports above 1023, one per slot and neither used by `address`, e.g. [8081, 8082]";
             section.reject("ports", remedy);
             [1, 1]
         }
@@ -185,28 +185,28 @@ pub(super) fn overlap(upgrade: &mut Section<'_, '_>) -> Option<Overlap> {
     overlaps.then_some(Overlap { drain })
 }
 
-/// Reports what does not go together with `[listen]`, or with an overlap.
+/// Reports keys that conflict with `[listen]` or with an overlap.
 pub(super) fn check_together(root: &Section<'_, '_>, spec: &AppSpec) {
     let (overlap, revert_deadline) = (spec.upgrade.overlap.as_deref().copied(), spec.upgrade.revert_deadline);
     let Some(listen) = &spec.listen else {
         if overlap.is_some() {
             root.reject(
                 "upgrade",
-                "`restart = \"overlap\"` needs `[listen]`, which gives each life a port of its own",
+                "`restart = \"overlap\"` needs `[listen]`, which gives each slot its own port",
             );
         }
         return;
     };
     if matches!(spec.driver, DriverKind::Restart { .. }) {
-        root.reject("listen", "needs `driver = \"erlang\"`: relupd has no link to another program");
+        root.reject("listen", "needs `driver = \"erlang\"`: other drivers have no link to the app");
     }
     match &spec.service {
         ServiceKind::Child if listen.by == ListenBy::Redirect => root.reject(
             "listen",
-            "`by = \"redirect\"` needs `service.kind = \"systemd\"`: only root can redirect a port, by a unit",
+            "`by = \"redirect\"` needs `service.kind = \"systemd\"`: only a unit running as root can redirect a port",
         ),
         ServiceKind::Systemd { unit } if *unit != format!("relupd-app@{}.service", spec.name) => {
-            root.reject("listen", format_args!("needs relupd's own units: {unit} has none for a second life"));
+            root.reject("listen", format_args!("needs relupd's own units: {unit} does not support slot b"));
         }
         ServiceKind::Child | ServiceKind::Systemd { .. } => {}
     }
@@ -215,7 +215,7 @@ pub(super) fn check_together(root: &Section<'_, '_>, spec: &AppSpec) {
     {
         root.reject(
             "environment",
-            format_args!("{name}: a variable cannot hold both a secret and {{{{app.port}}}}"),
+            format_args!("{name}: a variable cannot contain both a secret and {{{{app.port}}}}"),
         );
     }
     let Some(Overlap { drain }) = overlap else { return };
@@ -224,11 +224,11 @@ pub(super) fn check_together(root: &Section<'_, '_>, spec: &AppSpec) {
         root.reject(
             "health",
             format_args!(
-                "check {name:?} cannot tell the old life from the new one; let it ask {{{{app.port}}}}, or leave out `restart = \"overlap\"`"
+                "check {name:?} cannot tell the old instance from the new one; point it at {{{{app.port}}}}, or remove `restart = \"overlap\"`"
             ),
         );
     }
     if drain >= revert_deadline / 2 {
-        root.reject("upgrade", "`revert_deadline` must be more than twice `drain`: the way back drains, too");
+        root.reject("upgrade", "`revert_deadline` must be more than twice `drain`: a rollback also drains");
     }
 }

@@ -1,5 +1,5 @@
-//! An app's spec: which nodes run it, how it starts, what counts as healthy, and how it is upgraded.
-//! Operators write it as TOML, and the cluster stores it.
+//! An app's spec: which nodes run it, how it starts, how its health is checked and how it is upgraded. Operators write
+//! it in TOML, and the cluster stores it.
 
 mod check;
 pub(crate) mod distribution;
@@ -31,7 +31,7 @@ pub struct AppSpec {
     pub name: AppName,
     /// As in the `.rel` file of its releases.
     pub release: ReleaseName,
-    /// Labels that a node needs to run the app. None: every node.
+    /// The labels that a node needs to run the app. If empty, every node matches.
     pub placement: BTreeMap<String, String>,
     /// The release root on each node. May use node variables.
     pub root: String,
@@ -44,20 +44,19 @@ pub struct AppSpec {
     pub arguments: Vec<String>,
     /// Values may use node variables.
     pub environment: BTreeMap<String, String>,
-    /// Time to stop before the app is killed.
+    /// How long the app may take to stop before it is killed.
     pub stop_grace: Duration,
     pub health: HealthPolicy,
     pub upgrade: UpgradePolicy,
-    /// Paths with special rules.
     #[serde(default, skip_serializing_if = "Paths::is_empty")]
     pub paths: Box<Paths>,
     /// Since format 11.
     #[serde(default, skip_serializing_if = "Programs::is_empty")]
     pub programs: Box<Programs>,
-    /// The newest version of each secret that the app has. The cluster sets it; no operator writes it. Since format 11.
+    /// The latest version of each of the app's secrets. Set by the cluster, not by operators. Since format 11.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, u64>,
-    /// How many of its releases stay; `None`: all. Since format 11.
+    /// The number of releases to keep; `None` keeps all. Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<u32>,
     /// Since format 11.
@@ -68,7 +67,7 @@ pub struct AppSpec {
     pub listen: Option<Box<Listen>>,
 }
 
-/// Paths below a release. `*` matches any part of a name.
+/// Paths inside a release. `*` matches any part of a name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Paths {
     /// Written by the app, and shared by all versions.
@@ -84,15 +83,14 @@ impl Paths {
 /// Top-level keys of a spec.
 const SETTINGS: [&str; 6] = ["name", "release", "root", "user", "driver", "keep"];
 
-/// Default of `stop_grace`.
 pub(crate) const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(30);
 
-/// `TimeoutStopSec` of the package's unit for apps: systemd itself kills the app then.
+/// `TimeoutStopSec` of the packaged app unit, after which systemd kills the app.
 const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 impl AppSpec {
-    /// Time from the start of a node's bake to its verdict: the start's grace period, the bake, the end of
-    /// an overlapped life, and `progress_deadline`.
+    /// The maximum time from the start of a node's bake to its verdict: the start grace period, the bake, stopping the
+    /// old instance of an overlap, and `progress_deadline`.
     #[must_use]
     pub fn verdict_deadline(&self) -> Duration {
         let overlap =
@@ -100,16 +98,16 @@ impl AppSpec {
         self.upgrade.progress_deadline + self.upgrade.bake + self.health.start_grace + overlap
     }
 
-    /// Warnings about settings without effect, and what to set instead.
+    /// Warnings about settings that have no effect, with what to set instead.
     #[must_use]
     pub fn ignored_settings(&self) -> Vec<String> {
         // In TOML, a key below a `[section]` belongs to that section.
         let is_setting = |name: &&String| SETTINGS.contains(&name.as_str());
         let misplaced = self.environment.keys().filter(is_setting).map(|name| {
-            format!("`{name}` is in `[environment]`, so it only sets a variable of the app; to set `{name}` of the spec, write it above the first [section]")
+            format!("`{name}` is in `[environment]`, so it only sets an environment variable; to set the spec's `{name}`, move it above the first [section]")
         });
         let mistyped = self.environment.iter().filter(|(_, value)| value.contains("{{secrets.")).map(|(name, _)| {
-            format!("`{{{{secrets.NAME}}}}` in {name} is passed to the app as text; to insert a secret, write `{{{{secret.NAME}}}}`")
+            format!("`{{{{secrets.NAME}}}}` in {name} is passed to the app literally; to insert a secret, use `{{{{secret.NAME}}}}`")
         });
         misplaced.chain(mistyped).chain(self.port_stays_text()).chain(self.ignored_by_systemd()).collect()
     }
@@ -119,15 +117,15 @@ impl AppSpec {
         let names: Vec<&str> = self.environment.keys().map(String::as_str).collect();
         let environment = (!names.is_empty()).then(|| {
             let (app, names) = (&self.name, names.join(", "));
-            format!("`[environment]` has no effect with `kind = \"systemd\"`: write {names} into /etc/relupd/apps/{app}.env on each host")
+            format!("`[environment]` has no effect with `kind = \"systemd\"`; set {names} in /etc/relupd/apps/{app}.env on each host")
         });
         let grace = (self.stop_grace > UNIT_STOP_TIMEOUT).then(|| {
-            format!("systemd kills the app before `stop_grace` is over, unless TimeoutStopSec of {unit} is as long")
+            format!("systemd kills the app before `stop_grace` expires, unless TimeoutStopSec of {unit} is at least as long")
         });
         environment.into_iter().chain(grace).collect()
     }
 
-    /// Every text that may use node variables.
+    /// Every string that may use node variables.
     pub(crate) fn templates(&self) -> impl Iterator<Item = &String> {
         let probed = self.health.checks.iter().flat_map(|check| check.probe.texts());
         let others = self.environment.values().chain(probed).chain(self.programs.texts());
@@ -138,11 +136,11 @@ impl AppSpec {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DriverKind {
-    /// OTP releases; hot if there is a relup.
+    /// OTP releases, upgraded hot if there is a relup.
     Erlang,
-    /// Any program, by restart only. `command` is relative to the directory of the version.
+    /// Any program, upgraded by restart only. `command` is relative to the version's directory.
     Restart { command: PathBuf },
-    /// Does nothing, at once. For tests and benchmarks.
+    /// Does nothing and returns immediately. For tests and benchmarks.
     Fake,
 }
 
@@ -155,16 +153,15 @@ pub enum ServiceKind {
     Systemd { unit: String },
 }
 
-/// When an app counts as healthy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthPolicy {
     /// Time between rounds of checks.
     pub interval: Duration,
-    /// Passed rounds in a row before the app counts as healthy.
+    /// The number of consecutive passed rounds that make the app healthy.
     pub healthy_after: u32,
-    /// Failed rounds in a row before the app counts as failed.
+    /// The number of consecutive failed rounds that make the app unhealthy.
     pub unhealthy_after: u32,
-    /// Failed rounds do not count for this long after a start.
+    /// Failed rounds are ignored for this long after a start.
     pub start_grace: Duration,
     /// A round passes if all of them pass.
     pub checks: Vec<HealthCheck>,
@@ -172,16 +169,16 @@ pub struct HealthPolicy {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthCheck {
-    /// For messages.
+    /// Shown in messages.
     pub name: String,
     pub timeout: Duration,
     pub probe: Probe,
 }
 
-/// Texts may use node variables.
+/// The strings may use node variables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Probe {
-    /// GET. The status must be equal, and `body`, a regular expression, must match.
+    /// A GET request. The response must have this status and match the regular expression `body`.
     Http {
         url: String,
         status: u16,
@@ -190,7 +187,7 @@ pub enum Probe {
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         headers: BTreeMap<String, String>,
     },
-    /// A connection must open.
+    /// A TCP connection must succeed.
     Tcp { address: String },
     /// The program must exit with 0.
     Exec { command: Vec<String> },
@@ -198,33 +195,29 @@ pub enum Probe {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradePolicy {
-    /// Hot if possible, or always by restart.
     pub method: MethodPolicy,
-    /// Nodes that go first. The others wait until these are healthy and promoted.
+    /// The number of canary nodes. The others wait until the canary is healthy and promoted.
     pub canary: u32,
     /// Who promotes the canary.
     pub promote: Promote,
-    /// Nodes at work at the same time.
+    /// The number of nodes that may be in progress at once.
     pub max_in_flight: u32,
-    /// Nodes that may be sick at the start, with `already_sick = "count"`.
+    /// The number of nodes that may be unhealthy at the start, with `already_sick = "count"`.
     pub max_unavailable: u32,
     /// A node must stay healthy for this long before the next one starts.
     pub bake: Duration,
     pub permanent: Permanent,
-    /// What follows a failed verdict.
+    /// What to do when a node fails.
     pub on_failure: OnFailure,
-    /// For nodes that are sick before the rollout.
     #[serde(rename = "already_sick")]
     pub already_unhealthy: AlreadyUnhealthy,
-    /// For nodes out of reach during preparation.
     pub unreachable: Unreachable,
-    /// A node without progress for this long halts the rollout.
+    /// The rollout halts if a node makes no progress for this long.
     pub progress_deadline: Duration,
-    /// For the whole rollout.
     pub rollout_deadline: Duration,
-    /// For the revert. After that an operator has to help.
+    /// The time limit for a rollback, after which the rollout needs an operator.
     pub revert_deadline: Duration,
-    /// What a trial does without contact to a leader.
+    /// What a node with a trial does when it cannot reach a leader.
     pub orphan: Orphan,
     #[serde(default)]
     pub preflight: Box<PreflightPolicy>,
@@ -235,13 +228,13 @@ pub struct UpgradePolicy {
     pub overlap: Option<Box<Overlap>>,
 }
 
-/// Limits for the processes of the app during a hot upgrade.
+/// Limits for the app's processes during a hot upgrade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HotPolicy {
     pub old_code: OldCode,
-    /// How long to wait for them, before the commit and before a hot revert.
+    /// How long to wait for processes to leave old code, before the commit and before a hot rollback.
     pub old_code_wait: Duration,
-    /// A longer suspension of any process fails the node.
+    /// The node fails if any process is suspended for longer than this.
     pub max_suspend: Option<Duration>,
 }
 
@@ -263,22 +256,21 @@ pub enum OldCode {
     Kill,
 }
 
-/// Settings of the preflight.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreflightPolicy {
     /// Policies that differ from a check's default, by the check's key.
     pub checks: BTreeMap<String, CheckPolicy>,
-    /// Required hardening of programs and NIFs, in the terms of `relupctl release show`.
+    /// The hardening that programs and NIFs must have, named as in `relupctl release show`.
     pub require_hardening: BTreeSet<String>,
 }
 
-/// What a failed check leads to.
+/// What to do when a preflight check fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CheckPolicy {
-    /// It is shown, nothing more.
+    /// Only show a warning.
     Warn,
-    /// The node restarts, or the rollout is refused, depending on the check.
+    /// Upgrade the node by restart or refuse the rollout, depending on the check.
     Refuse,
 }
 
@@ -290,7 +282,7 @@ impl PreflightPolicy {
 }
 
 impl CheckPolicy {
-    /// An author who writes `restart_application` into an appup means it. What P16 finds open was open before, too.
+    /// `restart_application` in an appup is deliberate (P4d), and distribution that P16 finds open was already open.
     #[must_use]
     pub fn by_default(check: &str) -> Self {
         if ["P4d", "P16"].contains(&check) { Self::Warn } else { Self::Refuse }
@@ -310,7 +302,7 @@ pub const DATA_CHECKS: [&str; 2] = ["P17", "P20"];
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MethodPolicy {
-    /// Hot if relup and preflight allow it, else by restart.
+    /// Hot if the relup and the preflight checks allow it, otherwise by restart.
     Auto,
     /// Hot, or the rollout is refused.
     Hot,
@@ -338,45 +330,42 @@ pub enum Permanent {
     PerNode,
 }
 
-/// What follows a failed verdict.
+/// What to do when a node fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnFailure {
-    /// Halt, and revert every touched node.
+    /// Halt, and roll back every touched node.
     Revert,
     /// Halt, and leave the nodes as they are for an operator.
     Hold,
 }
 
-/// What to do with nodes that are sick before the rollout.
+/// What to do with nodes that are unhealthy before the rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AlreadyUnhealthy {
-    /// Refuse the rollout.
     Refuse,
-    /// Leave them out.
     Skip,
-    /// Upgrade them too, if no more than `max_unavailable` are sick.
+    /// Upgrade them too, if no more than `max_unavailable` are unhealthy.
     Count,
 }
 
-/// What to do with nodes out of reach during preparation.
+/// What to do with nodes that are unreachable during preparation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Unreachable {
-    /// Refuse the rollout.
     Refuse,
-    /// Leave them out; a catch-up follows when they return.
+    /// Skip them; they catch up when they reconnect.
     Skip,
 }
 
-/// What a trial does without contact to a leader.
+/// What a node with a trial does when it cannot reach a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Orphan {
-    /// Revert after this time. Later nodes of the plan go first, one `stagger` apart.
+    /// Roll back after this time. Nodes later in the plan go first, `stagger` apart.
     Revert { after: Duration, stagger: Duration },
-    /// Stay as it is.
+    /// Keep running the trial.
     Hold,
 }
 

@@ -1,5 +1,4 @@
-//! Parses an app's spec and reports all mistakes at once. The defaults are here and nowhere else.
-//! `docs/examples/app.toml` shows the layout.
+//! Parses an app's spec and reports all errors at once. `docs/examples/app.toml` shows the layout.
 
 use super::check::Unfit;
 use super::distribution::distribution;
@@ -33,7 +32,7 @@ pub struct SpecErrors {
 
 impl fmt::Display for SpecErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the app's spec cannot be used:")?;
+        f.write_str("invalid app spec:")?;
         self.problems.iter().try_for_each(|problem| write!(f, "\n  {problem}"))
     }
 }
@@ -53,7 +52,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
     }
     let user = root.string("user");
     match user.as_deref() {
-        Some("") => root.reject("user", "empty; leave it out to run as the daemon's own user"),
+        Some("") => root.reject("user", "empty; omit it to run as the daemon's own user"),
         Some(name) => check::is_plain(name).unwrap_or_else(|error| root.reject("user", error)),
         None => {}
     }
@@ -122,7 +121,7 @@ fn writable(root: &mut Section<'_, '_>) -> BTreeSet<String> {
     paths.into_iter().collect()
 }
 
-/// New specs cannot name the test driver in what is installed. Stored specs that do still open.
+/// Production builds reject the test driver in new specs. Stored specs that use it still load.
 const HAS_TEST_DRIVER: bool = cfg!(any(test, feature = "testing"));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -236,7 +235,7 @@ fn checks(health: &mut Section<'_, '_>, has_ports: bool) -> Vec<HealthCheck> {
             if name.is_empty() || checks.iter().any(|other| other.name == name) {
                 section.reject(
                     "name",
-                    format_args!("{name:?} is empty or taken; give each check a name of its own"),
+                    format_args!("{name:?} is empty or already taken; give each check a unique name"),
                 );
             }
             checks.push(HealthCheck { name, timeout, probe });
@@ -258,11 +257,11 @@ fn probe(section: &mut Section<'_, '_>, has_ports: bool) -> Option<Probe> {
     let (http, tcp, exec) = (section.string("http"), section.string("tcp"), section.strings("exec"));
     if section.has("https") {
         section.string("https");
-        section.reject("https", "put the URL into `http`, e.g. `http = \"https://127.0.0.1:4040/health\"`");
+        section.reject("https", "put the URL in `http`, e.g. `http = \"https://127.0.0.1:4040/health\"`");
         return None;
     }
     if http.is_none() && ["status", "body", "headers"].iter().any(|key| section.has(key)) {
-        section.reject("", "`status`, `body` and `headers` are only for `http`");
+        section.reject("", "`status`, `body` and `headers` are only for `http` checks");
     }
     let headers = section.string_map("headers");
     for (name, value) in &headers {
@@ -272,9 +271,9 @@ fn probe(section: &mut Section<'_, '_>, has_ports: bool) -> Option<Probe> {
     }
     let status = section.integer("status", 100..=599, 200);
     let body = section.string("body");
-    // Without `[listen]` it is text for a program, as it always was.
+    // Without `[listen]`, an exec check passes it to its program literally.
     if !has_ports && http.iter().chain(&tcp).any(|text| names_port(text)) {
-        section.reject("", "{{app.port}} needs `[listen]`, which names the ports");
+        section.reject("", "{{app.port}} needs `[listen]`, which defines the ports");
     }
     match (http, tcp, exec) {
         (Some(url), None, None) => {
@@ -304,7 +303,7 @@ fn probe(section: &mut Section<'_, '_>, has_ports: bool) -> Option<Probe> {
         (None, None, None) => {
             section.reject(
                 "",
-                "checks nothing; give it one of `http = URL`, `tcp = ADDRESS`, `exec = [PROGRAM, ..]`",
+                "checks nothing; set one of `http = URL`, `tcp = ADDRESS`, `exec = [PROGRAM, ..]`",
             );
             None
         }
@@ -364,7 +363,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
     };
     let waits = policy.hot.old_code != OldCode::Wait || section.has("old_code_wait");
     if waits && policy.hot.old_code_wait >= policy.progress_deadline {
-        section.reject("old_code_wait", "must be shorter than `progress_deadline`, which would end the wait");
+        section.reject("old_code_wait", "must be shorter than `progress_deadline`, which expires first");
     }
     if policy.max_unavailable > 0 && policy.already_unhealthy != AlreadyUnhealthy::Count {
         section.reject("max_unavailable", "allowed only with `already_sick = \"count\"`");
@@ -391,7 +390,7 @@ fn check_policies(upgrade: &mut Section<'_, '_>) -> BTreeMap<String, CheckPolicy
     for (key, word) in upgrade.string_map("checks") {
         if !SOFT_CHECKS.contains(&key.as_str()) {
             let known = SOFT_CHECKS.join(", ");
-            upgrade.reject("checks", format_args!("{key} cannot be set; only these can: {known}"));
+            upgrade.reject("checks", format_args!("{key} is not configurable; use one of {known}"));
         }
         let policy = match word.as_str() {
             "warn" => CheckPolicy::Warn,
@@ -412,7 +411,7 @@ fn required_hardening(upgrade: &mut Section<'_, '_>) -> BTreeSet<String> {
     let wanted = upgrade.strings("require_hardening").unwrap_or_default();
     for name in wanted.iter().filter(|name| !QUESTIONS.contains(&name.as_str())) {
         let known = QUESTIONS.join(", ");
-        upgrade.reject("require_hardening", format_args!("{name:?} is none of {known}"));
+        upgrade.reject("require_hardening", format_args!("{name:?} is not one of {known}"));
     }
     wanted.into_iter().collect()
 }
@@ -428,13 +427,13 @@ fn orphan(upgrade: &mut Section<'_, '_>) -> Orphan {
     if hold { Orphan::Hold } else { Orphan::Revert { after, stagger } }
 }
 
-/// Labels must match exactly, and nobody sees spaces at their ends.
+/// Labels must match exactly, and leading or trailing spaces are easy to miss.
 #[must_use]
 pub fn trimmed(labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
     labels.into_iter().map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned())).collect()
 }
 
-/// Checks a text with sample values for its variables. It holds no secret, because everybody on a host can read a
+/// Validates a string with sample values for its variables. Secrets are rejected, because any user on a host can read a
 /// program's arguments.
 pub(super) fn check_text(
     section: &Section<'_, '_>,

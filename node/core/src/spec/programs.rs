@@ -1,5 +1,5 @@
-//! Programs that run beside an app, as its user and in its environment: tasks once for each rollout, and hooks around
-//! each stop and start.
+//! Programs that run as the app's user and in its environment: tasks run once per rollout, and hooks run around each
+//! stop and start.
 
 use super::parse::check_text;
 use super::{Unfit, check};
@@ -10,32 +10,33 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Programs {
-    /// They run in this order, on one node, before a rollout changes any.
+    /// Run in this order, on one node, before the rollout changes any node.
     pub tasks: Vec<Task>,
     pub hooks: Hooks,
 }
 
-/// A command of the release that a rollout brings, such as the migration of a database.
+/// A command from the release being deployed, such as a database migration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
-    /// For messages.
+    /// Shown in messages.
     pub name: String,
-    /// A program below the release, and its arguments, which may use node variables.
+    /// A program inside the release, and its arguments, which may use node variables.
     pub run: Vec<String>,
     pub if_unknown: IfUnknown,
 }
 
-/// What follows if nobody can tell whether a task has ended, because its host lost power for example.
+/// What to do if a task's outcome is unknown, for example because its host lost power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum IfUnknown {
     /// An operator decides.
     Ask,
-    /// It runs again.
+    /// The task runs again.
     Again,
 }
 
-/// Each is a program and its arguments, which may use node variables. One more argument says what happens to the app.
+/// Each hook is a program and its arguments, which may use node variables. relupd appends an argument that describes
+/// what is happening to the app.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hooks {
     /// Runs before relupd stops the app.
@@ -46,10 +47,10 @@ pub struct Hooks {
     pub timeout: Duration,
 }
 
-/// Stands for the hook among the health checks of an app.
+/// The name under which the hook appears among an app's health checks.
 pub const AFTER_START: &str = "after_start";
 
-/// Begins the text of the event. A drain finds its failed hooks by it, so it is never reworded.
+/// The start of the event's text. A drain matches on it to find failed hooks, so it must never be reworded.
 pub const BEFORE_STOP_FAILED: &str = "stopped although the hook before_stop failed";
 
 impl Default for Hooks {
@@ -63,7 +64,7 @@ impl Programs {
         *self == Self::default()
     }
 
-    /// Every text that may use node variables.
+    /// Every string that may use node variables.
     pub(super) fn texts(&self) -> impl Iterator<Item = &String> {
         let tasks = self.tasks.iter().flat_map(|task| &task.run);
         tasks.chain(&self.hooks.before_stop).chain(&self.hooks.after_start)
@@ -75,15 +76,14 @@ pub(super) fn programs(root: &mut Section<'_, '_>) -> Programs {
     let mut tasks: Vec<Task> = Vec::new();
     for mut section in root.sections("task") {
         let run = section.strings("run").unwrap_or_default();
-        // Every node's release has it, so a variable makes no sense there.
+        // The release is the same on every node, so the program's path cannot use variables.
         check_command(&section, "run", &run, |program| {
             run.first().map_or(Ok(()), |written| check::is_plain(written))?;
             check::relative_program(program).map(drop)
         });
         let name = section.string("name").unwrap_or_else(|| "task".to_owned());
         if name.trim().is_empty() || tasks.iter().any(|other| other.name == name) {
-            section
-                .reject("name", format_args!("{name:?} is empty or taken; give each task a name of its own"));
+            section.reject("name", format_args!("{name:?} is empty or taken; give each task a unique name"));
         }
         let if_unknown = section.choice(
             "if_unknown",
@@ -123,7 +123,7 @@ fn check_command(
     let Some((program, arguments)) = command.split_first() else {
         return section.reject(
             key,
-            "empty; write the program and its arguments, e.g. [\"bin/shop\", \"eval\", \"..\"]",
+            "empty; specify the program and its arguments, e.g. [\"bin/shop\", \"eval\", \"..\"]",
         );
     };
     check_text(section, key, program, is_program);

@@ -1,5 +1,5 @@
-//! An app's spec on one node, with every variable filled in. With `[listen]`, `{{app.port}}` in the environment
-//! and in health checks is the port of one life.
+//! Resolves an app's spec for one node by expanding its variables. With `[listen]`, `{{app.port}}` in the environment
+//! and in health checks expands to a slot's port.
 
 use super::check::Unfit;
 use super::listen::{names_port, with_port};
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// An app on one node, without variables.
+/// An app's spec on one node, with its variables expanded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvedSpec {
     pub name: AppName,
@@ -24,23 +24,20 @@ pub struct ResolvedSpec {
     /// The release root on this node.
     pub root: PathBuf,
     pub driver: DriverKind,
-    /// How the app is started and stopped.
     pub service: ServiceKind,
     /// `None`: the daemon's own user.
     pub user: Option<String>,
-    /// Arguments of the program.
     pub arguments: Vec<String>,
     pub environment: BTreeMap<String, String>,
-    /// Time to stop before the app is killed.
+    /// How long the app may take to stop before it is killed.
     pub stop_grace: Duration,
     pub health: HealthPolicy,
-    /// Required hardening of programs and NIFs.
+    /// The hardening that programs and NIFs must have.
     pub required_hardening: BTreeSet<String>,
-    /// Limits for the app's processes during a hot upgrade.
     pub hot: HotPolicy,
     /// A hot upgrade need not start new children; the next restart does.
     pub may_leave_children: bool,
-    /// Paths in the release that the app writes.
+    /// Paths in the release that the app writes to.
     pub writable: BTreeSet<String>,
     pub programs: Programs,
 }
@@ -55,7 +52,7 @@ pub enum ResolveError {
         #[source]
         source: TemplateError,
     },
-    /// With this node's values, the text breaks a rule.
+    /// The string is invalid once this node's values are filled in.
     #[error("app {app}, `{field}` on node {node}: {reason}")]
     Invalid { app: AppName, field: String, node: String, reason: Unfit },
 }
@@ -64,7 +61,7 @@ pub fn resolve(spec: &AppSpec, node: &NodeVariables) -> Result<ResolvedSpec, Res
     resolve_for(Slot::A, spec, node)
 }
 
-/// The health checks ask this life. The environment is that of life a: `relupd launch` makes the other one of it.
+/// The health checks target `slot`. The environment is always slot a's; `relupd launch` derives slot b's from it.
 pub fn resolve_for(slot: Slot, spec: &AppSpec, node: &NodeVariables) -> Result<ResolvedSpec, ResolveError> {
     let resolver = Resolver { spec, node };
     let root = resolver.expand("root", &spec.root, Addresses::Plain)?;
@@ -101,8 +98,8 @@ pub fn resolve_for(slot: Slot, spec: &AppSpec, node: &NodeVariables) -> Result<R
     })
 }
 
-/// The variables of the environment that hold secrets, with their values on this node. A name that is no secret of the
-/// spec stays as it is written: nobody can plan a rollout with one that is not set.
+/// The environment variables that contain secrets, with their values on this node. An unknown secret is left
+/// unexpanded; a rollout cannot be planned while a secret is unset.
 pub fn secret_variables(
     spec: &AppSpec,
     node: &NodeVariables,

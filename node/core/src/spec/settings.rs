@@ -1,5 +1,5 @@
-//! The settings in a spec: what a VM has from its start on, and the health checks that judge it. The rest of a spec
-//! is policy, and counts as soon as it is applied.
+//! The settings in a spec: the values that a VM gets at startup, and its health checks. The rest of a spec is policy,
+//! which takes effect as soon as it is applied.
 
 use super::{AppSpec, Distribution, ServiceKind, secrets_in};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,13 +28,13 @@ impl AppSpec {
         self.starts_like(other) && self.health == other.health
     }
 
-    /// Whether a VM gets the same from both at its start.
+    /// Whether both specs start a VM with the same values.
     #[must_use]
     pub fn starts_like(&self, other: &Self) -> bool {
         self.changed_settings(other).is_empty()
     }
 
-    /// The secrets that the environment names, with the version that these settings have.
+    /// The secrets that the environment uses, with their versions in these settings.
     #[must_use]
     pub fn used_secrets(&self) -> BTreeMap<&str, Option<u64>> {
         self.environment.values().flat_map(|value| self.secrets_of(value)).collect()
@@ -44,7 +44,7 @@ impl AppSpec {
         secrets_in(value).into_iter().map(|name| (name, self.secrets.get(name).copied())).collect()
     }
 
-    /// systemd takes user and arguments from the app's unit, which only root can change.
+    /// systemd takes the user and the arguments from the app's unit, which only root can change.
     const fn is_unit(&self) -> bool {
         matches!(self.service, ServiceKind::Systemd { .. })
     }
@@ -55,14 +55,14 @@ impl AppSpec {
         keys.into_iter().filter(|(_, changed)| *changed).map(|(key, _)| key.to_owned()).collect()
     }
 
-    /// Keys that count when root has set the app up again on its hosts.
+    /// Changed keys that take effect only after root sets up the app again on its hosts.
     #[must_use]
     pub fn changed_in_unit(&self, other: &Self) -> Vec<String> {
         if self.is_unit() { self.changed_keys(other) } else { Vec::new() }
     }
 
-    /// What a VM gets from one of them only, or with another value: names of variables, and keys of the spec. Never
-    /// a value, because it may be a secret.
+    /// The names of the variables and spec keys that differ at VM startup. Values are omitted, because they may be
+    /// secrets.
     #[must_use]
     pub fn changed_settings(&self, other: &Self) -> Vec<String> {
         let names: BTreeSet<&String> = self.environment.keys().chain(other.environment.keys()).collect();
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn policy_is_no_setting() {
+    fn policy_is_not_a_setting() {
         let (old, mut new) = (spec(), spec());
         new.upgrade.canary = 7;
         new.environment.insert("PORT".to_owned(), "81".to_owned());

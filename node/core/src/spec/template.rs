@@ -1,9 +1,9 @@
 //! The variables in a spec: `{{node.name}}`, `{{node.id}}`, `{{node.address}}` and `{{node.labels.KEY}}`. Unknown
-//! variables are refused when the spec is applied; a missing label shows only on the node. `[environment]` may also
-//! have `{{secret.NAME}}`, which is filled in last, for a start.
+//! variables are rejected when the spec is applied; a missing label is detected only on the node. `[environment]` may
+//! also use `{{secret.NAME}}`, which is expanded last, when the app starts.
 //!
-//! Double braces of other languages (Erlang, Go, Jinja) stay as they are. Two more braces keep the text of a
-//! variable: `{{{{node.name}}}}`.
+//! Double braces of other languages (Erlang, Go, Jinja) are left unchanged. To escape a variable, double its braces:
+//! `{{{{node.name}}}}`.
 
 use super::check;
 use crate::ids::NodeId;
@@ -21,8 +21,7 @@ pub struct NodeVariables {
 }
 
 impl NodeVariables {
-    /// Sample values, to check a spec without a node. Labels become a number, because they may stand for a
-    /// port.
+    /// Sample values for validating a spec without a node. Labels expand to a number, because they may hold a port.
     pub(super) fn sample() -> Self {
         Self {
             id: NodeId::from_parts(0, 0),
@@ -35,19 +34,18 @@ impl NodeVariables {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateError {
-    /// The closing braces are missing.
     #[error("`{{{{` without `}}}}` in {text:?}")]
     Unclosed { text: String },
     #[error(
-        "unknown variable `{variable}`; use node.name, node.id, node.address or node.labels.KEY. To keep the braces as text, write `{{{{{{{{{variable}}}}}}}}}`"
+        "unknown variable `{variable}`; use node.name, node.id, node.address or node.labels.KEY, or escape it as `{{{{{{{{{variable}}}}}}}}}`"
     )]
     UnknownVariable { variable: String },
     #[error(
-        "`{{{{secret.` without the name of a secret in {text:?}; a name has A-Z a-z 0-9 _, and no digit at its beginning"
+        "`{{{{secret.` without a valid secret name in {text:?}; use only A-Z a-z 0-9 _, and no leading digit"
     )]
     SecretName { text: String },
     #[error(
-        "node {node} has no label {label:?}, which the spec uses; set it in its relupd.toml, or select the nodes that have it by `nodes.labels`"
+        "node {node} has no label {label:?}, which the spec uses; hint: set it in the node's relupd.toml, or select only nodes that have it with `nodes.labels`"
     )]
     NoSuchLabel { node: String, label: String },
 }
@@ -71,7 +69,7 @@ enum Piece<'t> {
 }
 
 pub(super) fn check_variables(text: &str) -> Result<(), TemplateError> {
-    // Texts of formats before 7 may have anything there, so only new ones are checked.
+    // Specs stored before format 7 may contain anything here, so only new specs are checked.
     let is_mistyped = |(start, braces): (usize, &str)| {
         let (before, inner) = (&text[..start], &text[start + braces.len()..]);
         let is_secret = inner.trim_start().starts_with("secret.") && !before.ends_with(braces);
@@ -83,7 +81,6 @@ pub(super) fn check_variables(text: &str) -> Result<(), TemplateError> {
     pieces(text).map(drop)
 }
 
-/// The text with sample values.
 pub(super) fn with_sample_values(text: &str) -> Result<String, TemplateError> {
     let sample = NodeVariables::sample();
     let pieces = pieces(text)?;
@@ -99,7 +96,7 @@ pub(super) fn with_sample_values(text: &str) -> Result<String, TemplateError> {
         .collect())
 }
 
-/// Secrets stay as they are written.
+/// Leaves secrets unexpanded.
 pub(super) fn expand(
     text: &str,
     node: &NodeVariables,
@@ -166,7 +163,7 @@ fn pieces(text: &str) -> Result<Vec<Piece<'_>>, TemplateError> {
     Ok(pieces)
 }
 
-/// The next variable: its position, and its number of opening braces (two, or four to keep the text).
+/// The position of the next variable and its number of opening braces: two, or four if it is escaped.
 fn next_variable(text: &str) -> Option<(usize, usize)> {
     let is_ours = |inner: &str| inner.trim_start().starts_with("node.") || secret_name(inner).is_some();
     text.match_indices('{').find_map(|(start, _)| {
@@ -176,7 +173,7 @@ fn next_variable(text: &str) -> Option<(usize, usize)> {
     })
 }
 
-/// The secret whose name stands before the next closing braces.
+/// The secret name before the next closing braces.
 fn secret_name(inner: &str) -> Option<&str> {
     let (variable, _) = inner.split_once("}}")?;
     variable.trim().strip_prefix("secret.").filter(|name| check::environment_name(name).is_ok())
@@ -187,7 +184,7 @@ pub(crate) fn names_node(text: &str) -> bool {
     pieces(text).is_ok_and(|pieces| pieces.iter().any(|piece| matches!(piece, Piece::Name)))
 }
 
-/// Whether relupd 0.1.0, which takes all double braces for variables, reads this text in the same way.
+/// Whether relupd 0.1.0, which treats all double braces as variables, reads this text the same way.
 pub(crate) fn reads_the_same_in_format_1(text: &str) -> bool {
     let mut rest = text;
     while let Some((_, after)) = rest.split_once("{{") {

@@ -6,7 +6,7 @@ const EXAMPLE: &str = include_str!("../../../../docs/examples/app.toml");
 const SMALLEST: &str = "name = \"shop\"\nroot = \"/opt/shop\"\n";
 
 fn problems_of(extra: &str) -> Vec<String> {
-    let errors = parse(&format!("{SMALLEST}{extra}")).expect_err("the spec has mistakes");
+    let errors = parse(&format!("{SMALLEST}{extra}")).expect_err("the spec has errors");
     errors.problems.iter().map(|problem: &Problem| format!("{}: {}", problem.key, problem.message)).collect()
 }
 
@@ -81,23 +81,23 @@ fn the_example_shows_the_defaults() {
 }
 
 #[test]
-fn survives_being_written_and_read_again() {
+fn round_trips_through_toml() {
     let restart = "user = \"shop\"\ndriver = \"restart\"\n[restart]\ncommand = \"bin/server\"\n\
                    arguments = [\"-n\", \"{{node.name}}\"]\n[service]\nkind = \"systemd\"\n\
                    [upgrade]\norphan = \"hold\"\nchecks = { P7 = \"warn\" }\nrequire_hardening = [\"pie\"]\nold_code = \"revert\"\nmax_suspend = \"50ms\"\nalready_sick = \"count\"\nmax_unavailable = 2\n\
                    bake = \"0s\"\npermanent = \"per-node\"\n";
     for text in [SMALLEST, EXAMPLE, &format!("{SMALLEST}{restart}")] {
-        let spec = parse(text).expect("a good spec");
+        let spec = parse(text).expect("a valid spec");
         let written = to_toml(&spec);
         assert_eq!(parse(&written).as_ref(), Ok(&spec), "{written}");
     }
 }
 
 #[test]
-fn reports_all_mistakes_with_their_lines() {
+fn reports_all_errors_with_their_lines() {
     let errors =
         parse("name = \"Shop\"\n[health]\ninterval = \"0s\"\n[upgrade]\nbake = \"soon\"\ncanari = 1\n")
-            .expect_err("five mistakes");
+            .expect_err("five errors");
     let keys: Vec<_> = errors.problems.iter().map(|problem| (problem.line, problem.key.as_str())).collect();
     assert_eq!(
         keys,
@@ -116,20 +116,20 @@ fn reports_all_mistakes_with_their_lines() {
 fn warns_of_a_setting_in_the_wrong_section() {
     let spec = parse("name = \"shop\"\nroot = \"/opt/shop\"\n[environment]\nPORT = \"80\"\nuser = \"shop\"")
         .unwrap();
-    let told = spec.ignored_settings();
-    assert!(matches!(&told[..], [one] if one.contains("`user` is in `[environment]`")), "{told:?}");
+    let warnings = spec.ignored_settings();
+    assert!(matches!(&warnings[..], [one] if one.contains("`user` is in `[environment]`")), "{warnings:?}");
     let missing = parse("name = \"shop\"\n[environment]\nroot = \"/opt/shop\"").unwrap_err().to_string();
     assert!(missing.contains("above the first [section]"), "{missing}");
 }
 
 #[test]
 fn warns_of_a_stop_grace_that_systemd_cuts_short() {
-    let told = |grace| {
+    let warnings = |grace| {
         let service = format!("[service]\nkind = \"systemd\"\nstop_grace = \"{grace}\"");
         parse(&format!("{SMALLEST}{service}")).unwrap().ignored_settings()
     };
-    assert_eq!(told("5s"), Vec::<String>::new());
-    let long = told("2m");
+    assert_eq!(warnings("5s"), Vec::<String>::new());
+    let long = warnings("2m");
     assert!(matches!(&long[..], [one] if one.contains("TimeoutStopSec")), "{long:?}");
 }
 
@@ -150,7 +150,7 @@ fn refuses_intervals_and_timeouts_of_zero() {
 }
 
 #[test]
-fn refuses_a_body_that_is_no_regular_expression() {
+fn refuses_a_body_that_is_not_a_regular_expression() {
     one_problem(
         "[[health.check]]\nhttp = \"http://127.0.0.1/\"\nbody = \"(\"",
         "health.check[0].body",
@@ -200,16 +200,16 @@ fn refuses_checks_without_a_probe_or_with_several() {
 }
 
 #[test]
-fn a_check_without_a_name_is_called_after_what_it_asks() {
+fn an_unnamed_check_is_named_after_its_probe() {
     let checks = "[[health.check]]\nhttp = \"http://a/\"\n[[health.check]]\ntcp = \"a:1\"\n\
                   [[health.check]]\nexec = [\"/bin/true\"]\n[[health.check]]\nname = \"port\"\ntcp = \"a:2\"\n";
-    let spec = parse(&format!("{SMALLEST}{checks}")).expect("a good spec");
+    let spec = parse(&format!("{SMALLEST}{checks}")).expect("a valid spec");
     let names: Vec<_> = spec.health.checks.iter().map(|check| check.name.as_str()).collect();
     assert_eq!(names, ["http", "tcp", "exec", "port"]);
 }
 
 #[test]
-fn refuses_to_compare_what_only_http_answers() {
+fn refuses_http_keys_in_other_checks() {
     for setting in ["status = 204", "body = \"ok\""] {
         let check = format!("[[health.check]]\ntcp = \"a:1\"\n{setting}");
         one_problem(&check, "health.check[0]", &["only for `http`"]);
@@ -222,14 +222,14 @@ fn a_unit_is_named_in_full_and_without_a_path() {
     for name in ["shop", "shop.socket", "system/shop.service"] {
         one_problem(&unit(name), "service.unit", &[name, "full name of a service unit"]);
     }
-    let spec = parse(&format!("{SMALLEST}{}", unit("shop@2.service"))).expect("a good spec");
+    let spec = parse(&format!("{SMALLEST}{}", unit("shop@2.service"))).expect("a valid spec");
     assert_eq!(spec.service, ServiceKind::Systemd { unit: "shop@2.service".to_owned() });
-    let spec = parse(&format!("{SMALLEST}[service]\nkind = \"systemd\"")).expect("a good spec");
+    let spec = parse(&format!("{SMALLEST}[service]\nkind = \"systemd\"")).expect("a valid spec");
     assert_eq!(spec.service, ServiceKind::Systemd { unit: "relupd-app@shop.service".to_owned() });
 }
 
 #[test]
-fn refuses_roots_that_lead_astray() {
+fn refuses_invalid_roots() {
     for root in ["/", "opt/shop", "/opt/../etc", ""] {
         let text = format!("name = \"shop\"\nroot = \"{root}\"");
         let errors = parse(&text).expect_err(root);
@@ -240,7 +240,7 @@ fn refuses_roots_that_lead_astray() {
 #[test]
 fn reads_the_limits_of_a_hot_upgrade() {
     let upgrade = "[upgrade]\nold_code = \"kill\"\nold_code_wait = \"5s\"\nmax_suspend = \"50ms\"";
-    let hot = parse(&format!("{SMALLEST}{upgrade}")).expect("a good spec").upgrade.hot;
+    let hot = parse(&format!("{SMALLEST}{upgrade}")).expect("a valid spec").upgrade.hot;
     let (wait, limit) = (Duration::from_secs(5), Duration::from_millis(50));
     assert_eq!(*hot, HotPolicy { old_code: OldCode::Kill, old_code_wait: wait, max_suspend: Some(limit) });
     one_problem("[upgrade]\nold_code = \"purge\"", "upgrade.old_code", &["revert"]);
@@ -253,9 +253,9 @@ fn reads_the_limits_of_a_hot_upgrade() {
 }
 
 #[test]
-fn a_check_refuses_unless_the_spec_says_that_it_only_warns() {
+fn a_check_refuses_unless_the_spec_makes_it_a_warning() {
     let checks = "[upgrade.checks]\nP7 = \"refuse\"\nP8 = \"warn\"";
-    let policies = parse(&format!("{SMALLEST}{checks}")).expect("a good spec").upgrade.preflight.checks;
+    let policies = parse(&format!("{SMALLEST}{checks}")).expect("a valid spec").upgrade.preflight.checks;
     assert_eq!(policies, BTreeMap::from([("P8".to_owned(), CheckPolicy::Warn)]));
 }
 
@@ -275,7 +275,7 @@ fn resolves_to_the_values_of_the_node() {
     let text = "name = \"shop\"\nroot = \"/opt/{{node.labels.tier}}/shop\"\n\
                 [environment]\nWHO = \"{{node.name}}\"\n\
                 [[health.check]]\nhttp = \"http://{{node.address}}:{{node.labels.port}}/\"\n";
-    let spec = parse(text).expect("a good spec");
+    let spec = parse(text).expect("a valid spec");
     let resolved = resolve(&spec, &node(&[("tier", "a"), ("port", "8080")])).expect("all labels are there");
     assert_eq!(resolved.root, PathBuf::from("/opt/a/shop"));
     assert_eq!(resolved.environment["WHO"], "web-1");
@@ -291,7 +291,7 @@ fn arguments_and_programs_of_checks_are_resolved_one_by_one() {
     let text = "name = \"shop\"\nroot = \"/opt/shop\"\ndriver = \"restart\"\n[restart]\ncommand = \"bin/server\"\n\
                 arguments = [\"-n\", \"{{node.name}}\"]\n\
                 [[health.check]]\nexec = [\"/opt/ask\", \"{{node.address}}\"]\n";
-    let spec = parse(text).expect("a good spec");
+    let spec = parse(text).expect("a valid spec");
     let resolved = resolve(&spec, &node(&[])).expect("nothing is missing");
     assert_eq!(resolved.arguments, ["-n", "web-1"]);
     let command = ["/opt/ask", "10.0.0.7"].map(str::to_owned).to_vec();
@@ -299,14 +299,14 @@ fn arguments_and_programs_of_checks_are_resolved_one_by_one() {
 }
 
 #[test]
-fn a_label_that_is_missing_or_leads_out_of_the_root_is_an_error() {
-    let spec = parse("name = \"shop\"\nroot = \"/opt/{{node.labels.tier}}/shop\"\n").expect("a good spec");
+fn a_label_that_is_missing_or_escapes_the_root_is_an_error() {
+    let spec = parse("name = \"shop\"\nroot = \"/opt/{{node.labels.tier}}/shop\"\n").expect("a valid spec");
     assert!(matches!(resolve(&spec, &node(&[])), Err(ResolveError::Template { .. })));
     assert!(matches!(resolve(&spec, &node(&[("tier", "../..")])), Err(ResolveError::Invalid { .. })));
 }
 
 #[test]
-fn what_is_installed_does_not_offer_the_test_driver() {
+fn production_builds_do_not_offer_the_test_driver() {
     let names = |has_test_driver| parse::driver_words(has_test_driver).iter().map(|(name, _)| *name);
     assert!(names(false).eq(["erlang", "restart"]));
     assert!(names(true).eq(["erlang", "restart", "fake"]));
@@ -317,11 +317,11 @@ const LISTEN: &str =
 const OVERLAP: &str = "upgrade = { restart = \"overlap\", drain = \"5s\" }\n";
 
 #[test]
-fn each_life_has_its_own_port() {
+fn each_slot_has_its_own_port() {
     let own =
         "environment.PORT = \"{{ app.port }}\"\nhealth.check = [{ tcp = \"localhost:{{app.port}}\" }]\n";
     let spec = parse(&format!("{SMALLEST}{LISTEN}{OVERLAP}{own}")).expect("a spec that overlaps");
-    assert_eq!(parse(&to_toml(&spec)).expect("what relupd has written"), spec);
+    assert_eq!(parse(&to_toml(&spec)).expect("relupd's own output"), spec);
     let of_b = resolve_for(crate::slots::Slot::B, &spec, &node(&[])).expect("nothing is missing");
     assert_eq!(of_b.health.checks[0].probe, Probe::Tcp { address: "localhost:4002".to_owned() });
     let listening = Listening::of(&of_b.environment).expect("it listens");
@@ -330,7 +330,7 @@ fn each_life_has_its_own_port() {
 }
 
 #[test]
-fn what_cannot_overlap_is_refused() {
+fn refuses_specs_that_cannot_overlap() {
     one_problem(OVERLAP, "upgrade", &["needs `[listen]`"]);
     one_problem("upgrade.drain = \"5s\"", "upgrade.drain", &["only with"]);
     let common = "health.check = [{ name = \"front\", tcp = \"localhost:80\" }]\n";
@@ -338,7 +338,7 @@ fn what_cannot_overlap_is_refused() {
     one_problem(&format!("{LISTEN}{}", OVERLAP.replace("5s", "5m")), "upgrade", &["revert_deadline"]);
     one_problem(&LISTEN.replace("socket", "redirect"), "listen", &["systemd"]);
     one_problem(&LISTEN.replace("4002", "4001"), "listen.ports", &["two different"]);
-    one_problem(&LISTEN.replace(":80", ":4001"), "listen.ports", &["not that of `address`"]);
+    one_problem(&LISTEN.replace(":80", ":4001"), "listen.ports", &["neither used by `address`"]);
     one_problem(&LISTEN.replace("{{node.address}}", "localhost"), "listen.address", &[]);
 }
 
@@ -347,7 +347,7 @@ fn with_lines(lines: &str) -> Result<AppSpec, String> {
 }
 
 #[test]
-fn a_variable_that_no_process_can_have_is_refused_by_name() {
+fn an_oversized_variable_is_refused_by_name() {
     let with = |bytes: usize| with_lines(&format!("[environment]\nCAS = \"{}\"", "x".repeat(bytes)));
     with((128 << 10) - 5).unwrap();
     let refused = with((128 << 10) - 4).unwrap_err();
@@ -362,7 +362,7 @@ fn an_http_check_takes_headers_and_https() {
     let spec = with("host = \"{{node.name}}.example\"").unwrap();
     assert_eq!(parse(&to_toml(&spec)), Ok(spec));
     for (headers, why) in [
-        ("\"two words\" = \"x\"", "not the name of an HTTP header"),
+        ("\"two words\" = \"x\"", "not a valid HTTP header name"),
         ("host = \"a\\r\\nb: c\"", "only printable ASCII"),
         ("authorization = \"{{secret.TOKEN}}\"", "only `[environment]` can hold the secret"),
     ] {

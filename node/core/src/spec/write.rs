@@ -200,5 +200,5 @@ fn texts(map: &BTreeMap<String, String>) -> Value {
 
 /// The name of a policy's value in TOML, which is its serde name.
 fn word(policy: impl Serialize) -> Value {
-    Value::try_from(policy).expect("a unit variant is a text")
+    Value::try_from(policy).expect("a unit variant is a string")
 }

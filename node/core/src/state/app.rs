@@ -16,13 +16,12 @@ use std::sync::Arc;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct App {
-    /// As it was applied last. Its settings count from the next rollout on; `settings` has those that run.
+    /// The most recently applied spec. Its settings take effect with the next rollout; `settings` has those in use.
     pub spec: AppSpec,
-    /// Rises whenever something changes that a plan rests on: the spec, the matching nodes, the committed
-    /// release, an instance's version, a quarantine. A plan starts only if `basis` is still the same.
+    /// Incremented when anything that a plan depends on changes: the spec, the matching nodes, the committed release,
+    /// an instance's version or a quarantine. A plan can start only if `basis` is unchanged.
     pub basis: u64,
-    /// The pair that the whole app is committed to. `CommitDecided` sets it; a revert puts the previous one
-    /// back.
+    /// The revision that the app is committed to. `CommitDecided` sets it, and a rollback restores the previous one.
     pub current: Option<RevisionId>,
     /// Whether its instances should run.
     pub running: bool,
@@ -30,27 +29,25 @@ pub struct App {
     pub rollout: Option<RolloutId>,
     /// One per node that runs the app or should run it.
     pub instances: BTreeMap<NodeId, Arc<Instance>>,
-    /// The specs whose settings some node runs with, or that a way back may need. Since format 11.
+    /// The specs whose settings are in use on a node or may be needed for a rollback. Since format 11.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<SettingsId, Arc<AppSpec>>,
-    /// Which of the hosts' own variables belong to these settings. Since format 11.
+    /// The snapshot of host variables that belongs to each set of settings. Since format 11.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub variables: BTreeMap<SettingsId, HostVariables>,
-    /// The pairs that `relupctl rollback` leads back through, oldest first. The last one is `current`. Since
-    /// format 11.
+    /// The revisions that `relupctl rollback` can return to, oldest first. The last is `current`. Since format 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<Past>,
-    /// The app is to end on every node, for good. Since format 11.
+    /// Set while the app is being removed from every node. Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removal: Option<Removal>,
     /// Since format 11.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: Secrets,
-    /// Versions in the order in which the app was first committed to them. It tells a way forward from a way back. Since
-    /// format 11.
+    /// Versions in the order they were first committed, to tell an upgrade from a downgrade. Since format 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub committed: Vec<ReleaseVersion>,
-    /// The task that runs, or may still be running. Since format 11.
+    /// The task that is, or may still be, running. Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<TaskOrder>,
     /// Since format 11.
@@ -66,24 +63,24 @@ pub enum Removal {
     Purge,
 }
 
-/// A moment when a rollout took the hosts' own variables as they were. Later settings keep them until they differ
-/// again, so each host can bring them back. Their values never leave it.
+/// Identifies a snapshot of the hosts' own variables, taken by a rollout. Later settings share it until the variables
+/// change again, so that each host can restore them. The values never leave the host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostVariables {
-    /// Unique, also after the cluster was restored from a backup and numbers its plans again.
+    /// Unique even if the cluster is restored from a backup and reuses plan numbers.
     pub since: Timestamp,
-    /// The settings that came with that rollout.
+    /// The settings that the rollout introduced.
     pub by: SettingsId,
-    /// The names of those that differed then.
+    /// The names of the variables that had changed.
     pub changed: BTreeSet<String>,
 }
 
-/// A pair that the app was committed to.
+/// A revision that the app was committed to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Past {
     #[serde(rename = "pair")]
     pub revision: RevisionId,
-    /// `None` for the one that ran when the history began.
+    /// `None` for the revision that was running when the history started.
     pub rollout: Option<RolloutId>,
     pub by: Option<Told<Actor>>,
     pub at: Timestamp,
@@ -95,7 +92,7 @@ impl App {
         &self.spec.name
     }
 
-    /// The app's spec with these settings. The rest is always as it was applied last.
+    /// The most recently applied spec, with these settings.
     #[must_use]
     pub fn spec_with(&self, settings: SettingsId) -> AppSpec {
         match self.settings.get(&settings) {
@@ -104,7 +101,7 @@ impl App {
         }
     }
 
-    /// Why a VM with the settings `from` cannot run beside one with `next`; `None` if it can.
+    /// Why a VM with the settings `from` cannot overlap with one that has `next`; `None` if it can.
     #[must_use]
     pub fn against_overlap(&self, from: SettingsId, next: &AppSpec) -> Option<&'static str> {
         match self.settings.get(&from) {
@@ -113,7 +110,7 @@ impl App {
         }
     }
 
-    /// Whether both pairs are the same but for their numbers, as after a restart.
+    /// Whether the revisions differ at most in their settings ids, as after a restart.
     #[must_use]
     pub fn is_same(&self, one: &RevisionId, other: &RevisionId) -> bool {
         let since =
@@ -131,8 +128,8 @@ impl App {
         }
     }
 
-    /// Names of the hosts' own variables that differ on the way from the one to an earlier one. On the way to newer
-    /// ones each host knows by itself what differs.
+    /// The names of the host variables that change when rolling back from `from` to `to`. When moving forward, each
+    /// host detects the changes itself.
     #[must_use]
     pub fn taken_back(&self, from: SettingsId, to: SettingsId) -> BTreeSet<String> {
         let since = |settings| self.variables.get(&settings).map(|variables| variables.since);
@@ -142,14 +139,14 @@ impl App {
         between.flat_map(|variables| variables.changed.clone()).collect()
     }
 
-    /// Whether the app is to end on this node for good.
+    /// Whether the app is being removed from this node.
     #[must_use]
     pub fn ends_on(&self, node: NodeId) -> bool {
         let instance = self.instances.get(&node);
         instance.is_some_and(|instance| self.removal.is_some() || instance.leaves)
     }
 
-    /// Whether this node is where `pair` would bring it.
+    /// Whether the instance is already settled on `revision`, or on an equivalent one.
     #[must_use]
     pub fn is_settled_on(&self, instance: &Instance, revision: &RevisionId) -> bool {
         instance.settled.as_ref().is_some_and(|settled| {
@@ -163,22 +160,22 @@ impl App {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
-    /// The pair that the cluster last brought this node to for good.
+    /// The revision that the cluster last made permanent on this node.
     pub settled: Option<RevisionId>,
-    /// From its agent; `None` until the first report.
+    /// Reported by the agent; `None` until the first report.
     pub observed: Option<Observation>,
-    /// From its agent; `None` is unknown.
+    /// Reported by the agent; `None` if unknown.
     pub healthy: Option<bool>,
-    /// The newest order; older ones are void.
+    /// The newest order, which supersedes all earlier ones.
     pub assignment: Option<Assignment>,
-    /// The pair of the last failed catch-up, which is not repeated without `node repair`.
+    /// The revision of the last failed catch-up, which is not retried without `node repair`.
     pub catch_up_failed: Option<RevisionId>,
-    /// Rises with every `node repair`; the agent repairs once for each.
+    /// Incremented by `node repair`; the agent repairs once per increment.
     pub repair: u64,
-    /// From its agent: settings that have changed on the host since the VM started. Since format 11.
+    /// Reported by the agent: settings that have changed on the host since the VM started. Since format 11.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub differs: BTreeSet<String>,
-    /// The app is to end on this node, which the spec no longer matches. Since format 11.
+    /// The app is being removed from this node, which does not match the spec. Since format 11.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaves: bool,
 }
@@ -194,7 +191,7 @@ pub struct Assignment {
     pub from: Option<RevisionId>,
     pub to: RevisionId,
     pub method: Method,
-    /// The node's place in the plan, from 0.
+    /// The node's zero-based position in the plan.
     pub position: u32,
 }
 
@@ -209,13 +206,13 @@ pub enum Order {
     Drain,
     /// Make the release permanent, and install it again if the trial was lost. The decision is final.
     Commit,
-    /// Return to `from`, rung by rung.
+    /// Roll back to `from`, trying each strategy in fallback order.
     Revert,
 }
 
 impl Instance {
-    /// Whether an order to revert or commit is pending. It may outlive its rollout, and no other order may
-    /// replace it.
+    /// Whether an order to roll back or commit is pending. It may outlive its rollout, and no other order may replace
+    /// it.
     #[must_use]
     pub fn must_revert_or_commit(&self) -> bool {
         self.assignment.as_ref().is_some_and(|assignment| match assignment.order {
@@ -224,7 +221,7 @@ impl Instance {
         })
     }
 
-    /// Whether nothing is installed here, as far as known, and nothing is ordered.
+    /// Whether the node has no known installation and no pending order.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         let installed = self.observed.as_ref().is_some_and(|observed| observed.permanent.is_some());

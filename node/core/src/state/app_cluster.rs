@@ -1,4 +1,4 @@
-//! An app's own Erlang cluster: the name of each node, their port, and their certificates.
+//! An app's Erlang cluster: its node identities, port and certificates.
 
 use super::ClusterState;
 use super::app::App;
@@ -9,16 +9,16 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// It begins with the first spec that asks for TLS, and stays for the ways back.
+/// Created by the first spec that enables TLS, and kept afterwards for rollbacks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppCluster {
-    /// Tells it from the cluster of an earlier app with this name. Its CA and its cookie depend on it.
+    /// Distinguishes it from the cluster of an earlier app with the same name. The CA and the cookie depend on it.
     pub number: u64,
-    /// What names are made from, with node variables.
+    /// The template for node names. May use node variables.
     pub naming: String,
-    /// A second life of the app on a host has the next one.
+    /// The port of slot a. Slot b uses the next one.
     pub port: u16,
-    /// The certificate of its CA (DER); empty until the first node is certified.
+    /// The CA certificate (DER); empty until the first node gets credentials.
     pub authority: Vec<u8>,
     #[serde(rename = "seats")]
     pub identities: BTreeMap<NodeId, Arc<AppIdentity>>,
@@ -26,24 +26,24 @@ pub struct AppCluster {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppIdentity {
-    /// `NAME@HOST`. It stays when the host gets another name or address.
+    /// `NAME@HOST`. It does not change with the host's name or address.
     pub name: String,
     #[serde(rename = "pass")]
     pub credentials: Option<AppCredentials>,
 }
 
-/// What lets a VM in.
+/// The credentials that admit a VM to the app's Erlang cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppCredentials {
     /// DER.
     pub certificate: Vec<u8>,
-    /// Its key and the cookie, sealed for the node.
+    /// The private key and the cookie, sealed for the node.
     pub sealed: Vec<u8>,
     pub until: Timestamp,
 }
 
 impl App {
-    /// Whether a VM with these settings could start on the node, as far as its certificate goes.
+    /// Whether the node has the certificate, if any, that a VM with these settings needs.
     pub(crate) fn is_certified_on(&self, node: NodeId, settings: SettingsId) -> bool {
         let spec = self.settings.get(&settings).map_or(&self.spec, Arc::as_ref);
         let credentials =
@@ -51,7 +51,7 @@ impl App {
         !spec.distribution.mode.has_tls() || credentials.is_some()
     }
 
-    /// Nodes that have no certificate, or one with less than half of the lifetime left, or with far more than all of it.
+    /// Nodes whose certificate is missing, has less than half of its lifetime left, or is valid for far too long.
     pub fn to_certify(&self, now: Timestamp) -> impl Iterator<Item = NodeId> {
         let lifetime =
             SignedDuration::try_from(self.spec.distribution.certificate_lifetime).unwrap_or_default();
@@ -65,7 +65,7 @@ impl App {
 }
 
 impl ClusterState {
-    /// Who belongs to the app's cluster now. Nobody else is let in.
+    /// The current members of the app's Erlang cluster. No other VM is admitted.
     pub fn app_peers<'a>(&'a self, app: &'a App) -> impl Iterator<Item = (NodeId, IpAddr, &'a AppIdentity)> {
         let identities = app.cluster.iter().flat_map(|cluster| &cluster.identities);
         let identities = identities.filter(|(node, _)| app.instances.contains_key(node));

@@ -1,5 +1,5 @@
-//! Commands that can be proposed. `ClusterState::apply` handles all of them. It repeats every check that was
-//! made before the proposal, because only the check at apply time decides.
+//! The commands that can be proposed. `ClusterState::apply` handles all of them and repeats every check made before the
+//! proposal, because only the check at apply time is authoritative.
 
 use crate::driver::{Check, Method, Observation, Revision, RollbackStrategy};
 use crate::format::{Format, Told};
@@ -23,14 +23,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-/// A log entry: a command, and who proposed it when.
+/// A log entry: a command, its proposer and a timestamp.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// An id is applied once.
+    /// Each id is applied only once.
     pub id: CommandId,
     pub actor: Actor,
-    /// By the proposer's clock. For people; only the expiry of tokens and the list of revoked certificates depend on it,
-    /// and since format 11 it names sets of the hosts' own variables.
+    /// From the proposer's clock, mainly for display. Only token expiry and the revocation list depend on it; since
+    /// format 11 it also identifies snapshots of host variables.
     pub at: Timestamp,
     pub command: Command,
 }
@@ -51,16 +51,14 @@ pub enum Actor {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "specs are rare, and a command is moved a few times only")]
 pub enum Command {
-    /// Adds a join token.
     IssueToken {
         token: TokenRecord,
     },
-    /// A node joins with a token.
     AdmitNode {
         token: TokenId,
         node: Admission,
     },
-    /// A node's settings, as of the start of its daemon.
+    /// A node's configuration when its daemon started.
     DescribeNode {
         node: NodeId,
         address: SocketAddr,
@@ -69,7 +67,7 @@ pub enum Command {
         #[serde(default = "Format::first")]
         reads: Format,
     },
-    /// A node asks for a new certificate. A voter answers, because only voters can open the CA's key.
+    /// A node requests a new certificate. A voter signs it, because only voters can unseal the CA's key.
     RequestCertificate {
         node: NodeId,
         request: Vec<u8>,
@@ -80,11 +78,11 @@ pub enum Command {
         certificate: Certificate,
         der: Vec<u8>,
     },
-    /// Removes a node for good and revokes its certificates.
+    /// Removes a node permanently and revokes its certificates.
     RemoveNode {
         node: NodeId,
-        /// [`ClusterState::unavailable`](crate::state::ClusterState::unavailable) when the proposer checked the quorum. Since
-        /// format 12.
+        /// [`ClusterState::unavailable`](crate::state::ClusterState::unavailable) when the proposer checked the
+        /// quorum. Since format 12.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         unavailable: Option<BTreeSet<NodeId>>,
     },
@@ -92,7 +90,7 @@ pub enum Command {
         node: NodeId,
         name: String,
     },
-    /// A node leaves the work to others for a while.
+    /// Takes a node out of service temporarily.
     DrainNode {
         node: NodeId,
         drain: Drain,
@@ -100,10 +98,10 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         unavailable: Option<BTreeSet<NodeId>>,
     },
-    /// The node takes part again.
+    /// Returns a node to service.
     UndrainNode {
         node: NodeId,
-        /// From the leader: only if the drain was to end then.
+        /// Set by the leader: applies only if the drain was due to end at this time.
         due: Option<Timestamp>,
     },
     /// The CA's key, sealed for another voter.
@@ -111,15 +109,15 @@ pub enum Command {
         node: NodeId,
         sealed: Vec<u8>,
     },
-    /// From now on all nodes write this format, and older daemons cannot return.
+    /// Makes all nodes write this format. Older daemons cannot rejoin afterwards.
     RaiseFormat {
         to: Format,
     },
-    /// Adds a person's client certificate.
+    /// Adds an operator's client certificate.
     AddOperator {
         operator: OperatorRecord,
     },
-    /// Revokes a person's client certificate.
+    /// Revokes an operator's client certificate.
     RevokeOperator {
         name: String,
     },
@@ -127,14 +125,14 @@ pub enum Command {
     /// Adds a release that is complete in the store of at least one node.
     RegisterRelease {
         release: ReleaseRecord,
-        /// Also replaces other content of the same version, if nobody has run it.
+        /// Replace different content with the same version, if it has never run.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         replaces: bool,
     },
-    /// Takes a release out of the catalog. Each node deletes its files when it learns of that.
+    /// Removes a release from the catalog. Each node deletes the files when it sees the removal.
     RemoveRelease {
         release: ReleaseId,
-        /// Also if saved plans lead to it. They are dropped.
+        /// Remove it even if saved plans target it, and drop those plans.
         drops_plans: bool,
     },
     /// Creates an app or changes its spec.
@@ -156,12 +154,12 @@ pub enum Command {
         app: AppName,
         name: String,
     },
-    /// More nodes can open these secrets.
+    /// Lets more nodes unseal these secrets.
     SealSecrets {
         app: AppName,
         sealed: Vec<SealedFor>,
     },
-    /// Ends an app on all of its nodes, for good.
+    /// Removes an app permanently from all of its nodes.
     RemoveApp {
         app: AppName,
         removal: Removal,
@@ -174,10 +172,10 @@ pub enum Command {
         to: RevisionId,
         steps: Vec<PlanStep>,
         purpose: Purpose,
-        /// The pair gets the settings of the spec, under this plan's number. Since format 11.
+        /// The revision gets the spec's settings, under this plan's number. Since format 11.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         renews_settings: bool,
-        /// Nodes that lose the app when the rollout completes. Since format 11.
+        /// Nodes that the app is removed from when the rollout completes. Since format 11.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         leaving: Vec<NodeId>,
         /// Whether the app's tasks run before any node changes. Since format 11.
@@ -187,7 +185,7 @@ pub enum Command {
     StartRollout {
         plan: PlanId,
     },
-    /// No new orders forward until resumed.
+    /// Stops the rollout from advancing until it is resumed.
     Pause {
         rollout: RolloutId,
     },
@@ -202,31 +200,30 @@ pub enum Command {
         rollout: RolloutId,
         mode: AbortMode,
     },
-    /// This run of a task, whose end is unknown, counts as done, or the task runs again.
+    /// Marks a task run with an unknown outcome as done, or runs the task again.
     SettleTask {
         rollout: RolloutId,
         task: CommandId,
         again: bool,
     },
-    /// Allows a quarantined release again.
+    /// Allows a quarantined release to be deployed again.
     LiftQuarantine {
         digest: Digest,
     },
-    /// The node's agent repairs the app, or all of its apps, and a failed catch-up is tried again.
+    /// Makes the node's agent repair one app or all of them, and retries a failed catch-up.
     RepairNode {
         node: NodeId,
         app: Option<AppName>,
     },
 
-    /// The reconciler's decisions on a rollout. All of them apply, or none if the rollout has changed since
-    /// `revision`.
+    /// The reconciler's decisions for a rollout. All are applied, or none if the rollout has changed since `sequence`.
     Decide {
         rollout: RolloutId,
         #[serde(rename = "revision")]
         sequence: u64,
         decisions: Vec<Decision>,
     },
-    /// A node's answer to an order. Void unless that order is still its newest.
+    /// A node's response to an order. Rejected unless that order is still the node's newest.
     Report {
         node: NodeId,
         app: AppName,
@@ -265,20 +262,20 @@ pub enum Command {
         name: String,
         console: bool,
     },
-    /// Without a node it concerns all nodes of the app.
+    /// Without a node, the event refers to all of the app's nodes.
     RecordVisit {
         app: AppName,
         node: Option<NodeId>,
         visit: Visit,
     },
-    /// Output and end of a task.
+    /// A task's output and result.
     ReportTask(TaskReport),
-    /// The app has ended on this node, as ordered, and stays stopped.
+    /// The app was removed from this node as ordered, and stays stopped.
     ReportGone {
         node: NodeId,
         app: AppName,
     },
-    /// A node reverted by itself while it had no contact.
+    /// A node rolled back on its own while it could not reach a leader.
     ReportOrphan {
         node: NodeId,
         app: AppName,
@@ -287,7 +284,7 @@ pub enum Command {
     },
 }
 
-/// A node that joins.
+/// A joining node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission {
     pub id: NodeId,
@@ -305,7 +302,6 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// The node's record in the state.
     #[must_use]
     pub fn record(self, raft_id: RaftId, joined_at: Timestamp) -> NodeRecord {
         NodeRecord {
@@ -328,7 +324,7 @@ impl Admission {
     }
 }
 
-/// Decisions of the reconciler on a rollout.
+/// The reconciler's decisions for a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Decision {
     Assign {
@@ -374,7 +370,7 @@ pub enum Decision {
     GiveTurn {
         node: NodeId,
     },
-    /// The node made no use of its turn and must ask again.
+    /// The node did not use its turn and must request another.
     TakeTurn {
         node: NodeId,
         why: Spent,
@@ -383,7 +379,7 @@ pub enum Decision {
     CallOperator {
         nodes: Vec<Stranded>,
     },
-    /// Saves how much of the deadlines is used up.
+    /// Saves the time elapsed towards each deadline.
     RecordElapsed {
         elapsed: Elapsed,
     },
@@ -393,20 +389,20 @@ pub enum Decision {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Spent {
-    /// The node was not heard from again.
+    /// The node stopped responding.
     Silent,
-    /// The node was within reach but made no progress.
+    /// The node was reachable but made no progress.
     NoProgress,
 }
 
-/// A node's answer to an order.
+/// A node's response to an order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Report {
-    /// The release cannot be fetched for now; the node retries.
+    /// The release cannot be fetched yet; the node retries.
     CannotFetch {
         reason: String,
     },
-    /// The release is here after all, and placed.
+    /// A retry succeeded: the release is fetched and placed.
     Fetched,
     /// Placed, and every check passed for `method`.
     Prepared {
@@ -419,11 +415,9 @@ pub enum Report {
     Stage {
         stage: Stage,
     },
-    /// The verdict is healthy.
     Healthy {
         boot_nonce: BootNonce,
     },
-    /// The verdict is failed.
     Failed {
         failure: Failure,
     },
@@ -431,34 +425,34 @@ pub enum Report {
     ReadyToCommit {
         boot_nonce: BootNonce,
     },
-    /// The order needs the running app to go down, so the node asks for its turn.
+    /// The order requires stopping the running app, so the node requests its turn.
     AskTurn,
-    /// `to` is permanent and runs.
+    /// `to` is permanent and running.
     Committed,
-    /// `from` is permanent and runs. After a first installation: nothing is placed.
+    /// `from` is permanent and running. After a first installation, nothing is installed.
     Reverted {
         by: Option<RollbackStrategy>,
         tried: Vec<TriedStrategy>,
     },
-    /// Every rung failed.
+    /// Every rollback strategy failed.
     RevertFailed {
         tried: Vec<TriedStrategy>,
     },
 }
 
-/// Notes on a node's part of a rollout, beside its answers to orders.
+/// Notes on a node's part of a rollout, sent separately from its responses to orders.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Noted {
     pub rollout: RolloutId,
     pub notes: Notes,
 }
 
-/// How the revert of an orphan ended.
+/// The result of an orphaned node's rollback.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OrphanOutcome {
-    /// This pair is permanent; `None` means that nothing is placed.
+    /// This revision is permanent; `None` if nothing is installed.
     Back { version: Option<Revision> },
-    /// Every rung failed.
+    /// Every rollback strategy failed.
     Stuck { tried: Vec<TriedStrategy> },
 }
 

@@ -1,4 +1,4 @@
-//! Events for people (`relupctl events`), and why nodes fail. No decision uses events.
+//! The events that `relupctl events` shows, and the causes of node failures. No decision depends on events.
 
 use crate::driver::{Condition, Method, Observation, Revision, RollbackStrategy};
 use crate::format::{Format, Told};
@@ -15,9 +15,9 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Rises without gaps.
+    /// Consecutive.
     pub number: u64,
-    /// By the proposer's clock.
+    /// From the proposer's clock.
     pub at: Timestamp,
     pub actor: Actor,
     pub app: Option<AppName>,
@@ -27,7 +27,7 @@ pub struct Event {
     pub what: Told<Happened>,
 }
 
-/// What happened to the app, node or rollout of the event.
+/// What happened to the event's app, node or rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Happened {
@@ -40,7 +40,7 @@ pub enum Happened {
     },
     ReleaseRemoved {
         release: ReleaseId,
-        /// By the `keep` of its apps, not by an operator.
+        /// Removed because of its apps' `keep` limit, not by an operator.
         is_surplus: bool,
     },
     #[serde(rename = "mishap")]
@@ -52,9 +52,9 @@ pub enum Happened {
     },
     AppCreated,
     SpecChanged,
-    /// The app was ordered to end for good.
+    /// The app's removal was requested.
     RemovalOrdered,
-    /// The app has ended for good: on this node, or everywhere.
+    /// The app was removed, from this node or from all nodes.
     AppGone,
     /// The app was ordered to run or to stop.
     RunningOrdered {
@@ -73,7 +73,7 @@ pub enum Happened {
         name: String,
         end: TaskEnd,
     },
-    /// An operator decided about a task whose end is unknown.
+    /// An operator resolved a task with an unknown outcome.
     TaskSettled {
         name: String,
         again: bool,
@@ -83,7 +83,7 @@ pub enum Happened {
     },
     /// A node was ordered to repair one app, or all of its apps.
     RepairOrdered,
-    /// A join token was made.
+    /// A join token was created.
     TokenMade {
         token: TokenId,
         expires_at: Timestamp,
@@ -131,18 +131,18 @@ pub enum Happened {
     Halted {
         reason: HaltReason,
     },
-    /// From here on the rollout only goes forward, unless a verdict fails.
+    /// From this point the rollout only moves forward, unless a node fails.
     CommitDecided,
     Ended {
         outcome: Ending,
     },
-    /// The node takes no part in the rollout.
+    /// The rollout skips the node.
     LeftOut {
         reason: Told<LeftOut>,
     },
     /// The node may take its app down.
     TurnGiven,
-    /// The node may no longer take its app down.
+    /// The node lost permission to take its app down.
     TurnTaken {
         why: Spent,
     },
@@ -152,29 +152,29 @@ pub enum Happened {
     Answered {
         answer: Answer,
     },
-    /// The node reverted by itself while it had no contact; `back` says whether it succeeded.
+    /// The node rolled back on its own while it could not reach a leader; `back` is whether that succeeded.
     Orphaned {
         back: bool,
     },
 }
 
-/// Somebody runs code in an app's VM. Which code is recorded nowhere.
+/// An operator runs code in an app's VM. The code itself is never recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Visit {
-    /// Else it is one expression.
+    /// False for a single expression.
     pub is_console: bool,
-    /// `None` at its beginning.
+    /// `None` when the session starts.
     pub lasted: Option<Duration>,
 }
 
-/// What went wrong with an app on a node. The texts are quoted from there.
+/// A problem with an app on a node. The strings are quoted from that node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Incident {
-    /// A failed check or step, or a fall.
+    /// A failed check or step, or a crash.
     #[serde(rename = "ill")]
     Unhealthy { why: String },
-    /// Its VM has written a crash dump.
+    /// The VM wrote a crash dump.
     Dumped { name: String, slogan: String },
 }
 
@@ -189,7 +189,7 @@ pub enum Ending {
 }
 
 impl Ending {
-    /// The end that belongs to a phase; `None` while the rollout runs.
+    /// The outcome for a terminal phase; `None` while the rollout is running.
     #[must_use]
     pub const fn of(phase: &Phase) -> Option<Self> {
         Some(match phase {
@@ -249,7 +249,7 @@ pub enum Failure {
     Install {
         reason: Told<Cause>,
     },
-    /// The VM does not run `to` entirely.
+    /// The VM is not fully running `to`.
     Verify {
         reason: Told<Cause>,
     },
@@ -258,7 +258,7 @@ pub enum Failure {
         check: String,
         reason: String,
     },
-    /// The VM died, or is another boot than the one that was judged.
+    /// The VM crashed, or is a different boot from the one whose health was checked.
     VmDied {
         detail: Told<Cause>,
     },
@@ -271,12 +271,12 @@ pub enum Failure {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
-    /// In the words of the VM, the host or the driver.
+    /// A message quoted from the VM, the host or the driver.
     Quoted {
         words: String,
         accident: Option<Accident>,
     },
-    /// The node's ledger was unreadable, so the installation may have begun before.
+    /// The node's ledger was unreadable, so the installation may already have started.
     LedgerLost,
     /// The node does not run the version that the order starts from.
     Elsewhere {
@@ -288,23 +288,23 @@ pub enum Cause {
         by: Interruption,
         seen: Box<Observation>,
     },
-    /// The installation ended, but another version runs. `seemed_well`: the driver reported success.
+    /// The installation finished, but another version is running. `seemed_well` means the driver reported success.
     NotRunning {
         to: Revision,
         seemed_well: bool,
         seen: Box<Observation>,
     },
-    /// The new version ran, and now modules or configuration of another one are mixed in.
+    /// The new version was running, but modules or configuration of another version have been mixed in.
     Mixed {
         to: Revision,
         condition: Condition,
     },
-    /// The new version ran, and is gone.
+    /// The new version was running, but has disappeared.
     TrialGone {
         to: Revision,
         seen: Box<Observation>,
     },
-    /// Processes were suspended for longer than the policy allows. `longest: None`: it could not be measured.
+    /// Processes were suspended for longer than the policy allows. `longest` is `None` if it could not be measured.
     Suspended {
         longest: Option<Duration>,
         limit: Duration,
@@ -314,7 +314,7 @@ pub enum Cause {
         after: Duration,
         processes: Vec<String>,
     },
-    /// The VM boot under judgement has ended.
+    /// The VM boot whose health was being checked has ended.
     #[serde(rename = "life-ended")]
     VmEnded {
         #[serde(rename = "life")]
@@ -322,7 +322,7 @@ pub enum Cause {
         next: Option<BootNonce>,
         rebooted: bool,
     },
-    /// The VM that reported ready-to-commit is another boot than the one judged healthy.
+    /// The VM that reported ready-to-commit is a different boot from the one that was healthy.
     #[serde(rename = "another-life")]
     AnotherVm,
     /// The app did not stay up after this many starts.
@@ -343,7 +343,7 @@ pub enum Interruption {
     HostRebooted,
 }
 
-/// Problems of a host that can hit any release.
+/// Host problems that could affect any release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Accident {
@@ -351,22 +351,22 @@ pub enum Accident {
     PortTaken,
     /// Another Erlang node uses the app's node name.
     NameTaken,
-    /// The host rebooted or refused something, e.g. because of a full disk or a silent service manager.
+    /// The host rebooted or an operation on it failed, e.g. due to a full disk or an unresponsive service manager.
     Host,
-    /// A precondition failed, so nothing began.
+    /// A precondition failed, so nothing was started.
     NotBegun,
-    /// The VM ended during its boot, and only the host's journal knows why.
+    /// The VM exited while booting, and the reason is only in the host's journal.
     Untold,
 }
 
 impl Accident {
-    /// Recognizes messages of the Erlang runtime.
+    /// Recognizes error messages from the Erlang runtime.
     #[must_use]
     pub fn from_message(words: &str) -> Option<Self> {
-        let says = |phrase: &str| words.contains(phrase);
-        if says("seems to be in use by another Erlang node") {
+        let has = |phrase: &str| words.contains(phrase);
+        if has("seems to be in use by another Erlang node") {
             Some(Self::NameTaken)
-        } else if says("eaddrinuse") || says("address already in use") || says("Address already in use") {
+        } else if has("eaddrinuse") || has("address already in use") || has("Address already in use") {
             Some(Self::PortTaken)
         } else {
             None
@@ -375,19 +375,19 @@ impl Accident {
 }
 
 impl Failure {
-    /// Whether the release may have caused it, and not the host.
+    /// Whether the release, rather than the host, may have caused the failure.
     #[must_use]
     pub const fn may_be_caused_by_release(&self) -> bool {
         match self {
             Self::Health { .. } => true,
-            // Lingering processes run the code of the release before, and a host that cannot make this
-            // release permanent could do so with none.
+            // Lingering processes run the previous release's code, and a host that cannot make this release permanent
+            // would fail with any other too.
             Self::Commit { .. } => false,
             Self::Install { reason: told }
             | Self::Verify { reason: told }
             | Self::VmDied { detail: told } => {
                 match told {
-                    // From before the format was raised; the cause is unknown.
+                    // Recorded before the format was raised, so the cause is unknown.
                     Told::Text(_) => false,
                     Told::Fact(cause) => cause.may_be_caused_by_release(),
                 }
@@ -402,10 +402,10 @@ impl Cause {
             Self::Quoted { accident, .. } | Self::Crashed { accident, .. } => accident.is_none(),
             Self::CutOff { by, .. } => !matches!(by, Interruption::HostRebooted),
             Self::VmEnded { rebooted, .. } => !*rebooted,
-            // If the driver did not report success and another version runs, somebody installed that one.
+            // If the driver did not report success, the other version was installed outside this rollout.
             Self::NotRunning { seemed_well, .. } => *seemed_well,
             Self::AnotherVm => true,
-            // Caused by modules that somebody else loaded, by a setting, or possibly by a reboot.
+            // Caused by modules loaded outside relupd, by a setting, or possibly by a reboot.
             Self::LedgerLost
             | Self::Elsewhere { .. }
             | Self::Mixed { .. }
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_release_is_blamed_only_for_what_another_would_have_survived() {
+    fn a_release_is_not_blamed_for_host_problems() {
         let quoted = |accident| Failure::Install {
             reason: Told::Fact(Cause::Quoted { words: "no".to_owned(), accident }),
         };

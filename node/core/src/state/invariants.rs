@@ -16,24 +16,24 @@ pub struct Violation {
 }
 
 impl ClusterState {
-    /// Checks every invariant that the state alone can prove.
+    /// Checks every invariant that can be verified from the state alone.
     #[must_use]
     pub fn violations(&self) -> Vec<Violation> {
         let mut found = Vec::new();
-        self.at_most_one_rollout_is_on_its_way_per_app(&mut found);
-        self.orders_that_nobody_has_begun_end_with_a_halt(&mut found);
-        self.every_order_has_a_number_of_its_own(&mut found);
-        self.no_more_than_max_in_flight_are_at_work(&mut found);
+        self.at_most_one_rollout_runs_per_app(&mut found);
+        self.a_halt_cancels_unstarted_orders(&mut found);
+        self.every_order_has_a_unique_generation(&mut found);
+        self.at_most_max_in_flight_are_in_progress(&mut found);
         for rollout in self.rollouts.values() {
             terminal_means_settled(rollout, &mut found);
             nothing_is_permanent_before_the_decision(rollout, &mut found);
-            only_touched_nodes_go_back(rollout, &mut found);
+            only_touched_nodes_roll_back(rollout, &mut found);
         }
         found
     }
 
-    /// S3: after a halt, the only orders forward are those that may have begun.
-    fn orders_that_nobody_has_begun_end_with_a_halt(&self, found: &mut Vec<Violation>) {
+    /// S3: after a halt, the only remaining forward orders are those that may have started.
+    fn a_halt_cancels_unstarted_orders(&self, found: &mut Vec<Violation>) {
         for app in self.apps.values() {
             for (node, instance) in &app.instances {
                 let Some(order) = &instance.assignment else { continue };
@@ -48,40 +48,40 @@ impl ClusterState {
     }
 
     /// S4: every order has its own generation.
-    fn every_order_has_a_number_of_its_own(&self, found: &mut Vec<Violation>) {
+    fn every_order_has_a_unique_generation(&self, found: &mut Vec<Violation>) {
         let mut numbers = BTreeSet::new();
         let instances = self.apps.values().flat_map(|app| app.instances.values());
         for order in instances.filter_map(|instance| instance.assignment.as_ref()) {
             let number = order.generation;
             if !numbers.insert(number) || number.0 >= self.next.generation {
-                let detail = format!("{number} was given twice, or is still to be given");
+                let detail = format!("{number} was issued twice, or has not been issued yet");
                 found.push(Violation { promise: "S4", detail });
             }
         }
     }
 
-    /// S2, over all rollouts of an app. Each may have started with another limit, so the highest one counts.
-    fn no_more_than_max_in_flight_are_at_work(&self, found: &mut Vec<Violation>) {
+    /// S2, across all rollouts of an app. They may have started with different limits, so the highest applies.
+    fn at_most_max_in_flight_are_in_progress(&self, found: &mut Vec<Violation>) {
         for (name, app) in &self.apps {
-            let at_work = self.in_flight(app);
+            let busy = self.in_flight(app);
             let of_app = self.rollouts.values().filter(|rollout| rollout.plan.app == *name);
             let limit = of_app.map(|rollout| rollout.spec.upgrade.max_in_flight).max();
-            if u32::try_from(at_work.len()).is_ok_and(|count| count > limit.unwrap_or(0)) {
-                found.push(Violation { promise: "S2", detail: format!("app {name}: {at_work:?} at work") });
+            if u32::try_from(busy.len()).is_ok_and(|count| count > limit.unwrap_or(0)) {
+                found.push(Violation { promise: "S2", detail: format!("app {name}: {busy:?} in flight") });
             }
         }
     }
 
-    fn at_most_one_rollout_is_on_its_way_per_app(&self, found: &mut Vec<Violation>) {
+    fn at_most_one_rollout_runs_per_app(&self, found: &mut Vec<Violation>) {
         for (name, app) in &self.apps {
-            let on_their_way: Vec<RolloutId> = self
+            let active: Vec<RolloutId> = self
                 .rollouts
                 .values()
                 .filter(|rollout| rollout.plan.app == *name && !rollout.phase.is_terminal())
                 .map(|rollout| rollout.id)
                 .collect();
-            if on_their_way != app.rollout.into_iter().collect::<Vec<_>>() {
-                let detail = format!("app {name} says {:?}, on their way are {on_their_way:?}", app.rollout);
+            if active != app.rollout.into_iter().collect::<Vec<_>>() {
+                let detail = format!("app {name} records {:?}, but {active:?} are running", app.rollout);
                 found.push(Violation { promise: "S1", detail });
             }
         }
@@ -139,14 +139,14 @@ fn nothing_is_permanent_before_the_decision(rollout: &Rollout, found: &mut Vec<V
     }
 }
 
-fn only_touched_nodes_go_back(rollout: &Rollout, found: &mut Vec<Violation>) {
+fn only_touched_nodes_roll_back(rollout: &Rollout, found: &mut Vec<Violation>) {
     let back = |step: &Step| {
         matches!(step, Step::Reverting { .. } | Step::Reverted { .. } | Step::RevertFailed { .. })
     };
     if rollout.nodes.values().any(|node| node.touched.is_none() && back(&node.step)) {
         found.push(Violation {
             promise: "S7",
-            detail: format!("{}: an untouched node goes back", rollout.id),
+            detail: format!("{}: an untouched node rolls back", rollout.id),
         });
     }
 }
@@ -186,15 +186,15 @@ mod tests {
 
     /// Two rollouts of the app: the first on node 1, the second on nodes 1 and 2.
     fn two(first: Rollout, second: Rollout) -> ClusterState {
-        let on_its_way =
+        let active_id =
             [(FIRST, &first), (SECOND, &second)].into_iter().find(|(_, of)| !of.phase.is_terminal());
-        let on_its_way = on_its_way.map(|(id, _)| id);
+        let active_id = active_id.map(|(id, _)| id);
         let mut state = cluster_with(second);
         let mut second = (*state.rollouts[&FIRST]).clone();
         second.id = SECOND;
         state.rollouts.insert(SECOND, Arc::new(second));
         state.rollouts.insert(FIRST, Arc::new(first));
-        state.apps.get_mut(&app()).unwrap().rollout = on_its_way;
+        state.apps.get_mut(&app()).unwrap().rollout = active_id;
         state
     }
 
@@ -209,15 +209,15 @@ mod tests {
 
     #[test]
     fn s1_an_app_names_its_running_rollout_and_no_ended_one() {
-        let says = |phase, step, said| {
+        let recording = |phase, step, recorded| {
             let mut state = cluster_with(rollout(phase, [step]));
-            state.apps.get_mut(&app()).unwrap().rollout = said;
+            state.apps.get_mut(&app()).unwrap().rollout = recorded;
             broken(&state)
         };
-        assert_eq!(says(Phase::Rolling, healthy(), Some(FIRST)), nothing());
-        assert_eq!(says(Phase::Rolling, healthy(), None), BTreeSet::from(["S1"]));
-        assert_eq!(says(Phase::Completed, Step::Committed, None), nothing());
-        assert_eq!(says(Phase::Completed, Step::Committed, Some(FIRST)), BTreeSet::from(["S1"]));
+        assert_eq!(recording(Phase::Rolling, healthy(), Some(FIRST)), nothing());
+        assert_eq!(recording(Phase::Rolling, healthy(), None), BTreeSet::from(["S1"]));
+        assert_eq!(recording(Phase::Completed, Step::Committed, None), nothing());
+        assert_eq!(recording(Phase::Completed, Step::Committed, Some(FIRST)), BTreeSet::from(["S1"]));
     }
 
     #[test]
@@ -230,22 +230,22 @@ mod tests {
     }
 
     #[test]
-    fn s2_at_most_max_in_flight_nodes_are_at_work() {
-        let at_work = |limit| {
+    fn s2_at_most_max_in_flight_nodes_are_in_progress() {
+        let busy = |limit| {
             let mut rolling =
                 rollout(Phase::Rolling, [upgrading(Stage::Installing), upgrading(Stage::Baking)]);
             rolling.spec.upgrade.max_in_flight = limit;
             let state = ordered(cluster_with(rolling), 1, Order::Upgrade, 1, FIRST);
             broken(&ordered(state, 2, Order::Upgrade, 2, FIRST))
         };
-        assert_eq!(at_work(1), BTreeSet::from(["S2"]));
-        assert_eq!(at_work(2), nothing());
-        assert_eq!(at_work(3), nothing());
+        assert_eq!(busy(1), BTreeSet::from(["S2"]));
+        assert_eq!(busy(2), nothing());
+        assert_eq!(busy(3), nothing());
     }
 
     #[test]
     fn s2_pending_work_of_an_ended_rollout_counts_and_the_higher_limit_applies() {
-        let at_work = |limit| {
+        let busy = |limit| {
             let given = Step::Reverting { generation: Generation(1), turn: Turn::Given, tried: vec![] };
             let mut left = rollout(Phase::NeedsOperator { reason: Some(aborted()), nodes: vec![] }, [given]);
             left.spec.upgrade.max_in_flight = limit;
@@ -253,12 +253,12 @@ mod tests {
             let state = ordered(two(left, next), 1, Order::Revert, 1, FIRST);
             broken(&ordered(state, 2, Order::Upgrade, 2, SECOND))
         };
-        assert_eq!(at_work(1), BTreeSet::from(["S2"]));
-        assert_eq!(at_work(2), nothing());
+        assert_eq!(busy(1), BTreeSet::from(["S2"]));
+        assert_eq!(busy(2), nothing());
     }
 
     #[test]
-    fn s3_an_order_forward_that_has_not_begun_ends_with_a_halt() {
+    fn s3_a_halt_cancels_a_forward_order_that_has_not_started() {
         let upgrade = |phase: Phase, stage| {
             let state = cluster_with(rollout(phase, [upgrading(stage)]));
             broken(&ordered(state, 1, Order::Upgrade, 1, FIRST)).contains("S3")
@@ -276,15 +276,12 @@ mod tests {
             ]
         );
         let halted = || Phase::Halted { reason: aborted() };
-        assert!(
-            !upgrade(halted(), Stage::Installing),
-            "it may have been begun, and is told by the next order"
-        );
+        assert!(!upgrade(halted(), Stage::Installing), "it may have started; the next order supersedes it");
         assert!(!upgrade(halted(), Stage::Baking));
     }
 
     #[test]
-    fn s3_after_a_halt_only_orders_that_have_not_begun_are_faults() {
+    fn s3_after_a_halt_only_unstarted_orders_are_violations() {
         let found = |order, step| {
             let halted = rollout(Phase::Halted { reason: aborted() }, [step]);
             broken(&ordered(cluster_with(halted), 1, order, 1, FIRST))
@@ -304,8 +301,8 @@ mod tests {
             broken(&ordered(state, 2, Order::Drain, second, FIRST))
         };
         assert_eq!(orders(8, 9), nothing());
-        assert_eq!(orders(8, 8), BTreeSet::from(["S4"]), "given twice");
-        assert_eq!(orders(8, 10), BTreeSet::from(["S4"]), "will be given again");
+        assert_eq!(orders(8, 8), BTreeSet::from(["S4"]), "issued twice");
+        assert_eq!(orders(8, 10), BTreeSet::from(["S4"]), "would be issued again");
     }
 
     #[test]
@@ -325,7 +322,7 @@ mod tests {
             let is_there = is_left_out || step == Step::Committed;
             assert_eq!(settled(Phase::Completed, true, &step), is_there, "{step:?}");
             assert_eq!(settled(reverted(), true, &step), is_back, "{step:?}");
-            assert!(settled(reverted(), false, &step), "it was never anywhere else: {step:?}");
+            assert!(settled(reverted(), false, &step), "it never changed: {step:?}");
             assert!(settled(refused(), false, &step), "{step:?}");
             assert!(!settled(refused(), true, &step), "nothing has changed: {step:?}");
         }
@@ -334,9 +331,9 @@ mod tests {
     #[test]
     fn s5_ignores_running_rollouts_and_those_that_need_an_operator() {
         for phase in phases() {
-            let asks = matches!(phase, Phase::Completed | Phase::Refused { .. } | Phase::Reverted { .. });
+            let applies = matches!(phase, Phase::Completed | Phase::Refused { .. } | Phase::Reverted { .. });
             let found = broken(&cluster_with(rollout(phase.clone(), [healthy()])));
-            assert_eq!(found.contains("S5"), asks, "{phase:?}");
+            assert_eq!(found.contains("S5"), applies, "{phase:?}");
         }
     }
 
@@ -353,13 +350,13 @@ mod tests {
                 let permanent = matches!(step, Step::Committing { .. } | Step::Committed);
                 let found = early(&phase, Permanent::AtEnd, &step);
                 assert_eq!(found, permanent && before.contains(&phase), "{phase:?}: {step:?}");
-                assert!(!early(&phase, Permanent::PerNode, &step), "each for itself: {phase:?}: {step:?}");
+                assert!(!early(&phase, Permanent::PerNode, &step), "per node: {phase:?}: {step:?}");
             }
         }
     }
 
     #[test]
-    fn s7_only_touched_nodes_revert() {
+    fn s7_only_touched_nodes_roll_back() {
         for step in steps() {
             let mut reverting = rollout(Phase::Reverting { reason: aborted() }, [skipped(), step.clone()]);
             let back =
@@ -371,13 +368,13 @@ mod tests {
     }
 
     #[test]
-    fn a_violation_says_where_it_is() {
+    fn a_violation_includes_its_location() {
         let mut untouched = rollout(Phase::Reverting { reason: aborted() }, [Step::Reverted { by: None }]);
         progress(&mut untouched, 1).touched = None;
         let found = cluster_with(untouched).violations();
         assert_eq!(
             found,
-            [Violation { promise: "S7", detail: "r1: an untouched node goes back".to_owned() }]
+            [Violation { promise: "S7", detail: "r1: an untouched node rolls back".to_owned() }]
         );
         let state = cluster_with(rollout(Phase::Halted { reason: aborted() }, [Step::Planned]));
         let found = ordered(state, 1, Order::Prepare, 1, FIRST).violations();

@@ -35,7 +35,7 @@ impl Rollout {
             (matches!(self.phase, Phase::Preparing), matches!(self.phase, Phase::Rolling));
         let forward = preparing || rolling || matches!(self.phase, Phase::Committing { .. });
         match decision {
-            // `order` checks it, because it knows the node.
+            // Checked by `order`, which knows the node.
             Decision::Assign { .. } => true,
             Decision::RecordElapsed { .. } => !self.phase.is_terminal(),
             Decision::GiveTurn { node } => self.turn_of(*node) == Some(Turn::Asked),
@@ -86,7 +86,7 @@ impl Rollout {
         }
     }
 
-    /// Whether it moves forward and can be paused: not halted, and not decided.
+    /// Whether the rollout is advancing and can be paused: it has neither halted nor decided to commit.
     pub(crate) const fn goes_forward(&self) -> bool {
         matches!(self.phase, Phase::Preparing | Phase::Rolling | Phase::Committing { decided: false })
     }
@@ -96,14 +96,14 @@ impl Rollout {
         self.nodes.values().any(|progress| !matches!(progress.step, Step::Skipped { .. }))
     }
 
-    /// Whether every node that takes part is in such a step.
+    /// Whether the predicate holds for every node that is not skipped.
     fn all(&self, holds: impl Fn(&Step) -> bool) -> bool {
         self.nodes
             .values()
             .all(|progress| holds(&progress.step) || matches!(progress.step, Step::Skipped { .. }))
     }
 
-    /// Nodes at work: ordered to upgrade or in their turn, and without a result yet (S2).
+    /// Nodes in progress: ordered to upgrade or taking their turn, with no result yet (S2).
     #[must_use]
     pub fn in_flight(&self) -> Vec<NodeId> {
         self.nodes
@@ -113,7 +113,7 @@ impl Rollout {
             .collect()
     }
 
-    /// Whether it runs, or has ended with nodes that still have to revert or commit.
+    /// Whether the rollout is running, or has ended with nodes that still have to roll back or commit.
     #[must_use]
     pub fn needs_leader(&self) -> bool {
         let owed = |progress: &Arc<NodeProgress>| progress.step.turn().is_some();
@@ -166,7 +166,7 @@ impl Rollout {
             (Order::Commit, Phase::Rolling, Step::ReadyToCommit { .. }) if per_node => {
                 Step::Committing { generation, turn: Turn::NotAsked }
             }
-            // S7: only touched nodes revert.
+            // S7: only touched nodes roll back.
             (Order::Revert, Phase::Reverting { .. }, step)
                 if progress.touched.is_some()
                     && !matches!(step, Step::Reverting { .. } | Step::Reverted { .. }) =>
@@ -183,7 +183,7 @@ impl Rollout {
 }
 
 impl Step {
-    /// Whether the node runs the new version and was judged healthy.
+    /// Whether the node runs the new version and has passed its health checks.
     #[must_use]
     pub const fn is_proved(&self) -> bool {
         matches!(
@@ -196,13 +196,13 @@ impl Step {
         )
     }
 
-    /// Whether the node is ordered to upgrade or in its turn, and has not reported a result.
+    /// Whether the node is ordered to upgrade or taking its turn, and has not reported a result.
     #[must_use]
     pub const fn is_in_flight(&self) -> bool {
         matches!(self, Self::Upgrading { .. }) || matches!(self.turn(), Some(Turn::Given))
     }
 
-    /// This step after the node has asked for its turn. A turn that it already has stays.
+    /// This step after the node has requested its turn. A turn that was already granted is kept.
     pub(crate) fn asked(&self) -> Self {
         let mut asked = self.clone();
         if let Self::Committing { turn, .. } | Self::Reverting { turn, .. } = &mut asked
@@ -236,7 +236,7 @@ impl Step {
 }
 
 impl NodeProgress {
-    /// Results of preflight, as far as known.
+    /// The preflight results known so far.
     #[must_use]
     pub fn preflight(&self) -> &[Check] {
         match &self.step {
@@ -257,7 +257,7 @@ impl NodeProgress {
         }
     }
 
-    /// Whether it runs `from` again, or has left the cluster.
+    /// Whether the node runs `from` again, or has left the cluster.
     #[must_use]
     pub const fn is_back(&self) -> bool {
         matches!(self.step, Step::Reverted { .. } | Step::Skipped { .. })

@@ -1,5 +1,5 @@
-//! The replicated state. PURE, as `node/tests/daemon/purity.rs` checks. The same log leads to the same state
-//! on every node (S8), so nothing here may depend on anything but the state and the entry.
+//! The replicated state. The same log must produce the same state on every node (S8), so this module may depend only on
+//! the state and the entry. `node/tests/daemon/purity.rs` checks that it has no side effects.
 
 pub mod app;
 pub mod app_cluster;
@@ -38,12 +38,12 @@ pub type Outcome = Result<Applied, Rejection>;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterState {
     pub cluster: ClusterId,
-    /// The format that all nodes write, and can read.
+    /// The format that all nodes read and write.
     #[serde(default = "Format::first")]
     pub format: Format,
     pub authority: Arc<Authority>,
-    /// Present and removed nodes. Shared, like all large parts: the state is copied for every entry that is
-    /// applied during a read, and an entry changes little of it.
+    /// Current and removed nodes. Behind an `Arc`, like all large parts: the state is cloned for every entry applied
+    /// during a read, and an entry changes little of it.
     pub nodes: BTreeMap<NodeId, Arc<NodeRecord>>,
     pub releases: Arc<BTreeMap<ReleaseName, BTreeMap<ReleaseVersion, ReleaseRecord>>>,
     /// Since format 11.
@@ -58,7 +58,6 @@ pub struct ClusterState {
     pub rollouts: BTreeMap<RolloutId, Arc<Rollout>>,
     /// Latest events, oldest first.
     pub events: VecDeque<Arc<Event>>,
-    /// The next free numbers.
     pub next: Counters,
     /// Outcomes of the latest commands, oldest first, so that a command that is sent twice is applied once.
     pub recent: VecDeque<(CommandId, Outcome)>,
@@ -74,7 +73,7 @@ pub struct Authority {
     /// Revoked certificates: serial number (lower-case hex) and end of validity. Expired ones are refused
     /// anyway, so they are dropped.
     pub revoked: BTreeMap<String, Timestamp>,
-    /// Join tokens until they expire, used ones too.
+    /// Unexpired join tokens, including used ones.
     pub tokens: BTreeMap<TokenId, TokenRecord>,
     pub operators: BTreeMap<String, OperatorRecord>,
 }
@@ -90,7 +89,7 @@ pub struct Quarantine {
     pub since: Timestamp,
 }
 
-/// The next free numbers. They only rise.
+/// The next unused ids. They only increase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
     pub raft_id: u64,
@@ -100,7 +99,7 @@ pub struct Counters {
     pub event: u64,
 }
 
-/// The beginning of a cluster: its first node and its CA.
+/// The initial state of a cluster: its first node and its CA.
 #[derive(Clone, Debug)]
 pub struct Genesis {
     pub cluster: ClusterId,
@@ -153,11 +152,7 @@ impl ClusterState {
         }
     }
 
-    /// A node that belongs to the cluster.
-    ///
-    /// # Errors
-    ///
-    /// `NoSuchNode` if it never joined or was removed.
+    /// A member of the cluster. Fails if the node never joined or was removed.
     pub fn present(&self, node: NodeId) -> Result<&NodeRecord, Rejection> {
         self.nodes
             .get(&node)
@@ -170,16 +165,10 @@ impl ClusterState {
         self.nodes.values().map(Arc::as_ref).filter(|record| record.is_present())
     }
 
-    /// # Errors
-    ///
-    /// `NoSuchApp`.
     pub fn app(&self, name: &AppName) -> Result<&App, Rejection> {
         self.apps.get(name).ok_or_else(|| Rejection::NoSuchApp(name.clone()))
     }
 
-    /// # Errors
-    ///
-    /// `NoSuchRelease`.
     pub fn release(&self, name: &ReleaseName, version: &ReleaseVersion) -> Result<&ReleaseRecord, Rejection> {
         self.releases
             .get(name)
@@ -192,9 +181,6 @@ impl ClusterState {
         self.removed.get(name)?.get(version)
     }
 
-    /// # Errors
-    ///
-    /// `NoSuchRollout`.
     pub fn rollout(&self, id: RolloutId) -> Result<&Rollout, Rejection> {
         self.rollouts.get(&id).map(Arc::as_ref).ok_or(Rejection::NoSuchRollout(id))
     }
@@ -203,7 +189,7 @@ impl ClusterState {
         self.rollouts.get_mut(&id).map(Arc::make_mut).ok_or(Rejection::NoSuchRollout(id))
     }
 
-    /// The pairs that rollbacks lead to, one after the other.
+    /// The revisions that successive rollbacks would return to.
     pub fn earlier_revisions<'a>(&self, app: &'a App) -> impl Iterator<Item = &'a RevisionId> {
         let current = app.current.as_ref();
         let revisions = app.history.iter().rev().map(|past| &past.revision);
@@ -216,20 +202,17 @@ impl ClusterState {
         })
     }
 
-    /// Nodes of the app that are at work, over all of its rollouts (S2).
+    /// The app's nodes that are in progress, across all of its rollouts (S2).
     #[must_use]
     pub fn in_flight(&self, app: &App) -> Vec<NodeId> {
-        let at_work = |node: &NodeId, instance: &app::Instance| {
+        let if_in_flight = |node: &NodeId, instance: &app::Instance| {
             let assignment = instance.assignment.as_ref()?;
             let step = &self.rollouts.get(&assignment.rollout)?.nodes.get(node)?.step;
             step.is_in_flight().then_some(*node)
         };
-        app.instances.iter().filter_map(|(node, instance)| at_work(node, instance)).collect()
+        app.instances.iter().filter_map(|(node, instance)| if_in_flight(node, instance)).collect()
     }
 
-    /// # Errors
-    ///
-    /// `Quarantined`, with the failure that led to it.
     pub fn refuse_quarantined(&self, release: &release::ReleaseId) -> Result<(), Rejection> {
         match self.quarantine.get(&release.manifest) {
             None => Ok(()),

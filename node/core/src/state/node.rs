@@ -9,7 +9,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
 
-/// A node. Its record stays after the removal, so that its raft id and certificates never return.
+/// A node. The record is kept after removal, so that its raft id and certificates are never reused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
     pub id: NodeId,
@@ -24,7 +24,7 @@ pub struct NodeRecord {
     pub sealing_key: Vec<u8>,
     /// Certificates that are still valid.
     pub certificates: Vec<Certificate>,
-    /// A signing request (DER) for a new certificate. A voter has to answer it.
+    /// A pending certificate signing request (DER), for a voter to sign.
     pub renewal: Option<Vec<u8>>,
     /// The latest renewed certificate (DER), for the node to pick up.
     pub renewed: Option<Vec<u8>>,
@@ -39,12 +39,12 @@ pub struct NodeRecord {
     pub drain: Option<Drain>,
 }
 
-/// The host is about to be serviced: rollouts leave it out, and others vote.
+/// Marks a host for maintenance: rollouts skip it, and other nodes vote instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
-    /// The leader ends the drain then; `None`: an operator does.
+    /// When the leader ends the drain. If `None`, an operator has to.
     pub until: Option<Timestamp>,
-    /// Apps go on, and start when the host does.
+    /// Apps keep running, and start when the host boots.
     pub keeps_apps: bool,
 }
 
@@ -54,7 +54,7 @@ impl NodeRecord {
         matches!(self.membership, Membership::Present)
     }
 
-    /// Whether its apps are stopped, for as long as it is drained.
+    /// Whether the node is drained with its apps stopped.
     #[must_use]
     pub fn stops_apps(&self) -> bool {
         self.drain.as_ref().is_some_and(|drain| !drain.keeps_apps)
@@ -78,7 +78,6 @@ pub enum Membership {
 pub struct Certificate {
     /// Lower-case hex.
     pub serial: String,
-    /// End of validity.
     pub not_after: Timestamp,
 }
 
@@ -90,12 +89,12 @@ pub struct OperatorRecord {
     pub role: Role,
     pub certificate: Certificate,
     pub added_at: Timestamp,
-    /// May run code in the VMs of apps. No role includes that.
+    /// May run code in the apps' VMs. No role implies this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub console: bool,
 }
 
-/// What an operator may do. Each role includes the ones before it.
+/// An operator's permissions. Each role includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -134,13 +133,11 @@ impl fmt::Display for Role {
     }
 }
 
-/// A join token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRecord {
     pub id: TokenId,
-    /// Hash of the secret, which the cluster does not know.
+    /// The cluster stores only the hash of the secret.
     pub secret_hash: Digest,
-    /// The token cannot be used after this time.
     pub expires_at: Timestamp,
     pub created_by: String,
     /// The node that joined with it.

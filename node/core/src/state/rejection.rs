@@ -1,4 +1,4 @@
-//! Reasons to reject a command: when it is applied, or before it enters the log.
+//! Reasons for rejecting a command, either when it is applied or before it enters the log.
 
 use crate::format::{Format, Told};
 use crate::ids::{
@@ -13,9 +13,8 @@ use serde::{Deserialize, Serialize};
 /// The command was refused and changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rejection {
-    /// It never joined, or was removed.
+    /// The node never joined, or was removed.
     NoSuchNode(NodeId),
-    /// Names of nodes are unique.
     NodeNameTaken {
         name: String,
     },
@@ -24,10 +23,9 @@ pub enum Rejection {
         token: TokenId,
         reason: Told<BadToken>,
     },
-    /// Names of operators are unique.
     OperatorExists(String),
     NoSuchOperator(String),
-    /// This version exists with other content.
+    /// This version already exists with different content.
     ReleaseDiffers {
         name: ReleaseName,
         version: ReleaseVersion,
@@ -40,7 +38,7 @@ pub enum Rejection {
         app: AppName,
         node: Option<NodeId>,
     },
-    /// With another name, the node would look for this app in another release root.
+    /// Renaming the node would change this app's release root.
     RootNamesNode(AppName),
     /// A release that has run cannot be replaced.
     ReleaseRan {
@@ -59,7 +57,7 @@ pub enum Rejection {
     },
     NotQuarantined(Digest),
     NoSuchApp(AppName),
-    /// No node has the labels of the spec.
+    /// No node has the labels that the spec requires.
     NobodyMatches {
         app: AppName,
         labels: String,
@@ -71,7 +69,7 @@ pub enum Rejection {
         when: Told<SpecLock>,
     },
     NoSuchPlan(PlanId),
-    /// Something that the plan rests on has changed.
+    /// Something that the plan depends on has changed.
     StalePlan {
         plan: PlanId,
         app: AppName,
@@ -83,15 +81,15 @@ pub enum Rejection {
         app: AppName,
         version: ReleaseVersion,
     },
-    /// There is no version yet to plan settings or a restart for.
+    /// No version has been deployed, so there is nothing to reconfigure or restart.
     NeverRolledOut {
         app: AppName,
     },
-    /// A stopped app is not restarted.
+    /// A stopped app cannot be restarted.
     Stopped {
         app: AppName,
     },
-    /// Nothing is left that a rollback could lead to.
+    /// There is no earlier revision to roll back to.
     #[serde(rename = "NoEarlierPair")]
     NoEarlierRevision {
         app: AppName,
@@ -102,11 +100,11 @@ pub enum Rejection {
         version: ReleaseVersion,
         names: Vec<String>,
     },
-    /// No task of the rollout waits for an operator to say how it has ended.
+    /// The rollout has no task with an unknown outcome for an operator to resolve.
     NoOpenTask {
         rollout: RolloutId,
     },
-    /// The environment names secrets that nobody has set.
+    /// The environment uses secrets that are not set.
     SecretsNotSet {
         app: AppName,
         names: Vec<String>,
@@ -115,44 +113,44 @@ pub enum Rejection {
         app: AppName,
         name: String,
     },
-    /// The environment names this secret.
+    /// The environment uses this secret.
     SecretInUse {
         app: AppName,
         name: String,
     },
-    /// Another app has this release root on the node.
+    /// Another app uses this release root on the node.
     RootTaken {
         app: AppName,
         node: NodeId,
         root: String,
     },
-    /// The app is being removed, and has not ended on these nodes yet.
+    /// The app is being removed, and is still present on these nodes.
     BeingRemoved {
         app: AppName,
         nodes: Vec<NodeId>,
     },
-    /// An ended rollout left these nodes on trial, so it is unclear which version they should come from.
+    /// An ended rollout left trials on these nodes, so it is unclear which version they would upgrade from.
     OnTrial {
         app: AppName,
         nodes: Vec<NodeId>,
     },
-    /// The names and the port of an Erlang cluster cannot change under its VMs.
+    /// An Erlang cluster's names and port cannot change while VMs use them.
     #[serde(rename = "SeatsInUse")]
     IdentitiesInUse {
         app: AppName,
         naming: String,
         port: u16,
     },
-    /// By the Erlang cluster of this app.
+    /// This app's Erlang cluster already uses the port.
     PortTaken {
         port: u16,
         app: AppName,
     },
-    /// The release cannot speak TLS.
+    /// The release does not support TLS.
     NoSsl {
         version: ReleaseVersion,
     },
-    /// The policy is `hot`, and a library changes that carries the connections between the nodes.
+    /// The policy is `hot`, but the upgrade changes a library that TLS distribution depends on.
     TlsNeedsRestart {
         library: String,
     },
@@ -162,14 +160,14 @@ pub enum Rejection {
         app: AppName,
         need: Need,
     },
-    /// The node still has to revert the app, or to make its release permanent.
+    /// The node still has to roll back the app, or make its release permanent.
     OwesOrder {
         app: AppName,
         node: NodeId,
     },
     /// Another node was drained or removed after the proposer checked the quorum.
     StaleQuorumCheck,
-    /// Only drained nodes are left that a plan could change.
+    /// All nodes that a plan could change are drained.
     Drained {
         app: AppName,
         nodes: Vec<NodeId>,
@@ -188,7 +186,7 @@ pub enum Rejection {
     },
     /// A decision or report came too late. Operators never see this.
     Superseded(Superseded),
-    /// The node has a newer order, or none any more.
+    /// The node has a newer order, or none.
     StaleGeneration {
         node: NodeId,
         reported: Generation,
@@ -218,16 +216,16 @@ pub enum Rejection {
 
 impl std::error::Error for Rejection {}
 
-/// Why nobody can join with this token.
+/// Why a join token is not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BadToken {
-    /// Never made by this cluster, or forgotten since.
+    /// Not created by this cluster, or already deleted.
     Unknown,
     Expired,
     /// Another node has joined with it.
     Used,
-    /// No host joins twice with the same id.
+    /// A host cannot join twice with the same id.
     KnownHost,
 }
 
@@ -238,7 +236,7 @@ pub enum SpecLock {
     Installed,
 }
 
-/// What was attempted on a rollout.
+/// An action attempted on a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutAction {
@@ -247,11 +245,10 @@ pub enum RolloutAction {
     Promote,
     Abort,
     SettleTask,
-    /// A decision of the reconciler.
     Decide,
 }
 
-/// What came too late, or does not fit.
+/// Why a decision or report is out of date or does not match the state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Superseded {
     /// The rollout has changed since the decisions were made.
@@ -261,12 +258,12 @@ pub enum Superseded {
         is: u64,
         decided: u64,
     },
-    /// `max_in_flight` nodes are at work (S2).
+    /// `max_in_flight` nodes are already in progress (S2).
     Full {
         rollout: RolloutId,
         limit: u32,
     },
-    /// The node still has an order of an ended rollout.
+    /// The node still has an order from an ended rollout.
     OrderWaits {
         node: NodeId,
     },
@@ -274,33 +271,29 @@ pub enum Superseded {
         node: NodeId,
         rollout: RolloutId,
     },
-    /// The order fits neither the rollout's phase nor the node's step.
+    /// The order is not valid for the rollout's phase and the node's step.
     Order {
         node: NodeId,
         order: Order,
     },
-    /// Another task of the app runs, or none.
+    /// The app is running a different task, or none.
     Task,
-    /// The report does not fit the node's step.
+    /// The report is not valid for the node's step.
     Report {
         order: Order,
     },
 }
 
-/// A node proposed a command that it must not propose.
+/// A node proposed a command that it is not allowed to.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForbiddenProposal {
-    /// In the name of another node.
-    #[error("node {peer} proposes in the name of node {claimed}")]
+    #[error("node {peer} proposed a command as node {claimed}")]
     AnotherNode { peer: NodeId, claimed: NodeId },
-    /// A report or setting of another node.
-    #[error("node {peer} speaks for node {about}")]
+    #[error("node {peer} proposed a command on behalf of node {about}")]
     AboutAnother { peer: NodeId, about: NodeId },
-    /// A reconciler's decision that does not come from a reconciler.
-    #[error("node {peer} decides on a rollout, but not as its reconciler")]
+    #[error("node {peer} proposed a rollout decision, but not as the reconciler")]
     NotTheReconciler { peer: NodeId },
-    /// An operator's command in the name of a node.
-    #[error("node {peer} gives an order of an operator's in its own name")]
+    #[error("node {peer} proposed a command that only an operator may issue")]
     NotAnOperator { peer: NodeId },
 }
 
@@ -317,12 +310,8 @@ enum Source {
 }
 
 impl Entry {
-    /// Whether this authenticated peer may propose the entry. It proves no operator's identity: the peer has
-    /// authenticated the operator, and is trusted in that.
-    ///
-    /// # Errors
-    ///
-    /// If the peer claims another identity.
+    /// Checks that this authenticated peer may propose the entry and does not claim another identity. An operator's
+    /// identity is not verified here: the peer is trusted to have authenticated the operator.
     pub fn may_come_from(&self, peer: NodeId) -> Result<(), ForbiddenProposal> {
         let (by, reconciler) = match &self.actor {
             Actor::Operator(_) => (None, false),
@@ -407,7 +396,7 @@ mod tests {
         NodeId::from_parts(number, 0)
     }
 
-    fn said(actor: Actor, command: Command) -> Result<(), ForbiddenProposal> {
+    fn propose(actor: Actor, command: Command) -> Result<(), ForbiddenProposal> {
         let entry = Entry { id: CommandId::from_parts(1, 1), actor, at: Timestamp::UNIX_EPOCH, command };
         entry.may_come_from(node(1))
     }
@@ -425,17 +414,17 @@ mod tests {
         for actor in
             [Actor::Agent(node(2)), Actor::Reconciler(node(2)), Actor::Local { node: node(2), uid: 0 }]
         {
-            let posed = said(actor, Command::Pause { rollout: RolloutId(1) });
-            assert_eq!(posed, Err(ForbiddenProposal::AnotherNode { peer: node(1), claimed: node(2) }));
+            let result = propose(actor, Command::Pause { rollout: RolloutId(1) });
+            assert_eq!(result, Err(ForbiddenProposal::AnotherNode { peer: node(1), claimed: node(2) }));
         }
     }
 
     #[test]
     fn a_node_reports_only_on_itself() {
-        assert_eq!(said(Actor::Agent(node(1)), request_of(1)), Ok(()));
+        assert_eq!(propose(Actor::Agent(node(1)), request_of(1)), Ok(()));
         for actor in [Actor::Agent(node(1)), Actor::Operator("ann".to_owned())] {
-            let posed = said(actor, request_of(2));
-            assert_eq!(posed, Err(ForbiddenProposal::AboutAnother { peer: node(1), about: node(2) }));
+            let result = propose(actor, request_of(2));
+            assert_eq!(result, Err(ForbiddenProposal::AboutAnother { peer: node(1), about: node(2) }));
         }
     }
 
@@ -443,30 +432,30 @@ mod tests {
     fn agents_give_no_orders_and_only_a_reconciler_decides() {
         let pause = || Command::Pause { rollout: RolloutId(1) };
         assert_eq!(
-            said(Actor::Agent(node(1)), pause()),
+            propose(Actor::Agent(node(1)), pause()),
             Err(ForbiddenProposal::NotAnOperator { peer: node(1) })
         );
         assert_eq!(
-            said(Actor::Reconciler(node(1)), pause()),
+            propose(Actor::Reconciler(node(1)), pause()),
             Err(ForbiddenProposal::NotAnOperator { peer: node(1) })
         );
-        assert_eq!(said(Actor::Operator("ann".to_owned()), pause()), Ok(()));
+        assert_eq!(propose(Actor::Operator("ann".to_owned()), pause()), Ok(()));
         assert_eq!(
-            said(Actor::Agent(node(1)), decide()),
+            propose(Actor::Agent(node(1)), decide()),
             Err(ForbiddenProposal::NotTheReconciler { peer: node(1) })
         );
-        assert_eq!(said(Actor::Reconciler(node(1)), decide()), Ok(()));
+        assert_eq!(propose(Actor::Reconciler(node(1)), decide()), Ok(()));
     }
 
     #[test]
-    fn plans_are_made_by_people_and_for_a_catch_up_by_the_reconciler() {
+    fn only_operators_and_the_reconciler_start_rollouts() {
         let start = || Command::StartRollout { plan: crate::ids::PlanId(1) };
         let local = Actor::Local { node: node(1), uid: 0 };
         for actor in [Actor::Operator("ann".to_owned()), local, Actor::Reconciler(node(1))] {
-            assert_eq!(said(actor, start()), Ok(()));
+            assert_eq!(propose(actor, start()), Ok(()));
         }
         assert_eq!(
-            said(Actor::Agent(node(1)), start()),
+            propose(Actor::Agent(node(1)), start()),
             Err(ForbiddenProposal::NotAnOperator { peer: node(1) })
         );
     }

@@ -23,7 +23,7 @@ impl fmt::Display for ReleaseId {
     }
 }
 
-/// A release, with the settings that it runs with. A rollout leads from a pair to a pair on each node.
+/// A release plus its settings. A rollout moves each node from one revision to another.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RevisionId {
     pub name: ReleaseName,
@@ -41,7 +41,7 @@ impl RevisionId {
         ReleaseId { name, version, manifest }
     }
 
-    /// As hosts know it.
+    /// The revision as hosts identify it, without the release name and manifest.
     #[must_use]
     pub fn revision(&self) -> Revision {
         Revision { version: self.version.clone(), settings: self.settings }
@@ -67,7 +67,7 @@ impl fmt::Display for RevisionId {
     }
 }
 
-/// What plans need to know about a release without opening it.
+/// The metadata that planning needs, so that it does not have to open the release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseRecord {
     pub id: ReleaseId,
@@ -79,7 +79,7 @@ pub struct ReleaseRecord {
     pub hot_up_from: BTreeSet<ReleaseVersion>,
     /// Versions that its relup downgrades to.
     pub hot_down_to: BTreeSet<ReleaseVersion>,
-    /// Bytes, unpacked.
+    /// Unpacked size in bytes.
     pub size: u64,
     pub files: u64,
     pub pushed_by: String,
@@ -87,7 +87,7 @@ pub struct ReleaseRecord {
     /// Set if the cluster generated the release's relup.
     #[serde(default)]
     pub made_from: Option<Box<MadeFrom>>,
-    /// Whether a rollout has installed it. From then on its content cannot change. Known since format 11.
+    /// Whether a rollout has installed it, after which its content cannot change. Recorded since format 11.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_run: bool,
 }
@@ -117,23 +117,23 @@ impl ReleaseRecord {
     }
 }
 
-/// What is remembered of a removed release. Hosts delete only what is named here, never what the cluster merely does not
-/// know: it may have been restored from an older backup.
+/// The record of a removed release. Hosts delete only releases that have one, never those that the cluster merely does
+/// not know, because the cluster may have been restored from an older backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedRelease {
-    /// Its manifest as pushed, if it has run. A VM may still use those files, so the version never gets other content.
+    /// Its manifest as pushed, if it has run. A VM may still use those files, so the version's content stays fixed.
     pub ran_as: Option<Digest>,
 }
 
 /// Why an app needs a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Need {
-    /// It runs, or a rollout leads to it or away from it.
+    /// It is running, or is the source or target of a rollout.
     Use { node: Option<NodeId> },
-    /// A rollback would lead to it.
+    /// It is a rollback target.
     #[serde(rename = "WayBack")]
     Rollback,
-    /// A plan that can be started leads to it.
+    /// It is the target of a plan that can still be started.
     Plan(PlanId),
 }
 
@@ -142,7 +142,7 @@ mod tests {
     use crate::samples::release;
 
     #[test]
-    fn a_release_is_named_with_the_beginning_of_its_digest() {
+    fn a_release_is_displayed_with_a_short_digest() {
         let release = release("0.2.0");
         assert_eq!(release.to_string(), format!("shop 0.2.0 ({})", release.manifest.short()));
     }

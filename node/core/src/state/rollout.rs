@@ -1,4 +1,4 @@
-//! Plans and rollouts as data. `crate::rollout` makes plans and decides what to do next with a rollout.
+//! The data types of plans and rollouts. `crate::rollout` creates plans and decides a rollout's next step.
 
 pub use super::event::{Accident, Cause, Failure, Interruption};
 
@@ -16,21 +16,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The steps of a rollout, in order. Never changed.
+/// The steps of a rollout, in order. Immutable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     pub id: PlanId,
     pub app: AppName,
-    /// The app's `basis` when the plan was made.
+    /// The app's `basis` when the plan was created.
     pub basis: u64,
-    /// The pair for every node.
+    /// The target revision for every node.
     pub to: RevisionId,
-    /// In the order of execution.
+    /// In execution order.
     pub steps: Vec<PlanStep>,
     pub purpose: Purpose,
     pub made_by: Told<Actor>,
     pub made_at: Timestamp,
-    /// Nodes that lose the app when the rollout completes. Since format 11.
+    /// Nodes that the app is removed from when the rollout completes. Since format 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaving: Vec<NodeId>,
     /// Whether the app's tasks run before any node changes. Since format 11.
@@ -46,7 +46,7 @@ pub struct PlanStep {
     pub from: Option<RevisionId>,
     pub method: Method,
     pub because: Told<Because>,
-    /// Rungs that could revert it, gentlest first.
+    /// The applicable rollback strategies, in fallback order.
     #[serde(rename = "way_back")]
     pub rollback: Vec<RollbackStrategy>,
     pub canary: bool,
@@ -61,7 +61,7 @@ pub enum Because {
     Policy,
     /// The app's driver can only restart.
     Driver,
-    /// The fake driver can do everything.
+    /// The fake driver supports every method.
     Fake,
     /// The running version is not in the catalog.
     Unknown {
@@ -72,7 +72,7 @@ pub enum Because {
         from: Option<String>,
         to: Option<String>,
     },
-    /// A library changes that TLS distribution runs on. Since format 11.
+    /// The upgrade changes a library that TLS distribution depends on. Since format 11.
     CarriesTls {
         library: String,
     },
@@ -92,21 +92,21 @@ pub enum Because {
         from: ReleaseVersion,
         to: ReleaseVersion,
     },
-    /// These settings have changed. A VM has them from its start on. None: those that it has are unknown.
+    /// These settings have changed, and a VM reads them only at startup. Empty if the VM's settings are unknown.
     Settings {
         names: Vec<String>,
     },
-    /// An operator has ordered a restart.
+    /// An operator requested a restart.
     Ordered,
-    /// The app runs here without relupd.
+    /// The app was started on this node outside relupd.
     Adopted,
-    /// The policy demands `hot` despite this reason; preflight refuses it.
+    /// The policy requires `hot` despite this reason; preflight refuses the rollout.
     Insists {
         against: Box<Because>,
     },
 }
 
-/// Whether the relup also leads back.
+/// Whether the relup also supports a hot rollback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RelupBack {
@@ -121,23 +121,22 @@ pub enum RelupBack {
 pub enum Purpose {
     /// An operator rolls out a release.
     Roll,
-    /// The cluster brings one node to the app's committed release.
+    /// The cluster moves one node to the app's committed release.
     CatchUp,
-    /// An operator goes back to an earlier pair. Sick nodes are what this is for. Since format 11.
+    /// An operator rolls back to an earlier revision, so unhealthy nodes are expected. Since format 11.
     Return,
 }
 
-/// A plan that is carried out.
+/// A plan that is being carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
     pub id: RolloutId,
     pub plan: Arc<Plan>,
     /// The app's spec at the start. Later changes do not affect a running rollout.
     pub spec: AppSpec,
-    /// The app's committed pair before the rollout. `current` returns to it if the rollout reverts after
-    /// `CommitDecided`.
+    /// The app's committed revision before the rollout. A rollback after `CommitDecided` restores `current` to it.
     pub previous: Option<RevisionId>,
-    /// Rises with every change. Decisions apply only to the revision that they were made for.
+    /// Incremented on every change. Decisions apply only to the sequence number they were made for.
     #[serde(rename = "revision")]
     pub sequence: u64,
     pub phase: Phase,
@@ -150,17 +149,17 @@ pub struct Rollout {
     pub started_at: Timestamp,
     /// When it reached a terminal phase.
     pub ended_at: Option<Timestamp>,
-    /// Those that have begun, in their order. Since format 11.
+    /// The tasks that have started, in order. Since format 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<TaskRun>,
 }
 
-/// Time used up of each deadline, as last saved, without pauses.
+/// The time elapsed towards each deadline as last saved, excluding pauses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Elapsed {
-    /// Of `rollout_deadline`.
+    /// Towards `rollout_deadline`.
     pub rollout: Duration,
-    /// Of `revert_deadline`.
+    /// Towards `revert_deadline`.
     pub revert: Duration,
 }
 
@@ -173,18 +172,18 @@ pub struct Paused {
 /// The last five phases are terminal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// Every node fetches, places and checks the release; nothing of it runs yet.
+    /// Every node fetches, places and checks the release, without running it.
     Preparing,
     /// Canary, then batches.
     Rolling,
     /// Every node is healthy. They drain old code and report ready-to-commit, until `decided`.
     Committing {
-        /// `CommitDecided` is applied: from here the rollout only goes forward, unless a verdict fails.
+        /// `CommitDecided` has been applied: the rollout only moves forward, unless a node fails.
         decided: bool,
     },
-    /// No more orders forward.
+    /// The rollout has stopped advancing.
     Halted { reason: HaltReason },
-    /// Touched nodes revert: failed ones first, then the newest.
+    /// Touched nodes roll back: failed ones first, then the most recently upgraded.
     Reverting { reason: HaltReason },
     /// `to` is permanent on every node.
     Completed,
@@ -193,9 +192,9 @@ pub enum Phase {
         /// Per node: the failed check, and what to do.
         reasons: Vec<Refusal>,
     },
-    /// On every touched node its own `from` is permanent again.
+    /// Every touched node has its own `from` as the permanent revision again.
     Reverted { reason: HaltReason },
-    /// Stopped in place, for an operator.
+    /// Stopped without a rollback, for an operator to handle.
     Held {
         reason: HaltReason,
         /// The nodes that do not run their `from`.
@@ -241,11 +240,11 @@ pub struct Stranded {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stuck {
-    /// It is out of reach, and this order is pending.
+    /// The node is unreachable, and this order is pending.
     OutOfReach { order: Order },
-    /// It is within reach, and makes no progress with this order.
+    /// The node is reachable, but makes no progress on this order.
     NoProgress { order: Order },
-    /// Every rung failed.
+    /// Every rollback strategy failed.
     #[serde(rename = "no-way-back")]
     NoRollback { app: AppName, tried: Vec<TriedStrategy> },
 }
@@ -256,7 +255,7 @@ pub struct Refusal {
     /// `None` if it concerns the whole rollout.
     pub node: Option<NodeId>,
     pub check: String,
-    /// A node's own checks come as text.
+    /// Results of a node's own checks are stored as text.
     pub reason: Told<Unready>,
     /// From the node's own checks, or from format 1; `words` derives the remedy from a fact.
     pub remedy: String,
@@ -272,20 +271,20 @@ pub enum Unready {
     CannotFetch {
         reason: String,
     },
-    /// The policy demands `hot`, and the node can only restart.
+    /// The policy requires `hot`, but the node can only restart.
     NotHot {
         reason: String,
         remedy: String,
     },
     OutOfReach,
-    /// It did not finish in time.
+    /// The node did not finish preparing in time.
     Slow,
     /// Its app was not healthy before the rollout.
     #[serde(rename = "sick")]
     Unhealthy,
     /// It is unknown whether its app was healthy before the rollout.
     HealthUnknown,
-    /// More nodes are sick, or of unknown health, than `max_unavailable` allows.
+    /// More nodes are unhealthy, or of unknown health, than `max_unavailable` allows.
     #[serde(rename = "too-many-sick")]
     TooManyUnhealthy {
         #[serde(rename = "sick")]
@@ -293,7 +292,7 @@ pub enum Unready {
         limit: u32,
     },
     NobodyLeft,
-    /// The deadline of the rollout passed while it ran.
+    /// The rollout's deadline passed while the task was running.
     TaskTooLong {
         task: String,
     },
@@ -302,7 +301,7 @@ pub enum Unready {
     },
 }
 
-/// Why a node takes no part in a rollout.
+/// Why a rollout skips a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LeftOut {
@@ -320,17 +319,16 @@ pub enum LeftOut {
 /// Why a rollout halted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HaltReason {
-    /// The node's verdict is failed.
     NodeFailed {
         node: NodeId,
         failure: Failure,
     },
-    /// The node made no progress until its deadline.
+    /// The node made no progress before its deadline.
     NoProgress {
         node: NodeId,
         after: Duration,
     },
-    /// The node was out of reach until its deadline.
+    /// The node stayed unreachable until its deadline.
     Unreachable {
         node: NodeId,
         after: Duration,
@@ -338,7 +336,7 @@ pub enum HaltReason {
     RolloutDeadline {
         after: Duration,
     },
-    /// The node had reverted by itself.
+    /// The node rolled back on its own.
     Orphaned {
         node: NodeId,
     },
@@ -346,7 +344,7 @@ pub enum HaltReason {
         by: Told<Actor>,
         how: AbortMode,
     },
-    /// Every node was left out or removed. Format 1 stores it as an abort.
+    /// Every node was skipped or removed. Format 1 stores this as an abort.
     NobodyLeft,
 }
 
@@ -355,85 +353,85 @@ pub enum HaltReason {
 pub enum AbortMode {
     /// Stop, and leave every node as it is.
     Hold,
-    /// Stop, and revert touched nodes.
+    /// Stop, and roll back touched nodes.
     Revert,
 }
 
 /// One node's part of a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeProgress {
-    /// Its place in the plan, from 0.
+    /// The node's zero-based position in the plan.
     pub position: u32,
     /// From the plan, or changed by preflight.
     pub method: Method,
-    /// The node's first order to upgrade. `Some` means touched, even if the node never answered.
+    /// The node's first order to upgrade. `Some` means the node is touched, even if it never responded.
     pub touched: Option<Generation>,
-    /// Under its newest order it had a turn, was within reach, and made no progress.
+    /// For its newest order, the node had a turn and was reachable, but made no progress.
     #[serde(default)]
     pub had_its_turn: bool,
-    /// It reverted by itself while it had no contact.
+    /// The node rolled back on its own while it could not reach a leader.
     pub orphaned: bool,
     pub step: Step,
-    /// Results of preflight, once the node is ordered to upgrade. Until then they are in `step`.
+    /// The preflight results, once the node is ordered to upgrade. Until then they are in `step`.
     #[serde(default)]
     pub checks: Vec<Check>,
-    /// From the node's agent, beside its answers to orders.
+    /// Sent by the node's agent, separately from its responses to orders.
     #[serde(default)]
     pub notes: Notes,
 }
 
-/// Details from a node's agent, for people. The cluster decides nothing by them.
+/// Details from a node's agent, for display only. No decision depends on them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notes {
-    /// Cost of the installation for the app's processes, if measured.
+    /// The upgrade's impact on the app's processes, if measured.
     pub measured: Option<Measured>,
     /// Processes that still run old code.
     pub old_code: Vec<String>,
 }
 
-/// Where a node is within a rollout. `generation` is the order that led here.
+/// A node's progress within a rollout. `generation` identifies the order that started the step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
     /// No order yet.
     Planned,
-    /// Ordered to prepare. `cannot_fetch` is no failure of the node; the rollout waits.
+    /// Ordered to prepare. `cannot_fetch` does not fail the node; the rollout waits.
     Preparing { generation: Generation, cannot_fetch: Option<String> },
     /// Placed and checked.
     Prepared { checks: Vec<Check> },
-    /// It cannot be upgraded.
+    /// The node cannot be upgraded.
     PrepareFailed { checks: Vec<Check> },
-    /// It takes no part.
+    /// The node is not part of the rollout.
     Skipped { reason: Told<LeftOut> },
     /// Ordered to upgrade.
     Upgrading { generation: Generation, stage: Stage },
-    /// The verdict is healthy.
+    /// The node passed its bake.
     Healthy { boot_nonce: BootNonce },
-    /// The verdict is failed.
+    /// The upgrade failed on this node.
     Failed { failure: Failure },
     /// Ordered to drain old code.
     Draining { generation: Generation, boot_nonce: BootNonce },
-    /// In this VM boot.
+    /// No process of this VM boot runs old code.
     ReadyToCommit { boot_nonce: BootNonce },
-    /// Ordered to make the release permanent. If the trial was lost, it installs again in its turn.
+    /// Ordered to make the release permanent. If the trial was lost, the node reinstalls it in its turn.
     Committing { generation: Generation, turn: Turn },
     /// `to` is permanent.
     Committed,
-    /// Ordered to revert, in its turn.
+    /// Ordered to roll back, in its turn.
     Reverting { generation: Generation, turn: Turn, tried: Vec<TriedStrategy> },
     /// `from` is permanent again.
     Reverted { by: Option<RollbackStrategy> },
-    /// Every rung failed.
+    /// Every rollback strategy failed.
     RevertFailed { tried: Vec<TriedStrategy> },
 }
 
-/// Permission to take a running app down. An order may stay pending for long, and many nodes may return at
+/// Permission to take a running app down. An order may stay pending for a long time, and many nodes may reconnect at
 /// once, so only `max_in_flight` nodes have a turn at a time (S2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Turn {
-    /// The node has not asked for a turn, or has lost it.
+    /// The node has not requested a turn, or has lost it.
     NotAsked,
-    /// The node waits for its turn.
+    /// The node is waiting for its turn.
     Asked,
     /// The node may take its app down.
     Given,
@@ -443,14 +441,14 @@ pub enum Turn {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stage {
-    /// Ordered, without an answer from the node.
+    /// Ordered, but the node has not responded.
     Assigned,
     Installing,
-    /// It runs `to` entirely, and its health is being watched.
+    /// The node fully runs `to`, and its health is being monitored.
     Baking,
 }
 
-/// A failed attempt to revert.
+/// A failed rollback attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TriedStrategy {
     #[serde(rename = "rung")]
@@ -468,7 +466,7 @@ impl Rollout {
         touched.into_iter().map(|(_, node)| node).collect()
     }
 
-    /// In the order of the plan.
+    /// In plan order.
     #[must_use]
     pub fn in_order(&self) -> Vec<(NodeId, &NodeProgress)> {
         let mut nodes: Vec<_> =
@@ -477,7 +475,7 @@ impl Rollout {
         nodes
     }
 
-    /// The pair that the node comes from.
+    /// The revision that the node upgrades from.
     #[must_use]
     pub fn from_of(&self, node: NodeId) -> Option<&RevisionId> {
         self.plan.steps.iter().find(|step| step.node == node)?.from.as_ref()

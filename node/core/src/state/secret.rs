@@ -1,5 +1,5 @@
-//! Secrets of apps. The cluster holds them sealed. A node with the key of a version can open it, and seal that key for
-//! another one.
+//! Apps' secrets, which the cluster stores sealed. A node that has a version's key can unseal that version, and can
+//! seal the key for another node.
 
 use super::ClusterState;
 use super::app::App;
@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The versions of each secret that something needs, by name.
+/// The versions of each secret that are still needed, by name.
 pub type Secrets = BTreeMap<String, BTreeMap<u64, Arc<SecretVersion>>>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretVersion {
-    /// Opens with the version's own key.
+    /// Sealed with this version's own key.
     pub value: Vec<u8>,
     /// That key, sealed for each voter and each node of the app.
     pub keys: BTreeMap<NodeId, Vec<u8>>,
@@ -39,27 +39,27 @@ impl App {
         used.filter_map(|(name, version)| self.secrets.get(name)?.get(&version?))
     }
 
-    /// Whether this node can open all secrets of these settings, its certificate's key among them.
+    /// Whether this node can unseal every secret that these settings need, including its certificate's key.
     #[must_use]
     pub fn opens_on(&self, node: NodeId, settings: SettingsId) -> bool {
         self.secrets_of(settings).all(|secret| secret.keys.contains_key(&node))
             && self.is_certified_on(node, settings)
     }
 
-    /// Names of secrets in the environment that nobody has set.
+    /// The names of the secrets that the environment uses but that are not set.
     #[must_use]
     pub fn unset_secrets(&self) -> Vec<String> {
         let used = self.spec.used_secrets().into_iter();
         used.filter(|(_, version)| version.is_none()).map(|(name, _)| name.to_owned()).collect()
     }
 
-    /// Drops the versions that no settings need any more.
+    /// Drops the versions that no settings need.
     pub(crate) fn forget_secrets(&mut self) {
         let used = self.settings.values().flat_map(|spec| {
             let used = spec.used_secrets().into_iter();
             used.filter_map(|(name, version)| Some((name.to_owned(), version?)))
         });
-        // The spec may come to use those that are set already.
+        // A later spec may use secrets that are already set.
         let set = self.spec.secrets.iter().map(|(name, version)| (name.clone(), *version));
         let needed: BTreeSet<(String, u64)> = used.chain(set).collect();
         for (name, versions) in &mut self.secrets {
@@ -70,8 +70,8 @@ impl App {
 }
 
 impl ClusterState {
-    /// The nodes that can open an app's secrets: those that vote, and those of the app. While a single node votes, all can,
-    /// because one of the others may have to go on without it.
+    /// The nodes that can unseal an app's secrets: the voters and the app's nodes. With a single voter, all nodes can,
+    /// because one of the others may have to take over from it.
     #[must_use]
     pub fn keepers(&self, app: &App, voters: &BTreeSet<RaftId>) -> BTreeSet<NodeId> {
         let is_keeper = |node: &&NodeRecord| {
@@ -80,8 +80,8 @@ impl ClusterState {
         self.present_nodes().filter(is_keeper).map(|node| node.id).collect()
     }
 
-    /// What `holder` has to seal for others: the keys of versions that their keepers still lack. The leader does it, or
-    /// whoever has a key that the leader lacks.
+    /// The version keys that `holder` must seal for keepers that lack them. The leader does this; if the leader lacks a
+    /// key, any node that has it does.
     #[must_use]
     pub fn unsealed(
         &self,

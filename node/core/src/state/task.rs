@@ -1,4 +1,4 @@
-//! Tasks of rollouts. An app has at most one running task, over all of its rollouts.
+//! Rollout tasks. An app has at most one running task, across all of its rollouts.
 
 use crate::ids::{AppName, CommandId, NodeId, RolloutId};
 use jiff::Timestamp;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The last run of a task in a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskRun {
-    /// The command that ordered it. Unlike a number it never comes again, also after a backup was restored.
+    /// The command that ordered the run. Unlike a counter it is never reused, even after restoring a backup.
     pub id: CommandId,
     /// As in the rollout's spec.
     pub name: String,
@@ -15,7 +15,7 @@ pub struct TaskRun {
     pub at: Timestamp,
     /// `None`: ordered, and possibly running.
     pub end: Option<TaskEnd>,
-    /// The end of what it has printed.
+    /// The tail of the task's output.
     pub output: Output,
 }
 
@@ -28,16 +28,16 @@ pub enum TaskEnd {
     },
     /// The rollout ended first.
     NotBegun,
-    /// It was interrupted, and nobody can tell how far it came. It does not run any more.
+    /// The task was interrupted at an unknown point, and is not running.
     Unknown,
-    /// Nobody can tell whether it has ended, or still runs on a host that has left the cluster.
+    /// The host has left the cluster, so it is unknown whether the task finished or is still running.
     NodeRemoved,
-    /// An operator has it run again.
+    /// An operator chose to run it again.
     ToRepeat,
 }
 
 impl TaskEnd {
-    /// Whether an operator can say how it has ended.
+    /// Whether the outcome is unknown, so that an operator can resolve it.
     #[must_use]
     pub const fn is_open(&self) -> bool {
         matches!(self, Self::Unknown | Self::NodeRemoved)
@@ -53,7 +53,7 @@ pub struct TaskOrder {
     pub node: NodeId,
 }
 
-/// From the node that has the order.
+/// Sent by the node that runs the task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskReport {
     pub node: NodeId,
@@ -63,32 +63,32 @@ pub struct TaskReport {
     pub end: Option<TaskEnd>,
 }
 
-/// A piece of what a task has printed. Positions are those in the task's log on its node.
+/// A chunk of a task's output. Offsets refer to the task's log on its node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Printed {
     pub from: u64,
-    /// Bytes after `from` that are left out, because too much came at once.
+    /// The number of bytes after `from` that were skipped, because too much arrived at once.
     pub skipped: u64,
     pub text: String,
-    /// Where the next piece begins.
+    /// The offset of the next chunk.
     pub next: u64,
 }
 
-/// What a task has printed so far, without its oldest part.
+/// The tail of a task's output so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Output {
-    /// Length of what came before the kept part, in bytes.
+    /// The number of bytes before `kept`.
     pub dropped: u64,
     pub kept: String,
-    /// Where the next piece begins.
+    /// The offset of the next chunk.
     pub next: u64,
 }
 
-/// For each run, in bytes. The whole output is on the node.
+/// The number of bytes kept per run. The full output is on the node.
 const KEPT: usize = 16 << 10;
 
 impl Output {
-    /// Adds a piece, unless it was added before. Drops the oldest lines if there are too many.
+    /// Appends a chunk unless it is a duplicate. Drops the oldest lines if the output is too long.
     pub fn push(&mut self, printed: &Printed) {
         if printed.from != self.next {
             return;
@@ -115,7 +115,7 @@ impl Output {
 mod tests {
     use super::*;
 
-    /// Adds what comes next.
+    /// Appends the next chunk.
     fn push(output: &mut Output, skipped: u64, text: &str) {
         let from = output.next;
         let next = from + skipped + text.len() as u64;
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_counts_once_and_what_was_left_out_is_counted() {
+    fn a_chunk_is_added_once_and_skipped_bytes_are_counted() {
         let mut output = Output::default();
         let first = Printed { from: 0, skipped: 0, text: "one\n".to_owned(), next: 4 };
         output.push(&first);

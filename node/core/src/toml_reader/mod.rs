@@ -1,6 +1,5 @@
-//! A strict reader for TOML that people write. It collects all mistakes, not only the first. Each key is
-//! taken out of its section with its type; the keys that are left are unknown, and the nearest known one is
-//! suggested.
+//! A strict reader for handwritten TOML that collects all errors, not just the first. The caller takes each key from
+//! its section by type. Any keys left over are reported as unknown, with the closest known key as a suggestion.
 
 mod section;
 
@@ -13,10 +12,9 @@ use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 use toml::de::DeTable;
 
-/// Parses `text` and passes its top-level section to `read`. Returns the value only if there was no mistake,
-/// else all of them, sorted by line.
+/// Parses `text` and passes its top-level section to `read`. Returns the value, or all errors sorted by line.
 pub fn read<T>(text: &str, read: impl FnOnce(&mut Section<'_, '_>) -> Option<T>) -> Result<T, Vec<Problem>> {
-    // Strings of several lines must not depend on the editor's line endings.
+    // Multi-line strings must not depend on the editor's line endings.
     let text = &saved::unix_lines(text.to_owned());
     let problems = Problems::new(text);
     let table = match DeTable::parse(text) {
@@ -26,7 +24,7 @@ pub fn read<T>(text: &str, read: impl FnOnce(&mut Section<'_, '_>) -> Option<T>)
                 error.span().and_then(|span| text.get(span.start..)).and_then(|rest| rest.lines().next());
             let line = rest.and_then(|rest| rest.split('#').next()).unwrap_or_default();
             let misleads = saved::misleading(line).map(|what| format!("; {what}")).unwrap_or_default();
-            problems.add(error.span(), "", format!("not TOML: {}{misleads}", error.message().trim()));
+            problems.add(error.span(), "", format!("invalid TOML: {}{misleads}", error.message().trim()));
             return Err(problems.into_sorted());
         }
     };
@@ -37,24 +35,23 @@ pub fn read<T>(text: &str, read: impl FnOnce(&mut Section<'_, '_>) -> Option<T>)
     match value {
         Some(value) if problems.is_empty() => Ok(value),
         Some(_) | None => {
-            debug_assert!(!problems.is_empty(), "a value was withheld without a reason");
+            debug_assert!(!problems.is_empty(), "no value, but no error was reported");
             Err(problems)
         }
     }
 }
 
-/// From a millisecond to a month. Longer durations are mistakes, and could overflow.
+/// From a millisecond to a month. Longer durations are probably typos, and could overflow.
 pub const POSITIVE: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(30 * 24 * 3600);
 
-/// As [`POSITIVE`], and zero.
+/// Like [`POSITIVE`], but including zero.
 pub const NOT_NEGATIVE: RangeInclusive<Duration> = Duration::ZERO..=*POSITIVE.end();
 
-/// One mistake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// From 1; `None` if a key is missing.
+    /// Starts at 1; `None` if a key is missing.
     pub line: Option<usize>,
-    /// The full path, e.g. `health.check[1].timeout`; empty for the whole text.
+    /// The full path, e.g. `health.check[1].timeout`; empty for the whole document.
     pub key: String,
     /// What is wrong, and what is allowed.
     pub message: String,
@@ -72,7 +69,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Collects mistakes. All sections of a text share it.
+/// Collects the errors from all sections of a document.
 #[derive(Debug)]
 pub struct Problems<'t> {
     text: &'t str,
@@ -126,22 +123,22 @@ mod tests {
     }
 
     #[test]
-    fn collects_every_mistake_in_the_order_of_lines() {
+    fn collects_every_error_in_line_order() {
         let text = "count = 9\nevery = \"soon\"\nmode = \"medium\"\nlist = [1]\nmap = { a = 1 }\nnmae = \"x\"\n\
                     [inner]\nwrod = \"x\"\n[[item]]\nword = 1\nzzz = 1\n";
         assert_eq!(
             problems_of(text),
             [
-                "name: missing; write e.g. `name = \"x\"` above the first [section]",
+                "name: missing; add e.g. `name = \"x\"` above the first [section]",
                 "line 1: count: 9 is out of range: it must be from 1 to 3",
-                "line 2: every: \"soon\" is not a duration; write e.g. \"500ms\", \"30s\" or \"1m 30s\"",
+                "line 2: every: \"soon\" is not a duration; use e.g. \"500ms\", \"30s\" or \"1m 30s\"",
                 "line 3: mode: \"medium\" is not one of \"fast\", \"slow\"",
-                "line 4: list: expected a list of texts, e.g. [\"a\", \"b\"], found the number 1",
-                "line 5: map.a: expected a text in quotes, found the number 1",
+                "line 4: list: expected a list of strings, e.g. [\"a\", \"b\"], found the number 1",
+                "line 5: map.a: expected a quoted string, found the number 1",
                 "line 6: nmae: unknown key; did you mean `name`?",
                 "line 8: inner.wrod: unknown key; did you mean `word`?",
-                "line 10: item[0].word: expected a text in quotes, found the number 1",
-                "line 11: item[0].zzz: unknown key; allowed here: word",
+                "line 10: item[0].word: expected a quoted string, found the number 1",
+                "line 11: item[0].zzz: unknown key; expected one of: word",
             ]
         );
     }
@@ -158,6 +155,6 @@ mod tests {
     fn names_the_line_that_is_not_toml() {
         let problems = problems_of("name = \"x\"\ncount = = 1\n");
         assert_eq!(problems.len(), 1);
-        assert!(problems[0].starts_with("line 2: not TOML: "), "{problems:?}");
+        assert!(problems[0].starts_with("line 2: invalid TOML: "), "{problems:?}");
     }
 }

@@ -1,5 +1,5 @@
-//! A table of the text. A key with a wrong value is reported and replaced by its default, so that reading
-//! goes on and finds the other mistakes.
+//! Reads one TOML table. An invalid value is reported and replaced with its default, so that parsing continues and
+//! finds the remaining errors.
 
 use super::Problems;
 use std::collections::BTreeMap;
@@ -9,14 +9,14 @@ use std::str::FromStr;
 use std::time::Duration;
 use toml::de::{DeArray, DeTable, DeValue};
 
-/// A table whose keys are taken out one by one.
+/// A table whose keys are consumed one at a time.
 #[derive(Debug)]
 pub struct Section<'t, 'p> {
     path: String,
     span: Option<Range<usize>>,
     rest: BTreeMap<String, Entry<'t>>,
     spans: BTreeMap<String, Range<usize>>,
-    asked: Vec<&'static str>,
+    known_keys: Vec<&'static str>,
     problems: &'p Problems<'t>,
 }
 
@@ -40,45 +40,45 @@ impl<'t, 'p> Section<'t, 'p> {
             })
             .collect();
         let spans = rest.iter().map(|(name, entry)| (name.clone(), entry.key.clone())).collect();
-        Self { path: path.to_owned(), span, rest, spans, asked: Vec::new(), problems }
+        Self { path: path.to_owned(), span, rest, spans, known_keys: Vec::new(), problems }
     }
 
-    /// Reports a mistake in this key.
+    /// Reports an error for this key.
     pub fn reject(&self, key: &str, message: impl Display) {
         let span = self.spans.get(key).cloned().or_else(|| self.span.clone());
         self.problems.add(span, &self.path_of(key), message.to_string());
     }
 
-    /// Whether the key is present and not taken yet.
+    /// Whether the key is present and not yet consumed.
     #[must_use]
     pub fn has(&self, key: &str) -> bool {
         self.rest.contains_key(key)
     }
 
-    /// Accepts the key without taking it.
+    /// Marks the key as known without consuming it.
     pub fn knows(&mut self, key: &'static str) {
-        self.asked.push(key);
+        self.known_keys.push(key);
     }
 
     pub fn string(&mut self, key: &'static str) -> Option<String> {
         match self.take(key)? {
             DeValue::String(text) => Some(text.into_owned()),
-            other => self.wrong_type(key, "a text in quotes", &other),
+            other => self.wrong_type(key, "a quoted string", &other),
         }
     }
 
-    /// A text that must be present.
+    /// A required string.
     pub fn required(&mut self, key: &'static str, example: &str) -> Option<String> {
         if !self.has(key) {
             self.knows(key);
             let place = if self.path.is_empty() { " above the first [section]" } else { "" };
-            self.reject(key, format_args!("missing; write e.g. `{key} = {example}`{place}"));
+            self.reject(key, format_args!("missing; add e.g. `{key} = {example}`{place}"));
             return None;
         }
         self.string(key)
     }
 
-    /// A text with its own type, whose error says what is expected.
+    /// A string parsed as `T`, whose error must describe the expected format.
     pub fn parsed<T>(&mut self, key: &'static str) -> Option<T>
     where
         T: FromStr<Err: Display>,
@@ -87,7 +87,7 @@ impl<'t, 'p> Section<'t, 'p> {
         text.parse().map_err(|error| self.reject(key, error)).ok()
     }
 
-    /// One of a few words.
+    /// One of a fixed set of strings.
     pub fn choice<T: Copy>(&mut self, key: &'static str, words: &[(&'static str, T)], default: T) -> T {
         let Some(text) = self.string(key) else { return default };
         match words.iter().find(|(word, _)| *word == text) {
@@ -111,7 +111,7 @@ impl<'t, 'p> Section<'t, 'p> {
             None => return default,
             Some(DeValue::String(text)) => text,
             Some(other) => {
-                let expected = "a duration in quotes, e.g. \"500ms\", \"30s\" or \"1m 30s\"";
+                let expected = "a quoted duration, e.g. \"500ms\", \"30s\" or \"1m 30s\"";
                 return self.wrong_type(key, expected, &other).unwrap_or(default);
             }
         };
@@ -127,7 +127,7 @@ impl<'t, 'p> Section<'t, 'p> {
             ),
             Err(_) => self.reject(
                 key,
-                format_args!("{text:?} is not a duration; write e.g. \"500ms\", \"30s\" or \"1m 30s\""),
+                format_args!("{text:?} is not a duration; use e.g. \"500ms\", \"30s\" or \"1m 30s\""),
             ),
         }
         default
@@ -140,7 +140,7 @@ impl<'t, 'p> Section<'t, 'p> {
         let number = match self.take(key) {
             None => return default,
             Some(DeValue::Integer(number)) => number,
-            Some(other) => return self.wrong_type(key, "a whole number", &other).unwrap_or(default),
+            Some(other) => return self.wrong_type(key, "an integer", &other).unwrap_or(default),
         };
         i64::from_str_radix(number.as_str(), number.radix())
             .ok()
@@ -153,7 +153,7 @@ impl<'t, 'p> Section<'t, 'p> {
             })
     }
 
-    /// `None` if the key is missing, or is no list of such numbers. The caller says what it expects.
+    /// `None` if the key is missing or is not a list of numbers in range. The caller reports the error.
     pub fn integers(&mut self, key: &'static str, allowed: RangeInclusive<u16>) -> Option<Vec<u16>> {
         let DeValue::Array(array) = self.take(key)? else { return None };
         let number = |item: &DeValue<'_>| {
@@ -167,7 +167,7 @@ impl<'t, 'p> Section<'t, 'p> {
 
     /// `None` if the key is missing.
     pub fn strings(&mut self, key: &'static str) -> Option<Vec<String>> {
-        let expected = "a list of texts, e.g. [\"a\", \"b\"]";
+        let expected = "a list of strings, e.g. [\"a\", \"b\"]";
         let array = match self.take(key)? {
             DeValue::Array(array) => array,
             other => return self.wrong_type(key, expected, &other),
@@ -182,13 +182,13 @@ impl<'t, 'p> Section<'t, 'p> {
         Some(texts)
     }
 
-    /// A table of strings with free keys; empty if it is missing.
+    /// A table of strings with arbitrary keys; empty if it is missing.
     pub fn string_map(&mut self, key: &'static str) -> BTreeMap<String, String> {
         let table = match self.take(key) {
             None => return BTreeMap::new(),
             Some(DeValue::Table(table)) => table,
             Some(other) => {
-                return self.wrong_type(key, "a table of texts", &other).unwrap_or_default();
+                return self.wrong_type(key, "a table of strings", &other).unwrap_or_default();
             }
         };
         let mut texts = BTreeMap::new();
@@ -201,7 +201,7 @@ impl<'t, 'p> Section<'t, 'p> {
                 other => self.problems.add(
                     Some(span),
                     &format!("{}.{name}", self.path_of(key)),
-                    format!("expected a text in quotes, found {}", describe(&other)),
+                    format!("expected a quoted string, found {}", describe(&other)),
                 ),
             }
         }
@@ -248,16 +248,16 @@ impl<'t, 'p> Section<'t, 'p> {
     /// Reports all remaining keys as unknown. Call it for every section.
     pub fn finish(self) {
         for (key, entry) in &self.rest {
-            let message = match nearest(key, &self.asked) {
+            let message = match nearest(key, &self.known_keys) {
                 Some(known) => format!("unknown key; did you mean `{known}`?"),
-                None => format!("unknown key; allowed here: {}", self.asked.join(", ")),
+                None => format!("unknown key; expected one of: {}", self.known_keys.join(", ")),
             };
             self.problems.add(Some(entry.key.clone()), &self.path_of(key), message);
         }
     }
 
     fn take(&mut self, key: &'static str) -> Option<DeValue<'t>> {
-        self.asked.push(key);
+        self.known_keys.push(key);
         self.rest.remove(key).map(|entry| entry.value)
     }
 
@@ -277,7 +277,7 @@ impl<'t, 'p> Section<'t, 'p> {
 
 fn describe(value: &DeValue<'_>) -> String {
     match value {
-        DeValue::String(text) => format!("the text {text:?}"),
+        DeValue::String(text) => format!("the string {text:?}"),
         DeValue::Integer(number) => format!("the number {number}"),
         DeValue::Float(number) => format!("the number {number}"),
         DeValue::Boolean(truth) => format!("{truth}"),
@@ -287,7 +287,7 @@ fn describe(value: &DeValue<'_>) -> String {
     }
 }
 
-/// The known key that was probably meant: at most three mistakes, in at most half of its letters.
+/// The known key that was probably meant: at most three edits away, and at most half its length.
 pub(super) fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
     let key = key.replace('-', "_");
     known
@@ -298,7 +298,7 @@ pub(super) fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
         .map(|(_, known)| known)
 }
 
-/// Levenshtein distance; two swapped neighbours count as one mistake.
+/// Levenshtein distance, with a swap of adjacent letters as one edit.
 fn distance(left: &str, right: &str) -> usize {
     let (left, right): (Vec<char>, Vec<char>) = (left.chars().collect(), right.chars().collect());
     let mut rows: Vec<Vec<usize>> = vec![(0..=right.len()).collect()];
@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mistake_is_an_extra_missing_wrong_or_swapped_letter() {
+    fn an_edit_is_an_extra_missing_wrong_or_swapped_letter() {
         let rows = [
             ("", "", 0),
             ("", "abc", 3),
@@ -341,14 +341,14 @@ mod tests {
             ("aab", "bba", 2),
             ("abc", "xyz", 3),
         ];
-        for (left, right, slips) in rows {
-            assert_eq!(distance(left, right), slips, "{left:?} and {right:?}");
-            assert_eq!(distance(right, left), slips, "{right:?} and {left:?}");
+        for (left, right, edits) in rows {
+            assert_eq!(distance(left, right), edits, "{left:?} and {right:?}");
+            assert_eq!(distance(right, left), edits, "{right:?} and {left:?}");
         }
     }
 
     #[test]
-    fn a_key_is_suggested_for_up_to_three_mistakes_in_half_of_its_letters() {
+    fn a_key_is_suggested_within_three_edits_and_half_its_length() {
         let known = ["bake", "canary", "max_in_flight"];
         let rows = [
             ("bale", Some("bake")),

@@ -1,4 +1,4 @@
-//! Applies commands on apps, and what nodes report of them.
+//! Applies app commands and the nodes' reports about apps.
 
 use super::{About, Context, DONE, first};
 use crate::driver::{Observation, Revision, Running};
@@ -15,13 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 use std::sync::Arc;
 
-/// Among the state's events. One outage on a thousand nodes, or a script that calls `rpc`, must not push out all others.
-const OF_ONE_KIND: usize = 200;
+/// The limit on stored events of one kind, so that an outage on a thousand nodes, or a script that calls `rpc`, does
+/// not evict all other events.
+const MAX_EVENTS_PER_KIND: usize = 200;
 
 impl ClusterState {
     pub(super) fn apply_app(&mut self, context: Context<'_>, spec: &AppSpec) -> Outcome {
         let name = &spec.name;
-        // Operators set secrets by their own command.
+        // Secrets are set by a separate command.
         let secrets = self.apps.get(name).map(|app| app.spec.secrets.clone()).unwrap_or_default();
         let spec = &AppSpec { secrets, ..spec.clone() };
         if let Some(app) = self.apps.get(name).filter(|app| app.removal.is_some()) {
@@ -53,7 +54,7 @@ impl ClusterState {
                     return Err(Rejection::SpecConflict { app, field: field.to_owned(), when });
                 }
                 if self.format.has(Change::Revisions) {
-                    // An earlier app of this name, or of another one, may have left its settings here.
+                    // An earlier app, with this name or another, may have left its settings on the nodes.
                     let seen =
                         app.instances.values().filter_map(|instance| instance.observed.as_ref()?.version());
                     for settings in seen.map(|revision| revision.settings).collect::<Vec<_>>() {
@@ -122,8 +123,7 @@ impl ClusterState {
         DONE
     }
 
-    /// Stores a node's observation. New versions make plans stale, unless a rollout is about to change them
-    /// anyway.
+    /// Stores a node's observation. A version change makes plans stale, unless a running rollout will do so anyway.
     pub(super) fn observe(
         &mut self,
         node: NodeId,
@@ -170,7 +170,7 @@ impl ClusterState {
         DONE
     }
 
-    /// Its app and its node may be gone by the time that it ends.
+    /// The app and the node may have been removed by the time the session ends.
     pub(super) fn record_visit(
         &mut self,
         context: Context<'_>,
@@ -188,7 +188,7 @@ impl ClusterState {
 
     fn add_frequent_event(&mut self, context: Context<'_>, about: About<'_>, what: Happened) {
         let is_alike = |at: &usize| matches!(&self.events[*at].what, Told::Fact(other) if discriminant(other) == discriminant(&what));
-        if let Some(oldest) = (0..self.events.len()).filter(is_alike).nth_back(OF_ONE_KIND - 1) {
+        if let Some(oldest) = (0..self.events.len()).filter(is_alike).nth_back(MAX_EVENTS_PER_KIND - 1) {
             self.events.remove(oldest);
         }
         self.add_event(context, about, what);
@@ -201,7 +201,7 @@ impl ClusterState {
     }
 }
 
-/// What plans rest on: the permanent pair and the running one.
+/// The permanent and the running revision, which plans depend on.
 pub(super) fn revisions_of(observation: &Observation) -> (Option<&Revision>, Option<&Revision>) {
     let permanent = observation.permanent.as_ref();
     match &observation.running {
@@ -229,7 +229,7 @@ fn new_app(spec: &AppSpec) -> App {
     }
 }
 
-/// The changed field that would cut off installed instances.
+/// The first changed field that would orphan installed instances.
 fn locked_field(app: &App, spec: &AppSpec) -> Result<Option<&'static str>, Rejection> {
     if let Some(rollout) = app.rollout {
         return Err(Rejection::RolloutRunning { app: spec.name.clone(), rollout });

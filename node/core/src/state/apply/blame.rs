@@ -1,4 +1,4 @@
-//! Whether a failed rollout leads to a quarantine of its release.
+//! Decides whether a failed rollout quarantines its release.
 
 use super::first;
 use crate::driver::Method;
@@ -12,8 +12,8 @@ use crate::state::{ClusterState, Quarantine};
 use std::sync::Arc;
 
 impl ClusterState {
-    /// Quarantines a release that may have caused the failure. A failed catch-up concerns one node, and
-    /// others run the release, so only that node remembers it.
+    /// Quarantines a release that may have caused the failure. A failed catch-up affects one node while others run the
+    /// release, so it is recorded for that node only.
     pub(super) fn blame_release(&mut self, id: RolloutId, reason: &HaltReason) {
         let HaltReason::NodeFailed { node, failure } = reason else { return };
         let Some(rollout) = self.rollouts.get(&id).cloned() else { return };
@@ -50,14 +50,14 @@ impl ClusterState {
             && !self.is_committed_elsewhere(rollout)
     }
 
-    /// Whether the app has run before with the settings that the node failed with; otherwise the settings may be the
-    /// cause, and so may variables that an operator has changed on hosts. A hot upgrade keeps the VM's settings.
+    /// Whether the app has run with these settings before. If not, the failure may be due to the settings, or to
+    /// variables that an operator changed on the hosts. A hot upgrade keeps the VM's settings.
     fn settings_are_proven(&self, rollout: &Rollout, node: NodeId) -> bool {
         let is_hot = |node: &NodeId, rollout: &Rollout| {
             rollout.nodes.get(node).is_some_and(|progress| progress.method == Method::Hot)
         };
         let spec = &rollout.spec;
-        // Some apps cannot run twice, whatever their release.
+        // Some apps cannot run two instances, whatever the release.
         let overlaps = |rollout: &Rollout| rollout.nodes.values().any(|one| one.method == Method::Overlap);
         let proves = |earlier: &Arc<Rollout>| {
             earlier.plan.app == rollout.plan.app
@@ -80,7 +80,7 @@ impl ClusterState {
         is_hot(&node, rollout) || (!is_new && self.rollouts.values().any(proves))
     }
 
-    /// Whether the version before has passed these health checks. Since format 11 new ones come with a rollout.
+    /// Whether the previous version passed these health checks. Since format 11, new checks arrive with a rollout.
     fn checks_are_proven(&self, rollout: &Rollout, failure: &Failure) -> bool {
         let app = self.apps.get(&rollout.plan.app);
         let known = app
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn new_settings_may_have_caused_the_failure_if_a_vm_started_with_them() {
         assert!(blamed(|_, _| {}), "a hot installation");
-        assert!(!blamed(|_, rollout| by_restart(rollout)), "nobody was ever started with them");
+        assert!(!blamed(|_, rollout| by_restart(rollout)), "no VM was ever started with them");
         assert!(blamed(|state, rollout| {
             by_restart(rollout);
             started_before(state, |_| {});
@@ -166,8 +166,8 @@ mod tests {
             let instances = &mut state.apps.get_mut(&app()).unwrap().instances;
             Arc::make_mut(instances.entry(node(number)).or_default()).settled = Some(revision("2.0.0"));
         };
-        assert!(blamed(|state, _| settle(state, 2)), "it goes back as well");
-        assert!(!blamed(|state, _| settle(state, 3)), "it takes no part");
+        assert!(blamed(|state, _| settle(state, 2)), "it rolls back too");
+        assert!(!blamed(|state, _| settle(state, 3)), "it is not in the rollout");
         assert!(!blamed(|state, rollout| {
             settle(state, 2);
             rollout.spec.upgrade.on_failure = OnFailure::Hold;
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn in_format_1_every_failed_verdict_counts() {
+    fn in_format_1_every_failure_quarantines() {
         let mut failed = rollout(Phase::Rolling, [Step::Committed]);
         by_restart(&mut failed);
         let mut state = cluster_with(failed.clone());

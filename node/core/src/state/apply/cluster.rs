@@ -1,4 +1,4 @@
-//! Applies commands on nodes, tokens, certificates, operators and the format.
+//! Applies commands for nodes, tokens, certificates, operators and the format.
 
 use super::{About, Context, DONE, first};
 use crate::format::{Change, Format};
@@ -30,7 +30,7 @@ impl ClusterState {
         DONE
     }
 
-    /// The proposer has checked the secret. Here the token's expiry and single use are checked.
+    /// The proposer has verified the secret. This checks that the token is unexpired and unused.
     pub(super) fn admit_node(&mut self, context: Context<'_>, token: TokenId, node: &Admission) -> Outcome {
         let reject = |state: &Self, reason: BadToken| {
             Err(Rejection::Token { token, reason: state.told(reason, first::bad_token) })
@@ -67,8 +67,7 @@ impl ClusterState {
         Ok(Applied::Admitted { raft_id })
     }
 
-    /// A joining node that missed the answer asks again with the same token and key, and gets another
-    /// certificate.
+    /// A joining node that missed the response retries with the same token and key, and gets another certificate.
     fn admit_again(&mut self, node: &Admission) -> Outcome {
         let raft_id = self.present(node.id)?.raft_id;
         if let Some(record) = self.nodes.get_mut(&node.id).map(Arc::make_mut) {
@@ -167,7 +166,7 @@ impl ClusterState {
         DONE
     }
 
-    /// Since format 11, names that differ only in case count as the same, as in DNS.
+    /// Since format 11, names are case-insensitive, as in DNS.
     fn refuse_taken(&self, name: &str, by: Option<NodeId>) -> Result<(), Rejection> {
         let is_one = |other: &str| match self.format.has(Change::AnyCase) {
             true => other.eq_ignore_ascii_case(name),
@@ -229,7 +228,7 @@ impl ClusterState {
         self.refuse_raising(to)?;
         self.add_event(context, About::CLUSTER, Happened::FormatRaised { from: self.format, to });
         if to.has(Change::Runs) && !self.format.has(Change::Runs) {
-            // It is unknown which of them have run, so all count as run.
+            // There is no record of which releases have run, so assume that all have.
             let releases = Arc::make_mut(&mut self.releases).values_mut().flat_map(BTreeMap::values_mut);
             releases.for_each(|release| release.has_run = true);
         }

@@ -1,4 +1,4 @@
-//! Applies decisions of the reconciler.
+//! Applies the reconciler's decisions.
 
 use super::operators::wrong_phase;
 use super::{About, Context, DONE};
@@ -13,7 +13,7 @@ use crate::state::{ClusterState, Outcome};
 use std::sync::Arc;
 
 impl ClusterState {
-    /// Applies all decisions or none: they were made together, for one revision.
+    /// Applies all decisions or none: they were made together, for one `sequence`.
     pub(super) fn decide(
         &mut self,
         context: Context<'_>,
@@ -44,9 +44,9 @@ impl ClusterState {
         }
         rollout.sequence += 1;
         let app = rollout.plan.app.clone();
-        let takes_room =
+        let needs_capacity =
             matches!(decision, Decision::GiveTurn { .. } | Decision::Assign { order: Order::Upgrade, .. });
-        if takes_room {
+        if needs_capacity {
             self.refuse_full(id)?;
         }
         let rollout = self.rollout_with_leader(id)?;
@@ -141,12 +141,12 @@ impl ClusterState {
         if rollout.needs_leader() { Ok(rollout) } else { Err(wrong_phase(rollout, RolloutAction::Decide)) }
     }
 
-    /// S2, over all rollouts of the app: an ended one may have nodes that still have to revert or commit.
+    /// Enforces S2 across all rollouts of the app: an ended one may have nodes that still have to roll back or commit.
     fn refuse_full(&self, id: RolloutId) -> Result<(), Rejection> {
         let rollout = self.rollout(id)?;
-        let (limit, at_work) =
+        let (limit, in_flight_nodes) =
             (rollout.spec.upgrade.max_in_flight, self.in_flight(self.app(&rollout.plan.app)?));
-        if u32::try_from(at_work.len()).is_ok_and(|count| count < limit) {
+        if u32::try_from(in_flight_nodes.len()).is_ok_and(|count| count < limit) {
             return Ok(());
         }
         Err(Rejection::Superseded(Superseded::Full { rollout: id, limit }))
@@ -171,12 +171,11 @@ impl ClusterState {
         DONE
     }
 
-    /// The decision to commit, in one entry: the app is committed, and every node is ordered to make the
-    /// release permanent.
+    /// Commits the app and orders every node to make the release permanent, in a single entry.
     fn commit_decided(&mut self, context: Context<'_>, id: RolloutId) {
         let Ok(rollout) = self.rollout_mut(id) else { return };
         rollout.phase = Phase::Committing { decided: true };
-        // Nothing may wait from here on, and the deadlines must run.
+        // A decided commit cannot be paused, and its deadlines must keep running.
         rollout.paused = None;
         let (name, to) = (rollout.plan.app.clone(), rollout.plan.to.clone());
         let ready: Vec<NodeId> = rollout
@@ -206,11 +205,11 @@ impl ClusterState {
         self.withdraw(id);
     }
 
-    /// Ends the way forward. Orders that no node is known to have begun are void (S3).
+    /// Stops the rollout from advancing, and cancels the orders that no node is known to have started (S3).
     pub(super) fn halt(&mut self, id: RolloutId, reason: &HaltReason) {
         let Ok(rollout) = self.rollout_mut(id) else { return };
         rollout.phase = Phase::Halted { reason: reason.clone() };
-        // The revert must not wait for a forgotten `resume`.
+        // The rollback must not wait for a forgotten `resume`.
         rollout.paused = None;
         rollout.sequence += 1;
         let name = rollout.plan.app.clone();
@@ -239,7 +238,7 @@ impl ClusterState {
         self.remember(context, id);
         let Ok(rollout) = self.rollout_mut(id) else { return };
         let waits = matches!(phase, Phase::NeedsOperator { .. });
-        // A node may still run its trial.
+        // A node may still be running its trial.
         let has_trials = waits || matches!(phase, Phase::Held { .. });
         rollout.phase = phase;
         rollout.paused = None;
@@ -277,7 +276,7 @@ impl ClusterState {
     }
 }
 
-/// After an end that needs an operator, no catch-up may move these nodes.
+/// The nodes that must not catch up after a rollout that ends needing an operator.
 fn excluded_from_catch_up(rollout: &crate::state::rollout::Rollout) -> Vec<NodeId> {
     match &rollout.phase {
         Phase::Held { .. } | Phase::NeedsOperator { .. } => rollout.touched_newest_first(),
@@ -298,7 +297,7 @@ fn nodes_to_finish(rollout: &Rollout) -> Vec<NodeId> {
     owed.map(|(node, _)| *node).collect()
 }
 
-/// A catch-up that did not complete is repeated only after `node repair`.
+/// A catch-up that did not complete is retried only after `node repair`.
 fn failed_catch_up(rollout: &Rollout) -> Option<(NodeId, RevisionId)> {
     match (&rollout.plan.purpose, &rollout.phase) {
         (Purpose::Roll | Purpose::Return, _) | (Purpose::CatchUp, Phase::Completed) => None,

@@ -1,4 +1,4 @@
-//! Applies drains: a node leaves the work to others for a while, and comes back.
+//! Applies drains, which take a node out of service temporarily.
 
 use super::{About, Context, DONE};
 use crate::ids::NodeId;
@@ -19,8 +19,8 @@ impl ClusterState {
         nodes.map(|node| node.id).collect()
     }
 
-    /// The state knows neither who votes nor who answers, so the proposer checks the quorum. Its result holds only if no
-    /// other node has become unavailable since.
+    /// The state does not know which nodes vote or are reachable, so the proposer checks the quorum. That check is
+    /// valid only if no other node has become unavailable since.
     pub(super) fn expect_unavailable(&self, checked: Option<&BTreeSet<NodeId>>) -> Result<(), Rejection> {
         match checked {
             Some(checked) if !self.unavailable().is_subset(checked) => Err(Rejection::StaleQuorumCheck),
@@ -30,14 +30,14 @@ impl ClusterState {
 
     pub(super) fn drain_node(&mut self, context: Context<'_>, node: NodeId, drain: &Drain) -> Outcome {
         self.present(node)?;
-        self.refuse_drain_at_work(node, drain)?;
+        self.refuse_drain_while_busy(node, drain)?;
         self.set_drain(node, Some(drain.clone()));
         let ordered = Happened::DrainOrdered { until: drain.until, keeps_apps: drain.keeps_apps };
         self.add_event(context, About::node(node), ordered);
         DONE
     }
 
-    /// `due`: the end of the drain that has come. Another one may have been ordered meanwhile.
+    /// `due` is the end time of the expired drain. Another drain may have replaced it in the meantime.
     pub(super) fn undrain_node(
         &mut self,
         context: Context<'_>,
@@ -54,9 +54,9 @@ impl ClusterState {
         DONE
     }
 
-    /// A host in the middle of a rollout or task must not be switched off. After an ended rollout it may still have to
+    /// A host must not be shut down during a rollout or task. Even after a rollout has ended, it may still have to
     /// start a version of its app.
-    fn refuse_drain_at_work(&self, node: NodeId, drain: &Drain) -> Result<(), Rejection> {
+    fn refuse_drain_while_busy(&self, node: NodeId, drain: &Drain) -> Result<(), Rejection> {
         for app in self.apps.values() {
             let name = || app.name().clone();
             let takes_part = |rollout: &Arc<Rollout>| {
@@ -76,7 +76,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Saved plans that include the node become stale, and so do those that leave it out.
+    /// Makes saved plans stale, whether they include the node or skip it.
     fn set_drain(&mut self, node: NodeId, drain: Option<Drain>) {
         if let Some(record) = self.nodes.get_mut(&node).map(Arc::make_mut) {
             record.drain = drain;

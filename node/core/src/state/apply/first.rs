@@ -1,6 +1,6 @@
-//! The sentences of format 1. Every daemon writes them into its own copy of the state, and the copies must be
-//! equal (S8). So they never change while any cluster writes format 1. `crate::words` has the sentences that
-//! people read.
+//! The text that format 1 stores. Every daemon writes it into its own copy of the state, and the copies must be
+//! identical (S8), so these strings must not change while any cluster uses format 1. `crate::words` has the messages
+//! for display.
 
 use super::About;
 use crate::driver::RollbackStrategy;
@@ -20,7 +20,7 @@ pub(super) fn event(about: &About<'_>, what: &Happened) -> String {
         Happened::RelupMade { release } => format!("release {release} has another relup"),
         Happened::AppCreated => format!("app {app} created"),
         Happened::SpecChanged => format!("spec of app {app} changed"),
-        // In no cluster of format 1.
+        // These never occur in format 1.
         Happened::RemovalOrdered
         | Happened::AppGone
         | Happened::DrainOrdered { .. }

@@ -1,4 +1,4 @@
-//! Gives the nodes of an app their places in its Erlang cluster. Since format 11.
+//! Assigns node identities in an app's Erlang cluster. Since format 11.
 
 use super::DONE;
 use crate::ids::{AppName, NodeId};
@@ -13,10 +13,10 @@ use crate::state::{ClusterState, Outcome};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Of the first app. It lies near relupd's own, for the sake of firewalls.
+/// The first app's port. It is close to relupd's own, to keep firewall rules simple.
 const FIRST_PORT: u16 = 7410;
 
-/// One of these makes a name a long one.
+/// A node name that contains one of these is a long name.
 const LONG: [char; 2] = ['.', ':'];
 
 impl ClusterState {
@@ -58,7 +58,7 @@ impl ClusterState {
         })))
     }
 
-    /// Seats that are gone, or of an earlier cluster, are passed over.
+    /// Ignores identities that were removed or belong to an earlier cluster.
     pub(super) fn certify(
         &mut self,
         name: &AppName,
@@ -82,7 +82,7 @@ impl ClusterState {
     }
 }
 
-/// Whether some node runs with TLS, on trial too, or would start with it.
+/// Whether any node runs with TLS, even as a trial, or would start with it.
 fn uses_tls(app: &App) -> bool {
     app.instances.values().any(|instance| {
         let runs =
@@ -92,7 +92,7 @@ fn uses_tls(app: &App) -> bool {
     })
 }
 
-/// A node keeps its seat for as long as it belongs to relupd's cluster, also while the app is not placed there.
+/// A node keeps its identity as long as it is in the relupd cluster, even while the app is not placed on it.
 pub(super) fn identity(app: &mut App, nodes: &[Arc<NodeRecord>]) {
     let Some(cluster) = &mut app.cluster else { return };
     for node in nodes {
@@ -108,7 +108,7 @@ pub(super) fn identity(app: &mut App, nodes: &[Arc<NodeRecord>]) {
     }
 }
 
-/// Without a host in it, a name gets what `-sname` would add.
+/// A name without a host part gets the one that `-sname` would add.
 fn free_name(cluster: &AppCluster, node: &NodeRecord, app: &AppName) -> String {
     let wanted =
         text_on(&cluster.naming, node).filter(|name| is_node_name(name)).unwrap_or_else(|| app.to_string());
@@ -116,7 +116,7 @@ fn free_name(cluster: &AppCluster, node: &NodeRecord, app: &AppName) -> String {
     let short = short.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-");
     let (name, host) = wanted.split_once('@').unwrap_or((&wanted, &short));
 
-    // OTP connects no long name with a short one, so the first seat decides.
+    // OTP cannot connect long names to short ones, so the first identity determines the kind.
     let host = match cluster.identities.values().next().map(|identity| identity.name.contains(LONG)) {
         Some(true) if !host.contains(LONG) => format!("{host}.internal"),
         Some(false) => host.replace(LONG, "-"),

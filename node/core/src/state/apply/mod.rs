@@ -23,10 +23,10 @@ use crate::state::{ClusterState, Outcome};
 use jiff::Timestamp;
 use std::sync::Arc;
 
-/// Remembered outcomes. A proposer gives up long before a thousand other commands have been applied.
+/// The number of outcomes to keep. A proposer gives up long before a thousand other commands are applied.
 const RECENT: usize = 1024;
 
-/// Stored events.
+/// The number of events to keep.
 const EVENTS: usize = 1000;
 
 /// Who proposed the command, and when.
@@ -38,11 +38,8 @@ struct Context<'a> {
 }
 
 impl ClusterState {
-    /// Applies a log entry. A repeated entry returns the same outcome and changes nothing (S12).
-    ///
-    /// # Errors
-    ///
-    /// The rejection. The state then differs only in the remembered outcome.
+    /// Applies a log entry. A repeated entry returns the same outcome and changes nothing (S12). A rejected entry only
+    /// records its outcome.
     pub fn apply(&mut self, entry: &Entry) -> Outcome {
         if let Some((_, outcome)) = self.recent.iter().rev().find(|(id, _)| *id == entry.id) {
             return outcome.clone();
@@ -135,7 +132,7 @@ impl ClusterState {
         }
     }
 
-    /// The fact or, in format 1, its sentence.
+    /// The fact or, in format 1, its text.
     fn told<F>(&self, fact: F, sentence: impl FnOnce(&F) -> String) -> Told<F> {
         if self.format.has(Change::Facts) { Told::Fact(fact) } else { Told::Text(sentence(&fact)) }
     }

@@ -1,4 +1,4 @@
-//! Applies plans, and operators' commands on rollouts.
+//! Applies plans and the operator commands that control rollouts.
 
 use super::{About, Context, DONE, first};
 use crate::ids::{AppName, NodeId, PlanId, RolloutId};
@@ -13,10 +13,10 @@ use crate::state::rollout::{
 use crate::state::{ClusterState, Outcome};
 use std::sync::Arc;
 
-/// Stored plans. Every change to an app makes its plans stale, so old ones are useless.
+/// The number of plans to keep. Every change to an app makes its plans stale, so old ones are useless.
 const PLANS: usize = 64;
 
-/// Stored ended rollouts, for `rollout list` and `rollout show`.
+/// The number of ended rollouts to keep for `rollout list` and `rollout show`.
 const ENDED: usize = 64;
 
 impl ClusterState {
@@ -104,7 +104,7 @@ impl ClusterState {
         let started = Happened::RolloutStarted { version: plan.to.version.clone() };
         self.add_event(context, About::rollout(&plan.app, rollout), started);
         if plan.steps.is_empty() && !plan.leaving.is_empty() {
-            // The app only leaves nodes.
+            // The plan only removes the app from nodes.
             self.complete(context, rollout);
         }
         Ok(Applied::Rollout(rollout))
@@ -157,8 +157,7 @@ impl ClusterState {
         }
     }
 
-    /// Possible in every phase that is not terminal. It also ends a pause: the revert must not wait for a
-    /// forgotten `resume`.
+    /// Allowed in every non-terminal phase. Also clears a pause: the rollback must not wait for a forgotten `resume`.
     pub(super) fn abort(&mut self, context: Context<'_>, id: RolloutId, mode: AbortMode) -> Outcome {
         let rollout = self.running_rollout(id, RolloutAction::Abort)?;
         if matches!((&rollout.phase, mode), (Phase::Reverting { .. }, AbortMode::Revert)) {
@@ -175,8 +174,8 @@ impl ClusterState {
     /// A removed node leaves all rollouts, and the cluster ignores what it runs.
     pub(super) fn leave_rollouts(&mut self, node: NodeId) {
         let reason = self.told(LeftOut::Removed, first::left_out);
-        let on_their_way = self.rollouts.values_mut().filter(|rollout| rollout.needs_leader());
-        for rollout in on_their_way.map(Arc::make_mut) {
+        let active = self.rollouts.values_mut().filter(|rollout| rollout.needs_leader());
+        for rollout in active.map(Arc::make_mut) {
             if let Some(progress) = rollout.nodes.get_mut(&node).map(Arc::make_mut) {
                 progress.step = Step::Skipped { reason: reason.clone() };
                 rollout.sequence += 1;

@@ -1,4 +1,4 @@
-//! Which nodes have an instance of an app, and how apps end there. The app's files stay, unless they are to be purged.
+//! Places apps on nodes and removes them. An app's files are kept unless the removal purges them.
 
 use super::identities::identity;
 use super::{About, Context, DONE};
@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl ClusterState {
-    /// Matches each app's instances with the nodes that have its labels. If a node no longer matches but has
-    /// the app installed, its instance stays until a rollout takes it away.
+    /// Gives each app an instance on every node that has its labels. A node that stops matching but has the app
+    /// installed keeps its instance until a rollout removes it.
     pub(super) fn place_apps(&mut self) {
         let nodes: Vec<_> = self.nodes.values().cloned().collect();
-        let at_work: BTreeMap<AppName, Vec<NodeId>> = self
+        let in_rollout: BTreeMap<AppName, Vec<NodeId>> = self
             .rollouts
             .values()
             .filter(|rollout| !rollout.phase.is_terminal())
@@ -28,7 +28,7 @@ impl ClusterState {
         for app in self.apps.values_mut().filter(|app| app.removal.is_none()) {
             // A node in a running rollout keeps its instance until the end.
             let takes_part =
-                |node: &NodeId| at_work.get(&app.spec.name).is_some_and(|nodes| nodes.contains(node));
+                |node: &NodeId| in_rollout.get(&app.spec.name).is_some_and(|nodes| nodes.contains(node));
             let before: Vec<NodeId> = app.instances.keys().copied().collect();
             for node in &nodes {
                 if node.is_present() && node.carries(&app.spec.placement) {
@@ -50,8 +50,7 @@ impl ClusterState {
         }
     }
 
-    /// The state from the view of this node's agent: a removed node keeps its apps as they were, and a drained one has
-    /// stopped them.
+    /// The state as this node's agent sees it: a removed node keeps its apps unchanged, and a drained node stops them.
     #[must_use]
     pub fn as_kept_by(self: &Arc<Self>, node: NodeId) -> Arc<Self> {
         let Some(record) = self.nodes.get(&node) else { return Arc::clone(self) };
@@ -73,7 +72,7 @@ impl ClusterState {
         Arc::new(kept)
     }
 
-    /// Nodes that have the app installed and do not match its spec any more.
+    /// Nodes that have the app installed but do not match its spec.
     #[must_use]
     pub fn misplaced(&self, app: &App) -> Vec<NodeId> {
         let is_misplaced =
@@ -83,7 +82,7 @@ impl ClusterState {
         if self.format.has(Change::Revisions) { nodes } else { Vec::new() }
     }
 
-    /// Ends the app on the nodes that a completed rollout takes it away from.
+    /// Marks the app for removal from the nodes that a completed rollout lists as leaving.
     pub(super) fn withdraw(&mut self, id: RolloutId) {
         let rollout = self.rollouts.get(&id).filter(|rollout| !rollout.plan.leaving.is_empty()).cloned();
         let Some(rollout) = rollout else { return };
@@ -101,7 +100,7 @@ impl ClusterState {
         if let Some(rollout) = app.rollout {
             return Err(Rejection::RolloutRunning { app: name.clone(), rollout });
         }
-        // Nobody answers the orders of ended rollouts any more.
+        // No agent will respond to the pending orders of ended rollouts.
         let reason = crate::format::Told::Fact(LeftOut::Removed);
         let owed =
             self.rollouts.values_mut().filter(|rollout| rollout.plan.app == *name && rollout.needs_leader());
@@ -129,13 +128,13 @@ impl ClusterState {
         ending.iter().for_each(|app| self.forget_ended_app(context, app));
     }
 
-    /// An agent has ended the app on its node.
+    /// Records that an agent has removed the app from its node.
     pub(super) fn report_gone(&mut self, context: Context<'_>, node: NodeId, name: &AppName) -> Outcome {
         let app = self.apps.get_mut(name).ok_or_else(|| Rejection::NoSuchApp(name.clone()))?;
         let is_ordered =
             |instance: &Arc<crate::state::app::Instance>| app.removal.is_some() || instance.leaves;
         if !app.instances.get(&node).is_some_and(is_ordered) {
-            // The order was taken back.
+            // The removal was cancelled.
             return DONE;
         }
         app.instances.remove(&node);
@@ -146,7 +145,7 @@ impl ClusterState {
         DONE
     }
 
-    /// Forgets a removed app that no node has any more. A task that was told to end has to report first.
+    /// Deletes a removed app once no node has it. A task that is being stopped must report first.
     pub(super) fn forget_ended_app(&mut self, context: Context<'_>, name: &AppName) {
         let has_ended = |app: &App| app.removal.is_some() && app.instances.is_empty() && app.task.is_none();
         if self.apps.get(name).is_some_and(has_ended) {
@@ -156,8 +155,8 @@ impl ClusterState {
         }
     }
 
-    /// Two apps in one release root would start each other's versions. Apps that are stopped do not count, so that an
-    /// app can be renamed. Apps that share a root since before this rule go on.
+    /// Two apps in one release root would start each other's versions. Stopped apps are ignored, so that an app can be
+    /// renamed. Apps that already share a root keep running.
     pub(crate) fn refuse_shared_root(&self, spec: &AppSpec) -> Result<(), Rejection> {
         if !self.format.has(Change::Revisions) {
             return Ok(());
@@ -184,13 +183,13 @@ impl ClusterState {
         })
     }
 
-    /// Another app that should run from the release root of this one, if there is one.
+    /// Another app, if any, that should be running from this app's release root.
     #[must_use]
     pub fn shares_root_with<'a>(&'a self, app: &'a App, node: NodeId) -> Option<&'a App> {
         self.others_in_root(&app.spec, self.present(node).ok()?).find(|other| other.running)
     }
 
-    /// Whether this app has to leave its release root on the node as it is, because it is another one's, too.
+    /// Whether this app must not modify its release root on the node, because another app shares it.
     #[must_use]
     pub fn leaves_root_alone(&self, app: &App, node: NodeId) -> bool {
         let Ok(record) = self.present(node) else { return false };

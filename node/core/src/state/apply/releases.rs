@@ -1,4 +1,4 @@
-//! Applies commands on the catalog of releases: what comes, what may be replaced, and what may go.
+//! Applies commands that add, replace and remove releases in the catalog.
 
 use super::apps::revisions_of;
 use super::{About, Context, DONE};
@@ -22,7 +22,7 @@ impl ClusterState {
     ) -> Outcome {
         let id = &release.id;
         if let Ok(present) = self.release(&id.name, &id.version) {
-            // The pushed release also counts as present if the cluster has since generated a relup for it.
+            // The release is also already present if the cluster has since generated a relup for it.
             if present.id.manifest == id.manifest || present.pushed_manifest() == id.manifest {
                 return DONE;
             }
@@ -55,8 +55,7 @@ impl ClusterState {
         DONE
     }
 
-    /// Replaces a release that was pushed by mistake. Once it has run anywhere, its version stands for that
-    /// content.
+    /// Replaces a release that was pushed by mistake. Once a version has run anywhere, its content is fixed.
     fn replace_unused(
         &mut self,
         context: Context<'_>,
@@ -77,7 +76,7 @@ impl ClusterState {
         DONE
     }
 
-    /// From now on the release cannot be replaced.
+    /// After this, the release cannot be replaced.
     pub(super) fn mark_as_run(&mut self, release: &ReleaseId) {
         if !self.format.has(Change::Runs) {
             return;
@@ -97,8 +96,8 @@ impl ClusterState {
         self.touch_basis_of_release(&id.name);
     }
 
-    /// The only other way to change a version's content: the cluster generated a relup, and all other files
-    /// stay the same. Never while the release is in use.
+    /// The only other way to change a version's content: the cluster generated a relup, and all other files are
+    /// unchanged. Not allowed while the release is in use.
     fn replace_by_relup(
         &mut self,
         context: Context<'_>,
@@ -116,7 +115,7 @@ impl ClusterState {
         DONE
     }
 
-    /// An app that uses the release or is about to, and the node, if it is one in particular.
+    /// An app that uses the release or is about to, and the node if the use is specific to one.
     fn app_using(&self, release: &ReleaseId) -> Option<(AppName, Option<NodeId>)> {
         let mut apps = self.apps.values().filter(|app| app.spec.release == release.name);
         let is_it = |revision: &RevisionId| revision.is_of(release);
@@ -162,11 +161,11 @@ impl ClusterState {
             }
             None => {}
         }
-        self.take_out(context, record, false);
+        self.remove_from_catalog(context, record, false);
         DONE
     }
 
-    /// Removes the releases of this name that none of their apps keeps or needs.
+    /// Removes the releases with this name that no app keeps or needs.
     pub(super) fn remove_surplus(&mut self, context: Context<'_>, name: &ReleaseName) {
         let apps = self.apps.values().filter(|app| app.spec.release == *name);
         let of_each = apps.map(|app| self.beyond_keep(app));
@@ -174,56 +173,57 @@ impl ClusterState {
             of_each.reduce(|all, one| all.into_iter().filter(|record| one.contains(record)).collect());
         let surplus = of_all.into_iter().flatten().filter(|record| self.need_of(&record.id).is_none());
         for record in surplus.cloned().collect::<Vec<_>>() {
-            self.take_out(context, record, true);
+            self.remove_from_catalog(context, record, true);
         }
     }
 
-    /// Releases that the app has come through count first, newest first. Those that it may still come to do not count.
+    /// The releases in excess of `keep`. Releases that the app has run are kept first, newest first. Releases that it
+    /// may still upgrade to are exempt.
     fn beyond_keep(&self, app: &App) -> Vec<&ReleaseRecord> {
         let current =
             app.current.as_ref().and_then(|revision| self.release(&revision.name, &revision.version).ok());
         let (Some(keep), Some(current)) = (app.spec.keep, current) else { return Vec::new() };
-        let turn =
+        let rank =
             |record: &ReleaseRecord| app.committed.iter().position(|version| *version == record.id.version);
         let is_ahead = |record: &ReleaseRecord| {
             let is_higher = order::compare(record.id.version.as_str(), current.id.version.as_str()).is_gt();
-            record.pushed_at > current.pushed_at || (is_higher && turn(record).is_none())
+            record.pushed_at > current.pushed_at || (is_higher && rank(record).is_none())
         };
         let mut behind: Vec<_> =
             self.releases[&current.id.name].values().filter(|record| !is_ahead(record)).collect();
         let last_run =
             |record: &ReleaseRecord| app.history.iter().rposition(|past| past.revision.is_of(&record.id));
-        behind.sort_by_key(|record| (last_run(record), turn(record), record.pushed_at));
+        behind.sort_by_key(|record| (last_run(record), rank(record), record.pushed_at));
         behind.truncate(behind.len().saturating_sub(keep as usize));
         behind
     }
 
-    /// An app that needs the release, and why. A plan is named only if nothing else stands in the way.
+    /// An app that needs the release, and why. A plan is reported only if there is no other reason.
     fn need_of(&self, release: &ReleaseId) -> Option<(AppName, Need)> {
         if let Some((app, node)) = self.app_using(release) {
             return Some((app, Need::Use { node }));
         }
         let is_it = |revision: &RevisionId| revision.is_of(release);
-        let going_back = |app: &App| {
+        let for_rollback = |app: &App| {
             let ordered = app.instances.iter().find(|(_, instance)| {
                 instance.assignment.iter().filter_map(|order| order.from.as_ref()).any(is_it)
             });
             let ordered = ordered.map(|(node, _)| Need::Use { node: Some(*node) });
-            // The first rollbacks may change the settings alone.
+            // The first few rollbacks may change only the settings.
             let is_other = |revision: &&RevisionId| {
                 app.current.as_ref().is_some_and(|current| current.version != revision.version)
             };
             let earlier = self.earlier_revisions(app).find(is_other).is_some_and(is_it);
             Some((app.name().clone(), ordered.or(earlier.then_some(Need::Rollback))?))
         };
-        self.apps.values().find_map(going_back).or_else(|| {
+        self.apps.values().find_map(for_rollback).or_else(|| {
             let mut plans = self.plans.values().filter(|plan| is_it(&plan.to));
             let plan = plans.rfind(|plan| self.app(&plan.app).is_ok_and(|app| app.basis == plan.basis))?;
             Some((plan.app.clone(), Need::Plan(plan.id)))
         })
     }
 
-    fn take_out(&mut self, context: Context<'_>, record: ReleaseRecord, is_surplus: bool) {
+    fn remove_from_catalog(&mut self, context: Context<'_>, record: ReleaseRecord, is_surplus: bool) {
         let removed = RemovedRelease { ran_as: record.has_run.then(|| record.pushed_manifest()) };
         let release = record.id;
         forget(Arc::make_mut(&mut self.releases), &release);

@@ -1,4 +1,4 @@
-//! Applies reports of nodes. A report counts only for the node's newest order (S4).
+//! Applies node reports. A report is accepted only for the node's newest order (S4).
 
 use super::{About, Context, DONE, first};
 use crate::format::Told;
@@ -13,16 +13,16 @@ use crate::state::rollout::{Cause, Failure, NodeProgress, Step};
 use crate::state::{ClusterState, Outcome};
 use std::sync::Arc;
 
-/// The effect of a report on the node's order and on its settled pair.
+/// The effect of a report on the node's order and settled revision.
 enum Effect {
     /// The order stays in force.
     Stays,
     /// The order is done.
     Done,
-    /// The order is done, and the node is settled on this pair.
+    /// The order is done, and the node is settled on this revision.
     Settled(Option<RevisionId>),
-    /// The node is settled on this pair, but the order stays until the rollout ends: a failed verdict may
-    /// still turn the rollout round.
+    /// The node is settled on this revision, but the order stays until the rollout ends, because a failure may still
+    /// trigger a rollback.
     Watched(RevisionId),
 }
 
@@ -55,7 +55,7 @@ impl ClusterState {
                 Effect::Stays => (false, None),
                 Effect::Done => (true, None),
                 Effect::Settled(release) => (true, Some(release)),
-                // Nobody would end the order of an ended rollout.
+                // If the rollout has already ended, nothing else would clear the order.
                 Effect::Watched(release) => (ended, Some(Some(release))),
             };
             if over {
@@ -63,7 +63,7 @@ impl ClusterState {
             }
             if let Some(release) = settled {
                 instance.settled = release;
-                // The observation is from before the move.
+                // The observation predates the change.
                 instance.observed = None;
                 instance.healthy = None;
             }
@@ -72,9 +72,9 @@ impl ClusterState {
         DONE
     }
 
-    /// A node reverted by itself. That changes nothing after `CommitDecided`: its order to commit stays, and
-    /// it installs again. It also changes nothing if the rollout has reverted since the decision, or if the
-    /// node has an order to revert: it answers that one instead.
+    /// Records that a node rolled back on its own. Ignored after `CommitDecided`: the order to commit stays, and the
+    /// node installs again. Also ignored if the rollout has rolled back since that decision, or if the node has an
+    /// order to roll back, which it reports on instead.
     pub(super) fn report_orphan(
         &mut self,
         context: Context<'_>,
@@ -93,7 +93,7 @@ impl ClusterState {
         let decided = matches!(rollout.phase, crate::state::rollout::Phase::Committing { decided: true });
         let at_end = rollout.spec.upgrade.permanent == Permanent::AtEnd;
         let progress = rollout.nodes.get_mut(&node).map(Arc::make_mut).ok_or(Rejection::NoSuchNode(node))?;
-        // A removed node has no part in the rollout and cannot halt it.
+        // A removed node is not part of the rollout and cannot halt it.
         let over = match progress.step {
             Step::Skipped { .. }
             | Step::Reverting { .. }
@@ -186,7 +186,7 @@ fn take_report(
             (Step::Reverted { by: *by }, Effect::Settled(assignment.from.clone()))
         }
         (Order::Revert, Report::RevertFailed { tried }, Step::Reverting { .. }) => {
-            // The failed revert does not change where the node belongs.
+            // A failed rollback does not change which revision the node should run.
             (Step::RevertFailed { tried: tried.clone() }, Effect::Settled(assignment.from.clone()))
         }
         (

@@ -1,4 +1,4 @@
-//! Applies changes of apps' secrets.
+//! Applies changes to apps' secrets.
 
 use super::{About, Context, DONE};
 use crate::ids::{AppName, NodeId};
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl ClusterState {
-    /// The next rollout brings the new version.
+    /// The new version takes effect with the next rollout.
     pub(super) fn set_secret(
         &mut self,
         context: Context<'_>,
@@ -20,7 +20,7 @@ impl ClusterState {
         keys: &BTreeMap<NodeId, Vec<u8>>,
     ) -> Outcome {
         self.app(name)?;
-        // It never comes again, not even after the secret or the app was removed: a late `SealSecrets` may still name it.
+        // Never reused, even after the secret or the app is removed: a late `SealSecrets` may still refer to it.
         let version = self.next.event;
         if let Some(app) = self.apps.get_mut(name) {
             let sealed = SecretVersion { value: value.to_vec(), keys: keys.clone(), set_at: context.at };
@@ -50,7 +50,7 @@ impl ClusterState {
         DONE
     }
 
-    /// Versions that nobody needs any more are passed over.
+    /// Ignores versions that have been dropped.
     pub(super) fn seal_secrets(&mut self, name: &AppName, sealed: &[SealedFor]) -> Outcome {
         self.app(name)?;
         for SealedFor { node, name: secret, version, key } in sealed {

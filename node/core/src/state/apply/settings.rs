@@ -1,4 +1,4 @@
-//! Keeps the settings that apps run with, and the pairs that a rollback leads to. Since format 11.
+//! Stores the settings that apps run with, and the revisions that they can roll back to. Since format 11.
 
 use super::Context;
 use crate::format::{Change, Told};
@@ -11,16 +11,16 @@ use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Pairs that a rollback can lead to.
-const REMEMBERED: usize = 20;
+/// The number of revisions to keep as rollback targets.
+const MAX_HISTORY: usize = 20;
 
 impl ClusterState {
-    /// The pair with the settings that the next plan brings.
+    /// The revision with the settings id of the next plan.
     pub(super) fn with_next_settings(&self, revision: &RevisionId) -> RevisionId {
         RevisionId { settings: SettingsId(self.next.plan), ..revision.clone() }
     }
 
-    /// Keeps the settings that the plan brings, under its number.
+    /// Stores the settings that the plan introduces, under the plan's number.
     pub(super) fn keep_settings(&mut self, context: Context<'_>, plan: &Plan) {
         let app = self.apps.get_mut(&plan.app).filter(|_| self.format.has(Change::Revisions));
         if let Some(app) = app.filter(|app| !app.settings.contains_key(&plan.to.settings)) {
@@ -28,8 +28,7 @@ impl ClusterState {
         }
     }
 
-    /// Adds the pair that a rollout has committed the app to, to its history. A rollback takes back what came after its
-    /// pair.
+    /// Adds the revision that a rollout committed to the app's history. A rollback drops the entries after its target.
     pub(super) fn remember(&mut self, context: Context<'_>, id: RolloutId) {
         let Some(rollout) = self.rollouts.get(&id).filter(|_| self.format.has(Change::Revisions)) else {
             return;
@@ -46,8 +45,8 @@ impl ClusterState {
         }
     }
 
-    /// What ran before format 11, as far as it is known: the history, and before it what was pushed before the current
-    /// version.
+    /// Reconstructs the order of versions from before format 11, as far as it is known: the releases pushed before the
+    /// current version, followed by the history.
     pub(super) fn begin_order(&mut self) {
         for app in self.apps.values_mut() {
             let Some(current) = &app.current else { continue };
@@ -69,7 +68,7 @@ impl ClusterState {
         }
     }
 
-    /// What runs when the format is raised is the first pair of each app.
+    /// Starts each app's history with the revision that is running when the format is raised.
     pub(super) fn begin_history(&mut self, context: Context<'_>) {
         for app in self.apps.values_mut() {
             let variables =
@@ -85,8 +84,8 @@ impl ClusterState {
 }
 
 impl App {
-    /// The spec has not changed since the plan was made, or the plan would be stale. A restart brings the same again,
-    /// whatever was applied since.
+    /// The spec has not changed since planning, or the plan would be stale. A restart reuses the current settings,
+    /// whatever has been applied since.
     fn keep_settings(&mut self, plan: &Plan, at: Timestamp) {
         let is_restart = plan.steps.iter().any(|step| step.because == Told::Fact(Because::Ordered));
         let current = self.current.as_ref().map(|current| current.settings);
@@ -95,7 +94,7 @@ impl App {
             .map_or_else(|| self.spec.clone(), |current| self.spec_with(current));
         let changed: BTreeSet<String> =
             self.instances.values().flat_map(|instance| instance.differs.clone()).collect();
-        // Each time is later than those before, whatever the hosts' clocks say.
+        // Timestamps must increase, regardless of the hosts' clocks.
         let newest = self.variables.values().map(|variables| variables.since).max();
         let next = newest.and_then(|newest| newest.checked_add(SignedDuration::from_nanos(1)).ok());
         let at = next.map_or(at, |next| at.max(next));
@@ -114,12 +113,12 @@ impl App {
             self.history.truncate(known + 1);
             return;
         }
-        // A restart brings the same again, so nobody wants to go back to what was before it.
+        // A restart deploys an identical revision, so the entry before it is not a useful rollback target.
         if self.history.last().is_some_and(|last| self.is_same(&last.revision, &past.revision)) {
             self.history.pop();
         }
         self.history.push(past);
-        let forgotten = self.history.len().saturating_sub(REMEMBERED);
+        let forgotten = self.history.len().saturating_sub(MAX_HISTORY);
         self.history.drain(..forgotten);
     }
 
@@ -134,7 +133,7 @@ impl App {
         let needed: BTreeSet<SettingsId> =
             self.instances.values().flat_map(|one| settings_of(one)).chain(past).collect();
         self.settings.retain(|settings, _| needed.contains(settings));
-        // The next time has to be later than all before.
+        // Keep the newest timestamp, because the next one must be later.
         let newest = self.variables.values().map(|variables| variables.since).max();
         self.variables
             .retain(|settings, variables| needed.contains(settings) || Some(variables.since) == newest);
@@ -142,7 +141,7 @@ impl App {
     }
 }
 
-/// The settings that a node runs with, or may have to.
+/// The settings that a node runs with or may need.
 fn settings_of(instance: &Instance) -> Vec<SettingsId> {
     let ordered = instance.assignment.iter().flat_map(|order| order.from.iter().chain([&order.to]));
     let revisions = instance.settled.iter().chain(&instance.catch_up_failed).chain(ordered);

@@ -1,4 +1,4 @@
-//! Applies the orders and reports of tasks.
+//! Applies task orders and reports.
 
 use super::{About, Context, DONE};
 use crate::ids::{CommandId, NodeId, RolloutId};
@@ -8,7 +8,7 @@ use crate::state::task::{Output, Printed, TaskEnd, TaskOrder, TaskReport, TaskRu
 use crate::state::{ClusterState, Outcome};
 
 impl ClusterState {
-    /// Orders a task, unless one of the app may still be running.
+    /// Orders a task, unless another task of the app may still be running.
     pub(super) fn run_task(
         &mut self,
         context: Context<'_>,
@@ -16,8 +16,8 @@ impl ClusterState {
         name: &str,
         node: NodeId,
     ) -> Outcome {
-        let name_of_app = self.rollout(id)?.plan.app.clone();
-        let app = self.apps.get_mut(&name_of_app).ok_or_else(|| Rejection::NoSuchApp(name_of_app.clone()))?;
+        let app_name = self.rollout(id)?.plan.app.clone();
+        let app = self.apps.get_mut(&app_name).ok_or_else(|| Rejection::NoSuchApp(app_name.clone()))?;
         if app.task.is_some() {
             return Err(Rejection::Superseded(Superseded::Task));
         }
@@ -35,13 +35,13 @@ impl ClusterState {
         rollout.tasks.push(run);
         self.add_event(
             context,
-            About::step(&name_of_app, id, node),
+            About::step(&app_name, id, node),
             Happened::TaskOrdered { name: name.to_owned() },
         );
         DONE
     }
 
-    /// A report counts only for the running order, so each run ends once.
+    /// A report is accepted only for the current order, so each run finishes once.
     pub(super) fn report_task(&mut self, context: Context<'_>, report: &TaskReport) -> Outcome {
         let TaskReport { node, app: name, id, printed, end } = report;
         let app = self.apps.get_mut(name).ok_or_else(|| Rejection::NoSuchApp(name.clone()))?;
@@ -70,7 +70,7 @@ impl ClusterState {
         DONE
     }
 
-    /// An operator says that a task has ended of which nobody can tell, or has it run again.
+    /// An operator marks a task with an unknown outcome as done, or runs it again.
     pub(super) fn settle_task(
         &mut self,
         context: Context<'_>,
@@ -89,7 +89,7 @@ impl ClusterState {
         DONE
     }
 
-    /// Nobody waits for a removed node.
+    /// Ends the tasks on a removed node, so that nothing waits for it.
     pub(super) fn end_tasks_on(&mut self, context: Context<'_>, node: NodeId) {
         let orders = self.apps.values().filter_map(|app| Some((app.name().clone(), app.task.clone()?)));
         let ended: Vec<_> = orders.filter(|(_, order)| order.node == node).collect();

@@ -54,7 +54,7 @@ fn every_decision_has_its_phases() {
     let revert_asked = Step::Reverting { generation: Generation(1), turn: Turn::Asked, tried: vec![] };
     let elapsed = Elapsed::default();
     let forward = [PREPARING, ROLLING, COMMITTING, DECIDED];
-    let on_its_way = [PREPARING, ROLLING, COMMITTING, DECIDED, HALTED, REVERTING];
+    let running = [PREPARING, ROLLING, COMMITTING, DECIDED, HALTED, REVERTING];
     let rows: [(Decision, Step, &[&str]); 12] = [
         (Decision::BeginRolling, prepared(), &[PREPARING]),
         (Decision::Refuse { reasons: vec![] }, Step::Planned, &[PREPARING]),
@@ -67,7 +67,7 @@ fn every_decision_has_its_phases() {
         (Decision::Hold { elsewhere: vec![] }, healthy(), &[HALTED]),
         (Decision::FinishReverting, reverted(), &[REVERTING]),
         (Decision::CallOperator { nodes: vec![] }, revert_asked, &[REVERTING, DECIDED]),
-        (Decision::RecordElapsed { elapsed }, Step::Planned, &on_its_way),
+        (Decision::RecordElapsed { elapsed }, Step::Planned, &running),
     ];
     for (decision, step, phases) in rows {
         assert_eq!(permitted_in(&decision, &step), phases.iter().copied().collect(), "{decision:?}");
@@ -87,8 +87,8 @@ fn a_rollout_advances_only_with_every_node_that_takes_part() {
         let there = &far_enough[0];
         for step in steps() {
             let permits = rollout(phase.clone(), [there.clone(), step.clone()]).permits(&decision);
-            let takes_no_part = matches!(step, Step::Skipped { .. });
-            assert_eq!(permits, far_enough.contains(&step) || takes_no_part, "{decision:?}: {step:?}");
+            let is_skipped = matches!(step, Step::Skipped { .. });
+            assert_eq!(permits, far_enough.contains(&step) || is_skipped, "{decision:?}: {step:?}");
         }
     }
 }
@@ -101,7 +101,7 @@ fn a_rollout_without_nodes_never_commits() {
 }
 
 #[test]
-fn only_untouched_nodes_are_left_out_and_only_on_the_way_forward() {
+fn only_untouched_nodes_are_skipped_and_only_before_a_halt() {
     let skip = |number| Decision::Skip { node: node(number), reason: told("") };
     for phase in phases() {
         let mut rollout = rollout(phase.clone(), [prepared(), healthy()]);
@@ -109,7 +109,7 @@ fn only_untouched_nodes_are_left_out_and_only_on_the_way_forward() {
         let forward = [PREPARING, ROLLING, COMMITTING, DECIDED].contains(&name(&phase));
         assert_eq!(rollout.permits(&skip(1)), forward, "{phase:?}");
         assert!(!rollout.permits(&skip(2)), "touched: {phase:?}");
-        assert!(!rollout.permits(&skip(3)), "no part of it: {phase:?}");
+        assert!(!rollout.permits(&skip(3)), "not in the rollout: {phase:?}");
     }
 }
 
@@ -120,7 +120,7 @@ fn a_rollout_is_reverted_when_every_touched_node_is_back() {
         let back = matches!(step, Step::Reverted { .. } | Step::Skipped { .. });
         assert_eq!(reverting.permits(&Decision::FinishReverting), back, "{step:?}");
         progress(&mut reverting, 2).touched = None;
-        assert!(reverting.permits(&Decision::FinishReverting), "it was never anywhere else: {step:?}");
+        assert!(reverting.permits(&Decision::FinishReverting), "it never changed: {step:?}");
     }
 }
 
@@ -138,7 +138,7 @@ fn turns_are_given_to_nodes_that_ask_and_taken_from_nodes_that_have_one() {
         assert_eq!(give(1), turn == Some(Turn::Asked), "{step:?}");
         assert_eq!(take(Spent::Silent), turn == Some(Turn::Given), "{step:?}");
         assert_eq!(take(Spent::NoProgress), turn == Some(Turn::Given), "{step:?}");
-        assert!(!give(2), "no part of it");
+        assert!(!give(2), "not in the rollout");
     }
 }
 
@@ -210,15 +210,15 @@ fn an_order_contains_the_nodes_part_of_the_plan() {
         position: 1,
     };
     assert_eq!(order, expected);
-    assert!(!rolling.nodes[&node(2)].had_its_turn, "a new order begins anew");
-    assert_eq!(rolling.nodes[&node(2)].touched, Some(Generation(2)), "the first order is what touches");
-    let stranger = rolling.order(node(3), Order::Upgrade, Generation(10));
+    assert!(!rolling.nodes[&node(2)].had_its_turn, "a new order resets it");
+    assert_eq!(rolling.nodes[&node(2)].touched, Some(Generation(2)), "the first order is kept");
+    let outsider = rolling.order(node(3), Order::Upgrade, Generation(10));
     let refused = Superseded::NotInRollout { node: node(3), rollout: rolling.id };
-    assert_eq!(stranger, Err(Rejection::Superseded(refused)));
+    assert_eq!(outsider, Err(Rejection::Superseded(refused)));
 }
 
 #[test]
-fn results_of_preflight_are_shortened_when_the_upgrade_begins() {
+fn preflight_results_are_shortened_when_the_upgrade_starts() {
     let found = vec![check("P3 relup leads there")];
     let mut rolling = rollout(Phase::Rolling, [Step::Prepared { checks: found.clone() }]);
     progress(&mut rolling, 1).touched = None;
