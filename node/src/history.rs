@@ -1,5 +1,5 @@
-//! Events, for longer than the replicated state keeps them. Each node writes down what it sees. Steps of rollouts, mishaps of
-//! apps and visits to VMs have files of their own, so that they push out nobody who joined, left or changed a spec.
+//! Stores events on each node for longer than the replicated state keeps them. Rollout steps, incidents and VM sessions
+//! have their own files, so that they cannot evict the record of who joined, left or changed a spec.
 
 use crate::durable::blocking;
 use relupd_core::format::Told;
@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A full file is set aside, in place of the one before.
+/// A full file is rotated, replacing the previously rotated one.
 const FILES: [&str; 5] = ["steps", "mishaps", "visits", "local-visits", "others"];
 
-/// Events in each file, so that twice as many are there at most.
+/// The number of events at which a file is rotated. At most twice as many are kept.
 const FULL: usize = 10_000;
 
-/// After a write. Each write counts the lines of its file, which takes longer than a commit. The state keeps the events
-/// meanwhile.
+/// The pause after a write. Each write counts the lines in its file, which takes longer than a commit. The state
+/// buffers the events in the meantime.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Cheap to clone.
@@ -43,7 +43,6 @@ const fn file_of(event: &Event) -> &'static str {
 }
 
 impl EventHistory {
-    /// The history in the state directory.
     #[must_use]
     pub fn new(state_dir: &Path) -> Self {
         Self { directory: state_dir.join("events") }
@@ -53,27 +52,27 @@ impl EventHistory {
         self.directory.join(if is_full { format!("{name}.1") } else { name.to_owned() })
     }
 
-    /// All events that are kept, oldest first. What cannot be read is left out.
+    /// All stored events, oldest first. Skips anything unreadable.
     pub async fn read(&self) -> Vec<Event> {
         let history = self.clone();
         blocking(move || {
             let files = FILES.iter().flat_map(|name| [true, false].map(|full| history.file(name, full)));
             let mut events: Vec<Event> = files.flat_map(|path| read_file(&path)).collect();
-            // A cluster that was restored from a backup numbers its events again.
+            // A cluster that was restored from a backup reuses event numbers.
             events.sort_by_key(|event| (event.at, event.number));
             events
         })
         .await
     }
 
-    /// Writes down new events, until the member has stopped.
+    /// Appends new events until the member stops.
     pub async fn keep(self, mut states: watch::Receiver<Arc<ClusterState>>) {
         let mut last = self.read().await.into_iter().map(|event| event.number).max().unwrap_or_default();
         let mut has_failed = false;
         loop {
             let state = states.borrow_and_update().clone();
             if state.next.event <= last {
-                // It was restored from a backup.
+                // The cluster was restored from a backup.
                 last = 0;
             }
             let new: Vec<Arc<Event>> =
@@ -83,7 +82,7 @@ impl EventHistory {
                 match blocking(move || history.add(&new)).await {
                     Ok(()) => (last, has_failed) = (newest, false),
                     Err(error) if !has_failed => {
-                        tracing::warn!(%error, path = %self.directory.display(), "cannot write the history of events");
+                        tracing::warn!(%error, path = %self.directory.display(), "cannot write the event history");
                         has_failed = true;
                     }
                     Err(_) => {}
@@ -145,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn steps_push_out_nobody_who_changed_something() {
+    async fn rollout_steps_do_not_evict_other_events() {
         let directory = tempfile::tempdir().expect("a directory");
         let history = EventHistory::new(directory.path());
         history.add(&[event(1, false)]).expect("written");

@@ -1,5 +1,5 @@
-//! Carries an operator's question about an app to the host that can answer it. The daemon that the operator talks to has
-//! checked the role.
+//! Forwards an operator's query about an app to the host that can answer it. The daemon that the operator is connected
+//! to has already checked the role.
 
 use crate::peers::{PeerError, Peers, answer_each};
 use crate::transport::{Connection, Exchange, Handler, Protocol};
@@ -15,19 +15,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const MESSAGE_LIMIT: usize = 4 << 20;
-const PATIENCE: Duration = Duration::from_secs(25);
+const TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Nodes that are asked at the same time.
+/// The number of nodes queried concurrently.
 pub(crate) const AT_ONCE: usize = 32;
 
 pub type HostError = Box<dyn Error + Send + Sync>;
 
-/// Answers for the apps on this host.
+/// Answers queries about the apps on this host.
 #[async_trait]
 pub trait AppHost: Send + Sync {
     async fn answer(&self, app: &AppName, inquiry: Inquiry) -> Result<AppAnswer, HostError>;
 
-    /// Of one app, or of all.
+    /// Audits one app, or all of them.
     async fn audit(&self, app: Option<&AppName>) -> Result<AppAnswer, HostError>;
 }
 
@@ -35,14 +35,14 @@ pub trait AppHost: Send + Sync {
 pub enum InquiryError {
     #[error(transparent)]
     Peer(#[from] PeerError),
-    #[error("its answer cannot be read; is its relupd of another version?")]
+    #[error("cannot decode the response; the node may run a different version of relupd")]
     Unreadable,
-    /// The host's own message.
+    /// The error message from the host.
     #[error("{0}")]
     Refused(String),
 }
 
-/// Asks this host and others. Cheap to clone.
+/// Queries this host and others. Cheap to clone.
 #[derive(Clone)]
 pub struct Inquiries {
     me: NodeId,
@@ -56,8 +56,6 @@ impl Inquiries {
         Self { me, host, peers }
     }
 
-    /// # Errors
-    /// If there is no answer.
     pub async fn ask(
         &self,
         node: NodeId,
@@ -72,13 +70,13 @@ impl Inquiries {
             self.answer(question).await
         } else {
             let question = question.encode_to_vec();
-            let answer = self.peers.ask(node, Protocol::Apps, &question, MESSAGE_LIMIT, PATIENCE).await?;
+            let answer = self.peers.ask(node, Protocol::Apps, &question, MESSAGE_LIMIT, TIMEOUT).await?;
             AppAnswer::decode(answer).map_err(|_| InquiryError::Unreadable)?
         };
         if answer.refused.is_empty() { Ok(answer) } else { Err(InquiryError::Refused(answer.refused)) }
     }
 
-    /// The answers come in the order of the questions. Only an audit needs no app.
+    /// Returns the responses in request order. `app` may be `None` only for an audit.
     pub async fn ask_each(
         &self,
         app: Option<&AppName>,
@@ -95,7 +93,7 @@ impl Inquiries {
         let answer = match (question.app.parse(), question.inquiry) {
             (Ok(app), Some(inquiry)) => self.host.answer(&app, inquiry).await,
             (Err(_), Some(Inquiry::Audit(_))) => self.host.audit(None).await,
-            _ => Err("this daemon does not know what it is asked; upgrade it".into()),
+            _ => Err("this daemon does not support the request; hint: upgrade relupd on that node".into()),
         };
         answer.unwrap_or_else(|error| AppAnswer { refused: chain(&*error), ..AppAnswer::default() })
     }
@@ -106,7 +104,7 @@ impl Inquiries {
             exchange.reply(&self.answer(question).await.encode_to_vec()).await
         };
         if let Err(error) = served.await {
-            tracing::debug!(%peer, %error, "a question about an app broke off");
+            tracing::debug!(%peer, %error, "app query was interrupted");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The leader's loop: proposes the decisions of [`Reconciler`] and tells it the outcome.
+//! The leader's loop: proposes the [`Reconciler`]'s decisions and passes the outcomes back to it.
 
 use crate::clock::monotonic;
 use crate::cluster::Cluster;
@@ -9,8 +9,8 @@ use relupd_core::state::{ClusterState, Outcome};
 use tokio::sync::watch;
 use tracing::{Instrument, Span, field};
 
-/// Runs until the member has stopped, and works only while this node leads. `waits` gets the reasons why
-/// rollouts do not go on.
+/// Runs until the member stops, and is idle unless this node is the leader. `waits` receives what each rollout is
+/// waiting for.
 pub async fn run(cluster: Cluster, waits: watch::Sender<Waits>) {
     let mut leadership = cluster.leadership();
     loop {
@@ -25,7 +25,7 @@ pub async fn run(cluster: Cluster, waits: watch::Sender<Waits>) {
 async fn lead(cluster: &Cluster, waits: &watch::Sender<Waits>) {
     let (mut states, mut leadership) = (cluster.states(), cluster.leadership());
     let mut reconciler = Reconciler::default();
-    tracing::info!("this node leads");
+    tracing::info!("this node is the leader");
     while leadership.borrow_and_update().is_self {
         let state = states.borrow_and_update().clone();
         let now = monotonic();
@@ -52,12 +52,12 @@ async fn lead(cluster: &Cluster, waits: &watch::Sender<Waits>) {
     }
 }
 
-/// Log lines about a rollout carry its id, its revision and the leader.
+/// Log lines about a rollout carry its id, its sequence number and the leader.
 fn span_of(command: &Command, state: &ClusterState, leader: NodeId) -> Span {
     match command {
         Command::Decide { rollout, sequence, .. } => {
             let app = state.rollout(*rollout).ok().map(|rollout| field::display(&rollout.spec.name));
-            tracing::info_span!("rollout", %rollout, app, node = %leader, sequence)
+            tracing::info_span!("rollout", %rollout, app, node = %leader, revision = sequence)
         }
         Command::StartRollout { plan } => {
             let app = state.plans.get(plan).map(|plan| field::display(&plan.app));
@@ -77,16 +77,16 @@ async fn propose(cluster: &Cluster, command: Command) -> Option<Outcome> {
     match cluster.propose(Actor::Reconciler(cluster.me()), command).await {
         Ok(outcome) => {
             match &outcome {
-                Ok(_) if begins => tracing::info!("bringing a node up to the current version"),
-                // The benchmarks take their times from this line.
+                Ok(_) if begins => tracing::info!("catching a node up to the current version"),
+                // The benchmarks parse this line for their timings.
                 Ok(_) => tracing::debug!(rollout, decisions, "decided"),
-                // The state has changed meanwhile. The loop looks at the new one next.
+                // The next iteration uses the new state.
                 Err(rejection) => tracing::debug!(%rejection, "decision rejected: the state has changed"),
             }
             Some(outcome)
         }
         Err(error) => {
-            tracing::warn!(%error, "a decision about a rollout could not be committed");
+            tracing::warn!(%error, "cannot commit a rollout decision");
             None
         }
     }

@@ -14,27 +14,26 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, fmt};
 /// Overrides `log.level`.
 pub const LEVEL_VARIABLE: &str = "RELUPD_LOG";
 
-/// Hides raft-rs's own messages, except for errors. `consensus` logs what concerns operators. `raft=debug` in the level
-/// shows them.
+/// Hides raft-rs's messages below warning level; `consensus` logs what operators need. Add `raft=debug` to see them.
 const QUIET: &str = "raft=warn";
 
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
     #[error(
-        "{LEVEL_VARIABLE}={level:?} is not a level; write e.g. \"debug\" or \"info,relupd::agent=debug\""
+        "{LEVEL_VARIABLE}={level:?} is not a log level; hint: use e.g. \"debug\" or \"info,relupd::agent=debug\""
     )]
     Level {
         level: String,
         #[source]
         source: ParseError,
     },
-    #[error("cannot reach the journal; set `log.format` to \"human\" or \"json\" where systemd does not run")]
+    #[error("cannot connect to journald; hint: without systemd, set `log.format` to \"human\" or \"json\"")]
     Journald(#[source] io::Error),
-    #[error("cannot begin to log")]
+    #[error("cannot initialize logging")]
     Init(#[from] TryInitError),
 }
 
-/// Starts logging. Call it once in a process.
+/// Initializes logging. Call it once per process.
 pub fn init_logging(settings: &LogSettings) -> Result<(), LoggingError> {
     let level = std::env::var(LEVEL_VARIABLE)
         .ok()
@@ -52,7 +51,7 @@ pub fn init_logging(settings: &LogSettings) -> Result<(), LoggingError> {
     };
     tracing_subscriber::registry().with(layer.with_filter(filter)).try_init()?;
     if let Some(word) = read.unknown {
-        tracing::warn!(word, "unknown log level, so info is used: write error, warn, info, debug or trace");
+        tracing::warn!(word, "unknown log level, using info (valid: error, warn, info, debug, trace)");
     }
     Ok(())
 }

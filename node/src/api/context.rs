@@ -1,5 +1,5 @@
-//! The context of every service, and the checks that each request passes: who is calling, with which role,
-//! and whether this node is in a cluster.
+//! The context shared by all services, and the checks on every request: the caller's identity and role, and whether
+//! this node is in a cluster.
 
 use super::control::{ControlError, ControlPlane, MemberHandles};
 use super::error::{from_control, internal, unavailable};
@@ -19,12 +19,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
-/// The other end of a connection, as the listener has proved it.
+/// The other end of a connection, as authenticated by the listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Peer {
-    /// The local socket. The kernel vouches for the uid.
+    /// The local socket. The kernel supplies the uid.
     Local { uid: u32 },
-    /// Mutual TLS. The serial is of a certificate whose chain was verified.
+    /// Mutual TLS. The certificate's chain has been verified.
     Certificate { serial: Arc<str> },
 }
 
@@ -38,44 +38,42 @@ enum Caller {
         name: String,
         role: Role,
     },
-    /// A daemon. Daemons use another protocol between themselves.
+    /// Another daemon. Daemons use a separate protocol among themselves.
     Node(NodeId),
 }
 
-/// Why a caller is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Denied {
     #[error(
-        "uid {0} may not use the local socket: run relupctl as root or as the daemon's own user, or remotely with `relupctl --context`"
+        "uid {0} may not use the local socket; hint: run relupctl as root or as the daemon's user, or connect remotely with `relupctl --context`"
     )]
     Uid(u32),
-    #[error("this certificate is revoked: ask an admin for a new one (`relupctl operator add`)")]
+    #[error("this certificate is revoked; hint: ask an admin for a new one (`relupctl operator add`)")]
     Revoked,
     #[error(
-        "this certificate does not belong to an operator of the cluster: ask an admin for one (`relupctl operator add`)"
+        "this certificate does not belong to an operator of this cluster; hint: ask an admin for one (`relupctl operator add`)"
     )]
-    Stranger,
-    #[error("this certificate belongs to node {0}: use an operator's, made by `relupctl operator add`")]
+    UnknownCertificate,
+    #[error("this certificate belongs to node {0}; hint: create an operator with `relupctl operator add`")]
     Node(NodeId),
-    #[error("this needs role {needed}, and operator {name} is {role}; ask an admin")]
+    #[error("this requires role {needed}, but operator {name} has role {role}; hint: ask an admin")]
     Role { name: String, role: &'static str, needed: &'static str },
-    #[error("this works only over the node's own socket: run relupctl on that host")]
+    #[error("this only works over the node's local socket; hint: run relupctl on that host")]
     NotLocal,
     #[error(
-        "operator {0} lacks the console right; an admin gives it with `relupctl operator allow {0} console`"
+        "operator {0} has no console access; hint: an admin can grant it with `relupctl operator allow {0} console`"
     )]
     Console(String),
-    #[error("only root and the app's own user may do this, not uid {0}")]
-    NotTheApps(u32),
+    #[error("only root and the app's user may do this, not uid {0}")]
+    NotAppUser(u32),
 }
 
-/// Looks the peer up in the current state: a certificate that was revoked after the handshake no longer
-/// counts.
+/// Looks up the peer in the current state, so that a certificate revoked after the handshake is rejected.
 fn identify(peer: &Peer, state: Option<&ClusterState>, own_uid: u32) -> Result<Caller, Denied> {
     match (peer, state) {
         (Peer::Local { uid }, _) if *uid == 0 || *uid == own_uid => Ok(Caller::Local { uid: *uid }),
         (Peer::Local { uid }, _) => Err(Denied::Uid(*uid)),
-        (Peer::Certificate { .. }, None) => Err(Denied::Stranger),
+        (Peer::Certificate { .. }, None) => Err(Denied::UnknownCertificate),
         (Peer::Certificate { serial }, Some(state)) => holder(serial, state),
     }
 }
@@ -89,11 +87,11 @@ fn holder(serial: &str, state: &ClusterState) -> Result<Caller, Denied> {
         return Ok(Caller::Operator { name: operator.name.clone(), role: operator.role });
     }
     let node = state.nodes.values().find(|node| node.certificates.iter().any(|known| known.serial == serial));
-    node.map(|node| Caller::Node(node.id)).ok_or(Denied::Stranger)
+    node.map(|node| Caller::Node(node.id)).ok_or(Denied::UnknownCertificate)
 }
 
 impl Caller {
-    /// The actor to record with the caller's command, if its role suffices.
+    /// Returns the actor to record with the caller's command, if the caller has the required role.
     fn authorize(self, needed: Role, me: NodeId) -> Result<Actor, Denied> {
         match self {
             Self::Local { uid } => Ok(Actor::Local { node: me, uid }),
@@ -114,7 +112,7 @@ const fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// The context of a service. Cheap to clone.
+/// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ApiContext {
     control: Arc<dyn ControlPlane>,
@@ -131,19 +129,19 @@ impl ApiContext {
         &*self.control
     }
 
-    /// Admits a caller that has the role. Refuses everybody outside a cluster.
+    /// Admits a caller that has the role. Fails if this node is not in a cluster.
     pub(crate) fn admit<T>(&self, request: &Request<T>, needed: Role) -> Result<Actor, Status> {
         self.local_state()?;
         self.admit_anywhere(request, needed)
     }
 
-    /// The same, also outside a cluster.
+    /// Like `admit`, but also works outside a cluster.
     pub(crate) fn admit_anywhere<T>(&self, request: &Request<T>, needed: Role) -> Result<Actor, Status> {
         let peer = peer(request)?;
         self.admit_peer(&peer, needed)
     }
 
-    /// Admits callers on this node's own socket only, in or outside a cluster.
+    /// Admits only callers on the local socket, whether or not this node is in a cluster.
     pub(crate) fn admit_local<T>(&self, request: &Request<T>) -> Result<Actor, Status> {
         match peer(request)? {
             Peer::Certificate { .. } => Err(Denied::NotLocal.into()),
@@ -151,24 +149,23 @@ impl ApiContext {
         }
     }
 
-    /// Checks the role of a peer again: streams do so while they last.
+    /// Checks a peer's role. Streams repeat this while they are open.
     pub(crate) fn admit_peer(&self, peer: &Peer, needed: Role) -> Result<Actor, Status> {
         let state = self.state();
         let caller = identify(peer, state.as_deref(), self.own_uid)?;
         Ok(caller.authorize(needed, self.control.me())?)
     }
 
-    /// The state as it is applied here; `None` outside a cluster.
+    /// The locally applied state; `None` outside a cluster.
     pub(crate) fn state(&self) -> Option<Arc<ClusterState>> {
         self.control.member().map(|member| member.cluster.state())
     }
 
-    /// The state as it is applied here. It may be behind.
+    /// The locally applied state, which may be stale.
     pub(crate) fn local_state(&self) -> Result<Arc<ClusterState>, Status> {
         self.state().ok_or_else(|| self.status(ControlError::NotInitialized))
     }
 
-    /// The running member.
     pub(crate) fn member(&self) -> Result<Arc<MemberHandles>, Status> {
         self.current_member().map_err(|error| self.status(error))
     }
@@ -180,7 +177,7 @@ impl ApiContext {
         }
     }
 
-    /// What raft and gossip say on this node, now.
+    /// This node's current view of raft and gossip.
     pub(crate) fn observed(&self) -> Observed {
         let member = self.current_member().ok();
         Observed {
@@ -191,7 +188,7 @@ impl ApiContext {
         }
     }
 
-    /// The local state, as it changes.
+    /// Watches the local state.
     pub(crate) fn states(&self) -> Result<watch::Receiver<Arc<ClusterState>>, Status> {
         let member = self.control.member();
         member.map(|member| member.cluster.states()).ok_or_else(|| self.status(ControlError::NotInitialized))
@@ -202,19 +199,19 @@ impl ApiContext {
         self.stop.cancelled().await;
     }
 
-    /// The state with everything that was acknowledged before the call.
+    /// A state that includes every write acknowledged before the call.
     pub(crate) async fn fresh_state(&self) -> Result<Arc<ClusterState>, Status> {
         self.local_state()?;
         self.read_barrier().await.map_err(|error| self.status(error))?;
         self.local_state()
     }
 
-    /// Returns once everything that was acknowledged before the call is applied here.
+    /// Returns once every write acknowledged before the call has been applied locally.
     pub(crate) async fn read_barrier(&self) -> Result<(), ControlError> {
         Ok(self.current_member()?.cluster.read_barrier().await?)
     }
 
-    /// Has a command decided. When this returns, the local state has its effect.
+    /// Proposes a command. When this returns, it has been applied to the local state.
     pub(crate) async fn propose(&self, actor: Actor, command: Command) -> Result<Applied, Status> {
         match self.member()?.cluster.propose(actor, command).await {
             Ok(Ok(applied)) => Ok(applied),
@@ -223,8 +220,8 @@ impl ApiContext {
         }
     }
 
-    /// Proposes a drain or a removal. `checked` checks the quorum and makes the command, with the value of its field
-    /// `unavailable`. It is called again if another drain or removal got in between.
+    /// Proposes a drain or a removal. `checked` checks the quorum and builds the command, given the value for its
+    /// `unavailable` field. It is called again if another drain or removal was committed in between.
     pub(crate) async fn propose_checked(
         &self,
         actor: Actor,
@@ -243,7 +240,7 @@ impl ApiContext {
         }
     }
 
-    /// The error as the caller sees it.
+    /// Converts an error to the status that the caller receives.
     pub(crate) fn status(&self, error: impl Into<ControlError>) -> Status {
         let state = self.state();
         let own = state.as_ref().and_then(|state| state.present(self.control.me()).ok());
@@ -252,23 +249,22 @@ impl ApiContext {
     }
 }
 
-/// The peer that sent the request.
 pub(crate) fn peer<T>(request: &Request<T>) -> Result<Peer, Status> {
     let peer = request.extensions().get::<Peer>().cloned();
-    peer.ok_or_else(|| internal("the listener did not say who is calling"))
+    peer.ok_or_else(|| internal("the listener did not identify the caller"))
 }
 
-const STOPPING: &str = "this daemon is stopping: ask another node, or try again later";
+const STOPPING: &str = "this daemon is stopping; hint: use another node, or try again later";
 
 /// The response stream of a service.
 pub(crate) type Answers<T> = ReceiverStream<Result<T, Status>>;
 
-/// Answers that may wait for a slow reader. When there are more, the stream pauses, and continues with the
-/// newest state.
+/// The number of responses buffered for a slow reader. When the buffer is full, the stream pauses, then resumes with
+/// the latest state.
 const BUFFERED: usize = 64;
 
-/// The sending side of a stream that follows the state: one answer now and one after every change. It ends
-/// when the caller leaves or loses its role, and when the daemon stops.
+/// The sending side of a stream that follows the state: one response immediately and one after every change. It ends
+/// when the caller disconnects or loses its role, or when the daemon stops.
 pub(crate) struct Follower<T> {
     context: ApiContext,
     peer: Peer,
@@ -302,7 +298,7 @@ impl<T> Follower<T> {
         Some(self.states.borrow_and_update().clone())
     }
 
-    /// Waits this long. Returns whether the caller still reads, and has this role.
+    /// Sleeps for `time`. Returns whether the caller is still connected and still has `role`.
     pub(crate) async fn pause(&self, time: Duration, role: Role) -> bool {
         let admitted = tokio::select! {
             () = self.answers.closed() => return false,
@@ -314,13 +310,13 @@ impl<T> Follower<T> {
         false
     }
 
-    /// Returns whether the caller still reads.
+    /// Returns whether the caller is still connected.
     pub(crate) async fn send(&self, answer: T) -> bool {
         self.answers.send(Ok(answer)).await.is_ok()
     }
 
     pub(crate) async fn send_error(&self, error: Status) {
-        // If the caller has left, nobody needs the error.
+        // The caller may have disconnected.
         let _ = self.answers.send(Err(error)).await;
     }
 

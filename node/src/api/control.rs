@@ -1,5 +1,4 @@
-//! The API's view of the daemon: the handles of the running member, and the few things that only the daemon
-//! itself can do.
+//! The API's view of the daemon: handles to the running member, and the few operations that need the daemon itself.
 
 use crate::cluster::{CertificateSigner, Cluster, SecretKeeper};
 use crate::history::EventHistory;
@@ -28,18 +27,18 @@ pub struct MemberHandles {
     pub releases: Arc<NodeReleases>,
     /// Upgrades of relupd on this host.
     pub upgrades: Arc<Upgrades>,
-    /// The same on other hosts.
+    /// Upgrades of relupd on other hosts.
     pub upgrade_peers: UpgradeClient,
     pub preflight_peers: Arc<dyn PreflightPeers>,
     pub history: EventHistory,
-    /// The output of apps, on every host.
+    /// Queries about apps on any host, for example for their logs.
     pub inquiries: Inquiries,
     pub gossip: watch::Receiver<Arc<GossipView>>,
-    /// Why rollouts do not go on. Empty unless this node leads.
+    /// What each rollout is waiting for. Empty unless this node is the leader.
     pub waits: watch::Receiver<Waits>,
 }
 
-/// The daemon, as far as the API needs it beside the running member.
+/// The daemon operations that the API needs in addition to the running member.
 #[async_trait]
 pub trait ControlPlane: Send + Sync + 'static {
     /// This node's id. It is chosen at the first start, before there is a cluster.
@@ -51,7 +50,7 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// The running member; `None` outside a cluster.
     fn member(&self) -> Option<Arc<MemberHandles>>;
 
-    /// If this node was removed from its cluster: how it joins again.
+    /// If this node was removed from its cluster, a message that explains how to rejoin.
     fn removed(&self) -> Option<String> {
         None
     }
@@ -61,58 +60,54 @@ pub trait ControlPlane: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Looks for another node of the cluster at this address, and from then on uses the address if a node
-    /// proves to be there.
+    /// Probes this address for another node of the cluster, and keeps using the address if one authenticates there.
     async fn find_node(&self, address: SocketAddr) -> Result<NodeId, ControlError>;
 
-    /// Makes a cluster of this one node.
+    /// Creates a single-node cluster.
     async fn init_cluster(&self) -> Result<ClusterId, ControlError>;
 
-    /// Joins the token's cluster. Returns once the cluster's state has arrived here.
+    /// Joins the token's cluster. Returns once this node has received the cluster's state.
     async fn join_cluster(&self, token: &str) -> Result<ClusterId, ControlError>;
 
-    /// Makes this node the only voter after the quorum was lost, and removes the lost nodes. The daemon
-    /// restarts for it after this returns.
+    /// Makes this node the only voter after a loss of quorum, and removes the lost nodes. The daemon restarts after
+    /// this returns.
     async fn recover(&self, actor: Actor, lost: &BTreeSet<NodeId>) -> Result<(), ControlError>;
 
-    /// This node's identity and the state that is applied here, as one file. It is a secret.
+    /// This node's identity and its applied state, as one file. The file must be kept secret.
     async fn backup(&self) -> Result<Bytes, ControlError>;
 
-    /// Makes this host, which is in no cluster, the node of a backup and the only node of its cluster. The
-    /// daemon restarts for it after this returns.
+    /// Restores a backup on a host that is not in a cluster. The host becomes the backed-up node, and the only node of
+    /// its cluster. The daemon restarts after this returns.
     async fn restore(&self, actor: Actor, backup: &[u8]) -> Result<ClusterId, ControlError>;
 }
 
-/// Why a request was refused or failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
-    /// The cluster's state forbids it.
     #[error(transparent)]
     Rejected(#[from] Rejection),
     #[error(
-        "this node is not part of a cluster yet: run `relupctl cluster init` or `relupctl cluster join TOKEN`"
+        "this node is not part of a cluster yet; hint: run `relupctl cluster init` or `relupctl cluster join TOKEN`"
     )]
     NotInitialized,
     #[error(
-        "this node already belongs to cluster {0}; to move it, run `relupctl cluster remove` there and empty its state directory"
+        "this node already belongs to cluster {0}; hint: to move it, run `relupctl cluster remove` in that cluster, then empty the node's state directory"
     )]
     AlreadyMember(ClusterId),
-    /// The request has an invalid part: a token, a manifest, a certificate request.
+    /// Part of the request is invalid, such as a token, a manifest or a certificate request.
     #[error("{0}")]
     Invalid(String),
-    /// Too few voters answer. The command may or may not have been committed; repeating it with the same
-    /// content is safe.
+    /// Too few voters are reachable. The command may or may not have been committed; it is safe to retry unchanged.
     #[error(
-        "no quorum: {0}; `relupctl status` says who is silent and why; bring more voters back, then try again"
+        "no quorum: {0}; hint: find the unreachable voters with `relupctl status`, restore them and retry"
     )]
     NoQuorum(String),
-    /// Something that is needed cannot be reached now.
+    /// A dependency is temporarily unreachable.
     #[error("{0}")]
     Unavailable(String),
-    #[error("no space left on {path}: free some and repeat the command, it resumes where it stopped")]
+    #[error("no space left on {path}; hint: free disk space and rerun the command to resume")]
     DiskFull { path: String },
     /// A bug, or a broken host.
-    #[error("{what}")]
+    #[error("cannot {what}")]
     Internal {
         what: String,
         #[source]

@@ -1,5 +1,4 @@
-//! Turns errors into gRPC statuses: a message with cause and remedy for people, and a code in the metadata
-//! for programs.
+//! Converts errors to gRPC statuses: a message with cause and remedy for people, and a metadata code for programs.
 
 use super::context::Denied;
 use super::control::ControlError;
@@ -13,7 +12,7 @@ use relupd_core::words;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-/// Metadata key of the code.
+/// The metadata key for the error code.
 const CODE: &str = "relupd-code";
 
 fn status(code: Code, name: &'static str, message: impl Into<String>) -> Status {
@@ -30,12 +29,12 @@ pub(crate) fn not_found(message: impl Into<String>) -> Status {
     status(Code::NotFound, "not-found", message)
 }
 
-/// The cluster is not in a state in which this may be done.
+/// The cluster's current state does not allow the request.
 pub(crate) fn refused(message: impl Into<String>) -> Status {
     status(Code::FailedPrecondition, "rejected", message)
 }
 
-/// It would leave too few voters to decide, so somebody has to insist.
+/// The request would leave too few voters for a quorum, so the caller has to force it.
 pub(crate) fn costs_quorum(message: impl Into<String>) -> Status {
     status(Code::FailedPrecondition, "costs-quorum", message)
 }
@@ -56,8 +55,7 @@ impl From<Denied> for Status {
     }
 }
 
-/// The status of a daemon's error. An error that concerns one host names it; `state` knows the names of
-/// nodes.
+/// Converts a daemon error. Errors specific to one host are prefixed with `node`; `state` supplies node names.
 pub(crate) fn from_control(error: &ControlError, node: &str, state: Option<&ClusterState>) -> Status {
     let here = || format!("node {node}: {}", chain(error));
     match error {
@@ -94,7 +92,7 @@ impl From<ProposeError> for ControlError {
         match error {
             ProposeError::NoQuorum { after } => Self::NoQuorum(waited(after)),
             ProposeError::Unknown => Self::NoQuorum(
-                "contact with the leader was lost, and the command may or may not take effect".to_owned(),
+                "lost contact with the leader; the command may or may not take effect".to_owned(),
             ),
             ProposeError::Refused { .. } | ProposeError::Stopped => Self::Unavailable(error.to_string()),
         }
@@ -137,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_is_reported_with_its_place_and_a_code_of_its_own() {
+    fn a_full_disk_is_reported_with_its_path_and_its_own_code() {
         let full = StoreError::NoSpace { path: "/var/lib/relupd/store".into(), needed: 1 };
         let status = from_control(&RequestError::from(full).into(), "n1", None);
         assert_eq!(status.code(), Code::ResourceExhausted);

@@ -1,7 +1,7 @@
-//! The API that relupctl uses. Each service parses a request into domain types, checks the caller's role, and
-//! works with the running member ([`control::MemberHandles`]); only what needs the daemon itself goes through
-//! [`control::ControlPlane`]. Answers are made by the pure functions in `view/`. Nothing is decided here:
-//! commands are decided when the cluster applies them.
+//! The API that relupctl uses. Each service parses a request into domain types, checks the caller's role, and calls the
+//! running member ([`control::MemberHandles`]). Only operations that need the daemon itself go through
+//! [`control::ControlPlane`]. The pure functions in `view/` build the responses. Commands are accepted or rejected when
+//! the cluster applies them, not here.
 
 mod context;
 pub mod control;

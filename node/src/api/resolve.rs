@@ -1,5 +1,5 @@
-//! Finds in the state what a request names. People may write a node's name instead of its id, an app instead
-//! of its rollout, and the first digits of a digest.
+//! Resolves the names in a request against the state. Users may give a node's name instead of its id, an app instead of
+//! its rollout, and a prefix of a digest.
 
 use super::error::{invalid, not_found};
 use relupd_core::ids::{AppName, Digest, NodeId, PlanId, ReleaseName, ReleaseVersion, RolloutId};
@@ -13,7 +13,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use tonic::Status;
 
-/// Parses a text of the request into a domain type.
+/// Parses a request field into a domain type.
 pub(crate) fn parse<T>(text: &str) -> Result<T, Status>
 where
     T: FromStr,
@@ -22,13 +22,13 @@ where
     text.parse().map_err(|error: T::Err| invalid(error.to_string()))
 }
 
-/// A present node, by id or name.
+/// Finds a node that has not been removed, by id or name.
 pub(crate) fn node<'s>(state: &'s ClusterState, text: &str) -> Result<&'s NodeRecord, Status> {
     let id = text.to_ascii_uppercase().parse::<NodeId>().ok();
     state
         .present_nodes()
         .find(|node| Some(node.id) == id || node.name == text)
-        .ok_or_else(|| not_found(format!("node {text:?} is not in this cluster; see `relupctl node list`")))
+        .ok_or_else(|| not_found(format!("node {text:?} not found; hint: see `relupctl node list`")))
 }
 
 pub(crate) fn app<'s>(state: &'s ClusterState, text: &str) -> Result<&'s App, Status> {
@@ -41,7 +41,7 @@ pub(crate) fn plan<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Plan, 
     state.plans.get(&id).map(Arc::as_ref).ok_or_else(|| not_found(Rejection::NoSuchPlan(id).to_string()))
 }
 
-/// A release. Its version is enough if no other release has it.
+/// Finds a release. `name` may be empty if the version is unambiguous.
 pub(crate) fn release<'s>(
     state: &'s ClusterState,
     name: &str,
@@ -58,20 +58,20 @@ pub(crate) fn release<'s>(
     match found[..] {
         [release] => Ok(release),
         [] => Err(not_found(format!(
-            "release {name}{version} is not in this cluster; see `relupctl release list`",
+            "release {name}{version} not found; hint: see `relupctl release list`",
             name = named.map(|name| format!("{name} ")).unwrap_or_default()
         ))),
         _ => {
             let names: Vec<&str> = found.iter().map(|release| release.id.name.as_str()).collect();
             Err(invalid(format!(
-                "several releases have version {version}: name one with --name ({})",
+                "several releases have version {version}; hint: choose one with --name ({})",
                 names.join(", ")
             )))
         }
     }
 }
 
-/// Two versions of one release. A name that is found for one version is used for both.
+/// Finds two versions of one release. If either version identifies the release, its name is used for both.
 pub(crate) fn two_releases<'s>(
     state: &'s ClusterState,
     name: &str,
@@ -86,7 +86,7 @@ pub(crate) fn two_releases<'s>(
     Ok([release(state, second.id.name.as_str(), one)?, second])
 }
 
-/// The rollout to show: by id, by app, or the one that is most likely meant.
+/// The rollout to show: by id, by app, or else the running or latest one.
 pub(crate) fn rollout<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Rollout, Status> {
     let running = running_rollout(state, text)?;
     if let Some(rollout) = running {
@@ -96,16 +96,17 @@ pub(crate) fn rollout<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Rol
     let newest = state.rollouts.values().rev().find(|rollout| app.is_none_or(|app| rollout.plan.app == *app));
     newest.map(Arc::as_ref).ok_or_else(|| {
         not_found(format!(
-            "there is no rollout{} yet; start one with `relupctl plan` and `relupctl rollout start`",
+            "no rollout{} exists yet; hint: start one with `relupctl plan` and `relupctl rollout start`",
             of(text)
         ))
     })
 }
 
-/// The rollout to change. An ended one is found only by its id.
+/// The rollout to change. A finished rollout can only be selected by id.
 pub(crate) fn rollout_to_change<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Rollout, Status> {
-    running_rollout(state, text)?
-        .ok_or_else(|| not_found(format!("no rollout{} is running; see `relupctl rollout list`", of(text))))
+    running_rollout(state, text)?.ok_or_else(|| {
+        not_found(format!("no rollout{} is running; hint: see `relupctl rollout list`", of(text)))
+    })
 }
 
 fn running_rollout<'s>(state: &'s ClusterState, text: &str) -> Result<Option<&'s Rollout>, Status> {
@@ -126,7 +127,7 @@ fn running_rollout<'s>(state: &'s ClusterState, text: &str) -> Result<Option<&'s
         _ => {
             let ids: Vec<String> =
                 running.iter().map(|rollout| format!("{} ({})", rollout.id, rollout.plan.app)).collect();
-            Err(invalid(format!("several rollouts are running, name one: {}", ids.join(", "))))
+            Err(invalid(format!("several rollouts are running; hint: specify one of {}", ids.join(", "))))
         }
     }
 }
@@ -139,18 +140,18 @@ fn of(text: &str) -> String {
     if text.is_empty() { String::new() } else { format!(" of {text}") }
 }
 
-/// A quarantined manifest, by enough of its first digits.
+/// Finds a quarantined manifest by a unique prefix of its digest.
 pub(crate) fn quarantined(state: &ClusterState, text: &str) -> Result<Digest, Status> {
-    const FEWEST_DIGITS: usize = 4;
+    const MIN_DIGITS: usize = 4;
     let text = text.to_ascii_lowercase();
-    if text.len() < FEWEST_DIGITS {
-        return Err(invalid(format!("give at least {FEWEST_DIGITS} digits of the digest")));
+    if text.len() < MIN_DIGITS {
+        return Err(invalid(format!("the digest must have at least {MIN_DIGITS} digits")));
     }
     let found: Vec<&Digest> =
         state.quarantine.keys().filter(|digest| digest.to_string().starts_with(&text)).collect();
     match found[..] {
         [digest] => Ok(*digest),
-        [] => Err(not_found(format!("{text} is not quarantined; see `relupctl quarantine list`"))),
-        _ => Err(invalid(format!("several quarantined digests begin with {text}; give more digits"))),
+        [] => Err(not_found(format!("{text} is not quarantined; hint: see `relupctl quarantine list`"))),
+        _ => Err(invalid(format!("several quarantined digests start with {text}; hint: use more digits"))),
     }
 }

@@ -1,5 +1,4 @@
-//! The listeners. On the local sockets the kernel proves who calls; on the cluster's network, a
-//! certificate does (mutual TLS).
+//! The API's listeners. Callers are identified by the kernel on local sockets, and by mutual TLS over the network.
 
 use super::context::{ApiContext, Peer};
 use super::control::ControlPlane;
@@ -27,20 +26,19 @@ use tonic::transport::server::Connected;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Concurrent handshakes. Each costs memory and a signature before the caller is known. The kernel keeps
-/// further callers waiting.
+/// The limit on concurrent handshakes. Each costs memory and a signature before the caller is authenticated. Further
+/// callers wait in the kernel's backlog.
 const HANDSHAKES: usize = 64;
 
-/// Connections at a time, so that no user of the host takes all of the daemon's open files.
-const CONSOLES_OF_A_USER: usize = 32;
+/// Limits concurrent connections, so that no local user can exhaust the daemon's file descriptors.
+const CONSOLES_PER_USER: usize = 32;
 
-/// Accepted connections that wait for the server.
+/// The number of accepted connections that may be queued for the server.
 const PENDING: usize = 16;
 
-/// Interval for checking that a silent caller is still there. If it is not, its streams end.
+/// How often to ping an idle caller. Its streams are closed if it does not respond.
 const KEEPALIVE: Duration = Duration::from_secs(20);
 
-/// Why the API cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     #[error("cannot listen on {path:?}")]
@@ -53,11 +51,8 @@ pub enum ServeError {
     Transport(#[from] tonic::transport::Error),
 }
 
-/// Creates the local socket, for root and the daemon's own user only. Replaces the socket of a daemon that
-/// died; the lock on the state directory proves that it did.
-///
-/// # Errors
-/// When something else than a socket has this path, or the file system refuses.
+/// Creates the local socket, accessible only to root and the daemon's user. Replaces an existing socket, which must be
+/// stale because this daemon holds the lock on the state directory. Fails if the path is not a socket.
 pub fn bind_unix(path: &Path) -> Result<UnixListener, ServeError> {
     bind_with_mode(path, 0o600)
 }
@@ -82,10 +77,7 @@ fn bind_with_mode(path: &Path, mode: u32) -> Result<UnixListener, ServeError> {
     bind().map_err(|source| ServeError::Bind { path: path.to_owned(), source })
 }
 
-/// Serves the local socket until `stop`.
-///
-/// # Errors
-/// When the server fails.
+/// Serves the local socket until `stop` is cancelled.
 pub async fn serve_unix(
     listener: UnixListener,
     control: Arc<dyn ControlPlane>,
@@ -96,17 +88,14 @@ pub async fn serve_unix(
     serve(receiver, accepting, Server::builder(), routes, control, stop).await
 }
 
-/// Creates a socket that every user of the host can connect to. The future serves consoles there until `stop`.
-///
-/// # Errors
-/// As [`bind_unix`].
+/// Creates a socket that every local user can connect to. The future serves consoles on it until `stop` is cancelled.
 pub fn serve_consoles(
     path: &Path,
     control: Arc<dyn ControlPlane>,
     stop: CancellationToken,
 ) -> Result<impl Future<Output = Result<(), ServeError>> + use<>, ServeError> {
     let (sender, receiver) = mpsc::channel(PENDING);
-    let accepting = accept_unix(bind_with_mode(path, 0o666)?, sender, CONSOLES_OF_A_USER);
+    let accepting = accept_unix(bind_with_mode(path, 0o666)?, sender, CONSOLES_PER_USER);
     let serving = serve(
         receiver,
         accepting,
@@ -115,15 +104,11 @@ pub fn serve_consoles(
         control,
         stop.clone(),
     );
-    // The daemon does not wait for a stranger to hang up.
+    // An unauthenticated caller must not be able to delay shutdown.
     Ok(async move { stop.run_until_cancelled(serving).await.unwrap_or(Ok(())) })
 }
 
-/// Serves callers with a certificate of the cluster until `stop`. New connections use the newest
-/// configuration in `tls`.
-///
-/// # Errors
-/// When the server fails.
+/// Serves callers that have a cluster certificate until `stop` is cancelled. New connections use the latest `tls`.
 pub async fn serve_tls(
     listener: TcpListener,
     tls: watch::Receiver<Arc<ServerConfig>>,
@@ -167,14 +152,14 @@ where
 async fn accept_unix(
     listener: UnixListener,
     connections: mpsc::Sender<Accepted<UnixStream>>,
-    of_a_user: usize,
+    per_user: usize,
 ) {
     let mut shares = HashMap::new();
     let mut is_failing = false;
     loop {
         let accepted = listener.accept().await.and_then(|(io, _)| {
             let uid = io.peer_cred()?.uid();
-            let share = Arc::clone(shares.entry(uid).or_insert_with(|| Arc::new(Semaphore::new(of_a_user))));
+            let share = Arc::clone(shares.entry(uid).or_insert_with(|| Arc::new(Semaphore::new(per_user))));
             Ok(share.try_acquire_owned().ok().map(|permit| Connection {
                 io,
                 peer: Peer::Local { uid },
@@ -212,7 +197,7 @@ async fn accept_tls(
                     let connected = handshake(acceptor, stream).await;
                     drop(permit);
                     match connected {
-                        // The receiver is gone only while the daemon stops.
+                        // The receiver is only dropped during shutdown.
                         Ok(connection) => drop(connections.send(Ok(connection)).await),
                         Err(error) => tracing::debug!(%error, "refused an API connection"),
                     }
@@ -233,8 +218,8 @@ async fn handshake(acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<Conne
     Ok(Connection { peer: Peer::Certificate { serial: serial.into() }, io, _share: None })
 }
 
-/// Most errors of `accept` concern a single connection. Others, such as too many open files, last for a
-/// while: they are logged once, and retried after a pause.
+/// Most `accept` errors affect a single connection. Others, such as too many open files, persist for a while, so errors
+/// are logged once and retried after a pause.
 async fn pause_after(error: &io::Error, is_failing: &mut bool) {
     const PAUSE: Duration = Duration::from_millis(100);
     if !*is_failing {

@@ -1,5 +1,5 @@
-//! This node's access to its cluster: it proposes commands, reads and watches the replicated state, and knows
-//! how long the other nodes and the quorum have been silent.
+//! This node's access to its cluster: proposes commands, reads and watches the replicated state, and tracks the time
+//! since the last contact with each node and with the quorum.
 
 mod secrets;
 mod signer;
@@ -30,34 +30,25 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Pause between two proofs of contact while this node has an order. Orphan deadlines are minutes.
+/// The interval between quorum checks while this node has an order. Orphan deadlines are measured in minutes.
 const CONTACT_WHILE_ORDERED: Duration = Duration::from_secs(5);
 
-/// Without an order nothing depends on contact.
+/// Without an order, nothing depends on contact with the quorum.
 const CONTACT_WHILE_IDLE: Duration = Duration::from_secs(30);
 
-/// Decides commands and applies them. The daemon uses raft; tests keep the state in memory.
+/// Commits and applies commands. The daemon uses raft; tests keep the state in memory.
 #[async_trait]
 pub trait Consensus: Send + Sync + 'static {
-    /// Has an encoded [`Entry`] committed, and returns the outcome of applying it here.
-    ///
-    /// # Errors
-    /// When no quorum answered.
+    /// Commits an encoded [`Entry`] and returns the outcome of applying it locally. Fails without a quorum.
     async fn propose(&self, entry: Bytes) -> Result<Outcome, ProposeError>;
 
-    /// Returns once everything that was committed before the call is applied here.
-    ///
-    /// # Errors
-    /// When no quorum answered.
+    /// Returns once everything committed before the call has been applied locally. Fails without a quorum.
     async fn read_barrier(&self) -> Result<(), ReadError>;
 
-    /// Moves leadership to another voter, and returns once it leads.
-    ///
-    /// # Errors
-    /// When leadership did not move.
+    /// Transfers leadership to another voter, and returns once that voter is the leader.
     async fn transfer_leadership(&self, to: RaftId) -> Result<(), TransferError>;
 
-    /// The state as it is applied here.
+    /// The locally applied state.
     fn states(&self) -> watch::Receiver<Arc<ClusterState>>;
 
     /// Raft's status on this node.
@@ -94,7 +85,7 @@ impl Consensus for Handle<Replicated> {
     }
 }
 
-/// This node's handle of the cluster. Cheap to clone.
+/// This node's handle to the cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct Cluster {
     me: NodeId,
@@ -103,34 +94,30 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The handle of node `me`.
     #[must_use]
     pub fn new(me: NodeId, consensus: Arc<dyn Consensus>, metrics: Metrics) -> Self {
         Self { me, consensus, metrics }
     }
 
-    /// This node.
     #[must_use]
     pub fn me(&self) -> NodeId {
         self.me
     }
 
-    /// The state as it is applied here.
+    /// The locally applied state.
     #[must_use]
     pub fn state(&self) -> Arc<ClusterState> {
         Arc::clone(&self.consensus.states().borrow())
     }
 
-    /// The same, as it changes.
+    /// Watches the locally applied state.
     #[must_use]
     pub fn states(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.consensus.states()
     }
 
-    /// Has a command decided, wherever the leader is, and applied here.
-    ///
-    /// # Errors
-    /// When no quorum answered. A rejection by the state is an outcome, not an error.
+    /// Commits a command through the leader and waits until it is applied locally. Fails without a quorum; a rejection
+    /// by the state machine is an outcome, not an error.
     pub async fn propose(&self, actor: Actor, command: Command) -> Result<Outcome, ProposeError> {
         let state = self.state();
         if let Err(rejection) = state.refuse_newer(&command) {
@@ -147,20 +134,17 @@ impl Cluster {
         Ok(outcome)
     }
 
-    /// Returns once everything that was committed before is applied here.
-    ///
-    /// # Errors
-    /// When no quorum answered.
+    /// Returns once everything committed before the call has been applied locally. Fails without a quorum.
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
         self.consensus.read_barrier().await
     }
 
-    /// Moves leadership to another voter, and returns once it leads.
+    /// Transfers leadership to another voter, and returns once that voter is the leader.
     pub(crate) async fn transfer_leadership(&self, to: RaftId) -> Result<(), TransferError> {
         self.consensus.transfer_leadership(to).await
     }
 
-    /// The current leader, as it changes.
+    /// Watches the current leader.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.consensus.leadership()
@@ -172,14 +156,14 @@ impl Cluster {
         self.consensus.status().borrow().clone()
     }
 
-    /// While leading: how long every other node has been silent. This node itself never is.
+    /// On the leader, the time since the last contact with each node. Zero for this node.
     #[must_use]
     pub fn silence(&self, state: &ClusterState, now: Monotonic) -> BTreeMap<NodeId, Duration> {
         silence(&self.consensus.status().borrow(), self.me, state, now)
     }
 }
 
-/// While leading: how long every other node has been silent. `me` itself never is.
+/// On the leader, the time since the last contact with each node. Zero for `me`.
 #[must_use]
 pub fn silence(
     status: &MemberStatus,
@@ -197,7 +181,7 @@ pub fn silence(
     silence
 }
 
-/// The nodes in the form that the voter keeper needs, removed ones included.
+/// All nodes, including removed ones, in the form that `consensus::voters` needs.
 #[must_use]
 pub fn raft_members(state: &Arc<ClusterState>) -> Vec<voters::RaftNode> {
     state
@@ -211,7 +195,7 @@ pub fn raft_members(state: &Arc<ClusterState>) -> Vec<voters::RaftNode> {
         .collect()
 }
 
-/// The values of this node that an app's spec may refer to.
+/// This node's variables, which an app's spec may refer to.
 pub(crate) fn node_variables(settings: &Settings, state: &ClusterState, me: NodeId) -> NodeVariables {
     let name = state.nodes.get(&me).map_or(&settings.node_name, |node| &node.name);
     NodeVariables {
@@ -242,12 +226,12 @@ pub(crate) fn unix_ms() -> u64 {
     u64::try_from(wall().as_millisecond()).unwrap_or(0)
 }
 
-/// When this node last heard from a leader that had proved its quorum. The orphan rule depends on it.
+/// When this node last had contact with a leader that had confirmed its quorum. The orphan rule depends on it.
 #[derive(Clone)]
 pub(crate) struct QuorumContact(watch::Sender<Monotonic>);
 
 impl QuorumContact {
-    /// Begins with now: after a start the leader gets its time before an app counts as orphaned.
+    /// Starts at the current time, so that a restarted daemon has time to reach the leader before an app is orphaned.
     pub(crate) fn new() -> Self {
         Self(watch::Sender::new(monotonic()))
     }
@@ -265,18 +249,18 @@ impl QuorumContact {
     }
 }
 
-/// Proves contact by linearizable reads, again and again. Runs until dropped.
+/// Periodically confirms contact with the quorum through a linearizable read. Runs until dropped.
 pub(crate) async fn keep_contact(cluster: Cluster, contact: QuorumContact) {
     let mut states = cluster.states();
     loop {
-        // A proof counts from when it was asked for: the quorum held at some time after that.
+        // Record the time of the request: the read only proves that a quorum existed at some point after it.
         let asked = monotonic();
         if cluster.read_barrier().await.is_ok() {
             contact.proved(asked);
         }
         let rested = monotonic();
-        // An order that arrives meanwhile shortens the pause. Otherwise its node could count as an orphan
-        // only because nobody had asked.
+        // A new order shortens the pause. Otherwise the node could be considered orphaned just because it had not
+        // checked recently.
         loop {
             let until = rested + contact_interval(&states.borrow_and_update(), cluster.me());
             tokio::select! {
@@ -287,7 +271,7 @@ pub(crate) async fn keep_contact(cluster: Cluster, contact: QuorumContact) {
     }
 }
 
-/// How long to wait until the next proof of contact, as of this state. A newer state may shorten it.
+/// The delay until the next quorum check, given this state. A newer state may shorten it.
 #[must_use]
 pub fn contact_interval(state: &ClusterState, me: NodeId) -> Duration {
     let mut apps = state.apps.values();
@@ -296,31 +280,31 @@ pub fn contact_interval(state: &ClusterState, me: NodeId) -> Duration {
     if ordered { CONTACT_WHILE_ORDERED } else { CONTACT_WHILE_IDLE }
 }
 
-/// The cluster state as the state machine that raft replicates. It is published as a shared pointer after
-/// each batch. The published one must not change, and to copy it takes far longer than to apply an entry. So two
-/// states take turns, and a copy is made only if somebody still holds the older one.
+/// The cluster state as raft's state machine. It is published as a shared pointer after each batch. A published state
+/// must not change, and cloning it takes far longer than applying an entry. So two copies alternate, and the state is
+/// cloned only if a reader still holds the older copy.
 pub struct Replicated {
     state: Arc<ClusterState>,
-    /// The state that was published before, and the entries that it lacks.
+    /// The previously published state, and the entries that it lacks.
     spare: Option<(Arc<ClusterState>, Vec<Entry>)>,
     reads: Format,
 }
 
 impl Replicated {
-    /// Begins with this state, and reads every format that this daemon knows.
+    /// Starts from `state`, and accepts every format that this daemon supports.
     #[must_use]
     pub fn new(state: ClusterState) -> Self {
         Self::reading(state, Format::NEWEST)
     }
 
-    /// The same in a daemon that reads formats up to `reads`.
+    /// Like `new`, but accepts formats only up to `reads`.
     #[must_use]
     pub fn reading(state: ClusterState, reads: Format) -> Self {
         Self { state: Arc::new(state), spare: None, reads }
     }
 
-    /// Makes `state` one that nobody else holds, and keeps the present one as the spare.
-    fn take_turns(&mut self) {
+    /// Replaces `state` with an unshared copy, and keeps the current one as the spare.
+    fn swap_copies(&mut self) {
         let caught_up = self.spare.take().and_then(|(spare, missed)| {
             let mut spare = Arc::into_inner(spare)?;
             for entry in &missed {
@@ -333,7 +317,7 @@ impl Replicated {
     }
 }
 
-/// With more entries to catch up on, a copy is cheaper.
+/// With more entries to replay, cloning is cheaper.
 const MAX_MISSED: usize = 16;
 
 impl StateMachine for Replicated {
@@ -344,12 +328,12 @@ impl StateMachine for Replicated {
         Ok(Entry::decode(bytes, Format::NEWEST)?.may_come_from(peer)?)
     }
 
-    /// An entry that cannot be read stops the member. It is committed, so the others apply it; going on
-    /// without it would make this node's state differ from theirs (S8).
+    /// An entry that cannot be decoded stops the member. It is committed, so the other nodes apply it, and skipping it
+    /// would make this node's state diverge (S8).
     fn apply(&mut self, _index: u64, bytes: &[u8]) -> Result<Outcome, MachineError> {
         let entry = Entry::decode(bytes, self.reads)?;
         if Arc::get_mut(&mut self.state).is_none() {
-            self.take_turns();
+            self.swap_copies();
         }
         let outcome = Arc::make_mut(&mut self.state).apply(&entry);
         match &mut self.spare {
@@ -384,7 +368,7 @@ mod tests {
     use relupd_core::samples;
 
     #[test]
-    fn published_states_stay_as_they_are_and_no_entry_is_left_out() {
+    fn published_states_never_change_and_no_entry_is_skipped() {
         let mut expected = samples::genesis();
         let node = expected.present_nodes().next().expect("the first node").id;
         let mut machine = Replicated::new(expected.clone());

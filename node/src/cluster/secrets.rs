@@ -1,4 +1,4 @@
-//! Seals and opens the secrets of apps, as far as this node can.
+//! Seals app secrets, and opens those for which this node has a key.
 
 use crate::identity::{CredentialSecrets, SealError, SealingPublic, SealingSecret, random};
 use relupd_core::ids::{AppName, NodeId, RaftId, SettingsId};
@@ -15,21 +15,18 @@ pub struct SecretKeeper {
     sealing: SealingSecret,
 }
 
-/// Why a secret is not available here.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SecretError {
-    #[error(
-        "the cluster has not sealed the secret {name} for this node yet; a voter does that within seconds"
-    )]
-    NotForUs { name: String },
-    #[error("cannot open the secret {name}")]
+    #[error("secret {name} is not sealed for this node yet; a voter will seal it within seconds")]
+    NotSealed { name: String },
+    #[error("cannot decrypt secret {name}")]
     Seal {
         name: String,
         #[source]
         source: SealError,
     },
-    #[error("the secret {name} is no text")]
-    NoText { name: String },
+    #[error("secret {name} is not valid UTF-8")]
+    NotUtf8 { name: String },
 }
 
 /// A sealed value, and its key for each node.
@@ -44,7 +41,8 @@ impl SecretKeeper {
         Self { me, sealing }
     }
 
-    /// Seals a new version for these nodes. It has a key of its own, so that a node that joins later needs that key only.
+    /// Seals a new version for these nodes. Each version has its own key, so a node that joins later needs only that
+    /// key.
     pub(crate) fn seal(
         state: &ClusterState,
         value: &[u8],
@@ -63,7 +61,7 @@ impl SecretKeeper {
         Ok(Sealed { value: own.public().seal_bytes(value)?, keys })
     }
 
-    /// Seals the keys that other nodes lack, as far as this node has them.
+    /// Seals the keys that this node has for the nodes that lack them.
     pub(crate) fn seal_missing(
         &self,
         state: &ClusterState,
@@ -127,13 +125,13 @@ impl SecretKeeper {
             };
             let name = name.to_owned();
             if !secret.keys.contains_key(&self.me) {
-                return Err(SecretError::NotForUs { name });
+                return Err(SecretError::NotSealed { name });
             }
             let value = match self.open(secret) {
                 Ok(value) => value,
                 Err(source) => return Err(SecretError::Seal { name, source }),
             };
-            let value = String::from_utf8(value).map_err(|_| SecretError::NoText { name: name.clone() })?;
+            let value = String::from_utf8(value).map_err(|_| SecretError::NotUtf8 { name: name.clone() })?;
             values.insert(name, value);
         }
         Ok(values)
@@ -146,7 +144,7 @@ mod tests {
     use relupd_core::samples;
 
     #[test]
-    fn who_has_the_key_of_a_secret_seals_it_for_a_node_that_joins() {
+    fn a_key_holder_seals_the_secret_for_a_joining_node() {
         let [first, second] = [1, 2].map(|number| SealingSecret::from_bytes([number; 32]));
         let mut state = samples::genesis();
         let joined = |number, sealing: &SealingSecret| {
@@ -172,7 +170,7 @@ mod tests {
         state.apps.insert(samples::app(), app);
         let voters = [1, 2].map(RaftId).into();
         assert!(other.seal_missing(&state, Some(two), &voters).is_empty(), "it has no key");
-        // The leader cannot do it.
+        // The leader lacks the key, so this node has to seal it.
         let mut sealed = keeper.seal_missing(&state, Some(two), &voters);
         let sealed = sealed.remove(&samples::app()).expect("one is missing");
         let [SealedFor { node, key, .. }] = &sealed[..] else { panic!("{sealed:?}") };

@@ -1,5 +1,5 @@
-//! Signs with the cluster's CA, and admits hosts that show a join token. Only voters can: they hold the CA's
-//! key, learners do not.
+//! Signs certificates with the cluster's CA, and admits hosts that present a join token. Only voters hold the CA's key,
+//! so learners can do neither.
 
 use super::Cluster;
 use crate::clock::wall;
@@ -17,41 +17,37 @@ use relupd_core::state::command::{Actor, Admission as NewNode, Applied, Command}
 use relupd_core::state::node::Certificate;
 use std::collections::BTreeMap;
 
-/// Signs certificates for the cluster.
 #[derive(Clone)]
 pub struct CertificateSigner {
     cluster: Cluster,
     sealing: SealingSecret,
 }
 
-/// Keeps an entry of the log small.
+/// Keeps raft log entries small.
 const CERTIFIED_AT_ONCE: usize = 50;
 
-/// A signed certificate.
 pub(crate) struct Issued {
-    /// DER.
     pub(crate) der: Vec<u8>,
-    /// The record that the cluster keeps of it.
+    /// The certificate's record in the cluster's state.
     pub(crate) record: Certificate,
 }
 
-/// Why no certificate was signed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IssueError {
-    #[error("this node is not a voter and does not hold the CA's key; ask one of: {voters}")]
+    #[error("this node is not a voter and does not hold the CA's key; hint: use one of {voters}")]
     NotAVoter { voters: String },
-    #[error("the CA's certificate in the replicated state cannot be read")]
+    #[error("cannot parse the CA's certificate in the replicated state")]
     Certificate,
-    #[error("this node cannot open the CA's key")]
+    #[error("cannot decrypt the CA's key on this node")]
     Seal(#[from] SealError),
-    #[error("cannot sign")]
+    #[error("cannot sign the certificate")]
     Authority(#[from] AuthorityError),
-    #[error("the signed certificate cannot be read back")]
+    #[error("cannot parse the signed certificate")]
     Peer(#[from] InvalidPeer),
 }
 
 impl CertificateSigner {
-    /// Signs with the CA's key as it is sealed for this node.
+    /// `sealing` opens this node's sealed copy of the CA's key.
     #[must_use]
     pub fn new(cluster: Cluster, sealing: SealingSecret) -> Self {
         Self { cluster, sealing }
@@ -62,7 +58,7 @@ impl CertificateSigner {
         state.authority.sealed_keys.contains_key(&self.cluster.me())
     }
 
-    /// The CA's certificate, DER. It is public.
+    /// The CA's public certificate, DER-encoded.
     pub(crate) fn ca_certificate(state: &ClusterState) -> Result<Vec<u8>, IssueError> {
         pem::decode(&state.authority.certificate).map(|der| der.to_vec()).ok_or(IssueError::Certificate)
     }
@@ -89,7 +85,7 @@ impl CertificateSigner {
         issued(&der)
     }
 
-    /// The certificates that are due in an app's Erlang cluster; `None` if there are none.
+    /// Issues the certificates that are due in an app's Erlang cluster; `None` if there are none.
     pub(crate) fn certify(&self, state: &ClusterState, app: &App) -> Result<Option<Command>, IssueError> {
         let now = wall();
         let due: Vec<_> =
@@ -165,7 +161,7 @@ impl JoinHandler for CertificateSigner {
             Ok(Applied::Admitted { raft_id }) => raft_id,
             Ok(Applied::Done | Applied::Plan(_) | Applied::Rollout(_)) => {
                 return Err(JoinError::Unavailable(
-                    "the cluster answered the admission with something else".to_owned(),
+                    "the cluster returned an unexpected result for the join".to_owned(),
                 ));
             }
             Err(rejection) => return Err(JoinError::BadRequest(rejection.to_string())),
@@ -185,7 +181,7 @@ impl JoinHandler for CertificateSigner {
     }
 }
 
-/// The certificate is for the key that the host has just proved to hold.
+/// The certificate is for the key that the host has just proved it holds.
 fn public_key_digest(certificate: &[u8]) -> Digest {
     let parsed = x509_parser::parse_x509_certificate(certificate);
     parsed.map_or_else(|_| Digest::of(&[]), |(_, certificate)| Digest::of(certificate.public_key().raw))

@@ -1,4 +1,4 @@
-//! Reads relupd.toml into [`Settings`]: strictly, with overrides from the command line, and fully checked.
+//! Loads relupd.toml into [`Settings`]: parses it strictly, applies command-line overrides and validates the result.
 
 mod parse;
 
@@ -14,28 +14,26 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracing_subscriber::filter::LevelFilter;
 
-/// The config's path, unless the command line names another.
 pub const DEFAULT_PATH: &str = "/etc/relupd/relupd.toml";
 
-/// Why the daemon cannot start with this config.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("cannot read the config {path}; name another one with --config")]
+    #[error("cannot read config {path}; hint: use --config to choose another file")]
     Read {
         path: PathBuf,
         #[source]
         source: std::io::Error,
     },
-    #[error("the config {path} cannot be used")]
+    #[error("invalid config {path}")]
     NoText {
         path: PathBuf,
         #[source]
         source: NotUtf8,
     },
-    #[error("the config {path} cannot be used:{}", lines(.problems))]
+    #[error("invalid config {path}:{}", lines(.problems))]
     Invalid { path: PathBuf, problems: Vec<Problem> },
     #[error(
-        "the config {path} names {interface:?}, which is neither an address nor a network interface of this host (`ip address` lists both); correct `listen` or `interface`"
+        "invalid config {path}: {interface:?} is not an address or network interface of this host; hint: fix `listen` or `interface` (`ip address` lists the valid values)"
     )]
     NoSuchInterface { path: PathBuf, interface: String },
 }
@@ -44,12 +42,12 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     const LIMIT: u64 = 1 << 20;
     let mut bytes = Vec::new();
     if std::fs::File::open(path)?.take(LIMIT + 1).read_to_end(&mut bytes)? as u64 > LIMIT {
-        return Err(std::io::Error::other("it is larger than the limit of 1 MiB"));
+        return Err(std::io::Error::other("the file is larger than the limit of 1 MiB"));
     }
     Ok(bytes)
 }
 
-/// Reads and checks the config at `path`.
+/// Reads and validates the config at `path`.
 pub fn load(path: &Path, overrides: &Overrides) -> Result<Settings, ConfigError> {
     let bytes = read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     let text = saved::text(&bytes).map_err(|source| ConfigError::NoText { path: path.to_owned(), source })?;
@@ -57,7 +55,7 @@ pub fn load(path: &Path, overrides: &Overrides) -> Result<Settings, ConfigError>
     let hostname = system.nodename().to_string_lossy();
     let settings = parse(&text, &hostname, &overrides.absolute())
         .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })?;
-    // If the daemon follows an interface, it waits for both the interface and its address.
+    // A daemon that follows an interface waits for the interface and its address to appear.
     if let Some(interface) = settings.interface.as_ref().filter(|_| !settings.follows_interface)
         && !Path::new("/sys/class/net").join(interface).exists()
     {
@@ -70,29 +68,29 @@ pub fn load(path: &Path, overrides: &Overrides) -> Result<Settings, ConfigError>
 fn lines(problems: &[Problem]) -> String {
     use fmt::Write;
     problems.iter().fold(String::new(), |mut text, problem| {
-        write!(text, "\n  {problem}").expect("a String takes everything");
+        write!(text, "\n  {problem}").expect("writing to a String cannot fail");
         text
     })
 }
 
-/// The daemon's settings, checked.
+/// The daemon's validated settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// The node's name, for people.
+    /// The node's human-readable name.
     pub node_name: String,
-    /// Labels that decide which apps the node gets.
+    /// Labels that determine which apps are placed on the node.
     pub labels: BTreeMap<String, String>,
     /// One address and port: QUIC between daemons over UDP, the API over TCP.
     pub listen: SocketAddr,
     /// The network interface that both sockets are bound to, in addition to the address.
     pub interface: Option<String>,
-    /// Whether to use the address that this interface has.
+    /// Whether to listen on the interface's current address.
     pub follows_interface: bool,
-    /// Holds what must survive a reboot. Absolute.
+    /// Holds data that must survive a reboot. Absolute.
     pub state_dir: PathBuf,
     /// Holds sockets and trial files, which must not survive a reboot. Absolute.
     pub run_dir: PathBuf,
-    /// Holds `APP.env`: the variables that an operator has set for an app on this host. Beside the configuration.
+    /// The directory next to the config that holds `APP.env`: the variables set for an app on this host.
     pub app_variables: PathBuf,
     /// The socket of the local API.
     pub api_socket: PathBuf,
@@ -105,29 +103,28 @@ pub struct Settings {
     pub upgrade: UpgradeSettings,
 }
 
-/// What installs packages on this host.
+/// How packages are installed on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Installer {
-    /// The package's own unit.
+    /// The systemd unit that ships with the package.
     Unit,
-    /// A program, for hosts without systemd. Its argument is the directory with the order, and it must
-    /// outlive the daemon.
+    /// A program, for hosts without systemd. It receives the directory that holds the order, and must outlive the
+    /// daemon.
     Program(PathBuf),
 }
 
 /// How relupd itself is upgraded on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UpgradeSettings {
-    /// How packages are installed.
     pub installer: Installer,
-    /// The directory of the keys that sign packages. root owns it.
+    /// The directory of package signing keys. Owned by root.
     pub keys: PathBuf,
-    /// The installer's own directory. root owns it.
+    /// The installer's directory. Owned by root.
     pub directory: PathBuf,
 }
 
 impl Settings {
-    /// Whether a release root may lie there. Specs come from the cluster, but each host decides where the daemon may
+    /// Whether `root` may be a release root. Specs come from the cluster, but each host limits where its daemon may
     /// write.
     #[must_use]
     pub fn allows_root(&self, root: &Path) -> bool {
@@ -138,36 +135,36 @@ impl Settings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSettings {
     pub format: LogFormat,
-    /// A level, or directives of `tracing` such as `info,relupd::agent=debug`.
+    /// A level, or `tracing` directives such as `info,relupd::agent=debug`.
     pub level: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// Lines for people, on stderr.
+    /// Human-readable lines on stderr.
     Human,
-    /// Lines of JSON, on stderr.
+    /// JSON lines on stderr.
     Json,
     /// The journal, with fields.
     Journald,
 }
 
-/// The timing and size of consensus.
+/// Raft's timing and number of voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftSettings {
-    /// The unit of raft's time.
+    /// Raft's unit of time.
     pub tick: Duration,
-    /// The time between two heartbeats of the leader.
+    /// The interval between the leader's heartbeats.
     pub heartbeat_ticks: u32,
-    /// A follower that hears nothing for this long starts an election.
+    /// A follower starts an election after this long without a message from the leader.
     pub election_ticks: u32,
-    /// The largest number of voters: 1, 3, 5 or 7.
+    /// The maximum number of voters: 1, 3, 5 or 7.
     pub max_voters: u32,
-    /// A voter that the leader has missed for this long is replaced.
+    /// A voter is replaced after the leader has been unable to reach it for this long.
     pub voter_replace_after: Duration,
 }
 
-/// Values from the command line, which replace those of the config.
+/// Command-line values that override the config.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overrides {
     pub state_dir: Option<PathBuf>,
@@ -189,12 +186,12 @@ impl Overrides {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Directives {
     pub text: String,
-    /// The first word that is no level. "info" takes its place.
+    /// The first word that is not a level. It is replaced with "info".
     pub unknown: Option<String>,
 }
 
-/// Reads `warning`, or `info, relupd::agent=debug`, and accepts the level names of other programs. `tracing` takes an
-/// unknown word for the name of a module, and then logs nothing from all others.
+/// Parses `warning` or `info, relupd::agent=debug`, accepting the level names of other programs. `tracing` would treat
+/// an unknown word as a module name, and log nothing from any other module.
 #[must_use]
 pub fn directives(text: &str) -> Directives {
     let mut unknown = None;
@@ -208,7 +205,7 @@ pub fn directives(text: &str) -> Directives {
     let words = text.split(',').map(str::trim).filter(|word| !word.is_empty());
     let directives = words.map(|word| match word.rsplit_once('=') {
         Some((target, word)) if known(word).is_some() => format!("{}={}", target.trim(), level(word)),
-        // Whole modules, and what only `EnvFilter` itself can judge.
+        // Pass through module names, and directives that only `EnvFilter` can validate.
         Some(_) => word.to_owned(),
         None if word.contains([':', '[']) || word.starts_with("relupd") => word.to_owned(),
         None if has_level && known(word).is_none() => word.to_owned(),
@@ -268,26 +265,26 @@ mod tests {
     }
 
     #[test]
-    fn an_interface_may_stand_for_its_address() {
+    fn listen_accepts_an_interface_instead_of_an_address() {
         let followed = settings("listen = \"eth1:7400\"");
         assert!(followed.follows_interface && followed.listen.port() == 7400);
         assert_eq!(followed.interface.as_deref(), Some("eth1"));
         assert!(!settings("listen = \"10.0.0.7:7400\"\ninterface = \"eth1\"").follows_interface);
-        one_problem("listen = \"eth1:7400\"\ninterface = \"eth2\"", "interface", "another one");
+        one_problem("listen = \"eth1:7400\"\ninterface = \"eth2\"", "interface", "differs");
         one_problem("listen = \"eth1:0\"", "listen", "IP address");
     }
 
     #[test]
-    fn what_nobody_sees_changes_nothing_or_is_refused() {
+    fn invisible_characters_are_trimmed_or_rejected() {
         let labels = settings(&format!("{SMALLEST}[node]\nlabels = {{ role = \"web \" }}")).labels;
         assert_eq!(labels["role"], "web");
         for path in ["/no/state ", "/no/\u{200b}state"] {
-            one_problem(&format!("{SMALLEST}state_dir = \"{path}\""), "state_dir", "without spaces");
+            one_problem(&format!("{SMALLEST}state_dir = \"{path}\""), "state_dir", "invisible characters");
         }
     }
 
     #[test]
-    fn one_missing_key_accuses_no_other() {
+    fn a_missing_key_causes_no_other_errors() {
         one_problem(
             "[node]\nname = \"a\"\n[metrics]\nlisten = \"off\"\n[log]\nlevel = \"info\"",
             "listen",
@@ -314,10 +311,10 @@ mod tests {
             "greater",
         );
         one_problem(&format!("{SMALLEST}[raft]\ntick = \"0s\""), "raft.tick", "out of range");
-        one_problem(&format!("{SMALLEST}[log]\nlevel = \"relupd=loud\""), "log.level", "not a level");
+        one_problem(&format!("{SMALLEST}[log]\nlevel = \"relupd=loud\""), "log.level", "not a log level");
         one_problem(&format!("{SMALLEST}[metrics]\nlisten = \"9464\""), "metrics.listen", "off");
         one_problem(&format!("{SMALLEST}[releases]\nroots = [\"/\"]"), "releases.roots", "below `/`");
-        one_problem(&format!("{SMALLEST}[node]\nname = \"web 1\""), "node.name", "node's name");
+        one_problem(&format!("{SMALLEST}[node]\nname = \"web 1\""), "node.name", "node name");
         one_problem(&format!("{SMALLEST}state_dir = \"var\""), "state_dir", "absolute");
         one_problem(&format!("{SMALLEST}run_dir = \"/{}\"", "x".repeat(60)), "run_dir", "too long");
     }
@@ -328,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_beats_the_file() {
+    fn the_command_line_overrides_the_file() {
         let overrides = Overrides { state_dir: Some("/tmp/state".into()), run_dir: Some("/tmp/run".into()) };
         let settings =
             parse(&format!("{SMALLEST}state_dir = \"/elsewhere\""), "web-1", &overrides).expect("good");
@@ -337,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_release_root_must_lie_below_an_allowed_directory() {
+    fn a_release_root_must_be_under_an_allowed_directory() {
         let settings = settings(SMALLEST);
         assert!(settings.allows_root(Path::new("/opt/shop")));
         for elsewhere in ["/opt", "/optional/shop", "/etc/relupd", "/"] {
@@ -352,9 +349,7 @@ mod tests {
         std::fs::write(&path, "listen = \"127.0.0.1:7400\"\nintervace = \"eth0\"\n").expect("written");
         let error = load(&path, &Overrides::default()).expect_err("an unknown key").to_string();
         assert!(
-            error.contains(
-                "relupd.toml cannot be used:\n  line 2: intervace: unknown key; did you mean `interface`?"
-            ),
+            error.contains("relupd.toml:\n  line 2: intervace: unknown key; did you mean `interface`?"),
             "{error}"
         );
     }
@@ -371,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn words_of_other_programs_are_levels() {
+    fn level_names_of_other_programs_are_accepted() {
         for (text, filter) in [
             ("warning", "warn"),
             (" INFO ", "info"),
@@ -389,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_logs_as_usual_and_is_named() {
+    fn a_misspelled_level_falls_back_to_info_and_is_reported() {
         let read = directives("wran,slog=debug");
         assert_eq!(read, Directives { text: "info,slog=debug".to_owned(), unknown: Some("wran".to_owned()) });
     }

@@ -12,37 +12,37 @@ use std::time::Duration;
 /// Linux allows 108 bytes for the path of a Unix socket, including the terminating zero.
 const MAX_SOCKET_PATH: usize = 107;
 
-/// Leaves room for the sockets of apps, `APP/link.sock`. An app's name has up to 40 letters.
+/// Leaves room for app sockets, `APP/link.sock`. An app name has up to 40 characters.
 const MAX_RUN_DIR: usize = MAX_SOCKET_PATH - 56;
 
-/// Parses and checks the config. `hostname` is the node's name if the config gives none.
+/// Parses and validates the config. `hostname` is the default node name.
 pub fn parse(text: &str, hostname: &str, overrides: &Overrides) -> Result<Settings, Vec<Problem>> {
     toml_reader::read(text, |root| settings(root, hostname, overrides))
 }
 
-/// In bytes. Labels travel in the request to join, which has a limit of 64 KiB.
+/// In bytes. Labels are sent in the join request, which is limited to 64 KiB.
 const MAX_LABELS: usize = 48 << 10;
 
 fn settings(root: &mut Section<'_, '_>, hostname: &str, overrides: &Overrides) -> Option<Settings> {
     let listen = listen(root);
     let named = root.string("interface");
     if named.as_deref().is_some_and(|name| !is_interface(name)) {
-        root.reject("interface", "not the name of a network interface; write e.g. \"eth1\"");
+        root.reject("interface", "not a network interface name; use e.g. \"eth1\"");
     }
     let followed = listen.as_ref().and_then(|(_, interface)| interface.clone());
     if followed.is_some() && named.is_some() && followed != named {
-        root.reject("interface", "another one than in `listen`; leave it out");
+        root.reject("interface", "differs from the interface in `listen`; remove it");
     }
     let state_dir = directory(root, "state_dir", "/var/lib/relupd", overrides.state_dir.as_deref());
     let run_dir = directory(root, "run_dir", "/run/relupd", overrides.run_dir.as_deref());
     if run_dir.as_os_str().len() > MAX_RUN_DIR {
-        root.reject("run_dir", format_args!("too long for sockets below it: at most {MAX_RUN_DIR} bytes"));
+        root.reject("run_dir", format_args!("too long for socket paths: at most {MAX_RUN_DIR} bytes"));
     }
     let mut node = root.section("node");
     let node_name = node_name(&mut node, hostname);
     let labels = trimmed(node.string_map("labels"));
     if labels.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_LABELS {
-        node.reject("labels", format_args!("larger than the limit of {} KiB in all", MAX_LABELS >> 10));
+        node.reject("labels", format_args!("larger than the limit of {} KiB in total", MAX_LABELS >> 10));
     }
     node.finish();
     let settings = Settings {
@@ -59,7 +59,7 @@ fn settings(root: &mut Section<'_, '_>, hostname: &str, overrides: &Overrides) -
         raft: raft(root),
         release_roots: release_roots(root),
         upgrade: upgrade(root),
-        // Comes last, so that a missing address does not hide other mistakes.
+        // Evaluated last, so that a missing address does not hide other errors.
         listen: listen?.0,
     };
     Some(settings)
@@ -67,13 +67,13 @@ fn settings(root: &mut Section<'_, '_>, hostname: &str, overrides: &Overrides) -
 
 /// Whether the kernel accepts this name.
 fn is_interface(name: &str) -> bool {
-    let is_slip = name.bytes().all(|b| b.is_ascii_digit() || b == b'.');
+    let is_numeric = name.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     (1..16).contains(&name.len())
-        && !is_slip
+        && !is_numeric
         && !name.contains(|c: char| c == '/' || c == ':' || c.is_whitespace())
 }
 
-/// The address, or the interface that has it. The address is then not known yet.
+/// The address, or an interface whose address is resolved later.
 fn listen(root: &mut Section<'_, '_>) -> Option<(SocketAddr, Option<String>)> {
     let text = root.required("listen", "\"10.0.0.7:7400\"")?;
     let interface =
@@ -86,26 +86,26 @@ fn listen(root: &mut Section<'_, '_>) -> Option<(SocketAddr, Option<String>)> {
     match text.parse::<SocketAddr>() {
         Err(_) => root.reject(
             "listen",
-            format_args!("{text:?} is not an IP address with a port; write e.g. \"10.0.0.7:7400\", \"[fd00::7]:7400\" or \"eth1:7400\""),
+            format_args!("{text:?} is not an IP address with a port; use e.g. \"10.0.0.7:7400\", \"[fd00::7]:7400\" or \"eth1:7400\""),
         ),
         Ok(address) if address.ip().is_unspecified() => root.reject(
             "listen",
-            format_args!("{text:?} would listen on every network; write the node's own address on the cluster's network"),
+            format_args!("{text:?} would listen on every network; use the node's address on the cluster's network"),
         ),
         Ok(address) if address.ip().is_multicast() => {
-            root.reject("listen", format_args!("{text:?} is not an address of a host"));
+            root.reject("listen", format_args!("{text:?} is a multicast address"));
         }
         Ok(address) if address.port() == 0 => {
-            root.reject("listen", format_args!("{text:?}: the other nodes need a fixed port; write e.g. 7400"));
+            root.reject("listen", format_args!("{text:?}: the other nodes need a fixed port; use e.g. 7400"));
         }
         Ok(address) => return Some((address, None)),
     }
-    // Continue, to report other mistakes as well. This address is never used.
+    // Continue in order to report other errors. This address is never used.
     Some(((Ipv4Addr::LOCALHOST, 0).into(), None))
 }
 
 /// The rule for node names, for messages.
-pub const NODE_NAMES: &str = "write 1 to 63 of A-Z a-z 0-9 - _ ., beginning with a letter or digit";
+pub const NODE_NAMES: &str = "use 1 to 63 characters (A-Z a-z 0-9 - _ .), starting with a letter or digit";
 
 #[must_use]
 pub fn is_node_name(name: &str) -> bool {
@@ -117,7 +117,7 @@ pub fn is_node_name(name: &str) -> bool {
 fn node_name(node: &mut Section<'_, '_>, hostname: &str) -> String {
     let name = node.string("name").unwrap_or_else(|| hostname.to_owned());
     if !is_node_name(&name) {
-        node.reject("name", format_args!("{name:?} cannot be a node's name: {NODE_NAMES}"));
+        node.reject("name", format_args!("invalid node name {name:?}; {NODE_NAMES}"));
     }
     name
 }
@@ -134,14 +134,14 @@ fn directory(
         root.reject(
             key,
             format_args!(
-                "{directory:?} must be an absolute path, without `..`, without spaces at its ends, and without characters that nobody sees"
+                "{directory:?} must be an absolute path without `..`, leading or trailing spaces, or invisible characters"
             ),
         );
     }
     directory
 }
 
-/// A space at the end of `state_dir` would name another, empty directory. It is accepted only if that directory
+/// A trailing space in `state_dir` would select a different, empty directory, so it is accepted only if the path
 /// exists.
 fn is_plain(path: &Path) -> bool {
     let text = path.to_string_lossy();
@@ -172,7 +172,7 @@ fn metrics(root: &mut Section<'_, '_>) -> Option<SocketAddr> {
         section.reject(
             "listen",
             format_args!(
-                "{text:?} is not an IP address with a port; write e.g. \"127.0.0.1:9464\", or \"off\""
+                "{text:?} is not an IP address with a port; use e.g. \"127.0.0.1:9464\", or \"off\""
             ),
         );
     }
@@ -188,7 +188,7 @@ fn log(root: &mut Section<'_, '_>) -> LogSettings {
     if let Err(error) = tracing_subscriber::EnvFilter::try_new(directives(&level).text) {
         section.reject(
             "level",
-            format_args!("{level:?} is not a level ({error}); write \"error\", \"warn\", \"info\", \"debug\" or e.g. \"info,relupd::agent=debug\""),
+            format_args!("{level:?} is not a log level ({error}); use \"error\", \"warn\", \"info\", \"debug\" or e.g. \"info,relupd::agent=debug\""),
         );
     }
     section.finish();
@@ -206,15 +206,12 @@ fn raft(root: &mut Section<'_, '_>) -> RaftSettings {
         voter_replace_after: section.duration("voter_replace_after", POSITIVE, Duration::from_secs(600)),
     };
     if settings.max_voters.is_multiple_of(2) {
-        section.reject(
-            "max_voters",
-            "an even number of voters survives no more than one less: write 1, 3, 5 or 7",
-        );
+        section.reject("max_voters", "an even number of voters adds no fault tolerance; use 1, 3, 5 or 7");
     }
     if settings.election_ticks <= settings.heartbeat_ticks {
         section.reject(
             "election_ticks",
-            "must be greater than `heartbeat_ticks`; three times that or more is usual",
+            "must be greater than `heartbeat_ticks`; typically at least three times as large",
         );
     }
     section.finish();
@@ -228,9 +225,7 @@ fn release_roots(root: &mut Section<'_, '_>) -> Vec<PathBuf> {
     for path in roots.iter().filter(|path| !is_plain(path) || path.as_os_str() == "/") {
         section.reject(
             "roots",
-            format_args!(
-                "{path:?} is not an absolute path below `/` and without `..`; write e.g. [\"/opt\"]"
-            ),
+            format_args!("{path:?} is not an absolute path below `/` without `..`; use e.g. [\"/opt\"]"),
         );
     }
     section.finish();

@@ -1,5 +1,5 @@
-//! Releases on this node: takes in pushed files, fetches missing ones from other nodes, and lays out trees
-//! for the drivers.
+//! Manages the releases on this node: accepts pushed files, fetches missing ones from other nodes, and stages directory
+//! trees for the drivers.
 
 mod push;
 mod relup;
@@ -31,13 +31,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinError;
 
-/// Disk space that stays free for the raft log, snapshots and the logs of apps.
+/// Disk space reserved for the raft log, snapshots and app logs.
 const LEFT_FREE: u64 = 64 << 20;
 
 /// Reads the content of an entry's file.
 type ReadEntry = dyn FnMut(&ManifestEntry) -> std::io::Result<Vec<u8>>;
 
-/// Why a release could not be fetched, read or laid out on this node.
+/// An error fetching, reading or staging a release on this node.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StageError {
     #[error(transparent)]
@@ -48,27 +48,24 @@ pub(crate) enum StageError {
     Read(#[from] std::io::Error),
     #[error("{release} has no {path}")]
     NoRel { release: ReleaseId, path: String },
-    /// The comparison panicked. It reads files that operators wrote; the caller goes on.
-    #[error("comparing the releases failed")]
+    /// The comparison panicked. It parses files that operators supply, so the caller continues.
+    #[error("cannot compare the releases")]
     Ended(#[from] JoinError),
 }
 
-/// Why a request about releases was refused or failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RequestError {
-    /// The cluster's state forbids it.
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// What the caller sent cannot be accepted.
     #[error("{0}")]
     Invalid(String),
-    /// Something that is needed cannot be reached now.
+    /// A dependency is temporarily unreachable.
     #[error("{0}")]
     Unavailable(String),
     #[error(transparent)]
     Store(#[from] StoreError),
     /// A bug, or a broken host.
-    #[error("{what}")]
+    #[error("cannot {what}")]
     Internal {
         what: String,
         #[source]
@@ -82,29 +79,25 @@ impl From<FetchError> for RequestError {
     }
 }
 
-/// The releases that this node holds, and can fetch from others.
+/// The releases that this node stores or can fetch from other nodes.
 pub struct NodeReleases {
     store: Store,
     settings: Arc<Settings>,
     cluster: Cluster,
     bus: SystemBus,
-    /// Whether systemd runs the daemon. Then the daemon runs no code of a release itself.
+    /// Whether the daemon runs under systemd. If so, it never executes a release's code itself.
     is_unit: bool,
     peers: Arc<dyn StorePeers>,
     staging: PathBuf,
-    /// One relup is made at a time: each lays out a runtime system.
+    /// Only one relup is generated at a time, because each one stages a runtime system.
     relups: Semaphore,
-    /// Number of trees laid out so far; it makes their names unique.
+    /// Counts the staged trees, to give each a unique name.
     staged: AtomicU64,
     pushes: Mutex<push::Pushes>,
 }
 
 impl NodeReleases {
-    /// Opens the store in the state directory, and removes what an earlier run of the daemon left in the
-    /// staging directory.
-    ///
-    /// # Errors
-    /// When the state directory cannot be used.
+    /// Opens the store in the state directory, and clears what a previous run left in the staging directory.
     pub async fn open(
         settings: &Arc<Settings>,
         cluster: Cluster,
@@ -133,17 +126,16 @@ impl NodeReleases {
         })
     }
 
-    /// The store that holds their files.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
     }
 
     async fn info(&self, manifest: &Manifest) -> Result<ReleaseInfo, RequestError> {
-        self.look_into(manifest.clone(), |manifest, read| ReleaseInfo::extract(manifest, read)).await
+        self.inspect(manifest.clone(), |manifest, read| ReleaseInfo::extract(manifest, read)).await
     }
 
-    /// Whether the release has a file at this path that can be executed.
+    /// Whether the release has an executable file at this path.
     pub(crate) async fn has_program(&self, release: &ReleaseId, path: &str) -> Result<bool, RequestError> {
         let manifest = self.partly_fetched(release, |_| false).await?;
         Ok(manifest.entry(path).is_some_and(|entry| match &entry.kind {
@@ -153,17 +145,17 @@ impl NodeReleases {
         }))
     }
 
-    /// The contents of a release. Files that are not here are fetched from other nodes.
+    /// The contents of a release. Missing files are fetched from other nodes.
     pub(crate) async fn contents(&self, release: &ReleaseId) -> Result<Contents, RequestError> {
         let manifest = self.fetched(release).await?;
-        self.look_into(manifest, |manifest, read| Contents::read(manifest, read)).await
+        self.inspect(manifest, |manifest, read| Contents::read(manifest, read)).await
     }
 
-    /// The differences between two releases. Files that have to be read for it are fetched from other nodes.
+    /// Compares two releases, fetching the files that it needs from other nodes.
     pub(crate) async fn diff(&self, from: &ReleaseId, to: &ReleaseId) -> Result<ReleaseDiff, RequestError> {
         let (from, to) = self.read_to_compare(from, to).await?;
         let mut read = self.reader();
-        self.look_into(to, move |to, read_to| {
+        self.inspect(to, move |to, read_to| {
             let mut from = Side::open(&from, &mut read)?;
             ReleaseDiff::between(&mut from, &mut Side::open(to, read_to)?)
         })
@@ -182,7 +174,7 @@ impl NodeReleases {
         Ok((from, self.partly_fetched(to, |entry| ReleaseDiff::needs_file(entry, &before)).await?))
     }
 
-    /// A function for blocking threads that reads files, and fetches those that are not here.
+    /// Returns a function that reads files, fetching missing ones. It must be called on a blocking thread.
     fn reader(&self) -> impl FnMut(&ManifestEntry) -> std::io::Result<Vec<u8>> + Send + 'static {
         let (store, peers, others) = (self.store.clone(), Arc::clone(&self.peers), self.others());
         let runtime = tokio::runtime::Handle::current();
@@ -196,15 +188,15 @@ impl NodeReleases {
         }
     }
 
-    /// Runs `look` on a blocking thread, with a function that reads the files of the manifest.
-    async fn look_into<T: Send + 'static>(
+    /// Runs `work` on a blocking thread, with a function that reads the files of the manifest.
+    async fn inspect<T: Send + 'static>(
         &self,
         manifest: Manifest,
-        look: impl FnOnce(&Manifest, &mut ReadEntry) -> Result<T, ReleaseError> + Send + 'static,
+        work: impl FnOnce(&Manifest, &mut ReadEntry) -> Result<T, ReleaseError> + Send + 'static,
     ) -> Result<T, RequestError> {
         let mut read = self.reader();
-        let looked = tokio::task::spawn_blocking(move || look(&manifest, &mut read)).await;
-        looked
+        let result = tokio::task::spawn_blocking(move || work(&manifest, &mut read)).await;
+        result
             .map_err(|source| RequestError::Internal {
                 what: "read the release".to_owned(),
                 source: Box::new(source),
@@ -249,7 +241,7 @@ impl NodeReleases {
         Ok(tokio::task::spawn_blocking(move || Rebuilt::between(&before, &after, read)).await??)
     }
 
-    /// Checks P4b to P4d: the parts of the new release that a hot upgrade would not bring.
+    /// Checks P4b to P4d: the parts of the new release that a hot upgrade would not apply.
     pub(crate) async fn compared(&self, from: &ReleaseId, to: &ReleaseId) -> Vec<Check> {
         let (rebuilt, diff) = tokio::join!(self.rebuilt(from, to), self.diff(from, to));
         let may_refuse = self.cluster.state().format.has(Change::WholeUpgrades);
@@ -265,8 +257,8 @@ impl NodeReleases {
         checks
     }
 
-    /// Makes sure that a release fits on the disk before it is fetched for a plan. `directory` is the
-    /// directory for its tree. The daemon itself needs some room, too.
+    /// Checks that a release fits on the disk before it is fetched for a plan, leaving a reserve for the daemon.
+    /// `directory` is where its tree will be staged.
     pub(crate) async fn expect_room(
         &self,
         release: &ReleaseId,
@@ -282,8 +274,7 @@ impl NodeReleases {
         Ok(self.store.expect_room(coming + tree + LEFT_FREE).await?)
     }
 
-    /// Lays out a verified tree of the release, below `directory` if one is given. Missing files are fetched
-    /// from other nodes.
+    /// Stages a verified tree of the release, under `directory` if given. Missing files are fetched from other nodes.
     pub(crate) async fn stage(
         &self,
         release: &ReleaseId,
@@ -300,7 +291,7 @@ impl NodeReleases {
         Ok(StagedRelease { version: release.version.clone(), manifest: release.manifest, tree, whole })
     }
 
-    /// The content of a file of a release; `None` if the release has no such file.
+    /// Reads one of a release's files; `None` if there is no such file.
     async fn content_of(&self, manifest: &Manifest, path: &str) -> Result<Option<Bytes>, StoreError> {
         match manifest.entry(path).map(|entry| &entry.kind) {
             Some(EntryKind::File { digest, .. }) => self.store.read(*digest).await.map(Some),

@@ -1,5 +1,5 @@
-//! How releases enter this node's store, and how they leave it. A push sends only the files that the store lacks, so those
-//! that it has must stay until the release is registered.
+//! Adds pushed releases to this node's store, and deletes removed ones. A push sends only the files that the store
+//! lacks, so the ones that it already has must be kept until the release is registered.
 
 use super::{NodeReleases, RequestError, parse, record};
 use crate::clock::{Monotonic, monotonic};
@@ -15,15 +15,15 @@ use relupd_release::manifest::{Manifest, ManifestEntry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// After this time a push counts as abandoned.
+/// A push is considered abandoned after this long.
 const PUSH_TIME: Duration = Duration::from_hours(1);
 
-/// Pushes that are under way, by manifest: when they were last heard of, and their files.
+/// Pushes in progress, by manifest: the time of their last activity, and their files.
 pub(super) type Pushes = BTreeMap<Digest, (Monotonic, Vec<Digest>)>;
 
 impl NodeReleases {
-    /// The files of a manifest that this node lacks. Refuses a release that no host could start, before any
-    /// file of it is sent; and another build of a known version, unless it is to replace that.
+    /// Returns the manifest's files that this node lacks. Before any file is sent, rejects a release that no host could
+    /// start, and a different build of a known version unless `replaces` is set.
     pub(crate) async fn missing(&self, manifest: &[u8], replaces: bool) -> Result<Vec<Digest>, RequestError> {
         let manifest = parse(manifest)?;
         self.refuse_unfit(&manifest)?;
@@ -34,7 +34,7 @@ impl NodeReleases {
         Ok(self.store.missing_of(&manifest).await?)
     }
 
-    /// Refuses another build of a version that the cluster has already.
+    /// Rejects a different build of a version that the cluster already has.
     async fn refuse_other(&self, manifest: &Manifest) -> Result<(), RequestError> {
         let (state, offered) = (self.cluster.state(), manifest.digest());
         let Ok(known) = state.release(manifest.name(), manifest.version()) else { return Ok(()) };
@@ -46,8 +46,8 @@ impl NodeReleases {
         Err(Rejection::ReleaseDiffers { name, version, present: known.id.manifest, offered }.into())
     }
 
-    /// Refuses a release without a usable runtime system. With `driver = "restart"` an app may run on the
-    /// host's own.
+    /// Rejects a release without a usable runtime system, unless its app has `driver = "restart"` and can use the
+    /// host's.
     fn refuse_unfit(&self, manifest: &Manifest) -> Result<(), RequestError> {
         let runs_without = |app: &App| {
             matches!(app.spec.driver, DriverKind::Restart { .. }) && app.spec.release == *manifest.name()
@@ -58,17 +58,16 @@ impl NodeReleases {
         fit::check_runtime_system(manifest).map_err(|unfit| {
             let release = format!("{} {}", manifest.name(), manifest.version());
             RequestError::Invalid(format!(
-                "{release} would not start on any host: {unfit}. If its app uses `driver = \"restart\"`, apply the app's spec first"
+                "{release} would not start on any host: {unfit}; hint: if its app uses `driver = \"restart\"`, apply the app's spec first"
             ))
         })
     }
 
-    /// Stores one file.
     pub(crate) async fn put(&self, digest: Digest, content: Bytes) -> Result<(), RequestError> {
         Ok(self.store.put(digest, content).await?)
     }
 
-    /// Stores a manifest whose files are all here, and returns the record to register.
+    /// Stores a manifest whose files are all present, and returns the record to register.
     pub(crate) async fn seal(&self, bytes: &[u8], who: &str) -> Result<ReleaseRecord, RequestError> {
         let manifest = parse(bytes)?;
         self.hold(&manifest).await;
@@ -76,7 +75,7 @@ impl NodeReleases {
         if !missing.is_empty() {
             let count = missing.len();
             return Err(RequestError::Invalid(format!(
-                "{count} files of {} {} are missing on this node; push it again, it resumes where it stopped",
+                "{count} files of {} {} are missing on this node; hint: push again to resume the upload",
                 manifest.name(),
                 manifest.version()
             )));
@@ -86,7 +85,7 @@ impl NodeReleases {
         Ok(record(&manifest, info, who))
     }
 
-    /// The known release that this one repeats, if the two differ only in their cookie.
+    /// Returns the registered release that differs from this one only in its cookie, if any.
     pub(crate) async fn pushed_before(&self, record: &ReleaseRecord) -> Option<ReleaseId> {
         let state = self.cluster.state();
         let known = state.release(&record.id.name, &record.id.version).ok()?;
@@ -94,33 +93,32 @@ impl NodeReleases {
         self.is_rebuilt(known, &now).await.then(|| known.id.clone())
     }
 
-    /// `mix release` draws a new cookie for each build. A build that differs in nothing else is the same
-    /// release.
+    /// `mix release` generates a new cookie for each build. Builds that differ in nothing else are the same release.
     async fn is_rebuilt(&self, known: &ReleaseRecord, now: &Manifest) -> bool {
         let Ok(before) = self.store.manifest(known.pushed_manifest()).await else { return false };
         let others = |entry: &&ManifestEntry| entry.path.as_str() != "releases/COOKIE";
         before.entries().iter().filter(others).eq(now.entries().iter().filter(others))
     }
 
-    /// Waits for a sweep to end, and keeps the next ones away from the release's files.
+    /// Waits for any running sweep, and protects the release's files from later ones.
     async fn hold(&self, manifest: &Manifest) {
         let mut pushes = self.pushes.lock().await;
-        pushes.retain(|_, (heard, _)| monotonic().since(*heard) < PUSH_TIME);
+        pushes.retain(|_, (seen, _)| monotonic().since(*seen) < PUSH_TIME);
         pushes.insert(manifest.digest(), (monotonic(), manifest.contents().into_keys().collect()));
     }
 
-    /// Call this when the state knows the release.
+    /// Call this once the release is registered in the state.
     pub(crate) async fn registered(&self, manifest: Digest) {
         self.pushes.lock().await.remove(&manifest);
     }
 
-    /// Deletes the files of removed releases. Manifests stay if they are `placed` in some release root, or if that is unknown:
-    /// they tell what to delete there.
+    /// Deletes the files of removed releases. Keeps manifests that are `placed` in a release root, or all of them if
+    /// that is unknown, because they list what to delete there.
     pub(crate) async fn sweep(&self, placed: Option<BTreeSet<Digest>>) -> Result<(), StoreError> {
         let pushes = self.pushes.lock().await;
-        let under_way = pushes.iter().filter(|(_, (heard, _))| monotonic().since(*heard) < PUSH_TIME);
+        let in_progress = pushes.iter().filter(|(_, (seen, _))| monotonic().since(*seen) < PUSH_TIME);
         let held: BTreeSet<Digest> =
-            under_way.flat_map(|(manifest, (_, files))| files.iter().chain([manifest])).copied().collect();
+            in_progress.flat_map(|(manifest, (_, files))| files.iter().chain([manifest])).copied().collect();
         let state = self.cluster.state();
         let is_removed =
             move |manifest: &Manifest| state.removed_release(manifest.name(), manifest.version()).is_some();

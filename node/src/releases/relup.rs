@@ -1,6 +1,5 @@
-//! Makes a relup between releases that the cluster holds. It runs OTP's `systools:make_relup/4` with the
-//! target release's own runtime system, in a scratch directory. So the author of the appups needs neither
-//! the old release nor the same OTP.
+//! Generates a relup between releases stored in the cluster. Runs OTP's `systools:make_relup/4` in a scratch directory
+//! with the target release's runtime system, so the appups' author needs neither the old release nor the same OTP.
 
 use super::{NodeReleases, RequestError};
 use crate::cluster::node_variables;
@@ -45,15 +44,14 @@ const MAKE_RELUP: &str = r#"
 /// Appup files by application.
 type Appups = BTreeMap<ApplicationName, Vec<u8>>;
 
-/// The result of making a relup.
 pub(crate) enum MadeRelup {
-    /// The record of the release with the relup in it. It is not registered yet.
+    /// The record of the release with the new relup. It is not registered yet.
     Made(Box<ReleaseRecord>),
-    /// Nothing was made: these applications have no appup.
+    /// No relup was generated, because these applications have no appup.
     Missing(Vec<MissingAppup>),
 }
 
-/// An application that both releases have in different versions, without an appup.
+/// An application whose version changes but that has no appup.
 pub(crate) struct MissingAppup {
     pub(crate) application: ApplicationName,
     pub(crate) from: ApplicationVersion,
@@ -63,7 +61,7 @@ pub(crate) struct MissingAppup {
 }
 
 impl NodeReleases {
-    /// Makes the relup of `present` for the versions `from`. Registers nothing.
+    /// Generates a relup from the versions in `from` to `present`. Does not register it.
     pub(crate) async fn make_relup(
         &self,
         from: &[ReleaseId],
@@ -87,7 +85,7 @@ impl NodeReleases {
         }
         let _permit = self.relups.acquire().await;
         let workplace = self.workplace(&to.name)?;
-        // An earlier call that was cancelled has left its tree.
+        // A cancelled call may have left its tree behind.
         let _ = tokio::fs::remove_dir_all(&workplace.scratch).await;
         let made = self.run_systools(&workplace, &sources, &target, &appups).await;
         let _ = tokio::fs::remove_dir_all(&workplace.scratch).await;
@@ -97,8 +95,8 @@ impl NodeReleases {
         Ok(MadeRelup::Made(Box::new(record)))
     }
 
-    /// Where systools runs, and as which user. A daemon that systemd runs executes no code of a release
-    /// itself; the user of one of its apps does.
+    /// Chooses where systools runs, and as which user. Under systemd the daemon never executes a release's code itself,
+    /// so it uses the user of an app that runs the release.
     fn workplace(&self, release: &ReleaseName) -> Result<Workplace, RequestError> {
         if !self.is_unit {
             return Ok(Workplace { scratch: self.settings.run_dir.join("relup"), service: None });
@@ -112,7 +110,7 @@ impl NodeReleases {
         });
         let (app, unit) = here.ok_or_else(|| {
             RequestError::Unavailable(format!(
-                "no app of release {release} is on this node, and relupd never runs code of a release as its own user: run the command on a node that has the app"
+                "no app on this node uses release {release}, and relupd never runs a release's code as its own user; hint: run the command on a node that has the app"
             ))
         })?;
         let service = SystemdService::new(self.bus.clone(), unit, app.name, &self.settings.run_dir);
@@ -130,7 +128,7 @@ impl NodeReleases {
         let sasl = info.applications.iter().find(|application| application.name.as_str() == "sasl");
         let sasl = sasl.ok_or_else(|| {
             RequestError::Invalid(format!(
-                "{} {} does not contain sasl, which hot upgrades need: add it to the release's applications",
+                "{} {} does not contain sasl, which hot upgrades need; hint: add it to the release's applications",
                 target.name(),
                 target.version()
             ))
@@ -169,17 +167,17 @@ impl NodeReleases {
             let why = chain(&error);
             let hint = match nobody().is_some() && why.contains("Permission denied") {
                 true => format!(
-                    ". It runs as the user nobody, who must be able to enter every directory above {}",
+                    "; hint: give the user `nobody` execute permission on every directory above {}",
                     tree.display()
                 ),
                 false => String::new(),
             };
-            RequestError::Invalid(format!("systools cannot make the relup: {why}{hint}"))
+            RequestError::Invalid(format!("systools cannot generate the relup: {why}{hint}"))
         })
     }
 
-    /// Lays out the files that `systools` reads of a release, and also its runtime system if `runs`. Returns
-    /// the path of the `.rel` file without its extension.
+    /// Stages the files that `systools` reads from a release, plus its runtime system if `runs` is set. Returns the
+    /// path of the `.rel` file without its extension.
     async fn partial_tree(
         &self,
         manifest: &Manifest,
@@ -195,7 +193,7 @@ impl NodeReleases {
         Ok(tree.join("releases").join(manifest.version().as_str()).join(manifest.name().as_str()))
     }
 
-    /// The new relup, with the scripts of the old one for other versions.
+    /// Merges the new relup with the existing relup's scripts for other versions.
     async fn merged(&self, target: &Manifest, made: &str, versions: &[&str]) -> Result<String, RequestError> {
         let earlier = self.content_of(target, &relup_path(target)).await?;
         let text = merge(made, earlier.as_deref(), versions)
@@ -204,12 +202,12 @@ impl NodeReleases {
         match fault(&relup, target, versions) {
             None => Ok(text),
             Some(reason) => {
-                Err(RequestError::Invalid(format!("the relup that systools made cannot be used: {reason}")))
+                Err(RequestError::Invalid(format!("systools generated an unusable relup: {reason}")))
             }
         }
     }
 
-    /// The record of the same files with another relup: a new manifest of the same version.
+    /// Stores a new manifest for the same version with the relup replaced, and returns its record.
     async fn with_relup(
         &self,
         target: &Manifest,
@@ -245,14 +243,13 @@ struct Workplace {
     service: Option<SystemdService>,
 }
 
-/// Code of a release is never run as root: it comes from operators, who are not root.
+/// A release's code never runs as root, because it comes from operators, who do not have root access.
 fn nobody() -> Option<(u32, u32)> {
     const NOBODY: u32 = 65534;
     rustix::process::geteuid().is_root().then_some((NOBODY, NOBODY))
 }
 
-/// Makes a file readable for the user that runs systools, whatever the daemon's umask is. The scratch
-/// directory holds no secrets.
+/// Makes a file readable by the systools user regardless of the daemon's umask. The scratch directory has no secrets.
 async fn make_readable(path: &Path, mode: u32) -> Result<(), RequestError> {
     let set = tokio::fs::set_permissions(path, Permissions::from_mode(mode)).await;
     set.map_err(|source| internal(path, source))
@@ -269,11 +266,11 @@ fn relup_path(manifest: &Manifest) -> String {
     format!("releases/{}/relup", manifest.version())
 }
 
-/// Descriptions and appups of every application. Of the release that runs, also the runtime system and the
-/// applications that it boots.
+/// Selects the `.app`, `.appup` and `.rel` files. For the release that runs systools, also selects the runtime system
+/// and the applications that it boots.
 fn is_wanted(path: &str, runs: bool) -> bool {
     let is_description = path.ends_with(".app") || path.ends_with(".appup") || path.ends_with(".rel");
-    // The clean boot file of mix also starts Elixir.
+    // Mix's clean boot file also starts Elixir.
     let boots = ["lib/kernel-", "lib/stdlib-", "lib/sasl-", "lib/compiler-", "lib/elixir-"];
     let is_runtime = path.starts_with("erts-") || path.ends_with(".boot");
     is_description || (runs && (is_runtime || boots.iter().any(|start| path.starts_with(start))))
@@ -283,13 +280,13 @@ fn refuse_restart(diff: &ReleaseDiff) -> Result<(), RequestError> {
     match &diff.erts {
         None => Ok(()),
         Some((from, to)) => Err(RequestError::Invalid(format!(
-            "{} runs on ERTS {from}, {} on {to}: another ERTS always takes a restart, and no relup can change that",
+            "{} runs on ERTS {from}, {} on {to}: changing ERTS always requires a restart, even with a relup",
             diff.from, diff.to
         ))),
     }
 }
 
-/// Applications that change their version and have no appup, neither in the release nor in `appups`.
+/// Applications whose version changes and that have no appup in either the release or `appups`.
 fn missing_appups(diff: &ReleaseDiff, target: &Manifest, appups: &Appups) -> Vec<MissingAppup> {
     let missing = diff.applications.iter().filter_map(|change| {
         let (from, to) = (change.from.as_ref()?, change.to.as_ref()?);
@@ -321,7 +318,7 @@ fn check_appups(
         let Some(application) = applications.iter().find(|application| application.name == *name) else {
             let reason = format!("{} {} has no application {name}", target.name(), target.version());
             return Err(RequestError::Invalid(format!(
-                "{name}.appup: {reason}; name the file after its application"
+                "{name}.appup: {reason}; hint: name the file after its application"
             )));
         };
         appup::check(content, &application.version)
@@ -330,7 +327,7 @@ fn check_appups(
     Ok(())
 }
 
-/// PURE. Joins two relups. For the same version, the new script replaces the old one.
+/// Merges two relups. If both have a script for a version, the new one wins.
 fn merge(made: &str, earlier: Option<&[u8]>, versions: &[&str]) -> Option<String> {
     let made = consult_one(made.as_bytes()).ok()?;
     let [version, up, down] = made.as_tuple()? else { return None };
@@ -348,7 +345,7 @@ fn merge(made: &str, earlier: Option<&[u8]>, versions: &[&str]) -> Option<String
     Some(to_file(&[Term::Tuple(vec![version.clone(), side(up, 1)?, side(down, 2)?])]))
 }
 
-/// Why the relup is not the one that was asked for.
+/// Explains how the relup differs from the requested one, if it does.
 fn fault(relup: &Relup, target: &Manifest, versions: &[&str]) -> Option<String> {
     if relup.version != *target.version() {
         return Some(format!("it is for {}", relup.version));
@@ -357,18 +354,16 @@ fn fault(relup: &Relup, target: &Manifest, versions: &[&str]) -> Option<String> 
     for version in known {
         let of =
             |scripts: &'_ [RelupScript]| scripts.iter().position(|script| script.other.as_str() == version);
-        for (scripts, direction) in [(&relup.up, "up from"), (&relup.down, "down to")] {
+        for (scripts, direction) in [(&relup.up, "upgrade from"), (&relup.down, "downgrade to")] {
             let Some(script) = of(scripts).and_then(|index| scripts.get(index)) else {
-                return Some(format!("it has no way {direction} {version}"));
+                return Some(format!("it has no {direction} {version}"));
             };
             if script.restarts_emulator() {
-                return Some(format!("the way {direction} {version} restarts the emulator"));
+                return Some(format!("the {direction} {version} restarts the emulator"));
             }
             let unknown = script.instructions.iter().find(|one| matches!(one, Instruction::Unknown(_)));
             if let Some(instruction) = unknown {
-                return Some(format!(
-                    "the way {direction} {version} has the unknown instruction {instruction}"
-                ));
+                return Some(format!("the {direction} {version} has the unknown instruction {instruction}"));
             }
         }
     }

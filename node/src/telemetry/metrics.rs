@@ -1,5 +1,5 @@
-//! The metrics of a daemon, and the HTTP server where Prometheus reads them. Every part of the daemon updates its own
-//! metrics through a clone; all clones share the values.
+//! The daemon's metrics, and the HTTP server that Prometheus scrapes. Each component updates its own metrics through a
+//! clone, and all clones share the values.
 
 use axum::Router;
 use axum::extract::State;
@@ -27,15 +27,14 @@ use tokio_util::sync::CancellationToken;
 
 #[derive(Clone, Debug)]
 pub struct Metrics {
-    /// Raft's term.
     pub raft_term: Gauge,
-    /// 1 while this node leads, else 0.
+    /// 1 while this node is the leader, otherwise 0.
     pub raft_is_leader: Gauge,
     /// The highest index known to be committed.
     pub raft_commit_index: Gauge,
     /// The highest index applied on this node.
     pub raft_applied_index: Gauge,
-    /// The time from a proposal of this node to its application on this node.
+    /// The time from proposing a command on this node to applying it here.
     pub proposal_seconds: Histogram,
     /// The nodes that gossip considers alive, including this one.
     pub gossip_live_nodes: Gauge,
@@ -85,7 +84,7 @@ struct StepLabels {
     outcome: &'static str,
 }
 
-/// For metrics that have a label only at times.
+/// For metrics with optional labels.
 type Labels = Vec<(&'static str, String)>;
 
 impl Metrics {
@@ -121,7 +120,7 @@ impl Metrics {
         self.proposal_seconds.observe(took.as_secs_f64());
     }
 
-    /// This node has started to carry out an order.
+    /// Records that this node has started executing an order.
     pub fn assigned(&self, app: &AppName, order: Order) {
         let order = match order {
             Order::Prepare => "prepare",
@@ -133,27 +132,27 @@ impl Metrics {
         self.assignments.get_or_create(&OrderLabels { app: app.as_str().to_owned(), order }).inc();
     }
 
-    /// This node has reported its verdict on a trial.
+    /// Records that this node has reported a trial's health result.
     pub fn verdict_said(&self, app: &AppName, healthy: bool) {
         let verdict = if healthy { "healthy" } else { "failed" };
         self.verdicts.get_or_create(&VerdictLabels { app: app.as_str().to_owned(), verdict }).inc();
     }
 
-    /// A driver has finished a step, such as `install`.
+    /// Records that a driver has finished a step, such as `install`.
     pub fn driver_step_ended(&self, app: &AppName, step: &'static str, ok: bool, took: Duration) {
         let outcome = if ok { "ok" } else { "error" };
         let labels = StepLabels { app: app.as_str().to_owned(), step, outcome };
         self.driver_steps.get_or_create(&labels).observe(took.as_secs_f64());
     }
 
-    /// A health check did not get the expected answer. `life`: of an app with `[listen]`.
+    /// Records a failed health check. `slot` is set for apps with `[listen]`.
     pub fn probe_failed(&self, app: &AppName, slot: Option<Slot>, check: &str) {
         let mut labels = vec![("app", app.to_string()), ("check", check.to_owned())];
         labels.extend(slot.map(|slot| ("life", slot.to_string())));
         self.probe_failures.get_or_create(&labels).inc();
     }
 
-    /// Whether this life gets the app's new connections; `None` if it does not run.
+    /// Records whether this slot receives the app's new connections; `None` if no instance runs in it.
     pub fn slot_serves(&self, app: &AppName, slot: Slot, serves: Option<bool>) {
         let labels = vec![("app", app.to_string()), ("life", slot.to_string())];
         match serves {
@@ -174,15 +173,15 @@ impl Metrics {
         }
     }
 
-    /// Counts the instances of each app by health, without those that are stopped on drained nodes. `is_heard`: whether what
-    /// a node said last is still so.
-    pub fn count_instances(&self, state: &ClusterState, is_heard: impl Fn(NodeId) -> bool) {
-        // An app that was removed is shown no more.
+    /// Counts each app's instances by health, excluding those stopped on drained nodes. `is_reachable` returns whether
+    /// a node's last report is still current.
+    pub fn count_instances(&self, state: &ClusterState, is_reachable: impl Fn(NodeId) -> bool) {
+        // Drop the series of removed apps.
         self.instances.clear();
         for app in state.apps.values() {
             let is_due = |node: NodeId| !state.present(node).is_ok_and(NodeRecord::stops_apps);
             let due = app.instances.iter().filter(|(node, _)| is_due(**node));
-            let healths = due.map(|(node, one)| one.healthy.filter(|_| is_heard(*node)));
+            let healths = due.map(|(node, one)| one.healthy.filter(|_| is_reachable(*node)));
             let healths: Vec<Option<bool>> = healths.collect();
             for (health, of) in [("healthy", Some(true)), ("failed", Some(false)), ("unknown", None)] {
                 let labels = HealthLabels { app: app.name().to_string(), health };
@@ -192,36 +191,36 @@ impl Metrics {
         }
     }
 
-    /// All metrics in the text format of OpenMetrics.
+    /// All metrics in the OpenMetrics text format.
     #[must_use]
     pub fn encode(&self) -> String {
         let mut text = String::new();
-        text::encode(&mut text, &self.registry).expect("a String takes everything");
+        text::encode(&mut text, &self.registry).expect("writing to a String cannot fail");
         text
     }
 
     fn registry(&self) -> Registry {
         let mut registry = Registry::with_prefix("relupd");
         let gauges = [
-            ("raft_term", "Raft's term", &self.raft_term),
-            ("raft_is_leader", "1 while this node leads", &self.raft_is_leader),
+            ("raft_term", "Current raft term", &self.raft_term),
+            ("raft_is_leader", "1 if this node is the leader", &self.raft_is_leader),
             ("raft_commit_index", "Highest index known to be committed", &self.raft_commit_index),
-            ("raft_applied_index", "Highest index applied here", &self.raft_applied_index),
-            ("gossip_live_nodes", "Nodes that gossip takes for alive", &self.gossip_live_nodes),
+            ("raft_applied_index", "Highest index applied on this node", &self.raft_applied_index),
+            ("gossip_live_nodes", "Nodes that gossip considers alive", &self.gossip_live_nodes),
         ];
         for (name, help, gauge) in gauges {
             registry.register(name, help, gauge.clone());
         }
-        registry.register("proposals", "Proposals made here, by outcome", self.proposals.clone());
-        let help = "From a proposal made here to its end";
+        registry.register("proposals", "Proposals from this node, by outcome", self.proposals.clone());
+        let help = "Duration of proposals from this node";
         registry.register("proposal_seconds", help, self.proposal_seconds.clone());
         registry.register("rollouts", "Rollouts in the cluster's state, by phase", self.rollouts.clone());
-        registry.register("app_instances", "Instances of apps, by health", self.instances.clone());
-        registry.register("assignments", "Orders taken up by this node", self.assignments.clone());
-        registry.register("verdicts", "Verdicts on trials said by this node", self.verdicts.clone());
-        registry.register("driver_step_seconds", "Steps of drivers", self.driver_steps.clone());
+        registry.register("app_instances", "App instances, by health", self.instances.clone());
+        registry.register("assignments", "Orders started by this node", self.assignments.clone());
+        registry.register("verdicts", "Trial results reported by this node", self.verdicts.clone());
+        registry.register("driver_step_seconds", "Duration of driver steps", self.driver_steps.clone());
         registry.register("probe_failures", "Failed health checks", self.probe_failures.clone());
-        let help = "Each life of an app that runs here: 1 if it gets new connections";
+        let help = "For each running app slot on this node, 1 if it receives new connections";
         registry.register("app_life_serves", help, self.slots.clone());
         registry
     }
@@ -235,9 +234,8 @@ impl Default for Metrics {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposalOutcome {
-    /// It took effect.
     Applied,
-    /// The state refused it.
+    /// The state machine rejected it.
     Rejected,
     /// It did not reach a quorum, or its outcome is unknown.
     Failed,
@@ -271,13 +269,13 @@ const fn phase_word(phase: &Phase) -> &'static str {
     }
 }
 
-/// Buckets from a millisecond, for a commit, to some nine minutes, for a slow `code_change`.
+/// Buckets from 1 ms, for a commit, to about nine minutes, for a slow `code_change`.
 fn seconds() -> Histogram {
     Histogram::new(exponential_buckets(0.001, 3.0, 13))
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address} for metrics; set `metrics.listen` to a free address, or to \"off\"")]
+#[error("cannot listen on {address} for metrics; hint: set `metrics.listen` to a free address or \"off\"")]
 pub struct MetricsError {
     address: SocketAddr,
     #[source]
@@ -289,7 +287,7 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, MetricsError> {
     TcpListener::bind(address).await.map_err(|source| MetricsError { address, source })
 }
 
-/// Serves `http://ADDRESS/metrics` until cancelled. Plain HTTP is enough: it only shows numbers, on a local port.
+/// Serves `http://ADDRESS/metrics` until cancelled. Plain HTTP is enough: it only exposes numbers, on a local port.
 pub async fn serve(listener: TcpListener, metrics: Metrics, shutdown: CancellationToken) -> io::Result<()> {
     let router = Router::new().route("/metrics", get(show)).with_state(metrics);
     axum::serve(listener, router).with_graceful_shutdown(shutdown.cancelled_owned()).await
@@ -304,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_counted_is_shown() {
+    fn recorded_values_are_exported() {
         let app: AppName = "shop".parse().expect("a name");
         let metrics = Metrics::new();
         let clone = metrics.clone();
@@ -324,7 +322,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn prometheus_gets_the_figures() {
+    async fn metrics_are_served_over_http() {
         let listener = bind(SocketAddr::from(([127, 0, 0, 1], 0))).await.expect("a port");
         let address = listener.local_addr().expect("an address");
         let shutdown = CancellationToken::new();
@@ -336,6 +334,6 @@ mod tests {
         let taken = bind(address).await.expect_err("the port is taken");
         assert!(taken.to_string().contains("metrics.listen"));
         shutdown.cancel();
-        server.await.expect("it does not panic").expect("it ends well");
+        server.await.expect("it does not panic").expect("a clean shutdown");
     }
 }

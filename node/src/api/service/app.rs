@@ -45,7 +45,7 @@ impl v1::app_service_server::AppService for AppApi {
         &self,
         request: Request<v1::FollowLogsRequest>,
     ) -> Result<Response<Self::FollowLogsStream>, Status> {
-        // Apps print what they like, passwords too.
+        // App logs can contain anything, including passwords.
         self.0.admit(&request, Role::Operator)?;
         let peer = peer(&request)?;
         let request = request.into_inner();
@@ -72,7 +72,7 @@ impl v1::app_service_server::AppService for AppApi {
         &self,
         request: Request<v1::ListDumpsRequest>,
     ) -> Result<Response<v1::ListDumpsResponse>, Status> {
-        // A slogan may hold an earlier secret, which nobody knows to mask any more.
+        // A slogan may contain an old secret that relupd cannot mask because it has discarded the value.
         self.0.admit(&request, Role::Operator)?;
         inquiries::list_dumps(&self.0, request.into_inner()).await.map(Response::new)
     }
@@ -94,7 +94,7 @@ impl v1::app_service_server::AppService for AppApi {
         let name = spec.name.clone();
         let mut state = self.0.local_state()?;
         if state.format.has(Change::Revisions) {
-            // The newest spec before this one, to tell what changes.
+            // Reporting the changes requires an up-to-date copy of the previous spec.
             state = self.0.fresh_state().await?;
         }
         if !spec.used_secrets().is_empty() && !state.format.has(Change::Secrets) {
@@ -184,7 +184,7 @@ impl v1::app_service_server::AppService for AppApi {
         &self,
         request: Request<v1::RemoveAppRequest>,
     ) -> Result<Response<v1::RemoveAppResponse>, Status> {
-        // Files that are purged do not come back.
+        // Purged files cannot be recovered.
         let needed = if request.get_ref().purge { Role::Admin } else { Role::Operator };
         let actor = self.0.admit(&request, needed)?;
         let v1::RemoveAppRequest { name, purge } = request.into_inner();
@@ -192,7 +192,7 @@ impl v1::app_service_server::AppService for AppApi {
         let removal = if purge { Removal::Purge } else { Removal::KeepFiles };
         self.0.propose(actor, Command::RemoveApp { app: name.clone(), removal }).await?;
         let state = self.0.local_state()?;
-        // An app that has ended everywhere is forgotten.
+        // The state drops the app once it has stopped on every node.
         let remaining = state.apps.get(&name).map(|app| view::node_names(&state, app.instances.keys()));
         Ok(Response::new(v1::RemoveAppResponse { remaining: remaining.unwrap_or_default() }))
     }
@@ -249,17 +249,14 @@ impl AppApi {
     fn secret(&self, app: &AppName, name: &str) -> Result<v1::Secret, Status> {
         let state = self.0.local_state()?;
         let secrets = view::secrets::secrets(resolve::app(&state, app.as_str())?);
-        secrets
-            .into_iter()
-            .find(|secret| secret.name == name)
-            .ok_or_else(|| internal("the secret is not there"))
+        secrets.into_iter().find(|secret| secret.name == name).ok_or_else(|| internal("secret not found"))
     }
 }
 
 pub(crate) struct PlanApi(pub(crate) ApiContext);
 
 impl PlanApi {
-    /// The checks of every node of a plan; none if this node was removed from the cluster.
+    /// Runs the preflight checks on every node of a plan. Empty if this node was removed from the cluster.
     async fn preflight(&self, plan: &Plan) -> BTreeMap<NodeId, PreflightAnswer> {
         let Ok(member) = self.0.member() else { return BTreeMap::new() };
         ask_plan(&member.cluster, &member.releases, Arc::clone(&member.preflight_peers), plan).await
@@ -278,7 +275,7 @@ impl PlanApi {
         view::rollout::plan(state, plan, answers, &restarts)
     }
 
-    /// A task runs a program of the release.
+    /// Rejects a release that lacks a program that one of the app's tasks runs.
     async fn refuse_missing_programs(&self, spec: &AppSpec, to: &RevisionId) -> Result<(), Status> {
         let member = self.0.member()?;
         for task in &spec.programs.tasks {
@@ -286,8 +283,8 @@ impl PlanApi {
             let has_it = member.releases.has_program(&to.release(), program).await;
             if !has_it.map_err(|error| self.0.status(error))? {
                 return Err(refused(format!(
-                    "release {} has no program {program:?} that can be executed, and the task {} of app {} runs it: correct `run` \
-                     in the spec, or build the release with it",
+                    "release {} has no executable {program:?} for task {} of app {}; hint: fix `run` in the spec, \
+                     or add the program to the release",
                     to.version, task.name, spec.name
                 )));
             }
@@ -369,5 +366,8 @@ fn node_of(state: &ClusterState, app: &App, text: &str) -> Result<NodeId, Status
         return Ok(node.id);
     }
     let name = app.name();
-    Err(refused(format!("app {name} is not installed on {}; see `relupctl app show {name}`", node.name)))
+    Err(refused(format!(
+        "app {name} is not installed on {}; hint: see `relupctl app show {name}`",
+        node.name
+    )))
 }

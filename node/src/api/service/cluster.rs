@@ -1,4 +1,4 @@
-//! The cluster itself: its status, joining and leaving it, recovery, and its operators.
+//! Cluster status, joining and leaving, recovery, and operators.
 
 use crate::api::context::ApiContext;
 use crate::api::control::ControlError;
@@ -22,18 +22,18 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-/// A token that lives longer is a password that somebody forgot.
+/// A token with a longer lifetime is effectively a forgotten password.
 const MAX_TOKEN_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Long enough to type the token on the next host.
 const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(3600);
 
-/// The status is answered within this time, confirmed or not. An election takes about a second.
+/// The status is returned within this time, confirmed or not. An election takes about a second.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Hosts on the same link find each other without this.
-const NO_QUORUM: &str = "no answer from a quorum yet. If hosts have moved to another network, tell this host the new address of any \
-                         other: `relupctl cluster find ADDRESS:PORT`";
+/// Hosts on the same link find each other without `cluster find`.
+const NO_QUORUM: &str = "no response from a quorum yet; hint: if hosts have moved to another network, give this \
+                         host the new address of any other with `relupctl cluster find ADDRESS:PORT`";
 
 pub(crate) struct ClusterApi(pub(crate) ApiContext);
 
@@ -103,7 +103,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         self.0.admit_local(&request)?;
         let text = request.into_inner().address;
         let address = text.parse().map_err(|_| {
-            invalid(format!("{text:?} is not an address with a port; write e.g. 10.0.0.9:7400"))
+            invalid(format!("{text:?} is not an address with a port; hint: use e.g. 10.0.0.9:7400"))
         })?;
         let node = self.0.control().find_node(address).await.map_err(|error| self.0.status(error))?;
         let state = self.0.local_state()?;
@@ -169,7 +169,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         &self,
         request: Request<v1::BackupClusterRequest>,
     ) -> Result<Response<v1::BackupClusterResponse>, Status> {
-        // A backup opens the CA's key, so remote operators never get one, whatever their role.
+        // A backup gives access to the CA's key, so remote operators never get one, whatever their role.
         self.0.admit_local(&request)?;
         let backup = self.0.control().backup().await.map_err(|error| self.0.status(error))?;
         Ok(Response::new(v1::BackupClusterResponse { backup: backup.to_vec() }))
@@ -193,8 +193,8 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
     ) -> Result<Response<v1::RaiseFormatResponse>, Status> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let state = self.0.fresh_state().await?;
-        // The state refuses a format that some nodes do not read, and names them. If there is nothing to
-        // raise, it says so.
+        // The state machine rejects a format that some nodes cannot read, and names them. It also reports when there is
+        // nothing to raise.
         let newest = state.present_nodes().map(|record| record.reads).fold(Format::NEWEST, Format::max);
         let to = state.next_format().unwrap_or(newest);
         self.0.propose(actor, Command::RaiseFormat { to }).await?;
@@ -202,32 +202,32 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
     }
 }
 
-/// Why the only voter cannot be removed. The others refuse a removed node at once, and then it can no longer hand over
-/// its vote. The state itself refuses to remove the last node.
+/// Explains why the only voter cannot be removed: the other nodes reject a removed node immediately, so it could not
+/// hand over its vote. Removing the last node is rejected by the state machine.
 fn needs_voter(state: &ClusterState, node: &NodeRecord) -> Option<String> {
     let others: Vec<_> = state.present_nodes().filter(|other| other.id != node.id).collect();
     let voter = &node.name;
     match others.as_slice() {
         [] => None,
         [other] => Some(format!(
-            "node {voter} is the only voter, and without it nothing can be decided. Let a third host join first; or run \
+            "node {voter} is the only voter, so removing it would lose the quorum; hint: join a third host first, or run \
              `systemctl disable --now relupd` on {voter}, then `relupctl cluster recover --lost {voter}` on {}",
             other.name
         )),
         _ => Some(format!(
-            "node {voter} is the only voter yet: try again once `relupctl cluster status` shows three voters"
+            "node {voter} is still the only voter; hint: try again once `relupctl cluster status` shows three voters"
         )),
     }
 }
 
 impl ClusterApi {
-    /// Makes a join token. The cluster knows it when this returns.
+    /// Creates a join token. It is committed by the time this returns.
     async fn issue_token(&self, actor: Actor, ttl: Duration) -> Result<(String, Timestamp), Status> {
         let state = self.0.member()?.cluster.state();
         let lifetime = SignedDuration::try_from(ttl).map_err(|error| invalid(error.to_string()))?;
         let expires_at = wall().checked_add(lifetime).map_err(|error| invalid(error.to_string()))?;
         let certificate = CertificateSigner::ca_certificate(&state)
-            .map_err(|error| self.0.status(ControlError::internal("make a token", error)))?;
+            .map_err(|error| self.0.status(ControlError::internal("create a token", error)))?;
         let signers = state.authority.sealed_keys.keys();
         let token = JoinToken {
             cluster: state.cluster,
@@ -256,7 +256,7 @@ fn token_ttl(requested: Option<prost_types::Duration>) -> Result<Duration, Statu
     let Some(requested) = requested else { return Ok(DEFAULT_TOKEN_TTL) };
     let ttl = Duration::try_from(requested).map_err(|error| invalid(format!("ttl: {error}")))?;
     if ttl.is_zero() || ttl > MAX_TOKEN_TTL {
-        return Err(invalid("ttl: must be longer than zero and at most 7 days"));
+        return Err(invalid("ttl: must be greater than zero and at most 7 days"));
     }
     Ok(ttl)
 }
@@ -331,7 +331,7 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
 
 fn role(role: v1::Role) -> Result<Role, Status> {
     match role {
-        v1::Role::Unspecified => Err(invalid("say the operator's role: viewer, operator or admin")),
+        v1::Role::Unspecified => Err(invalid("no role given; hint: use viewer, operator or admin")),
         v1::Role::Viewer => Ok(Role::Viewer),
         v1::Role::Operator => Ok(Role::Operator),
         v1::Role::Admin => Ok(Role::Admin),

@@ -1,4 +1,4 @@
-//! Relays a console or an expression between the caller and the host of the VM. Input and output never reach a log.
+//! Relays a console or an expression between the caller and the VM's host. Input and output are never logged.
 
 use super::visit::{Scope, Visitor};
 use crate::api::context::{Answers, ApiContext, peer};
@@ -18,16 +18,16 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Of an expression on all nodes together.
-const OUTPUT: usize = 16 << 20;
+/// The limit on an expression's output, summed over all nodes.
+const MAX_OUTPUT: usize = 16 << 20;
 
-const EVALUATION: Duration = Duration::from_secs(30);
-const LONGEST_IDLE: Duration = Duration::from_secs(12 * 3600);
+const EVALUATION_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_IDLE: Duration = Duration::from_secs(12 * 3600);
 
-/// For the first request, and for closing.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// Applies to the first request and to closing.
+const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Between the parts of a flood, which leaves it 6 MB a second.
+/// The delay between chunks of output, which caps throughput at 6 MB per second.
 const PACE: Duration = Duration::from_millis(10);
 
 type Screen = mpsc::Sender<Result<v1::ConsoleResponse, Status>>;
@@ -43,15 +43,15 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         request: Request<Streaming<v1::ConsoleRequest>>,
     ) -> Result<Response<Self::ConsoleStream>, Status> {
         let (peer, mut keys) = (peer(&request)?, request.into_inner());
-        let first = timeout(PATIENCE, keys.message()).await.unwrap_or(Ok(None))?;
+        let first = timeout(TIMEOUT, keys.message()).await.unwrap_or(Ok(None))?;
         let Some(Action::Open(open)) = first.and_then(|first| first.action) else {
             return Err(invalid("the first request must open the console"));
         };
         let idle = open
             .idle
             .and_then(|idle| Duration::try_from(idle).ok())
-            .filter(|idle| !idle.is_zero() && *idle <= LONGEST_IDLE);
-        let idle = idle.ok_or_else(|| invalid("idle: must be longer than zero and at most 12 hours"))?;
+            .filter(|idle| !idle.is_zero() && *idle <= MAX_IDLE);
+        let idle = idle.ok_or_else(|| invalid("idle: must be greater than zero and at most 12 hours"))?;
         let visitor = Visitor::admit(self.0.clone(), self.1, peer, &open.app, Some(&open.node)).await?;
         let (screen, answers) = mpsc::channel(1);
         tokio::spawn(async move {
@@ -73,10 +73,10 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         let visitor = Visitor::admit(self.0.clone(), self.1, peer, &asked.app, node).await?;
         let left = CancellationToken::new();
         let _on_leaving = left.clone().drop_guard();
-        let heard = tokio::spawn(async move {
+        let response = tokio::spawn(async move {
             visitor.visit(false, async { Ok(evaluate_on_each(&visitor, &asked, &left).await) }).await
         });
-        heard.await.map_err(|error| internal(error.to_string()))?.map(Response::new)
+        response.await.map_err(|error| internal(error.to_string()))?.map(Response::new)
     }
 }
 
@@ -85,7 +85,7 @@ async fn evaluate_on_each(
     asked: &v1::EvaluateRequest,
     left: &CancellationToken,
 ) -> v1::EvaluateResponse {
-    let limit = asked.limit.and_then(|limit| limit.try_into().ok()).unwrap_or(EVALUATION);
+    let limit = asked.limit.and_then(|limit| limit.try_into().ok()).unwrap_or(EVALUATION_TIMEOUT);
     let evaluate = |node| async move {
         let evaluated = async {
             let shell = RemoteShell::open(visitor, node, Step::Evaluate(asked.clone())).await?;
@@ -99,7 +99,7 @@ async fn evaluate_on_each(
                 Some(Ok(collected)) => collected?,
                 _ => {
                     answer.value =
-                        format!("it was ended after {}; --timeout allows more", whole_seconds(limit))
+                        format!("timed out after {}; hint: increase --timeout", whole_seconds(limit))
                 }
             }
             Ok(answer)
@@ -110,18 +110,18 @@ async fn evaluate_on_each(
         })
     };
     let nodes = visitor.nodes.clone().into_iter().take_while(|_| !left.is_cancelled());
-    let (mut answers, mut heard) = (
+    let (mut answers, mut response) = (
         stream::iter(nodes).map(evaluate).buffer_unordered(AT_ONCE).boxed(),
         v1::EvaluateResponse::default(),
     );
     while let Some(answer) = answers.next().await {
         match answer {
-            Ok(answer) => heard.answers.push(answer),
-            Err(unanswered) => heard.unanswered.push(unanswered),
+            Ok(answer) => response.answers.push(answer),
+            Err(unanswered) => response.unanswered.push(unanswered),
         }
     }
-    heard.answers.sort_by(|one, other| one.node_name.cmp(&other.node_name));
-    heard
+    response.answers.sort_by(|one, other| one.node_name.cmp(&other.node_name));
+    response
 }
 
 async fn relay(
@@ -144,7 +144,7 @@ async fn relay(
     ended
 }
 
-/// Waits for a slow reader, and so does the shell.
+/// Blocks on a slow reader, which applies backpressure to the shell.
 async fn show(screen: &Screen, response: Option<v1::ConsoleResponse>) {
     if let Some(response) = response {
         let _or_gone = screen.send(Ok(response)).await;
@@ -166,13 +166,13 @@ impl<'a> RemoteShell<'a> {
         Ok(Self { handle: shell.ask(step).await?.handle, ..shell })
     }
 
-    /// If this fails, it ends because nobody polls it.
+    /// If this fails, the shell still exits once it is not being polled.
     async fn close(&self) {
-        let _closed = timeout(PATIENCE, self.ask(Step::Close(Nothing {}))).await;
+        let _closed = timeout(TIMEOUT, self.ask(Step::Close(Nothing {}))).await;
     }
 
     async fn collect(&self, answer: &mut v1::Evaluation) -> Result<(), Status> {
-        while answer.output.len() <= OUTPUT / self.visitor.nodes.len() {
+        while answer.output.len() <= MAX_OUTPUT / self.visitor.nodes.len() {
             let ConsoleAnswer { response, end, failed, .. } = self.poll().await?;
             answer.output += &response.unwrap_or_default().text;
             if let Some(value) = end {
@@ -181,14 +181,14 @@ impl<'a> RemoteShell<'a> {
             }
             sleep(PACE).await;
         }
-        answer.value = "it printed too much, and was ended".into();
+        answer.value = "aborted: the output limit was exceeded".into();
         Ok(())
     }
 
     async fn input(&self, mut keys: Streaming<v1::ConsoleRequest>, screen: &Screen) -> Result<(), Status> {
         while let Some(request) = keys.message().await? {
             match request.action {
-                Some(Action::Open(_)) => return Err(invalid("the console is open already")),
+                Some(Action::Open(_)) => return Err(invalid("the console is already open")),
                 Some(Action::Input(_)) => self.is_at_prompt.send_modify(|is| *is = false),
                 _ => {}
             }
@@ -207,7 +207,7 @@ impl<'a> RemoteShell<'a> {
             }
             show(screen, response).await;
             match end {
-                Some(why) if failed => return Err(refused(format!("the shell has ended: {why}"))),
+                Some(why) if failed => return Err(refused(format!("the shell exited: {why}"))),
                 Some(_) => return Ok(()),
                 None if has_printed => sleep(PACE).await,
                 None => {}
@@ -215,20 +215,17 @@ impl<'a> RemoteShell<'a> {
         }
     }
 
-    /// A shell that works is not idle.
+    /// Only time spent at the prompt counts as idle.
     async fn idle_for(&self, limit: Duration) -> Status {
         let mut is_at_prompt = self.is_at_prompt.subscribe();
         while timeout(limit, is_at_prompt.changed()).await.is_ok() || !*is_at_prompt.borrow() {}
-        refused(format!(
-            "the console has ended after {} without input; --idle allows more",
-            whole_seconds(limit)
-        ))
+        refused(format!("console closed after {} without input; hint: increase --idle", whole_seconds(limit)))
     }
 
     async fn poll(&self) -> Result<ConsoleAnswer, Status> {
         tokio::select! {
             answer = self.ask(Step::Poll(Nothing {})) => self.visitor.check_again().and(answer),
-            () = self.visitor.context.stopping() => Err(unavailable("the shell has ended: this daemon is stopping")),
+            () = self.visitor.context.stopping() => Err(unavailable("the shell was closed: this daemon is stopping")),
         }
     }
 

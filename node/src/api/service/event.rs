@@ -1,4 +1,4 @@
-//! Events of the cluster: those that this node has written down, and new ones as they come.
+//! Streams cluster events: first this node's history, then new events as they occur.
 
 use crate::api::context::{Answers, ApiContext, Follower, peer};
 use crate::api::error::invalid;
@@ -15,17 +15,16 @@ use tonic::{Request, Response, Status};
 
 pub(crate) struct EventApi(pub(crate) ApiContext);
 
-/// The events that a caller wants.
 #[derive(Default)]
-struct Wanted {
+struct Filter {
     app: Option<AppName>,
     node: Option<NodeId>,
     since: Option<Timestamp>,
 }
 
-impl Wanted {
+impl Filter {
     fn of(state: &ClusterState, request: &v1::ListEventsRequest) -> Result<Self, Status> {
-        // The app may be gone by now.
+        // The app may have been removed.
         let app = (!request.app.is_empty()).then(|| resolve::parse(&request.app)).transpose()?;
         let node = (!request.node.is_empty()).then(|| resolve::node(state, &request.node)).transpose()?;
         let since = request.since.map(|since| Timestamp::new(since.seconds, since.nanos)).transpose();
@@ -51,7 +50,7 @@ impl v1::event_service_server::EventService for EventApi {
         self.0.admit(&request, Role::Viewer)?;
         let peer = peer(&request)?;
         let request = request.into_inner();
-        let wanted = Wanted::of(&*self.0.local_state()?, &request)?;
+        let wanted = Filter::of(&*self.0.local_state()?, &request)?;
         let kept = self.0.member()?.history.read().await;
         let (follower, answers) = Follower::start(self.0.clone(), peer)?;
         tokio::spawn(send_events(follower, request, wanted, kept));
@@ -59,11 +58,11 @@ impl v1::event_service_server::EventService for EventApi {
     }
 }
 
-/// `kept`: what this node has written down.
+/// `kept` is this node's event history.
 async fn send_events(
     mut follower: Follower<v1::ListEventsResponse>,
     request: v1::ListEventsRequest,
-    wanted: Wanted,
+    wanted: Filter,
     kept: Vec<Event>,
 ) {
     let Some(state) = follower.next().await else { return };

@@ -1,4 +1,4 @@
-//! What only the hosts of an app can answer.
+//! Requests that only an app's hosts can answer: logs, crash dumps, peers and audits.
 
 use crate::api::context::{ApiContext, Follower};
 use crate::api::error::{invalid, refused, unavailable};
@@ -15,20 +15,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// How often to ask for new lines.
+/// How often to poll for new lines.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-const VARIABLES_PATIENCE: Duration = Duration::from_secs(3);
+const VARIABLES_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct LogsWanted {
     pub(super) app: AppName,
     pub(super) nodes: Vec<NodeId>,
-    /// Of each node, to begin with.
+    /// The number of existing lines to send from each node.
     pub(super) lines: u32,
     pub(super) follow: bool,
 }
 
-/// Sends what there is, and then what comes, until the caller leaves.
+/// Sends the existing lines. With `follow`, then sends new lines until the caller disconnects.
 pub(super) async fn send_logs(
     follower: Follower<v1::FollowLogsResponse>,
     hosts: Inquiries,
@@ -36,7 +36,7 @@ pub(super) async fn send_logs(
 ) {
     let LogsWanted { app, nodes, lines, follow } = wanted;
     let mut positions = Positions::new();
-    // Without a quorum the other nodes may not answer, and must not hold this one's lines back.
+    // Without a quorum the other nodes may not respond, which must not delay this node's lines.
     let (own, others): (Vec<_>, Vec<_>) =
         nodes.iter().partition(|node| **node == follower.context().control().me());
     let mut due = [own, others];
@@ -57,10 +57,10 @@ pub(super) async fn send_logs(
     }
 }
 
-/// Where the next lines of each node begin, and why it did not answer the last time.
+/// Each node's log position, and the error from its last poll.
 type Positions = BTreeMap<NodeId, (String, String)>;
 
-/// Sends one part from each node. Returns the nodes that have more, or `None` if the caller has left.
+/// Sends one chunk from each node. Returns the nodes that have more, or `None` if the caller has disconnected.
 async fn send_parts(
     follower: &Follower<v1::FollowLogsResponse>,
     hosts: &Inquiries,
@@ -72,14 +72,14 @@ async fn send_parts(
     let asked = nodes.iter().map(|node| (*node, Inquiry::Log(LogQuestion { lines, after: after(node) })));
     let mut have_more = Vec::new();
     for (node, answer) in hosts.ask_each(Some(app), asked.collect()).await {
-        let (position, told) = positions.entry(node).or_default();
+        let (position, prior) = positions.entry(node).or_default();
         let (LogPart { text, next, more, notice }, trouble) = match answer {
             Ok(answer) => (answer.log.unwrap_or_default(), String::new()),
             Err(error) => (LogPart { next: position.clone(), ..LogPart::default() }, chain(&error)),
         };
-        // A trouble is told once.
-        let is_news = !text.is_empty() || !notice.is_empty() || (!trouble.is_empty() && *told != trouble);
-        (*position, *told) = (next, trouble.clone());
+        // Report each error only once.
+        let is_news = !text.is_empty() || !notice.is_empty() || (!trouble.is_empty() && *prior != trouble);
+        (*position, *prior) = (next, trouble.clone());
         have_more.extend(more.then_some(node));
         let node_name =
             follower.context().state().map(|state| view::node_name(&state, node)).unwrap_or_default();
@@ -90,7 +90,7 @@ async fn send_parts(
     Some(have_more)
 }
 
-/// The node with this name or id; without one, all nodes of the app.
+/// The node with this name or id, or all of the app's nodes if `node` is empty.
 pub(super) fn nodes_of(state: &ClusterState, app: &App, node: &str) -> Result<Vec<NodeId>, Status> {
     if node.is_empty() {
         return Ok(app.instances.keys().copied().filter(|node| state.present(*node).is_ok()).collect());
@@ -99,18 +99,18 @@ pub(super) fn nodes_of(state: &ClusterState, app: &App, node: &str) -> Result<Ve
     if app.instances.contains_key(&node.id) {
         return Ok(vec![node.id]);
     }
-    Err(refused(format!("app {name} is not placed on {}; see `relupctl app show {name}`", node.name)))
+    Err(refused(format!("app {name} is not placed on {}; hint: see `relupctl app show {name}`", node.name)))
 }
 
-/// What the nodes of an app have said, with their names.
+/// The responses from an app's nodes, with the node names.
 #[derive(Default)]
-struct Heard {
+struct Replies {
     answers: Vec<(String, AppAnswer)>,
     unanswered: Vec<v1::Unanswered>,
 }
 
-/// Needs no quorum: operators ask most when things are broken.
-async fn ask(context: &ApiContext, app: &str, node: &str, inquiry: Inquiry) -> Result<Heard, Status> {
+/// Works without a quorum, because operators need it most during an outage.
+async fn ask(context: &ApiContext, app: &str, node: &str, inquiry: Inquiry) -> Result<Replies, Status> {
     let state = context.local_state()?;
     let app = resolve::app(&state, app)?;
     ask_nodes(context, Some(app.name()), nodes_of(&state, app, node)?, inquiry).await
@@ -121,28 +121,28 @@ async fn ask_nodes(
     app: Option<&AppName>,
     mut nodes: Vec<NodeId>,
     inquiry: Inquiry,
-) -> Result<Heard, Status> {
+) -> Result<Replies, Status> {
     let state = context.local_state()?;
     nodes.sort_by_cached_key(|node| view::node_name(&state, *node));
     let asked = nodes.into_iter().map(|node| (node, inquiry.clone())).collect();
-    let mut heard = Heard::default();
+    let mut replies = Replies::default();
     for (node, answer) in context.member()?.inquiries.ask_each(app, asked).await {
         let node_name = view::node_name(&state, node);
         match answer {
-            Ok(answer) => heard.answers.push((node_name, answer)),
-            Err(error) => heard.unanswered.push(v1::Unanswered { node_name, reason: chain(&error) }),
+            Ok(answer) => replies.answers.push((node_name, answer)),
+            Err(error) => replies.unanswered.push(v1::Unanswered { node_name, reason: chain(&error) }),
         }
     }
-    Ok(heard)
+    Ok(replies)
 }
 
-/// Has the app's hosts report variables that were edited a moment ago. A host that is late does so by itself afterwards.
+/// Makes the app's hosts report recently edited variables. A host that misses the timeout reports them later.
 pub(super) async fn await_variables(context: &ApiContext, app: &AppName) {
     let (Some(state), observed) = (context.state(), context.observed()) else { return };
     let nodes = state.apps.get(app).into_iter().flat_map(|app| app.instances.keys().copied());
     let nodes = nodes.filter(|node| !observed.is_silent(*node)).collect();
     let _late = tokio::time::timeout(
-        VARIABLES_PATIENCE,
+        VARIABLES_TIMEOUT,
         ask_nodes(context, Some(app), nodes, Inquiry::Variables(Nothing {})),
     )
     .await;
@@ -152,7 +152,7 @@ pub(super) async fn list_dumps(
     context: &ApiContext,
     request: v1::ListDumpsRequest,
 ) -> Result<v1::ListDumpsResponse, Status> {
-    let Heard { answers, unanswered } =
+    let Replies { answers, unanswered } =
         ask(context, &request.app, &request.node, Inquiry::Dumps(Nothing {})).await?;
     let mut dumps = Vec::new();
     for (node, answer) in answers {
@@ -168,15 +168,17 @@ pub(super) async fn read_dump(
 ) -> Result<v1::ReadDumpResponse, Status> {
     let v1::ReadDumpRequest { app, node, name, from } = request;
     if node.is_empty() {
-        return Err(invalid("name the node that has the dump"));
+        return Err(invalid("no node given; hint: specify the node that has the dump"));
     }
-    let mut heard = ask(context, &app, &node, Inquiry::Dump(DumpQuestion { name, from })).await?;
-    let data = heard.answers.pop().map(|(_, answer)| v1::ReadDumpResponse { data: answer.data });
-    data.ok_or_else(|| unavailable(format!("{node}: {}", heard.unanswered.pop().unwrap_or_default().reason)))
+    let mut replies = ask(context, &app, &node, Inquiry::Dump(DumpQuestion { name, from })).await?;
+    let data = replies.answers.pop().map(|(_, answer)| v1::ReadDumpResponse { data: answer.data });
+    data.ok_or_else(|| {
+        unavailable(format!("{node}: {}", replies.unanswered.pop().unwrap_or_default().reason))
+    })
 }
 
 pub(super) async fn list_peers(context: &ApiContext, app: &str) -> Result<v1::ListPeersResponse, Status> {
-    let Heard { answers, unanswered } = ask(context, app, "", Inquiry::Peers(Nothing {})).await?;
+    let Replies { answers, unanswered } = ask(context, app, "", Inquiry::Peers(Nothing {})).await?;
     let peers = answers
         .into_iter()
         .map(|(node_name, answer)| v1::AppPeer { node_name, ..answer.peer.unwrap_or_default() });
@@ -187,7 +189,7 @@ pub(super) async fn list_peers(context: &ApiContext, app: &str) -> Result<v1::Li
         let seen =
             peer.sees_by_tls.iter().chain(&peer.sees_without_tls).chain([&peer.name]).cloned().collect();
         peer.misses = named.difference(&seen).cloned().collect();
-        // A removed host comes and goes until every VM has heard of its removal, which harms nobody.
+        // A removed host keeps reconnecting until every VM has learned of its removal. That is harmless.
         peer.reconnects.retain(|other, _| named.contains(other));
     }
     Ok(v1::ListPeersResponse { peers, unanswered })
@@ -200,7 +202,7 @@ impl v1::audit_service_server::AuditService for AuditApi {
     async fn audit(&self, request: Request<v1::AuditRequest>) -> Result<Response<v1::AuditResponse>, Status> {
         self.0.admit(&request, Role::Viewer)?;
         let inquiry = Inquiry::Audit(Nothing {});
-        let Heard { answers, unanswered } = match request.get_ref().app.as_str() {
+        let Replies { answers, unanswered } = match request.get_ref().app.as_str() {
             "" => {
                 let all = self.0.local_state()?.present_nodes().map(|node| node.id).collect();
                 ask_nodes(&self.0, None, all, inquiry).await?

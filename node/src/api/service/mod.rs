@@ -1,4 +1,4 @@
-//! The services of the API.
+//! The API's gRPC services.
 
 mod app;
 mod cluster;
@@ -26,14 +26,14 @@ use v1::release_service_server::ReleaseServiceServer;
 use v1::rollout_service_server::RolloutServiceServer;
 use v1::upgrade_service_server::UpgradeServiceServer;
 
-/// Room for the manifest of a large release: 50,000 files of about 300 bytes each.
+/// Fits the manifest of a large release: 50,000 files at about 300 bytes each.
 const MAX_MANIFEST_MESSAGE: usize = 16 << 20;
 
-/// Room for a backup: the state of a thousand nodes is 2 MB.
+/// Fits a backup: the state of a 1,000-node cluster is 2 MB.
 const MAX_BACKUP_MESSAGE: usize = 64 << 20;
 
-/// It is read before its sender is admitted.
-const MAX_STRANGERS_MESSAGE: usize = 2 << 20;
+/// Kept small, because the message is read before its sender is authorized.
+const MAX_UNTRUSTED_MESSAGE: usize = 2 << 20;
 
 pub(crate) fn routes(context: &ApiContext) -> Routes {
     let releases = ReleaseServiceServer::new(release::ReleaseApi::new(context.clone()));
@@ -52,10 +52,10 @@ pub(crate) fn routes(context: &ApiContext) -> Routes {
         .add_service(ConsoleServiceServer::new(console::ConsoleApi(context.clone(), visit::Scope::Cluster)))
 }
 
-/// For the socket that every user of the host can connect to.
+/// The routes for the socket that every local user can connect to.
 pub(crate) fn console_routes(context: &ApiContext) -> Routes {
     Routes::new(
         ConsoleServiceServer::new(console::ConsoleApi(context.clone(), visit::Scope::Host))
-            .max_decoding_message_size(MAX_STRANGERS_MESSAGE),
+            .max_decoding_message_size(MAX_UNTRUSTED_MESSAGE),
     )
 }

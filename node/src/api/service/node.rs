@@ -21,7 +21,7 @@ use relupd_proto::api::v1;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// Nodes that are asked for their package at the same time.
+/// The number of nodes queried concurrently for their package.
 const REPORTS_AT_ONCE: usize = 32;
 
 pub(crate) struct NodeApi(pub(crate) ApiContext);
@@ -31,18 +31,18 @@ impl NodeApi {
         view::node::node(state, &self.0.observed(), record)
     }
 
-    /// The node after a change.
+    /// The current view of a node, for the response to a change.
     fn now(&self, node: NodeId) -> Result<v1::Node, Status> {
         let state = self.0.local_state()?;
         Ok(self.view(&state, resolve::node(&state, &node.to_string())?))
     }
 }
 
-/// The end of a drain that begins now.
+/// The end time of a drain that starts now.
 fn end_after(lasts: prost_types::Duration) -> Result<Timestamp, Status> {
     let lasts = Duration::try_from(lasts).map_err(|error| invalid(format!("lasts: {error}")))?;
     if lasts.is_zero() {
-        return Err(invalid("lasts: must be longer than zero"));
+        return Err(invalid("lasts: must be greater than zero"));
     }
     let lasts = SignedDuration::try_from(lasts).map_err(|error| invalid(format!("lasts: {error}")))?;
     let until = wall().checked_add(lasts).and_then(|until| until.round(Unit::Second));
@@ -70,7 +70,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         let state = self.0.local_state()?;
         let record = resolve::node(&state, &request.into_inner().node)?;
         let mut node = self.view(&state, record);
-        // A node that does not answer is shown without its package.
+        // An unreachable node is shown without its package.
         if let Ok(member) = self.0.member()
             && let Some(Ok(report)) = upgrade_reports(&member, &[record.id]).await.remove(&record.id)
         {
@@ -86,7 +86,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         let actor = self.0.admit(&request, Role::Admin)?;
         let request = request.into_inner();
         if !is_node_name(&request.name) {
-            return Err(invalid(format!("{:?} cannot be a node's name: {NODE_NAMES}", request.name)));
+            return Err(invalid(format!("invalid node name {:?}; hint: {NODE_NAMES}", request.name)));
         }
         let state = self.0.fresh_state().await?;
         let node = resolve::node(&state, &request.node)?.id;
@@ -185,7 +185,7 @@ impl v1::upgrade_service_server::UpgradeService for UpgradeApi {
         } else {
             member.upgrade_peers.order(node.id, order).await.map_err(|error| chain(&error))
         };
-        taken.map_err(|reason| invalid(format!("node {} refuses the package: {reason}", node.name)))?;
+        taken.map_err(|reason| invalid(format!("node {} rejected the package: {reason}", node.name)))?;
         Ok(Response::new(v1::UpgradeNodeResponse {}))
     }
 
@@ -196,14 +196,14 @@ impl v1::upgrade_service_server::UpgradeService for UpgradeApi {
         let actor = self.0.admit(&request, Role::Admin)?;
         let state = self.0.fresh_state().await?;
         let node = resolve::node(&state, &request.into_inner().node)?;
-        tracing::info!(%actor, node = node.name, "handing leadership over");
+        tracing::info!(%actor, node = node.name, "transferring leadership");
         let handed = self.0.member()?.cluster.transfer_leadership(node.raft_id).await;
         handed.map_err(|error| self.0.status(ControlError::Unavailable(error.to_string())))?;
         Ok(Response::new(v1::HandOverResponse {}))
     }
 }
 
-/// The report of each node about its package, or why there is none.
+/// Each node's report on its package, or the error from querying it.
 async fn upgrade_reports(member: &MemberHandles, nodes: &[NodeId]) -> UpgradeReports {
     let me = member.cluster.me();
     stream::iter(nodes.iter().copied())
@@ -220,12 +220,12 @@ async fn upgrade_reports(member: &MemberHandles, nodes: &[NodeId]) -> UpgradeRep
         .await
 }
 
-/// relupctl has checked this before, but only this check sees the newest state.
+/// relupctl checks this too, but only this check sees the latest state.
 fn refuse_rollouts(state: &ClusterState) -> Result<(), Status> {
     match state.rollouts.values().find(|rollout| !rollout.phase.is_terminal()) {
         None => Ok(()),
         Some(rollout) => Err(invalid(format!(
-            "rollout {} of {} is running: upgrade relupd when it has ended",
+            "rollout {} of {} is running; hint: upgrade relupd after it finishes",
             rollout.id, rollout.plan.app
         ))),
     }

@@ -1,4 +1,4 @@
-//! Releases: the catalog, the three parts of a push, relups and comparisons. Quarantines.
+//! Releases (the catalog, the three steps of a push, relups and diffs) and quarantines.
 
 use crate::api::context::{ApiContext, peer};
 use crate::api::error::{invalid, unavailable};
@@ -18,9 +18,9 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
 /// An upload is cancelled when its caller sends nothing for this long.
-const UPLOAD_SILENCE: Duration = Duration::from_secs(60);
+const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Concurrent uploads on one node. Each holds one file at most, so together 1 GiB.
+/// The limit on concurrent uploads per node. Each buffers at most one file, so 1 GiB in total.
 const MAX_UPLOADS: usize = 4;
 
 pub(crate) struct ReleaseApi {
@@ -33,7 +33,7 @@ impl ReleaseApi {
         Self { context, uploads: Semaphore::new(MAX_UPLOADS) }
     }
 
-    /// Registers a pushed release whose files are all here.
+    /// Registers a pushed release once all of its files are on this node.
     async fn register(&self, actor: Actor, manifest: &[u8], replaces: bool) -> Result<ReleaseId, Status> {
         let member = self.context.member()?;
         let sealed = member.releases.seal(manifest, &actor.to_string()).await;
@@ -71,7 +71,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         let peer = peer(&request)?;
         let _permit = self.uploads.try_acquire().map_err(|_| {
             unavailable(format!(
-                "this node is receiving {MAX_UPLOADS} uploads already: push again when one of them is done"
+                "this node is already receiving {MAX_UPLOADS} uploads; hint: push again when one finishes"
             ))
         })?;
         let mut parts = request.into_inner();
@@ -171,7 +171,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
             sources.push(from.id.clone());
         }
         let Some(first) = sources.first() else {
-            return Err(invalid("--from: name the versions to upgrade from"));
+            return Err(invalid("--from: no version to upgrade from was given"));
         };
         let to = resolve::release(&state, first.name.as_str(), &request.to)?.id.clone();
         if sources.contains(&to) {
@@ -222,15 +222,15 @@ fn appups(given: Vec<v1::Appup>) -> Result<BTreeMap<ApplicationName, Vec<u8>>, S
     named.collect()
 }
 
-/// The next part of an upload. A caller that sends nothing must not keep others from uploading.
+/// The next part of an upload. Times out, so that an idle caller cannot block other uploads.
 async fn next_part(
     parts: &mut Streaming<v1::UploadFilesRequest>,
 ) -> Result<Option<v1::UploadFilesRequest>, Status> {
-    match tokio::time::timeout(UPLOAD_SILENCE, parts.message()).await {
+    match tokio::time::timeout(UPLOAD_IDLE_TIMEOUT, parts.message()).await {
         Ok(part) => part,
         Err(_) => Err(unavailable(format!(
-            "received nothing for {}: push again, it resumes where it stopped",
-            humantime::format_duration(UPLOAD_SILENCE)
+            "no data received for {}; hint: push again to resume the upload",
+            humantime::format_duration(UPLOAD_IDLE_TIMEOUT)
         ))),
     }
 }
@@ -260,11 +260,11 @@ impl PartialFile {
         Ok(Some((digest, self.content.split().freeze())))
     }
 
-    /// Checks that the upload did not end within a file.
+    /// Checks that the upload did not end in the middle of a file.
     fn finish(&self) -> Result<(), Status> {
         match self.digest {
             None => Ok(()),
-            Some(digest) => Err(invalid(format!("the upload ended within file {digest}: push again"))),
+            Some(digest) => Err(invalid(format!("file {digest} is incomplete; hint: push again"))),
         }
     }
 }

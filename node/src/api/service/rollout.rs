@@ -1,4 +1,4 @@
-//! Rollouts. They can be followed.
+//! Starts, controls, inspects and watches rollouts.
 
 use crate::api::context::{Answers, ApiContext, Follower, peer};
 use crate::api::error::{internal, invalid, not_found};
@@ -86,9 +86,9 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
                 text: observed.trouble(&state, *node, &rollout.plan.app)?.to_owned(),
             })
         };
-        let at_work = rollout.nodes.keys().filter(|_| !rollout.phase.is_terminal());
+        let active = rollout.nodes.keys().filter(|_| !rollout.phase.is_terminal());
         Ok(Response::new(v1::ExplainRolloutResponse {
-            troubles: at_work.filter_map(trouble).collect(),
+            troubles: active.filter_map(trouble).collect(),
             rollout: Some(view::rollout::rollout(&state, rollout)),
             waiting_for: conditions(&state, &waiting),
         }))
@@ -176,20 +176,20 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
     }
 }
 
-/// Sends the rollout now and after each change, until it has ended.
+/// Sends the rollout immediately and after each change, until it finishes.
 async fn send_changes(mut follower: Follower<v1::WatchRolloutResponse>, id: RolloutId) {
     let mut sent = None;
     while let Some(state) = follower.next().await {
         let Some(rollout) = state.rollouts.get(&id) else {
-            let gone = format!("rollout {id} ended long ago, and the cluster no longer keeps it");
+            let gone = format!("rollout {id} has finished and was pruned from the cluster's state");
             return follower.send_error(not_found(gone)).await;
         };
-        // The revision does not count the notes that nodes add, so the pointers are compared.
+        // Compare pointers, because `sequence` does not change when a node adds notes.
         if sent.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, rollout)) {
             continue;
         }
         sent = Some(Arc::clone(rollout));
-        // The reasons for waiting are an addition, and may be missing.
+        // The reasons for waiting are optional, so errors are ignored.
         let waiting = waits_of(follower.context(), id).unwrap_or_default();
         let answer = v1::WatchRolloutResponse {
             rollout: Some(view::rollout::rollout(&state, rollout)),
@@ -201,8 +201,8 @@ async fn send_changes(mut follower: Follower<v1::WatchRolloutResponse>, id: Roll
     }
 }
 
-/// Why a rollout does not go on. The leader knows. Any other node derives it from the state and from gossip,
-/// without knowing how long a node has made no progress.
+/// What a rollout is waiting for. The leader has the exact reasons. Other nodes derive them from the state and gossip,
+/// and cannot tell how long a node has been stalled.
 fn waits_of(context: &ApiContext, id: RolloutId) -> Result<Vec<Waiting>, Status> {
     let member = context.member()?;
     if let Some(waiting) = member.waits.borrow().get(&id) {
@@ -245,7 +245,7 @@ fn conditions(state: &ClusterState, waiting: &[Waiting]) -> Vec<v1::Condition> {
 
 fn abort_mode(mode: v1::AbortMode) -> Result<AbortMode, Status> {
     match mode {
-        v1::AbortMode::Unspecified => Err(invalid("name what happens to upgraded nodes: hold or revert")),
+        v1::AbortMode::Unspecified => Err(invalid("no abort mode given; hint: use hold or revert")),
         v1::AbortMode::Hold => Ok(AbortMode::Hold),
         v1::AbortMode::Revert => Ok(AbortMode::Revert),
     }

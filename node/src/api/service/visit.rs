@@ -1,4 +1,4 @@
-//! Who may run code in an app's VM, and the record of it.
+//! Authorizes and records sessions that run code in an app's VM.
 
 use super::inquiries::nodes_of;
 use crate::api::context::{ApiContext, Denied, Peer};
@@ -17,24 +17,24 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-/// Somebody on the host waits this long for the record. A console is needed most when the quorum is lost.
-const LOCAL_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a local caller waits for the event to be recorded. A console is needed most when the quorum is lost.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The end is recorded late rather than never, for at least 40 minutes.
+/// Recording the end of a session is retried for at least 40 minutes.
 const TRIES: usize = 240;
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// Ends that may wait for that. Further ones stand only in the log.
+/// Limits the pending retries. Beyond that, the end of a session appears only in the log.
 static LATE: Semaphore = Semaphore::const_new(256);
 
-/// The VMs that a listener leads to.
+/// The VMs that are reachable through a listener.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     Cluster,
     Host,
 }
 
-/// A caller that was admitted to the VMs of an app on these nodes. There is at least one.
+/// A caller that may access an app's VMs on `nodes`, which is never empty.
 #[derive(Clone)]
 pub(super) struct Visitor {
     pub(super) context: ApiContext,
@@ -45,7 +45,7 @@ pub(super) struct Visitor {
 }
 
 impl Visitor {
-    /// `node` is `None` for all, and empty for the nearest.
+    /// `node` is `None` for all nodes, or empty for the nearest one.
     pub(super) async fn admit(
         context: ApiContext,
         scope: Scope,
@@ -57,7 +57,7 @@ impl Visitor {
         let actor = match (check_right(&context, &peer), &peer) {
             (Err(_), &Peer::Local { uid }) if scope == Scope::Host => {
                 if uid_of(&context, app).await != Some(uid) {
-                    return Err(Denied::NotTheApps(uid).into());
+                    return Err(Denied::NotAppUser(uid).into());
                 }
                 Actor::Local { node: me, uid }
             }
@@ -72,9 +72,9 @@ impl Visitor {
         }
         let app = app.name().clone();
         if nodes.is_empty() {
-            return Err(refused(format!("app {app} is on no node; see `relupctl app show {app}`")));
+            return Err(refused(format!("app {app} has no nodes; hint: see `relupctl app show {app}`")));
         } else if scope == Scope::Host && nodes != [me] {
-            return Err(refused("this socket leads only to the VMs of its own host"));
+            return Err(refused("this socket can only reach VMs on this host"));
         }
         Ok(Self { context, app, nodes, peer, actor })
     }
@@ -83,7 +83,7 @@ impl Visitor {
         self.context.state().map(|state| view::node_name(&state, node)).unwrap_or_default()
     }
 
-    /// An operator can lose the right at any time.
+    /// An operator can lose console access at any time.
     pub(super) fn check_again(&self) -> Result<(), Status> {
         match self.peer {
             Peer::Local { .. } => Ok(()),
@@ -91,7 +91,7 @@ impl Visitor {
         }
     }
 
-    /// Does the work between two events. Spawn it, so that a caller that leaves does not cancel the second one.
+    /// Runs `work` between a start and an end event. Spawn this, so that a disconnect does not cancel the end event.
     pub(super) async fn visit<T>(
         &self,
         is_console: bool,
@@ -99,19 +99,19 @@ impl Visitor {
     ) -> Result<T, Status> {
         let recorded = self.record(Visit { is_console, lasted: None });
         match self.peer {
-            Peer::Local { .. } => drop(timeout(LOCAL_PATIENCE, recorded).await),
-            // Afterwards this node knows of every revocation before it.
+            Peer::Local { .. } => drop(timeout(LOCAL_TIMEOUT, recorded).await),
+            // Once the event is committed, this node has applied every earlier revocation.
             Peer::Certificate { .. } => recorded.await?,
         }
         let began = monotonic();
-        tracing::info!(app = %self.app, by = ?self.actor, is_console, "a visit to a VM begins");
+        tracing::info!(app = %self.app, by = ?self.actor, is_console, "VM session started");
         let done = work.await;
         let lasted = monotonic().since(began);
-        tracing::info!(app = %self.app, by = ?self.actor, is_console, ?lasted, "a visit to a VM has ended");
+        tracing::info!(app = %self.app, by = ?self.actor, is_console, ?lasted, "VM session ended");
         let recorded = tokio::spawn(self.clone().record_end(Visit { is_console, lasted: Some(lasted) }));
-        // A daemon that stops waits for the console's stream.
+        // A stopping daemon waits for the console's stream, which gives this event time to commit.
         if is_console {
-            let _or_later = timeout(LOCAL_PATIENCE, recorded).await;
+            let _or_later = timeout(LOCAL_TIMEOUT, recorded).await;
         }
         done
     }
@@ -136,7 +136,7 @@ impl Visitor {
     }
 
     async fn record(&self, visit: Visit) -> Result<(), Status> {
-        // Until then no operator has the right.
+        // In older formats no operator can have console access.
         if !self.context.local_state()?.format.has(Change::Consoles) {
             return Ok(());
         }
@@ -155,7 +155,7 @@ fn check_right(context: &ApiContext, peer: &Peer) -> Result<Actor, Status> {
     Ok(actor)
 }
 
-/// A stranger does not learn why there is none.
+/// The uid of the app's user. Errors are discarded, so that an unauthorized caller learns nothing from them.
 async fn uid_of(context: &ApiContext, app: &str) -> Option<u32> {
     context
         .member()

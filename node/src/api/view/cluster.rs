@@ -1,5 +1,4 @@
-//! The cluster as a whole, with notes about its fault tolerance and about problems; its operators and
-//! events.
+//! The cluster's status, with notes on fault tolerance and problems, and its operators and events.
 
 use super::node::{app, node};
 use super::notes::{app_notes, drain_notes};
@@ -19,7 +18,6 @@ use relupd_proto::api::v1;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The data that a status is made of.
 pub(crate) struct StatusInput<'a> {
     pub(crate) me: NodeId,
     pub(crate) state: Option<&'a ClusterState>,
@@ -47,10 +45,9 @@ pub(crate) fn status(input: &StatusInput<'_>) -> v1::GetStatusResponse {
     }
 }
 
-const NO_CLUSTER: &str =
-    "this node is not part of a cluster yet: run `relupctl cluster init` or `relupctl cluster join TOKEN`";
+const NO_CLUSTER: &str = "this node is not part of a cluster yet; hint: run `relupctl cluster init` or `relupctl cluster join TOKEN`";
 
-/// The status of a host that is not in a cluster, or no longer.
+/// The status of a host that has not joined a cluster, or was removed from one.
 pub(crate) fn outside(me: NodeId, note: String) -> v1::GetStatusResponse {
     let cluster = v1::ClusterStatus { this_node: me.to_string(), notes: vec![note], ..Default::default() };
     v1::GetStatusResponse { cluster: Some(cluster), ..Default::default() }
@@ -75,7 +72,7 @@ fn cluster(input: &StatusInput<'_>, state: &ClusterState) -> v1::ClusterStatus {
     }
 }
 
-/// Running rollouts, and for each app the newest one that has ended.
+/// Running rollouts, and each app's latest rollout if it has finished.
 fn rollouts(state: &ClusterState) -> Vec<&Rollout> {
     let newest_ended = |rollout: &Rollout| {
         let later = state.rollouts.range(rollout.id..).skip(1);
@@ -93,7 +90,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<String> {
     let mut notes = Vec::new();
     if let Some(reason) = &input.unconfirmed {
         notes.push(format!(
-            "as of index {}, not confirmed by a quorum: {reason}; nothing can be changed until it is back",
+            "as of index {}, not confirmed by a quorum, so no changes are possible: {reason}",
             input.applied()
         ));
     }
@@ -107,11 +104,11 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<String> {
         .map(|(node, _)| node_name(state, *node))
         .collect();
     if !silent.is_empty() {
-        notes.push(format!("silent: {}", silent.join(", ")));
+        notes.push(format!("unreachable: {}", silent.join(", ")));
     }
     notes.extend(input.troubles.iter().cloned());
-    let heard = members.iter().filter(|(node, _)| !input.observed.is_silent(**node));
-    notes.extend(heard.filter_map(|(node, member)| {
+    let reachable = members.iter().filter(|(node, _)| !input.observed.is_silent(**node));
+    notes.extend(reachable.filter_map(|(node, member)| {
         let disk = member.disk.as_ref()?;
         Some(format!("on {}, {disk}", node_name(state, *node)))
     }));
@@ -129,14 +126,14 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<String> {
     notes.extend(versions(input, state));
     if let Some(next) = state.next_format() {
         notes.push(format!(
-            "every daemon reads format {next}, and the cluster writes format {}: run `relupctl cluster raise-format` when you no longer need to go back to the previous relupd",
+            "every daemon supports format {next}, but the cluster uses format {}; hint: run `relupctl cluster raise-format` once you are sure that you will not downgrade relupd",
             state.format
         ));
     }
     notes
 }
 
-/// The versions of relupd, if nodes run different ones.
+/// Lists the relupd versions, if they differ between nodes.
 fn versions(input: &StatusInput<'_>, state: &ClusterState) -> Option<String> {
     let mut versions: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for record in state.present_nodes() {
@@ -149,7 +146,7 @@ fn versions(input: &StatusInput<'_>, state: &ClusterState) -> Option<String> {
         versions.iter().map(|(version, nodes)| format!("{version} on {}", nodes.join(", "))).collect();
     (lines.len() > 1).then(|| {
         format!(
-            "nodes run different versions of relupd: {}; `relupctl cluster upgrade` upgrades the rest",
+            "nodes run different versions of relupd: {}; hint: run `relupctl cluster upgrade`",
             lines.join("; ")
         )
     })

@@ -1,5 +1,5 @@
-//! Turns the replicated state, and what raft and gossip say, into the messages of the API. PURE. Unknown
-//! stays unknown.
+//! Builds API messages from the replicated state, raft and gossip. Has no side effects, and never guesses at a value
+//! that is unknown.
 
 pub(crate) mod cluster;
 pub(crate) mod node;
@@ -22,12 +22,12 @@ use relupd_proto::api::v1;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-/// What raft and gossip say on this node at one moment.
+/// A snapshot of this node's view of raft and gossip.
 pub(crate) struct Observed {
-    /// `None` once this node was removed from its cluster.
+    /// `None` after this node has been removed from its cluster.
     pub(crate) raft: Option<MemberStatus>,
     pub(crate) gossip: Arc<GossipView>,
-    /// The moment, on both clocks.
+    /// When the snapshot was taken, on both clocks.
     pub(crate) monotonic: Monotonic,
     pub(crate) wall: Timestamp,
 }
@@ -48,16 +48,16 @@ impl Observed {
         }
     }
 
-    /// Whether the node is not heard, so that nobody knows how it is now.
+    /// Whether the node is unreachable, so that its current state is unknown.
     pub(crate) fn is_silent(&self, node: NodeId) -> bool {
         let member = self.gossip.members.get(&node);
         member.is_some_and(|member| member.liveness != PeerLiveness::Alive)
     }
 
-    /// What the node says is wrong with this app there. An app that a drain has stopped is not ill.
+    /// The error that the node reports for this app. An app that was stopped by a drain is not unhealthy.
     pub(crate) fn trouble(&self, state: &ClusterState, node: NodeId, app: &AppName) -> Option<&str> {
-        let is_told = !self.is_silent(node) && !state.present(node).is_ok_and(NodeRecord::stops_apps);
-        let member = self.gossip.members.get(&node).filter(|_| is_told)?;
+        let is_relevant = !self.is_silent(node) && !state.present(node).is_ok_and(NodeRecord::stops_apps);
+        let member = self.gossip.members.get(&node).filter(|_| is_relevant)?;
         member.apps.get(app)?.trouble.as_deref()
     }
 
@@ -72,7 +72,7 @@ pub(crate) fn time(at: Timestamp) -> prost_types::Timestamp {
     SystemTime::from(at).into()
 }
 
-/// A node's name, or its id if the state does not know the node.
+/// A node's name, or its id if the node is not in the state.
 pub(crate) fn node_name(state: &ClusterState, node: NodeId) -> String {
     state.of(node)
 }
@@ -88,7 +88,7 @@ pub(crate) fn optional_node_name(state: &ClusterState, node: Option<NodeId>) -> 
     node.map(|node| node_name(state, node)).unwrap_or_default()
 }
 
-/// The text of an optional value. The API has an empty text for `None`.
+/// Formats an optional value. The API represents `None` as an empty string.
 pub(crate) fn optional<T: ToString>(value: Option<&T>) -> String {
     value.map(ToString::to_string).unwrap_or_default()
 }

@@ -46,17 +46,17 @@ pub(crate) fn node(state: &ClusterState, observed: &Observed, record: &NodeRecor
 
 fn drain(state: &ClusterState, observed: &Observed, record: &NodeRecord, drain: &Drain) -> v1::Drain {
     let hands_over = observed.is_leader(record) && has_successor(observed, state, record.id);
-    let leads = hands_over.then(|| "another node leads".to_owned());
-    let votes = can_hand_over(observed, state, record.id).then(|| "another node votes".to_owned());
+    let leads = hands_over.then(|| "another node is the leader".to_owned());
+    let votes = can_hand_over(observed, state, record.id).then(|| "another node takes its vote".to_owned());
     let stop = |app: &App| {
         let instance = app.instances.get(&record.id).filter(|instance| !instance.is_empty())?;
         let (seen, name) = (instance.observed.as_ref(), app.name());
         if seen.is_some_and(|seen| seen.without_relupd().is_some()) {
-            return Some(format!("somebody stops {name} by hand, because relupd has not started it"));
+            return Some(format!("{name} is stopped manually (relupd did not start it)"));
         }
         seen.is_none_or(|seen| seen.running != Running::Down).then(|| format!("{name} stops"))
     };
-    // What a silent host said last does not tell whether they run.
+    // An unreachable host's last report does not show whether its apps are still running.
     let has_to_stop = !drain.keeps_apps && !observed.is_silent(record.id);
     let stop = state.apps.values().filter(|_| has_to_stop).filter_map(stop);
     v1::Drain {
@@ -67,7 +67,7 @@ fn drain(state: &ClusterState, observed: &Observed, record: &NodeRecord, drain: 
     }
 }
 
-/// The hooks that have failed since the node's present drain began.
+/// The hooks that have failed since the node's current drain started.
 fn failed_hooks(state: &ClusterState, node: NodeId) -> Vec<String> {
     let (mut failed, mut is_drained) = (Vec::new(), false);
     for event in state.events.iter().filter(|event| event.node == Some(node)) {
@@ -120,7 +120,7 @@ fn instance(
     node: NodeId,
     instance: &Instance,
 ) -> v1::Instance {
-    // What a silent host said last is not its state.
+    // An unreachable host's last report may be stale.
     let is_silent = seen.is_silent(node);
     let drained = state.present(node).is_ok_and(NodeRecord::stops_apps);
     let observed = instance.observed.as_ref().filter(|_| !is_silent);
@@ -128,7 +128,7 @@ fn instance(
     let (run_state, running) = run_state(observed.map(|observed| &observed.running));
     let (condition, condition_detail) = match observed.and_then(Observation::without_relupd) {
         Some(reason) => ("without-relupd", reason),
-        None if is_silent => ("unknown", "the node is out of reach"),
+        None if is_silent => ("unknown", "the node is unreachable"),
         None => condition(observed.map(|observed| &observed.condition)),
     };
     v1::Instance {
@@ -199,7 +199,7 @@ fn assignment(assignment: &Assignment) -> String {
     format!("{order} {from} -> {to} ({}, {})", assignment.rollout, assignment.generation)
 }
 
-/// The report of each node, or why it did not answer.
+/// Each node's report, or the error from querying it.
 pub(crate) type UpgradeReports = BTreeMap<NodeId, Result<DaemonReport, NoAnswer>>;
 
 pub(crate) fn upgrade(

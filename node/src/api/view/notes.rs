@@ -1,5 +1,4 @@
-//! Notes of the status about apps: what runs where it should not, and settings that wait. Each has the command
-//! that helps.
+//! Status notes about apps, such as misplaced instances and pending settings. Each includes a command that fixes it.
 
 use super::settings::running_spec;
 use super::{node_name, node_names};
@@ -15,33 +14,31 @@ pub(super) fn app_notes(state: &ClusterState) -> Vec<String> {
     if !state.format.has(Change::Revisions) {
         return foreign.collect();
     }
-    // During a rollout nothing can be planned, and it may bring what is missing.
+    // No plan can be created during a rollout, and the rollout may resolve these notes anyway.
     let idle = state.apps.values().filter(|app| app.removal.is_none() && app.rollout.is_none());
     let to_plan = idle.flat_map(|app| {
-        misplaced(state, app).into_iter().chain(earlier_values(state, app)).chain(waiting_settings(app))
+        misplaced(state, app).into_iter().chain(outdated_values(state, app)).chain(pending_settings(app))
     });
     foreign.chain(shared_roots(state)).chain(to_plan).collect()
 }
 
-/// Nodes that rollouts leave out.
+/// Nodes that rollouts skip.
 pub(super) fn drain_notes(state: &ClusterState) -> Vec<String> {
     let drained = state.present_nodes().filter_map(|node| Some((&node.name, node.drain.as_ref()?)));
     let note = |(name, drain): (&String, &Drain)| {
         let until = drain.until.map(|until| format!(" until {until}")).unwrap_or_default();
-        format!(
-            "{name} is drained{until}: rollouts leave it out; `relupctl node undrain {name}` brings it back"
-        )
+        format!("{name} is drained{until}, so rollouts skip it; hint: run `relupctl node undrain {name}`")
     };
     drained.map(note).collect()
 }
 
-/// Nodes where the app runs, but relupd has not started it. The reason has the remedy.
+/// Nodes where the app is running but was not started by relupd. The reason includes the remedy.
 fn without_relupd(state: &ClusterState, app: &App) -> Vec<String> {
-    let told = app.instances.iter().filter_map(|(node, instance)| {
+    let notes = app.instances.iter().filter_map(|(node, instance)| {
         let reason = instance.observed.as_ref()?.without_relupd()?;
         Some(format!("app {} on {}: {reason}", app.name(), node_name(state, *node)))
     });
-    told.collect()
+    notes.collect()
 }
 
 /// Apps that would start each other's versions.
@@ -58,7 +55,7 @@ fn shared_roots(state: &ClusterState) -> Vec<String> {
     }
     let note = |([one, other], nodes): ([&AppName; 2], BTreeSet<String>)| {
         format!(
-            "apps {one} and {other} have the same release root on {}; stop the one that does not belong there, with \
+            "apps {one} and {other} share a release root on {}; hint: stop the misplaced one with \
              `relupctl app stop {one}` or `relupctl app stop {other}`",
             Vec::from_iter(nodes).join(", ")
         )
@@ -71,14 +68,14 @@ fn misplaced(state: &ClusterState, app: &App) -> Option<String> {
     let name = app.name();
     (app.running && !nodes.is_empty()).then(|| {
         format!(
-            "app {name} runs on {}, which its spec no longer matches; to end it there, run `relupctl plan {name}`",
+            "app {name} runs on {}, which its spec does not select; hint: to stop it there, run `relupctl plan {name}`",
             nodes.join(", ")
         )
     })
 }
 
-/// Nodes where the app would get other values if it was started now.
-fn earlier_values(state: &ClusterState, app: &App) -> Vec<String> {
+/// Nodes where a restart would give the app different variable values.
+fn outdated_values(state: &ClusterState, app: &App) -> Vec<String> {
     let mut nodes: BTreeMap<&BTreeSet<String>, Vec<String>> = BTreeMap::new();
     for (node, instance) in app.instances.iter().filter(|(_, instance)| !instance.differs.is_empty()) {
         nodes.entry(&instance.differs).or_default().push(node_name(state, *node));
@@ -87,7 +84,7 @@ fn earlier_values(state: &ClusterState, app: &App) -> Vec<String> {
     let note = |(names, nodes): (&BTreeSet<String>, Vec<String>)| {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         format!(
-            "app {name} runs on {} with earlier values of {}; to restart it with the present ones, run \
+            "app {name} runs on {} with outdated values of {}; hint: to apply the current ones, run \
              `relupctl plan {name}`",
             nodes.join(", "),
             names.join(", ")
@@ -96,12 +93,12 @@ fn earlier_values(state: &ClusterState, app: &App) -> Vec<String> {
     nodes.into_iter().map(note).collect()
 }
 
-fn waiting_settings(app: &App) -> Option<String> {
+fn pending_settings(app: &App) -> Option<String> {
     let names = app.spec.changed_settings(running_spec(app)?);
     let name = app.name();
     (!names.is_empty()).then(|| {
         format!(
-            "app {name} runs without new settings of its spec: {}; `relupctl plan {name}` would roll them out",
+            "app {name} has settings that are not deployed yet: {}; hint: run `relupctl plan {name}`",
             names.join(", ")
         )
     })
@@ -127,7 +124,7 @@ mod tests {
         state
     }
 
-    /// The only note after this change. It has the command that helps.
+    /// Returns the single note that this change causes, and checks that it suggests a command.
     fn note(change: impl FnOnce(&mut App)) -> String {
         let mut state = cluster();
         assert_eq!(app_notes(&state), Vec::<String>::new());
@@ -140,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn an_app_is_named_where_its_spec_no_longer_has_it() {
+    fn an_app_on_a_node_that_its_spec_does_not_select_is_reported() {
         let note = note(|app| app.spec.placement = [("role".to_owned(), "web".to_owned())].into());
         assert!(note.contains("shop runs on n1"), "{note}");
     }
@@ -151,11 +148,11 @@ mod tests {
             let instance = app.instances.values_mut().next().unwrap();
             Arc::make_mut(instance).differs.insert("PASSWORD".to_owned());
         });
-        assert!(note.contains("on n1 with earlier values of PASSWORD"), "{note}");
+        assert!(note.contains("on n1 with outdated values of PASSWORD"), "{note}");
     }
 
     #[test]
-    fn settings_that_wait_for_a_rollout_are_named_without_their_values() {
+    fn pending_settings_are_listed_without_their_values() {
         let note = note(|app| {
             app.spec.environment.insert("PORT".to_owned(), "8080".to_owned());
         });

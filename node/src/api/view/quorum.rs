@@ -1,4 +1,4 @@
-//! Which nodes vote, and what may be lost before nothing can be decided any more.
+//! Works out which nodes vote, and how many can fail before the quorum is lost.
 
 use super::{Observed, node_name, node_names};
 use relupd_core::ids::NodeId;
@@ -7,7 +7,7 @@ use relupd_core::state::node::NodeRecord;
 use relupd_proto::quorum::spare_voters;
 use std::sync::Arc;
 
-/// The nodes that vote, and those of them that are not heard.
+/// All voters, and those that are unreachable.
 struct Voters {
     all: Vec<NodeId>,
     silent: Vec<NodeId>,
@@ -29,7 +29,7 @@ impl Voters {
         spare_voters(self.all.len(), self.all.len() - self.silent.len())
     }
 
-    /// Nodes that could vote instead of another one.
+    /// Nodes that could replace a voter.
     fn substitutes<'a>(
         &'a self,
         observed: &'a Observed,
@@ -40,7 +40,7 @@ impl Voters {
     }
 }
 
-/// Why nothing could be decided any more after this node is removed.
+/// Explains why removing this node would lose the quorum, if it would.
 pub(crate) fn removal_costs_quorum(
     observed: &Observed,
     state: &ClusterState,
@@ -49,7 +49,7 @@ pub(crate) fn removal_costs_quorum(
     costs_quorum(observed, state, node, false)
 }
 
-/// The same for a node that is drained: it hands its vote over, where another one can take it.
+/// The same for draining a node, which hands over its vote if another node can take it.
 pub(crate) fn drain_costs_quorum(observed: &Observed, state: &ClusterState, node: NodeId) -> Option<String> {
     let voters = Voters::of(observed, state);
     let is_alone = voters.all == [node]
@@ -57,14 +57,14 @@ pub(crate) fn drain_costs_quorum(observed: &Observed, state: &ClusterState, node
         && voters.substitutes(observed, state).next().is_none();
     let alone = is_alone.then(|| {
         format!(
-            "{} is the only voter, and no other node can take its vote over; without it nothing can be changed",
+            "{} is the only voter, and no other node can replace it; no changes are possible while it is down",
             node_name(state, node)
         )
     });
     alone.or_else(|| costs_quorum(observed, state, node, true))
 }
 
-/// A drained voter may be switched off at any moment, so it counts only if a substitute is left to take its vote.
+/// A drained voter may be shut down at any moment, so it is counted only if a substitute can take its vote.
 fn costs_quorum(observed: &Observed, state: &ClusterState, node: NodeId, hands_over: bool) -> Option<String> {
     let voters = Voters::of(observed, state);
     let is_drained = |voter: NodeId| state.present(voter).is_ok_and(|record| record.drain.is_some());
@@ -88,10 +88,10 @@ fn costs_quorum(observed: &Observed, state: &ClusterState, node: NodeId, hands_o
         voters.all.iter().filter(|voter| **voter != node && (is_lost(**voter) || is_drained(**voter)));
     let remedy = match node_names(state, absent).join(", ") {
         none if none.is_empty() => String::new(),
-        absent => format!("; bring {absent} back first, or remove what is gone for good"),
+        absent => format!("; hint: restore {absent} first, or remove permanently lost nodes"),
     };
     Some(format!(
-        "without {} only {after} of {all} voters would answer, and {} are needed to change anything{remedy}",
+        "without {} only {after} of {all} voters would be available, but a quorum needs {}{remedy}",
         node_name(state, node),
         all / 2 + 1
     ))
@@ -106,19 +106,19 @@ pub(super) fn has_successor(observed: &Observed, state: &ClusterState, leader: N
     voters.all.iter().any(can_lead) || can_hand_over(observed, state, leader)
 }
 
-/// Whether the vote of a drained node is still to be handed over.
+/// Whether a drained node has yet to hand over its vote.
 pub(super) fn can_hand_over(observed: &Observed, state: &ClusterState, node: NodeId) -> bool {
-    // Until a change is over, the former voters are needed, too.
+    // The outgoing voters are needed until the membership change completes.
     if observed.raft.as_ref().is_some_and(|raft| raft.membership.is_joint()) {
         return true;
     }
     let voters = Voters::of(observed, state);
-    // Of an even number of voters the drained one only has to lose its vote.
+    // With an even number of voters, the drained one is demoted without a replacement.
     voters.all.contains(&node)
         && (voters.all.len().is_multiple_of(2) || voters.substitutes(observed, state).next().is_some())
 }
 
-/// How many voters can be lost, in words.
+/// Describes how many voters can fail.
 pub(super) fn tolerance(observed: &Observed, state: &ClusterState) -> String {
     let voters = Voters::of(observed, state);
     let names = |nodes: &[NodeId]| node_names(state, nodes).join(", ");
@@ -127,11 +127,11 @@ pub(super) fn tolerance(observed: &Observed, state: &ClusterState) -> String {
     match (voters.all.as_slice(), learners.as_slice()) {
         ([], _) => "this node does not know the voters yet".to_owned(),
         ([only], []) => format!(
-            "one node: if {} is lost, the cluster is lost; three nodes survive the loss of one",
+            "one node: if {} is lost, the cluster is lost; three nodes tolerate one failure",
             node_name(state, *only)
         ),
         ([voter], learners) => format!(
-            "one voter: {learners} can be lost; if {voter} is lost, nothing can be changed until it is back (apps go on running); with three nodes any one can be lost",
+            "one voter: {learners} can fail; while {voter} is down, no changes are possible (apps keep running); three nodes tolerate any one failure",
             learners = names(learners),
             voter = node_name(state, *voter)
         ),
@@ -142,19 +142,17 @@ pub(super) fn tolerance(observed: &Observed, state: &ClusterState) -> String {
             let drained: Vec<NodeId> = all.iter().copied().filter(is_drained).collect();
             match voters.spare() {
                 Some(spare) if voters.silent.is_empty() && !drained.is_empty() => format!(
-                    "{count} voters, of which {spare} can be lost or switched off; drained: {}",
+                    "{count} voters, of which {spare} can fail or be shut down; drained: {}",
                     names(&drained)
                 ),
                 Some(spare) if voters.silent.is_empty() => {
-                    format!("{count} voters: any {spare} of them can be lost ({})", names(all))
+                    format!("{count} voters: any {spare} of them can fail ({})", names(all))
                 }
-                Some(0) => format!(
-                    "{count} voters, of which {silent} is lost: no other can be lost before it is back"
-                ),
-                Some(spare) => format!(
-                    "{count} voters, of which {silent} is lost: any {spare} of the others can be lost"
-                ),
-                None => format!("{count} voters, and too many of them are lost to change anything: {silent}"),
+                Some(0) => {
+                    format!("{count} voters, {silent} unreachable: one more failure would lose the quorum")
+                }
+                Some(spare) => format!("{count} voters, {silent} unreachable: {spare} more can fail"),
+                None => format!("{count} voters, {silent} unreachable: the quorum is lost"),
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Releases: their records, their contents and the differences between them. Quarantines.
+//! Releases (records, contents and diffs) and quarantines.
 
 use super::{optional, time};
 use crate::releases::MissingAppup;

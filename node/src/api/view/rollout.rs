@@ -23,8 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A plan. `answers` has the checks of the nodes that were asked just now. From the versions in
-/// `emulator_restarts` a relup leads to its release, but restarts the emulator.
+/// `answers` holds the check results of the nodes that were just queried. `emulator_restarts` holds the versions whose
+/// relup to the plan's release restarts the emulator.
 pub(crate) fn plan(
     state: &ClusterState,
     plan: &Plan,
@@ -73,7 +73,7 @@ pub(crate) fn plan(
     }
 }
 
-/// The plan is made from the catalog. The node's checks may already tell that it will go another way.
+/// The plan is based on the catalog, but the node's checks may already show that it will use another method.
 fn show_expected_method(shown: &mut v1::PlanStep, app: &App, expected: Method, checks: &[PlannedCheck]) {
     if shown.method() == method(expected) {
         return;
@@ -83,7 +83,7 @@ fn show_expected_method(shown: &mut v1::PlanStep, app: &App, expected: Method, c
         _ => None,
     });
     shown.because = not_hot
-        .unwrap_or_else(|| format!("{}; it cannot overlap, because the app does not run", shown.because));
+        .unwrap_or_else(|| format!("{}; cannot overlap because the app is not running", shown.because));
     shown.set_method(method(expected));
     shown.way_back = rollback(app, expected).into_iter().map(|found| strategy(found).into()).collect();
 }
@@ -110,19 +110,19 @@ fn plan_step(state: &ClusterState, plan: &Plan, order: u32, step: &PlanStep) -> 
     }
 }
 
-/// The reason for the method, and why a restart does not overlap where the spec asks for that.
+/// The reason for the method, including why a restart cannot overlap although the spec enables overlap.
 fn because(state: &ClusterState, plan: &Plan, step: &PlanStep) -> String {
     let because = step.because.words(words::because);
     let app = state.apps.get(&plan.app).filter(|app| app.spec.upgrade.overlap.is_some());
     let against = app.zip(step.from.as_ref()).filter(|_| step.method == Method::Restart);
     match against.and_then(|(app, from)| app.against_overlap(from.settings, &app.spec_with(plan.to.settings)))
     {
-        Some(against) => format!("{because}; it cannot overlap this time, because {against}"),
+        Some(against) => format!("{because}; cannot overlap this time because {against}"),
         None => because,
     }
 }
 
-/// The result of the newest preflight in which this node was prepared for the same upgrade.
+/// The results of the latest preflight that prepared this node for the same upgrade.
 fn last_preflight<'a>(
     state: &'a ClusterState,
     plan: &Plan,
@@ -163,7 +163,7 @@ fn planned_checks(found: &PlannedCheck) -> v1::Check {
         Outlook::Known(result) => check(&Check { name: found.name.clone(), result: result.clone() }),
         Outlook::Passes { note } => v1::Check { result: v1::CheckResult::Passed.into(), ..unknown(note) },
         Outlook::Unknown { reason } => unknown(reason),
-        Outlook::Coming => unknown("the release is on its way to this node"),
+        Outlook::Coming => unknown("this node is still fetching the release"),
     }
 }
 
@@ -182,7 +182,7 @@ fn check(check: &Check) -> v1::Check {
     }
 }
 
-/// The version that a step comes from; empty if nothing is installed.
+/// The version that a step upgrades from; empty if nothing is installed.
 fn version_or_nothing(step: &PlanStep) -> String {
     step.from.as_ref().map(|from| from.version.to_string()).unwrap_or_default()
 }
@@ -275,14 +275,14 @@ const fn phase(phase: &Phase) -> v1::Phase {
     }
 }
 
-/// The reason for the phase; empty for phases that explain themselves.
+/// The reason for the phase; empty if the phase is self-explanatory.
 fn reason(state: &ClusterState, phase: &Phase) -> String {
     match phase {
         Phase::Preparing | Phase::Rolling | Phase::Completed => String::new(),
         Phase::Committing { decided: false } => {
-            "not decided yet: a reboot still returns to the old version".into()
+            "not decided yet: a reboot still starts the old version".into()
         }
-        Phase::Committing { decided: true } => "decided: the nodes make the release permanent".into(),
+        Phase::Committing { decided: true } => "decided: nodes are making the release permanent".into(),
         Phase::Halted { reason } | Phase::Reverting { reason } | Phase::Reverted { reason } => {
             words::halt_reason(reason, state)
         }
@@ -293,10 +293,10 @@ fn reason(state: &ClusterState, phase: &Phase) -> String {
         Phase::Held { reason, elsewhere } => {
             let names: Vec<String> = elsewhere.iter().map(|node| node_name(state, *node)).collect();
             let left = if names.is_empty() {
-                "every node runs the version that it came from".to_owned()
+                "every node runs its previous version".to_owned()
             } else {
                 format!(
-                    "not on the version that they came from: {}; `relupctl node repair NODE` ends a trial there",
+                    "not on their previous version: {} (`relupctl node repair NODE` ends a trial)",
                     names.join(", ")
                 )
             };
@@ -400,7 +400,7 @@ fn step(progress: &NodeProgress) -> (v1::NodeStep, String) {
     }
 }
 
-/// The processes that still run old code. The note may still be there after the node has stopped draining.
+/// The processes that still run old code. Checks the step, because the note can outlive the drain.
 fn old_code_processes(progress: &NodeProgress) -> &[String] {
     if matches!(progress.step, Step::Draining { .. }) { &progress.notes.old_code } else { &[] }
 }

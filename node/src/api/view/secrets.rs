@@ -1,4 +1,4 @@
-//! Secrets of an app: everything but their values.
+//! An app's secrets, without their values.
 
 use super::time;
 use relupd_core::spec::secrets_in;
@@ -6,7 +6,7 @@ use relupd_core::state::app::App;
 use relupd_proto::api::v1;
 use std::collections::BTreeSet;
 
-/// Those that are set, and those that the spec names.
+/// The secrets that are set, or that the spec or the current revision refers to.
 pub(crate) fn secrets(app: &App) -> Vec<v1::Secret> {
     let spec = &app.spec;
     let used = spec.used_secrets();

@@ -1,5 +1,5 @@
-//! Settings: what a spec changes against what runs, and the pairs of release and settings that an app was
-//! committed to. Only `diff` shows values, and only those of specs.
+//! Compares a spec with the running settings, and lists an app's committed revisions. Only `diff` shows values, and
+//! only values from specs.
 
 use super::{node_name, node_names, optional, time};
 use relupd_core::format::{Change, Format, Told};
@@ -15,10 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use toml::{Table, Value};
 
-/// Section of the labels that a node needs to run the app.
+/// The spec section with the labels that a node needs to run the app.
 const PLACEMENT: &str = "nodes.labels";
 
-/// Warnings about settings without effect. Since format 11 the environment of the spec counts with systemd, too.
+/// Warnings about settings that have no effect. From format 11, the spec's environment also applies under systemd.
 pub(crate) fn ignored(spec: &AppSpec, format: Format) -> Vec<String> {
     if !format.has(Change::Revisions) {
         return spec.ignored_settings();
@@ -28,25 +28,26 @@ pub(crate) fn ignored(spec: &AppSpec, format: Format) -> Vec<String> {
     [as_child.ignored_settings(), without_environment.ignored_settings()].concat()
 }
 
-/// The number of settings. Before format 11 there is none.
+/// The id of the settings; empty before format 11.
 pub(crate) fn number(state: &ClusterState, settings: SettingsId) -> String {
     if state.format.has(Change::Revisions) { settings.to_string() } else { String::new() }
 }
 
-/// The spec whose settings the app is committed to; `None` before the first rollout, and before format 11.
+/// The spec of the app's committed revision; `None` before the first rollout, and before format 11.
 pub(crate) fn running_spec(app: &App) -> Option<&AppSpec> {
     app.settings.get(&app.current.as_ref()?.settings).map(Arc::as_ref)
 }
 
-/// What the applied spec changes. Policy counts at once, so it is compared with the spec that was applied `before`.
+/// The changes in the applied spec. Policy takes effect immediately, so it is compared with the previous spec,
+/// `before`.
 pub(crate) fn changes(state: &ClusterState, app: &App, before: Option<&AppSpec>) -> Vec<v1::SpecChange> {
     let Some(runs) = running_spec(app) else { return Vec::new() };
     let spec = &app.spec;
     let same_health = AppSpec { health: runs.health.clone(), ..spec.clone() };
     let leaving = node_names(state, &state.misplaced(app));
     let policy = before.map(|before| keys(differences(&before.with_settings_of(spec), spec)));
-    let is_told = |key: &String| leaving.is_empty() || !key.starts_with(PLACEMENT);
-    let policy: Vec<String> = policy.into_iter().flatten().filter(is_told).collect();
+    let is_listed = |key: &String| leaving.is_empty() || !key.starts_with(PLACEMENT);
+    let policy: Vec<String> = policy.into_iter().flatten().filter(is_listed).collect();
     let placement = if leaving.is_empty() { Vec::new() } else { vec![PLACEMENT.to_owned()] };
     let of_unit = before.map(|before| spec.changed_in_unit(before)).unwrap_or_default();
     let changes = [
@@ -60,7 +61,7 @@ pub(crate) fn changes(state: &ClusterState, app: &App, before: Option<&AppSpec>)
     changes.map(|(effect, names, leaving)| v1::SpecChange { names, effect: effect.into(), leaving }).collect()
 }
 
-/// What runs, compared with the spec as it was applied last.
+/// Compares the running settings with the most recently applied spec.
 pub(crate) fn diff(state: &ClusterState, app: &App, current: &RevisionId) -> v1::DiffAppResponse {
     let hosts = app.instances.iter().filter(|(_, instance)| !instance.differs.is_empty());
     let hosts = hosts.map(|(node, instance)| v1::HostDiff {
@@ -81,7 +82,7 @@ fn keys(differences: Vec<v1::SettingDiff>) -> Vec<String> {
     differences.into_iter().map(|difference| difference.key).collect()
 }
 
-/// The keys that are not alike in both specs.
+/// The keys whose values differ between the two specs.
 fn differences(runs: &AppSpec, spec: &AppSpec) -> Vec<v1::SettingDiff> {
     let (runs, spec) = (values(runs), values(spec));
     let keys: BTreeSet<&String> = runs.keys().chain(spec.keys()).collect();
@@ -95,7 +96,7 @@ fn differences(runs: &AppSpec, spec: &AppSpec) -> Vec<v1::SettingDiff> {
         .collect()
 }
 
-/// The values of a spec as TOML, by key. Each health check is one value, and of secrets the version is.
+/// A spec's values as TOML, by key. Each health check is a single value, and a secret is represented by its version.
 fn values(spec: &AppSpec) -> BTreeMap<String, String> {
     let mut values = BTreeMap::new();
     let written: Table = to_toml(spec).parse().unwrap_or_default();
@@ -125,16 +126,17 @@ fn add_values(section: &str, table: &Table, values: &mut BTreeMap<String, String
     }
 }
 
-/// The pairs that the app was committed to, newest first.
+/// The app's committed revisions, newest first.
 pub(crate) fn history(state: &ClusterState, app: &App) -> Vec<v1::PastPair> {
     let befores = std::iter::once(None).chain(app.history.iter().map(Some));
-    let revisions = app.history.iter().zip(befores).map(|(past, before)| past_pair(state, app, past, before));
+    let revisions =
+        app.history.iter().zip(befores).map(|(past, before)| past_revision(state, app, past, before));
     let mut revisions: Vec<v1::PastPair> = revisions.collect();
     revisions.reverse();
     revisions
 }
 
-fn past_pair(state: &ClusterState, app: &App, past: &Past, before: Option<&Past>) -> v1::PastPair {
+fn past_revision(state: &ClusterState, app: &App, past: &Past, before: Option<&Past>) -> v1::PastPair {
     v1::PastPair {
         version: past.revision.version.to_string(),
         settings: past.revision.settings.to_string(),
@@ -160,28 +162,28 @@ fn changed(app: &App, from: &RevisionId, to: &RevisionId) -> Vec<String> {
     names
 }
 
-/// Why no rollback leads to this pair; empty if one can.
+/// Why the app cannot roll back to this revision; empty if it can.
 fn unusable(state: &ClusterState, revision: &RevisionId) -> String {
     let record = state.release(&revision.name, &revision.version);
     match state.quarantine.get(&revision.manifest) {
         Some(quarantine) => format!("quarantined: {}", quarantine.reason.words(words::failure)),
         None if record.is_err() => "this release was removed; push it again".to_owned(),
         None if record.is_ok_and(|record| revision.is_of(&record.id)) => String::new(),
-        None => "this version has other content now".to_owned(),
+        None => "this version was replaced by a different build".to_owned(),
     }
 }
 
-/// The unusable pairs between the current one and an earlier one; `None` if `to` is no earlier one.
+/// The unusable revisions between the current one and `to`; `None` if `to` is not an earlier revision.
 pub(crate) fn passed_over(state: &ClusterState, app: &App, to: &RevisionId) -> Option<Vec<v1::PastPair>> {
     let current = app.current.as_ref()?;
     let before = app.history.iter().rev().skip_while(|past| past.revision != *current).skip(1);
     let before: Vec<&Past> = before.collect();
     let place = before.iter().position(|past| past.revision == *to)?;
-    let between = before[..place].iter().map(|past| past_pair(state, app, past, None));
+    let between = before[..place].iter().map(|past| past_revision(state, app, past, None));
     Some(between.filter(|past| !past.unusable.is_empty()).collect())
 }
 
-/// What the steps of a plan are for.
+/// Infers a plan's goal from its steps.
 pub(crate) fn goal(plan: &Plan) -> v1::PlanGoal {
     let release = plan.to.release();
     let stays = |step: &PlanStep| step.from.as_ref().is_some_and(|from| from.is_of(&release));
@@ -218,7 +220,7 @@ mod tests {
         samples::release(version).with(SettingsId(settings))
     }
 
-    /// The app had 1.0.0 with s1, then 2.0.0 with s2, and now 1.0.0 with s3. Its spec has yet another port.
+    /// The app ran 1.0.0 with s1, then 2.0.0 with s2, and currently runs 1.0.0 with s3. Its spec has yet another port.
     fn cluster() -> ClusterState {
         let mut state = samples::cluster_with(samples::rollout(Phase::Completed, [Step::Committed]));
         let catalog = ["1.0.0", "2.0.0"].map(|text| (samples::version(text), samples::pushed(text, &[])));
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn an_applied_spec_tells_what_changes_and_from_when_on() {
+    fn an_applied_spec_reports_each_change_and_when_it_takes_effect() {
         let mut state = cluster();
         let before = state.apps[&samples::app()].spec.clone();
         let spec = &mut state.apps.get_mut(&samples::app()).unwrap().spec;
@@ -259,12 +261,12 @@ mod tests {
         spec.health.healthy_after = 7;
         spec.placement = [("role".to_owned(), "web".to_owned())].into();
         let changes = changes(&state, &state.apps[&samples::app()], Some(&before));
-        let told = changes.iter().map(|change| {
+        let shown = changes.iter().map(|change| {
             let v1::SpecChange { names, leaving, .. } = change;
             format!("{:?}: {} {}", change.effect(), names.join(" "), leaving.join(" ")).trim_end().to_owned()
         });
         assert_eq!(
-            told.collect::<Vec<_>>(),
+            shown.collect::<Vec<_>>(),
             [
                 "Restart: PORT",
                 "OncePassed: health.healthy_after",
@@ -279,9 +281,9 @@ mod tests {
         let service = ServiceKind::Systemd { unit: "relupd-app@shop.service".to_owned() };
         let mut spec = AppSpec { service, ..with_port("80") };
         spec.environment.insert("user".to_owned(), "www".to_owned());
-        let told = |format| ignored(&spec, Format(format)).join("\n");
-        assert!(told(1).contains("`[environment]` has no effect") && told(1).contains("`user` is in"));
-        assert!(!told(11).contains("has no effect") && told(11).contains("`user` is in"), "{}", told(11));
+        let shown = |format| ignored(&spec, Format(format)).join("\n");
+        assert!(shown(1).contains("`[environment]` has no effect") && shown(1).contains("`user` is in"));
+        assert!(!shown(11).contains("has no effect") && shown(11).contains("`user` is in"), "{}", shown(11));
     }
 
     #[test]
@@ -297,17 +299,17 @@ mod tests {
     }
 
     #[test]
-    fn the_history_is_newest_first_and_tells_what_changed() {
+    fn the_history_is_newest_first_and_lists_the_changes() {
         let state = cluster();
         let history = history(&state, &state.apps[&samples::app()]);
-        let told = history
+        let shown = history
             .iter()
             .map(|past| format!("{} {}: {}", past.version, past.settings, past.changed.join(" ")));
-        assert_eq!(told.collect::<Vec<_>>(), ["1.0.0 s3: version PORT", "2.0.0 s2: version", "1.0.0 s1: "]);
+        assert_eq!(shown.collect::<Vec<_>>(), ["1.0.0 s3: version PORT", "2.0.0 s2: version", "1.0.0 s1: "]);
     }
 
     #[test]
-    fn a_way_back_names_the_quarantined_pairs_that_it_passes_over() {
+    fn a_rollback_lists_the_quarantined_revisions_that_it_skips() {
         let mut state = cluster();
         quarantine(&mut state, "2.0.0");
         let app = &state.apps[&samples::app()];
@@ -315,11 +317,11 @@ mod tests {
         assert_eq!((passed.len(), passed[0].version.as_str()), (1, "2.0.0"));
         assert!(passed[0].unusable.starts_with("quarantined: health check ready failed"), "{passed:?}");
         assert_eq!(passed_over(&state, app, &revision("2.0.0", 2)), Some(Vec::new()));
-        assert_eq!(passed_over(&state, app, &revision("1.0.0", 3)), None, "that is where the app is");
+        assert_eq!(passed_over(&state, app, &revision("1.0.0", 3)), None, "the current revision");
     }
 
     #[test]
-    fn a_plan_tells_by_its_steps_what_it_is_for() {
+    fn the_goal_of_a_plan_is_inferred_from_its_steps() {
         let rollout = samples::rollout(Phase::Preparing, [Step::Planned]);
         let because = |to: &str, because: Because| {
             let mut plan = Plan::clone(&rollout.plan);
