@@ -1,4 +1,4 @@
-//! The only place that reads time (`clippy.toml` forbids it elsewhere). Decisions take the time as an argument.
+//! The only place that reads the clock (`clippy.toml` forbids it elsewhere). Other code takes the time as an argument.
 
 pub use relupd_core::clock::Monotonic;
 
@@ -19,7 +19,7 @@ pub fn monotonic() -> Monotonic {
     Monotonic::from_start(instant().saturating_duration_since(start))
 }
 
-/// The wall clock, for certificates and for people. Never use it for a deadline.
+/// The wall clock, for certificates and for display. Never use it for a deadline.
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "the one place that reads the wall clock")]
 pub fn wall() -> Timestamp {

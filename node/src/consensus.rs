@@ -1,10 +1,10 @@
-//! Consensus: a raft member that replicates a deterministic state machine without knowing what it is about.
+//! Consensus: a raft member that replicates any deterministic state machine.
 //!
-//! [`start`] turns a [`Storage`], a [`StateMachine`] and a [`RaftNetwork`] into a running member. One thread
-//! owns all three. Everybody else uses the [`Handle`], and the daemon watches the [`Exit`].
+//! [`start`] turns a [`Storage`], a [`StateMachine`] and a [`RaftNetwork`] into a running member. One thread owns all
+//! three. Other code uses the [`Handle`], and the daemon watches the [`Exit`].
 //!
-//! Invariants: nothing is acknowledged before it is synced on this disk and on those of a majority; every
-//! later view contains what was acknowledged; a member whose state file fails stops.
+//! Invariants: nothing is acknowledged until it is synced locally and on a majority; every later view contains what was
+//! acknowledged; a member stops if its state file fails.
 
 mod error;
 mod handle;
@@ -45,44 +45,42 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
-/// The state machine's own error: it cannot read an entry or a snapshot.
+/// The state machine cannot read an entry or a snapshot.
 pub type MachineError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A deterministic state machine: the same entries in the same order give the same state and the same
 /// outcomes on every member.
 ///
-/// An entry may be applied twice, under different indices, because a proposer that has lost its leader
-/// proposes again. Therefore entries carry ids, and applying one again must return the first outcome and
-/// change nothing.
+/// An entry may be applied twice, at different indices, because a proposer retries when it loses its leader. Entries
+/// therefore carry ids, and applying a duplicate must return the first outcome and change nothing.
 pub trait StateMachine: Send + 'static {
     /// A cheap immutable copy of the state, typically an `Arc`. It is published after each batch of applied
     /// entries, before the proposers get their outcomes.
     type View: Clone + Send + Sync + 'static;
 
-    /// The answer to one entry. It never leaves the member that applied the entry.
+    /// The result of applying one entry. It never leaves the member that applied the entry.
     type Outcome: Send + 'static;
 
-    /// Checks whether a peer may propose this entry; the network has proved who the peer is. Called before a
-    /// forwarded entry goes into the log. The peer is told the error.
+    /// Checks whether an authenticated peer may propose this entry. Called before a forwarded entry is appended to the
+    /// log. The error is sent back to the peer.
     fn admit(peer: NodeId, entry: &[u8]) -> Result<(), MachineError>;
 
     /// Applies one committed entry.
     ///
     /// # Errors
-    /// Only if the entry cannot be read, e.g. because a newer version wrote it. The member then stops:
-    /// skipping what others apply would make the states differ. A rejected command is an outcome, not an
-    /// error.
+    /// Only if the entry cannot be read, e.g. because a newer version wrote it. The member then stops, because skipping
+    /// the entry would make the states diverge. A rejected command is an outcome, not an error.
     fn apply(&mut self, index: u64, entry: &[u8]) -> Result<Self::Outcome, MachineError>;
 
-    /// The whole state, for [`StateMachine::restore`] on any member.
+    /// Serializes the whole state, for [`StateMachine::restore`] on any member.
     fn snapshot(&self) -> Bytes;
 
-    /// Replaces the state by that of a snapshot. If the snapshot cannot be read, the member stops.
+    /// Replaces the state with a snapshot. If the snapshot cannot be read, the member stops.
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError>;
 
     fn view(&self) -> Self::View;
 
-    /// Whether the state has ruled out a return to a relupd that knows no journal beside the state file.
+    /// Whether the state rules out a downgrade to a relupd that cannot read the state file's journal.
     fn allows_journal(&self) -> bool {
         true
     }
@@ -91,33 +89,31 @@ pub trait StateMachine: Send + 'static {
 /// Carries raft messages and forwarded requests between members. It also knows the members' addresses.
 #[async_trait]
 pub trait RaftNetwork: Send + Sync + 'static {
-    /// Queues a message and returns at once; called from a thread outside the runtime. Messages to one peer
-    /// keep their order. A message may get lost: raft repairs that, and does so sooner if the network reports
-    /// the loss to `Handle::report_unreachable`.
+    /// Queues a message without blocking; called from a thread outside the runtime. Messages to one peer keep their
+    /// order. Raft recovers from lost messages, and does so sooner if the network calls `Handle::report_unreachable`.
     fn send(&self, to: RaftId, message: Bytes);
 
-    /// Sends a request to a peer's `Handle::serve_forward` and returns its answer.
+    /// Sends a request to a peer's `Handle::serve_forward` and returns the reply.
     async fn forward(&self, to: RaftId, request: Bytes) -> Result<Bytes, ForwardError>;
 }
 
 /// Timing and sizes of one member. All members of a cluster must use the same timing.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Raft's unit of time. A member that got no CPU for a while makes up for one tick only: on a busy
-    /// machine elections come later instead of all at once.
+    /// Raft's unit of time. A member that was starved of CPU catches up by only one tick, so on a busy machine
+    /// elections are delayed instead of all firing at once.
     pub tick: Duration,
-    /// Ticks without a leader before an election. Raft draws between one and two times this number, and the
-    /// first tick may come at once: 500 ms at least, 1.1 s at most. So a lost leader is replaced within about
-    /// 1.2 s, or twice that if the first vote is split.
+    /// Ticks without a leader before an election. Raft picks a random timeout of one to two times this number, and the
+    /// first tick may fire immediately, which gives 500 ms to 1.1 s. A lost leader is therefore replaced within about
+    /// 1.2 s, or twice that after a split vote.
     pub election_ticks: usize,
-    /// Ticks between heartbeats: 2 x 100 ms = 200 ms. A heartbeat may be 300 ms late, or one lost and the
-    /// next 100 ms late, before a follower starts an election. Ticks and heartbeats are most of what an idle
-    /// daemon does besides gossip. 50 ms and three ticks would leave the same margin, but cost twice as many
-    /// ticks and a third more heartbeats.
+    /// Ticks between heartbeats: 2 x 100 ms = 200 ms. A heartbeat may be 300 ms late, or one lost and the next 100 ms
+    /// late, before a follower starts an election. Apart from gossip, ticks and heartbeats are most of an idle daemon's
+    /// work. Three ticks of 50 ms would leave the same margin, but cost twice the ticks and a third more heartbeats.
     pub heartbeat_ticks: usize,
-    /// Applied entries between two snapshots. At some 500 bytes per entry: about 1 MB of log.
+    /// Applied entries between snapshots. At roughly 500 bytes per entry, that is about 1 MB of log.
     pub snapshot_every: u64,
-    /// Entries kept behind a snapshot, so that a member that was away briefly catches up from the log.
+    /// Entries retained before a snapshot, so that a member can catch up from the log after a short outage.
     pub keep_entries: u64,
     /// How long a proposal tries to reach a leader and waits for its outcome.
     pub propose_timeout: Duration,
@@ -125,9 +121,9 @@ pub struct Options {
     pub read_timeout: Duration,
     /// A snapshot that is not acknowledged within this time is sent again.
     pub snapshot_retry: Duration,
-    /// How long a leader that shuts down waits for its successor.
+    /// How long a leader waits for a successor during shutdown.
     pub handover_timeout: Duration,
-    /// How long the news of a commit waits for another entry to carry it to the peers.
+    /// How long a commit notice is delayed in the hope that it can piggyback on the next entry.
     pub notice_delay: Duration,
 }
 
@@ -156,24 +152,23 @@ impl Options {
     }
 }
 
-/// Starts the member that owns this state file. `life` is a random number that tells this start from earlier
-/// ones.
+/// Starts the member that owns this state file. `start_id` is a random number that is unique to this start.
 pub fn start<S: StateMachine>(
     storage: Storage,
     machine: S,
     network: Arc<dyn RaftNetwork>,
     options: Options,
-    slot: u64,
+    start_id: u64,
 ) -> Result<(Handle<S>, Exit), MemberStartError> {
     let (id, tick) = (storage.owner().raft, options.tick);
     let outbox = to_network(Arc::clone(&network));
-    let (member, published) = new_member(storage, machine, outbox, options.clone(), slot)?;
+    let (member, published) = new_member(storage, machine, outbox, options.clone(), start_id)?;
     let (inbox, inputs) = mpsc::channel();
     let (ended, exit) = oneshot::channel();
     std::thread::Builder::new()
         .name("consensus".to_owned())
         .spawn(move || {
-            // Nobody may be waiting for the result; the closed channels of the handle tell the others.
+            // The `Exit` may have been dropped. Users of the handle see its channels close.
             let _ = ended.send(run(member, &inputs, tick));
         })
         .map_err(MemberStartError::Thread)?;
@@ -202,7 +197,7 @@ fn new_member<S: StateMachine>(
     mut machine: S,
     outbox: Outbox,
     options: Options,
-    slot: u64,
+    start_id: u64,
 ) -> Result<(RaftMember<S>, Subscriptions<S::View>), MemberStartError> {
     let snapshot = storage.last_snapshot();
     if !snapshot.is_empty() {
@@ -219,25 +214,25 @@ fn new_member<S: StateMachine>(
         membership: RaftMembership::from(snapshot.get_metadata().get_conf_state()).into(),
         peers: BTreeMap::new(),
     });
-    let nobody = Leadership { term: 0, leader: None, is_self: false };
-    let (leadership, leadership_seen) = watch::channel(nobody);
+    let leaderless = Leadership { term: 0, leader: None, is_self: false };
+    let (leadership, leadership_seen) = watch::channel(leaderless);
     let published = Published { views, status, leadership };
-    let member = RaftMember::new(storage, machine, outbox, published, options, slot)?;
+    let member = RaftMember::new(storage, machine, outbox, published, options, start_id)?;
     Ok((member, Subscriptions { views: views_seen, status: status_seen, leadership: leadership_seen }))
 }
 
 fn to_network(network: Arc<dyn RaftNetwork>) -> Outbox {
     Box::new(move |message| match message.write_to_bytes() {
         Ok(bytes) => network.send(RaftId(message.to), Bytes::from(bytes)),
-        Err(error) => tracing::error!(%error, "a raft message cannot be encoded"),
+        Err(error) => tracing::error!(%error, "cannot encode a raft message"),
     })
 }
 
-/// Inputs taken before raft gets to write: enough to share one sync among all that wait, and few enough to
-/// keep heartbeats going.
+/// Inputs handled before raft writes: enough for all waiting proposals to share one sync, but not enough to delay
+/// heartbeats.
 const MAX_BATCH: usize = 1024;
 
-/// The member's thread. Runs until the member is told to stop, every handle is gone, or the state file fails.
+/// The member's thread. Runs until shutdown is requested, every handle is dropped, or the state file fails.
 fn run<S: StateMachine>(
     mut member: RaftMember<S>,
     inbox: &Receiver<MemberInput<S::Outcome>>,
@@ -258,7 +253,7 @@ fn run<S: StateMachine>(
         match input {
             Ok(input) => take_batch(&mut member, inbox, input, monotonic()),
             Err(RecvTimeoutError::Timeout) => {}
-            // Without a handle no message can arrive any more.
+            // Without a handle, no more messages can arrive.
             Err(RecvTimeoutError::Disconnected) => return member.finish(),
         }
         let now = monotonic();
@@ -286,7 +281,7 @@ fn take_batch<S: StateMachine>(
     }
 }
 
-/// Passes the log of raft-rs on to tracing.
+/// Forwards raft-rs log records to tracing.
 struct RaftLogDrain;
 
 fn raft_logger() -> Logger {
@@ -307,8 +302,8 @@ impl Drain for RaftLogDrain {
     }
 }
 
-/// raft-rs reports every election and every vote at info, and warns about a lost quorum. The member itself
-/// logs what operators need of that, once.
+/// raft-rs logs every election and vote at info, and warns about a lost quorum. The member logs the part that matters
+/// to operators itself, once.
 fn tracing_level(level: Level) -> tracing::Level {
     match level {
         Level::Critical | Level::Error => tracing::Level::ERROR,

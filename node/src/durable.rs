@@ -1,4 +1,4 @@
-//! Changes small files and names so that a crash or a power cut at any point leaves the old or the new one, complete.
+//! Atomic, durable updates of small files and links: a crash or power loss leaves the complete old or new version.
 
 use crate::fail_point;
 use std::fs::{self, File};
@@ -11,7 +11,7 @@ pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> 
     let directory = path.parent().unwrap_or(Path::new("/"));
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = directory.join(format!(".{name}.new"));
-    remove_if_there(&temporary)?;
+    remove_if_exists(&temporary)?;
     fail_point::file("create", path)?;
     let mut file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
     // The app's user must be able to read it, whatever the daemon's umask.
@@ -25,12 +25,12 @@ pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> 
     sync_directory(directory)
 }
 
-/// Points a symbolic link to `to`, in one step if the link exists already.
+/// Points a symbolic link at `to`, atomically if the link already exists.
 pub(crate) fn link(path: &Path, to: &Path) -> io::Result<()> {
     let directory = path.parent().unwrap_or(Path::new("/"));
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = directory.join(format!(".{name}.new"));
-    remove_if_there(&temporary)?;
+    remove_if_exists(&temporary)?;
     fail_point::file("link", path)?;
     std::os::unix::fs::symlink(to, &temporary)?;
     fail_point::file("rename", path)?;
@@ -41,30 +41,30 @@ pub(crate) fn link(path: &Path, to: &Path) -> io::Result<()> {
 /// Removes a file so that it stays removed after a crash.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     fail_point::file("remove", path)?;
-    remove_if_there(path)?;
+    remove_if_exists(path)?;
     sync_directory(path.parent().unwrap_or(Path::new("/")))
 }
 
-/// Flushes the names in a directory.
+/// Syncs a directory's entries.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     fail_point::file("fsync", path)?;
     File::open(path)?.sync_all()
 }
 
-fn remove_if_there(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
-/// Runs file work on a thread that may block.
+/// Runs file I/O on a thread that may block.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // The runtime cancels blocking work only while it shuts down. Whoever waits here is dropped with it.
+            // The runtime cancels blocking work only during shutdown, which also drops the task waiting here.
             Err(_) => std::future::pending().await,
         },
     }

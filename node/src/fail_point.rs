@@ -1,17 +1,13 @@
-//! Fail points for tests: before each operation on a disk, and on both sides of each request to a VM and of each step
-//! of an agent. A test makes the daemon stop there while it breaks something, or makes the operation fail. The name
-//! of a point says what is about to happen and to what, so a recording run finds all points and nobody keeps a list.
-//! Without the feature `testing` they do nothing.
+//! Fail points for tests: before each disk operation, and before and after each VM request and each agent step. A test
+//! can pause the daemon at a point while it breaks something, or make the operation fail. A point is named after its
+//! operation and target, so a recording run finds all points and there is no list to maintain. Without the `testing`
+//! feature they do nothing.
 
 use relupd_core::format::Format;
 use std::io;
 use std::path::Path;
 
-/// A point before an operation on the file system, which may block.
-///
-/// # Errors
-///
-/// With the error that a test asked for.
+/// A point before a file system operation. May block, or return the error that a test injected.
 #[inline]
 pub(crate) fn file(operation: &str, path: &Path) -> io::Result<()> {
     #[cfg(feature = "testing")]
@@ -28,7 +24,7 @@ pub(crate) async fn step(what: &str, of: &str) {
     let _ = (what, of);
 }
 
-/// Whether to lose the answer to this request, together with its connection.
+/// Whether to drop the reply to this request, together with its connection.
 #[inline]
 pub(crate) fn loses(request: &str) -> bool {
     #[cfg(feature = "testing")]
@@ -40,7 +36,7 @@ pub(crate) fn loses(request: &str) -> bool {
     }
 }
 
-/// The format for a new cluster, if a test asked for another than the newest.
+/// The format for a new cluster, if a test overrides the default, which is the newest.
 #[inline]
 pub(crate) fn format() -> Option<Format> {
     #[cfg(feature = "testing")]
@@ -60,13 +56,13 @@ pub(crate) fn boot() -> Option<String> {
 
 #[cfg(feature = "testing")]
 mod armed {
-    //! Carries out what a test has ordered. `RELUPD_FAIL_POINTS` names a directory with these files:
-    //!   - `order`, written by the test: the point to watch for, and what to do there. While it exists, points are
-    //!     recorded. Once it is gone, the daemon continues wherever it was held, and no operation fails any more;
-    //!   - `trace`, with a line for each passage of a point. Passages are counted in this file, not in memory, so that a
-    //!     restarted daemon continues to count;
+    //! Carries out a test's instructions. `RELUPD_FAIL_POINTS` names a directory with these files:
+    //!   - `order`, written by the test: the point to watch for, and what to do there. Points are recorded while it
+    //!     exists. Once it is removed, the daemon resumes wherever it was held, and operations stop failing;
+    //!   - `trace`, with a line for each time a point is passed. Passes are counted in this file, not in memory, so
+    //!     that the count survives a daemon restart;
     //!   - `hit`, created when the point is reached;
-    //!   - `boot`, which replaces the kernel's boot id, because no test can change that.
+    //!   - `boot`, which replaces the kernel's boot id, because a test cannot change that.
 
     use serde::Deserialize;
     use std::fs::{self, File};
@@ -78,7 +74,7 @@ mod armed {
     const VARIABLE: &str = "RELUPD_FAIL_POINTS";
 
     /// How often to check whether a point is still held.
-    const LOOK: Duration = Duration::from_millis(2);
+    const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
     static DIRECTORY: LazyLock<Option<PathBuf>> =
         LazyLock::new(|| std::env::var_os(VARIABLE).map(PathBuf::from));
@@ -87,9 +83,9 @@ mod armed {
     struct Order {
         /// `None` only records.
         point: Option<String>,
-        /// Counts passages from the first one of this point on; `None` counts from the order on.
+        /// Count passes from when this point is first reached; `None` counts from when the order was written.
         since: Option<String>,
-        /// The number of the passage, beginning with 1.
+        /// The pass to act on, starting at 1.
         passage: usize,
         action: Action,
     }
@@ -97,19 +93,19 @@ mod armed {
     #[derive(Deserialize)]
     #[serde(rename_all = "kebab-case")]
     enum Action {
-        /// Stop until the order is gone.
+        /// Pause until the order is removed.
         Hold,
-        /// Fail with this errno, from this passage until the order is gone.
+        /// Fail with this errno, from this pass until the order is removed.
         Fail {
             errno: i32,
             #[serde(rename = "whom")]
             operations: Operations,
         },
-        /// Lose the answer and the connection.
+        /// Drop the reply and the connection.
         Lose,
     }
 
-    /// The operations that fail from the point on.
+    /// The operations that fail once the point is reached.
     #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
     #[serde(rename_all = "kebab-case")]
     enum Operations {
@@ -122,7 +118,7 @@ mod armed {
     }
 
     enum Reaction {
-        AppCredentials,
+        Proceed,
         Hold,
         Fail(i32),
         Lose,
@@ -134,11 +130,11 @@ mod armed {
             Reaction::Fail(errno) => Err(io::Error::from_raw_os_error(errno)),
             Reaction::Hold => {
                 while is_held(directory) {
-                    std::thread::sleep(LOOK);
+                    std::thread::sleep(POLL_INTERVAL);
                 }
                 Ok(())
             }
-            Reaction::AppCredentials | Reaction::Lose => Ok(()),
+            Reaction::Proceed | Reaction::Lose => Ok(()),
         }
     }
 
@@ -146,7 +142,7 @@ mod armed {
         let Some(directory) = &*DIRECTORY else { return };
         if let Reaction::Hold = reach(directory, what, of) {
             while is_held(directory) {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -165,14 +161,14 @@ mod armed {
     }
 
     fn reach(directory: &Path, what: &str, of: &str) -> Reaction {
-        let Some(order) = order(directory) else { return Reaction::AppCredentials };
+        let Some(order) = order(directory) else { return Reaction::Proceed };
         let name = format!("{what} {of}");
-        let passage = record(directory, &name, order.since.as_deref())
-            .expect("the test's own directory can be written to");
+        let passage =
+            record(directory, &name, order.since.as_deref()).expect("the test's directory is writable");
         let (hit, aimed) = (directory.join("hit"), order.point.as_deref() == Some(&name));
         let reached = aimed && passage == order.passage;
         if reached {
-            fs::write(&hit, &name).expect("the test's own directory can be written to");
+            fs::write(&hit, &name).expect("the test's directory is writable");
         }
         match order.action {
             Action::Hold if reached => Reaction::Hold,
@@ -184,19 +180,19 @@ mod armed {
                     Operations::Growing => ["create", "write", "mkdir"].contains(&what),
                     Operations::All => true,
                 };
-                if fails { Reaction::Fail(errno) } else { Reaction::AppCredentials }
+                if fails { Reaction::Fail(errno) } else { Reaction::Proceed }
             }
-            Action::Hold | Action::Lose | Action::Fail { .. } => Reaction::AppCredentials,
+            Action::Hold | Action::Lose | Action::Fail { .. } => Reaction::Proceed,
         }
     }
 
-    /// Reads the current order. The test replaces the file as a whole.
+    /// Reads the current order. The test replaces the file atomically.
     fn order(directory: &Path) -> Option<Order> {
         let text = fs::read(directory.join("order")).ok()?;
-        Some(serde_json::from_slice(&text).expect("the test writes orders that can be read"))
+        Some(serde_json::from_slice(&text).expect("the test writes valid orders"))
     }
 
-    /// Records a passage and returns its number; 0 if it does not count yet.
+    /// Records a pass and returns its number; 0 if counting has not started yet.
     fn record(directory: &Path, name: &str, since: Option<&str>) -> io::Result<usize> {
         let path = directory.join("trace");
         let mut trace = File::options().create(true).append(true).open(&path)?;
@@ -206,7 +202,7 @@ mod armed {
         Ok(counted.filter(|line| *line == name).count())
     }
 
-    /// The last two parts of a path, which are the same on every host.
+    /// The last two components of a path, which are the same on every host.
     fn tail(path: &Path) -> String {
         let parts: Vec<_> = path.components().rev().take(2).collect();
         let parts: PathBuf = parts.into_iter().rev().collect();

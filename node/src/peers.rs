@@ -1,4 +1,4 @@
-//! Requests between daemons: each question and its answer have a stream of their own.
+//! Requests between daemons. Each request and its reply use their own stream.
 
 use crate::membership::PeerList;
 use crate::transport::{ConnectError, Connection, Exchange, Protocol, StreamError, Transport};
@@ -9,11 +9,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Why another daemon did not answer.
+/// Why another daemon did not reply.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
-    /// The cluster has no such node, or no longer.
-    #[error("it is no node of this cluster")]
+    /// The node never joined the cluster, or was removed.
+    #[error("it is not a node of this cluster")]
     Stranger,
     #[error(transparent)]
     Connect(#[from] ConnectError),
@@ -29,40 +29,34 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Connects through `transport` to the addresses in `roster`.
+    /// Connects through `transport` to the addresses in `peer_list`.
     #[must_use]
     pub const fn new(transport: Transport, peer_list: watch::Receiver<Arc<PeerList>>) -> Self {
         Self { transport, peer_list }
     }
 
-    /// A connection to this node at its current address.
-    ///
-    /// # Errors
-    /// When the cluster has no such node, or the host there does not prove to be it.
+    /// Connects to a node at its current address. Fails if the node is unknown, or the host cannot authenticate as it.
     pub async fn connect(&self, node: NodeId, protocol: Protocol) -> Result<Connection, PeerError> {
         let address = self.peer_list.borrow().get(&node).copied().ok_or(PeerError::Stranger)?;
         Ok(self.transport.connect(node, address, protocol).await?)
     }
 
-    /// Asks one question. `limit` bounds the length of the answer, `patience` the time until it is complete.
-    ///
-    /// # Errors
-    /// When there is no answer.
+    /// Sends one request. `limit` bounds the size of the reply, and `timeout` the time until it is complete.
     pub async fn ask(
         &self,
         node: NodeId,
         protocol: Protocol,
-        question: &[u8],
+        request: &[u8],
         limit: usize,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, PeerError> {
         let connection = self.connect(node, protocol).await?;
-        Ok(connection.request(question, limit, patience).await?)
+        Ok(connection.request(request, limit, timeout).await?)
     }
 }
 
-/// Answers all questions of a connection, concurrently, until it ends. Returns the answers that are
-/// unfinished then; dropping them cancels them.
+/// Serves a connection's requests concurrently until it closes. Returns the unfinished handlers; dropping them cancels
+/// them.
 pub(crate) async fn answer_each<F>(connection: &Connection, answer: impl Fn(Exchange) -> F) -> JoinSet<()>
 where
     F: Future<Output = ()> + Send + 'static,
@@ -76,7 +70,7 @@ where
                     answers.spawn(answer(exchange));
                 }
                 Err(error) => {
-                    tracing::debug!(peer = %connection.node(), %error, "a connection has ended");
+                    tracing::debug!(peer = %connection.node(), %error, "a connection ended");
                     return answers;
                 }
             },

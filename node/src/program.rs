@@ -9,19 +9,19 @@ const FACTS: &str = "../lib/relupd/package";
 /// The running program and the package that installed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
-    /// The package's version, else the program's own.
+    /// The package's version, or the program's own if there is no package.
     pub version: String,
     /// The package's architecture; `None` if no package installed the program.
     pub architecture: Option<String>,
 }
 
-/// The file of this program. After a package has replaced it, that is the new one.
+/// The path of this executable. After a package upgrade, it refers to the new one.
 pub(crate) fn path() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     PATH.get_or_init(|| std::env::current_exe().unwrap_or_else(|_| "/usr/bin/relupd".into()))
 }
 
-/// The facts of this process. Call it early: a package that is installed later replaces the file.
+/// The version and package of this process. Call this early, because a later package upgrade replaces the file.
 pub fn program() -> &'static Program {
     static PROGRAM: OnceLock<Program> = OnceLock::new();
     PROGRAM.get_or_init(|| {
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_is_what_its_package_says_and_else_what_it_was_built_as() {
+    fn the_package_version_overrides_the_build_version() {
         let packaged = Program::from_facts("version 9.1-2\narchitecture arm64\n");
         assert_eq!(packaged, Program { version: "9.1-2".to_owned(), architecture: Some("arm64".to_owned()) });
         let bare = Program::from_facts("");

@@ -1,4 +1,4 @@
-//! Errors of consensus. Each says what is known about the effect, and what to do next.
+//! Consensus errors. Each states what is known about the effect, and what to do next.
 
 use super::MachineError;
 use relupd_core::ids::{ClusterId, NodeId, RaftId};
@@ -7,84 +7,81 @@ use std::time::Duration;
 
 #[derive(Debug, thiserror::Error)]
 pub enum MemberStartError {
-    #[error(
-        "the stored state cannot be restored: it was written by another version of relupd, or is damaged"
-    )]
+    #[error("cannot restore the stored state: it is corrupt or was written by another relupd version")]
     Restore(#[source] MachineError),
     #[error("raft refused to start from the stored state")]
     Raft(#[source] raft::Error),
-    #[error("cannot start the thread of the consensus member")]
+    #[error("cannot start the consensus thread")]
     Thread(#[source] std::io::Error),
 }
 
-/// Why a member ended by itself. The daemon must stop with it: this node may no longer keep what it has
-/// promised to the other members.
+/// Why a member stopped unexpectedly. The daemon must exit too, because this node might otherwise break its promises to
+/// the other members.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberError {
     #[error("the consensus member stopped because its state file failed")]
     Storage(#[from] StorageError),
-    #[error("a snapshot from the leader cannot be restored: is this relupd older than the leader's?")]
+    #[error("cannot restore the leader's snapshot; hint: check if the leader runs a newer relupd")]
     Restore(#[source] MachineError),
-    #[error("entry {index} of the log cannot be applied: is this relupd older than the leader's?")]
+    #[error("cannot apply log entry {index}; hint: check if the leader runs a newer relupd")]
     Apply {
         index: u64,
         #[source]
         source: MachineError,
     },
-    #[error("entry {index} of the log is damaged: {reason}")]
+    #[error("log entry {index} is corrupt: {reason}")]
     Entry { index: u64, reason: String },
     #[error("raft stopped with an error")]
     Raft(#[source] raft::Error),
-    #[error("the consensus member panicked; the log has the details")]
+    #[error("the consensus member panicked; hint: see the daemon's log for details")]
     Panicked,
 }
 
 /// Why a proposal has no outcome.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ProposeError {
-    /// No leader took it. It was not applied and never will be.
-    #[error("no quorum: no leader took the proposal within {}; nothing was changed. Check with `relupctl cluster status` which voters are reachable", humantime::format_duration(*after))]
+    /// No leader accepted it. It was not applied and never will be.
+    #[error("no quorum: no leader accepted the proposal within {}, so nothing was changed; hint: run `relupctl cluster status` to see which voters are reachable", humantime::format_duration(*after))]
     NoQuorum { after: Duration },
-    /// A leader may have taken it before contact was lost. Proposing the same entry again is safe, because
-    /// entries carry ids.
+    /// A leader may have accepted it before contact was lost. Retrying is safe, because entries carry ids.
     #[error(
-        "outcome unknown: contact with the leader was lost, and the command may or may not take effect. Look at the \
-         state, or send the same command again"
+        "outcome unknown: contact with the leader was lost, and the command may or may not take effect; hint: check \
+         the current state, or retry the command"
     )]
     Unknown,
     #[error("the proposal was refused: {reason}")]
     Refused { reason: String },
-    #[error("this daemon is shutting down; send the command to another node")]
+    #[error("this daemon is shutting down; hint: send the command to another node")]
     Stopped,
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ReadError {
-    #[error("no quorum: no leader confirmed the read within {}. Check with `relupctl cluster status` which voters are reachable", humantime::format_duration(*after))]
+    #[error("no quorum: no leader confirmed the read within {}; hint: run `relupctl cluster status` to see which voters are reachable", humantime::format_duration(*after))]
     NoQuorum { after: Duration },
-    #[error("this daemon is shutting down; ask another node")]
+    #[error("this daemon is shutting down; hint: try another node")]
     Stopped,
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum TransferError {
-    #[error("leadership was not handed to raft id {to}: {reason}")]
+    #[error("cannot transfer leadership to raft id {to}: {reason}")]
     Refused { to: RaftId, reason: String },
-    #[error("raft id {to} did not take over within {}; leadership stays where it is", humantime::format_duration(*after))]
+    #[error("raft id {to} did not take over within {}, so the leader is unchanged", humantime::format_duration(*after))]
     NotTakenOver { to: RaftId, after: Duration },
-    #[error("this daemon is shutting down; ask another node")]
+    #[error("this daemon is shutting down; hint: try another node")]
     Stopped,
 }
 
 /// Why a raft message was not accepted.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ReceiveError {
-    #[error("raft id {from} sent a message that is not a raft message: {reason}")]
+    #[error("raft id {from} sent a malformed raft message: {reason}")]
     Malformed { from: RaftId, reason: String },
-    /// The message claims another sender than the connection has proved. Close the connection.
-    #[error("raft id {from} sent a message in the name of raft id {claimed}")]
+    /// The message's sender is not the peer that the connection authenticated. Close the connection.
+    #[error("raft id {from} sent a message that claims to be from raft id {claimed}")]
     WrongSender { from: RaftId, claimed: RaftId },
-    /// The sender has a wrong address for this node.
+    /// The sender has the wrong address for this node.
     #[error("raft id {from} sent a message for raft id {meant} to raft id {here}")]
     WrongReceiver { from: RaftId, meant: RaftId, here: RaftId },
     #[error("raft id {from} sent a message of kind {kind}, which members never send to each other")]
@@ -93,22 +90,22 @@ pub enum ReceiveError {
     Stopped,
 }
 
-/// Why a forwarded request got no answer.
+/// Why a forwarded request got no reply.
 #[derive(Debug, thiserror::Error)]
 pub enum ForwardError {
     /// It never left this node, so it had no effect.
-    #[error("raft id {to} cannot be reached: {reason}")]
+    #[error("cannot reach raft id {to}: {reason}")]
     NotSent { to: RaftId, reason: String },
     /// It may have arrived.
-    #[error("no answer from raft id {to}: {reason}")]
+    #[error("no reply from raft id {to}: {reason}")]
     NoAnswer { to: RaftId, reason: String },
 }
 
-/// The state file cannot be used. After such an error nothing more may be acknowledged.
+/// The state file cannot be used. After such an error, nothing more may be acknowledged.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     #[error(
-        "cannot open the state file {path}: is another relupd running on it, or does it belong to another user?"
+        "cannot open the state file {path}; hint: check that no other relupd is using it, and that this user owns it"
     )]
     Open {
         path: PathBuf,
@@ -116,38 +113,38 @@ pub enum StorageError {
         source: Box<redb::DatabaseError>,
     },
     #[error(
-        "the state file {path} belongs to node {node} of cluster {cluster}, and this is node {this_node} of cluster \
-         {this_cluster}. Point state_dir at this node's own directory, or move the foreign one away and join again"
+        "the state file {path} belongs to node {node} of cluster {cluster}, but this is node {this_node} of cluster \
+         {this_cluster}; hint: point state_dir at this node's own directory, or move this one aside and join again"
     )]
     Foreign { path: PathBuf, cluster: ClusterId, node: NodeId, this_cluster: ClusterId, this_node: NodeId },
-    #[error("the state file {path} is empty: run `relupctl cluster init` or `relupctl cluster join` first")]
+    #[error("the state file {path} is empty; hint: run `relupctl cluster init` or `relupctl cluster join`")]
     Empty { path: PathBuf },
     #[error(
-        "the state file {path} is already in use by node {node} of cluster {cluster}; to start anew move it away first"
+        "the state file {path} is already in use by node {node} of cluster {cluster}; hint: move it aside to start over"
     )]
     InUse { path: PathBuf, cluster: ClusterId, node: NodeId },
     #[error(
-        "the state file {path} has format {found}, this relupd knows {known}: use the relupd that wrote it"
+        "the state file {path} has format {found}, this relupd supports {known}; hint: use the version that wrote it"
     )]
     Format { path: PathBuf, found: u32, known: u32 },
     #[error(
-        "the state file {path} is damaged: {what}. Move it away and let this node join again under a new raft id"
+        "the state file {path} is corrupt: {what}; hint: move it aside and rejoin this node under a new raft id"
     )]
     Damaged { path: PathBuf, what: String },
-    #[error("cannot read the state file {path}: check the disk")]
+    #[error("cannot read the state file {path}; hint: check the disk")]
     Read {
         path: PathBuf,
         #[source]
         source: Box<redb::Error>,
     },
-    #[error("cannot write the state file {path}: check for a full or failing disk, then start relupd again")]
+    #[error("cannot write the state file {path}; hint: check for a full or failing disk, then start relupd")]
     Write {
         path: PathBuf,
         #[source]
         source: Box<redb::Error>,
     },
     #[error(
-        "cannot remove the state file {path} of an attempt that was interrupted; remove it by hand and try again"
+        "cannot remove the state file {path} left by an interrupted attempt; hint: remove it manually and try again"
     )]
     Remove {
         path: PathBuf,

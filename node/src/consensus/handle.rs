@@ -1,4 +1,4 @@
-//! How the rest of the daemon talks to the member: the handle, the status that it publishes, and its end.
+//! The daemon's interface to the member: its handle, its published status and its exit.
 
 use super::error::{MemberError, ProposeError, ReadError, ReceiveError, TransferError};
 use super::member::{AppliedEntry, MemberInput};
@@ -22,7 +22,7 @@ pub struct Handle<S: StateMachine> {
     shared: Arc<HandleInner<S>>,
 }
 
-/// Reads which sender a raft message claims.
+/// Returns the sender that a raft message claims to be from.
 pub(super) fn claimed_sender(message: &[u8]) -> Option<RaftId> {
     let message = Message::parse_from_bytes(message).ok()?;
     (message.from != 0).then_some(RaftId(message.from))
@@ -44,12 +44,12 @@ pub(super) struct HandleInner<S: StateMachine> {
     pub(super) leadership: watch::Receiver<Leadership>,
 }
 
-/// Resolves when the member has ended, on request or because of an error.
+/// Resolves when the member has stopped, on request or because of an error.
 #[derive(Debug)]
 pub struct Exit(pub(super) oneshot::Receiver<Result<(), MemberError>>);
 
 impl Exit {
-    /// Waits for the end. After an error the daemon must stop, too.
+    /// Waits for the member to stop. After an error, the daemon must exit too.
     pub async fn wait(self) -> Result<(), MemberError> {
         self.0.await.unwrap_or(Err(MemberError::Panicked))
     }
@@ -65,30 +65,30 @@ impl<S: StateMachine> Handle<S> {
         self.shared.id
     }
 
-    /// Proposes an entry from any node. Returns what applying it on this node answered. The entry may be
-    /// proposed several times until its outcome is known, so it must carry an id of its own.
+    /// Proposes an entry from any node, and returns the outcome of applying it locally. The entry is retried until its
+    /// outcome is known, so it must carry a unique id.
     pub async fn propose(&self, entry: Bytes) -> Result<S::Outcome, ProposeError> {
         match self.proposer().propose(Payload::Command(entry)).await? {
             AppliedEntry::Command(outcome) => Ok(outcome),
             AppliedEntry::Refused(reason) => Err(ProposeError::Refused { reason }),
             AppliedEntry::Membership(_) => {
-                unreachable!("a command is not a change of membership")
+                unreachable!("a command is not a membership change")
             }
         }
     }
 
-    /// Changes voters and learners, from any node. Returns the configuration right after the change, which is
-    /// a joint one if the change names more than one id.
+    /// Changes voters and learners, from any node. Returns the configuration right after the change, which is joint if
+    /// the change involves more than one id.
     pub async fn change_membership(&self, change: MembershipChange) -> Result<RaftMembership, ProposeError> {
         match self.proposer().propose(Payload::Membership(change)).await? {
             AppliedEntry::Membership(membership) => Ok(membership),
             AppliedEntry::Refused(reason) => Err(ProposeError::Refused { reason }),
-            AppliedEntry::Command(_) => unreachable!("a change of membership is not a command"),
+            AppliedEntry::Command(_) => unreachable!("a membership change is not a command"),
         }
     }
 
-    /// Returns once a leader has proved its quorum after this call, and everything committed by then is
-    /// applied here. Works on every member. The result is the applied index.
+    /// Waits until a leader has confirmed its quorum after this call, and everything committed by then is applied
+    /// locally. Works on every member. Returns the applied index.
     pub async fn read_barrier(&self) -> Result<u64, ReadError> {
         let (waiter, answer) = oneshot::channel();
         self.shared.inbox.send(MemberInput::Read(waiter)).map_err(|_| ReadError::Stopped)?;
@@ -116,20 +116,20 @@ impl<S: StateMachine> Handle<S> {
         self.shared.leadership.clone()
     }
 
-    /// Returns once the member's loop has answered. That needs neither quorum nor leader, only a thread that
-    /// is not stuck, e.g. in a sync of the state file. Fails if the member has ended.
+    /// Waits for the member's loop to respond. This needs no quorum or leader, only a thread that is not stuck, e.g.
+    /// syncing the state file. Fails if the member has stopped.
     pub async fn pulse(&self) -> Result<(), ReadError> {
         let (waiter, answer) = oneshot::channel();
         self.shared.inbox.send(MemberInput::Pulse(waiter)).map_err(|_| ReadError::Stopped)?;
         answer.await.map_err(|_| ReadError::Stopped)
     }
 
-    /// Moves leadership to another voter, from any node, and waits until it leads.
+    /// Transfers leadership to another voter, from any node, and waits until that voter is the leader.
     pub async fn transfer_leadership(&self, to: RaftId) -> Result<(), TransferError> {
         self.proposer().transfer(to).await
     }
 
-    /// Accepts a raft message from a peer whose identity the network has checked.
+    /// Accepts a raft message from an authenticated peer.
     pub fn receive(&self, from: RaftId, message: &[u8]) -> Result<(), ReceiveError> {
         let message = Message::parse_from_bytes(message)
             .map_err(|error| ReceiveError::Malformed { from, reason: error.to_string() })?;
@@ -147,7 +147,7 @@ impl<S: StateMachine> Handle<S> {
         self.shared.inbox.send(MemberInput::Message(Box::new(message))).map_err(|_| ReceiveError::Stopped)
     }
 
-    /// Answers a request that a peer has forwarded because it takes this node for the leader.
+    /// Serves a request forwarded by a peer that considers this node the leader.
     pub async fn serve_forward(&self, request: Bytes) -> Bytes {
         let (reply, answer) = oneshot::channel();
         let input = match Request::decode(request) {
@@ -160,14 +160,13 @@ impl<S: StateMachine> Handle<S> {
         answer.unwrap_or(Reply::NotLeader).encode()
     }
 
-    /// Tells raft that the network could not deliver to this peer. Raft then probes it and sends snapshots
-    /// again.
+    /// Reports that the network could not deliver to this peer. Raft then probes it and resends snapshots.
     pub fn report_unreachable(&self, peer: RaftId) {
         // A member that has stopped sends nothing.
         let _ = self.shared.inbox.send(MemberInput::Unreachable(peer));
     }
 
-    /// Stops the member; a leader hands over first. Wait for the end with [`Exit`].
+    /// Stops the member; a leader hands over first. Wait for it with [`Exit`].
     pub fn shutdown(&self) {
         // It may have stopped already.
         let _ = self.shared.inbox.send(MemberInput::Shutdown);
@@ -178,8 +177,8 @@ impl<S: StateMachine> Handle<S> {
     }
 }
 
-/// Whether members send messages of this kind to each other. Proposals and transfers of leadership travel as
-/// forwarded requests, which get an answer, and never as raft messages.
+/// Whether members send messages of this kind to each other. Proposals and leadership transfers are never sent as raft
+/// messages, but as forwarded requests, which get a reply.
 fn is_sent_between_members(kind: MessageType) -> bool {
     match kind {
         MessageType::MsgAppend
@@ -208,7 +207,7 @@ fn is_sent_between_members(kind: MessageType) -> bool {
 pub enum RaftRole {
     Leader,
     Follower,
-    /// It asks for votes, or whether it would get them.
+    /// Requesting votes or pre-votes.
     Candidate,
 }
 
@@ -228,7 +227,7 @@ pub struct Leadership {
     pub term: u64,
     /// The leader of this term, once it is known.
     pub leader: Option<RaftId>,
-    /// Whether this member leads. Only a linearizable read proves that it still does.
+    /// Whether this member is the leader. Only a linearizable read proves that it still is.
     pub is_self: bool,
 }
 
@@ -242,25 +241,24 @@ pub struct MemberStatus {
     pub leader: Option<RaftId>,
     /// Index of the last entry known to be committed.
     pub commit: u64,
-    /// Index of the last entry applied here.
+    /// Index of the last entry applied locally.
     pub applied: u64,
-    /// The configuration applied here. Shared, because it may have a thousand members and the status is
-    /// rebuilt after every step.
+    /// The applied configuration. Shared, because it may have a thousand members and the status is rebuilt every step.
     pub membership: Arc<RaftMembership>,
-    /// All other members, while this one leads; otherwise empty.
+    /// All other members, while this one is the leader; otherwise empty.
     pub peers: BTreeMap<RaftId, PeerStatus>,
 }
 
 /// What the leader knows about another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// When the last raft message came from it. If none came yet: when this member became leader, so that a
-    /// new leader may lengthen a deadline that depends on contact, but never shorten it.
+    /// When its last raft message arrived or, if none has, when this member became leader. A change of leader can thus
+    /// extend a deadline that depends on contact, but never shorten it.
     pub last_contact: Monotonic,
-    /// Whether anything came from it since this member leads. If not, it may have been away for long.
+    /// Whether it has sent anything since this member became leader. If not, it may have been down for a long time.
     pub heard: bool,
     /// The last entry known to be on its disk.
     pub matched: u64,
-    /// It has nearly all committed entries, so it can vote without delaying anybody.
+    /// It has nearly all committed entries, so it can vote without delaying commits.
     pub caught_up: bool,
 }

@@ -1,9 +1,9 @@
-//! A raft member: raft-rs, the state machine and the state file. It reads no clock, blocks on nothing and
-//! knows no thread; its owner calls it (`consensus::start` from a thread, the simulator from events).
+//! A raft member: raft-rs, the state machine and the state file. It has no clock or thread of its own and never blocks.
+//! Its owner drives it: `consensus::start` from a thread, the simulator from events.
 //!
-//! Invariants: no message that promises durability leaves before the data is synced; entries are applied in
-//! order, and once per life of the member; a view is published before the outcomes that it contains; after an
-//! error of the state file the member answers nobody any more.
+//! Invariants: no message that promises durability is sent before the data is synced; entries are applied in order, and
+//! once per start of the member; a view is published before the outcomes that it contains; after a state file error,
+//! the member never responds again.
 
 mod apply;
 mod lead;
@@ -36,9 +36,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
-/// Everything that a member can be asked to do.
 pub(super) enum MemberInput<O> {
-    /// A raft message from a peer whose identity was checked.
+    /// A raft message from an authenticated peer.
     Message(Box<Message>),
     /// A proposal made on this node.
     Propose {
@@ -46,7 +45,7 @@ pub(super) enum MemberInput<O> {
         routed: oneshot::Sender<Route>,
         waiter: Waiter<O>,
     },
-    /// The leader has put a proposal of this node at this position of the log.
+    /// The leader has appended a local proposal at this position in the log.
     Placed {
         id: RequestId,
         at: Position,
@@ -71,14 +70,14 @@ pub(super) enum MemberInput<O> {
 /// Where a proposal made on this node went.
 #[derive(Debug)]
 pub(super) enum Route {
-    /// Into the log of this member, which leads.
+    /// Into this member's log, because it is the leader.
     Here,
     /// To the leader. The member watches the log for this id.
     Forward {
         to: RaftId,
         id: RequestId,
     },
-    /// Nowhere: there is no leader, or it takes no proposals at the moment.
+    /// Nowhere: there is no leader, or it is not accepting proposals at the moment.
     Later,
     Refused(String),
 }
@@ -91,24 +90,22 @@ pub(super) struct Published<V> {
 }
 
 impl<V> Drop for Published<V> {
-    /// A member that has ended leads no longer. Otherwise tasks that work while it leads would go on, fail
-    /// each time and log that.
+    /// Gives up leadership. Otherwise leader-only tasks would keep running, failing and logging errors.
     fn drop(&mut self) {
         self.leadership.send_modify(|last| (last.leader, last.is_self) = (None, false));
     }
 }
 
-/// Ticks between two writes of the commit index, when nothing else writes it: 10 x 100 ms.
+/// Ticks between writes of the commit index, when nothing else writes it: 10 x 100 ms.
 const FLUSH_TICKS: u64 = 10;
 
-/// Size of an append message. raft's default of 0 would send the entries one by one.
+/// Maximum size of an append message. With raft's default of 0, entries would be sent one at a time.
 const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 
-/// With more than this uncommitted, further proposals are refused instead of kept in memory.
+/// Beyond this many uncommitted bytes, proposals are refused instead of buffered in memory.
 const MAX_UNCOMMITTED_BYTES: u64 = 16 << 20;
 
-/// An election takes about a second. Longer than this without a leader means that there is no quorum, or that this
-/// node is cut off.
+/// An election takes about a second. This long without a leader means that quorum is lost or this node is partitioned.
 const LONG_WITHOUT_LEADER: Duration = Duration::from_secs(10);
 
 /// Queues a message to another member. It must not block.
@@ -129,7 +126,7 @@ pub(super) struct RaftMember<S: StateMachine> {
     known_membership: Arc<RaftMembership>,
     pacing: Pacing,
     notices: Notices,
-    slot: u64,
+    start_id: u64,
     last_number: u64,
     ticks: u64,
     /// Whether the heartbeats that raft is about to send are the periodic ones.
@@ -142,10 +139,10 @@ pub(super) struct RaftMember<S: StateMachine> {
     stop: Option<Stop>,
 }
 
-/// A stop that was asked for.
+/// A requested shutdown.
 struct Stop {
     deadline: Monotonic,
-    /// The member led at that time, and there is a voter to take over.
+    /// The member was the leader at the time, and there is a voter to take over.
     handing_over: bool,
 }
 
@@ -156,7 +153,7 @@ impl<S: StateMachine> RaftMember<S> {
         outbox: Outbox,
         published: Published<S::View>,
         options: Options,
-        slot: u64,
+        start_id: u64,
     ) -> Result<Self, MemberStartError> {
         let meta = storage.last_snapshot().get_metadata().clone();
         let applied = Position { index: meta.index, term: meta.term };
@@ -188,7 +185,7 @@ impl<S: StateMachine> RaftMember<S> {
             membership: ConfState::default(),
             known_membership: Arc::default(),
             pacing: Pacing::default(),
-            slot,
+            start_id,
             last_number: 0,
             ticks: 0,
             is_heartbeat_tick: false,
@@ -201,7 +198,7 @@ impl<S: StateMachine> RaftMember<S> {
         Ok(member)
     }
 
-    /// Applies what is known to be committed first, because only then is the configuration the latest one.
+    /// Applies the committed entries first, because the configuration is not up to date until then.
     pub(super) fn begin(&mut self, now: Monotonic) -> Result<(), MemberError> {
         self.process_ready(now)?;
         self.campaign_if_alone(now)
@@ -218,14 +215,14 @@ impl<S: StateMachine> RaftMember<S> {
         Ok(())
     }
 
-    /// Takes one input. `process_ready` then does what follows from it.
+    /// Handles one input. Call `process_ready` afterwards to act on it.
     pub(super) fn handle_input(&mut self, input: MemberInput<S::Outcome>, now: Monotonic) {
         match input {
             MemberInput::Message(message) => self.receive(*message, now),
             MemberInput::Propose { payload, routed, waiter } => self.propose(payload, routed, waiter),
             MemberInput::Placed { id, at } => self.proposals.place(id, at),
             MemberInput::Serve { id, payload, reply } => {
-                // A caller that has given up proposes again under another id.
+                // A caller that has given up retries with another id.
                 let _ = reply.send(self.append(id, &payload));
             }
             MemberInput::Read(waiter) => self.reads.add(waiter),
@@ -247,14 +244,14 @@ impl<S: StateMachine> RaftMember<S> {
     fn receive(&mut self, mut message: Message, now: Monotonic) {
         self.peers.heard_from(RaftId(message.from), now);
         let (from, kind) = (message.from, message.get_msg_type());
-        // Peers of an older build may still send these.
+        // Peers running an older build may still send these.
         if is_misjoined(&message) {
             tracing::debug!(from, "dropped an append whose entries do not follow its index");
             return;
         }
         reads::make_context_unique(&mut message, self.next_number());
         if let Err(error) = self.raft.step(message) {
-            // E.g. from a peer that was just removed. The sender repeats what still matters.
+            // E.g. from a peer that was just removed. The sender resends whatever is still needed.
             tracing::debug!(from, ?kind, %error, "raft dropped a message");
         }
         if from == self.raft.raft.leader_id {
@@ -281,12 +278,12 @@ impl<S: StateMachine> RaftMember<S> {
                 Reply::Busy | Reply::NotLeader | Reply::Transferring => Route::Later,
             }
         };
-        // If the caller has given up, the proposal is dropped by `sweep`, or takes effect unseen.
+        // If the caller has given up, the proposal is dropped by `sweep`, or takes effect unobserved.
         let _ = routed.send(route);
     }
 
     fn next_id(&mut self) -> RequestId {
-        RequestId { origin: RaftId(self.raft.raft.id), slot: self.slot, number: self.next_number() }
+        RequestId { origin: RaftId(self.raft.raft.id), start_id: self.start_id, number: self.next_number() }
     }
 
     const fn next_number(&mut self) -> u64 {
@@ -294,7 +291,7 @@ impl<S: StateMachine> RaftMember<S> {
         self.last_number
     }
 
-    /// One tick of raft's clock has passed.
+    /// Advances raft's clock by one tick.
     pub(super) fn tick(&mut self, now: Monotonic) -> Result<(), MemberError> {
         self.ticks += 1;
         self.raft.tick();
@@ -316,7 +313,7 @@ impl<S: StateMachine> RaftMember<S> {
         Ok(())
     }
 
-    /// A voter gives up on its leader by starting an election, but raft-rs lets a learner keep its leader for ever. Only
+    /// A voter gives up on its leader by starting an election, but in raft-rs a learner keeps its leader forever. Only
     /// a node without a leader announces its address, so a learner that has moved would never be found.
     fn forget_silent_leader(&mut self, now: Monotonic) {
         if now >= self.leader_expires() && !self.raft.raft.promotable() && !self.is_leader() {
@@ -329,8 +326,8 @@ impl<S: StateMachine> RaftMember<S> {
         self.leader_heard + 2 * (LEARNERS_HEARTBEAT + self.options.election_timeout())
     }
 
-    /// Whether ticks can wait until the next input or until the leader expires. That holds for a learner that knows its
-    /// leader and has nothing to repeat or to write.
+    /// Whether ticks can be deferred until the next input or until the leader expires. This is true of a learner that
+    /// knows its leader and has nothing to retry or write.
     pub(super) fn is_resting(&self) -> bool {
         let raft = &self.raft.raft;
         let is_led = !raft.promotable() && raft.leader_id != raft::INVALID_ID;
@@ -338,8 +335,8 @@ impl<S: StateMachine> RaftMember<S> {
         is_led && is_done && self.stop.is_none()
     }
 
-    /// Makes up for the ticks of a rest. They end the lease of a leader that has been silent: a learner may be
-    /// asked for its vote before it has heard that it has one.
+    /// Runs the deferred ticks. They expire the lease of a silent leader, which matters because a learner may receive a
+    /// vote request before it learns that it was promoted.
     pub(super) fn wake(&mut self, rested: Duration, now: Monotonic) -> Result<(), MemberError> {
         let missed =
             rested.min(self.options.election_timeout()).as_nanos() / self.options.tick.as_nanos().max(1);
@@ -354,7 +351,7 @@ impl<S: StateMachine> RaftMember<S> {
             }
         } else if self.leaderless.failed((), "no leader", now) {
             tracing::warn!(
-                "no raft leader for {}: this node must reach the voters, and a majority of them each other. See `relupctl cluster status`",
+                "no raft leader for {}: this node cannot reach the voters, or they have no quorum; hint: run `relupctl cluster status`",
                 humantime::format_duration(LONG_WITHOUT_LEADER)
             );
         }
@@ -374,11 +371,11 @@ impl<S: StateMachine> RaftMember<S> {
             if ready.ss().is_some_and(|soft| soft.raft_state == StateRole::Leader) {
                 self.peers.became_leader(now);
             }
-            // A leader may send before its own disk has synced: it counts itself only after that.
+            // A leader may send before syncing its own disk, because it counts its own copy only after the sync.
             self.send(ready.take_messages());
             let mut committed = ready.take_committed_entries();
-            // First what somebody waits for: proposers for a leader's outcomes, the leader for a follower's disk.
-            // A change of the configuration always comes after `persist`, which takes its commit index.
+            // Order by urgency: proposers wait for a leader's outcomes, and the leader waits for a follower's disk. A
+            // configuration change is always applied after `persist`, which records its commit index.
             if self.is_leader() && committed.iter().all(|entry| entry.entry_type == EntryType::EntryNormal) {
                 self.apply(std::mem::take(&mut committed))?;
             }
@@ -407,12 +404,11 @@ impl<S: StateMachine> RaftMember<S> {
         Ok(())
     }
 
-    /// Makes this the configuration in force.
     fn set_membership(&mut self, membership: ConfState) {
         self.known_membership = Arc::new(RaftMembership::from(&membership));
         self.membership = membership;
         self.pacing.set_learners(self.known_membership.learners.len());
-        // To join entries to a waiting message, raft-rs searches all messages, for each peer.
+        // To batch entries into a queued message, raft-rs scans all messages once per peer.
         self.raft.set_batch_append(!self.pacing.is_active());
     }
 
@@ -431,7 +427,7 @@ impl<S: StateMachine> RaftMember<S> {
             membership: Arc::clone(&self.known_membership),
             peers: BTreeMap::new(),
         };
-        // The peers' status is measured in seconds, and there may be a thousand peers: once a tick is enough.
+        // Peer status matters on a scale of seconds, and there may be a thousand peers, so once per tick is enough.
         let ticked = self.peers_published != self.ticks;
         self.published.status.send_if_modified(|old| {
             let kept = if ticked || old.role != status.role || old.term != status.term {
@@ -459,17 +455,17 @@ impl<S: StateMachine> RaftMember<S> {
         }
     }
 
-    /// A leader stays until a successor is known. Otherwise the cluster would have no leader for a moment.
+    /// A leader keeps running until a successor is known. Otherwise the cluster would briefly have no leader.
     pub(super) fn may_stop(&self, now: Monotonic) -> bool {
         let Some(stop) = &self.stop else { return false };
-        let is_succeeded = !self.is_leader() && self.raft.raft.leader_id != raft::INVALID_ID;
-        !stop.handing_over || is_succeeded || now >= stop.deadline
+        let has_successor = !self.is_leader() && self.raft.raft.leader_id != raft::INVALID_ID;
+        !stop.handing_over || has_successor || now >= stop.deadline
     }
 
     pub(super) fn finish(mut self) -> Result<(), MemberError> {
         self.send_notices_now();
         self.raft.mut_store().flush_commit()?;
-        // The state file of a daemon that was stopped is complete by itself.
+        // After a clean shutdown, the state file is complete without the journal.
         self.raft.mut_store().use_journal(false)?;
         tracing::info!(applied = self.applied.index, "consensus member stopped");
         Ok(())

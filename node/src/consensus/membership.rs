@@ -1,4 +1,4 @@
-//! The voters and learners of the raft configuration, and changes of them.
+//! The voters and learners of the raft configuration, and changes to them.
 
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState};
@@ -14,12 +14,12 @@ pub struct RaftMembership {
     pub learners: BTreeSet<RaftId>,
     /// The voters of the old configuration during a joint change; otherwise empty.
     pub outgoing: BTreeSet<RaftId>,
-    /// Old voters that become learners when the joint change is over.
+    /// Old voters that become learners when the joint change completes.
     pub learners_next: BTreeSet<RaftId>,
 }
 
 impl RaftMembership {
-    /// Whether a joint change is under way. Until it is over, both the old and the new voters have to agree.
+    /// Whether a joint change is in progress. Until it completes, both the old and the new voters must agree.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
@@ -74,8 +74,8 @@ impl From<&RaftMembership> for ConfState {
     }
 }
 
-/// A change of the configuration. With more than one id it is a joint change: both the old and the new voters
-/// have to agree until it is over, so the cluster is never weaker in between.
+/// A configuration change. With more than one id it is a joint change: both the old and the new voters must agree until
+/// it completes, so the cluster is never weaker in between.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MembershipChange {
     /// Members that become voters.
@@ -84,20 +84,19 @@ pub struct MembershipChange {
     pub learners: BTreeSet<RaftId>,
     /// Members that leave.
     pub removed: BTreeSet<RaftId>,
-    /// The configuration that the change was decided on. The change is void if another one is in force by
-    /// then.
+    /// The configuration that the change is based on. The change is refused if the configuration has changed since.
     pub basis: Option<RaftMembership>,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum InvalidChange {
-    #[error("the change names nobody")]
+    #[error("the change is empty")]
     Empty,
-    #[error("the change names raft id {0} more than once")]
+    #[error("the change lists raft id {0} more than once")]
     Ambiguous(RaftId),
-    #[error("the change leaves no voter")]
+    #[error("the change would leave no voters")]
     NoVoterLeft,
-    #[error("the configuration has changed since this was decided")]
+    #[error("the configuration has changed since this change was computed")]
     Stale,
 }
 
@@ -112,7 +111,7 @@ impl MembershipChange {
         Self { voters: BTreeSet::from([learner]), ..Self::default() }
     }
 
-    /// The learner votes instead of the voter.
+    /// Promotes the learner and demotes the voter.
     #[must_use]
     pub fn swap(voter: RaftId, learner: RaftId) -> Self {
         Self { voters: BTreeSet::from([learner]), learners: BTreeSet::from([voter]), ..Self::default() }
@@ -191,7 +190,7 @@ impl MembershipChange {
             learners: of(ConfChangeType::AddLearnerNode),
             removed: of(ConfChangeType::RemoveNode),
             basis: (!change.get_context().is_empty()).then(|| {
-                // An unreadable basis becomes an empty configuration, which is never in force.
+                // An unreadable basis becomes an empty configuration, which never matches the current one.
                 let basis = ConfState::parse_from_bytes(change.get_context()).unwrap_or_default();
                 RaftMembership::from(&basis)
             }),
@@ -221,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_survives_its_wire_form() {
+    fn a_change_round_trips() {
         let (voters, learners, removed) = (set(&[4]), set(&[2]), set(&[3]));
         let change = MembershipChange { voters, learners, removed, basis: None };
         assert_eq!(MembershipChange::from_conf_change(&change.to_conf_change()), change);
@@ -241,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_a_change_that_was_decided_on_another_configuration() {
+    fn refuses_a_change_based_on_another_configuration() {
         let current =
             RaftMembership { voters: set(&[1, 2, 3]), learners: set(&[4]), ..RaftMembership::default() };
         let change = MembershipChange::remove(RaftId(3)).decided_on(&current);
@@ -261,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_a_change_that_names_an_id_twice_or_nobody() {
+    fn refuses_an_empty_change_or_a_duplicate_id() {
         let current = RaftMembership { voters: set(&[1]), ..RaftMembership::default() };
         let twice = MembershipChange { voters: set(&[2]), removed: set(&[2]), ..MembershipChange::default() };
         assert_eq!(twice.applied_to(&current), Err(InvalidChange::Ambiguous(RaftId(2))));

@@ -1,4 +1,4 @@
-//! Brings one proposal to the current leader, and repeats that until the outcome is known or the time is up.
+//! Delivers a proposal to the current leader, retrying until the outcome is known or the timeout expires.
 
 use super::error::{ForwardError, ProposeError, TransferError};
 use super::handle::{HandleInner, Leadership};
@@ -32,7 +32,7 @@ impl<'a, S: StateMachine> Proposer<'a, S> {
 
     pub(super) async fn propose(&self, payload: Payload) -> Result<AppliedEntry<S::Outcome>, ProposeError> {
         let after = self.shared.options.propose_timeout;
-        // True from the moment that an attempt may reach a leader's log, until it is known not to be there.
+        // True from when an attempt may have reached a leader's log until it is known not to be there.
         let mut uncertain = false;
         match tokio::time::timeout(after, self.attempts(payload, &mut uncertain)).await {
             Ok(Attempt::Done(applied)) => Ok(applied),
@@ -89,7 +89,7 @@ impl<'a, S: StateMachine> Proposer<'a, S> {
         let request = Request::Propose { id, payload }.encode();
         let reply = tokio::select! {
             biased;
-            // The entry was applied before the reply came, or the reply got lost.
+            // The entry was applied before the reply arrived, or the reply was lost.
             applied = &mut answer => return finished(applied),
             reply = self.shared.network.forward(to, request) => reply,
             () = self.lost_leader(to) => return Attempt::Uncertain,
@@ -104,15 +104,15 @@ impl<'a, S: StateMachine> Proposer<'a, S> {
             Ok(Ok(Reply::NotLeader | Reply::Busy | Reply::Transferring)) => Attempt::Untouched,
             Ok(Ok(Reply::Refused(reason))) => Attempt::Refused(reason),
             Ok(Err(error)) => {
-                tracing::debug!(%to, %error, "cannot read the leader's answer to a proposal");
+                tracing::debug!(%to, %error, "cannot decode the leader's reply to a proposal");
                 Attempt::Uncertain
             }
             Err(error @ ForwardError::NotSent { .. }) => {
-                tracing::debug!(%error, "a proposal was not forwarded");
+                tracing::debug!(%error, "cannot forward a proposal");
                 Attempt::Untouched
             }
             Err(error @ ForwardError::NoAnswer { .. }) => {
-                tracing::debug!(%error, "a forwarded proposal was not answered");
+                tracing::debug!(%error, "no reply to a forwarded proposal");
                 Attempt::Uncertain
             }
         }
@@ -138,7 +138,7 @@ impl<'a, S: StateMachine> Proposer<'a, S> {
         tokio::time::timeout(after, attempts).await.unwrap_or(Err(TransferError::NotTakenOver { to, after }))
     }
 
-    /// Success shows only in the next leader.
+    /// Success is only visible as a change of leader.
     async fn ask_for_transfer(&self, leader: RaftId, to: RaftId) -> Result<(), TransferError> {
         let answer = if leader == self.shared.id {
             let (reply, answer) = oneshot::channel();
@@ -158,10 +158,10 @@ impl<'a, S: StateMachine> Proposer<'a, S> {
         }
     }
 
-    /// Resolves when this member takes another one, or nobody, for the leader.
+    /// Resolves when this member sees a different leader, or none.
     async fn lost_leader(&self, leader: RaftId) {
         let mut leadership = self.shared.leadership.clone();
-        // An error means that the member has stopped, which the caller notices by itself.
+        // An error means that the member has stopped, which the caller detects separately.
         let _ = leadership.wait_for(|now| now.leader != Some(leader)).await;
     }
 
@@ -170,7 +170,7 @@ impl<'a, S: StateMachine> Proposer<'a, S> {
     }
 }
 
-/// Pauses between attempts end when the leader changes, or after a tick, then two, and so on.
+/// Backoff between attempts: one tick, then two, and so on. A change of leader ends a pause early.
 struct Pauses {
     leadership: watch::Receiver<Leadership>,
     next: Duration,

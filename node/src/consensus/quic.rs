@@ -1,8 +1,7 @@
-//! Raft over the cluster's transport: messages on one ordered stream per peer, forwarded requests on streams
-//! of their own.
+//! Raft over the cluster's transport: one ordered stream per peer for messages, and one stream per forwarded request.
 //!
-//! Invariants: a message counts only for the raft id of the node that the connection has authenticated; a
-//! slow or dead peer delays nobody else; lost messages are reported to raft and never queued for long.
+//! Invariants: a message is accepted only under the raft id of the connection's authenticated node; a slow or dead peer
+//! does not delay the others; lost messages are reported to raft and never queued for long.
 
 mod address_book;
 mod inbound;
@@ -28,24 +27,24 @@ use tokio::time::timeout;
 /// Larger than any snapshot of the state. A peer that sends more is disconnected.
 const MESSAGE_LIMIT: usize = 64 << 20;
 
-/// Messages of all peers that wait for their tasks: heartbeats for a thousand peers, several times over.
+/// Capacity of the queue shared by all peers: several rounds of heartbeats for a thousand peers.
 const QUEUE: usize = 8192;
 
-/// A leader answers a forwarded request as soon as it has appended the entry. If there is no answer within
-/// two seconds, it is gone, and raft has elected another one by then.
+/// A leader replies to a forwarded request as soon as it has appended the entry. After two seconds without a reply, the
+/// leader is gone and raft has elected another one.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct QuicNetwork {
     link: Arc<Link>,
-    /// One queue for all peers, so that the messages of a tick wake the runtime's thread only once.
+    /// One queue for all peers, so that a tick's messages wake the runtime thread only once.
     queue: mpsc::Sender<(RaftId, Bytes)>,
 }
 
-/// What the tasks of all peers share.
+/// State shared by the per-peer tasks.
 struct Link {
     transport: Transport,
     book: Arc<AddressBook>,
-    /// Tells the member that messages to a peer got lost. Set once the member runs.
+    /// Notifies the member that messages to a peer were lost. Set once the member is running.
     report: OnceLock<Box<dyn Fn(RaftId) + Send + Sync>>,
     /// Peers that need a snapshot larger than [`MESSAGE_LIMIT`].
     oversized: Mutex<FailureLog<RaftId>>,
@@ -60,7 +59,7 @@ impl Link {
 }
 
 impl QuicNetwork {
-    /// Creates a network that finds its peers in this address book. Needs a tokio runtime.
+    /// Creates a network that looks up peers in this address book. Requires a tokio runtime.
     #[must_use]
     pub fn new(transport: Transport, book: Arc<AddressBook>) -> Arc<Self> {
         let oversized = Mutex::new(FailureLog::new(Duration::ZERO));
@@ -70,8 +69,7 @@ impl QuicNetwork {
         Arc::new(Self { link, queue })
     }
 
-    /// Connects the member that was started with this network; from then on peers reach it. Only the first
-    /// one counts.
+    /// Attaches the member that was started with this network, so that peers can reach it. Later calls are ignored.
     pub fn attach<S: StateMachine>(&self, handle: &Handle<S>) {
         let member = handle.clone();
         let is_first = self.link.report.set(Box::new(move |peer| member.report_unreachable(peer))).is_ok();
@@ -89,14 +87,14 @@ impl RaftNetwork for QuicNetwork {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => self.link.report_unreachable(to),
             Err(TrySendError::Closed(_)) => {
-                tracing::debug!(%to, "dropped a raft message, because the daemon is shutting down")
+                tracing::debug!(%to, "dropped a raft message: the daemon is shutting down")
             }
         }
     }
 
     async fn forward(&self, to: RaftId, request: Bytes) -> Result<Bytes, ForwardError> {
         let not_sent = |reason: String| ForwardError::NotSent { to, reason };
-        let peer = self.link.book.peer(to).ok_or_else(|| not_sent("its address is not known here".into()))?;
+        let peer = self.link.book.peer(to).ok_or_else(|| not_sent("its address is unknown".into()))?;
         let connection = self
             .link
             .transport
@@ -110,38 +108,36 @@ impl RaftNetwork for QuicNetwork {
     }
 }
 
-/// Messages to one peer that wait to be written. Raft allows 256 appends in flight; whatever is beyond this
-/// would arrive too late to matter.
+/// Capacity of one peer's queue. Raft allows 256 appends in flight; anything beyond this would arrive too late.
 const OUTBOX: usize = 1024;
 
-/// Larger messages get a stream of their own, so that heartbeats overtake them. Appends are smaller (1 MiB
-/// and one entry), snapshots may be larger.
+/// Larger messages get their own stream, so that heartbeats can overtake them. Appends are smaller (1 MiB plus one
+/// entry), but snapshots may be larger.
 const OWN_STREAM: usize = 2 << 20;
 
-/// Waiting messages are written together up to this size.
+/// Queued messages are written together up to this size.
 const BATCH: usize = 256 << 10;
 
-/// Pauses between attempts. The first is short enough for a peer that restarts within an election timeout.
+/// Backoff between attempts. The first pause is short enough for a peer that restarts within an election timeout.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// Between elections followers send nothing to each other. Keeping an idle connection alive costs more than
-/// dialing again.
+/// Followers send each other nothing between elections. Keeping an idle connection alive costs more than redialing.
 const QUIET: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 enum DeliveryError {
-    #[error("its address is not known here")]
+    #[error("its address is unknown")]
     NoAddress,
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(transparent)]
     Stream(#[from] StreamError),
-    #[error("the connection ended: {0}")]
+    #[error("the connection was closed: {0}")]
     Closed(String),
 }
 
-/// Passes each message to the task of its peer, until the network is dropped.
+/// Passes each message to its peer's task, until the network is dropped.
 async fn dispatch(link: Arc<Link>, mut queue: Receiver<(RaftId, Bytes)>) {
     let mut outboxes: BTreeMap<RaftId, mpsc::Sender<Bytes>> = BTreeMap::new();
     while let Some((to, message)) = queue.recv().await {
@@ -166,15 +162,15 @@ async fn send_to_peer(link: Arc<Link>, to: RaftId, mut messages: Receiver<Bytes>
             continue;
         };
         pause = if connected { FIRST_PAUSE } else { (2 * pause).min(LONGEST_PAUSE) };
-        tracing::debug!(%to, %error, "raft messages got lost");
+        tracing::debug!(%to, %error, "raft messages were lost");
         link.report_unreachable(to);
         tokio::time::sleep(pause).await;
-        // They are older than the pause. Raft repeats what still matters.
+        // Discard the stale backlog. Raft resends whatever is still needed.
         while messages.try_recv().is_ok() {}
     }
 }
 
-/// Writes until the connection fails or no message has come for a while.
+/// Writes until the connection fails or no message has been queued for a while.
 async fn write_all(
     link: &Arc<Link>,
     to: RaftId,
@@ -226,14 +222,14 @@ async fn write_alone(link: Arc<Link>, to: RaftId, connection: Connection, messag
     if message.len() > MESSAGE_LIMIT {
         if link.oversized.lock().await.failed(to, "too large", monotonic()) {
             let bytes = message.len();
-            tracing::error!(%to, bytes, "cannot send a snapshot: it is larger than members accept");
+            tracing::error!(%to, bytes, "cannot send a snapshot: it exceeds the message size limit");
         }
         return;
     }
     let written = async {
         let mut stream = connection.open_uni().await?;
         write_frame(&mut stream, &message).await?;
-        // It fails only if the stream was reset, and then the next message fails as well.
+        // This fails only if the stream was reset, and then the next message fails as well.
         let _ = stream.finish();
         Ok::<_, StreamError>(())
     };
@@ -244,7 +240,7 @@ async fn write_alone(link: Arc<Link>, to: RaftId, connection: Connection, messag
             }
         }
         Err(error) => {
-            tracing::debug!(%to, %error, "a snapshot got lost");
+            tracing::debug!(%to, %error, "cannot send a snapshot");
             link.report_unreachable(to);
         }
     }

@@ -1,37 +1,29 @@
-//! Recovery after the quorum is lost for good: one member becomes the only voter, and its data becomes the
-//! cluster's state.
+//! Recovery from permanent loss of quorum: one member becomes the only voter, and its data becomes the cluster's state.
 //!
-//! Invariants: nothing that this member had is lost, committed or not; the new log begins beyond everything
-//! that any old member can have committed, so that the remaining members accept it as a snapshot, whatever
-//! they have; the state file contains either the old or the new log, never a mixture.
+//! Invariants: none of this member's entries are lost, committed or not; the new log starts beyond any index that an
+//! old member can have committed, so that every remaining member accepts it as a snapshot; the state file contains
+//! either the old or the new log, never a mixture.
 
 use super::{MachineError, StateMachine, Storage, StorageError};
 use raft::eraftpb::{ConfState, EntryType};
 use relupd_core::ids::{ClusterId, NodeId, RaftId};
 use std::path::Path;
 
-/// Distance between the old log and the new one. Other members may have been ahead of this one, and they
-/// would ignore a snapshot from before their own commit index. Logs are compacted long before a member falls
-/// so far behind.
-const LEAP: u64 = 1_000_000;
+/// The gap between the old log and the new one. Other members may have been ahead of this one, and would ignore a
+/// snapshot older than their commit index. Logs are compacted long before a member falls this far behind.
+const INDEX_GAP: u64 = 1_000_000;
 
 /// Why a state file cannot be used for recovery.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     #[error("cannot use the state file")]
     Storage(#[from] StorageError),
-    /// The leader's first snapshot has not arrived here yet.
-    #[error(
-        "this node has not received any data of the cluster yet: recover on a node that has been in it for longer"
-    )]
+    /// The leader's first snapshot has not arrived yet.
+    #[error("this node has no cluster data yet; hint: recover on a node that joined earlier")]
     Empty,
-    #[error(
-        "the stored state cannot be restored: it was written by another version of relupd, or is damaged"
-    )]
+    #[error("cannot restore the stored state: it is corrupt or was written by another relupd version")]
     Restore(#[source] MachineError),
-    #[error(
-        "entry {index} of the log cannot be applied: it was written by another version of relupd, or is damaged"
-    )]
+    #[error("cannot apply log entry {index}: it is corrupt or was written by another relupd version")]
     Apply {
         index: u64,
         #[source]
@@ -47,7 +39,7 @@ pub struct Recovery<S> {
 }
 
 impl<S: StateMachine> Recovery<S> {
-    /// Reads this node's state file, and changes nothing of what it holds. No member may run on it.
+    /// Reads this node's state file without changing its contents. No member may be running on it.
     pub fn read(
         path: &Path,
         cluster: ClusterId,
@@ -75,13 +67,13 @@ impl<S: StateMachine> Recovery<S> {
         &mut self.machine
     }
 
-    /// Writes a new log that begins with the state. This member is its only voter, and `learners` follow as
-    /// soon as they hear from it. Everything is on disk when this returns.
+    /// Writes a new log that starts from the state. This member is the only voter, and `learners` follow as soon as it
+    /// contacts them. Everything is on disk when this returns.
     pub fn finish(mut self, learners: impl IntoIterator<Item = RaftId>) -> Result<(), RecoveryError> {
         let me = self.storage.owner().raft;
         let learners = learners.into_iter().filter(|id| *id != me).map(|id| id.0).collect::<Vec<_>>();
         let membership = ConfState::from((vec![me.0], learners));
-        Ok(self.storage.start_new_log(LEAP, membership, self.machine.snapshot())?)
+        Ok(self.storage.start_new_log(INDEX_GAP, membership, self.machine.snapshot())?)
     }
 }
 
@@ -106,7 +98,7 @@ mod tests {
         for gone in [3, 4, 5] {
             cluster.crash(RaftId(gone)).await;
         }
-        cluster.stop(ME).await.expect("its file is well");
+        cluster.stop(ME).await.expect("no storage error");
         cluster.network.heal();
         let Owner { cluster: id, node, raft: _ } = owner(ME.0);
         let recovery =

@@ -8,13 +8,13 @@ use protobuf::Message as _;
 use raft::eraftpb::ConfChangeV2;
 use relupd_core::ids::{NodeId, RaftId};
 
-/// Identifies one attempt of a proposal or read in the whole cluster. It travels as the entry's context, so
-/// the member that asked recognises its own entry when it is applied, whoever leads by then.
+/// Identifies one attempt at a proposal or read, cluster-wide. It is stored as the entry's context, so the proposing
+/// member recognizes its own entry when it is applied, even if the leader has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct RequestId {
     pub(super) origin: RaftId,
-    /// A random number for each start of a member, so that ids of earlier starts never match.
-    pub(super) slot: u64,
+    /// A random number for each start of a member, so that ids from earlier starts never match.
+    pub(super) start_id: u64,
     pub(super) number: u64,
 }
 
@@ -22,13 +22,13 @@ impl RequestId {
     pub(super) const LENGTH: usize = 24;
 
     pub(super) fn to_bytes(self) -> Vec<u8> {
-        [self.origin.0, self.slot, self.number].iter().flat_map(|part| part.to_be_bytes()).collect()
+        [self.origin.0, self.start_id, self.number].iter().flat_map(|part| part.to_be_bytes()).collect()
     }
 
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; Self::LENGTH] = bytes.try_into().ok()?;
         let part = |at: usize| bytes[at..at + 8].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-        Some(Self { origin: RaftId(part(0)), slot: part(8), number: part(16) })
+        Some(Self { origin: RaftId(part(0)), start_id: part(8), number: part(16) })
     }
 }
 
@@ -45,30 +45,29 @@ pub(super) enum Request {
     TransferLeadership { to: RaftId },
 }
 
-/// The answer of the leader, or of a member that was taken for it.
+/// The reply from the leader, or from a member that was mistaken for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Reply {
-    /// The entry is in the leader's log. Whether it is committed shows when it is applied.
+    /// The entry is in the leader's log. The proposer learns of the commit when it applies the entry.
     Accepted(Position),
-    /// Leadership is on its way to the target.
+    /// The leadership transfer has started.
     Transferring,
-    /// Ask another member. Nothing was done.
+    /// Try another member. Nothing was done.
     NotLeader,
-    /// Ask again later. Nothing was done.
+    /// Retry later. Nothing was done.
     Busy,
-    /// Do not ask again. Nothing was done.
+    /// Do not retry. Nothing was done.
     Refused(String),
 }
 
-/// The position of an entry in the log. It identifies the entry.
+/// The position of an entry in the log, which uniquely identifies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) index: u64,
     pub(super) term: u64,
 }
 
-/// Returns why the state machine does not accept this entry from this peer. Other requests are checked where
-/// they are served.
+/// Returns why the state machine rejects this peer's entry, if it does. Other requests are checked when served.
 pub(super) fn refusal<S: StateMachine>(peer: NodeId, request: &Bytes) -> Option<String> {
     let Ok(Request::Propose { payload: Payload::Command(entry), .. }) = Request::decode(request.clone())
     else {
@@ -78,8 +77,8 @@ pub(super) fn refusal<S: StateMachine>(peer: NodeId, request: &Bytes) -> Option<
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("this version of relupd does not know the request")]
-pub(super) struct Unintelligible;
+#[error("this version of relupd cannot decode the request")]
+pub(super) struct DecodeError;
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct WireRequest {
@@ -145,13 +144,13 @@ impl Request {
         WireRequest { id, body: Some(body) }.encode_to_vec().into()
     }
 
-    pub(super) fn decode(bytes: Bytes) -> Result<Self, Unintelligible> {
-        let wire = WireRequest::decode(bytes).map_err(|_| Unintelligible)?;
-        let id = || RequestId::from_bytes(&wire.id).ok_or(Unintelligible);
-        match wire.body.ok_or(Unintelligible)? {
+    pub(super) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let wire = WireRequest::decode(bytes).map_err(|_| DecodeError)?;
+        let id = || RequestId::from_bytes(&wire.id).ok_or(DecodeError);
+        match wire.body.ok_or(DecodeError)? {
             WireBody::Command(command) => Ok(Self::Propose { id: id()?, payload: Payload::Command(command) }),
             WireBody::Membership(change) => {
-                let change = ConfChangeV2::parse_from_bytes(&change).map_err(|_| Unintelligible)?;
+                let change = ConfChangeV2::parse_from_bytes(&change).map_err(|_| DecodeError)?;
                 let change = MembershipChange::from_conf_change(&change);
                 Ok(Self::Propose { id: id()?, payload: Payload::Membership(change) })
             }
@@ -172,9 +171,9 @@ impl Reply {
         WireReply { answer: Some(answer) }.encode_to_vec().into()
     }
 
-    pub(super) fn decode(bytes: Bytes) -> Result<Self, Unintelligible> {
-        let wire = WireReply::decode(bytes).map_err(|_| Unintelligible)?;
-        Ok(match wire.answer.ok_or(Unintelligible)? {
+    pub(super) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let wire = WireReply::decode(bytes).map_err(|_| DecodeError)?;
+        Ok(match wire.answer.ok_or(DecodeError)? {
             WireAnswer::Accepted(WirePosition { index, term }) => Self::Accepted(Position { index, term }),
             WireAnswer::Transferring(WireEmpty {}) => Self::Transferring,
             WireAnswer::NotLeader(WireEmpty {}) => Self::NotLeader,
@@ -189,8 +188,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_and_replies_survive_the_wire() {
-        let id = RequestId { origin: RaftId(3), slot: u64::MAX - 5, number: 77 };
+    fn requests_and_replies_round_trip() {
+        let id = RequestId { origin: RaftId(3), start_id: u64::MAX - 5, number: 77 };
         for request in [
             Request::Propose { id, payload: Payload::Command(Bytes::from_static(b"entry")) },
             Request::Propose { id, payload: Payload::Membership(MembershipChange::remove(RaftId(9))) },
@@ -211,8 +210,8 @@ mod tests {
 
     #[test]
     fn garbage_is_an_error() {
-        assert_eq!(Request::decode(Bytes::from_static(b"\xff\xff\xff")), Err(Unintelligible));
-        assert_eq!(Request::decode(Bytes::new()), Err(Unintelligible));
-        assert_eq!(Reply::decode(Bytes::new()), Err(Unintelligible));
+        assert_eq!(Request::decode(Bytes::from_static(b"\xff\xff\xff")), Err(DecodeError));
+        assert_eq!(Request::decode(Bytes::new()), Err(DecodeError));
+        assert_eq!(Reply::decode(Bytes::new()), Err(DecodeError));
     }
 }

@@ -1,5 +1,5 @@
-//! A member that its caller drives event by event, for the simulator. It is the daemon's member without the
-//! thread: the caller brings time, disk and network.
+//! A member that the simulator drives event by event. It is the daemon's member without the thread: the caller supplies
+//! the time, disk and network.
 
 use super::error::{MemberError, MemberStartError};
 use super::handle::{Leadership, MemberStatus};
@@ -26,7 +26,7 @@ pub struct SteppedMember<S: StateMachine> {
 #[derive(Debug)]
 pub struct ProposalAttempt<O> {
     id: Option<RequestId>,
-    /// A request to bring to this member's `serve`; its reply goes to `SteppedMember::placed`.
+    /// A request to deliver to the given member's `serve`. Pass the reply to `SteppedMember::placed`.
     pub forward: Option<(RaftId, Bytes)>,
     progress: Progress<O>,
 }
@@ -39,7 +39,7 @@ enum Progress<O> {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum AttemptResult<O> {
-    /// Applied here, with this outcome.
+    /// Applied locally, with this outcome.
     Applied(O),
     /// The configuration after the change.
     Changed(RaftMembership),
@@ -55,7 +55,7 @@ pub enum AttemptResult<O> {
 pub struct PendingRead(oneshot::Receiver<u64>);
 
 impl PendingRead {
-    /// The applied index, once a leader has proved its quorum.
+    /// The applied index, once a leader has confirmed its quorum.
     pub fn poll(&mut self) -> Option<u64> {
         self.0.try_recv().ok()
     }
@@ -66,7 +66,7 @@ impl<O> ProposalAttempt<O> {
         Self { id: None, forward: None, progress: Progress::Known(Some(result)) }
     }
 
-    /// The result, if the attempt ended at once.
+    /// The result, if the attempt ended immediately.
     #[must_use]
     pub const fn peek(&self) -> Option<&AttemptResult<O>> {
         match &self.progress {
@@ -100,11 +100,11 @@ impl<S: StateMachine> SteppedMember<S> {
         machine: S,
         outbox: Outbox,
         options: Options,
-        slot: u64,
+        start_id: u64,
     ) -> Result<Self, MemberStartError> {
-        // The caller has no timer finer than a tick, so notices leave at once.
+        // The caller has no timer finer than a tick, so notices are sent immediately.
         let options = Options { notice_delay: Duration::ZERO, ..options };
-        let (member, published) = new_member(storage, machine, outbox, options, slot)?;
+        let (member, published) = new_member(storage, machine, outbox, options, start_id)?;
         Ok(Self { member, published, has_work: true })
     }
 
@@ -115,13 +115,12 @@ impl<S: StateMachine> SteppedMember<S> {
         Ok(())
     }
 
-    /// Accepts a message from a peer whose identity was checked.
+    /// Accepts a message from an authenticated peer.
     pub fn receive(&mut self, message: Message, now: Monotonic) {
         self.handle_input(MemberInput::Message(Box::new(message)), now);
     }
 
-    /// One tick of raft's clock has passed. `election_timeout` replaces the one that raft-rs draws from a
-    /// global random source.
+    /// Advances raft's clock by one tick. `election_timeout` replaces the one that raft-rs draws from a global RNG.
     pub fn tick(&mut self, election_timeout: usize, now: Monotonic) -> Result<(), MemberError> {
         self.has_work = true;
         self.member.set_election_timeout(election_timeout);
@@ -133,7 +132,7 @@ impl<S: StateMachine> SteppedMember<S> {
         self.member.handle_input(input, now);
     }
 
-    /// Does what follows from the input. Call this after every other call.
+    /// Acts on the input. Call this after every other call.
     pub fn process_ready(&mut self, now: Monotonic) -> Result<(), MemberError> {
         if self.has_work {
             self.member.process_ready(now)?;
@@ -173,7 +172,7 @@ impl<S: StateMachine> SteppedMember<S> {
         }
     }
 
-    /// Answers a request forwarded by a peer whose identity was checked.
+    /// Serves a request forwarded by an authenticated peer.
     pub fn serve(&mut self, peer: NodeId, request: Bytes, now: Monotonic) -> Bytes {
         if let Some(reason) = refusal::<S>(peer, &request) {
             return Reply::Refused(reason).encode();
@@ -188,7 +187,7 @@ impl<S: StateMachine> SteppedMember<S> {
         answer.try_recv().unwrap_or(Reply::NotLeader).encode()
     }
 
-    /// Takes the leader's reply to a forwarded request; `None` if none will come.
+    /// Handles the leader's reply to a forwarded request; `None` if there will be no reply.
     pub fn placed(
         &mut self,
         attempt: &mut ProposalAttempt<S::Outcome>,
@@ -205,7 +204,7 @@ impl<S: StateMachine> SteppedMember<S> {
             Some(Ok(Reply::Refused(reason))) => AttemptResult::Refused(reason),
             Some(Err(_)) | None => AttemptResult::Uncertain,
         };
-        // The entry may have been applied before the reply came.
+        // The entry may have been applied before the reply arrived.
         if let Some(known) = attempt.poll() {
             attempt.progress = Progress::Known(Some(known));
         } else {

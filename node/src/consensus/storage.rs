@@ -1,5 +1,5 @@
-//! The durable part of a member: the state file with log, hard state and snapshot, and a copy of the log's
-//! tail in memory, from which raft-rs reads.
+//! A member's durable storage: the state file (log, hard state and snapshot), and an in-memory copy of the log's tail
+//! that raft-rs reads from.
 //!
 //! Invariants: when a method returns, its data is on disk; after every successful method, disk and memory are
 //! equal; after an error neither can be trusted, so the member stops.
@@ -20,8 +20,8 @@ use raft::{GetEntriesContext, RaftState, Ready};
 use relupd_core::ids::{ClusterId, NodeId, RaftId};
 use std::path::Path;
 
-/// Index and term of the first snapshot of a new cluster. Because the log does not begin at zero, a member
-/// that starts empty can only begin with a snapshot, which contains the configuration.
+/// Index and term of a new cluster's first snapshot. Because the log does not start at zero, an empty member can only
+/// catch up from a snapshot, which contains the configuration.
 const BOOTSTRAP_INDEX: u64 = 1;
 const BOOTSTRAP_TERM: u64 = 1;
 
@@ -30,8 +30,7 @@ pub struct Storage {
     disk: Box<dyn Disk>,
     mirror: Mirror,
     owner: Owner,
-    /// The disk has an older commit index. raft-rs requires no sync for it, because a restarted member learns
-    /// it again.
+    /// The commit index on disk is stale. raft-rs does not require syncing it, because a restarted member relearns it.
     commit_is_newer: bool,
 }
 
@@ -41,24 +40,23 @@ impl Storage {
         Self::bootstrap_on(Box::new(RedbDisk::open(path)?), owner, state)
     }
 
-    /// `bootstrap` on a disk of the caller's.
+    /// Like `bootstrap`, on the given disk.
     pub fn bootstrap_on(disk: Box<dyn Disk>, owner: Owner, state: Vec<u8>) -> Result<Self, StorageError> {
         Self::begin(disk, owner, Some(bootstrap_snapshot(owner.raft, state)))
     }
 
-    /// Creates the state file of a node that joins: empty, until the leader sends a snapshot.
+    /// Creates the state file of a joining node. It is empty until the leader sends a snapshot.
     pub fn join(path: &Path, owner: Owner) -> Result<Self, StorageError> {
         Self::join_on(Box::new(RedbDisk::open(path)?), owner)
     }
 
-    /// `join` on a disk of the caller's.
+    /// Like `join`, on the given disk.
     pub fn join_on(disk: Box<dyn Disk>, owner: Owner) -> Result<Self, StorageError> {
         Self::begin(disk, owner, None)
     }
 
-    /// Removes the state file that an interrupted attempt of `node` to found or join a cluster has left. Call
-    /// it only if the node's membership was never stored: then it has promised nothing to anybody. The file
-    /// of another node is left alone, without an error.
+    /// Removes the state file left by `node`'s interrupted attempt to create or join a cluster. Call this only if the
+    /// node's membership was never stored, so that it has made no promises. Another node's file is silently left alone.
     pub fn abandon(path: &Path, node: NodeId) -> Result<(), StorageError> {
         if !path.exists() {
             return Ok(());
@@ -71,12 +69,12 @@ impl Storage {
         Ok(())
     }
 
-    /// Opens the state file of this node. The file of another node or cluster is an error.
+    /// Opens this node's state file. Fails if it belongs to another node or cluster.
     pub fn open(path: &Path, cluster: ClusterId, node: NodeId) -> Result<Self, StorageError> {
         Self::open_on(Box::new(RedbDisk::open(path)?), cluster, node)
     }
 
-    /// `open` on a disk of the caller's.
+    /// Like `open`, on the given disk.
     pub fn open_on(disk: Box<dyn Disk>, cluster: ClusterId, node: NodeId) -> Result<Self, StorageError> {
         let Some(content) = disk.load()? else {
             return Err(StorageError::Empty { path: disk.path().to_owned() });
@@ -136,20 +134,19 @@ impl Storage {
         self.mirror.snapshot()
     }
 
-    /// The log's tail. It may begin before the last snapshot.
+    /// The log's tail. It may start before the last snapshot.
     pub(super) fn log(&self) -> &[Entry] {
         self.mirror.log()
     }
 
-    /// Replaces snapshot and log by a state that only this member has, in a new term and `leap` entries
-    /// ahead.
+    /// Replaces the snapshot and log with a state that only this member has, in a new term and `gap` entries ahead.
     pub(super) fn start_new_log(
         &mut self,
-        leap: u64,
+        gap: u64,
         membership: ConfState,
         state: Bytes,
     ) -> Result<(), StorageError> {
-        let (index, term) = (self.mirror.last() + leap, self.mirror.hard_state().term + 1);
+        let (index, term) = (self.mirror.last() + gap, self.mirror.hard_state().term + 1);
         let hard_state = HardState { term, commit: index, ..HardState::default() };
         self.append(Some(&new_snapshot(index, term, membership, state)), &[], Some(hard_state))
     }
@@ -159,7 +156,7 @@ impl Storage {
         self.disk.use_journal(is_used)
     }
 
-    /// Whether raft-rs has asked for a newer snapshot since the last call.
+    /// Whether raft-rs has requested a newer snapshot since the last call.
     pub(super) fn take_snapshot_request(&self) -> bool {
         self.mirror.take_snapshot_request()
     }
@@ -215,8 +212,7 @@ impl Storage {
         self.commit_is_newer
     }
 
-    /// Writes the commit index, if the disk has an older one. So after a restart without a quorum the node
-    /// shows the same state as before.
+    /// Writes the commit index if it is stale on disk, so that a node restarted without quorum shows the same state.
     pub(super) fn flush_commit(&mut self) -> Result<(), StorageError> {
         if !self.commit_is_newer {
             return Ok(());
@@ -226,8 +222,8 @@ impl Storage {
         Ok(())
     }
 
-    /// Stores a snapshot of this member's own state as of `applied`, and truncates the log. The last `keep`
-    /// entries before the snapshot stay.
+    /// Stores a snapshot of this member's state as of `applied`, and truncates the log, keeping the last `keep` entries
+    /// before the snapshot.
     pub(super) fn compact(
         &mut self,
         applied: u64,
@@ -238,7 +234,7 @@ impl Storage {
         let term = |index| {
             self.mirror.term_of(index).map_err(|error| StorageError::Damaged {
                 path: self.disk.path().to_owned(),
-                what: format!("no term of {index}: {error}"),
+                what: format!("no term for entry {index}: {error}"),
             })
         };
         let snapshot = new_snapshot(applied, term(applied)?, membership, state);

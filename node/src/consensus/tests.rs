@@ -65,7 +65,7 @@ impl StateMachine for Ledger {
     }
 }
 
-/// Longer than anything takes. A test that waits for so long has failed.
+/// Longer than any operation takes. A test that waits this long has failed.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Five times faster than in production.
@@ -151,23 +151,23 @@ impl Cluster {
         self.members.keys().copied().collect()
     }
 
-    /// Ends a member at once: it sends nothing more and does not hand over.
+    /// Stops a member immediately: it sends nothing more and does not hand over.
     pub(super) async fn crash(&mut self, id: RaftId) {
         self.network.unplug(id);
-        let (handle, exit) = self.members.remove(&id).expect("the member runs");
+        let (handle, exit) = self.members.remove(&id).expect("the member is running");
         drop(handle);
-        within(exit.wait()).await.expect("its file is well");
+        within(exit.wait()).await.expect("no storage error");
     }
 
     pub(super) async fn stop(&mut self, id: RaftId) -> Result<(), MemberError> {
-        let (handle, exit) = self.members.remove(&id).expect("the member runs");
+        let (handle, exit) = self.members.remove(&id).expect("the member is running");
         handle.shutdown();
         let ended = within(exit.wait()).await;
         self.network.unplug(id);
         ended
     }
 
-    /// Starts a stopped member again from its file.
+    /// Restarts a stopped member from its file.
     pub(super) fn restart(&mut self, id: RaftId) {
         let Owner { cluster, node, raft: _ } = owner(id.0);
         self.run(Storage::open(&self.path(id), cluster, node).expect("the member's own file"));
@@ -198,8 +198,8 @@ impl Cluster {
         let mut status = self.handle(id).status();
         let reached = tokio::time::timeout(PATIENCE, status.wait_for(wanted)).await;
         match reached {
-            Ok(reached) => reached.expect("the member runs").clone(),
-            Err(_) => panic!("member {id} stays at {:?}", self.handle(id).status().borrow()),
+            Ok(reached) => reached.expect("the member is running").clone(),
+            Err(_) => panic!("member {id} is stuck at {:?}", self.handle(id).status().borrow()),
         }
     }
 
@@ -218,7 +218,7 @@ pub(super) fn owner(id: u64) -> Owner {
 }
 
 pub(super) async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("it does not take that long")
+    tokio::time::timeout(PATIENCE, future).await.expect("it finishes in time")
 }
 
 /// The part of a handle that does not depend on the state machine.

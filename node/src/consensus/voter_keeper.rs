@@ -1,5 +1,4 @@
-//! Adjusts the voters while this member leads: [`VoterKeeper`] decides what to do and when, and
-//! [`keep_voters`] carries it out.
+//! Adjusts the voters while this member is the leader: [`VoterKeeper`] decides, and [`keep_voters`] acts.
 
 use super::handle::{Handle, MemberStatus};
 use super::membership::MembershipChange;
@@ -10,7 +9,7 @@ use crate::transport::FailureLog;
 use relupd_core::ids::RaftId;
 use std::time::Duration;
 
-/// How often contact and progress of the members are checked. Changes of the state are looked at immediately.
+/// How often the members' contact and progress are checked. State changes are handled immediately.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Decides without I/O, so that the simulator can run it.
@@ -21,7 +20,7 @@ pub struct VoterKeeper {
     waiting: Option<VoterWait>,
 }
 
-/// An action that fails is decided again next time.
+/// A failed action is reconsidered at the next decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum VoterAction {
@@ -29,7 +28,7 @@ pub enum VoterAction {
     TransferLeadership {
         to: RaftId,
     },
-    /// Nothing to do until the state changes or [`VoterKeeper::due`] has come.
+    /// Nothing to do until the state changes or [`VoterKeeper::due`] is reached.
     Wait,
 }
 
@@ -60,12 +59,12 @@ impl VoterKeeper {
         }
     }
 
-    /// The action has ended. Its effect shows a little later in what the next decision is based on.
+    /// Records that the action has finished. Its effect takes a moment to appear in the input of the next decision.
     pub fn acted(&mut self, now: Monotonic) {
         self.due = now + CHECK_INTERVAL;
     }
 
-    /// When to decide again, if nothing changes before.
+    /// When to decide again, if nothing changes in the meantime.
     #[must_use]
     pub const fn due(&self) -> Monotonic {
         self.due
@@ -97,14 +96,14 @@ pub async fn keep_voters<S: StateMachine>(
         keeper.acted(monotonic());
         let reason = keeper.waiting.as_ref().map(VoterWait::to_string);
         if let Some(reason) = reason.as_deref().filter(|reason| last_reason.as_deref() != Some(*reason)) {
-            tracing::debug!(reason, "a change of voters has to wait");
+            tracing::debug!(reason, "voter change postponed");
         }
         last_reason = reason;
         let _ = tokio::time::timeout(keeper.due().since(monotonic()), views.changed()).await;
     }
 }
 
-/// The action had no effect. It is decided again.
+/// The action had no effect, and will be reconsidered.
 #[derive(Debug, thiserror::Error)]
 enum ActionError {
     #[error("cannot change the voters ({change}): {error}")]
@@ -125,7 +124,7 @@ async fn carry_out<S: StateMachine>(handle: &Handle<S>, action: VoterAction) -> 
         VoterAction::TransferLeadership { to } => {
             let transferred = handle.transfer_leadership(to).await;
             transferred.map_err(ActionError::Transfer)?;
-            tracing::info!(%to, "handed over leadership, because this node was removed or drained");
+            tracing::info!(%to, "handed over leadership because this node was removed or drained");
         }
     }
     Ok(())
@@ -139,7 +138,7 @@ mod tests {
     use std::collections::BTreeSet;
     use tokio::task::JoinHandle;
 
-    /// Numbers below a thousand are nodes that have joined; a thousand more removes the node.
+    /// A number below 1000 is a node that has joined; that number plus 1000 removes the node.
     fn nodes(numbers: &[u64]) -> Vec<RaftNode> {
         let removed = |id: u64| numbers.contains(&(1000 + id));
         numbers
@@ -168,10 +167,10 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn nodes_that_join_leave_or_get_lost_change_the_voters_as_they_should() {
+    async fn voters_are_adjusted_when_nodes_join_leave_or_fail() {
         let mut cluster = Cluster::of(1, fast()).await;
         let first = cluster.handle(RaftId(1));
-        // Long enough that a member is not taken for lost on a busy machine.
+        // Long enough that a member is not considered lost on a busy machine.
         let mut keepers = vec![keep(&cluster, RaftId(1), VoterSettings::default())];
         first.propose(entry(1)).await.expect("a quorum");
         for id in 2..=4 {

@@ -1,8 +1,8 @@
-//! PURE: decides who should vote, and the next single step towards that.
+//! Decides which nodes should be voters, and the next step towards that. Has no side effects.
 //!
-//! Invariants: the leader never removes its own vote; the set of voters shrinks only when the operator has
-//! removed or drained a node; after every step a majority of the voters was heard from recently; only learners that have
-//! caught up become voters.
+//! Invariants: the leader never removes its own vote; the voter set shrinks only when an operator has removed or
+//! drained a node; after every step, a majority of the voters has had recent contact; only learners that have caught up
+//! become voters.
 
 use super::handle::MemberStatus;
 use super::membership::{MembershipChange, RaftMembership};
@@ -16,15 +16,14 @@ use std::time::Duration;
 /// More voters make every commit slower and add little safety: seven survive the loss of three.
 const MAX_VOTERS: usize = 7;
 
-/// A peer that was silent for longer does not count as reachable. Heartbeats come every 200 ms, so this is
-/// ten of them.
-pub const RECENTLY: Duration = Duration::from_secs(2);
+/// A peer that has been silent for this long is considered unreachable. That is ten heartbeats, at 200 ms each.
+pub const MAX_SILENCE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoterSettings {
     /// How long a voter must be silent before a learner replaces it.
     pub replace_after: Duration,
-    /// An even number counts as the odd one below.
+    /// An even number is rounded down to an odd one.
     pub max_voters: usize,
 }
 
@@ -34,22 +33,22 @@ impl Default for VoterSettings {
     }
 }
 
-/// A node of the replicated state. Raft ids count up, so they tell who joined first.
+/// A node in the replicated state. Raft ids are assigned in increasing order, so they show which node joined first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftNode {
     pub id: RaftId,
-    /// The operator has removed it. Members that the state does not know at all are left alone.
+    /// An operator has removed it. Members that are not in the state at all are left alone.
     pub removed: bool,
-    /// It may be switched off soon, so others should vote and lead.
+    /// It may be shut down soon, so others should vote and lead.
     pub drained: bool,
 }
 
 /// How the leader sees another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerContact {
-    /// Time since its last message. If none came yet: time since this member became leader.
+    /// Time since its last message or, if there is none, since this member became leader.
     pub silent_for: Duration,
-    /// Whether anything came from it since this member leads.
+    /// Whether it has sent anything since this member became leader.
     pub heard: bool,
     /// Whether it has nearly all of the log.
     pub caught_up: bool,
@@ -59,9 +58,9 @@ pub struct PeerContact {
 #[derive(Clone, Debug)]
 pub struct VoterInput {
     pub leader: RaftId,
-    /// The nodes of the replicated state, including removed ones.
+    /// The nodes in the replicated state, including removed ones.
     pub nodes: Vec<RaftNode>,
-    /// The configuration that is applied.
+    /// The applied configuration.
     pub membership: RaftMembership,
     pub peers: BTreeMap<RaftId, PeerContact>,
     pub settings: VoterSettings,
@@ -100,9 +99,9 @@ pub enum VoterWait {
     NoSubstitute {
         voter: RaftId,
     },
-    /// The leader was removed, and nobody can take over.
+    /// The leader was removed, and no other node can take over.
     NoSuccessor,
-    /// Without the removed nodes too few voters would be reachable.
+    /// Without the removed nodes, too few voters would be reachable.
     NoQuorumWithout {
         silent: Vec<RaftId>,
     },
@@ -111,27 +110,24 @@ pub enum VoterWait {
 impl fmt::Display for VoterWait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::JointChange => f.write_str("a change of voters is under way"),
+            Self::JointChange => f.write_str("a voter change is in progress"),
             Self::NoLearnerReady { voters, wanted } => {
-                write!(f, "{voters} of {wanted} voters: no further node is reachable and has caught up")
+                write!(f, "{voters} of {wanted} voters: no other node is reachable and caught up")
             }
             Self::VoterSilent { voter, silent_for, replace_after } => write!(
                 f,
-                "voter {voter} silent for {}, replaced after {}",
+                "voter {voter} has been silent for {} and will be replaced after {}",
                 humantime::format_duration(Duration::from_secs(silent_for.as_secs())),
                 humantime::format_duration(*replace_after)
             ),
             Self::NoSubstitute { voter } => {
-                write!(
-                    f,
-                    "voter {voter} is lost and no learner is ready to replace it; bring it back or join a node"
-                )
+                write!(f, "no learner can replace lost voter {voter}; hint: bring it back or add a node")
             }
             Self::NoSuccessor => {
-                f.write_str("the removed node leads and no other node is ready to take over")
+                f.write_str("the removed node is the leader and no other node is ready to take over")
             }
             Self::NoQuorumWithout { silent } => {
-                write!(f, "without the removed node there is no quorum: bring back or remove")?;
+                write!(f, "no quorum without the removed node; hint: bring back or remove raft ids")?;
                 silent.iter().try_for_each(|id| write!(f, " {id}"))
             }
         }
@@ -139,7 +135,7 @@ impl fmt::Display for VoterWait {
 }
 
 impl VoterInput {
-    /// The leader's view; `None` if this member does not lead.
+    /// The leader's view; `None` if this member is not the leader.
     #[must_use]
     pub fn from_status(
         status: &MemberStatus,
@@ -167,8 +163,8 @@ impl VoterInput {
     }
 }
 
-/// The number of voters for this many nodes: 1, 3, 5 or 7. An even number would need a larger majority and
-/// survive no more losses.
+/// The number of voters for this many nodes: 1, 3, 5 or 7. An even number would need a larger majority without
+/// tolerating more failures.
 #[must_use]
 pub fn wanted_voters(nodes: usize, max_voters: usize) -> usize {
     largest_odd(nodes.min(max_voters).min(MAX_VOTERS))
@@ -179,8 +175,8 @@ fn largest_odd(number: usize) -> usize {
     number.saturating_sub(1) / 2 * 2 + 1
 }
 
-/// Decides the next step. A change names the configuration that it was decided on: another one may be in
-/// force by the time that it is appended.
+/// Decides the next step. A change records the configuration that it is based on, because that may have changed by the
+/// time it is appended.
 pub fn decide(input: &VoterInput) -> VoterDecision {
     match next(input) {
         VoterDecision::Change(change) => VoterDecision::Change(change.decided_on(&input.membership)),
@@ -195,9 +191,9 @@ fn next(input: &VoterInput) -> VoterDecision {
         return VoterDecision::Wait(VoterWait::JointChange);
     }
     let mut waiting = None;
-    // Removals ordered by the operator come first, then what makes the cluster safer.
+    // An operator's removals come first, then the steps that make the cluster safer.
     let steps =
-        [VoterInput::remove, VoterInput::admit, VoterInput::relieve, VoterInput::grow, VoterInput::replace];
+        [VoterInput::remove, VoterInput::admit, VoterInput::drain, VoterInput::grow, VoterInput::replace];
     for step in steps {
         match step(input) {
             VoterDecision::Settled => {}
@@ -211,8 +207,8 @@ fn next(input: &VoterInput) -> VoterDecision {
 }
 
 impl VoterInput {
-    /// Removes the nodes that the operator has removed. The same change promotes or demotes others, so that
-    /// the number of voters is right at once.
+    /// Removes the nodes that an operator has removed. The same change promotes or demotes others, so that the number
+    /// of voters is correct immediately.
     fn remove(&self) -> VoterDecision {
         let removed: BTreeSet<_> =
             self.nodes.iter().filter(|node| node.removed).map(|node| node.id).collect();
@@ -236,8 +232,7 @@ impl VoterInput {
         self.checked(change)
     }
 
-    /// A leader that was removed hands over first. If nobody else votes, a learner has to become a voter
-    /// before that.
+    /// A removed leader hands over first. If it is the only voter, a learner must be promoted before that.
     fn replace_leader(&self, leaving: &BTreeSet<RaftId>) -> VoterDecision {
         let successor = self.membership.voters.difference(leaving).copied().find(|id| self.is_ready(*id));
         if let Some(to) = successor {
@@ -249,15 +244,15 @@ impl VoterInput {
         }
     }
 
-    /// Adds nodes that have joined as learners, one by one.
+    /// Adds newly joined nodes as learners, one at a time.
     fn admit(&self) -> VoterDecision {
         self.staying()
             .find(|id| !self.membership.contains(*id))
             .map_or(VoterDecision::Settled, |id| VoterDecision::Change(MembershipChange::add_learner(id)))
     }
 
-    /// Hands leadership and votes of drained nodes over, as far as others are ready.
-    fn relieve(&self) -> VoterDecision {
+    /// Moves leadership and votes away from drained nodes, if other nodes are ready.
+    fn drain(&self) -> VoterDecision {
         let voters = &self.membership.voters;
         let learner = self.ready_learners().next();
         if self.is_drained(self.leader) {
@@ -272,11 +267,11 @@ impl VoterInput {
         }
         match (voters.iter().copied().find(|id| self.is_drained(*id)), learner) {
             (Some(voter), Some(learner)) => self.checked(MembershipChange::swap(voter, learner)),
-            // Of two voters both are needed, so the other one decides alone.
+            // With two voters, quorum needs both, so make the other one the only voter.
             (Some(voter), None) if voters.len().is_multiple_of(2) => {
                 self.checked(MembershipChange::add_learner(voter))
             }
-            // The drain ended while its vote was handed over.
+            // The drain ended while the vote was being handed over.
             (None, _) if voters.len().is_multiple_of(2) && voters.len() > self.wanted() => {
                 let learners = self.least_useful(voters, 1);
                 self.checked(MembershipChange { learners, ..MembershipChange::default() })
@@ -302,7 +297,7 @@ impl VoterInput {
         self.checked(MembershipChange { voters: promoted, ..MembershipChange::default() })
     }
 
-    /// Replaces a lost voter by a learner. The lost one becomes a learner, in case it returns.
+    /// Replaces a lost voter with a learner. The lost one becomes a learner, in case it returns.
     fn replace(&self) -> VoterDecision {
         let mut silent: Vec<_> =
             self.membership.voters.iter().copied().filter(|id| !self.is_recent(*id)).collect();
@@ -329,7 +324,7 @@ impl VoterInput {
         staying.into_iter()
     }
 
-    /// Learners that could vote at once, in the order in which they joined.
+    /// Learners that could vote right away, in the order in which they joined.
     fn ready_learners(&self) -> impl Iterator<Item = RaftId> {
         let is_free = |id: &RaftId| self.membership.learners.contains(id) && !self.is_drained(*id);
         self.staying().filter(move |id| is_free(id) && self.is_ready(*id))
@@ -348,8 +343,8 @@ impl VoterInput {
         others.into_iter().take(count).collect()
     }
 
-    /// Returns the change only if its voters could agree: otherwise the cluster would be stuck in the middle
-    /// of it.
+    /// Returns the change only if the new voters have a reachable quorum. Otherwise the cluster would get stuck
+    /// halfway.
     fn checked(&self, change: MembershipChange) -> VoterDecision {
         match change.applied_to(&self.membership) {
             Ok(RaftMembership { voters, .. }) => {
@@ -370,11 +365,12 @@ impl VoterInput {
     }
 
     fn is_recent(&self, id: RaftId) -> bool {
-        id == self.leader || self.peers.get(&id).is_some_and(|peer| peer.heard && peer.silent_for < RECENTLY)
+        id == self.leader
+            || self.peers.get(&id).is_some_and(|peer| peer.heard && peer.silent_for < MAX_SILENCE)
     }
 
     fn silence(&self, id: RaftId) -> Duration {
-        // Raft reports all peers that it knows, so this one is new.
+        // Raft reports every peer that it knows, so a missing one is new.
         self.peers.get(&id).map_or(Duration::ZERO, |peer| peer.silent_for)
     }
 }

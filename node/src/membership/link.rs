@@ -1,6 +1,5 @@
-//! The interface between gossip and a transport, and its adapter for chitchat. chitchat awaits both
-//! directions in a single loop. So sending must never wait: it queues a message or drops it. And receiving
-//! may be cancelled at any await without losing a message.
+//! The interface between gossip and a transport, and its chitchat adapter. chitchat awaits both directions in a single
+//! loop, so sending must never block (a message is queued or dropped), and receiving must be cancel-safe.
 
 use super::rounds::SHORTEST_ROUND;
 use crate::clock::{self, Monotonic};
@@ -14,27 +13,26 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, watch};
 
-/// A delta without content consists of its end mark only.
+/// An empty delta consists of only its end marker.
 const EMPTY_DELTA: usize = 1;
 
 pub trait GossipSender: Send + Sync + 'static {
-    /// Queues a message to the peer at `to`, or drops it: gossip repeats itself. Never waits.
+    /// Queues a message to the peer at `to`, or drops it, since the next round repeats it. Never blocks.
     fn send(&self, to: SocketAddr, message: Bytes);
 }
 
 pub struct GossipLink {
     pub sender: Arc<dyn GossipSender>,
-    /// Messages from peers, each with the address at which the sender listens. The channel is closed only at
-    /// shutdown.
+    /// Messages from peers, each with the sender's listen address. The channel is closed only at shutdown.
     pub incoming: mpsc::Receiver<(SocketAddr, Bytes)>,
 }
 
-/// The peers of the present round.
+/// The peers of the current round.
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
-    /// Only these are asked. chitchat would add others at random, and each would cost a connection.
+    /// Only these are contacted. chitchat would add others at random, and each would cost a connection.
     pub(super) wanted: BTreeSet<SocketAddr>,
-    /// A message has come from these.
+    /// The peers from which a message has arrived.
     pub(super) answered: BTreeSet<SocketAddr>,
 }
 
@@ -54,7 +52,7 @@ impl LinkTransport {
 impl Transport for LinkTransport {
     async fn open(&self, _listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let link = self.link.lock().await.take();
-        let link = link.ok_or_else(|| anyhow::anyhow!("the gossip link is in use already"))?;
+        let link = link.ok_or_else(|| anyhow::anyhow!("the gossip link is already in use"))?;
         let (contacts, exchanges) = (self.contacts.clone(), Exchanges::every(SHORTEST_ROUND));
         Ok(Box::new(LinkSocket { link, contacts, exchanges }))
     }
@@ -69,23 +67,23 @@ struct LinkSocket {
 #[async_trait]
 impl Socket for LinkSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        let counts = match &message {
+        let should_send = match &message {
             ChitchatMessage::Syn { .. } => {
                 self.contacts.borrow().wanted.contains(&to) && self.exchanges.is_due(to, clock::monotonic())
             }
-            // The digests have already carried the heartbeats. If both sides know the same, this saves a
-            // third of the exchange.
+            // The digests have already carried the heartbeats. If both sides are in sync, this saves a third of the
+            // exchange.
             ChitchatMessage::Ack { delta } => delta.serialized_len() > EMPTY_DELTA,
             ChitchatMessage::SynAck { .. } | ChitchatMessage::BadCluster => true,
         };
-        if counts {
+        if should_send {
             self.link.sender.send(to, message.serialize_to_vec().into());
         }
         Ok(())
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
-        // An error would end gossip for good, so a message that does not parse is skipped.
+        // An error would stop gossip permanently, so a message that does not parse is skipped.
         loop {
             let next = self.link.incoming.recv().await;
             let (from, bytes) = next.ok_or_else(|| anyhow::anyhow!("the gossip link was shut down"))?;
@@ -97,23 +95,22 @@ impl Socket for LinkSocket {
                     }
                     return Ok((from, message));
                 }
-                Err(error) => tracing::debug!(%from, %error, "gossip message does not parse"),
+                Err(error) => tracing::debug!(%from, %error, "cannot parse a gossip message"),
             }
         }
     }
 }
 
-/// Remembers which peers have opened an exchange recently. One exchange tells both sides everything that
-/// either knows, so a peer that has just asked need not be asked in the same round. Among three nodes, where
-/// everybody asks everybody, that saves half of all gossip.
+/// Tracks which peers have recently opened an exchange. One exchange brings both sides up to date, so such a peer need
+/// not be contacted in the same round. With three nodes, which all contact each other, this halves the gossip.
 struct Exchanges {
     fresh_for: Duration,
     opened: HashMap<SocketAddr, Monotonic>,
 }
 
 impl Exchanges {
-    /// Three quarters of the interval: of two peers the one that asked first keeps asking, and the other
-    /// takes over as soon as a question fails to come.
+    /// Uses three quarters of the interval, so that the peer that initiated first keeps initiating, and the other takes
+    /// over as soon as an exchange is missed.
     fn every(interval: Duration) -> Self {
         Self { fresh_for: interval * 3 / 4, opened: HashMap::new() }
     }
@@ -144,10 +141,10 @@ mod tests {
     }
 
     /// Magic number, protocol version, kind of message, and a delta without blocks.
-    const ACK_OF_NOTHING: [u8; 5] = [0x53, 0xb0, 0, 2, 0];
+    const EMPTY_ACK: [u8; 5] = [0x53, 0xb0, 0, 2, 0];
 
     #[tokio::test]
-    async fn an_acknowledgement_that_says_nothing_is_not_sent() {
+    async fn an_empty_acknowledgement_is_not_sent() {
         let (sent, mut outgoing) = mpsc::unbounded_channel();
         let (_arrived, incoming) = mpsc::channel(1);
         let link = GossipLink { sender: Arc::new(Kept(sent)), incoming };
@@ -157,7 +154,7 @@ mod tests {
             exchanges: Exchanges::every(SHORTEST_ROUND),
         };
         let peer = SocketAddr::from(([127, 0, 0, 2], 1));
-        let nothing = ChitchatMessage::deserialize(&mut ACK_OF_NOTHING.as_slice()).unwrap();
+        let nothing = ChitchatMessage::deserialize(&mut EMPTY_ACK.as_slice()).unwrap();
         assert!(matches!(nothing, ChitchatMessage::Ack { .. }));
         socket.send(peer, nothing).await.unwrap();
         assert!(outgoing.try_recv().is_err());
@@ -166,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_has_just_asked_is_not_asked_in_the_same_round() {
+    fn a_peer_that_just_opened_an_exchange_is_skipped_in_that_round() {
         let (peer, other) = (SocketAddr::from(([127, 0, 0, 2], 1)), SocketAddr::from(([127, 0, 0, 3], 1)));
         let now = monotonic();
         let mut exchanges = Exchanges::every(Duration::from_millis(200));
@@ -177,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_fell_silent_is_asked_in_the_next_round() {
+    fn a_peer_that_went_silent_is_contacted_in_the_next_round() {
         let peer = SocketAddr::from(([127, 0, 0, 2], 1));
         let now = monotonic();
         let mut exchanges = Exchanges::every(Duration::from_millis(200));

@@ -1,10 +1,10 @@
-//! Gossip between the daemons, with chitchat over the peers' transport: which nodes are alive, where they
-//! listen and what runs there.
+//! Gossip between the daemons, using chitchat over the peer transport: which nodes are alive, where they listen and
+//! what they run.
 //!
-//! Gossip is a hint, never an authority. Mutual TLS proves which node has sent a message, but not that its
-//! content is true: any member can claim anything about any other. So gossip is used for display and for
-//! choosing whom to ask first. Assignments, health checks and membership depend on the replicated state only.
-//! The state also supplies the list of nodes (the roster); gossip about other nodes is ignored.
+//! Gossip is a hint, never authoritative. Mutual TLS proves which node sent a message, but not that its content is
+//! true: any member can claim anything about any other. So gossip is only used for display and for choosing which node
+//! to query first. Assignments, health checks and membership depend only on the replicated state. The state also
+//! supplies the list of nodes ([`PeerList`]); gossip about other nodes is ignored.
 
 mod link;
 mod quic;

@@ -1,7 +1,7 @@
-//! Gossip over the peers' transport: each message on a stream of its own, on one connection per peer.
+//! Gossip over the peer transport: one connection per peer, and one stream per message.
 //!
-//! chitchat knows peers by address, the transport by node id; the roster translates. Each peer has a task of
-//! its own, so that a dead one delays nobody.
+//! chitchat identifies peers by address and the transport by node id; [`PeerList`] maps between the two. Each peer has
+//! its own task, so that a dead one does not delay the others.
 
 use super::link::{GossipLink, GossipSender};
 use super::view::PeerList;
@@ -21,18 +21,16 @@ const LONGEST_MESSAGE: usize = 64 * 1024;
 /// A hub gets a message from every node in each round.
 const INCOMING: usize = 256;
 const OUTGOING: usize = 256;
-/// Gossip older than a few rounds is worthless.
+/// Gossip older than a few rounds is useless.
 const OUTGOING_TO_ONE: usize = 8;
-/// Pause after a failed attempt to connect. A peer that returns connects by itself, so nothing waits for
-/// this.
+/// Pause after a failed connection attempt. A peer that comes back dials this node itself, so this delays nothing.
 const RETRY: Duration = Duration::from_millis(500);
-/// A connection is closed if nothing has come on it for this long: keeping it alive costs more than dialing
-/// again.
+/// A connection is closed after this long without a message, because keeping it alive costs more than redialing.
 const UNUSED_FOR: Duration = Duration::from_secs(10);
 
 type Message = (SocketAddr, Bytes);
 
-/// Serves gossip on `transport`, and sends it to the nodes of `roster`.
+/// Serves gossip on `transport`, and sends it to the nodes in `peer_list`.
 #[must_use]
 pub fn quic_link(transport: Transport, peer_list: watch::Receiver<Arc<PeerList>>) -> GossipLink {
     let (arrived, incoming) = mpsc::channel(INCOMING);
@@ -52,12 +50,12 @@ struct Sender(mpsc::Sender<Message>);
 impl GossipSender for Sender {
     fn send(&self, to: SocketAddr, message: Bytes) {
         if self.0.try_send((to, message)).is_err() {
-            tracing::debug!(%to, "dropped a gossip message: too many are waiting");
+            tracing::debug!(%to, "dropped a gossip message: the queue is full");
         }
     }
 }
 
-/// Collects the messages of all connections.
+/// Collects the messages from all connections.
 struct Receiver {
     arrived: mpsc::Sender<Message>,
     peer_list: watch::Receiver<Arc<PeerList>>,
@@ -82,16 +80,15 @@ impl Receiver {
             match timeout(UNUSED_FOR, connection.receive(LONGEST_MESSAGE)).await {
                 Ok(Ok(message)) => {
                     self.connections.received_on(&connection).await;
-                    // Answers go to the address at which the node listens. The roster has it by the
-                    // certificate's node id.
+                    // Replies go to the node's listen address, looked up by the node id in its certificate.
                     let listed = self.peer_list.borrow().get(&peer).copied();
                     let from = listed.unwrap_or_else(|| connection.remote_address());
                     if self.arrived.try_send((from, message)).is_err() {
-                        tracing::debug!(%peer, "dropped a gossip message: too many are waiting");
+                        tracing::debug!(%peer, "dropped a gossip message: the queue is full");
                     }
                 }
                 Ok(Err(error)) => {
-                    tracing::debug!(%peer, %error, "a gossip connection has ended");
+                    tracing::debug!(%peer, %error, "a gossip connection ended");
                     break;
                 }
                 Err(_) => break,
@@ -102,7 +99,7 @@ impl Receiver {
     }
 }
 
-/// Passes messages to the task of their peer, until the sender is dropped.
+/// Passes messages to their peer's task, until the sender is dropped.
 async fn dispatch(
     transport: Transport,
     receiver: Arc<Receiver>,
@@ -114,8 +111,8 @@ async fn dispatch(
         let peer_list = peer_list.borrow();
         // The tasks of nodes that have left or moved end with their queue.
         peers.retain(|(node, address), _| peer_list.get(node) == Some(address));
-        // Another node may have taken over the address of one that is off. Only that node accepts the
-        // connection.
+        // Another node may have taken over the address of one that is down. Only the node that is really there accepts
+        // the connection.
         for node in peer_list.iter().filter(|(_, address)| **address == to).map(|(node, _)| *node) {
             let peer = peers.entry((node, to)).or_insert_with(|| {
                 let (sender, messages) = mpsc::channel(OUTGOING_TO_ONE);
@@ -124,7 +121,7 @@ async fn dispatch(
                 sender
             });
             if peer.try_send(message.clone()).is_err() {
-                tracing::debug!(%node, "dropped a gossip message: too many are waiting for this peer");
+                tracing::debug!(%node, "dropped a gossip message: the peer's queue is full");
             }
         }
     }
@@ -155,12 +152,12 @@ async fn send_to_peer(
             }
         };
         if let Err(error) = connection.send(&message).await {
-            tracing::debug!(%node, %error, "a gossip message got lost");
+            tracing::debug!(%node, %error, "a gossip message was lost");
         }
     }
 }
 
-/// Returns an open connection, whoever dialed it, or dials a new one.
+/// Returns an open connection, inbound or outbound, or dials a new one.
 async fn connection_to(
     transport: &Transport,
     receiver: &Arc<Receiver>,
@@ -175,13 +172,11 @@ async fn connection_to(
     Ok(connection)
 }
 
-/// The open connections to each peer, whoever dialed them; the last one is used for sending. One connection
-/// per peer is enough, and saves packets: an answer carries the acknowledgement of its question only on the
-/// same connection.
+/// The open connections to each peer, inbound or outbound; the last one is used for sending. One connection per peer is
+/// enough and saves packets, because a reply can carry the request's acknowledgement only on the same connection.
 ///
-/// Messages to a peer use the connection on which its last message came. So two nodes that have dialed each
-/// other at the same time agree on one connection within an exchange, and a restarted peer is answered at its
-/// new connection.
+/// Messages to a peer use the connection on which its last message arrived. So two nodes that dial each other at the
+/// same time converge on one connection within an exchange, and a restarted peer gets replies on its new connection.
 #[derive(Default)]
 struct GossipConnections(Mutex<HashMap<NodeId, Vec<Connection>>>);
 
@@ -192,8 +187,7 @@ impl GossipConnections {
         connections.get(&node)?.iter().rev().find(|open| open.is_open()).cloned()
     }
 
-    /// Adds a connection that is listened to from now on. It is used for sending if there is no other.
-    /// Returns false if it was known already.
+    /// Adds a connection, which is used for sending if there is no other. Returns false if it was already known.
     async fn add(&self, connection: &Connection) -> bool {
         let mut connections = self.0.lock().await;
         let connections = connections.entry(connection.node()).or_default();
@@ -204,7 +198,7 @@ impl GossipConnections {
         is_new
     }
 
-    /// A message has arrived on this connection.
+    /// Records that a message has arrived on this connection.
     async fn received_on(&self, connection: &Connection) {
         let mut connections = self.0.lock().await;
         let Some(connections) = connections.get_mut(&connection.node()) else { return };

@@ -1,12 +1,12 @@
-//! The rounds of gossip: how long they are, whom a node asks in one, and who counts as alive. Pure.
+//! Gossip rounds: how long they are, which peers a node contacts, and which are considered alive. Has no side effects.
 //!
-//! Every node asks the same two others, the hubs: the first two by id that answer it. So it keeps two
-//! connections however large the cluster is, and every heartbeat reaches everybody within two rounds. Both
-//! hubs know the same, so the loss of one delays nothing.
+//! Every node contacts the same two peers, the hubs: the first two by id that respond. So it keeps two connections
+//! regardless of cluster size, and every heartbeat reaches every node within two rounds. Both hubs have the same
+//! information, so losing one delays nothing.
 //!
-//! A dead hub's last heartbeat takes the longest: a round to the other hub, one from there to every node, and
-//! one until that looks at it. With the silent rounds, a death is seen after 1750 ms at most in a small cluster,
-//! and after 6.4 s in a large one. The search for new hubs adds up to three rounds if both are lost at once.
+//! A dead hub's last heartbeat takes the longest to spread: one round to the other hub, one from there to every node,
+//! and one until that node examines it. Including the silent rounds, a failure is detected within 1750 ms in a small
+//! cluster and 6.4 s in a large one. If both hubs are lost at once, finding new ones adds up to three rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const HUBS: usize = 2;
 
-/// The round of a small cluster, and of every cluster with a node that needs it: relupd 0.1.0 takes a node for
+/// The round length in a small cluster, and in any cluster with a node that needs it: relupd 0.1.0 considers a node
 /// dead after three and a half of these.
 pub(super) const SHORTEST_ROUND: Duration = Duration::from_millis(250);
 
@@ -23,22 +23,22 @@ const LONGEST_ROUND: Duration = Duration::from_millis(800);
 
 const SMALL_CLUSTER: u32 = 16;
 
-/// A hub answers every node in each round. Up to fifty nodes that stays at some sixty answers a second.
-const FURTHER_NODE: Duration = Duration::from_millis(17);
+/// A hub replies to every node in each round. This keeps it at about sixty replies per second for up to fifty nodes.
+const PER_EXTRA_NODE: Duration = Duration::from_millis(17);
 
 pub(super) fn round(nodes: usize) -> Duration {
-    let further = u32::try_from(nodes).unwrap_or(u32::MAX).saturating_sub(SMALL_CLUSTER);
-    SHORTEST_ROUND.saturating_add(FURTHER_NODE.saturating_mul(further)).min(LONGEST_ROUND)
+    let extra = u32::try_from(nodes).unwrap_or(u32::MAX).saturating_sub(SMALL_CLUSTER);
+    SHORTEST_ROUND.saturating_add(PER_EXTRA_NODE.saturating_mul(extra)).min(LONGEST_ROUND)
 }
 
-/// The silence after which a node counts as dead. If both hubs are lost at once, the others are silent for two
-/// rounds until they have met at new ones, and for three if the next six nodes are lost, too.
+/// The silence after which a node is considered dead. If both hubs are lost at once, the other nodes appear silent for
+/// two rounds until they find new hubs, or for three if the next six nodes are lost too.
 pub(super) fn horizon(nodes: usize) -> Duration {
     round(nodes) * if nodes <= SMALL_CLUSTER as usize { 4 } else { 5 }
 }
 
-/// Whom to ask in this round. `candidates` are the other nodes that are not dead, ordered by id; `asked` is
-/// how many of them were asked in the last round.
+/// The peers to contact in this round. `candidates` are the other nodes that are not dead, ordered by id; `asked` is
+/// how many of them were contacted in the last round.
 pub(super) fn partners<'a>(
     candidates: &'a [SocketAddr],
     asked: usize,
@@ -47,7 +47,7 @@ pub(super) fn partners<'a>(
     let asked_ones = candidates.iter().take(asked).enumerate();
     let hubs: Vec<_> = asked_ones.filter(|(_, node)| answered.contains(node)).take(HUBS).collect();
     let count = match hubs.as_slice() {
-        // Without news everybody will soon look dead, so the search is fast.
+        // Without any reply, every node will soon look dead, so widen the search quickly.
         [] => asked.saturating_mul(4),
         [_] => asked + 1,
         [.., (last, _)] => last + 1,
@@ -55,8 +55,8 @@ pub(super) fn partners<'a>(
     &candidates[..count.max(HUBS).min(candidates.len())]
 }
 
-/// The last heartbeat of each node, and for how long it has stood still. That time is added up round by round,
-/// not read from a clock: a daemon that was stopped for a while must not take all others for dead.
+/// Each node's last heartbeat, and how long it has been unchanged. That time is accumulated per round rather than read
+/// from a clock, so that a daemon that was suspended for a while does not consider all the others dead.
 pub(super) struct Heartbeats<K>(BTreeMap<K, (u64, Duration)>);
 
 impl<K> Default for Heartbeats<K> {
@@ -66,7 +66,7 @@ impl<K> Default for Heartbeats<K> {
 }
 
 impl<K: Ord> Heartbeats<K> {
-    /// Takes the heartbeats that are known after another round.
+    /// Records the heartbeats that are known at the end of a round.
     pub(super) fn observe(&mut self, known: impl Iterator<Item = (K, u64)>, round: Duration) {
         let next = known.map(|(node, heartbeat)| {
             let silence = match self.0.get(&node) {
@@ -80,7 +80,8 @@ impl<K: Ord> Heartbeats<K> {
         self.0 = next.collect();
     }
 
-    /// Makes the nodes dead whose silence has reached the horizon. They stay so if it grows with the cluster.
+    /// Marks nodes as dead once their silence reaches the horizon. They stay dead if the horizon grows with the
+    /// cluster.
     pub(super) fn expire(&mut self, horizon: Duration) {
         for (_, silence) in self.0.values_mut().filter(|(_, silence)| *silence >= horizon) {
             *silence = Duration::MAX;
@@ -100,7 +101,7 @@ mod tests {
         ([127, 0, 0, 1], u16::try_from(number).unwrap()).into()
     }
 
-    /// Nodes that play their rounds one after the other, as chitchat does an exchange.
+    /// Nodes that run their rounds one after the other, with the same exchange as chitchat.
     struct Cluster(Vec<Node>);
 
     #[derive(Default)]
@@ -123,7 +124,7 @@ mod tests {
 
         fn play(&mut self, reaches: &dyn Fn(usize, usize) -> bool) {
             let size = self.0.len();
-            // Neither the hubs first nor last.
+            // The hubs go neither first nor last.
             for me in (0..size).map(|turn| (turn * 7 + 3) % size) {
                 let node = &mut self.0[me];
                 let was_alive: Vec<_> = (0..size).filter(|other| node.heartbeats.is_alive(other)).collect();
@@ -137,14 +138,14 @@ mod tests {
                 node.asked = asked.len();
                 for other in asked.iter().map(|address| usize::from(address.port())) {
                     if reaches(me, other) {
-                        self.tell(me, other);
-                        self.tell(other, me);
+                        self.send(me, other);
+                        self.send(other, me);
                     }
                 }
             }
         }
 
-        fn tell(&mut self, from: usize, to: usize) {
+        fn send(&mut self, from: usize, to: usize) {
             *self.0[from].known.entry(from).or_default() += 1;
             for (node, heartbeat) in self.0[from].known.clone() {
                 let known = self.0[to].known.entry(node).or_default();
@@ -153,14 +154,14 @@ mod tests {
             self.0[to].answered.insert(address(from));
         }
 
-        /// `late` rounds after the horizon, and for good, each node takes exactly those for dead that are not on its side.
+        /// From `late` rounds after the horizon onwards, each node considers exactly the nodes on the other side dead.
         fn expect_split(mut self, late: u32, side: impl Fn(usize) -> usize) {
             let size = self.0.len();
             for played in 1..=20 {
                 self.play(&|one, other| side(one) == side(other));
                 for (me, node) in self.0.iter().enumerate() {
                     let beyond: BTreeSet<_> = (0..size).filter(|other| side(*other) != side(me)).collect();
-                    assert!(node.dead.is_subset(&beyond), "{me} takes {:?} for dead", node.dead);
+                    assert!(node.dead.is_subset(&beyond), "{me} considers {:?} dead", node.dead);
                     let is_early = round(size) * played < horizon(size) + round(size) * late;
                     assert!(is_early || node.dead == beyond, "{me} misses some in round {played}");
                 }
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_a_settled_cluster_asks_two_others_and_sees_all() {
+    fn a_node_in_a_settled_cluster_contacts_two_peers_and_sees_all() {
         for node in Cluster::settled(50).0 {
             assert_eq!(node.asked, HUBS);
             assert!((0..50).all(|other| node.heartbeats.is_alive(&other)));
@@ -177,14 +178,14 @@ mod tests {
     }
 
     #[test]
-    fn the_death_of_any_node_is_seen_and_no_other() {
+    fn any_dead_node_is_detected_without_false_positives() {
         for (size, dead) in [(3, 0), (3, 2), (5, 1), (50, 0), (50, 1), (50, 2), (50, 49)] {
             Cluster::settled(size).expect_split(3, |node| usize::from(node == dead));
         }
     }
 
     #[test]
-    fn nodes_that_lose_all_hubs_go_on_seeing_each_other() {
+    fn nodes_that_lose_all_hubs_still_see_each_other() {
         for (size, lost) in [(5, 2), (5, 3), (16, 2), (16, 8), (16, 13), (50, 2), (50, 8), (50, 25), (50, 47)]
         {
             Cluster::settled(size).expect_split(6, |node| usize::from(node < lost));
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn two_halves_see_each_other_through_a_node_that_hears_both() {
+    fn two_halves_see_each_other_through_a_node_that_reaches_both() {
         for bridge in 0..5 {
             let mut cluster = Cluster::settled(5);
             for _ in 0..20 {
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_that_never_moves_is_no_sign_of_life() {
+    fn a_node_is_not_alive_until_its_heartbeat_advances() {
         let mut heartbeats = Heartbeats::default();
         for (heartbeat, is_alive) in [(7, false), (7, false), (8, true), (8, true)] {
             heartbeats.observe([("n1", heartbeat)].into_iter(), SHORTEST_ROUND);
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_node_is_seen_within_two_seconds_up_to_sixteen_nodes() {
+    fn a_dead_node_is_detected_within_two_seconds_up_to_sixteen_nodes() {
         assert!(horizon(16) + round(16) * 3 < Duration::from_secs(2));
         assert_eq!((round(50), round(usize::MAX)), (LONGEST_ROUND, LONGEST_ROUND));
     }

@@ -4,7 +4,7 @@
 use super::link::{Contacts, GossipLink, LinkTransport};
 use super::rounds::{self, Heartbeats, SHORTEST_ROUND};
 use super::settings::{GossipSettings, configuration};
-use super::view::{GossipView, Heard, NodeFacts, PeerList, PeerLiveness};
+use super::view::{Announcement, GossipView, NodeFacts, PeerList, PeerLiveness};
 use crate::clock;
 use chitchat::{Chitchat, ChitchatHandle, ChitchatId, NodeState, spawn_chitchat};
 use rand::Rng as _;
@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// A node with this key bears the long rounds of a large cluster. relupd 0.1.0 does not have it.
+/// A node with this key tolerates the long rounds of a large cluster. relupd 0.1.0 does not set it.
 const LONG_ROUNDS: &str = "gossip.long-rounds";
 
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +29,7 @@ pub struct GossipError {
     source: Box<dyn std::error::Error + Send + Sync>,
 }
 
-/// Running gossip. Dropping it stops it.
+/// The running gossip service. Dropping it stops gossip.
 pub struct Gossip {
     views: watch::Receiver<Arc<GossipView>>,
     facts: watch::Sender<NodeFacts>,
@@ -38,7 +38,7 @@ pub struct Gossip {
 }
 
 impl Gossip {
-    /// Starts gossip with the nodes of `roster`, and follows its changes.
+    /// Starts gossip with the nodes in `peer_list`, and follows changes to the list.
     pub async fn start(
         settings: GossipSettings,
         link: GossipLink,
@@ -47,8 +47,8 @@ impl Gossip {
     ) -> Result<Self, GossipError> {
         let contacts = watch::Sender::default();
         let transport = LinkTransport::new(link, contacts.clone());
-        let told = key_values(&facts).into_iter().collect();
-        let chitchat = spawn_chitchat(configuration(&settings), told, &transport)
+        let values = key_values(&facts).into_iter().collect();
+        let chitchat = spawn_chitchat(configuration(&settings), values, &transport)
             .await
             .map_err(|error| GossipError { address: settings.address, source: error.into() })?;
         let stop = CancellationToken::new();
@@ -59,7 +59,7 @@ impl Gossip {
             chitchat,
             contacts,
             asked: 0,
-            living: Living::default(),
+            live: LiveNodes::default(),
             peer_list,
             facts,
             views: views_sender,
@@ -69,7 +69,7 @@ impl Gossip {
         Ok(Self { views, facts: facts_sender, task, stop: stop.drop_guard() })
     }
 
-    /// What gossip says. A hint, never an authority.
+    /// The cluster according to gossip. A hint, never authoritative.
     #[must_use]
     pub fn views(&self) -> watch::Receiver<Arc<GossipView>> {
         self.views.clone()
@@ -84,7 +84,7 @@ impl Gossip {
         });
     }
 
-    /// Stops gossip and waits for its end.
+    /// Stops gossip and waits for it to finish.
     pub async fn shutdown(self) {
         drop(self.stop);
         if let Err(error) = self.task.await {
@@ -97,9 +97,9 @@ struct Service {
     me: NodeId,
     chitchat: ChitchatHandle,
     contacts: watch::Sender<Contacts>,
-    /// How many nodes were asked in the last round, apart from a dead one.
+    /// The number of nodes contacted in the last round, not counting a dead one.
     asked: usize,
-    living: Living,
+    live: LiveNodes,
     peer_list: watch::Receiver<Arc<PeerList>>,
     facts: watch::Receiver<NodeFacts>,
     views: watch::Sender<Arc<GossipView>>,
@@ -131,19 +131,19 @@ impl Service {
             }
         }
         if let Err(error) = self.chitchat.shutdown().await {
-            tracing::debug!(%error, "gossip ended with its link");
+            tracing::debug!(%error, "gossip stopped with its link");
         }
     }
 
-    /// Looks at what a round of this length has brought.
+    /// Processes the results of a round of this length.
     async fn observe(&mut self, round: Duration) {
         let horizon = rounds::horizon(self.peer_list.borrow().len());
-        if self.chitchat.with_chitchat(|chitchat| self.living.observe(chitchat, round, horizon)).await {
+        if self.chitchat.with_chitchat(|chitchat| self.live.observe(chitchat, round, horizon)).await {
             self.refresh();
         }
     }
 
-    /// Begins a round, and returns its length.
+    /// Starts a round, and returns its length.
     fn ask(&mut self) -> Duration {
         let (peer_list, view) = (self.peer_list.borrow(), self.views.borrow());
         let (mut candidates, mut dead) = (Vec::new(), Vec::new());
@@ -155,23 +155,23 @@ impl Service {
         }
         let mut wanted = rounds::partners(&candidates, self.asked, &self.contacts.borrow().answered).to_vec();
         self.asked = wanted.len();
-        // Together the living ask each dead node about once in a round, so a split cluster finds together.
+        // Between them, the live nodes contact each dead node about once per round, so a partitioned cluster heals.
         wanted.extend(dead.get(rand::rng().random_range(0..dead.len().max(candidates.len() + 1))));
         self.contacts
             .send_replace(Contacts { wanted: wanted.iter().copied().collect(), ..Contacts::default() });
         for address in wanted {
             if self.chitchat.gossip(address).is_err() {
-                tracing::debug!(%address, "gossip has ended");
+                tracing::debug!(%address, "gossip has stopped");
             }
         }
-        if self.living.needs_short_rounds { SHORTEST_ROUND } else { rounds::round(peer_list.len()) }
+        if self.live.needs_short_rounds { SHORTEST_ROUND } else { rounds::round(peer_list.len()) }
     }
 
     fn refresh(&self) {
         let peer_list = self.peer_list.borrow();
         let now = clock::monotonic();
         self.views.send_if_modified(|view| {
-            let next = view.next(&peer_list, &self.living.heard, now);
+            let next = view.next(&peer_list, &self.live.announced, now);
             let changed = next != **view;
             if changed {
                 log_liveness(view, &next);
@@ -182,32 +182,29 @@ impl Service {
     }
 
     async fn publish_facts(&mut self) {
-        let told = key_values(&self.facts.borrow_and_update());
-        self.chitchat.with_chitchat(|chitchat| replace_key_values(chitchat, &told)).await;
+        let values = key_values(&self.facts.borrow_and_update());
+        self.chitchat.with_chitchat(|chitchat| replace_key_values(chitchat, &values)).await;
     }
 
-    /// Gossip has ended by itself. All peers become unknown, because the last view would soon be wrong.
+    /// Marks all peers as unknown, because the last view would soon be wrong.
     fn ended_unexpectedly(self, end: anyhow::Result<()>) {
         let reason = end.err().map_or_else(|| "its loop returned".to_owned(), |error| error.to_string());
-        tracing::error!(
-            reason,
-            "gossip has ended: it is unknown which peers are alive until this daemon restarts"
-        );
+        tracing::error!(reason, "gossip stopped, so peer liveness is unknown; hint: restart this daemon");
         self.views.send_modify(|view| *view = Arc::new(view.with_all_unknown()));
     }
 }
 
-/// The nodes whose heartbeat advances, this one included, and what they tell.
+/// The nodes whose heartbeat is advancing, including this one, and what they announce.
 #[derive(Default)]
-struct Living {
+struct LiveNodes {
     heartbeats: Heartbeats<ChitchatId>,
     /// Each with the version of its facts.
     versions: Vec<(ChitchatId, u64)>,
-    heard: BTreeMap<NodeId, Heard>,
+    announced: BTreeMap<NodeId, Announcement>,
     needs_short_rounds: bool,
 }
 
-impl Living {
+impl LiveNodes {
     /// Returns whether anything has changed.
     fn observe(&mut self, chitchat: &Chitchat, round: Duration, horizon: Duration) -> bool {
         let states = chitchat.node_states();
@@ -222,31 +219,31 @@ impl Living {
         }
         self.versions = versions;
         self.needs_short_rounds = alive.iter().any(|(_, state)| !state.contains_key(LONG_ROUNDS));
-        // A node that has just restarted is there twice. The later start comes last, and overwrites the other.
-        self.heard = alive.into_iter().filter_map(heard).collect();
+        // A node that has just restarted appears twice. The later generation comes last, and overwrites the other.
+        self.announced = alive.into_iter().filter_map(announcement).collect();
         true
     }
 }
 
-fn heard((id, state): (&ChitchatId, &NodeState)) -> Option<(NodeId, Heard)> {
+fn announcement((id, state): (&ChitchatId, &NodeState)) -> Option<(NodeId, Announcement)> {
     let facts = NodeFacts::from_key_values(state.key_values());
-    Some((id.node_id.parse().ok()?, Heard { address: id.gossip_advertise_addr, facts }))
+    Some((id.node_id.parse().ok()?, Announcement { address: id.gossip_advertise_addr, facts }))
 }
 
 fn key_values(facts: &NodeFacts) -> BTreeMap<String, String> {
-    let mut told = facts.to_key_values();
-    told.insert(LONG_ROUNDS.to_owned(), String::new());
-    told
+    let mut values = facts.to_key_values();
+    values.insert(LONG_ROUNDS.to_owned(), String::new());
+    values
 }
 
-fn replace_key_values(chitchat: &mut Chitchat, told: &BTreeMap<String, String>) {
+fn replace_key_values(chitchat: &mut Chitchat, values: &BTreeMap<String, String>) {
     let state = chitchat.self_node_state();
-    let gone = state.key_values().filter(|(key, _)| !told.contains_key(*key));
+    let gone = state.key_values().filter(|(key, _)| !values.contains_key(*key));
     let gone: Vec<_> = gone.map(|(key, _)| key.to_owned()).collect();
     for key in gone {
         state.delete(&key);
     }
-    for (key, value) in told {
+    for (key, value) in values {
         state.set(key, value);
     }
 }
@@ -257,7 +254,7 @@ fn log_liveness(before: &GossipView, after: &GossipView) {
         if before.members.get(node).map(|peer| peer.liveness) == Some(liveness) {
             continue;
         }
-        // At the start of the daemon all peers are unknown.
+        // All peers are unknown when the daemon starts.
         if liveness == PeerLiveness::Unknown {
             tracing::debug!(%node, %address, %liveness, "liveness by gossip");
         } else {

@@ -1,7 +1,7 @@
-//! The configuration of chitchat, and the number that tells one start of the daemon from the next.
+//! chitchat's configuration, and the generation number that distinguishes starts of the daemon.
 //!
-//! chitchat carries heartbeats and facts. Whom to ask and who is alive is decided in `rounds`, so chitchat's
-//! own rounds and its failure detector only serve to forget nodes that have been dead for long.
+//! chitchat carries heartbeats and facts. `rounds` decides which peers to contact and which are alive, so chitchat's
+//! own rounds and failure detector only serve to forget long-dead nodes.
 
 use crate::durable;
 use chitchat::{ChitchatConfig, ChitchatId, FailureDetectorConfig};
@@ -15,14 +15,14 @@ use std::time::Duration;
 
 const HOUSEKEEPING: Duration = Duration::from_secs(2);
 
-/// chitchat gives a node up after some four times this silence, long after it is shown as dead.
+/// chitchat gives up on a node after about four times this silence, long after it is shown as dead.
 const USUAL_SILENCE: Duration = Duration::from_secs(10);
 
-/// After this time chitchat forgets an earlier start of a node, so that digests do not grow with every
-/// restart of a daemon. The view keeps the node.
+/// After this time chitchat forgets a node's earlier generation, so that digests do not grow with every daemon restart.
+/// The node stays in the view.
 const DEAD_GENERATION_GRACE: Duration = Duration::from_secs(10 * 60);
 
-/// How long the mark of a deleted key is kept. A node that was away for longer gets everything anew.
+/// How long a deleted key's tombstone is kept. A node that was offline for longer receives the full state again.
 const DELETED_KEY_GRACE: Duration = Duration::from_secs(60 * 60);
 
 #[derive(Clone, Debug)]
@@ -58,7 +58,7 @@ pub(super) fn configuration(settings: &GossipSettings) -> ChitchatConfig {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot store the gossip generation in {path}: check that the state directory is writable and not full"
+    "cannot store the gossip generation in {path}; hint: check that the state directory is writable and not full"
 )]
 pub struct GenerationError {
     path: PathBuf,
@@ -66,13 +66,13 @@ pub struct GenerationError {
     source: io::Error,
 }
 
-/// Raises the number stored in `path` and returns it. It tells one start of this daemon from the next: if it
-/// did not rise with each restart, peers would keep the facts of the previous start. The number comes from
-/// the wall clock, so that a lost file does no harm. The file keeps it rising when the clock was set back.
+/// Increases the generation stored in `path` and returns it. If it did not increase with each restart, peers would keep
+/// the facts from the previous start. It is based on the wall clock, so losing the file is harmless. The file keeps it
+/// increasing if the clock is set back.
 pub fn raise_generation(path: &Path, wall: Timestamp) -> Result<u64, GenerationError> {
     let failed = |source| GenerationError { path: path.to_owned(), source };
     let kept = match fs::read_to_string(path) {
-        // A damaged file counts as lost.
+        // A corrupt file is treated as missing.
         Ok(text) => text.trim().parse().ok(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(failed(error)),
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_generation_rises_even_when_the_clock_was_set_back() {
+    fn the_generation_increases_even_if_the_clock_is_set_back() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("gossip-generation");
         let at = |ms| Timestamp::from_millisecond(ms).unwrap();
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_generation_counts_as_lost() {
+    fn a_corrupt_generation_is_treated_as_missing() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("gossip-generation");
         fs::write(&path, "12x").unwrap();

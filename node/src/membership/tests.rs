@@ -1,4 +1,4 @@
-//! Whole clusters over a network in memory. They run in real time, because chitchat reads the clock itself.
+//! Whole clusters over an in-memory network. They run in real time, because chitchat reads the clock itself.
 
 use super::*;
 use arc_swap::ArcSwap;
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 type Inboxes = BTreeMap<SocketAddr, mpsc::Sender<(SocketAddr, Bytes)>>;
 
-/// Delivers messages at once. Messages to unknown addresses get lost.
+/// Delivers messages immediately. Messages to unknown addresses are dropped.
 #[derive(Clone, Default)]
 struct Network(Arc<ArcSwap<Inboxes>>);
 
@@ -98,7 +98,7 @@ async fn cluster(network: &Network, peer_list: &watch::Sender<Arc<PeerList>>) ->
 async fn until(handle: &Gossip, what: &str, condition: impl Fn(&GossipView) -> bool) {
     let mut views = handle.views();
     let waited = timeout(Duration::from_secs(20), views.wait_for(|view| condition(view))).await;
-    assert!(waited.is_ok(), "{what} did not come true: {:?}", handle.views().borrow());
+    assert!(waited.is_ok(), "timed out waiting for {what}: {:?}", handle.views().borrow());
 }
 
 fn liveness(view: &GossipView, number: u16) -> PeerLiveness {
@@ -107,7 +107,7 @@ fn liveness(view: &GossipView, number: u16) -> PeerLiveness {
 
 async fn until_all_alive(handles: &[Gossip]) {
     for handle in handles {
-        until(handle, "everybody alive", |view| view.alive().count() == handles.len()).await;
+        until(handle, "all nodes alive", |view| view.alive().count() == handles.len()).await;
     }
 }
 
@@ -118,7 +118,7 @@ async fn until_dead(handles: &[Gossip], number: u16) {
 }
 
 #[tokio::test]
-async fn three_nodes_see_each_other_and_what_they_say() {
+async fn three_nodes_see_each_other_and_their_facts() {
     let (network, peer_list) = (Network::default(), watch::Sender::new(peer_list(1..=3)));
     let handles = cluster(&network, &peer_list).await;
     until_all_alive(&handles).await;
@@ -136,7 +136,7 @@ async fn three_nodes_see_each_other_and_what_they_say() {
 }
 
 #[tokio::test]
-async fn death_of_a_node_just_met_is_seen() {
+async fn the_death_of_a_newly_discovered_node_is_detected() {
     let (network, peer_list) = (Network::default(), watch::Sender::new(peer_list(1..=3)));
     let mut handles = cluster(&network, &peer_list).await;
     until_all_alive(&handles).await;
@@ -146,7 +146,7 @@ async fn death_of_a_node_just_met_is_seen() {
 }
 
 #[tokio::test]
-async fn halves_that_took_each_other_for_dead_find_together() {
+async fn a_partition_heals_after_both_sides_marked_each_other_dead() {
     let (network, peer_list) = (Network::default(), watch::Sender::new(peer_list(1..=3)));
     let handles = cluster(&network, &peer_list).await;
     until_all_alive(&handles).await;
@@ -177,7 +177,7 @@ async fn a_restarted_node_is_alive_again_with_its_new_facts() {
 }
 
 #[tokio::test]
-async fn a_node_that_never_came_is_unknown_and_a_removed_one_is_dropped() {
+async fn a_node_never_seen_is_unknown_and_a_removed_one_is_dropped() {
     let (network, peer_list_sender) = (Network::default(), watch::Sender::new(peer_list(1..=4)));
     let handles = cluster(&network, &peer_list_sender).await;
     until(&handles[0], "three alive", |view| view.alive().count() == 3).await;
@@ -187,14 +187,14 @@ async fn a_node_that_never_came_is_unknown_and_a_removed_one_is_dropped() {
 }
 
 #[tokio::test]
-async fn a_node_that_joins_later_is_met_by_nodes_that_did_not_know_it() {
+async fn a_node_that_joins_later_is_discovered() {
     let (network, early, late) =
         (Network::default(), watch::Sender::new(peer_list([1])), watch::Sender::new(peer_list([2])));
     let first = start(&network, 1, 1, &early).await;
-    // The second node knows nobody, so only the first one can establish contact.
+    // The second node knows no peers, so only the first one can establish contact.
     let second = start(&network, 2, 1, &late).await;
     late.send_replace(peer_list([2]));
     early.send_replace(peer_list([1, 2]));
-    until(&first, "the second is met", |view| view.alive().count() == 2).await;
+    until(&first, "the second is discovered", |view| view.alive().count() == 2).await;
     drop(second);
 }

@@ -1,4 +1,4 @@
-//! Gossip as a value: what each node tells about itself, and what this node makes of it. Pure.
+//! The gossip data: what each node announces about itself, and this node's view of the cluster. Has no side effects.
 
 use crate::clock::Monotonic;
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
@@ -11,23 +11,23 @@ const DAEMON_VERSION: &str = "daemon.version";
 const APP_PREFIX: &str = "app.";
 const DISK: &str = "disk";
 
-/// What a node tells the others about itself.
+/// The facts that a node publishes about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeFacts {
-    /// `None` if the node did not say.
+    /// `None` if the node did not report it.
     pub daemon_version: Option<String>,
     pub apps: BTreeMap<AppName, AppGossip>,
-    /// What an operator should know of its disks, in words.
+    /// A human-readable warning about its disks.
     pub disk: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppGossip {
-    /// The running version; `None` if nothing runs or it is not known.
+    /// The running version; `None` if nothing is running or the version is unknown.
     pub version: Option<ReleaseVersion>,
     /// The result of the health checks; `None` if it is not known.
     pub healthy: Option<bool>,
-    /// What is wrong with it, in words.
+    /// A human-readable description of its problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
 }
@@ -64,7 +64,7 @@ impl NodeFacts {
 /// The nodes of the cluster and where they listen, from the replicated state.
 pub type PeerList = BTreeMap<NodeId, SocketAddr>;
 
-/// What gossip says about the nodes of the roster, including this one. A hint.
+/// The gossip state of the nodes in the [`PeerList`], including this one. Only a hint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GossipView {
     pub members: BTreeMap<NodeId, GossipPeer>,
@@ -72,7 +72,7 @@ pub struct GossipView {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipPeer {
-    /// While the node is alive, the address that it announces; otherwise the one in the roster.
+    /// While the node is alive, the address that it announces; otherwise the one in the [`PeerList`].
     pub address: SocketAddr,
     pub liveness: PeerLiveness,
     pub daemon_version: Option<String>,
@@ -83,11 +83,11 @@ pub struct GossipPeer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerLiveness {
-    /// Its heartbeat advances.
+    /// Its heartbeat is advancing.
     Alive,
     /// It was alive, and its heartbeat has stopped. `since` is when this daemon noticed it.
     Dead { since: Monotonic },
-    /// No heartbeat has come since this daemon started.
+    /// No heartbeat has arrived since this daemon started.
     Unknown,
 }
 
@@ -101,9 +101,9 @@ impl fmt::Display for PeerLiveness {
     }
 }
 
-/// What a living node tells about itself.
+/// The address and facts that a live node announces.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Heard {
+pub(super) struct Announcement {
     pub(super) address: SocketAddr,
     pub(super) facts: NodeFacts,
 }
@@ -113,11 +113,16 @@ impl GossipView {
         self.members.iter().filter(|(_, peer)| peer.liveness == PeerLiveness::Alive)
     }
 
-    /// The next view, if exactly these nodes are alive. It contains the nodes of the roster and no others.
-    pub(super) fn next(&self, peer_list: &PeerList, heard: &BTreeMap<NodeId, Heard>, now: Monotonic) -> Self {
+    /// The next view, given that exactly the `live` nodes are alive. It contains only the nodes in `peer_list`.
+    pub(super) fn next(
+        &self,
+        peer_list: &PeerList,
+        live: &BTreeMap<NodeId, Announcement>,
+        now: Monotonic,
+    ) -> Self {
         let peer = |(id, address): (&NodeId, &SocketAddr)| {
-            let peer = match (heard.get(id), self.members.get(id)) {
-                (Some(heard), _) => GossipPeer::alive(heard),
+            let peer = match (live.get(id), self.members.get(id)) {
+                (Some(announced), _) => GossipPeer::alive(announced),
                 (None, Some(before)) => before.silent(*address, now),
                 (None, None) => GossipPeer::unknown(*address),
             };
@@ -137,9 +142,9 @@ impl GossipView {
 }
 
 impl GossipPeer {
-    fn alive(heard: &Heard) -> Self {
-        let NodeFacts { daemon_version, apps, disk } = heard.facts.clone();
-        Self { address: heard.address, liveness: PeerLiveness::Alive, daemon_version, apps, disk }
+    fn alive(announced: &Announcement) -> Self {
+        let NodeFacts { daemon_version, apps, disk } = announced.facts.clone();
+        Self { address: announced.address, liveness: PeerLiveness::Alive, daemon_version, apps, disk }
     }
 
     fn unknown(address: SocketAddr) -> Self {
@@ -172,23 +177,23 @@ mod tests {
     }
 
     #[test]
-    fn facts_survive_the_wire() {
-        let told = facts().to_key_values();
-        let heard =
-            NodeFacts::from_key_values(told.iter().map(|(key, value)| (key.as_str(), value.as_str())));
-        assert_eq!(heard, facts());
+    fn facts_round_trip() {
+        let values = facts().to_key_values();
+        let parsed =
+            NodeFacts::from_key_values(values.iter().map(|(key, value)| (key.as_str(), value.as_str())));
+        assert_eq!(parsed, facts());
     }
 
     #[test]
     fn values_that_do_not_parse_are_left_out() {
-        let told = [
+        let values = [
             ("app.shop", "{"),
             ("app.NOT A NAME", "{}"),
             ("of a later version", "1"),
             ("daemon.version", "9"),
         ];
-        let heard = NodeFacts::from_key_values(told.into_iter());
-        assert_eq!(heard, NodeFacts { daemon_version: Some("9".to_owned()), ..NodeFacts::default() });
+        let parsed = NodeFacts::from_key_values(values.into_iter());
+        assert_eq!(parsed, NodeFacts { daemon_version: Some("9".to_owned()), ..NodeFacts::default() });
     }
 
     fn node(number: u64) -> NodeId {
@@ -203,13 +208,13 @@ mod tests {
         Monotonic::from_start(Duration::from_secs(seconds))
     }
 
-    fn heard(number: u64, port: u16) -> BTreeMap<NodeId, Heard> {
+    fn announced(number: u64, port: u16) -> BTreeMap<NodeId, Announcement> {
         let facts = NodeFacts { daemon_version: Some("0.1.0".to_owned()), ..NodeFacts::default() };
-        BTreeMap::from([(node(number), Heard { address: address(port), facts })])
+        BTreeMap::from([(node(number), Announcement { address: address(port), facts })])
     }
 
     #[test]
-    fn a_node_never_heard_is_unknown_and_not_dead() {
+    fn a_node_never_seen_is_unknown_and_not_dead() {
         let peer_list = PeerList::from([(node(1), address(1))]);
         let view = GossipView::default().next(&peer_list, &BTreeMap::new(), at(1));
         let view = view.next(&peer_list, &BTreeMap::new(), at(100));
@@ -217,22 +222,22 @@ mod tests {
     }
 
     #[test]
-    fn death_keeps_its_time_and_the_last_facts_until_the_node_is_heard_again() {
+    fn a_dead_node_keeps_its_time_of_death_and_last_facts_until_it_returns() {
         let peer_list = PeerList::from([(node(1), address(1))]);
-        let alive = GossipView::default().next(&peer_list, &heard(1, 7), at(1));
+        let alive = GossipView::default().next(&peer_list, &announced(1, 7), at(1));
         let dead = alive.next(&peer_list, &BTreeMap::new(), at(2)).next(&peer_list, &BTreeMap::new(), at(3));
         let peer = &dead.members[&node(1)];
         assert_eq!(peer.liveness, PeerLiveness::Dead { since: at(2) });
         assert_eq!(peer.daemon_version.as_deref(), Some("0.1.0"));
         assert_eq!(peer.address, address(1));
-        assert_eq!(dead.next(&peer_list, &heard(1, 7), at(4)), alive);
+        assert_eq!(dead.next(&peer_list, &announced(1, 7), at(4)), alive);
     }
 
     #[test]
-    fn only_nodes_of_the_roster_are_shown() {
+    fn only_listed_nodes_are_shown() {
         let peer_list = PeerList::from([(node(1), address(1))]);
-        let view = GossipView::default().next(&peer_list, &heard(2, 2), at(1));
+        let view = GossipView::default().next(&peer_list, &announced(2, 2), at(1));
         assert_eq!(view.members.keys().copied().collect::<Vec<_>>(), [node(1)]);
-        assert_eq!(view.next(&PeerList::new(), &heard(1, 1), at(2)), GossipView::default());
+        assert_eq!(view.next(&PeerList::new(), &announced(1, 1), at(2)), GossipView::default());
     }
 }

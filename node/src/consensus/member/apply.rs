@@ -24,7 +24,7 @@ impl<S: StateMachine> RaftMember<S> {
             outcomes.extend(waiter.zip(outcome));
         }
         if changed {
-            // The view is there for whoever looks. Those who watch it wake after the proposers, who are in a hurry.
+            // Update the view now, but wake its watchers only after the proposers, whose latency matters more.
             self.published.views.send_if_modified(|view| {
                 *view = self.machine.view();
                 false
@@ -44,7 +44,7 @@ impl<S: StateMachine> RaftMember<S> {
             reason: error.to_string(),
         };
         match entry.get_entry_type() {
-            // A new leader begins its term with an empty entry.
+            // A new leader starts its term with an empty entry.
             EntryType::EntryNormal if entry.data.is_empty() => Ok(None),
             EntryType::EntryNormal => {
                 let outcome = self.machine.apply(entry.index, &entry.data);
@@ -69,18 +69,18 @@ impl<S: StateMachine> RaftMember<S> {
             Err(error) => return Ok(AppliedEntry::Refused(error.to_string())),
         };
         self.set_membership(state);
-        // After a restart the member must not fall back to the old configuration: its quorum may no longer
-        // exist. So the commit index is on disk before the new configuration decides anything.
+        // After a restart, the member must not fall back to the old configuration, whose quorum may be gone. So the
+        // commit index is synced before the new configuration decides anything.
         self.raft.mut_store().flush_commit()?;
-        // A new voter that does not know of its vote would ignore a hand-over.
+        // A new voter that is unaware of its promotion would ignore a leadership transfer.
         self.send_notices_now();
         let membership = RaftMembership::clone(&self.known_membership);
-        tracing::info!(%membership, "the raft configuration has changed");
+        tracing::info!(%membership, "raft configuration changed");
         self.step_down_if_removed();
         Ok(AppliedEntry::Membership(membership))
     }
 
-    /// raft-rs lets a leader go on leading after it has lost its vote.
+    /// In raft-rs, a leader stays the leader even after it stops being a voter.
     fn step_down_if_removed(&mut self) {
         if self.is_leader() && !self.raft.raft.promotable() {
             let term = self.raft.raft.term;
@@ -88,8 +88,7 @@ impl<S: StateMachine> RaftMember<S> {
         }
     }
 
-    /// Restores a snapshot from the leader before it is written: a snapshot that this version cannot read
-    /// must not replace what is on disk.
+    /// Restores the leader's snapshot before storing it, so that an unreadable one never replaces the data on disk.
     pub(super) fn restore(&mut self, snapshot: &Snapshot) -> Result<(), MemberError> {
         if snapshot.is_empty() {
             return Ok(());
@@ -106,11 +105,11 @@ impl<S: StateMachine> RaftMember<S> {
 
     /// Stores a snapshot when the log has grown enough, or when a peer needs a newer one.
     pub(super) fn snapshot_if_due(&mut self) -> Result<(), MemberError> {
-        let wished = self.raft.store().take_snapshot_request();
+        let requested = self.raft.store().take_snapshot_request();
         let last = self.raft.store().last_snapshot().get_metadata();
         let has_grown = self.applied.index >= last.index + self.options.snapshot_every;
         let is_newer = self.applied.index > last.index;
-        if !(has_grown || wished && is_newer) {
+        if !(has_grown || requested && is_newer) {
             return Ok(());
         }
         let (index, keep) = (self.applied.index, self.options.keep_entries);
@@ -121,7 +120,7 @@ impl<S: StateMachine> RaftMember<S> {
     }
 }
 
-/// relupd never proposes changes of the first format, but raft's log may contain them.
+/// relupd never proposes V1 configuration changes, but raft's log may contain them.
 fn to_v2(change: &ConfChange) -> ConfChangeV2 {
     let mut single = raft::eraftpb::ConfChangeSingle::default();
     single.set_change_type(change.get_change_type());

@@ -1,5 +1,4 @@
-//! What only a leader does: append proposals, change the configuration, observe its peers, hand over
-//! leadership.
+//! Leader-only work: appending proposals, changing the configuration, tracking peers and transferring leadership.
 
 use super::RaftMember;
 use crate::clock::Monotonic;
@@ -14,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 impl<S: StateMachine> RaftMember<S> {
-    /// Appends a proposal to the log, if this member leads.
+    /// Appends a proposal to the log if this member is the leader.
     pub(super) fn append(&mut self, id: RequestId, payload: &Payload) -> Reply {
         if !self.is_leader() {
             return Reply::NotLeader;
@@ -38,14 +37,13 @@ impl<S: StateMachine> RaftMember<S> {
                 let raft = &self.raft.raft;
                 Reply::Accepted(Position { index: raft.raft_log.last_index(), term: raft.term })
             }
-            // A transfer of leadership is under way, or too much is uncommitted. Both pass.
+            // A leadership transfer is in progress, or too much is uncommitted. Both are temporary.
             Err(raft::Error::ProposalDropped) => Reply::Busy,
             Err(error) => Reply::Refused(error.to_string()),
         }
     }
 
-    /// Checks a change beforehand, because raft silently replaces one that it does not accept by an empty
-    /// entry.
+    /// Validates a change up front, because raft silently replaces an unacceptable one with an empty entry.
     fn check(&self, change: &MembershipChange) -> Result<(), Reply> {
         let current = RaftMembership::from(&self.membership);
         if self.raft.raft.has_pending_conf() || current.is_joint() {
@@ -68,14 +66,14 @@ impl<S: StateMachine> RaftMember<S> {
     pub(super) fn tick_leader(&mut self, now: Monotonic) {
         let lost = self.peers.lost_snapshots(now, self.options.snapshot_retry, self.raft.raft.prs().iter());
         for id in lost {
-            tracing::debug!(peer = id, "a snapshot was not acknowledged, sending it again");
+            tracing::debug!(peer = id, "resending an unacknowledged snapshot");
             self.raft.report_snapshot(id, SnapshotStatus::Failure);
         }
         self.leave_joint();
     }
 
-    /// raft-rs leaves a joint configuration by itself, unless the leader that entered it was lost before it
-    /// had applied the change.
+    /// raft-rs leaves a joint configuration automatically, unless the leader that entered it was lost before applying
+    /// the change.
     fn leave_joint(&mut self) {
         let is_joint = !self.membership.get_voters_outgoing().is_empty();
         if is_joint
@@ -86,18 +84,17 @@ impl<S: StateMachine> RaftMember<S> {
         }
     }
 
-    /// Starts to hand leadership to the most up-to-date voter among those heard from recently. Returns
-    /// whether there is one.
+    /// Starts transferring leadership to the most up-to-date voter with recent contact. Returns whether there is one.
     pub(super) fn hand_over(&mut self, now: Monotonic) -> bool {
         if !self.is_leader() {
             return false;
         }
         let raft = &self.raft.raft;
-        // Not raft's `recent_active`: each check of the quorum clears it until the next heartbeat is answered.
-        let is_there = |id: u64| now.since(self.peers.last_contact(id)) <= self.options.election_timeout();
+        // Not raft's `recent_active`, which each quorum check clears until the next heartbeat response.
+        let is_alive = |id: u64| now.since(self.peers.last_contact(id)) <= self.options.election_timeout();
         let others = raft.prs().iter().filter(|(id, _)| **id != raft.id);
         let successor = others
-            .filter(|(id, _)| self.membership.get_voters().contains(id) && is_there(**id))
+            .filter(|(id, _)| self.membership.get_voters().contains(id) && is_alive(**id))
             .max_by_key(|(id, peer)| (peer.matched, self.peers.last_contact(**id)))
             .map(|(id, _)| *id);
         if let Some(to) = successor {
@@ -108,11 +105,10 @@ impl<S: StateMachine> RaftMember<S> {
     }
 }
 
-/// A peer that lacks at most this many committed entries can vote without delaying anybody: they fit into one
-/// message.
+/// A peer that is at most this many entries behind can vote without delaying commits, because they fit in one message.
 const CAUGHT_UP_LAG: u64 = 64;
 
-/// What a leader observes of its peers. Starts afresh whenever this member becomes leader.
+/// The leader's view of its peers. Reset whenever this member becomes leader.
 #[derive(Default)]
 pub(super) struct PeerTracker {
     leading_since: Monotonic,
@@ -142,7 +138,7 @@ impl PeerTracker {
         progress
             .filter(|(id, _)| **id != this)
             .map(|(id, progress)| {
-                // `state` does not tell: after a snapshot an idle peer stays in `Probe`.
+                // `state` is no use here: after a snapshot, an idle peer stays in `Probe`.
                 let caught_up = progress.matched + CAUGHT_UP_LAG >= commit;
                 let last_contact = self.last_contact(*id);
                 (
@@ -158,8 +154,7 @@ impl PeerTracker {
             .collect()
     }
 
-    /// Returns peers whose snapshot was sent so long ago that it must be lost. Raft sends them nothing else
-    /// until it is told.
+    /// Returns the peers whose snapshot has timed out. Raft sends them nothing else until the failure is reported.
     pub(super) fn lost_snapshots<'a>(
         &mut self,
         now: Monotonic,

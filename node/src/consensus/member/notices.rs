@@ -1,7 +1,7 @@
-//! Holds back for a moment the empty append that only tells a peer of a commit. If another entry follows at once,
-//! its append tells the same, and a stream of proposals costs half the messages.
+//! Briefly delays commit notices: empty appends that only carry a new commit index. If another entry follows right
+//! away, its append carries that index too, which halves the messages for a stream of proposals.
 //!
-//! Invariant: a notice leaves when it is due at the latest, unless a later append to that peer has replaced it.
+//! Invariant: a notice is sent no later than it is due, unless a later append to that peer has replaced it.
 
 use crate::clock::Monotonic;
 use raft::eraftpb::{Message, MessageType};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 pub(super) struct Notices {
     delay: Duration,
-    /// By receiver.
+    /// Keyed by recipient.
     held: BTreeMap<u64, Message>,
     due: Option<Monotonic>,
     /// The member that proposed last. Its caller waits for the notice.
@@ -27,7 +27,7 @@ impl Notices {
         self.proposer = Some(member);
     }
 
-    /// Returns the message, if it is to be sent now.
+    /// Returns the message if it should be sent now.
     pub(super) fn take(&mut self, message: Message) -> Option<Message> {
         if message.get_msg_type() != MessageType::MsgAppend {
             return Some(message);
@@ -44,7 +44,7 @@ impl Notices {
         None
     }
 
-    /// Returns the held notices, if they are due. Their delay counts from the first call that finds them.
+    /// Returns the held notices if they are due. The delay starts at the first call that finds them.
     pub(super) fn release(&mut self, now: Monotonic) -> Vec<Message> {
         let is_due = !self.held.is_empty() && now >= *self.due.get_or_insert(now + self.delay);
         if is_due { self.release_all() } else { Vec::new() }
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_notice_leaves_when_it_is_due_unless_an_entry_has_followed() {
+    fn a_notice_is_sent_when_due_unless_an_entry_follows() {
         let mut notices = Notices::new(Duration::from_millis(2));
         assert_eq!((notices.take(append(2, 0)), notices.take(append(3, 0))), (None, None));
         assert!(released(&mut notices, 10).is_empty());
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_member_that_proposed_is_told_at_once() {
+    fn the_proposer_is_notified_immediately() {
         let mut notices = Notices::new(Duration::from_millis(2));
         notices.proposed_by(RaftId(2));
         assert_eq!((notices.take(append(2, 0)), notices.take(append(3, 0))), (Some(append(2, 0)), None));

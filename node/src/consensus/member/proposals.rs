@@ -1,11 +1,11 @@
-//! Proposals of this node that are on their way through the log, and how each of them ends.
+//! Tracks this node's in-flight proposals and delivers their results.
 
 use crate::consensus::membership::RaftMembership;
 use crate::consensus::request::{Position, RequestId};
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
-/// The result of an entry that was applied here.
+/// The result of an entry that was applied locally.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::consensus) enum AppliedEntry<O> {
     Command(O),
@@ -15,7 +15,7 @@ pub(in crate::consensus) enum AppliedEntry<O> {
     Refused(String),
 }
 
-/// Why no entry that is applied here will answer a proposal.
+/// Why a proposal will not get a result from a locally applied entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::consensus) enum Lost {
     /// Another entry took its place: the proposal was not applied and never will be.
@@ -43,12 +43,12 @@ impl<O> Proposals<O> {
         self.waiting.insert(id, waiter);
     }
 
-    /// The leader has put the proposal at this position.
+    /// Records that the leader has appended the proposal at this position.
     pub(super) fn place(&mut self, id: RequestId, at: Position) {
         if !self.waiting.contains_key(&id) {
             return;
         }
-        // The entry applied there was another one, or nobody would still be waiting.
+        // A different entry was applied there, or the caller would not still be waiting.
         if at.index <= self.applied.index || at.term < self.applied.term {
             self.lose(id, Lost::Overwritten);
         } else {
@@ -56,8 +56,7 @@ impl<O> Proposals<O> {
         }
     }
 
-    /// Called for each applied entry. Returns the caller that waits for it, and tells all callers whose entry
-    /// can no longer come.
+    /// Called for each applied entry. Returns its waiter, and fails the proposals that can no longer be applied.
     pub(super) fn applied(&mut self, at: Position, id: Option<RequestId>) -> Option<Waiter<O>> {
         let waiter = id.and_then(|id| self.waiting.remove(&id));
         // Terms never decrease along the log, so no entry of an older term can follow.
@@ -109,7 +108,7 @@ mod tests {
     type Answer = oneshot::Receiver<Result<AppliedEntry<u32>, Lost>>;
 
     fn id(number: u64) -> RequestId {
-        RequestId { origin: RaftId(1), slot: 7, number }
+        RequestId { origin: RaftId(1), start_id: 7, number }
     }
 
     fn at(index: u64, term: u64) -> Position {
@@ -141,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_of_a_later_term_overwrites_all_that_was_placed_behind_it() {
+    fn an_entry_of_a_later_term_overwrites_all_older_proposals_after_it() {
         let mut proposals = Proposals::new(at(5, 1));
         let mut behind = waiting(&mut proposals, 1);
         let mut later = waiting(&mut proposals, 2);
@@ -149,7 +148,7 @@ mod tests {
         proposals.place(id(2), at(21, 2));
         proposals.applied(at(6, 2), None);
         assert_eq!(behind.try_recv(), Ok(Err(Lost::Overwritten)));
-        assert!(later.try_recv().is_err(), "of the new term: still on its way");
+        assert!(later.try_recv().is_err(), "from the new term, so still in flight");
     }
 
     #[test]
@@ -170,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn proposals_that_nobody_waits_for_are_forgotten() {
+    fn abandoned_proposals_are_dropped() {
         let mut proposals = Proposals::<u32>::new(at(5, 1));
         drop(waiting(&mut proposals, 1));
         proposals.place(id(1), at(6, 1));

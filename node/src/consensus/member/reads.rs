@@ -1,10 +1,9 @@
-//! Linearizable reads: the leader answers with an index, and the read is done once that is applied here.
+//! Linearizable reads: the leader replies with an index, and the read completes once that is applied locally.
 //!
-//! raft-rs tells reads apart by their context, and takes the acknowledgement of one read for all that were
-//! asked before it. So a context must not occur twice within a leader's term. If a read is repeated after its
-//! answer got lost, or delivered twice by the network, the second one stands behind newer reads, and an old
-//! acknowledgement would answer those as well. Therefore the leader appends a number of its own to each
-//! context that comes in, and removes it from the answer.
+//! raft-rs identifies reads by their context, and treats the acknowledgement of one read as covering all earlier ones.
+//! A context must therefore be unique within a leader's term. A read that is retried after a lost reply, or duplicated
+//! by the network, is queued behind newer reads, and an old acknowledgement would confirm those too. So the leader
+//! appends its own number to each incoming context, and strips it from the reply.
 
 use super::RaftMember;
 use crate::consensus::StateMachine;
@@ -15,8 +14,7 @@ use tokio::sync::oneshot;
 
 pub(in crate::consensus) type ReadWaiter = oneshot::Sender<u64>;
 
-/// Reads that arrive together share one request: its answer is valid for every read that began before it was
-/// sent.
+/// Reads that arrive together share one request: its reply is valid for every read that started before it was sent.
 #[derive(Default)]
 pub(super) struct Reads {
     arrived: Vec<ReadWaiter>,
@@ -34,18 +32,18 @@ impl Reads {
         !self.arrived.is_empty()
     }
 
-    /// All reads that have arrived are now asked under this id.
+    /// Groups all newly arrived reads under this request id.
     pub(super) fn ask(&mut self, id: RequestId) {
         self.asked.insert(id, std::mem::take(&mut self.arrived));
     }
 
-    /// Requests without an answer. They get lost with the leader or on the network, and without a leader raft
-    /// drops them silently, so they are repeated.
+    /// Requests to retry. They can be lost with the leader or on the network, and raft silently drops them while there
+    /// is no leader.
     pub(super) fn unanswered(&self) -> impl Iterator<Item = RequestId> {
         self.asked.keys().copied()
     }
 
-    /// The leader has proved its quorum and sent its commit index.
+    /// The leader has confirmed its quorum and sent its commit index.
     pub(super) fn answer(&mut self, id: RequestId, index: u64) {
         if let Some(waiters) = self.asked.remove(&id) {
             self.confirmed.entry(index).or_default().extend(waiters);
@@ -86,7 +84,7 @@ impl<S: StateMachine> RaftMember<S> {
     }
 }
 
-/// The context of a read asked by this member.
+/// The context of a read requested by this member.
 fn unique_context(id: RequestId, number: u64) -> Vec<u8> {
     let mut context = id.to_bytes();
     context.extend(number.to_be_bytes());
@@ -108,7 +106,7 @@ pub(super) fn make_context_unique(message: &mut Message, number: u64) {
     }
 }
 
-/// Gives the answer the context that the asking peer knows.
+/// Restores the requesting peer's original context in a reply.
 pub(super) fn restore_context(message: &mut Message) {
     if message.get_msg_type() == MessageType::MsgReadIndexResp
         && let Some(entry) = message.entries.first_mut()
@@ -126,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_read_waits_for_its_index_to_be_applied() {
-        let id = RequestId { origin: RaftId(1), slot: 1, number: 1 };
+        let id = RequestId { origin: RaftId(1), start_id: 1, number: 1 };
         let mut reads = Reads::default();
         let (waiter, mut answer) = oneshot::channel();
         reads.add(waiter);
@@ -140,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_read_that_arrives_after_the_request_gets_a_request_of_its_own() {
-        let first = RequestId { origin: RaftId(1), slot: 1, number: 1 };
+        let first = RequestId { origin: RaftId(1), start_id: 1, number: 1 };
         let mut reads = Reads::default();
         let (early, _early) = oneshot::channel();
         let (late, mut late_answer) = oneshot::channel();
@@ -162,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_repeated_read_gets_another_context_and_its_answer_the_old_one() {
-        let id = RequestId { origin: RaftId(2), slot: 7, number: 3 };
+        let id = RequestId { origin: RaftId(2), start_id: 7, number: 3 };
         let mut first = message(MessageType::MsgReadIndex, id.to_bytes());
         let mut again = first.clone();
         make_context_unique(&mut first, 10);

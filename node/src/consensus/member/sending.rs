@@ -1,10 +1,9 @@
-//! Sends messages to the other members, and limits the rate of appends to learners. For every entry a leader
-//! tells each peer twice (the entry, its commit), and each peer answers: with a thousand learners that is
-//! four thousand messages per entry. Nobody waits for a learner, so the appends of a short interval are
-//! joined into one message.
+//! Sends messages to the other members, and rate-limits appends to learners. A leader sends each peer two messages per
+//! entry (the entry and its commit), and the peer responds to both. With a thousand learners, that is four thousand
+//! messages per entry. Nothing waits for a learner, so appends within a short interval are merged into one message.
 //!
-//! Invariants: held messages are sent in order or joined to the one before, and never dropped while this
-//! member leads; the first append after a quiet interval is not delayed.
+//! Invariants: held messages are sent in order or merged into the previous one, and never dropped while this member is
+//! the leader; the first append after a quiet interval is not delayed.
 
 use super::{RaftMember, reads};
 use crate::clock::Monotonic;
@@ -31,7 +30,7 @@ impl<S: StateMachine> RaftMember<S> {
 
     pub(super) fn send_held(&mut self, now: Monotonic) {
         if !self.is_leader() {
-            // Appends of a former leader are worthless.
+            // A former leader's appends are useless.
             self.pacing.clear();
         }
         for message in self.notices.release(now).into_iter().chain(self.pacing.due(now)) {
@@ -43,14 +42,14 @@ impl<S: StateMachine> RaftMember<S> {
         self.notices.release_all().into_iter().for_each(&mut self.outbox);
     }
 
-    /// When `process_ready` has to be called without any input, if that is before the next tick.
+    /// When `process_ready` must be called even without input, if that is before the next tick.
     pub(in crate::consensus) const fn notices_due(&self) -> Option<Monotonic> {
         self.notices.due()
     }
 
-    /// For every linearizable read raft-rs sends a heartbeat to all peers, but counts only the answers of
-    /// voters. With a thousand learners that would be a thousand messages per read, so learners get only the
-    /// periodic heartbeat, and not even each of these.
+    /// For every linearizable read, raft-rs sends a heartbeat to all peers, but only counts responses from voters. With
+    /// a thousand learners that would be a thousand messages per read, so learners only get periodic heartbeats, and
+    /// not all of those.
     fn is_needless_heartbeat(&self, message: &Message) -> bool {
         if message.get_msg_type() != MessageType::MsgHeartbeat
             || self.raft.raft.prs().conf().voters().contains(message.to)
@@ -60,50 +59,50 @@ impl<S: StateMachine> RaftMember<S> {
         if self.is_heartbeat_tick { self.may_skip_heartbeat(message.to) } else { !message.context.is_empty() }
     }
 
-    /// A learner starts no election, so it needs few heartbeats: they only show each side that the other is there. One
-    /// that lacks entries gets every heartbeat, because raft sends entries again when it answers.
+    /// A learner never starts an election, so it needs few heartbeats: they only show each side that the other is
+    /// alive. A learner that is behind gets every heartbeat, because its response makes raft resend entries.
     fn may_skip_heartbeat(&self, learner: u64) -> bool {
         let raft = &self.raft.raft;
         let has_all = raft.prs().get(learner).is_some_and(|peer| peer.matched == raft.raft_log.last_index());
         let are_many = self.known_membership.learners.len() > FEW_LEARNERS;
-        are_many && has_all && !is_learners_turn(self.ticks, &self.options)
+        are_many && has_all && !is_learner_heartbeat_due(self.ticks, &self.options)
     }
 }
 
-/// So many learners get every periodic heartbeat: with five voters, a cluster of sixteen.
+/// Up to this many learners get every periodic heartbeat. With five voters, that is a cluster of sixteen.
 const FEW_LEARNERS: usize = 11;
 
-/// The longest time between two heartbeats to one of many learners. It is well below the two seconds after
-/// which a node is out of reach, and below the transport's keep-alive, which would cost as much.
+/// The longest interval between heartbeats to a learner when there are many. It is well below the two seconds after
+/// which a node is unreachable, and below the transport's keep-alive, which would cost just as much.
 pub(super) const LEARNERS_HEARTBEAT: Duration = Duration::from_millis(800);
 
-/// Whether the periodic heartbeat of this tick is one that all learners get.
-fn is_learners_turn(ticks: u64, options: &Options) -> bool {
+/// Whether this tick's periodic heartbeat goes to all learners.
+fn is_learner_heartbeat_due(ticks: u64, options: &Options) -> bool {
     let heartbeat_ticks = options.heartbeat_ticks as u128;
     let every = LEARNERS_HEARTBEAT.as_nanos() / (options.tick.as_nanos() * heartbeat_ticks).max(1);
     (u128::from(ticks) / heartbeat_ticks).is_multiple_of(every.max(1))
 }
 
-/// raft-rs 0.7 may join entries to an append message that still waits to be sent. If that message was empty
-/// and the peer has refused another one meanwhile, the entries do not follow the message's index, and the
-/// peer's raft panics on an overflow. Dropping such a message is safe: raft sends the entries again.
+/// raft-rs 0.7 may batch entries into an append that is still queued. If that append was empty and the peer has since
+/// rejected another one, the entries do not follow the message's index, and the peer's raft panics on an overflow.
+/// Dropping such a message is safe, because raft resends the entries.
 pub(super) fn is_misjoined(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgAppend
         && message.entries.first().is_some_and(|first| first.index != message.index + 1)
 }
 
-/// To all learners together.
+/// The total across all learners.
 const APPENDS_PER_SECOND: u32 = 5000;
 
-/// Shorter intervals would save little: up to 250 learners get every append at once.
+/// Shorter intervals would save little, so up to 250 learners get every append immediately.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
 
 const MAX_ENTRIES: usize = 1024;
 
-/// Append messages that wait for the next interval.
+/// Appends that are held until the next interval.
 #[derive(Default)]
 pub(super) struct Pacing {
-    /// Time between two appends to one learner; `None` with few learners.
+    /// Time between appends to one learner; `None` with few learners.
     pause: Option<Duration>,
     sent: Option<Monotonic>,
     held: BTreeMap<u64, Message>,
@@ -120,7 +119,7 @@ impl Pacing {
         self.pause.is_some()
     }
 
-    /// Returns what to send now: the message itself, or the held one that it cannot be joined to.
+    /// Returns what to send now: the message itself, or the held one if the two cannot be merged.
     fn take(&mut self, message: Message, to_learner: bool) -> Option<Message> {
         let is_append = message.get_msg_type() == MessageType::MsgAppend;
         if self.pause.is_none() || !to_learner || !is_append {
@@ -138,7 +137,7 @@ impl Pacing {
         None
     }
 
-    /// Returns the held messages, if the interval is over.
+    /// Returns the held messages if the interval is over.
     fn due(&mut self, now: Monotonic) -> impl Iterator<Item = Message> {
         let is_due = match (self.sent, self.pause) {
             (Some(sent), Some(pause)) => now.since(sent) >= pause,
@@ -156,7 +155,7 @@ impl Pacing {
     }
 }
 
-/// Whether `later` begins where `earlier` ends.
+/// Whether `later` starts where `earlier` ends.
 fn follows(earlier: &Message, later: &Message) -> bool {
     later.term == earlier.term && later.index == earlier.index + earlier.entries.len() as u64
 }
@@ -188,9 +187,9 @@ mod tests {
     }
 
     #[test]
-    fn many_learners_get_every_fourth_heartbeat_and_all_if_these_are_slow() {
+    fn many_learners_get_every_fourth_heartbeat_unless_heartbeats_are_slow() {
         let turns = |first: u64, options: &Options| {
-            (first..first + 40).step_by(2).filter(|ticks| is_learners_turn(*ticks, options)).count()
+            (first..first + 40).step_by(2).filter(|ticks| is_learner_heartbeat_due(*ticks, options)).count()
         };
         assert_eq!([0, 1, 7].map(|first| turns(first, &Options::default())), [5; 3]);
         assert_eq!(turns(1, &Options { tick: Duration::from_millis(500), ..Options::default() }), 20);

@@ -12,12 +12,12 @@ pub struct PeerAddress {
     pub address: SocketAddr,
 }
 
-/// The members that this node talks to. The daemon updates it from the replicated state; a node that joins
-/// fills it from the answer to its request, before it has any state.
+/// The members that this node communicates with. The daemon updates it from the replicated state. A joining node has no
+/// state yet, so it fills the book from the reply to its join request.
 ///
-/// A node that was away may lack the very entry that admitted the present leader. Such a peer is accepted
-/// with the raft id that it claims, until the state knows it. That never applies to a removed node, nor to a
-/// raft id that another node has or had.
+/// A node that was offline may be missing the very entry that admitted the current leader. An unknown peer is therefore
+/// accepted under the raft id that it claims, until it appears in the state. This never applies to a removed node, or
+/// to a raft id that another node has or had.
 #[derive(Debug, Default)]
 pub struct AddressBook {
     known: ArcSwap<Known>,
@@ -71,8 +71,7 @@ impl AddressBook {
         });
     }
 
-    /// Returns the raft id of a peer whose certificate was accepted. If the state does not know the peer yet,
-    /// its claim counts.
+    /// Returns the raft id of an authenticated peer. If the peer is not in the state yet, its claim is accepted.
     pub fn accept_claim(&self, peer: PeerAddress) -> Option<RaftId> {
         let known = self.known.load();
         if known.raft_id(peer.node).is_none() && known.is_free(&peer) {
@@ -109,16 +108,16 @@ mod tests {
     }
 
     #[test]
-    fn the_claim_of_an_unknown_node_counts_until_the_state_knows_it() {
+    fn the_claim_of_an_unknown_node_is_accepted_until_it_is_in_the_state() {
         let book = AddressBook::default();
         book.replace([peer(1, 1)], []);
         assert_eq!(book.accept_claim(peer(4, 4)), Some(RaftId(4)));
         assert_eq!(book.peer(RaftId(4)), Some(peer(4, 4)), "it can be answered");
         assert_eq!(book.accept_claim(peer(5, 4)), Some(RaftId(4)), "it has one raft id");
         book.replace([peer(1, 1), peer(2, 2)], []);
-        assert_eq!(book.raft_id(node(4)), Some(RaftId(4)), "the state still does not know it");
+        assert_eq!(book.raft_id(node(4)), Some(RaftId(4)), "it is still not in the state");
         book.replace([peer(1, 1), peer(6, 4)], []);
-        assert_eq!(book.accept_claim(peer(4, 4)), Some(RaftId(6)), "the state decides");
+        assert_eq!(book.accept_claim(peer(4, 4)), Some(RaftId(6)), "the state takes precedence");
         assert_eq!(book.peer(RaftId(4)), None);
     }
 
@@ -131,7 +130,7 @@ mod tests {
         assert_eq!(book.accept_claim(peer(1, 5)), None, "the raft id of another node");
         assert_eq!(book.accept_claim(peer(5, 5)), Some(RaftId(5)));
         book.replace([peer(1, 1)], [(RaftId(3), node(3)), (RaftId(5), node(5))]);
-        assert_eq!(book.accept_claim(peer(5, 5)), None, "it was removed since");
+        assert_eq!(book.accept_claim(peer(5, 5)), None, "it has since been removed");
         assert_eq!(book.raft_id(node(5)), None);
     }
 }

@@ -18,7 +18,7 @@ pub(super) struct Inbound<S: StateMachine>(Arc<Shared<S>>);
 struct Shared<S: StateMachine> {
     handle: Handle<S>,
     book: Arc<AddressBook>,
-    /// Peers that send what this node has to refuse. A peer that goes on with it is logged once.
+    /// Peers whose messages were refused. Repeated refusals are logged only once.
     refusals: Mutex<FailureLog<NodeId>>,
 }
 
@@ -32,8 +32,8 @@ impl<S: StateMachine> Inbound<S> {
 #[async_trait]
 impl<S: StateMachine> Handler for Inbound<S> {
     async fn handle(&self, peer: NodeId, connection: Connection) {
-        // A node that was admitted while this one was away is unknown here until its first message, and the
-        // state may still assign it another id.
+        // A node that joined while this one was offline is unknown until its first message, and the state may still
+        // assign it a different id.
         let from = self.0.book.raft_id(peer);
         // All tasks end with the connection.
         let mut tasks = JoinSet::new();
@@ -63,7 +63,7 @@ impl<S: StateMachine> Handler for Inbound<S> {
 }
 
 impl<S: StateMachine> Shared<S> {
-    /// Reads until the stream ends. Closes the connection if the peer must not be listened to.
+    /// Reads until the stream ends. Closes the connection if the peer is unknown or violates the protocol.
     async fn read_messages(&self, known: Option<RaftId>, connection: Connection, mut stream: RecvStream) {
         let peer = connection.node();
         loop {
@@ -98,8 +98,8 @@ impl<S: StateMachine> Shared<S> {
         }
     }
 
-    /// The raft id that an unknown node claims in its message, unless it belongs to another node. The node
-    /// listens where it sends from.
+    /// The raft id that an unknown node claims in its message, unless it belongs to another node. A node's source
+    /// address is also its listen address.
     fn claimed_id(&self, connection: &Connection, message: &[u8]) -> Option<RaftId> {
         let raft = claimed_sender(message).filter(|raft| *raft != self.handle.id())?;
         let (node, address) = (connection.node(), connection.remote_address());
@@ -119,13 +119,13 @@ impl<S: StateMachine> Shared<S> {
             exchange.reply(&reply).await
         };
         if let Err(error) = answered.await {
-            tracing::debug!(%peer, %error, "a forwarded request was not answered");
+            tracing::debug!(%peer, %error, "cannot reply to a forwarded request");
         }
     }
 
     async fn log_refusal(&self, peer: NodeId, reason: &str) {
         if self.refusals.lock().await.failed(peer, reason, monotonic()) {
-            tracing::warn!(%peer, reason, "refused what a peer has sent: does it run the same version of relupd?");
+            tracing::warn!(%peer, reason, "refused a peer's message; hint: check that it runs the same relupd version");
         }
     }
 }

@@ -1,9 +1,8 @@
-//! The state file, record by record: the interface, and its implementation with redb. The simulator brings
-//! its own.
+//! The record-level interface to the state file, and its redb implementation. The simulator supplies its own.
 //!
-//! redb stores log, hard state and snapshot in one database. Every batch is one synced transaction, so the
-//! three always agree after a crash. While a journal is in use, batches that only append go there. The next
-//! transaction takes them in, and gives the journal a new key with the same sync.
+//! redb stores the log, hard state and snapshot in one database. Every batch is one synced transaction, so the three
+//! are always consistent after a crash. While a journal is in use, append-only batches go there instead. The next
+//! transaction merges them into the database and, in the same sync, gives the journal a new key.
 
 use super::journal::{self, Journal, Record};
 use crate::consensus::StorageError;
@@ -17,8 +16,8 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// The owner of a state file. It is written with the first transaction and compared at every start: otherwise
-/// a copied or restored directory would vote twice under one raft id.
+/// The owner of a state file. It is written in the first transaction and checked on every start. Otherwise a copied or
+/// restored directory could vote twice under one raft id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
     pub cluster: ClusterId,
@@ -41,7 +40,7 @@ pub struct Batch<'a> {
     pub snapshot: Option<&'a Snapshot>,
     /// Entries after this index are removed before new ones are appended.
     pub drop_after: Option<u64>,
-    /// New entries. They replace those of the same index.
+    /// New entries. They replace any with the same index.
     pub entries: &'a [Entry],
     pub hard_state: Option<&'a HardState>,
     /// Entries up to this position are removed.
@@ -56,12 +55,11 @@ pub struct Content {
     /// Has index 0 if there is none.
     pub snapshot: Snapshot,
     pub truncated: Truncated,
-    /// Without gaps. The first one follows `truncated`.
+    /// Contiguous. The first one follows `truncated`.
     pub entries: Vec<Entry>,
 }
 
-/// A state file. A batch is on disk when `commit` returns. After a crash the file contains either all of the
-/// batch or nothing of it.
+/// A state file. A batch is on disk when `commit` returns, and is atomic across a crash.
 pub trait Disk: fmt::Debug + Send {
     /// For error messages.
     fn path(&self) -> &Path;
@@ -72,7 +70,8 @@ pub trait Disk: fmt::Debug + Send {
     /// Writes a batch and syncs it. After an error the content of the file is unknown.
     fn commit(&mut self, batch: &Batch<'_>) -> Result<(), StorageError>;
 
-    /// Begins or ends the use of a journal, if this disk has one. An older relupd cannot open the file meanwhile.
+    /// Enables or disables the journal, if this disk has one. While it is enabled, an older relupd cannot open the
+    /// file.
     fn use_journal(&mut self, _is_used: bool) -> Result<(), StorageError> {
         Ok(())
     }
@@ -103,8 +102,8 @@ const TRUNCATED: &str = "truncated";
 /// redb's page cache. Reads come from memory, so the cache serves writes only.
 const CACHE_BYTES: usize = 512 << 10;
 
-/// The layouts of the file. Files with another number are refused.
-const WHOLE: u32 = 1;
+/// The file formats. A file with any other number is refused.
+const STANDALONE: u32 = 1;
 const WITH_JOURNAL: u32 = 2;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -120,14 +119,14 @@ struct Marker {
 pub struct RedbDisk {
     path: PathBuf,
     database: Database,
-    /// With the owner, who is named in the same record as its key.
+    /// Includes the owner, which is stored in the same record as the journal's key.
     journal: Option<(Owner, Journal)>,
-    /// Not on the backend of a test.
+    /// False for a test backend.
     has_directory: bool,
 }
 
 impl RedbDisk {
-    /// Opens the file, and creates it if it does not exist. Takes in the journal that a crash has left.
+    /// Opens or creates the file, and replays any journal left by a crash.
     pub(super) fn open(path: &Path) -> Result<Self, StorageError> {
         let failed = |source| StorageError::Open { path: path.to_owned(), source: Box::new(source) };
         let is_new = !path.exists();
@@ -144,7 +143,7 @@ impl RedbDisk {
         Ok(disk)
     }
 
-    /// Syncing a file does not make its name durable.
+    /// Syncing a file does not make its directory entry durable.
     fn sync_directory(&self) -> Result<(), StorageError> {
         let directory = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
         File::open(directory.unwrap_or(Path::new(".")))
@@ -162,7 +161,7 @@ impl RedbDisk {
         Ok(Self { path, database, journal: None, has_directory: false })
     }
 
-    /// One transaction: the journal's records, then the batch. Its marker gets the journal's `key`.
+    /// Writes the journal's records and then the batch in one transaction. `key` is stored in the batch's marker.
     fn write(&self, records: &[Record], batch: &Batch<'_>, key: Option<u64>) -> Result<(), StorageError> {
         let write = || {
             let transaction = self.database.begin_write()?;
@@ -174,12 +173,12 @@ impl RedbDisk {
         write().map_err(|source| self.write_error(source))
     }
 
-    /// Writes a batch behind what the journal holds, and goes on with an empty journal or without one.
-    fn turn_over(&mut self, owner: Owner, batch: &Batch<'_>, goes_on: bool) -> Result<(), StorageError> {
+    /// Moves the journal's records into the database, followed by the batch. Continues with an empty journal or none.
+    fn checkpoint(&mut self, owner: Owner, batch: &Batch<'_>, reopen: bool) -> Result<(), StorageError> {
         let path = Journal::path_for(&self.path);
         let records = self.journal.as_ref().map(|(_, journal)| journal.records(&path)).transpose();
         let records = records.map_err(|error| self.journal_error(error))?.unwrap_or_default();
-        let next = goes_on.then(|| Journal::begin(&path)).transpose();
+        let next = reopen.then(|| Journal::begin(&path)).transpose();
         let next = next.map_err(|error| self.write_error(error.into()))?;
         if self.journal.is_none() {
             self.sync_directory()?;
@@ -193,9 +192,9 @@ impl RedbDisk {
         let transaction = self.database.begin_read().map_err(|error| self.read_error(error.into()))?;
         let Some(bytes) = self.meta(&transaction, MARKER)? else { return Ok(None) };
         let marker: Marker = ciborium::from_reader(&bytes[..])
-            .map_err(|error| self.damaged(format!("its marker: {error}")))?;
+            .map_err(|error| self.damaged(format!("invalid marker: {error}")))?;
         match marker.format {
-            WHOLE | WITH_JOURNAL => Ok(Some(marker)),
+            STANDALONE | WITH_JOURNAL => Ok(Some(marker)),
             found => Err(StorageError::Format { path: self.path.clone(), found, known: WITH_JOURNAL }),
         }
     }
@@ -216,7 +215,7 @@ impl RedbDisk {
         key: &str,
     ) -> Result<M, StorageError> {
         let Some(bytes) = self.meta(transaction, key)? else { return Ok(M::new()) };
-        M::parse_from_bytes(&bytes).map_err(|error| self.damaged(format!("its {key}: {error}")))
+        M::parse_from_bytes(&bytes).map_err(|error| self.damaged(format!("invalid {key}: {error}")))
     }
 
     fn entries(&self, transaction: &ReadTransaction, after: u64) -> Result<Vec<Entry>, StorageError> {
@@ -230,9 +229,9 @@ impl RedbDisk {
             let (key, value) = row.map_err(|error| self.read_error(error.into()))?;
             let expected = after + entries.len() as u64 + 1;
             let entry = Entry::parse_from_bytes(value.value())
-                .map_err(|error| self.damaged(format!("entry {expected} of its log: {error}")))?;
+                .map_err(|error| self.damaged(format!("invalid log entry {expected}: {error}")))?;
             if key.value() != expected || entry.index != expected {
-                return Err(self.damaged(format!("its log has {} where {expected} belongs", key.value())));
+                return Err(self.damaged(format!("expected log entry {expected}, found {}", key.value())));
             }
             entries.push(entry);
         }
@@ -249,7 +248,7 @@ impl RedbDisk {
 
     fn journal_error(&self, error: io::Error) -> StorageError {
         if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) {
-            self.damaged(format!("its journal {}: {error}", Journal::path_for(&self.path).display()))
+            self.damaged(format!("journal {}: {error}", Journal::path_for(&self.path).display()))
         } else {
             self.read_error(error.into())
         }
@@ -271,7 +270,7 @@ impl Disk for RedbDisk {
         let transaction = self.database.begin_read().map_err(|error| self.read_error(error.into()))?;
         let truncated = match self.meta(&transaction, TRUNCATED)? {
             Some(bytes) => {
-                Truncated::decode(&bytes).ok_or_else(|| self.damaged("where its log begins".into()))?
+                Truncated::decode(&bytes).ok_or_else(|| self.damaged("invalid log start".into()))?
             }
             None => Truncated::default(),
         };
@@ -289,7 +288,7 @@ impl Disk for RedbDisk {
         let owner = *owner;
         match journal.append(batch) {
             Ok(true) => Ok(()),
-            Ok(false) => self.turn_over(owner, batch, true),
+            Ok(false) => self.checkpoint(owner, batch, true),
             Err(error) => Err(self.write_error(error.into())),
         }
     }
@@ -299,7 +298,7 @@ impl Disk for RedbDisk {
             return Ok(());
         }
         let marker = self.marker()?.ok_or_else(|| StorageError::Empty { path: self.path.clone() })?;
-        self.turn_over(marker.owner, &Batch::default(), is_used)
+        self.checkpoint(marker.owner, &Batch::default(), is_used)
     }
 }
 
@@ -312,7 +311,7 @@ fn write_meta<'a>(
     let mut hard_state = None;
     for batch in batches {
         if let Some(owner) = batch.marker {
-            let format = if journal.is_some() { WITH_JOURNAL } else { WHOLE };
+            let format = if journal.is_some() { WITH_JOURNAL } else { STANDALONE };
             let mut bytes = Vec::new();
             ciborium::into_writer(&Marker { format, owner, journal }, &mut bytes)
                 .expect("writing plain ids to memory cannot fail");

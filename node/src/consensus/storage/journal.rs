@@ -1,9 +1,8 @@
-//! The journal beside the state file: batches that only append to the log, each made durable by one write of
-//! one block. A transaction of redb writes some seven pages for the same. The journal has a fixed size, so a
-//! sync never has to write metadata of the file system.
+//! The state file's journal. It holds append-only batches, and makes each durable by writing a single block, where a
+//! redb transaction would write about seven pages. Its size is fixed, so a sync never writes file system metadata.
 //!
-//! Invariants: a record counts only under the key that the state file names, and only at the place where it was
-//! written; no write touches a block of an earlier record, so a torn one harms nothing that was acknowledged.
+//! Invariants: a record is valid only under the key stored in the state file, and only at the offset where it was
+//! written; no write touches a block of an earlier record, so a torn write cannot damage acknowledged data.
 
 use super::disk::{Batch, encode};
 use protobuf::Message as _;
@@ -13,7 +12,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-/// No disk tears what lies outside of the block that it writes.
+/// A torn write never damages data outside the block being written.
 const BLOCK: usize = 4096;
 
 /// Room for 256 small batches.
@@ -69,12 +68,13 @@ impl Journal {
         state_file.with_extension("journal")
     }
 
-    /// Opens the file under a new key, which makes it empty. What it holds stays readable under the old key
-    /// until the first append.
+    /// Opens the file with a new key, which logically empties it. The old records stay readable with the old key until
+    /// the first append.
     pub(super) fn begin(path: &Path) -> io::Result<Self> {
         let file = File::options().write(true).create(true).truncate(false).open(path)?;
         if file.metadata()?.len() != SIZE as u64 {
-            // Block by block: the kernel would cache one large write as large pages, and write those whole.
+            // Block by block, because the kernel would cache one large write in large pages, and write those back
+            // whole.
             (0..SIZE as u64).step_by(BLOCK).try_for_each(|at| file.write_all_at(&[0; BLOCK], at))?;
             file.set_len(SIZE as u64)?;
             file.sync_all()?;
@@ -86,7 +86,7 @@ impl Journal {
         self.key
     }
 
-    /// Writes and syncs a batch. Returns false, and writes nothing, if it does more than append or has no room.
+    /// Writes and syncs a batch. Returns false without writing if the batch is not append-only or does not fit.
     pub(super) fn append(&mut self, batch: &Batch<'_>) -> io::Result<bool> {
         let Batch { marker: None, snapshot: None, truncate: None, drop_after, entries, hard_state } = *batch
         else {
@@ -107,15 +107,15 @@ impl Journal {
         Ok(true)
     }
 
-    /// What has been appended. All of it was acknowledged, so not even the last record may be missing.
+    /// Returns the appended records. All of them were acknowledged, so not even the last one may be missing.
     pub(super) fn records(&self, path: &Path) -> io::Result<Vec<Record>> {
         let (records, end) = read(path, self.key)?;
         if end == self.end { Ok(records) } else { Err(damaged(end)) }
     }
 }
 
-/// What an earlier run has appended under this key, and where that ends. The record that a crash has torn is
-/// left out. A bad record before a good one was not torn: that is damage.
+/// Returns the records that an earlier run appended with this key, and their end offset. A last record torn by a crash
+/// is skipped. A bad record followed by a good one cannot be a torn write, so it is an error.
 pub(super) fn read(path: &Path, key: u64) -> io::Result<(Vec<Record>, usize)> {
     let bytes = std::fs::read(path)?;
     if bytes.len() != SIZE {
@@ -126,8 +126,8 @@ pub(super) fn read(path: &Path, key: u64) -> io::Result<(Vec<Record>, usize)> {
         records.push(Record::decode(content)?);
         end += (HEADER + content.len()).next_multiple_of(BLOCK);
     }
-    let goes_on = (end..SIZE).step_by(BLOCK).any(|at| content_at(&bytes, key, at).is_some());
-    if goes_on { Err(damaged(end)) } else { Ok((records, end)) }
+    let has_more = (end..SIZE).step_by(BLOCK).any(|at| content_at(&bytes, key, at).is_some());
+    if has_more { Err(damaged(end)) } else { Ok((records, end)) }
 }
 
 fn content_at(journal: &[u8], key: u64, at: usize) -> Option<&[u8]> {
@@ -146,5 +146,5 @@ fn checksum(key: u64, at: usize, content: &[u8]) -> [u8; CHECKSUM] {
 }
 
 fn damaged(at: usize) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, format!("what was written at byte {at} is gone"))
+    io::Error::new(ErrorKind::InvalidData, format!("missing or corrupt data at byte {at}"))
 }

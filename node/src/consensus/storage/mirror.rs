@@ -10,9 +10,9 @@ pub(super) struct Mirror {
     hard_state: HardState,
     snapshot: Snapshot,
     truncated: Truncated,
-    /// Without gaps. The first one follows `truncated`.
+    /// Contiguous. The first one follows `truncated`.
     entries: Vec<Entry>,
-    /// raft-rs has asked for a newer snapshot. A `Cell`, because raft-rs asks through `&self`.
+    /// raft-rs has requested a newer snapshot. A `Cell`, because the request comes through `&self`.
     wants_snapshot: Cell<bool>,
 }
 
@@ -72,12 +72,12 @@ impl Mirror {
         self.entries.extend_from_slice(entries);
     }
 
-    /// Stores a snapshot of this member's own state. The log stays.
+    /// Stores a snapshot of this member's own state. The log is kept.
     pub(super) fn set_snapshot(&mut self, snapshot: Snapshot) {
         self.snapshot = snapshot;
     }
 
-    /// Stores a snapshot from the leader. The log begins anew after it.
+    /// Stores a snapshot from the leader. The log restarts after it.
     pub(super) fn install(&mut self, snapshot: Snapshot) {
         let meta = snapshot.get_metadata();
         self.truncated = Truncated { index: meta.index, term: meta.term };

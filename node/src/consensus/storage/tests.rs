@@ -45,7 +45,7 @@ impl File {
 }
 
 #[test]
-fn a_new_cluster_begins_with_a_snapshot_of_its_first_voter() {
+fn a_new_cluster_starts_with_a_snapshot_of_its_first_voter() {
     let file = File::new();
     drop(Storage::bootstrap(&file.path(), owner(1, 1), b"genesis".to_vec()).expect("a new file"));
     let storage = file.open();
@@ -57,7 +57,7 @@ fn a_new_cluster_begins_with_a_snapshot_of_its_first_voter() {
 }
 
 #[test]
-fn a_joiner_begins_with_nothing() {
+fn a_joining_node_starts_empty() {
     let file = File::new();
     drop(Storage::join(&file.path(), owner(1, 1)).expect("a new file"));
     let storage = file.open();
@@ -67,7 +67,7 @@ fn a_joiner_begins_with_nothing() {
 }
 
 impl File {
-    /// A new file whose appends go to the journal. Dropping the storage is a crash.
+    /// A new file whose appends go to the journal. Dropping the storage simulates a crash.
     fn with_journal() -> (Self, Storage) {
         let file = Self::new();
         let mut storage = Storage::bootstrap(&file.path(), owner(1, 1), Vec::new()).expect("a new file");
@@ -79,8 +79,8 @@ impl File {
         journal::Journal::path_for(&self.path())
     }
 
-    fn spoil_journal(&self, at: usize) {
-        let mut bytes = std::fs::read(self.journal()).expect("it was made");
+    fn corrupt_journal(&self, at: usize) {
+        let mut bytes = std::fs::read(self.journal()).expect("it exists");
         bytes[at] ^= 1;
         std::fs::write(self.journal(), bytes).expect("a good disk");
     }
@@ -98,7 +98,7 @@ fn append_each(storage: &mut Storage, indices: std::ops::RangeInclusive<u64>, te
 }
 
 #[test]
-fn a_crash_loses_nothing_of_the_journal_and_brings_back_nothing_of_an_earlier_turn() {
+fn a_crash_loses_no_journal_records_and_revives_no_old_ones() {
     for last in [3, 257, 258, 259, 300] {
         let (file, mut storage) = File::with_journal();
         append_each(&mut storage, 2..=last, 1);
@@ -128,14 +128,14 @@ fn a_snapshot_and_a_batch_too_large_for_the_journal_keep_their_place_among_its_r
 }
 
 #[test]
-fn a_torn_last_record_is_left_out_and_a_bad_earlier_one_is_damage() {
+fn a_torn_last_record_is_skipped_and_a_bad_earlier_one_is_an_error() {
     let (file, mut storage) = File::with_journal();
     append_each(&mut storage, 2..=4, 1);
     drop(storage);
-    file.spoil_journal(4096 + 24);
-    assert!(file.refusal().contains("at byte 4096 is gone"));
-    file.spoil_journal(4096 + 24);
-    file.spoil_journal(2 * 4096 + 24);
+    file.corrupt_journal(4096 + 24);
+    assert!(file.refusal().contains("corrupt data at byte 4096"));
+    file.corrupt_journal(4096 + 24);
+    file.corrupt_journal(2 * 4096 + 24);
     assert_eq!(terms(&file.open()), [(2, 1), (3, 1)]);
 }
 
@@ -146,7 +146,7 @@ fn the_journal_is_needed_after_a_crash_and_not_after_a_stop() {
         append_each(&mut storage, 2..=2, 1);
         storage.use_journal(!is_stopped).expect("a good disk");
         drop(storage);
-        std::fs::remove_file(file.journal()).expect("it was made");
+        std::fs::remove_file(file.journal()).expect("it exists");
         if is_stopped {
             assert_eq!(terms(&file.open()), [(2, 1)]);
         } else {
@@ -191,7 +191,7 @@ fn compaction_keeps_a_tail_and_the_state() {
 }
 
 #[test]
-fn a_snapshot_of_the_leader_replaces_the_log() {
+fn a_snapshot_from_the_leader_replaces_the_log() {
     let file = File::new();
     let mut storage = Storage::bootstrap(&file.path(), owner(1, 1), Vec::new()).expect("a new file");
     storage.append(None, &entries(2..=9, 1), Some(hard_state(1, 5))).expect("a good disk");
@@ -205,13 +205,13 @@ fn a_snapshot_of_the_leader_replaces_the_log() {
 }
 
 #[test]
-fn a_peer_that_the_snapshot_does_not_know_makes_for_a_new_one() {
+fn a_peer_missing_from_the_snapshot_triggers_a_new_one() {
     let file = File::new();
     let storage = Storage::bootstrap(&file.path(), owner(1, 1), Vec::new()).expect("a new file");
     assert!(!storage.take_snapshot_request());
     assert!(storage.snapshot(1, 99).is_err());
     assert!(storage.take_snapshot_request());
-    assert!(!storage.take_snapshot_request(), "told once");
+    assert!(!storage.take_snapshot_request(), "reported once");
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn the_file_of_another_node_or_cluster_is_refused_by_name() {
 }
 
 #[test]
-fn a_file_in_use_is_not_begun_anew() {
+fn a_file_in_use_is_not_reinitialized() {
     let file = File::new();
     drop(Storage::bootstrap(&file.path(), owner(1, 1), b"precious".to_vec()).expect("a new file"));
     for again in
@@ -248,7 +248,7 @@ fn a_file_in_use_is_not_begun_anew() {
 fn an_empty_file_says_what_to_run() {
     let file = File::new();
     let Owner { cluster, node, raft: _ } = owner(1, 1);
-    let empty = Storage::open(&file.path(), cluster, node).expect_err("nobody began it");
+    let empty = Storage::open(&file.path(), cluster, node).expect_err("it was never initialized");
     assert!(matches!(empty, StorageError::Empty { .. }));
     assert!(empty.to_string().contains("relupctl cluster init"));
 }
@@ -262,7 +262,7 @@ fn a_file_that_is_open_elsewhere_is_refused() {
 }
 
 #[test]
-fn a_file_that_is_no_state_file_is_refused() {
+fn a_file_that_is_not_a_state_file_is_refused() {
     let file = File::new();
     std::fs::write(file.path(), b"not a database, only a text of some length").expect("a file");
     let Owner { cluster, node, raft: _ } = owner(1, 1);
@@ -307,7 +307,7 @@ impl redb::StorageBackend for Failing {
     }
 }
 
-/// The state file of a cluster of one, on a disk that fails once the flag is set.
+/// The state file of a single-node cluster, on a disk that fails once the flag is set.
 pub(in crate::consensus) fn on_a_failing_disk(state: Vec<u8>) -> (Storage, Arc<AtomicBool>) {
     let broken = Arc::new(AtomicBool::new(false));
     let backend = Failing { disk: InMemoryBackend::new(), broken: Arc::clone(&broken) };
@@ -318,7 +318,7 @@ pub(in crate::consensus) fn on_a_failing_disk(state: Vec<u8>) -> (Storage, Arc<A
 }
 
 #[test]
-fn what_could_not_be_written_is_an_error_and_stays_one() {
+fn a_write_error_is_permanent() {
     let (mut storage, broken) = on_a_failing_disk(Vec::new());
     storage.append(None, &entries(2..=2, 1), None).expect("a good disk");
     broken.store(true, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Members without threads, for what depends on the very tick at which it happens.
+//! Members without threads, for behavior that depends on the exact tick.
 
 use super::*;
 use raft::eraftpb::Message;
@@ -10,7 +10,7 @@ struct Members {
 }
 
 impl Members {
-    /// The members of this cluster, opened again. The first one leads.
+    /// The members of this cluster, reopened. The first one is the leader.
     async fn of(cluster: &mut Cluster) -> Self {
         let (outbox, sent) = mpsc::channel();
         let mut members = Self { all: Vec::new(), sent, now: Monotonic::default() };
@@ -22,7 +22,7 @@ impl Members {
             let outbox = Box::new(move |message| outbox.send(message).expect("the test listens"));
             let (mut member, _) =
                 new_member(storage, Ledger::default(), outbox, Options::default(), 0).expect("a member");
-            member.begin(members.now).expect("its file is well");
+            member.begin(members.now).expect("no storage error");
             members.all.push(member);
         }
         let timeout = Options::default().election_ticks;
@@ -36,15 +36,15 @@ impl Members {
 
     fn tick_first(&mut self) {
         self.now = self.now + Options::default().tick;
-        self.all[0].tick(self.now).expect("its file is well");
-        self.all[0].process_ready(self.now).expect("its file is well");
+        self.all[0].tick(self.now).expect("no storage error");
+        self.all[0].process_ready(self.now).expect("no storage error");
     }
 
     fn deliver(&mut self) {
         while let Ok(message) = self.sent.try_recv() {
             let member = &mut self.all[message.to as usize - 1];
             member.handle_input(MemberInput::Message(Box::new(message)), self.now);
-            member.process_ready(self.now).expect("its file is well");
+            member.process_ready(self.now).expect("no storage error");
         }
     }
 }
@@ -52,7 +52,7 @@ impl Members {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_hands_over_at_whatever_tick_it_is_stopped() {
     for ticks in 0..Options::default().election_ticks {
-        // With so many ticks the first member keeps the lead, and so has the longest log.
+        // With this election timeout the first member stays the leader, and so has the longest log.
         let mut cluster = Cluster::of(3, Options { election_ticks: 1000, ..fast() }).await;
         let mut members = Members::of(&mut cluster).await;
         for _ in 0..ticks {
@@ -62,9 +62,9 @@ async fn a_leader_hands_over_at_whatever_tick_it_is_stopped() {
         members.tick_first();
         let now = members.now;
         members.all[0].handle_input(MemberInput::Shutdown, now);
-        members.all[0].process_ready(now).expect("its file is well");
-        assert!(!members.all[0].may_stop(now), "it has found no successor after {ticks} ticks");
+        members.all[0].process_ready(now).expect("no storage error");
+        assert!(!members.all[0].may_stop(now), "no successor found after {ticks} ticks");
         members.deliver();
-        assert!(members.all[0].may_stop(now), "nobody has taken over after {ticks} ticks");
+        assert!(members.all[0].may_stop(now), "no member has taken over after {ticks} ticks");
     }
 }

@@ -1,4 +1,4 @@
-//! Messages that must not be accepted, and errors that must end the member.
+//! Messages that must not be accepted, and errors that must stop the member.
 
 use super::{Cluster, Ledger, MemoryNetwork, entry, fast, within};
 use crate::consensus::storage::tests::on_a_failing_disk;
@@ -17,7 +17,7 @@ fn message(from: u64, to: u64, msg_type: MessageType) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_fails_ends_the_member_and_acknowledges_nothing() {
+async fn a_failing_disk_stops_the_member_and_nothing_is_acknowledged() {
     let (storage, broken) = on_a_failing_disk(Ledger::default().snapshot().to_vec());
     let network = MemoryNetwork::default();
     let id = storage.owner().raft;
@@ -25,7 +25,7 @@ async fn a_disk_that_fails_ends_the_member_and_acknowledges_nothing() {
         start(storage, Ledger::default(), network.endpoint(id), fast(), 1).expect("a member");
     assert_eq!(handle.propose(entry(1)).await, Ok(0));
     broken.store(true, Ordering::Relaxed);
-    // The member may write by itself and hit the broken disk before this proposal does.
+    // A background write may hit the broken disk before this proposal does.
     let refused = handle.propose(entry(2)).await;
     assert!(matches!(refused, Err(ProposeError::Unknown | ProposeError::Stopped)), "{refused:?}");
     let ended = within(exit.wait()).await;
@@ -35,7 +35,7 @@ async fn a_disk_that_fails_ends_the_member_and_acknowledges_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_entry_that_is_not_understood_ends_the_member() {
+async fn an_unreadable_entry_stops_the_member() {
     let (storage, _) = on_a_failing_disk(Ledger::default().snapshot().to_vec());
     let network = MemoryNetwork::default().endpoint(storage.owner().raft);
     let (handle, exit) = start(storage, Ledger::default(), network, fast(), 1).expect("a member");
@@ -45,7 +45,7 @@ async fn an_entry_that_is_not_understood_ends_the_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_speaks_for_itself_only() {
+async fn a_peer_cannot_impersonate_another() {
     let cluster = Cluster::of(1, fast()).await;
     let handle = cluster.handle(RaftId(1));
     let from = RaftId(2);
@@ -68,7 +68,7 @@ async fn a_peer_speaks_for_itself_only() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_got_lost_is_sent_again() {
+async fn a_lost_snapshot_is_resent() {
     let mut cluster = Cluster::of(1, Options { snapshot_every: 10, keep_entries: 0, ..fast() }).await;
     cluster.join(RaftId(2)).await;
     cluster.network.partition(&[RaftId(1)], &[RaftId(2)]);
@@ -76,7 +76,7 @@ async fn a_snapshot_that_got_lost_is_sent_again() {
     for number in &numbers {
         cluster.handle(RaftId(1)).propose(entry(*number)).await.expect("a quorum of one");
     }
-    // Only messages from the leader get lost, so it still takes the learner for reachable.
+    // Only messages from the leader are lost, so it still considers the learner reachable.
     cluster.network.heal();
     cluster.network.cut(RaftId(1), RaftId(2));
     cluster.handle(RaftId(1)).propose(entry(30)).await.expect("a quorum of one");
@@ -85,7 +85,7 @@ async fn a_snapshot_that_got_lost_is_sent_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_has_no_leader_while_it_hears_none() {
+async fn a_partitioned_learner_forgets_its_leader() {
     let (leader, learner) = (RaftId(1), RaftId(2));
     let mut cluster = Cluster::of(1, fast()).await;
     cluster.join(learner).await;
@@ -97,7 +97,7 @@ async fn a_learner_has_no_leader_while_it_hears_none() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_that_makes_no_sense_is_refused_with_its_reason() {
+async fn an_invalid_change_is_refused_with_a_reason() {
     let cluster = Cluster::of(3, fast()).await;
     let everybody =
         MembershipChange { removed: cluster.ids().into_iter().collect(), ..MembershipChange::default() };
@@ -111,14 +111,14 @@ async fn a_change_that_makes_no_sense_is_refused_with_its_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_leader_leads_no_longer() {
+async fn a_removed_leader_steps_down() {
     let cluster = Cluster::of(3, fast()).await;
     let leader = cluster.leader().await;
     let others: Vec<_> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
     cluster.handle(others[0]).change_membership(MembershipChange::remove(leader)).await.expect("a quorum");
     let successor = cluster.leader_among(&others).await;
     assert!(cluster.handle(successor).propose(entry(1)).await.is_ok());
-    // If the removed member had lost leadership before, the new leader does not tell it about the removal.
+    // If the removed member had already lost leadership, the new leader does not notify it of the removal.
     cluster.until(leader, |status| status.role != RaftRole::Leader).await;
     assert!(!cluster.handle(leader).leadership().borrow().is_self);
 }

@@ -1,4 +1,4 @@
-//! Clusters over real connections: three nodes on loopback with certificates of one CA.
+//! Clusters over real connections: three nodes on loopback with certificates from one CA.
 
 use super::{FORGED, Ledger, entry, fast, within};
 use crate::clock;
@@ -111,14 +111,14 @@ async fn nodes_agree_over_mutual_tls_and_survive_their_leader() {
     let Node { transport, handle, exit, .. } = nodes.running.remove(position);
     transport.shutdown().await;
     handle.shutdown();
-    within(exit.wait()).await.expect("its file is well");
+    within(exit.wait()).await.expect("no storage error");
     for (number, node) in (3..).zip(&nodes.running) {
         assert_eq!(node.handle.propose(entry(number)).await, Ok(usize::try_from(number).expect("small")));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_peer_may_not_propose_never_enters_the_leaders_log() {
+async fn a_forbidden_proposal_never_enters_the_leaders_log() {
     // Leadership must not change between the check and the proposal.
     let nodes = Nodes::of_three(Options { election_ticks: 1000, ..fast() }).await;
     for node in &nodes.running {
@@ -140,16 +140,16 @@ async fn a_member_without_an_address_is_not_written_to() {
     let [first, second] = &nodes.running[..] else { panic!("two nodes") };
     first.handle.change_membership(MembershipChange::add_learner(RaftId(2))).await.expect("a quorum of one");
     assert_eq!(first.handle.propose(entry(1)).await, Ok(0));
-    assert_eq!(second.handle.status().borrow().commit, 0, "it has no address there");
+    assert_eq!(second.handle.status().borrow().commit, 0, "the leader has no address for it");
     first.book.replace([first.address, second.address], []);
     let mut views = second.handle.views();
-    within(views.wait_for(|view| view.as_slice() == [1])).await.expect("heard at last");
+    within(views.wait_for(|view| view.as_slice() == [1])).await.expect("it catches up");
 }
 
-/// As for a voter that was away while the present leader joined.
+/// This happens to a voter that was offline while the current leader joined.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_joined_meanwhile_is_heard_and_answered_and_one_that_was_removed_is_not() {
-    for (removed, heard) in [(true, false), (false, true)] {
+async fn an_unknown_leader_is_accepted_but_a_removed_one_is_not() {
+    for (removed, accepted) in [(true, false), (false, true)] {
         let mut nodes = Nodes::new(fast());
         nodes.start(RaftId(1));
         nodes.start(RaftId(2));
@@ -159,9 +159,9 @@ async fn a_leader_that_joined_meanwhile_is_heard_and_answered_and_one_that_was_r
         let change = MembershipChange::add_learner(RaftId(2));
         first.handle.change_membership(change).await.expect("a quorum of one");
         assert_eq!(first.handle.propose(entry(1)).await, Ok(0));
-        if heard {
+        if accepted {
             let mut views = second.handle.views();
-            within(views.wait_for(|view| view.as_slice() == [1])).await.expect("it listens, and answers");
+            within(views.wait_for(|view| view.as_slice() == [1])).await.expect("it follows the leader");
         } else {
             let mut status = first.handle.status();
             let silent = status.wait_for(|status| status.peers.values().any(|peer| peer.matched > 0));
@@ -175,7 +175,7 @@ async fn a_leader_that_joined_meanwhile_is_heard_and_answered_and_one_that_was_r
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_snapshot_arrives() {
     let numbers: Vec<u8> = (0..400_000_u64).flat_map(u64::to_be_bytes).collect();
-    // A large snapshot takes longer, and each retry would start another stream beside it.
+    // A large snapshot takes longer, and each retry would start another stream in parallel.
     let mut nodes = Nodes::new(Options { snapshot_retry: Duration::from_secs(20), ..fast() });
     nodes.genesis = numbers.clone();
     nodes.start(RaftId(1));

@@ -1,4 +1,4 @@
-//! What consensus promises.
+//! The guarantees of consensus.
 
 use super::{Cluster, PATIENCE, entry, fast};
 use crate::consensus::{MembershipChange, Options, ProposeError, RaftRole, ReadError};
@@ -17,13 +17,13 @@ async fn a_cluster_of_one_is_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_member_proposes_and_every_member_holds_the_same() {
+async fn every_member_can_propose_and_all_have_the_same_state() {
     for size in [3, 5] {
         let cluster = Cluster::of(size, fast()).await;
         for id in cluster.ids() {
             let handle = cluster.handle(id);
-            let position = handle.propose(entry(100 + id.0)).await.expect("a quorum is there");
-            assert_eq!(handle.views().borrow()[position], 100 + id.0, "visible to whoever proposed it");
+            let position = handle.propose(entry(100 + id.0)).await.expect("a quorum");
+            assert_eq!(handle.views().borrow()[position], 100 + id.0, "visible to the proposer");
         }
         let all: Vec<u64> = cluster.ids().iter().map(|id| 100 + id.0).collect();
         for id in cluster.ids() {
@@ -42,7 +42,7 @@ async fn a_command_that_is_sent_twice_takes_effect_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_joiner_begins_with_a_snapshot() {
+async fn a_joining_node_starts_with_a_snapshot() {
     let options = Options { snapshot_every: 10, keep_entries: 2, ..fast() };
     let mut cluster = Cluster::of(1, options).await;
     let numbers: Vec<u64> = (0..50).collect();
@@ -102,13 +102,13 @@ async fn nothing_acknowledged_is_lost_with_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_minority_commits_nothing_and_says_so() {
+async fn a_minority_commits_nothing_and_reports_no_quorum() {
     let mut cluster = Cluster::of(3, fast()).await;
     let leader = cluster.leader().await;
     let others: Vec<_> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
     cluster.network.partition(&[leader], &others);
     let successor = cluster.leader_among(&others).await;
-    cluster.handle(successor).propose(entry(1)).await.expect("the majority goes on");
+    cluster.handle(successor).propose(entry(1)).await.expect("the majority continues");
     cluster.until(leader, |status| status.role != RaftRole::Leader && status.leader.is_none()).await;
 
     cluster.options.propose_timeout = SHORT;
@@ -147,17 +147,17 @@ async fn a_leader_that_stops_hands_over_first() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_moves_on_request_of_any_member() {
-    // With so many ticks leadership does not move by itself.
+async fn any_member_can_request_a_leadership_transfer() {
+    // This election timeout rules out a spontaneous change of leader.
     let cluster = Cluster::of(3, Options { election_ticks: 1000, ..fast() }).await;
     let leader = cluster.leader().await;
     let others: Vec<_> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
-    cluster.handle(others[0]).transfer_leadership(others[1]).await.expect("all are there");
+    cluster.handle(others[0]).transfer_leadership(others[1]).await.expect("all are reachable");
     assert_eq!(cluster.handle(others[0]).leadership().borrow().leader, Some(others[1]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_joint_change_replaces_a_voter_by_a_learner() {
+async fn a_joint_change_replaces_a_voter_with_a_learner() {
     let mut cluster = Cluster::of(3, fast()).await;
     cluster.join(RaftId(4)).await;
     let leader = cluster.leader().await;

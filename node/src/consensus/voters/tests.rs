@@ -31,7 +31,7 @@ impl VoterInput {
         self
     }
 
-    /// Nothing came from it since the leader leads, which is not long.
+    /// It has sent nothing since the leader was elected, which was recently.
     fn unheard(mut self, id: u64) -> Self {
         self.peers.get_mut(&RaftId(id)).expect("a peer").heard = false;
         self
@@ -58,7 +58,7 @@ fn change(voters: &[u64], learners: &[u64], removed: &[u64]) -> VoterDecision {
     VoterDecision::Change(MembershipChange { voters, learners, removed, basis: None })
 }
 
-/// Checks that the change names the configuration, and removes that from the result.
+/// Checks the change's basis, and strips it from the result.
 fn decide(input: &VoterInput) -> VoterDecision {
     match super::decide(input) {
         VoterDecision::Change(change) => {
@@ -78,13 +78,12 @@ fn the_number_of_voters_is_odd_and_capped() {
     assert_eq!([wanted_voters(0, 5), wanted_voters(9, 0), wanted_voters(99, 99)], [1, 1, 7]);
 }
 
-/// Seed 375: a new leader took all nodes for reachable, and kept one as a voter of three that had been away
-/// for long.
+/// Seed 375: a new leader considered all nodes reachable, and kept a long-dead one as one of three voters.
 #[test]
-fn a_leader_that_has_just_begun_counts_on_nobody_that_it_has_not_heard_of() {
-    let begun = input(&[4, 1, 2, 3, 5], &[4, 1, 2, 3, 5], &[]).removed(3);
-    assert_eq!(decide(&begun.clone().unheard(2)), change(&[], &[2], &[3]));
-    let waits = decide(&begun.unheard(1).unheard(2).unheard(5));
+fn a_new_leader_does_not_rely_on_peers_without_contact() {
+    let elected = input(&[4, 1, 2, 3, 5], &[4, 1, 2, 3, 5], &[]).removed(3);
+    assert_eq!(decide(&elected.clone().unheard(2)), change(&[], &[2], &[3]));
+    let waits = decide(&elected.unheard(1).unheard(2).unheard(5));
     assert!(matches!(waits, VoterDecision::Wait(VoterWait::NoQuorumWithout { .. })), "{waits:?}");
 }
 
@@ -107,7 +106,7 @@ fn the_third_node_makes_three_voters_in_one_step() {
 fn a_learner_that_is_behind_or_silent_does_not_vote() {
     let waiting = VoterDecision::Wait(VoterWait::NoLearnerReady { voters: 1, wanted: 3 });
     assert_eq!(decide(&input(&[1, 2, 3], &[1], &[2, 3]).behind(3)), waiting);
-    assert_eq!(decide(&input(&[1, 2, 3], &[1], &[2, 3]).silent(2, RECENTLY)), waiting);
+    assert_eq!(decide(&input(&[1, 2, 3], &[1], &[2, 3]).silent(2, MAX_SILENCE)), waiting);
 }
 
 #[test]
@@ -144,7 +143,7 @@ fn a_lost_voter_without_a_substitute_keeps_its_vote() {
 }
 
 #[test]
-fn the_voter_that_is_lost_for_longest_is_replaced_first() {
+fn the_voter_that_has_been_silent_longest_is_replaced_first() {
     let six = input(&[1, 2, 3, 4, 5, 6], &[1, 2, 3, 4, 5], &[6]);
     let two_lost = six.silent(2, MINUTES_10).silent(4, MINUTES_10 * 2);
     assert_eq!(decide(&two_lost), change(&[6], &[4], &[]));
@@ -194,7 +193,7 @@ fn a_removed_leader_hands_over_first() {
 }
 
 #[test]
-fn a_removed_leader_that_votes_alone_makes_a_learner_vote_then_hands_over_then_leaves() {
+fn a_removed_sole_voter_promotes_a_learner_then_hands_over_then_leaves() {
     assert_eq!(decide(&input(&[1, 2], &[1], &[2]).removed(1)), change(&[2], &[], &[]));
     assert_eq!(
         decide(&input(&[1, 2], &[1, 2], &[]).removed(1)),
@@ -228,9 +227,9 @@ fn a_drained_leader_hands_over() {
     assert_eq!(decide(&three), VoterDecision::TransferLeadership { to: RaftId(3) });
 }
 
-/// The host can then be switched off, and the other one decides alone.
+/// The host can then be shut down, and the other one is a quorum on its own.
 #[test]
-fn of_two_nodes_the_one_that_is_not_drained_votes() {
+fn with_two_nodes_the_undrained_one_becomes_the_voter() {
     let mut two = input(&[1, 2], &[1], &[2]).drained(1);
     let steps = [
         change(&[2], &[], &[]),
@@ -257,7 +256,7 @@ fn nothing_is_changed_during_a_joint_change() {
 }
 
 #[test]
-fn a_node_that_the_state_does_not_know_is_left_alone() {
+fn a_node_that_is_not_in_the_state_is_left_alone() {
     assert_eq!(decide(&input(&[1, 2, 3], &[1, 2, 3], &[9])), VoterDecision::Settled);
 }
 
@@ -325,23 +324,23 @@ proptest! {
             let before = &input.membership;
             let after = change.applied_to(before).expect("a change that raft accepts");
             let recent = after.voters.iter().filter(|id| {
-                **id == input.leader || input.peers[*id].silent_for < RECENTLY
+                **id == input.leader || input.peers[*id].silent_for < MAX_SILENCE
             });
             prop_assert!(after.voters.contains(&input.leader), "the leader keeps its vote");
             let can_agree = recent.count() * 2 > after.voters.len();
             prop_assert!(can_agree || after.voters == before.voters, "the new voters can agree");
             let promoted_are_ready =
-                change.voters.iter().all(|id| input.peers[id].caught_up && input.peers[id].silent_for < RECENTLY);
+                change.voters.iter().all(|id| input.peers[id].caught_up && input.peers[id].silent_for < MAX_SILENCE);
             prop_assert!(promoted_are_ready);
             let was_odd = !before.voters.len().is_multiple_of(2);
             if was_odd && change.removed.is_empty() && !input.nodes.iter().any(|node| node.drained) {
-                prop_assert!(after.voters.len() >= before.voters.len(), "no vote is lost by itself");
+                prop_assert!(after.voters.len() >= before.voters.len(), "the voter set never shrinks automatically");
             }
         }
     }
 
     #[test]
-    fn the_steps_end_and_one_more_changes_nothing(mut input in any_input()) {
+    fn the_steps_converge(mut input in any_input()) {
         for _ in 0..40 {
             let decision = decide(&input);
             carry_out(&mut input, &decision);
@@ -350,6 +349,6 @@ proptest! {
                 return Ok(());
             }
         }
-        prop_assert!(false, "no end after 40 steps: {:?}", input);
+        prop_assert!(false, "not converged after 40 steps: {:?}", input);
     }
 }
