@@ -1,6 +1,6 @@
-//! Compiles every `.proto` below `relupd/`; protox parses them, so no protoc is needed. What
-//! relupctl speaks can also be written as JSON, with names instead of enum numbers and RFC 3339
-//! instead of seconds: `src/json.rs` has the functions that the attributes name.
+//! Compiles every `.proto` under `relupd/` with protox, so protoc is not needed. The API types can also be serialized
+//! as JSON, with names instead of enum numbers and RFC 3339 instead of seconds. The generated attributes refer to
+//! functions in `src/json.rs`.
 
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{FieldDescriptorProto, FileDescriptorSet};
@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use tonic_prost_build::Builder;
 
-/// The package that gets JSON, as a path within the descriptors.
+/// The package with JSON support, as a path within the descriptors.
 const API: &str = ".relupd.api.v1";
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -54,7 +54,7 @@ fn with_json(builder: Builder, descriptors: &FileDescriptorSet) -> Builder {
     builder
 }
 
-/// The function of `src/json.rs` that writes this field, where serde's own way would not do.
+/// The function in `src/json.rs` that serializes this field, if serde's default is not suitable.
 fn serializer(field: &FieldDescriptorProto) -> Option<String> {
     let name = field.type_name().rsplit('.').next()?;
     match (field.r#type(), field.type_name()) {

@@ -1,10 +1,10 @@
-//! How the fields of `api::v1` look in JSON where serde's own way would not do: enums by name, times
-//! as RFC 3339. Named by the attributes that `build.rs` puts on the generated types.
+//! Custom JSON serializers for `api::v1`: enums by name, times as RFC 3339. Used by the attributes that `build.rs`
+//! adds to the generated types.
 
 use serde::{Serialize, Serializer};
 use std::fmt::Display;
 
-/// An enum field by its value's name; a number where this build does not know the value.
+/// Serializes an enum by name, or by number if this build does not know the value.
 pub(crate) fn enumeration<E, S>(value: &i32, serializer: S) -> Result<S::Ok, S::Error>
 where
     E: TryFrom<i32> + Serialize,
@@ -16,7 +16,7 @@ where
     }
 }
 
-/// As `enumeration`, for a repeated field.
+/// Serializes a repeated enum by name, omitting values that this build does not know.
 pub(crate) fn enumerations<E, S>(values: &[i32], serializer: S) -> Result<S::Ok, S::Error>
 where
     E: TryFrom<i32> + Serialize,
@@ -25,7 +25,7 @@ where
     serializer.collect_seq(values.iter().filter_map(|value| E::try_from(*value).ok()))
 }
 
-/// A time or a duration as text; null where there is none.
+/// Serializes a time or duration as text, or as null if it is unset.
 pub(crate) fn text<T, S>(value: &Option<T>, serializer: S) -> Result<S::Ok, S::Error>
 where
     T: Display,

@@ -1,5 +1,5 @@
-//! Wire and disk formats of relupd. Generated code, one module a package: `api::v1` is what
-//! relupctl speaks, `peer::v1` what daemons speak to each other, `log::v1` what is on disk.
+//! relupd's wire formats. Generated code, one module per package: `api::v1` is the API that relupctl uses, and
+//! `peer::v1` is the protocol between daemons.
 
 mod json;
 pub mod quorum;

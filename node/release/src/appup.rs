@@ -1,5 +1,5 @@
-//! Appups: how one application gets from one version to another. OTP's `systools` reads them. relupd only
-//! checks them, and drafts one that is missing.
+//! Appup files, which describe how to upgrade one application between versions. OTP's `systools` consumes them;
+//! relupd only validates them and drafts missing ones.
 
 use crate::diff::{ChangeKind, ModuleChange};
 use crate::ids::ApplicationVersion;
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 const READER: TermReader = TermReader { file: "appup" };
 
-/// Behaviours whose processes have a state that a new version may have to convert.
+/// Behaviours whose processes hold state that a new version may have to migrate.
 const WITH_STATE: [&str; 7] = [
     "gen_server",
     "gen_statem",
@@ -19,11 +19,8 @@ const WITH_STATE: [&str; 7] = [
     "Elixir.Agent",
 ];
 
-/// Checks the `.appup` file of an application in this version.
-///
-/// # Errors
-/// If it does not begin with `{Vsn, [{UpFrom, Instructions}], [{DownTo, Instructions}]}` for this version.
-/// More terms may follow: Ranch ships those of earlier versions there, and OTP does not read them.
+/// Checks that an `.appup` file starts with `{Vsn, [{UpFrom, Instructions}], [{DownTo, Instructions}]}` for this
+/// version. More terms may follow: Ranch ships the appups of earlier versions there, and OTP ignores them.
 pub fn check(content: &[u8], version: &ApplicationVersion) -> Result<(), AppupError> {
     let term = READER.first_term(content)?;
     let Some([own, Term::List(_), Term::List(_)]) = term.as_tuple() else {
@@ -36,16 +33,15 @@ pub fn check(content: &[u8], version: &ApplicationVersion) -> Result<(), AppupEr
     }
 }
 
-/// The appup cannot be used.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum AppupError {
     #[error(transparent)]
     Format(#[from] FormatError),
-    #[error("it is for version {found}, and the release has {expected}; correct its first element")]
+    #[error("the appup is for version {found}, but the release has {expected}; hint: fix its first element")]
     Version { found: String, expected: ApplicationVersion },
 }
 
-/// Drafts an appup: what a person would write for these modules without knowing what they do.
+/// Drafts an appup from how each module changed and which behaviours it declares.
 #[must_use]
 pub fn template(from: &ApplicationVersion, to: &ApplicationVersion, modules: &[&ModuleChange]) -> String {
     let up: Vec<String> = modules.iter().map(|module| instruction(module, ChangeKind::Added)).collect();
@@ -64,7 +60,7 @@ pub fn template(from: &ApplicationVersion, to: &ApplicationVersion, modules: &[&
     )
 }
 
-/// The high-level instruction for a module. What the upgrade adds, the downgrade deletes.
+/// The high-level instruction for a module. The downgrade deletes the modules that the upgrade adds.
 fn instruction(module: &ModuleChange, direction: ChangeKind) -> String {
     let name = Term::atom(&module.module);
     match (module.change, direction) {

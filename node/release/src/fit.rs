@@ -1,45 +1,38 @@
-//! Finds releases that could not start on any host, while they are pushed. Once such a release is in the
-//! cluster, its version is taken.
+//! Detects releases that cannot start on any host. This runs during the push, because a release takes up its version
+//! number once it is in the cluster.
 
 use crate::ids::ErtsVersion;
 use crate::manifest::{EntryKind, Manifest};
 use crate::saved::misleading;
 use crate::terms::{Term, TermError, consult_one};
 
-/// relupd's own module in the VM is compiled for this OTP, and later ones load it.
+/// relupd's in-VM module is compiled with this OTP version. Later versions can load it.
 pub const OLDEST_OTP: u32 = 25;
 
 /// The programs that start a runtime system.
 const PROGRAMS: [&str; 3] = ["erlexec", "beam.smp", "erl_child_setup"];
 
-/// Why a release could not start on any host.
+/// Why a release cannot start on any host. Callers add the hint.
 #[derive(Debug, thiserror::Error)]
 pub enum UnfitRelease {
-    #[error("it contains no runtime system, and relupd does not use the host's: build it with include_erts")]
+    #[error("it was built without include_erts, and relupd does not use the host's ERTS")]
     NoRuntimeSystem,
-    #[error(
-        "it is built for OTP {otp} (ERTS {erts}), and relupd runs {OLDEST_OTP} and newer: build it with one of those"
-    )]
+    #[error("it was built for OTP {otp} (ERTS {erts}), but relupd requires OTP {OLDEST_OTP} or newer")]
     TooOld { otp: String, erts: ErtsVersion },
-    #[error(
-        "{path} has lost its execute permission on the way: pack the release where it was built, with tar"
-    )]
+    #[error("{path} is not executable (use tar on the build host to preserve permissions)")]
     NotExecutable { path: String },
-    // The text at this place may be a password, so it is not quoted.
-    #[error("{path} cannot be read, at line {line}, column {column}{why}")]
+    // The text at this position may be a password, so it is not quoted.
+    #[error("cannot parse {path} at line {line}, column {column}{why}")]
     Unreadable { path: String, line: usize, column: usize, why: String },
-    #[error("{path} is no list of arguments for a VM, at line {line}: {why}")]
+    #[error("invalid VM arguments in {path} at line {line}: {why}")]
     Arguments { path: String, line: usize, why: String },
     #[error("{path} is not a list of {{Application, Parameters}}")]
     NoConfiguration { path: String },
 }
 
 /// Checks that the release contains a runtime system that can start.
-///
-/// # Errors
-/// If it does not.
 pub fn check_runtime_system(manifest: &Manifest) -> Result<(), UnfitRelease> {
-    let mut brought = None;
+    let mut bundled = None;
     for entry in manifest.entries() {
         let path: Vec<&str> = entry.path.components().collect();
         let [directory, "bin", program] = path[..] else { continue };
@@ -49,10 +42,10 @@ pub fn check_runtime_system(manifest: &Manifest) -> Result<(), UnfitRelease> {
         if matches!(entry.kind, EntryKind::File { mode, .. } if !mode.is_executable()) {
             return Err(UnfitRelease::NotExecutable { path: entry.path.to_string() });
         }
-        brought = Some(erts);
+        bundled = Some(erts);
     }
     let erts: ErtsVersion =
-        brought.and_then(|erts| erts.parse().ok()).ok_or(UnfitRelease::NoRuntimeSystem)?;
+        bundled.and_then(|erts| erts.parse().ok()).ok_or(UnfitRelease::NoRuntimeSystem)?;
     match erts.otp() {
         Some(otp) if otp >= OLDEST_OTP => Ok(()),
         Some(otp) => Err(UnfitRelease::TooOld { otp: otp.to_string(), erts }),
@@ -60,23 +53,20 @@ pub fn check_runtime_system(manifest: &Manifest) -> Result<(), UnfitRelease> {
     }
 }
 
-/// The path of a configuration that is ready to use.
+/// The path of a ready-to-use configuration, as opposed to a template.
 #[must_use]
 pub fn configuration_path(manifest: &Manifest) -> String {
     format!("releases/{}/sys.config", manifest.version())
 }
 
-/// Whether the configuration contains variables (`${NAME}`). The start script of relx replaces them. Until
-/// then OTP may not be able to read the file.
+/// Whether the configuration contains variables (`${NAME}`). OTP may be unable to parse the file until the relx start
+/// script has substituted them.
 #[must_use]
 pub fn has_variables(configuration: &[u8]) -> bool {
     configuration.windows(2).any(|pair| pair == b"${")
 }
 
 /// Checks that OTP can read this configuration.
-///
-/// # Errors
-/// If it cannot.
 pub fn check_configuration(path: &str, content: &[u8]) -> Result<(), UnfitRelease> {
     let path = path.to_owned();
     match consult_one(content) {
@@ -94,21 +84,18 @@ pub fn arguments_path(manifest: &Manifest) -> String {
     format!("releases/{}/vm.args", manifest.version())
 }
 
-/// Checks `vm.args` for characters that are invisible or look like others. The VM reads bytes: a byte-order
-/// mark that an editor left makes the first argument another one.
-///
-/// # Errors
-/// If an argument begins with such a character.
+/// Rejects a `vm.args` in which an argument starts with an invisible or lookalike character. The VM reads raw bytes,
+/// so a byte-order mark left by an editor changes the first argument.
 pub fn check_arguments(path: &str, content: &[u8]) -> Result<(), UnfitRelease> {
     let unfit = |line, why| Err(UnfitRelease::Arguments { path: path.to_owned(), line, why });
     if content.contains(&0) {
-        return unfit(1, "it is UTF-16: save the file as UTF-8 without a byte-order mark".to_owned());
+        return unfit(1, "the file is UTF-16: save it as UTF-8 without a byte-order mark".to_owned());
     }
     for (line, text) in (1..).zip(String::from_utf8_lossy(content).lines()) {
         let arguments = text.split('#').next().unwrap_or_default().split([' ', '\t']);
-        // Within an argument it may be intended.
-        let begins = arguments.filter_map(|argument| argument.get(..argument.chars().next()?.len_utf8()));
-        if let Some(why) = begins.filter_map(misleading).next() {
+        // Inside an argument, such a character may be intentional.
+        let initials = arguments.filter_map(|argument| argument.get(..argument.chars().next()?.len_utf8()));
+        if let Some(why) = initials.filter_map(misleading).next() {
             return unfit(line, why);
         }
     }

@@ -1,11 +1,11 @@
-//! The digests, names and versions that identify releases and their parts. Names and versions become parts of
-//! file names, so they are checked once, here.
+//! The digests, names and versions that identify releases and their parts. Names and versions end up in file names,
+//! so they are validated once, here.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// The project's one content hash: BLAKE3, 32 bytes, written as 64 lower-case hex digits.
+/// The only content hash in the project: BLAKE3, 32 bytes, written as 64 lower-case hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Digest([u8; 32]);
@@ -82,13 +82,13 @@ impl TryFrom<String> for Digest {
     }
 }
 
-/// The longest name or version, in bytes. File names end at 255, and paths contain both (`bin/NAME-VSN`,
-/// `releases/VSN/NAME.rel`).
+/// The length limit for a name or version, in bytes. File names are limited to 255 bytes, and paths contain both
+/// (`bin/NAME-VSN`, `releases/VSN/NAME.rel`).
 const MAX_LEN: usize = 100;
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error(
-    "not a valid {what}: {text:?} (expected 1 to {MAX_LEN} of A-Z a-z 0-9 . _ + ~ -, not beginning with '.' or '-')"
+    "not a valid {what}: {text:?} (expected 1 to {MAX_LEN} of A-Z a-z 0-9 . _ + ~ -, not starting with '.' or '-')"
 )]
 pub struct InvalidReleaseText {
     what: &'static str,
@@ -166,12 +166,12 @@ release_text!(
     "release version"
 );
 release_text!(
-    /// An application's name, e.g. `kernel`: an atom in Erlang, and the first half of its directory's name.
+    /// An application's name, e.g. `kernel`: an atom in Erlang, and the first part of its directory name.
     ApplicationName,
     "application name"
 );
 release_text!(
-    /// An application's version: the second half of its directory's name.
+    /// An application's version: the second part of its directory name.
     ApplicationVersion,
     "application version"
 );
@@ -182,8 +182,8 @@ release_text!(
 );
 
 impl ErtsVersion {
-    /// The OTP release that it belongs to. Both major versions have risen together since OTP 23 (ERTS 11);
-    /// `None` for older ones.
+    /// The OTP release that it belongs to. The two major versions have increased in step since OTP 23 (ERTS 11).
+    /// `None` for older versions.
     #[must_use]
     pub fn otp(&self) -> Option<u32> {
         let major: u32 = self.0.split('.').next()?.parse().ok()?;

@@ -1,4 +1,4 @@
-//! What a release is and what is in it, from its manifest and the files that describe it.
+//! Summarizes a release and its contents from the manifest and the files that describe it.
 
 use crate::elf::{ElfFile, Hardening, is_elf};
 use crate::ids::{ApplicationName, ErtsVersion, ReleaseName, ReleaseVersion};
@@ -10,23 +10,23 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;
 
-/// What plans and operators need to know about a release, so that nobody has to open its files.
+/// A summary of a release, so that plans and operators do not have to open its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseInfo {
     pub name: ReleaseName,
     pub version: ReleaseVersion,
     pub erts: ErtsVersion,
-    /// Whether it contains this ERTS.
+    /// Whether the release bundles that ERTS.
     pub includes_erts: bool,
     /// In the order of the `.rel` file.
     pub applications: Vec<Application>,
-    /// The applications that it starts as `permanent`, and does not only load.
+    /// The applications that it starts as `permanent` rather than just loading.
     pub permanent: BTreeSet<ApplicationName>,
-    /// Whether it contains `sasl`, and with it the release handler. Without that no upgrade is hot.
+    /// Whether it includes `sasl`, which provides the release handler that hot upgrades require.
     pub has_sasl: bool,
-    /// Versions from which its relup upgrades without a restart of the emulator.
+    /// Versions from which its relup upgrades without restarting the emulator.
     pub hot_up_from: BTreeSet<ReleaseVersion>,
-    /// Versions to which its relup leads back without a restart of the emulator.
+    /// Versions to which its relup downgrades without restarting the emulator.
     pub hot_down_to: BTreeSet<ReleaseVersion>,
     pub configuration: Configuration,
     /// Unpacked, in bytes.
@@ -38,50 +38,47 @@ pub struct ReleaseInfo {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Configuration {
-    /// `sys.config` is there, ready to use.
+    /// `sys.config` exists and is ready to use.
     Ready,
-    /// There is only `sys.config.src`, which the start script renders. Installing the release hot without
-    /// rendering it first would erase the applications' environment.
+    /// There is only `sys.config.src`, which the start script renders. A hot upgrade that did not render it first
+    /// would erase the applications' environment.
     Template,
-    /// There is neither file.
+    /// Neither file exists.
     Absent,
 }
 
-/// The files do not make a usable release.
+/// The files do not form a usable release.
 #[derive(Debug, thiserror::Error)]
 pub enum ReleaseError {
-    #[error("cannot read {path} of the release")]
+    #[error("cannot read {path} in the release")]
     Content {
         path: String,
         #[source]
         source: io::Error,
     },
-    #[error("{path} of the release is not as OTP writes it")]
+    #[error("{path} in the release is malformed")]
     Format {
         path: String,
         #[source]
         source: FormatError,
     },
-    #[error("{path} is missing; build the release again")]
+    #[error("{path} is missing; hint: rebuild the release")]
     Missing { path: String },
-    #[error("{path} describes {found} instead; build the release again from a clean directory")]
+    #[error("{path} describes {found} instead; hint: rebuild the release in a clean directory")]
     Describes { path: String, found: String },
     #[error(
         "application {application} is missing: there is no {path}; \
-         build the release with include_erts and without system_libs or dev_mode settings"
+         hint: build the release with include_erts and without system_libs or dev_mode settings"
     )]
     MissingApplication { application: Application, path: String },
-    #[error("there is no boot file in releases/{version}; build the release again")]
+    #[error("there is no boot file in releases/{version}; hint: rebuild the release")]
     NoBootFile { version: ReleaseVersion },
 }
 
 impl ReleaseInfo {
-    /// Reads what the release of this manifest is. `read` returns the content of an entry's file, and has
-    /// verified it against the manifest.
-    ///
-    /// # Errors
-    /// If the release's own description is missing, unreadable or of another release, or if it names a part
-    /// that is missing.
+    /// Builds the summary for a manifest. `read` must return an entry's content, already verified against the
+    /// manifest. Fails if the release's `.rel` file is missing, unreadable or for another release, or lists a missing
+    /// part.
     pub fn extract(
         manifest: &Manifest,
         mut read: impl FnMut(&ManifestEntry) -> io::Result<Vec<u8>>,
@@ -112,7 +109,8 @@ impl ReleaseInfo {
         })
     }
 
-    /// Versions with a hot upgrade and a hot way back. Other hot upgrades could not be reverted hot.
+    /// Versions with both a hot upgrade and a hot downgrade. Other hot upgrades cannot be rolled back without a
+    /// restart.
     #[must_use]
     pub fn hot_both_ways(&self) -> BTreeSet<&ReleaseVersion> {
         if self.has_sasl {
@@ -137,7 +135,7 @@ pub(crate) fn content(
     else {
         return Ok(None);
     };
-    // The manifest may come from anybody, and may call a file of any size a relup.
+    // The manifest is untrusted and could list a relup of any size.
     if entry.size() > MAX_BYTES as u64 {
         let source = io::ErrorKind::FileTooLarge.into();
         return Err(ReleaseError::Content { path: path.to_owned(), source });
@@ -145,7 +143,7 @@ pub(crate) fn content(
     read(entry).map(Some).map_err(|source| ReleaseError::Content { path: path.to_owned(), source })
 }
 
-/// Checks that every application in the `.rel` file is there, and a boot file.
+/// Checks that the release contains a boot file and every application in the `.rel` file.
 fn check_parts(manifest: &Manifest, rel: &Rel) -> Result<(), ReleaseError> {
     for application in &rel.applications {
         let path = format!("lib/{application}/ebin/{}.app", application.name);
@@ -186,17 +184,17 @@ fn configuration(manifest: &Manifest) -> Configuration {
     }
 }
 
-/// The largest binary that is read, in bytes. `beam.smp` has 5 MB, with debug information 40.
+/// The size limit for a binary, in bytes. `beam.smp` is 5 MB, or 40 MB with debug information.
 const MAX_BINARY: u64 = 256 << 20;
 
-/// What is in a release beyond its manifest. Computed from the files themselves.
+/// Details of a release that are not in its manifest and are computed from the files themselves.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Contents {
     pub info: ReleaseInfo,
     pub relup: Option<Relup>,
     /// Programs of the runtime system, and shared objects of the applications.
     pub binaries: Vec<Binary>,
-    /// What completes or renders the configuration at boot. Empty if `sys.config` is complete.
+    /// The providers and templates that produce the configuration at boot. Empty if `sys.config` is complete.
     pub config_providers: Vec<String>,
 }
 
@@ -223,10 +221,8 @@ pub enum BinaryKind {
 }
 
 impl Contents {
-    /// Reads what is in the release of this manifest; `read` as for [`ReleaseInfo::extract`].
-    ///
-    /// # Errors
-    /// As [`ReleaseInfo::extract`]. A binary or a configuration that cannot be parsed is no error.
+    /// Reads the contents of a release. `read` and errors are as for [`ReleaseInfo::extract`]; a binary or
+    /// configuration that cannot be parsed is not an error.
     pub fn read(
         manifest: &Manifest,
         mut read: impl FnMut(&ManifestEntry) -> io::Result<Vec<u8>>,
@@ -298,7 +294,7 @@ fn config_providers(
     Ok(providers)
 }
 
-/// The names of the config providers in a configuration made by mix, as Elixir prints them.
+/// The names of the config providers in a configuration generated by mix, as Elixir prints them.
 #[must_use]
 pub fn elixir_providers(configuration: &Term) -> Vec<String> {
     let Some(Term::Map(fields)) = provider_init(configuration) else { return Vec::new() };
@@ -311,7 +307,7 @@ pub fn elixir_providers(configuration: &Term) -> Vec<String> {
     listed.iter().filter_map(name).collect()
 }
 
-/// The value in `{elixir, [{config_provider_init, VALUE} | _]}`. If it is there, config providers complete
+/// The value in `{elixir, [{config_provider_init, VALUE} | _]}`. If present, config providers complete
 /// the configuration at boot.
 #[must_use]
 pub fn provider_init(configuration: &Term) -> Option<&Term> {

@@ -1,7 +1,6 @@
-//! What a release is, for the daemon and the command line: the checks on an archive, the manifest, and the
-//! Erlang files that describe a release (`.rel`, `relup`, `RELEASES`, `start_erl.data`). No async and no
-//! network. Only `verify`, `archive::UnpackInto` and the parts of `elf` that look at the host access files on
-//! disk.
+//! Release handling shared by the daemon and the CLI: archive validation, the manifest, and the Erlang files that
+//! describe a release (`.rel`, `relup`, `RELEASES`, `start_erl.data`). Uses neither async nor the network. Only
+//! `verify`, `archive::UnpackInto` and the parts of `elf` that inspect the host access the disk.
 
 pub mod appup;
 pub mod archive;

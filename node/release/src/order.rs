@@ -1,8 +1,8 @@
-//! The order of versions as people see it: 1.0.10 comes after 1.0.9, and a release candidate before its release.
+//! Natural version ordering: 1.0.10 sorts after 1.0.9, and a release candidate sorts before its release.
 
 use std::cmp::Ordering;
 
-/// A piece of a version. A version that ends comes after its candidates (`1.0-rc1`), and before all that goes on.
+/// Part of a version. The end of a version sorts after a pre-release suffix (`1.0-rc1`) and before any other suffix.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Piece<'t> {
     Candidate(&'t str),
@@ -31,7 +31,6 @@ fn pieces(version: &str) -> Vec<Piece<'_>> {
     pieces
 }
 
-/// Compares two versions.
 #[must_use]
 pub fn compare(one: &str, other: &str) -> Ordering {
     pieces(one).cmp(&pieces(other)).then_with(|| one.cmp(other))
@@ -42,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_count_by_their_value_and_candidates_come_first() {
+    fn numbers_sort_by_value_and_release_candidates_come_first() {
         let ordered = ["0.9", "1.0-rc2", "1.0-rc10", "1.0", "1.0.2", "1.0.10", "1.0.10+build", "1.1"];
         let mut versions = ordered;
         versions.reverse();

@@ -1,6 +1,6 @@
-//! relupd's own Debian package. relupctl hands it out and the host installs it, and both read its control
-//! file and the statement that an operator signs about it. The statement is signed, and not only the file,
-//! because a statement expires: nobody can bring back an old package with a known hole years later.
+//! relupd's own Debian package. relupctl distributes it and the host installs it. Both read its control file and the
+//! statement that an operator signs for it. Signing a statement, rather than just the file, lets the signature
+//! expire, so an old package with a known vulnerability cannot be reinstalled years later.
 
 use crate::ids::Digest;
 use flate2::read::GzDecoder;
@@ -14,49 +14,46 @@ pub const NAME: &str = "relupd";
 const MAGIC: &[u8; 8] = b"!<arch>\n";
 const HEADER: usize = 60;
 
-/// The largest control archive that is read, in bytes. relupd's own holds a few scripts.
+/// The size limit for the control archive, in bytes. relupd's own contains only a few scripts.
 const MAX_CONTROL: u64 = 4 << 20;
 
-/// The package states the format that its daemon reads as `Provides: relupd-format (= N)`.
+/// The package declares the format that its daemon reads as `Provides: relupd-format (= N)`.
 const FORMAT: &str = "relupd-format (= ";
 
-/// What a package's control file says.
+/// The relevant fields of a package's control file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PackageFacts {
     pub name: String,
-    /// With the Debian revision.
+    /// Includes the Debian revision.
     pub version: String,
-    /// In Debian's words, e.g. `amd64`.
+    /// The Debian name, e.g. `amd64`.
     pub architecture: String,
-    /// The newest format of log and snapshots that its daemon reads.
+    /// The newest log and snapshot format that its daemon reads.
     pub format: u16,
 }
 
-/// The file is not a package of relupd.
+/// The file is not a relupd package.
 #[derive(Debug, thiserror::Error)]
 pub enum PackageError {
     #[error("cannot read the package")]
     Read(#[from] io::Error),
     #[error("not a Debian package: {0}")]
     NoPackage(&'static str),
-    /// Packed in another way than relupd's own packages.
+    /// Compressed differently from relupd's own packages.
     #[error(
-        "the package's control archive is {0:?}; relupd's own is control.tar.gz (deploy/debian/build.sh)"
+        "the package's control archive is {0:?}, not control.tar.gz; hint: build the package with deploy/debian/build.sh"
     )]
     Packing(String),
-    #[error("the package's control file has no usable field {0}")]
+    #[error("the package's control file has no valid {0} field")]
     Field(&'static str),
 }
 
-/// Reads the control file of a package. Reads the package to its end, to notice an incomplete download.
-///
-/// # Errors
-/// If it is not a complete package of relupd.
+/// Reads the control file of a package. Continues to the end of the package to detect an incomplete download.
 pub fn read(mut file: impl Read) -> Result<PackageFacts, PackageError> {
     let mut magic = [0; MAGIC.len()];
-    file.read_exact(&mut magic).map_err(|error| ends(error, CUT_SHORT))?;
+    file.read_exact(&mut magic).map_err(|error| on_eof(error, TRUNCATED))?;
     if &magic != MAGIC {
-        return Err(PackageError::NoPackage("it is no ar archive"));
+        return Err(PackageError::NoPackage("it is not an ar archive"));
     }
     let (mut found, mut has_data) = (None, false);
     while let Some((name, size)) = member(&mut file)? {
@@ -70,19 +67,19 @@ pub fn read(mut file: impl Read) -> Result<PackageFacts, PackageError> {
         has_data |= name.starts_with("data.tar");
         io::copy(&mut content, &mut io::sink())?;
         if content.limit() > 0 {
-            return Err(PackageError::NoPackage(CUT_SHORT));
+            return Err(PackageError::NoPackage(TRUNCATED));
         }
         // Members start at even offsets.
         io::copy(&mut file.by_ref().take(size % 2), &mut io::sink())?;
     }
     match found {
         Some(found) if has_data => Ok(found),
-        Some(_) => Err(PackageError::NoPackage(CUT_SHORT)),
+        Some(_) => Err(PackageError::NoPackage(TRUNCATED)),
         None => Err(PackageError::NoPackage("it has no control archive")),
     }
 }
 
-const CUT_SHORT: &str = "it is cut short; fetch it again";
+const TRUNCATED: &str = "it is truncated; hint: download it again";
 
 /// The next member's name and size; `None` at the end.
 fn member(file: &mut impl Read) -> Result<Option<(String, u64)>, PackageError> {
@@ -91,16 +88,17 @@ fn member(file: &mut impl Read) -> Result<Option<(String, u64)>, PackageError> {
     if header.is_empty() {
         return Ok(None);
     }
-    let text = std::str::from_utf8(&header).map_err(|_| PackageError::NoPackage("an ar header is broken"))?;
+    let text =
+        std::str::from_utf8(&header).map_err(|_| PackageError::NoPackage("an ar header is corrupt"))?;
     let (Some(name), Some(size)) = (text.get(..16), text.get(48..58).filter(|_| header.len() == HEADER))
     else {
-        return Err(PackageError::NoPackage(CUT_SHORT));
+        return Err(PackageError::NoPackage(TRUNCATED));
     };
-    let size = size.trim_end().parse().map_err(|_| PackageError::NoPackage("an ar header is broken"))?;
+    let size = size.trim_end().parse().map_err(|_| PackageError::NoPackage("an ar header is corrupt"))?;
     Ok(Some((name.trim_end().trim_end_matches('/').to_owned(), size)))
 }
 
-fn ends(error: io::Error, what: &'static str) -> PackageError {
+fn on_eof(error: io::Error, what: &'static str) -> PackageError {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => PackageError::NoPackage(what),
         _ => PackageError::Read(error),
@@ -110,7 +108,7 @@ fn ends(error: io::Error, what: &'static str) -> PackageError {
 fn facts(name: &str, archive: impl Read) -> Result<PackageFacts, PackageError> {
     let control = match name {
         "control.tar" => control_file(archive)?,
-        // Bounds the unpacked size. A larger archive is cut off, and then something is missing in it.
+        // Limits the unpacked size. A larger archive is truncated, which then shows up as missing content.
         "control.tar.gz" => control_file(GzDecoder::new(archive).take(MAX_CONTROL))?,
         other => return Err(PackageError::Packing(other.to_owned())),
     };
@@ -135,7 +133,7 @@ fn control_file(archive: impl Read) -> Result<String, PackageError> {
             let mut text = String::new();
             entry.read_to_string(&mut text)?;
             if (text.len() as u64) < entry.size() {
-                return Err(PackageError::NoPackage("its control file is cut off"));
+                return Err(PackageError::NoPackage("its control file is truncated"));
             }
             return Ok(text);
         }
@@ -143,32 +141,32 @@ fn control_file(archive: impl Read) -> Result<String, PackageError> {
     Err(PackageError::NoPackage("it has no control file"))
 }
 
-/// Reads fields of one line. Continuation lines, as in a description, are skipped.
+/// Reads single-line fields. Continuation lines, as in a description, are skipped.
 fn fields(control: &str) -> BTreeMap<&str, &str> {
     let lines = control.lines().filter(|line| !line.starts_with([' ', '\t']));
     lines.filter_map(|line| line.split_once(':')).map(|(name, value)| (name, value.trim())).collect()
 }
 
-/// Tells a statement from everything else that the same key signs, TLS above all.
+/// Distinguishes a statement from anything else signed with the same key, especially TLS messages.
 const HEADING: &str = "relupd package statement 1";
 
-/// What an operator signs about one package file.
+/// The claims that an operator signs for one package file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Statement {
     pub version: String,
     pub architecture: String,
-    /// Of the whole file.
+    /// The digest of the whole file.
     pub digest: Digest,
     /// In bytes.
     pub size: u64,
     /// Seconds since 1970.
     pub signed_at: i64,
-    /// Seconds since 1970. The statement is void from then on.
+    /// Seconds since 1970. The statement is invalid from then on.
     pub expires_at: i64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a statement about a package of relupd ({0})")]
+#[error("invalid relupd package statement ({0})")]
 pub struct StatementError(&'static str);
 
 impl Statement {
@@ -181,19 +179,15 @@ impl Statement {
             text,
             "version {version}\narchitecture {architecture}\nblake3 {digest}\nsize {size}\nsigned {signed_at}\nexpires {expires_at}\n"
         )
-        .expect("a String takes everything");
+        .expect("writing to a String cannot fail");
         text
     }
 
-    /// Parses a statement. Accepts only the exact text that [`Self::to_text`] writes, so each statement has
-    /// one text.
-    ///
-    /// # Errors
-    /// If the text is anything else.
+    /// Accepts only the exact text that [`Self::to_text`] writes, so each statement has a single encoding.
     pub fn parse(text: &str) -> Result<Self, StatementError> {
         let mut lines = text.lines();
         if lines.next() != Some(HEADING) {
-            return Err(StatementError("another heading"));
+            return Err(StatementError("wrong heading"));
         }
         let mut field = |name: &'static str| {
             let line = lines.next().ok_or(StatementError(name))?;
@@ -207,7 +201,7 @@ impl Statement {
             signed_at: field("signed")?.parse().map_err(|_| StatementError("signed"))?,
             expires_at: field("expires")?.parse().map_err(|_| StatementError("expires"))?,
         };
-        if statement.to_text() == text { Ok(statement) } else { Err(StatementError("something is added")) }
+        if statement.to_text() == text { Ok(statement) } else { Err(StatementError("unexpected text")) }
     }
 }
 
@@ -254,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_package_says_what_it_is() {
+    fn reads_the_control_fields() {
         for member in ["control.tar", "control.tar.gz"] {
             let facts = read(package(CONTROL, member).as_slice()).unwrap();
             let expected = PackageFacts {
@@ -268,10 +262,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_package_is_refused_with_a_reason() {
+    fn an_invalid_package_is_rejected_with_a_reason() {
         for (bytes, reason) in [
-            (b"!<ar".to_vec(), "cut short"),
-            (b"\x7fELF............".to_vec(), "no ar archive"),
+            (b"!<ar".to_vec(), "truncated"),
+            (b"\x7fELF............".to_vec(), "not an ar archive"),
             (MAGIC.to_vec(), "no control archive"),
             (package(CONTROL, "control.tar.xz"), "control.tar.xz"),
             (package("Package: relupd\nVersion: 1\n", "control.tar"), "Provides"),
@@ -286,13 +280,13 @@ mod tests {
     }
 
     #[test]
-    fn a_package_that_is_cut_off_is_refused_wherever_it_ends() {
+    fn a_package_truncated_at_any_length_is_rejected() {
         let mut whole = package(CONTROL, "control.tar");
         // The last member has an odd length, and nothing reads its padding byte.
         whole.pop();
         assert!(read(whole.as_slice()).is_ok());
         for end in 0..whole.len() {
-            assert!(read(&whole[..end]).is_err(), "{end} bytes are taken for a package");
+            assert!(read(&whole[..end]).is_err(), "{end} bytes were accepted as a package");
         }
     }
 
@@ -308,13 +302,13 @@ mod tests {
     }
 
     #[test]
-    fn a_statement_survives_its_text() {
+    fn a_statement_round_trips() {
         let statement = statement();
         assert_eq!(Statement::parse(&statement.to_text()), Ok(statement));
     }
 
     #[test]
-    fn a_text_with_anything_else_in_it_is_refused() {
+    fn a_non_canonical_statement_is_rejected() {
         let text = statement().to_text();
         for other in [
             String::new(),

@@ -8,8 +8,8 @@ use std::fmt;
 
 const READER: TermReader = TermReader { file: "RELEASES" };
 
-/// The content of `releases/RELEASES`. There the release handler notes which releases are unpacked, and which
-/// one is permanent. relupd writes the file itself, so that the handler never has to.
+/// The content of `releases/RELEASES`, where the release handler records which releases are unpacked and which one is
+/// permanent. relupd writes the file itself, so that the handler never has to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Releases {
     /// In the file's order; the handler puts the newest first.
@@ -21,7 +21,7 @@ pub struct Releases {
 pub struct ReleasesEntry {
     pub name: ReleaseName,
     pub version: ReleaseVersion,
-    /// `None` if the handler has made up the entry.
+    /// `None` if the handler synthesized the entry.
     pub erts: Option<ErtsVersion>,
     pub applications: Vec<InstalledApplication>,
     pub status: ReleaseStatus,
@@ -35,8 +35,8 @@ pub struct InstalledApplication {
     pub directory: String,
 }
 
-/// The handler's status of a release. `current` and `tmp_current` belong in its memory. On disk they are left
-/// over from a restart that a relup asked for.
+/// The handler's status for a release. `current` and `tmp_current` normally exist only in its memory; on disk, they
+/// are left over from a restart requested by a relup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReleaseStatus {
     Unpacked,
@@ -63,11 +63,8 @@ impl ReleaseStatus {
 }
 
 impl Releases {
-    /// Parses a `RELEASES` file.
-    ///
-    /// # Errors
-    /// If it is anything else than `[{release,Name,Vsn,Erts,[{App,Vsn,Dir}],Status}]`. An empty file is an
-    /// error, too: the handler would silently make up an entry.
+    /// Parses `[{release,Name,Vsn,Erts,[{App,Vsn,Dir}],Status}]`. An empty file is an error, because the handler
+    /// would silently synthesize an entry.
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatError> {
         let term = READER.only_term(bytes)?;
         let entries = READER.list(&term, "a list of releases")?;
@@ -158,7 +155,7 @@ fn entry(term: &Term) -> Result<ReleasesEntry, FormatError> {
         version: READER.text(version, "the release's version, a string")?,
         erts: match erts.as_atom() {
             Some("undefined") => None,
-            _ => Some(READER.text(erts, "the version of ERTS, a string")?),
+            _ => Some(READER.text(erts, "the ERTS version, a string")?),
         },
         applications: READER
             .list(applications, "a list of applications")?
@@ -187,18 +184,18 @@ fn installed(term: &Term) -> Result<InstalledApplication, FormatError> {
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum PointerError {
-    #[error("start_erl.data: expected \"ERTS-VERSION RELEASE-VERSION\", found {found:?}; repair the node")]
+    #[error(
+        "start_erl.data: expected \"ERTS-VERSION RELEASE-VERSION\", found {found:?}; hint: repair the node"
+    )]
     StartErl { found: String },
-    #[error("{file} points to a version that cannot be one; repair the node")]
+    #[error("{file} contains an invalid version; hint: repair the node")]
     Version {
         file: &'static str,
         #[source]
         source: InvalidReleaseText,
     },
     /// The script sets `REL_VSN` to several versions, or to a computed one.
-    #[error(
-        "the start script sets REL_VSN in a way that names no single version: {found:?}; repair the node"
-    )]
+    #[error("the start script does not set REL_VSN to one fixed version: {found:?}; hint: repair the node")]
     Script { found: String },
 }
 
@@ -210,10 +207,7 @@ pub struct StartErl {
 }
 
 impl StartErl {
-    /// Parses the file's content.
-    ///
-    /// # Errors
-    /// If it is anything else than the versions of ERTS and release.
+    /// Parses `ERTS-VERSION RELEASE-VERSION`.
     pub fn parse(bytes: &[u8]) -> Result<Self, PointerError> {
         let text = String::from_utf8_lossy(bytes);
         let words: Vec<&str> = text.split_ascii_whitespace().take(3).collect();
@@ -232,11 +226,9 @@ impl fmt::Display for StartErl {
     }
 }
 
-/// The version that a start script sets in a line `REL_VSN="VERSION"`, as relx writes it. `None` if there is
-/// no such line: then the script follows `start_erl.data`, as mix's scripts do.
-///
-/// # Errors
-/// If the script sets `REL_VSN` to several versions, or to something that is not a version.
+/// The version that a start script sets with `REL_VSN="VERSION"`, as relx writes it. `None` if there is no such line,
+/// in which case the script follows `start_erl.data`, as mix's scripts do. Several versions, or a value that is not a
+/// version, are an error.
 pub fn script_version(script: &[u8]) -> Result<Option<ReleaseVersion>, PointerError> {
     let mut found: Option<&[u8]> = None;
     for line in script.split(|&byte| byte == b'\n') {
@@ -258,11 +250,11 @@ pub fn script_version(script: &[u8]) -> Result<Option<ReleaseVersion>, PointerEr
     bare.parse().map(Some).map_err(|source| PointerError::Version { file: "the start script", source })
 }
 
-/// The boot pointers name different versions. `None` means that a pointer names none.
+/// The boot pointers specify different versions. `None` means that a pointer specifies no version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the boot pointers disagree: RELEASES says {}, start_erl.data says {}, the start script says {}; repair the node",
-    say(.releases), say(.start_erl), say(.script)
+    "the boot pointers disagree: RELEASES has {}, start_erl.data has {}, the start script has {}; hint: repair the node",
+    describe(.releases), describe(.start_erl), describe(.script)
 )]
 pub struct Disagreement {
     /// The permanent release in `RELEASES`; `None` unless there is exactly one.
@@ -272,31 +264,28 @@ pub struct Disagreement {
     pub script: Option<ReleaseVersion>,
 }
 
-/// The version that the host boots, if all boot pointers agree. `RELEASES` and `start_erl.data` must name
-/// one. A start script without a version of its own agrees with any.
-///
-/// # Errors
-/// If they disagree.
+/// The version that the host boots, if all boot pointers agree. `RELEASES` and `start_erl.data` must both specify it.
+/// A start script without its own version agrees with any.
 pub fn agreed_version(
     releases: &Releases,
     start_erl: Option<&StartErl>,
     script: Option<&ReleaseVersion>,
 ) -> Result<ReleaseVersion, Disagreement> {
-    let said = Disagreement {
+    let found = Disagreement {
         releases: releases.permanent().map(|entry| entry.version.clone()),
         start_erl: start_erl.map(|pointer| pointer.release.clone()),
         script: script.cloned(),
     };
-    match (&said.releases, &said.start_erl) {
+    match (&found.releases, &found.start_erl) {
         (Some(permanent), Some(boots))
-            if permanent == boots && said.script.as_ref().is_none_or(|script| script == boots) =>
+            if permanent == boots && found.script.as_ref().is_none_or(|script| script == boots) =>
         {
             Ok(boots.clone())
         }
-        _ => Err(said),
+        _ => Err(found),
     }
 }
 
-fn say(version: &Option<ReleaseVersion>) -> &str {
-    version.as_ref().map_or("nothing", ReleaseVersion::as_str)
+fn describe(version: &Option<ReleaseVersion>) -> &str {
+    version.as_ref().map_or("no version", ReleaseVersion::as_str)
 }

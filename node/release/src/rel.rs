@@ -14,7 +14,7 @@ pub struct Application {
     pub version: ApplicationVersion,
 }
 
-/// `NAME-VERSION`, which is also its directory below `lib`.
+/// `NAME-VERSION`, which is also its directory under `lib`.
 impl fmt::Display for Application {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.name, self.version)
@@ -34,10 +34,7 @@ pub struct Rel {
 }
 
 impl Rel {
-    /// Parses a `.rel` file.
-    ///
-    /// # Errors
-    /// If it is anything else than `{release, {Name,Vsn}, {erts,Vsn}, [{App,Vsn,...}]}`.
+    /// Parses `{release, {Name,Vsn}, {erts,Vsn}, [{App,Vsn,...}]}`.
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatError> {
         const EXPECTED: &str = "{release, {Name,Vsn}, {erts,Vsn}, Applications}";
         let term = READER.only_term(bytes)?;
@@ -60,7 +57,7 @@ impl Rel {
             applications,
             name: READER.text(name, "the release's name, a string")?,
             version: READER.text(version, "the release's version, a string")?,
-            erts: READER.text(erts_version, "the version of ERTS, a string")?,
+            erts: READER.text(erts_version, "the ERTS version, a string")?,
         })
     }
 
@@ -76,7 +73,7 @@ fn is_permanent(term: &Term) -> bool {
     kind.is_none_or(|kind| kind == "permanent")
 }
 
-/// Parses `{App,Vsn}`, which a start type, included applications, or both may follow.
+/// Parses `{App,Vsn}`, optionally followed by a start type, included applications, or both.
 fn application(term: &Term) -> Result<Application, FormatError> {
     match term.as_tuple() {
         Some([name, version] | [name, version, _] | [name, version, _, _]) => Ok(Application {

@@ -1,5 +1,4 @@
-//! The `relup` file: the instructions for hot upgrades from other versions to this one, and for the ways
-//! back.
+//! The `relup` file: the instructions for hot upgrades from other versions to this one, and for the downgrades back.
 
 use crate::ids::ReleaseVersion;
 use crate::terms::{FormatError, Term, TermReader};
@@ -17,27 +16,23 @@ pub struct Relup {
     pub version: ReleaseVersion,
     /// Upgrades from other versions to `version`.
     pub up: Vec<RelupScript>,
-    /// The ways back from `version` to others.
+    /// Downgrades from `version` to other versions.
     pub down: Vec<RelupScript>,
 }
 
-/// The instructions between `version` of the relup and one other version.
+/// The instructions between the relup's `version` and one other version.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RelupScript {
-    /// The other version.
     pub other: ReleaseVersion,
     /// The release handler returns it to its caller.
     pub description: Term,
-    /// In the order of execution.
+    /// In execution order.
     pub instructions: Vec<Instruction>,
 }
 
 impl Relup {
-    /// Parses a `relup` file.
-    ///
-    /// # Errors
-    /// If it is anything else than `{Vsn, [{From,Descr,Instructions}], [{To,Descr,Instructions}]}`. An
-    /// unknown instruction is no error: see [`Instruction::Unknown`].
+    /// Parses `{Vsn, [{From,Descr,Instructions}], [{To,Descr,Instructions}]}`. An unknown instruction is not an
+    /// error: see [`Instruction::Unknown`].
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatError> {
         let term = READER.only_term(bytes)?;
         let Some([version, up, down]) = term.as_tuple() else {
@@ -50,25 +45,25 @@ impl Relup {
         })
     }
 
-    /// The script of the upgrade from `from`. The release handler takes the first match, too.
+    /// The script that upgrades from `from`. Like the release handler, this uses the first match.
     #[must_use]
     pub fn up_from(&self, from: &ReleaseVersion) -> Option<&RelupScript> {
         self.up.iter().find(|script| script.other == *from)
     }
 
-    /// The script of the way back to `to`.
+    /// The script that downgrades to `to`.
     #[must_use]
     pub fn down_to(&self, to: &ReleaseVersion) -> Option<&RelupScript> {
         self.down.iter().find(|script| script.other == *to)
     }
 
-    /// Versions from which it upgrades without a restart of the emulator.
+    /// Versions from which it upgrades without restarting the emulator.
     #[must_use]
     pub fn hot_up_from(&self) -> BTreeSet<ReleaseVersion> {
         hot(&self.up)
     }
 
-    /// Versions to which it leads back without a restart of the emulator.
+    /// Versions to which it downgrades without restarting the emulator.
     #[must_use]
     pub fn hot_down_to(&self) -> BTreeSet<ReleaseVersion> {
         hot(&self.down)
@@ -116,8 +111,8 @@ impl RelupScript {
         })
     }
 
-    /// The functions that it calls directly, as `module:function`. Nobody can tell from here what they do, so
-    /// operators should see their names.
+    /// The functions that it calls directly, as `module:function`. relupd cannot know what they do, so it shows their
+    /// names to operators.
     #[must_use]
     pub fn applied_functions(&self) -> BTreeSet<String> {
         let mut functions = BTreeSet::new();
@@ -157,9 +152,9 @@ pub enum Instruction {
     LoadObjectCode { application: String, version: String, modules: Vec<String> },
     /// From here on, a failure restarts the node.
     PointOfNoReturn,
-    /// Makes object code that was read before the current code of a module.
+    /// Makes previously read object code the module's current code.
     Load { module: String, pre_purge: PurgeMode, post_purge: PurgeMode },
-    /// Makes a module's current code old.
+    /// Marks a module's current code as old.
     Remove { module: String, pre_purge: PurgeMode, post_purge: PurgeMode },
     /// Kills the processes that run old code, and removes that code.
     Purge(Vec<String>),
@@ -167,7 +162,7 @@ pub enum Instruction {
     Suspend(Vec<Suspend>),
     /// Resumes the processes of modules.
     Resume(Vec<String>),
-    /// Tells suspended processes to convert their state.
+    /// Makes suspended processes migrate their state.
     CodeChange { direction: CodeChange, modules: Vec<String> },
     /// Stops processes through their supervisors.
     Stop(Vec<String>),
@@ -175,7 +170,7 @@ pub enum Instruction {
     Start(Vec<String>),
     /// Waits for other nodes.
     SyncNodes,
-    /// Calls any function. Nobody can tell from here what it does.
+    /// Calls an arbitrary function, whose effect relupd cannot know.
     Apply { module: String, function: String, arguments: Term },
     /// Restarts into the new emulator, then continues.
     RestartNewEmulator,
@@ -190,11 +185,11 @@ pub enum Instruction {
 pub enum PurgeMode {
     /// They are killed.
     Brutal,
-    /// The upgrade is refused, or the old code stays until they have ended.
+    /// The upgrade is refused, or the old code stays until they exit.
     Soft,
 }
 
-/// Whether a state is converted for an upgrade or for the way back.
+/// Whether a state is migrated for an upgrade or a downgrade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CodeChange {
     Up,
@@ -205,8 +200,7 @@ pub enum CodeChange {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Suspend {
     pub module: String,
-    /// How long the handler waits for each process: `default`, `infinity` or milliseconds, if the relup says
-    /// so.
+    /// How long the handler waits for each process, if the relup specifies it: `default`, `infinity` or milliseconds.
     pub timeout: Option<Term>,
 }
 
@@ -221,7 +215,6 @@ impl Instruction {
         known.unwrap_or_else(|| Self::Unknown(term.clone()))
     }
 
-    /// Whether it restarts the emulator.
     #[must_use]
     pub const fn restarts_emulator(&self) -> bool {
         matches!(self, Self::RestartEmulator | Self::RestartNewEmulator)
@@ -237,7 +230,7 @@ impl Instruction {
     }
 }
 
-/// For people: the instruction's own name, then what it applies to.
+/// Human-readable: the instruction's name, followed by its targets.
 impl fmt::Display for Instruction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let listed = |modules: &[String]| modules.join(", ");

@@ -1,27 +1,22 @@
-//! Decodes text files as people save them: with a byte-order mark, in UTF-16, with the line ends of Windows.
-//! Errors name the line of a byte that cannot be decoded, and characters that are invisible or look like
-//! others.
+//! Decodes text files as editors save them: with a byte-order mark, in UTF-16, or with Windows line endings. Errors
+//! report the line of an undecodable byte, and identify invisible or lookalike characters.
 
 /// The file is neither UTF-8 nor UTF-16.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: the byte 0x{byte:02x} is not UTF-8 ({:?} in Latin-1): save the file as UTF-8", char::from(*.byte))]
+#[error("line {line}: byte 0x{byte:02x} ({:?} in Latin-1) is not valid UTF-8; hint: save the file as UTF-8", char::from(*.byte))]
 pub struct NotUtf8 {
-    /// From 1.
+    /// 1-based.
     pub line: usize,
     /// The first byte that cannot be decoded.
     pub byte: u8,
 }
 
-/// Decodes a file. Each line of the result ends with `\n`.
-///
-/// # Errors
-/// If it is neither UTF-8 nor UTF-16.
+/// Decodes a UTF-8 or UTF-16 file and converts its line endings to `\n`.
 pub fn text(bytes: &[u8]) -> Result<String, NotUtf8> {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        // UTF-16 without a byte-order mark. Texts for relupd begin with an ASCII letter, and never contain a
-        // zero.
+        // UTF-16 without a byte-order mark. relupd's input files start with an ASCII character and never contain NUL.
         [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes)?,
         [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
         _ => {
@@ -37,7 +32,7 @@ pub fn text(bytes: &[u8]) -> Result<String, NotUtf8> {
     Ok(unix_lines(text))
 }
 
-/// Replaces the line ends of Windows by those of Unix.
+/// Converts Windows line endings to Unix ones.
 #[must_use]
 pub fn unix_lines(text: String) -> String {
     if text.contains("\r\n") { text.replace("\r\n", "\n") } else { text }
@@ -53,20 +48,21 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotUtf8> {
         .ok_or_else(|| NotUtf8 { line: 1, byte: bytes.first().copied().unwrap_or_default() })
 }
 
-/// Describes the first character that is invisible or looks like another one, and says what to do about it.
+/// Describes the first invisible or lookalike character and how to fix it. Callers embed the text in their own
+/// messages, so it has no hint marker.
 #[must_use]
 pub fn misleading(text: &str) -> Option<String> {
     text.chars().find_map(|found| {
         let (name, remedy) = match found {
-            '\u{a0}' | '\u{2007}' | '\u{202f}' => ("a no-break space", "write a space"),
-            '\u{200b}'..='\u{200f}' | '\u{2060}' => ("a character without width", "delete it"),
+            '\u{a0}' | '\u{2007}' | '\u{202f}' => ("a no-break space", "use a plain space"),
+            '\u{200b}'..='\u{200f}' | '\u{2060}' => ("a zero-width character", "delete it"),
             '\u{feff}' => ("a byte-order mark", "delete it, or save the file as UTF-8 without one"),
-            '\u{201c}'..='\u{201f}' | '«' | '»' => ("a typographic quotation mark", "write \""),
-            '\u{2018}'..='\u{201b}' | '´' => ("a typographic apostrophe", "write '"),
-            '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a typographic dash", "write -"),
+            '\u{201c}'..='\u{201f}' | '«' | '»' => ("a typographic quotation mark", "use \""),
+            '\u{2018}'..='\u{201b}' | '´' => ("a typographic apostrophe", "use '"),
+            '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a typographic dash", "use -"),
             _ => return None,
         };
-        Some(format!("there is {name} (U+{:04X}) in this line: {remedy}", u32::from(found)))
+        Some(format!("found {name} (U+{:04X}): {remedy}", u32::from(found)))
     })
 }
 
@@ -81,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_an_editor_saves_is_the_same_text() {
+    fn every_encoding_decodes_to_the_same_text() {
         let windows = CLEAN.replace('\n', "\r\n");
         for bytes in [
             CLEAN.as_bytes().to_vec(),
@@ -96,20 +92,20 @@ mod tests {
         }
         assert_eq!(text(b"").as_deref(), Ok(""));
         assert_eq!(text(b"\xff\xfe").as_deref(), Ok(""));
-        assert!(text(b"a\0b").is_err(), "half a character is lost");
+        assert!(text(b"a\0b").is_err(), "incomplete UTF-16 character");
     }
 
     #[test]
-    fn a_byte_of_another_encoding_is_named_with_its_line() {
+    fn an_invalid_byte_is_reported_with_its_line() {
         let error = text(b"a\n# J\xfcrgen\n").unwrap_err();
         assert_eq!(error, NotUtf8 { line: 2, byte: 0xfc });
         assert!(error.to_string().contains("'ü' in Latin-1"), "{error}");
     }
 
     #[test]
-    fn characters_that_mislead_are_named() {
+    fn invisible_and_lookalike_characters_are_reported() {
         assert_eq!(misleading("name = \"shöp\""), None);
         assert!(misleading("name =\u{a0}\"shop\"").unwrap().contains("a no-break space (U+00A0)"));
-        assert!(misleading("name = “shop”").unwrap().ends_with("write \""));
+        assert!(misleading("name = “shop”").unwrap().ends_with("use \""));
     }
 }

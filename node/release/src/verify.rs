@@ -1,4 +1,4 @@
-//! Compares a tree on disk with a manifest, byte for byte. Changes nothing.
+//! Compares a tree on disk with a manifest, byte for byte. Read-only.
 
 use crate::ids::Digest;
 use crate::manifest::{EntryKind, ManifestEntry, MemberPath, Mode};
@@ -38,9 +38,9 @@ impl fmt::Display for Difference {
                 write!(f, "{path} has permissions {found:o} instead of {:o}", expected.bits())
             }
             DifferenceKind::OtherSize { expected, found } => {
-                write!(f, "{path} has {found} bytes instead of {expected}")
+                write!(f, "{path} is {found} bytes instead of {expected}")
             }
-            DifferenceKind::OtherContent => write!(f, "{path} has other content"),
+            DifferenceKind::OtherContent => write!(f, "{path} has different content"),
             DifferenceKind::OtherTarget { found } => {
                 write!(f, "{path} points to {} instead", found.display())
             }
@@ -49,9 +49,9 @@ impl fmt::Display for Difference {
     }
 }
 
-/// The tree could not be read, so nobody knows whether it differs.
+/// The tree could not be read, so it is unknown whether it differs.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot check {}; check permissions and the disk", path.display())]
+#[error("cannot verify {}; hint: check permissions and the disk", path.display())]
 pub struct VerifyError {
     path: PathBuf,
     #[source]
@@ -66,11 +66,8 @@ impl VerifyError {
     }
 }
 
-/// Lists the differences between the tree at `root` and `entries`. Files that `entries` does not name are
-/// differences only within the `closed` directories: elsewhere they may belong to other releases.
-///
-/// # Errors
-/// If something cannot be read.
+/// Lists the differences between the tree at `root` and `entries`. Unlisted files are only reported inside the
+/// `closed` directories; elsewhere they may belong to other releases.
 pub fn verify_tree<'m>(
     root: &Path,
     entries: impl IntoIterator<Item = &'m ManifestEntry>,
@@ -91,7 +88,7 @@ pub fn verify_tree<'m>(
 struct Tree<'r> {
     root: &'r Path,
     differences: Vec<Difference>,
-    /// Paths that the entries name or imply.
+    /// Paths that the entries list or imply.
     listed: BTreeSet<PathBuf>,
 }
 
@@ -100,7 +97,7 @@ impl Tree<'_> {
         self.differences.push(Difference { path: path.into(), what });
     }
 
-    /// Checks the directories above a path. A link in place of one would lead into another tree.
+    /// Checks the ancestors of a path. A link in place of one could point into another tree.
     fn parents(&mut self, path: &MemberPath) -> Result<(), VerifyError> {
         for ancestor in path.ancestors() {
             if !self.listed.insert(ancestor.into()) {
@@ -156,8 +153,7 @@ impl Tree<'_> {
         Ok(())
     }
 
-    /// Reports what the entries do not name. A directory that they do not name is reported as a whole, and
-    /// not read.
+    /// Reports unlisted paths. An unlisted directory is reported as a whole, without being read.
     fn unlisted(&mut self, directory: &Path) -> Result<(), VerifyError> {
         let place = self.root.join(directory);
         if !fs::symlink_metadata(&place).is_ok_and(|found| found.is_dir()) {

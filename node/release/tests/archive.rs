@@ -1,4 +1,4 @@
-//! Archives as build tools make them, and malformed or hostile ones.
+//! Archives as build tools create them, and malformed or hostile ones.
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
@@ -31,7 +31,7 @@ fn with(add: impl FnOnce(&mut Tarball)) -> Vec<u8> {
 }
 
 #[test]
-fn tells_what_the_release_is() {
+fn summarizes_the_release() {
     let archive = accept(&Tarball::release("0.2.0").packed());
     let info = &archive.info;
     assert_eq!((info.name.as_str(), info.version.as_str(), info.erts.as_str()), ("shop", "0.2.0", "13.1.5"));
@@ -42,7 +42,7 @@ fn tells_what_the_release_is() {
     assert_eq!(info.configuration, Configuration::Ready);
     let hot: Vec<&str> = info.hot_both_ways().into_iter().map(|version| version.as_str()).collect();
     assert_eq!(hot, ["0.1.0"]);
-    assert!(info.hot_up_from.contains(&"0.0.9".parse().unwrap()), "up only: no way back");
+    assert!(info.hot_up_from.contains(&"0.0.9".parse().unwrap()), "upgrade only, no downgrade");
     assert_eq!(info.files as usize, archive.manifest.file_count());
     let EntryKind::File { mode, size, digest } = &archive.manifest.entry("bin/shop").unwrap().kind else {
         panic!("bin/shop is a file");
@@ -89,7 +89,7 @@ fn links_that_stay_inside_are_kept() {
 }
 
 #[test]
-fn a_configuration_that_no_vm_reads_is_refused_and_one_that_a_script_completes_is_not() {
+fn an_invalid_configuration_is_refused_unless_it_has_variables() {
     let configured = |text: &[u8]| {
         let config = "releases/0.2.0/sys.config";
         Tarball::release("0.2.0").without(config).and_file(config, text).packed()
@@ -98,16 +98,16 @@ fn a_configuration_that_no_vm_reads_is_refused_and_one_that_a_script_completes_i
     assert!(matches!(&error, ArchiveError::Unfit(UnfitRelease::Unreadable { .. })), "{error:?}");
     let error = refuse(&configured(b"{shop, []}."));
     assert!(matches!(&error, ArchiveError::Unfit(UnfitRelease::NoConfiguration { .. })), "{error:?}");
-    let ArchiveError::Unfit(slip) = refuse(&configured(b"[{shop, [{password, \"secret\"},]}].")) else {
+    let ArchiveError::Unfit(typo) = refuse(&configured(b"[{shop, [{password, \"secret\"},]}].")) else {
         panic!()
     };
-    let slip = slip.to_string();
-    assert!(slip.contains("found ]") && !slip.contains("secret"), "{slip}");
+    let typo = typo.to_string();
+    assert!(typo.contains("found ]") && !typo.contains("secret"), "{typo}");
     accept(&configured(b"[{shop, [{port, ${PORT}}]}]."));
 }
 
 #[test]
-fn arguments_that_an_editor_has_changed_are_refused_with_their_line() {
+fn vm_args_mangled_by_an_editor_are_refused_with_the_line_number() {
     let with_arguments = |text: &[u8]| {
         Tarball::release("0.2.0")
             .without("releases/0.2.0/vm.args")
@@ -128,7 +128,7 @@ fn arguments_that_an_editor_has_changed_are_refused_with_their_line() {
 }
 
 #[test]
-fn a_release_brings_a_runtime_system_that_can_start() {
+fn a_release_must_include_a_runtime_system_that_can_start() {
     let fit = |tarball: &Tarball| check_runtime_system(&accept(&tarball.packed()).manifest);
     fit(&Tarball::release("0.2.0")).unwrap();
     let without = || Tarball::release("0.2.0").without("erts-13.1.5/bin/erlexec");
@@ -139,7 +139,7 @@ fn a_release_brings_a_runtime_system_that_can_start() {
         assert!(matches!(fit(&old), Err(UnfitRelease::TooOld { .. })), "{erts}");
     }
     let error = fit(&without().and_file("erts-13.1.5/bin/erlexec", b"")).unwrap_err();
-    assert!(error.to_string().starts_with("erts-13.1.5/bin/erlexec has lost"), "{error}");
+    assert!(error.to_string().starts_with("erts-13.1.5/bin/erlexec is not executable"), "{error}");
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn refuses_files_below_a_link() {
 }
 
 #[test]
-fn refuses_what_is_neither_file_nor_directory_nor_link() {
+fn refuses_special_files() {
     for kind in
         [EntryType::Char, EntryType::Block, EntryType::Fifo, EntryType::GNUSparse, EntryType::new(b'V')]
     {
@@ -199,7 +199,7 @@ fn refuses_privileged_files() {
 }
 
 #[test]
-fn refuses_what_two_readers_would_read_differently() {
+fn refuses_ambiguous_archives() {
     let damaged = |packed: &[u8]| {
         let error = refuse(packed);
         assert!(matches!(error, ArchiveError::Damaged { .. }), "{error:?}");
@@ -256,8 +256,8 @@ fn every_flipped_bit_is_noticed_or_harmless() {
 }
 
 #[test]
-fn refuses_what_is_no_archive() {
-    assert!(refuse(b"PK\x03\x04 a zip file").to_string().starts_with("a zip file"));
+fn refuses_invalid_archives() {
+    assert!(refuse(b"PK\x03\x04 a zip file").to_string().starts_with("zip files"));
     assert!(matches!(refuse(&gzip(&vec![b'x'; 4096])), ArchiveError::Damaged { .. }));
     assert!(matches!(refuse(&gzip(&[0; 1024])), ArchiveError::NotARelease));
     assert!(matches!(refuse(&gzip(&Tarball::release("0.2.0").packed())), ArchiveError::PackedTwice));
@@ -267,7 +267,7 @@ fn refuses_what_is_no_archive() {
 }
 
 #[test]
-fn refuses_what_is_no_release() {
+fn refuses_archives_without_exactly_one_release() {
     let source = Tarball::default().and_file("src/shop.erl", b"-module(shop).").packed();
     assert!(matches!(refuse(&source), ArchiveError::NotARelease));
     let below_directory = Tarball::release("0.2.0").with_prefix("shop-0.2.0/").packed();

@@ -1,5 +1,5 @@
-//! Compiled modules and ELF binaries. The installed Erlang and Debian's own tools make or confirm what is
-//! read from them.
+//! Compiled modules and ELF binaries. The installed Erlang and Debian's own tools build the inputs or confirm the
+//! results.
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
@@ -41,7 +41,7 @@ const COUNTER: &str = "#{id => counter, start => {counter, start_link, []}}";
 const OLD_STYLE: &str = "{web, {web, start_link, []}, permanent, 5000, worker, [web]}";
 
 #[test]
-fn the_code_is_the_same_whatever_line_it_stands_on_and_whatever_was_stripped() {
+fn the_code_digest_ignores_debug_information_and_compression() {
     let plain = compile(&supervisor(COUNTER, ""), &[]);
     let with_information = compile(&supervisor(COUNTER, ""), &["+debug_info"]);
     let compressed = compile(&supervisor(COUNTER, ""), &["+compressed"]);
@@ -61,7 +61,7 @@ fn starts(source: &str) -> Function {
 }
 
 #[test]
-fn children_of_a_supervisor_are_told_from_its_code_alone() {
+fn a_supervisors_children_are_found_from_its_code_alone() {
     let before = starts(&supervisor(COUNTER, ""));
     let after = starts(&supervisor(&format!("{COUNTER}, {OLD_STYLE}"), ""));
     assert_eq!(before.children.iter().collect::<Vec<_>>(), ["counter"]);
@@ -70,11 +70,11 @@ fn children_of_a_supervisor_are_told_from_its_code_alone() {
     let more =
         "-export([f/1]).\nf(X) -> [{Y, other, \"text\"} || Y <- X, Y > 1.5, is_atom(element(1, Y))].\n";
     let moved = starts(&supervisor(COUNTER, more));
-    assert_eq!(before.code, moved.code, "only its place is another");
+    assert_eq!(before.code, moved.code, "only its position differs");
 }
 
 #[test]
-fn where_something_stands_and_which_text_is_beside_it_changes_nothing() {
+fn line_numbers_and_unrelated_strings_are_ignored() {
     let logs = |before: &str, greeting: &str| {
         let more = format!(
             "-export([f/1]).\nf(X) -> <<\"{before}\", X/binary>>.\n{}\
@@ -89,7 +89,7 @@ fn where_something_stands_and_which_text_is_beside_it_changes_nothing() {
 }
 
 #[test]
-fn whoever_starts_another_child_names_its_module() {
+fn code_that_starts_a_child_mentions_its_module() {
     let child = |module: &str| {
         let port = "Port = list_to_integer(os:getenv(\"PORT\")),";
         starts(&supervisor(
@@ -103,7 +103,7 @@ fn whoever_starts_another_child_names_its_module() {
 }
 
 #[test]
-fn who_can_be_a_child_exports_how_it_is_started() {
+fn a_child_module_exports_start_link_or_child_spec() {
     let exporting = |more: &str| compile(&supervisor("", more), &[]).can_be_child;
     let plain = exporting("");
     assert!(!plain);
@@ -113,7 +113,7 @@ fn who_can_be_a_child_exports_how_it_is_started() {
 }
 
 #[test]
-fn what_a_function_reaches_in_its_module_belongs_to_it() {
+fn a_function_includes_the_local_functions_it_calls() {
     let helper = |shutdown: &str| {
         let more = format!(
             "child(Id) -> Start = fun(F) -> {{Id, F, []}} end,\n  #{{id => Id, start => Start(start_link), shutdown => {shutdown}}}.\n\
@@ -130,7 +130,7 @@ fn what_a_function_reaches_in_its_module_belongs_to_it() {
 }
 
 #[test]
-fn whom_an_application_starts_is_told_too() {
+fn an_applications_start_function_is_compared_too() {
     let application = |child: &str| {
         format!(
             "-module(sample_sup).\n-behaviour(application).\n-export([start/2, stop/1]).\n\
@@ -142,19 +142,19 @@ fn whom_an_application_starts_is_told_too() {
 }
 
 #[test]
-fn all_that_starts_others_in_otp_can_be_told() {
+fn every_supervisor_and_application_in_otp_can_be_decoded() {
     let output = erlang::eval("[io:put_chars([D, 10]) || D <- code:get_path(), D =/= \".\"], halt().", &[]);
-    let mut told = 0;
+    let mut decoded = 0;
     for directory in output.lines() {
         for file in fs::read_dir(directory).into_iter().flatten().flatten() {
             let Ok(beam) = Beam::parse(&fs::read(file.path()).unwrap_or_default()) else { continue };
             if beam.is_supervisor() || beam.is_application() {
                 assert!(beam.starts.is_some(), "{}", beam.module);
-                told += 1;
+                decoded += 1;
             }
         }
     }
-    assert!(told > 5, "{told}");
+    assert!(decoded > 5, "{decoded}");
 }
 
 /// A module with these chunks.
@@ -170,7 +170,7 @@ fn module(chunks: &[(&[u8; 4], Vec<u8>)]) -> Vec<u8> {
 }
 
 #[test]
-fn modules_that_would_cost_more_than_they_weigh_are_errors() {
+fn modules_that_exceed_the_limits_are_errors() {
     let atoms = |count: i32, names: &[u8]| (b"AtU8", [&count.to_be_bytes()[..], names].concat());
     assert_eq!(Beam::parse(&module(&[atoms(1, b"\x01a")])).unwrap().module, "a");
     for count in [i32::MAX, i32::MIN, 1 << 21] {
@@ -197,22 +197,22 @@ fn modules_that_would_cost_more_than_they_weigh_are_errors() {
 }
 
 #[test]
-fn damaged_modules_are_errors_and_no_panics() {
+fn corrupt_modules_do_not_panic() {
     let output = erlang::eval("io:put_chars(code:which(supervisor)), halt().", &[]);
-    let sound = fs::read(output).unwrap();
-    assert_eq!(Beam::parse(&sound).unwrap().module, "supervisor");
+    let valid = fs::read(output).unwrap();
+    assert_eq!(Beam::parse(&valid).unwrap().module, "supervisor");
     assert!(Beam::parse(b"").is_err() && Beam::parse(b"FOR1\0\0\0\0BEAM").is_err());
-    for length in (0..sound.len()).step_by(97) {
-        let _ = Beam::parse(&sound[..length]);
+    for length in (0..valid.len()).step_by(97) {
+        let _ = Beam::parse(&valid[..length]);
     }
-    for position in (0..sound.len()).step_by(41) {
-        let mut damaged = sound.clone();
+    for position in (0..valid.len()).step_by(41) {
+        let mut damaged = valid.clone();
         damaged[position] ^= 0xff;
         let _ = Beam::parse(&damaged);
     }
 }
 
-/// Binaries of the installed Erlang, and some of the system that are hardened otherwise.
+/// Binaries from the installed Erlang, plus some system binaries that are hardened differently.
 fn binaries() -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
         ["/bin/ls", "/bin/sh", "/usr/bin/openssl", "/usr/bin/tar"].iter().map(PathBuf::from).collect();
@@ -234,7 +234,7 @@ fn parse(path: &PathBuf) -> ElfFile {
     ElfFile::parse(&fs::read(path).unwrap()).unwrap()
 }
 
-/// Its answers, by question.
+/// The results of `hardening-check`, by check name.
 fn hardening_check(path: &PathBuf) -> BTreeMap<String, String> {
     let search = format!("{}:{TOOLS}", std::env::var("PATH").unwrap());
     let output = Command::new("hardening-check").arg(path).env("PATH", search).output();
@@ -274,7 +274,7 @@ fn agrees_with_debians_hardening_check() {
 }
 
 #[test]
-fn what_a_binary_needs_is_what_readelf_says() {
+fn dependencies_match_readelf() {
     for path in binaries() {
         let output = Command::new("readelf")
             .arg("-dVW")
@@ -300,39 +300,39 @@ fn what_a_binary_needs_is_what_readelf_says() {
 }
 
 #[test]
-fn what_is_no_elf_file_is_an_error_and_no_panic() {
-    let sound = fs::read("/bin/ls").unwrap();
-    assert!(is_elf(&sound) && !is_elf(b"#!/bin/sh\n"));
+fn invalid_elf_files_do_not_panic() {
+    let valid = fs::read("/bin/ls").unwrap();
+    assert!(is_elf(&valid) && !is_elf(b"#!/bin/sh\n"));
     assert!(ElfFile::parse(b"#!/bin/sh\n").is_err());
-    for length in (0..sound.len().min(4096)).step_by(37) {
-        let _ = ElfFile::parse(&sound[..length]);
+    for length in (0..valid.len().min(4096)).step_by(37) {
+        let _ = ElfFile::parse(&valid[..length]);
     }
     for position in (16..4096).step_by(13) {
-        let mut damaged = sound.clone();
+        let mut damaged = valid.clone();
         damaged[position] ^= 0xff;
         let _ = ElfFile::parse(&damaged);
     }
 }
 
 #[test]
-fn what_the_host_lacks_of_a_binarys_needs_is_named() {
+fn missing_dependencies_are_reported() {
     let path = PathBuf::from("/bin/ls");
-    let sound = parse(&path);
+    let valid = parse(&path);
     let mut host = HostLibraries::of_this_host();
-    assert_eq!(host.unmet(&path, &sound), Vec::<String>::new());
+    assert_eq!(host.unmet(&path, &valid), Vec::<String>::new());
 
-    let mut other = sound.clone();
+    let mut other = valid.clone();
     other.needed.insert("libnowhere.so.7".to_owned());
     other.required_versions.entry("libc.so.6".to_owned()).or_default().insert("GLIBC_9.99".to_owned());
     other.interpreter = Some("/lib/ld-nowhere.so".to_owned());
     assert_eq!(
         host.unmet(&path, &other),
         [
-            "libc.so.6 of this host lacks GLIBC_9.99",
+            "libc.so.6 on this host lacks GLIBC_9.99",
             "libnowhere.so.7 is not on this host",
             "the loader /lib/ld-nowhere.so is not on this host",
         ]
     );
     let mut nothing = HostLibraries::in_directories(Vec::new());
-    assert!(nothing.unmet(&path, &sound).contains(&"libc.so.6 is not on this host".to_owned()));
+    assert!(nothing.unmet(&path, &valid).contains(&"libc.so.6 is not on this host".to_owned()));
 }

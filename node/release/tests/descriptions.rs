@@ -73,7 +73,7 @@ fn a_script_that_restarts_the_emulator_is_not_hot() {
 fn unknown_instructions_are_kept_as_such() {
     let relup = Relup::parse(RELUP.as_bytes()).unwrap();
     let script = relup.down_to(&"0.0.9".parse().unwrap()).unwrap();
-    let Instruction::Unknown(term) = &script.instructions[0] else { panic!("teleport is no instruction") };
+    let Instruction::Unknown(term) = &script.instructions[0] else { panic!("teleport should be unknown") };
     assert_eq!(term.to_string(), "{teleport,shop}");
     assert!(matches!(script.instructions[1], Instruction::Unknown(_)), "load without its purges");
 }
@@ -105,7 +105,7 @@ fn making_a_version_permanent_makes_the_other_one_old() {
 }
 
 #[test]
-fn two_permanent_releases_are_none() {
+fn two_permanent_releases_count_as_none() {
     let releases = Releases::parse(RELEASES.replace("unpacked", "permanent").as_bytes()).unwrap();
     assert_eq!(releases.permanent(), None);
 }
@@ -115,7 +115,7 @@ fn errors_say_what_was_expected_and_what_was_found() {
     let shape = Rel::parse(b"{release, {\"shop\", \"1\"}, {erts, \"13\"}, [kernel]}.").unwrap_err();
     assert_eq!(
         shape.to_string(),
-        ".rel file: expected {Application, Version}, found kernel; build the release again"
+        ".rel file: expected {Application, Version}, found kernel; hint: rebuild the release"
     );
     let name = Rel::parse(b"{release, {\"../shop\", \"1\"}, {erts, \"13\"}, []}.").unwrap_err();
     assert!(matches!(name, FormatError::Text { .. }), "{name:?}");
@@ -125,7 +125,7 @@ fn errors_say_what_was_expected_and_what_was_found() {
 }
 
 #[test]
-fn a_rel_file_may_say_more_of_an_application() {
+fn a_rel_file_may_list_start_types_and_included_applications() {
     let text = b"{release,{\"shop\",\"1\"},{erts,\"13\"},[{a,\"1\"},{b,\"2\",load},{c,\"3\",[a]},{d,\"4\",none,[a]}]}.";
     let names: Vec<String> = Rel::parse(text).unwrap().applications.iter().map(ToString::to_string).collect();
     assert_eq!(names, ["a-1", "b-2", "c-3", "d-4"]);
@@ -152,7 +152,7 @@ fn the_version_in_a_start_script_is_found() {
 }
 
 #[test]
-fn pointers_that_disagree_are_named_with_what_they_say() {
+fn pointers_that_disagree_are_reported_with_their_versions() {
     let releases = Releases::parse(RELEASES.as_bytes()).unwrap();
     let start_erl = StartErl::parse(b"13.1.5 0.1.0").unwrap();
     let version = |text: &str| text.parse().unwrap();
@@ -161,8 +161,8 @@ fn pointers_that_disagree_are_named_with_what_they_say() {
     let torn = agreed_version(&releases, None, Some(&version("0.2.0"))).unwrap_err();
     assert_eq!(
         torn.to_string(),
-        "the boot pointers disagree: RELEASES says 0.1.0, start_erl.data says nothing, \
-         the start script says 0.2.0; repair the node"
+        "the boot pointers disagree: RELEASES has 0.1.0, start_erl.data has no version, \
+         the start script has 0.2.0; hint: repair the node"
     );
 }
 
@@ -189,7 +189,7 @@ proptest! {
 }
 
 #[test]
-fn a_description_is_handed_back_as_it_was() {
+fn a_description_is_returned_unchanged() {
     let relup = Relup::parse(RELUP.as_bytes()).unwrap();
     assert_eq!(relup.down_to(&"0.0.9".parse().unwrap()).unwrap().description, Term::string("text"));
 }

@@ -1,5 +1,5 @@
-//! A manifest has exactly one encoding, and those from the network are checked. A tree on disk matches its
-//! manifest, or every difference is named.
+//! A manifest has exactly one encoding, and manifests from the network are validated. Verifying a tree on disk
+//! reports every difference from its manifest.
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
@@ -99,7 +99,7 @@ fn links_cannot_leave_the_release() {
 }
 
 #[test]
-fn nothing_lies_below_a_link_or_a_file() {
+fn no_entry_can_be_under_a_link_or_a_file() {
     for parent in [link("a", "b"), file("a", "x")] {
         let error = manifest(vec![file("b/c", "x"), parent, file("a/c/d", "x")]).unwrap_err();
         assert_eq!(error, ManifestError::BelowNonDirectory { path: path("a/c/d"), parent: path("a") });
@@ -205,16 +205,19 @@ fn after(change: impl FnOnce(&Path)) -> Vec<String> {
 }
 
 #[test]
-fn what_was_unpacked_is_what_the_manifest_says() {
+fn an_unpacked_tree_matches_its_manifest() {
     assert_eq!(after(|_| ()), [""; 0]);
 }
 
 #[test]
-fn every_difference_is_named() {
+fn every_difference_is_reported() {
     let shop = |root: &Path| root.join("bin/shop");
     assert_eq!(after(|root| fs::remove_file(shop(root)).unwrap()), ["bin/shop is missing"]);
-    assert_eq!(after(|root| fs::write(shop(root), b"#!/bin/sH\n").unwrap()), ["bin/shop has other content"]);
-    assert_eq!(after(|root| fs::write(shop(root), b"").unwrap()), ["bin/shop has 0 bytes instead of 10"]);
+    assert_eq!(
+        after(|root| fs::write(shop(root), b"#!/bin/sH\n").unwrap()),
+        ["bin/shop has different content"]
+    );
+    assert_eq!(after(|root| fs::write(shop(root), b"").unwrap()), ["bin/shop is 0 bytes instead of 10"]);
     assert_eq!(
         after(|root| fs::set_permissions(shop(root), Permissions::from_mode(0o4755)).unwrap()),
         ["bin/shop has permissions 4755 instead of 755"]
@@ -236,7 +239,7 @@ fn every_difference_is_named() {
 }
 
 #[test]
-fn strangers_are_named_in_closed_directories_only() {
+fn unlisted_files_are_reported_in_closed_directories_only() {
     assert_eq!(
         after(|root| {
             fs::create_dir_all(root.join("lib/shop-0.2.0/priv/deep")).unwrap();
@@ -247,7 +250,7 @@ fn strangers_are_named_in_closed_directories_only() {
 }
 
 #[test]
-fn a_link_in_place_of_a_directory_is_no_disguise() {
+fn a_link_in_place_of_a_directory_is_detected() {
     let found = after(|root| {
         fs::rename(root.join("bin"), root.join("elsewhere")).unwrap();
         symlink("elsewhere", root.join("bin")).unwrap();

@@ -1,4 +1,4 @@
-//! Compares the parser with `file:consult/1`, and gives it bytes that are no terms.
+//! Compares the parser with `file:consult/1`, and feeds it invalid input.
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
@@ -39,7 +39,7 @@ fn reads_every_kind_of_term() {
 
 /// Compares the result with what the installed OTP reads.
 #[test]
-fn numbers_and_binaries_of_any_size_are_what_otp_reads() {
+fn numbers_and_binaries_of_any_size_match_otp() {
     let texts = [
         "16#ffffffffffffffffffffffffffffffffffffffff",
         "-170141183460469231731687303715884105728",
@@ -58,7 +58,7 @@ fn numbers_and_binaries_of_any_size_are_what_otp_reads() {
 }
 
 #[test]
-fn a_slip_behind_a_letter_of_two_bytes_is_an_error() {
+fn a_bad_escape_after_a_two_byte_character_is_an_error() {
     assert!(error("{path, \"C:\\\\\u{fc}\\xyz\"}.").to_string().starts_with("line 1"));
 }
 
@@ -70,7 +70,7 @@ fn a_small_file_takes_little_memory() {
 }
 
 #[test]
-fn a_character_that_nobody_sees_is_named() {
+fn an_invisible_character_is_reported() {
     let error = error("\u{feff}{a}.").to_string();
     assert!(error.contains("a byte-order mark (U+FEFF)"), "{error}");
     assert!(error.contains("line 1"), "{error}");
@@ -83,7 +83,7 @@ fn reads_several_terms_between_comments() {
 }
 
 #[test]
-fn reads_latin1_where_the_file_says_so() {
+fn reads_latin1_if_the_file_declares_it() {
     let terms = consult(b"%% -*- coding: latin-1 -*-\n\"\xfc\".").unwrap();
     assert_eq!(terms, [Term::string("\u{fc}")]);
 }
@@ -133,8 +133,8 @@ fn hostile_nesting_is_an_error_and_not_a_stack_overflow() {
 #[test]
 fn agrees_with_otp_on_its_own_files() {
     let files = erlang::term_files("/usr/lib/erlang");
-    let verdicts = erlang::consult_verdicts(&files);
-    for (file, otp_reads_it) in files.iter().zip(verdicts) {
+    let results = erlang::can_consult(&files);
+    for (file, otp_reads_it) in files.iter().zip(results) {
         let ours = consult(&std::fs::read(file).unwrap());
         assert_eq!(ours.is_ok(), otp_reads_it, "{}: {ours:?}", file.display());
     }

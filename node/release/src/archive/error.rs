@@ -1,83 +1,80 @@
-//! Why an archive is refused, and the limits that it has to keep.
+//! Archive errors and size limits.
 
 use crate::fit::UnfitRelease;
 use crate::info::ReleaseError;
 use crate::manifest::{InvalidMemberPath, MAX_ENTRIES, MAX_TOTAL_SIZE, ManifestError};
 use std::io;
 
-/// The archive is not an acceptable release. Nothing of it is used.
+/// The archive is not an acceptable release. None of its content is used.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    #[error("{found}; pack it again: {command}")]
+    #[error("the archive is {found}; hint: run `{command}`")]
     OtherPacking { found: &'static str, command: &'static str },
-    #[error("a zip file, which keeps no permissions; pack the release with tar where it was built")]
+    #[error("zip files do not preserve permissions; hint: archive the release with tar on the build host")]
     Zip,
-    #[error("not a gzip file; push the .tar.gz that `rebar3 tar` or `mix release` made")]
+    #[error("not a gzip file; hint: push the .tar.gz created by `rebar3 tar` or `mix release`")]
     NotGzip,
-    #[error("packed twice, as some browsers and web servers do; unpack it once: zcat FILE >RELEASE.tar.gz")]
+    #[error(
+        "the archive was compressed twice, perhaps by a browser or web server; hint: run `zcat FILE >RELEASE.tar.gz`"
+    )]
     PackedTwice,
-    #[error("the archive ends too early; copy or build it again")]
+    #[error("the archive is truncated; hint: copy it again or rebuild it")]
     Truncated,
-    #[error("the archive is damaged ({detail}); copy or build it again")]
+    #[error("the archive is corrupt ({detail}); hint: copy it again or rebuild it")]
     Damaged { detail: String },
     #[error("cannot read the archive")]
     Read(#[source] io::Error),
-    #[error("the archive has more than {limit} members; leave out of the release what is not part of it")]
+    #[error("the archive has more than {limit} members; hint: remove unneeded files from the release")]
     TooManyMembers { limit: usize },
-    #[error(
-        "{member} has {size} bytes, more than the {limit} that are accepted; ship it outside the release"
-    )]
+    #[error("{member} is {size} bytes, over the limit of {limit}; hint: ship it outside the release")]
     MemberTooLarge { member: String, size: u64, limit: u64 },
-    #[error("the archive unpacks to more than {limit} bytes; ship large data outside the release")]
+    #[error("the archive unpacks to more than {limit} bytes; hint: ship large data outside the release")]
     TooLarge { limit: u64 },
     #[error(
-        "the archive unpacks to more than {ratio} times its size, as only a decompression bomb does; \
-         do not use it, build the release again from its source"
+        "the archive unpacks to more than {ratio} times its size, which indicates a decompression bomb; \
+         hint: discard it and rebuild the release from source"
     )]
     Bomb { ratio: u64 },
-    #[error("member {member:?} has a name that is not UTF-8; rename it and build the release again")]
+    #[error("the name of member {member:?} is not UTF-8; hint: rename it and rebuild the release")]
     NameNotUtf8 { member: String },
-    #[error("member {member:?} cannot be unpacked safely; do not use this archive, build the release again")]
+    #[error("member {member:?} cannot be unpacked safely; hint: discard the archive and rebuild it")]
     UnsafeName {
         member: String,
         #[source]
         source: InvalidMemberPath,
     },
-    #[error(
-        "member {member} is there twice, with different content; build the release again from a clean directory"
-    )]
+    #[error("member {member} appears twice with different content; hint: rebuild in a clean directory")]
     Duplicate { member: String },
-    #[error(
-        "{member} lies below {parent}, which is no directory; build the release again from a clean directory"
-    )]
+    #[error("{member} is under {parent}, which is not a directory; hint: rebuild in a clean directory")]
     BelowNonDirectory { member: String, parent: String },
     #[error(
-        "{member} is a link to {target:?}, which leads out of the release or might; \
-         replace it with what it points to"
+        "{member} links to {target:?}, which may be outside the release; hint: replace the link with its target"
     )]
     UnsafeLink { member: String, target: String },
-    #[error("{member} is a hard link to {target:?}, which is no earlier file of the archive; build it again")]
+    #[error(
+        "{member} is a hard link to {target:?}, which is not an earlier file in the archive; hint: rebuild it"
+    )]
     HardLink { member: String, target: String },
-    #[error("{member} is {kind}; a release holds only files, directories and links: leave it out")]
+    #[error("{member} is {kind}, but only files, directories and links are allowed; hint: remove it")]
     Special { member: String, kind: &'static str },
-    #[error("{member} has set-user-id or set-group-id permissions ({mode:o}); take them away with chmod")]
+    #[error("{member} has the setuid or setgid bit set (mode {mode:o}); hint: clear it with `chmod ug-s`")]
     Privileged { member: String, mode: u32 },
     #[error(
-        "not a release: there is no releases/VERSION/NAME.rel at its top; \
-         push the archive that `rebar3 tar` made, not one of the source or of a directory around it"
+        "not a release: the archive has no releases/VERSION/NAME.rel at its top level; \
+         hint: push the archive created by `rebar3 tar`, not one of the source or a parent directory"
     )]
     NotARelease,
-    #[error("the release lies in {directory:?} within the archive; unpack it, and push that directory")]
+    #[error("the release is inside {directory:?} in the archive; hint: unpack it and push that directory")]
     InDirectory { directory: String },
-    #[error("several releases in one archive ({}); push each of them in an archive of its own", .candidates.join(", "))]
+    #[error("the archive contains several releases ({}); hint: push each in its own archive", .candidates.join(", "))]
     SeveralReleases { candidates: Vec<String> },
     #[error("the release in the archive is not usable")]
     Release(#[source] ReleaseError),
-    #[error("the release in the archive could not start on any host; correct it, and build it again")]
+    #[error("the release in the archive cannot start on any host; hint: fix it and rebuild")]
     Unfit(#[source] UnfitRelease),
     #[error("the files in the archive are not a valid release")]
     Manifest(#[source] ManifestError),
-    #[error("cannot keep {member}; make room or check permissions, then push again")]
+    #[error("cannot store {member}; hint: free disk space or check permissions, then push again")]
     Sink {
         member: String,
         #[source]
@@ -106,19 +103,19 @@ impl From<ManifestError> for ArchiveError {
     }
 }
 
-/// Limits for an archive. The defaults are far above any real release, and far below what hurts a host.
+/// Limits for an archive. The defaults are far above any real release, and far below what would harm a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The number of members, directories included.
     pub members: usize,
     /// Bytes per file.
     pub member_size: u64,
-    /// Bytes of the whole archive, unpacked.
+    /// The total unpacked size in bytes.
     pub total_size: u64,
-    /// Unpacked bytes per packed byte, checked once [`Limits::ratio_from`] bytes are unpacked. Releases reach
-    /// 3 to 5, text 20, a bomb of zeros 1000.
+    /// The compression ratio, enforced once [`Limits::ratio_from`] bytes are unpacked. Releases reach 3 to 5, text
+    /// 20, and a bomb of zeros 1000.
     pub ratio: u64,
-    /// In bytes. A small archive may contain a file of zeros.
+    /// In bytes. Smaller archives are exempt because they may legitimately contain a file of zeros.
     pub ratio_from: u64,
 }
 

@@ -1,6 +1,6 @@
-//! Reads the archive of a release, a `.tar.gz` from rebar3/relx or mix. It is read once, as a stream, and
-//! every member is checked before its content is passed on. Whatever is unclear is refused: files can be
-//! smuggled into an archive that two programs read differently.
+//! Reads a release archive, a `.tar.gz` from rebar3/relx or mix, in one streaming pass. Every member is validated
+//! before its content is passed on. Anything ambiguous is rejected, because an archive that two programs read
+//! differently can be used to smuggle files.
 
 mod error;
 mod reader;
@@ -20,8 +20,8 @@ use std::io::{self, Read};
 
 pub(crate) const GZIP: [u8; 2] = [0x1f, 0x8b];
 
-/// The limit for the files that describe the release, in bytes. They stay in memory until the end, and no
-/// release has more of them.
+/// The total size limit for the files that describe the release, in bytes. They stay in memory until the end, and no
+/// real release exceeds it.
 const MAX_DESCRIPTIONS: u64 = 16 << 20;
 
 /// A release that has passed every check.
@@ -33,16 +33,12 @@ pub struct Archive {
 
 /// Reads the archive in `packed` and passes every file to `sink`.
 ///
-/// After an error, discard what the sink has received: only the end of the archive tells whether all of it is
-/// sound.
-///
-/// # Errors
-/// If it is not a complete, harmless and usable release, or if the sink fails.
+/// On error, discard everything the sink has received: an archive is not known to be valid until its end.
 pub fn read(mut packed: impl Read, limits: Limits, sink: &mut dyn Sink) -> Result<Archive, ArchiveError> {
     let mut head = Vec::new();
     packed.by_ref().take(TAR_HEADER).read_to_end(&mut head).map_err(ArchiveError::Read)?;
     if !head.starts_with(&GZIP) {
-        return Err(otherwise_packed(&head));
+        return Err(unsupported_format(&head));
     }
     let stream = Stream::new(head.as_slice().chain(packed), limits);
     let mut archive = tar::Archive::new(stream);
@@ -58,16 +54,16 @@ pub fn read(mut packed: impl Read, limits: Limits, sink: &mut dyn Sink) -> Resul
     contents.into_archive()
 }
 
-/// The length of a tar header, in bytes. The first one tells whether this is a tar archive.
+/// The length of a tar header in bytes. The first header is enough to recognize a tar archive.
 const TAR_HEADER: u64 = 512;
 
-/// Names the other formats that people pack releases with.
-fn otherwise_packed(head: &[u8]) -> ArchiveError {
+/// Recognizes other common archive formats, to give a useful error.
+fn unsupported_format(head: &[u8]) -> ArchiveError {
     let (found, command) = match head {
-        [0xfd, b'7', b'z', ..] => ("packed with xz", "xz -dc FILE | gzip >RELEASE.tar.gz"),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => ("packed with zstd", "zstd -dc FILE | gzip >RELEASE.tar.gz"),
-        [b'B', b'Z', b'h', ..] => ("packed with bzip2", "bzip2 -dc FILE | gzip >RELEASE.tar.gz"),
-        _ if head.get(257..262) == Some(b"ustar") => ("a tar archive that is not packed", "gzip FILE"),
+        [0xfd, b'7', b'z', ..] => ("compressed with xz", "xz -dc FILE | gzip >RELEASE.tar.gz"),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => ("compressed with zstd", "zstd -dc FILE | gzip >RELEASE.tar.gz"),
+        [b'B', b'Z', b'h', ..] => ("compressed with bzip2", "bzip2 -dc FILE | gzip >RELEASE.tar.gz"),
+        _ if head.get(257..262) == Some(b"ustar") => ("an uncompressed tar file", "gzip FILE"),
         [b'P', b'K', ..] => return ArchiveError::Zip,
         [] | [0x1f] => return ArchiveError::Truncated,
         _ => return ArchiveError::NotGzip,
@@ -75,7 +71,7 @@ fn otherwise_packed(head: &[u8]) -> ArchiveError {
     ArchiveError::OtherPacking { found, command }
 }
 
-/// The members that were read so far.
+/// Accumulates the members read so far.
 struct ArchiveReader<'s> {
     limits: Limits,
     sink: &'s mut dyn Sink,
@@ -112,7 +108,7 @@ impl ArchiveReader<'_> {
             }
             ArchiveMember::File { path, mode, size } => {
                 let digest = if self.entries.contains_key(&path) {
-                    read_again(size, content)?
+                    hash_duplicate(size, content)?
                 } else {
                     self.file(&path, mode, size, content)?
                 };
@@ -140,7 +136,7 @@ impl ArchiveReader<'_> {
         }
     }
 
-    /// A path may occur again with the same content: rebar3 and mix pack an overlay up to three times.
+    /// A path may be repeated with the same content: rebar3 and mix add an overlay file up to three times.
     fn insert(&mut self, path: MemberPath, kind: EntryKind) -> Result<(), MemberError> {
         match self.entries.insert(path.clone(), kind.clone()) {
             Some(earlier) if earlier != kind => {
@@ -161,23 +157,23 @@ impl ArchiveReader<'_> {
             let limit = self.limits.member_size;
             return Err(ArchiveError::MemberTooLarge { member: path.to_string(), size, limit }.into());
         }
-        let mut watched = Watched {
+        let mut reader = HashingReader {
             content,
             hasher: blake3::Hasher::new(),
             length: 0,
             copy: self.is_description(path, size).then(Vec::new),
             failed: false,
         };
-        if let Err(error) = self.sink.file(path, mode, size, &mut watched) {
-            let ours = watched.failed;
-            return Err(if ours { MemberError::Io(error) } else { sink_failed(path, error).into() });
+        if let Err(error) = self.sink.file(path, mode, size, &mut reader) {
+            let is_io = reader.failed;
+            return Err(if is_io { MemberError::Io(error) } else { sink_failed(path, error).into() });
         }
-        io::copy(&mut watched, &mut io::sink())?;
-        if watched.length != size {
+        io::copy(&mut reader, &mut io::sink())?;
+        if reader.length != size {
             return Err(ArchiveError::Truncated.into());
         }
-        let digest = watched.hasher.finalize().into();
-        if let Some(copy) = watched.copy {
+        let digest = reader.hasher.finalize().into();
+        if let Some(copy) = reader.copy {
             self.descriptions.insert(path.clone(), copy);
         }
         Ok(digest)
@@ -208,14 +204,14 @@ impl ArchiveReader<'_> {
         }
         let configuration = fit::configuration_path(&manifest);
         let content = described(&configuration);
-        // The start script of relx replaces variables. Until then the file need not be a valid configuration.
+        // The relx start script substitutes variables, so the file may not be valid until then.
         if let Some(content) = content.filter(|content| !fit::has_variables(content)) {
             fit::check_configuration(&configuration, content).map_err(ArchiveError::Unfit)?;
         }
         Ok(Archive { manifest, info })
     }
 
-    /// Finds the release: the one whose `releases/VSN/NAME.rel` names itself.
+    /// Finds the release whose `releases/VSN/NAME.rel` path matches the name and version in that file.
     fn release(&self) -> Result<(ReleaseName, ReleaseVersion), ArchiveError> {
         let mut found = Vec::new();
         let mut unreadable = None;
@@ -225,14 +221,14 @@ impl ArchiveReader<'_> {
                 Ok(rel) if format!("releases/{}/{}.rel", rel.version, rel.name) == path.as_str() => {
                     found.push((rel.name, rel.version));
                 }
-                // OTP's own start_clean.rel and the like. Their path does not match their content.
+                // OTP's own start_clean.rel and similar files, whose path does not match their content.
                 Ok(_) => {}
                 Err(source) => unreadable = Some(ReleaseError::Format { path: path.to_string(), source }),
             }
         }
         match (found.len(), unreadable) {
             (0, Some(error)) => Err(ArchiveError::Release(error)),
-            (0, None) => Err(match self.directory_around() {
+            (0, None) => Err(match self.enclosing_directory() {
                 Some(directory) => ArchiveError::InDirectory { directory },
                 None => ArchiveError::NotARelease,
             }),
@@ -244,16 +240,16 @@ impl ArchiveReader<'_> {
         }
     }
 
-    /// The directory that was packed together with the release in it.
-    fn directory_around(&self) -> Option<String> {
+    /// The parent directory, if it was archived along with the release.
+    fn enclosing_directory(&self) -> Option<String> {
         let rel = self.entries.keys().find(|path| path.file_name().ends_with(".rel"))?;
         let (directory, _) = rel.as_str().split_once("/releases/")?;
         Some(directory.to_owned())
     }
 }
 
-/// The digest of a member whose path has occurred before.
-fn read_again(size: u64, content: &mut dyn Read) -> Result<Digest, MemberError> {
+/// The digest of a member whose path has already been seen.
+fn hash_duplicate(size: u64, content: &mut dyn Read) -> Result<Digest, MemberError> {
     let mut hasher = blake3::Hasher::new();
     if io::copy(content, &mut hasher)? != size {
         return Err(ArchiveError::Truncated.into());
@@ -265,17 +261,17 @@ fn sink_failed(path: &MemberPath, source: io::Error) -> ArchiveError {
     ArchiveError::Sink { member: path.to_string(), source }
 }
 
-/// Passes a member's content to the sink, and hashes it on the way.
-struct Watched<'c> {
+/// Hashes a member's content as the sink reads it.
+struct HashingReader<'c> {
     content: &'c mut dyn Read,
     hasher: blake3::Hasher,
     length: u64,
     copy: Option<Vec<u8>>,
-    /// Whether the archive caused the error, and not the sink.
+    /// Whether the error came from the archive rather than the sink.
     failed: bool,
 }
 
-impl Read for Watched<'_> {
+impl Read for HashingReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.content.read(buffer).inspect_err(|error| {
             self.failed |= error.kind() != io::ErrorKind::Interrupted;

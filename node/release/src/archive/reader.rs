@@ -1,5 +1,5 @@
-//! The unpacked bytes of an archive, and the tar members in them. Extension headers (long names) are read
-//! here. The tar crate would read them into memory, whatever length they claim.
+//! Decompresses an archive and validates its tar members. Extension headers (long names) are parsed here because the
+//! tar crate would read them into memory regardless of the length they claim.
 
 use super::GZIP;
 use super::error::{ArchiveError, Limits};
@@ -9,22 +9,22 @@ use std::borrow::Cow;
 use std::io::{self, Read};
 use tar::{EntryType, Header, PaxExtensions};
 
-/// A tar file ends with two blocks of zeros. They are missing if it was cut between two members.
+/// A tar file ends with two blocks of zeros. They are missing if it was truncated between two members.
 const END_OF_TAR: u64 = 1024;
 
-/// The unpacked bytes of an archive. Compares how many went in and came out, and checks how the stream ends. It
-/// keeps the first error itself, because the layers above wrap errors until nobody recognizes them.
+/// The decompressed stream. Enforces the size and ratio limits and checks how the stream ends. It stores the first
+/// error itself, because the layers above wrap errors beyond recognition.
 pub(super) struct Stream<R: Read> {
     unpacked: MultiGzDecoder<Source<R>>,
     limits: Limits,
     /// The number of unpacked bytes so far.
     length: u64,
-    /// How many of the last unpacked bytes were zero.
+    /// The number of consecutive zero bytes at the end of the stream so far.
     trailing_zeros: u64,
     fault: Option<ArchiveError>,
 }
 
-/// Counts the packed bytes.
+/// Counts the compressed bytes.
 struct Source<R> {
     inner: R,
     length: u64,
@@ -37,7 +37,7 @@ impl<R: Read> Stream<R> {
         Self { unpacked: MultiGzDecoder::new(source), limits, length: 0, trailing_zeros: 0, fault: None }
     }
 
-    /// Reads to the end, where the checksum is, and makes sure that the tar file ends there, too.
+    /// Reads to the end to verify the checksum, and checks that the tar file ends there too.
     pub(super) fn finish(mut self) -> Result<(), ArchiveError> {
         if let Err(error) = io::copy(&mut self, &mut io::sink()) {
             return Err(self.explain(&error));
@@ -45,11 +45,11 @@ impl<R: Read> Stream<R> {
         if self.trailing_zeros < END_OF_TAR { Err(ArchiveError::Truncated) } else { Ok(()) }
     }
 
-    /// The first cause of an error that the layers above returned.
+    /// The root cause of an error returned by the layers above.
     pub(super) fn explain(self, error: &io::Error) -> ArchiveError {
         match self.fault {
             Some(fault) => fault,
-            // There was no error here: the tar reader found its file cut off or malformed.
+            // The stream itself was fine, so the tar reader found the file truncated or malformed.
             None if error.kind() == io::ErrorKind::UnexpectedEof => ArchiveError::Truncated,
             None => ArchiveError::Damaged { detail: error.to_string() },
         }
@@ -57,7 +57,7 @@ impl<R: Read> Stream<R> {
 
     fn fail(&mut self, fault: ArchiveError) -> io::Error {
         self.fault.get_or_insert(fault);
-        io::Error::other("the archive is refused")
+        io::Error::other("the archive was rejected")
     }
 
     fn account(&mut self, bytes: &[u8]) -> Result<(), ArchiveError> {
@@ -118,10 +118,10 @@ impl<R: Read> Read for Source<R> {
     }
 }
 
-/// The largest extension header that is read, in bytes. Only names in it matter.
+/// The size limit for an extension header, in bytes. Only the names in it matter.
 const MAX_EXTENSION: u64 = 64 * 1024;
 
-/// A member that has passed all checks for which no other member is needed.
+/// A member that has passed every check that does not depend on other members.
 pub(super) enum ArchiveMember {
     /// The release's own directory, `./`.
     Root,
@@ -141,7 +141,7 @@ pub(super) enum ArchiveMember {
     },
 }
 
-/// What extension headers say about the member that follows them.
+/// The values that extension headers set for the next member.
 #[derive(Default)]
 pub(super) struct Extensions {
     path: Option<Vec<u8>>,
@@ -150,7 +150,7 @@ pub(super) struct Extensions {
     sparse: bool,
 }
 
-/// The archive is refused, or the stream below has failed.
+/// The archive was rejected, or the underlying stream failed.
 pub(super) enum MemberError {
     Io(io::Error),
     Refused(ArchiveError),
@@ -169,7 +169,7 @@ impl From<ArchiveError> for MemberError {
 }
 
 impl Extensions {
-    /// Reads an extension header. Returns whether it was one.
+    /// Consumes the entry if it is an extension header, and returns whether it was.
     pub(super) fn take_in(&mut self, header: &Header, content: impl Read) -> Result<bool, MemberError> {
         match header.entry_type() {
             EntryType::XHeader => self.pax(&extension(header, content)?)?,
@@ -190,7 +190,7 @@ impl Extensions {
                 b"linkpath" => set(&mut self.link, value.to_vec())?,
                 b"size" => {
                     let size = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
-                    self.size = Some(size.ok_or_else(|| damaged("an extended size that is no number"))?);
+                    self.size = Some(size.ok_or_else(|| damaged("an extended size is not a number"))?);
                 }
                 key if key.starts_with(b"GNU.sparse") => self.sparse = true,
                 _ => {}
@@ -199,12 +199,11 @@ impl Extensions {
         Ok(())
     }
 
-    /// A global header applies to all members that follow. None of them can have its name or its size from
-    /// there.
+    /// A global header applies to all later members, so it must not set a name or a size.
     fn pax_global(content: &[u8]) -> Result<(), MemberError> {
         for pair in PaxExtensions::new(content) {
             if matches!(pair?.key_bytes(), b"path" | b"linkpath" | b"size") {
-                return Err(damaged("a global header that names all members").into());
+                return Err(damaged("a global header sets a name or size").into());
             }
         }
         Ok(())
@@ -212,7 +211,7 @@ impl Extensions {
 }
 
 impl ArchiveMember {
-    /// Checks the member that `header` begins. `extensions` are those of the headers before it.
+    /// Validates the member that starts with `header`. `extensions` come from the preceding headers.
     pub(super) fn new(header: &Header, extensions: Extensions) -> Result<Self, MemberError> {
         let size = header.entry_size()?;
         let name = extensions.path.map_or_else(|| header.path_bytes(), Cow::Owned);
@@ -223,7 +222,7 @@ impl ArchiveMember {
         }
         // Two programs that disagree about a size see two different archives.
         if extensions.size.is_some_and(|extended| extended != size) {
-            return Err(damaged("a member with two sizes").into());
+            return Err(damaged("a member has two sizes").into());
         }
         let link = extensions.link.map(Cow::Owned).or_else(|| header.link_name_bytes());
         let link = String::from_utf8_lossy(&link.unwrap_or_default()).into_owned();
@@ -233,7 +232,7 @@ impl ArchiveMember {
     fn of_kind(header: &Header, name: &str, size: u64, link: String) -> Result<Self, MemberError> {
         match header.entry_type() {
             EntryType::Directory => Ok(directory(name)?),
-            // The oldest tar files mark a directory by a slash at the end of its name.
+            // Very old tar files mark a directory with a trailing slash.
             EntryType::Regular if name.ends_with('/') && size == 0 => Ok(directory(name)?),
             EntryType::Regular => {
                 let mode = header.mode()?;
@@ -258,7 +257,7 @@ impl ArchiveMember {
             EntryType::Char | EntryType::Block => Err(special(name, "a device").into()),
             EntryType::Fifo => Err(special(name, "a named pipe").into()),
             EntryType::GNUSparse => Err(special(name, "a sparse file").into()),
-            _ => Err(special(name, "of a kind that is not known").into()),
+            _ => Err(special(name, "of an unknown type").into()),
         }
     }
 }
@@ -266,7 +265,7 @@ impl ArchiveMember {
 fn extension(header: &Header, content: impl Read) -> Result<Vec<u8>, MemberError> {
     let size = header.entry_size()?;
     if size > MAX_EXTENSION {
-        return Err(damaged("an extended header of absurd length").into());
+        return Err(damaged("an extended header is too long").into());
     }
     let mut bytes = Vec::new();
     content.take(MAX_EXTENSION).read_to_end(&mut bytes)?;
@@ -284,7 +283,7 @@ fn long_name(mut bytes: Vec<u8>) -> Vec<u8> {
 fn set(slot: &mut Option<Vec<u8>>, value: Vec<u8>) -> Result<(), ArchiveError> {
     match slot.replace(value) {
         None => Ok(()),
-        Some(_) => Err(damaged("a member with two names")),
+        Some(_) => Err(damaged("a member has two names")),
     }
 }
 
@@ -299,7 +298,7 @@ fn path(name: &str) -> Result<MemberPath, ArchiveError> {
     without_dot(name).parse().map_err(|source| ArchiveError::UnsafeName { member: name.to_owned(), source })
 }
 
-/// `tar c .` writes `./` before every name.
+/// `tar c .` prefixes every name with `./`.
 fn without_dot(name: &str) -> &str {
     name.strip_prefix("./").unwrap_or(name)
 }

@@ -1,4 +1,4 @@
-//! Receivers for the files of an archive.
+//! Destinations for the files of an archive.
 
 use crate::manifest::{LinkTarget, MemberPath, Mode};
 use std::fs::{self, OpenOptions};
@@ -6,18 +6,13 @@ use std::io::{self, Read};
 use std::os::unix::fs::{OpenOptionsExt as _, symlink};
 use std::path::PathBuf;
 
-/// Receives what an archive contains, in the archive's order. Every path has been checked and is new.
+/// Receives the members of an archive in order. Every path has been validated and is passed only once.
 pub trait Sink {
-    /// A file. The caller reads and hashes whatever is left of `content`.
-    ///
-    /// # Errors
-    /// If the file cannot be kept. The rest of the archive is not read then.
+    /// Stores a file. The caller reads and hashes whatever is left of `content`. An error from this or any other
+    /// method aborts the read.
     fn file(&mut self, path: &MemberPath, mode: Mode, size: u64, content: &mut dyn Read) -> io::Result<()>;
 
-    /// Another path for the content of `original`, a file that came earlier.
-    ///
-    /// # Errors
-    /// As [`Sink::file`].
+    /// Adds another path for the content of `original`, an earlier file.
     fn hard_link(&mut self, path: &MemberPath, original: &MemberPath) -> io::Result<()> {
         let _ = (path, original);
         Ok(())
@@ -28,17 +23,14 @@ pub trait Sink {
         Ok(())
     }
 
-    /// A directory that the archive names. Most directories are only implied.
-    ///
-    /// # Errors
-    /// As [`Sink::file`].
+    /// Called for a directory that the archive lists explicitly. Most directories are only implied.
     fn directory(&mut self, path: &MemberPath) -> io::Result<()> {
         let _ = path;
         Ok(())
     }
 }
 
-/// Keeps nothing, for callers that only need the manifest.
+/// Stores nothing, for callers that only need the manifest.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Discard;
 
@@ -48,8 +40,8 @@ impl Sink for Discard {
     }
 }
 
-/// Unpacks into a directory that nobody else writes to. [`UnpackInto::finish`] makes the links after
-/// everything else, so that no file can be written through one.
+/// Unpacks into a directory that no other process writes to. [`UnpackInto::finish`] creates the symlinks last, so
+/// that no file can be written through one.
 #[derive(Debug)]
 pub struct UnpackInto {
     root: PathBuf,
@@ -63,10 +55,7 @@ impl UnpackInto {
         Self { root, links: Vec::new() }
     }
 
-    /// Makes the links, once the archive was read without an error.
-    ///
-    /// # Errors
-    /// If a link cannot be made.
+    /// Creates the symlinks. Call it only after the archive has been read successfully.
     pub fn finish(self) -> io::Result<()> {
         for (path, target) in self.links {
             symlink(target, path)?;

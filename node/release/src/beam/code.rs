@@ -1,7 +1,6 @@
-//! Compares the code of modules, function by function. Releases are stripped of everything but the code, and
-//! relupd has to know whether a supervisor's `init/1` has changed. Two functions are equal if they have the
-//! same instructions, and if all functions that they reach in their module do, too. Their place in the module
-//! makes no difference.
+//! Compares modules function by function. relupd needs to know whether a supervisor's `init/1` has changed, but
+//! releases are stripped of everything except the code. Two functions are equal if they, and all the functions they
+//! reach in their module, have the same instructions. Their position in the module is ignored.
 
 use super::Chunks;
 use super::instructions::{BeamInstruction, Operand, read};
@@ -15,8 +14,8 @@ const LABEL: u8 = 1;
 const FUNCTION: u8 = 2;
 /// Opcodes of calls within the module. Their operand is the label of the function.
 const CALLS: [u8; 3] = [4, 5, 6];
-/// Opcodes that name a function of another module, with the position of the operand that holds its index in
-/// the import table.
+/// Opcodes that refer to a function in another module, each with the position of the operand that holds the import
+/// table index.
 const IMPORTS: [(u8, usize); 10] =
     [(7, 1), (8, 1), (9, 0), (10, 1), (11, 1), (78, 1), (124, 2), (125, 2), (152, 2), (185, 1)];
 /// Opcodes whose first operand is the index of a fun in the lambda table.
@@ -31,7 +30,7 @@ const SEGMENT: usize = 6;
 /// Opcodes that only hold a position in the source.
 const POSITIONS: [u8; 3] = [153, 183, 184];
 
-/// The largest unpacked literal table, in bytes. Generated tables reach some megabytes.
+/// The size limit for the decompressed literal table, in bytes. Generated tables reach a few megabytes.
 const MAX_LITERALS: u64 = 16 << 20;
 
 /// A function, together with all functions that it reaches in its module.
@@ -39,9 +38,9 @@ const MAX_LITERALS: u64 = 16 << 20;
 pub struct Function {
     /// Equal for equal instructions.
     pub code: Digest,
-    /// The ids of the children that the code spells out.
+    /// The child ids that appear as literals in the code.
     pub children: BTreeSet<String>,
-    /// The atoms in the code, except the names of called functions. Code that starts a child names the
+    /// The atoms in the code, except the names of called functions. Code that starts a child mentions the
     /// child's module.
     pub names: BTreeSet<String>,
 }
@@ -69,7 +68,7 @@ struct Literal {
 }
 
 impl<'b> ModuleCode<'b> {
-    /// Returns `None` if an instruction is unknown, or the module is damaged.
+    /// Returns `None` if an instruction is unknown, or the module is corrupt.
     pub(super) fn read(chunks: &Chunks<'b>, atoms: &'b [String]) -> Option<Self> {
         let mut code = Self {
             functions: Vec::new(),
@@ -110,17 +109,17 @@ impl<'b> ModuleCode<'b> {
         while let Some(number) = next.pop() {
             let (name, body) = self.functions.get(number)?;
             if !reached.contains_key(name) {
-                let written = Written::of(self, number, body)?;
-                next.extend(written.calls);
-                literals.extend(written.literals);
-                names.extend(written.atoms.into_iter().map(str::to_owned));
-                reached.insert(name, written.text);
+                let normalized = Normalized::of(self, number, body)?;
+                next.extend(normalized.calls);
+                literals.extend(normalized.literals);
+                names.extend(normalized.atoms.into_iter().map(str::to_owned));
+                reached.insert(name, normalized.text);
             }
         }
         let mut children = BTreeSet::new();
         for term in literals.iter().filter_map(|literal| self.literals.get(*literal)?.term.as_ref()) {
-            written_out(term, &mut children);
-            named(term, &mut names);
+            collect_child_ids(term, &mut children);
+            collect_atoms(term, &mut names);
         }
         Some(Function { code: Digest::of(format!("{reached:?}").as_bytes()), children, names })
     }
@@ -145,30 +144,30 @@ impl<'b> ModuleCode<'b> {
     }
 }
 
-/// The instructions of a function, without anything that depends on its place in the module.
+/// The instructions of a function, without anything that depends on its position in the module.
 #[derive(Default)]
-struct Written<'c> {
+struct Normalized<'c> {
     text: Vec<u8>,
     atoms: Vec<&'c str>,
-    /// Its own labels, in the order of their first use.
+    /// The function's own labels, in order of first use.
     labels: Vec<u64>,
     calls: Vec<usize>,
     literals: Vec<usize>,
 }
 
-impl<'c> Written<'c> {
+impl<'c> Normalized<'c> {
     fn of(code: &'c ModuleCode<'_>, function: usize, body: &[BeamInstruction<'_>]) -> Option<Self> {
-        let mut written = Self::default();
+        let mut normalized = Self::default();
         for instruction in body.iter().filter(|one| !POSITIONS.contains(&one.number)) {
-            written.text.push(instruction.number);
+            normalized.text.push(instruction.number);
             for (place, operand) in instruction.operands.iter().enumerate() {
                 match code.string(instruction, place) {
-                    Some(string) => written.say(&string),
-                    None => written.operand(code, function, (instruction.number, place), operand)?,
+                    Some(string) => normalized.append(&string),
+                    None => normalized.operand(code, function, (instruction.number, place), operand)?,
                 }
             }
         }
-        Some(written)
+        Some(normalized)
     }
 
     fn operand(
@@ -181,27 +180,27 @@ impl<'c> Written<'c> {
         let place = || usize::try_from(operand.number()?).ok();
         if IMPORTS.contains(&at) {
             let [module, name, arity] = *code.imports.get(place()?)?;
-            self.say(&(code.atom(module.into())?, code.atom(name.into())?, arity));
+            self.append(&(code.atom(module.into())?, code.atom(name.into())?, arity));
             return Some(());
         }
         if FUNS.contains(&at.0) && at.1 == 0 && matches!(operand, Operand::Plain(_)) {
             let [name, arity, ..] = *code.lambdas.get(place()?)?;
             let lambda = (code.atom(name.into())?.to_owned(), u64::from(arity));
             self.calls.push(code.functions.iter().position(|(name, _)| *name == lambda)?);
-            self.say(&lambda);
+            self.append(&lambda);
             return Some(());
         }
         match *operand {
             Operand::Atom(number) if number > 0 => {
                 let atom = code.atom(number)?;
                 self.atoms.push(atom);
-                self.say(&atom);
+                self.append(&atom);
             }
             Operand::Label(label) if label > 0 => match *code.owners.get(&label)? {
                 own if own == function && !CALLS.contains(&at.0) => self.label(label),
                 other => {
                     self.calls.push(other);
-                    self.say(&code.functions.get(other)?.0);
+                    self.append(&code.functions.get(other)?.0);
                 }
             },
             Operand::Plain(label) if at.0 == LABEL => self.label(label),
@@ -209,13 +208,13 @@ impl<'c> Written<'c> {
                 self.text.extend(code.literals.get(place()?)?.digest.as_bytes());
                 self.literals.push(place()?);
             }
-            Operand::Packed(kind, bytes) => self.say(&(kind, bytes)),
-            Operand::Plain(number) | Operand::Atom(number) | Operand::Label(number) => self.say(&number),
+            Operand::Packed(kind, bytes) => self.append(&(kind, bytes)),
+            Operand::Plain(number) | Operand::Atom(number) | Operand::Label(number) => self.append(&number),
         }
         Some(())
     }
 
-    fn say(&mut self, what: &impl std::fmt::Debug) {
+    fn append(&mut self, what: &impl std::fmt::Debug) {
         self.text.extend(format!("{what:?};").bytes());
     }
 
@@ -225,7 +224,7 @@ impl<'c> Written<'c> {
         if known.is_none() {
             self.labels.push(label);
         }
-        self.say(&place);
+        self.append(&place);
     }
 }
 
@@ -236,8 +235,8 @@ pub(super) fn table<const WIDTH: usize>(content: Option<&&[u8]>) -> Vec<[u32; WI
     rows.map(|row| std::array::from_fn(|place| row.get(4 * place..).map_or(0, word))).collect()
 }
 
-/// Parses the literal table. Each literal follows its length. Up to OTP 27 the table is packed, after its
-/// unpacked length.
+/// Parses the literal table, in which each literal is prefixed with its length. Up to OTP 27 the table is compressed
+/// and prefixed with its uncompressed length.
 fn literals(content: Option<&[u8]>) -> Option<Vec<Literal>> {
     let Some(content) = content else { return Some(Vec::new()) };
     let (unpacked, rest) = content.split_first_chunk::<4>()?;
@@ -282,14 +281,14 @@ fn without_positions(term: &Term) -> Term {
     }
 }
 
-fn named(term: &Term, names: &mut BTreeSet<String>) {
+fn collect_atoms(term: &Term, names: &mut BTreeSet<String>) {
     match term {
         Term::Atom(name) => {
             names.insert(name.clone());
         }
-        Term::Map(pairs) => pairs.iter().for_each(|(_, value)| named(value, names)),
-        Term::Tuple(parts) => parts.iter().for_each(|part| named(part, names)),
-        Term::List(items) => items.iter().for_each(|item| named(item, names)),
+        Term::Map(pairs) => pairs.iter().for_each(|(_, value)| collect_atoms(value, names)),
+        Term::Tuple(parts) => parts.iter().for_each(|part| collect_atoms(part, names)),
+        Term::List(items) => items.iter().for_each(|item| collect_atoms(item, names)),
         _ => {}
     }
 }
@@ -300,14 +299,14 @@ fn id_of(term: &Term) -> String {
 
 /// Collects the ids in `#{id => shop_counter, start => ...}` and in `{shop_counter, {M, F, A}, Restart,
 /// Shutdown, Type, Modules}`.
-fn written_out(term: &Term, children: &mut BTreeSet<String>) {
+fn collect_child_ids(term: &Term, children: &mut BTreeSet<String>) {
     match term {
         Term::Map(pairs) => {
             let value = |wanted: &str| pairs.iter().find(|(key, _)| key.as_atom() == Some(wanted));
             if let (Some((_, id)), Some(_)) = (value("id"), value("start")) {
                 children.insert(id_of(id));
             }
-            pairs.iter().for_each(|(_, value)| written_out(value, children));
+            pairs.iter().for_each(|(_, value)| collect_child_ids(value, children));
         }
         Term::Tuple(parts) => {
             if let [id, start, _, _, _, _] = parts.as_slice()
@@ -315,9 +314,9 @@ fn written_out(term: &Term, children: &mut BTreeSet<String>) {
             {
                 children.insert(id_of(id));
             }
-            parts.iter().for_each(|part| written_out(part, children));
+            parts.iter().for_each(|part| collect_child_ids(part, children));
         }
-        Term::List(items) => items.iter().for_each(|item| written_out(item, children)),
+        Term::List(items) => items.iter().for_each(|item| collect_child_ids(item, children)),
         _ => {}
     }
 }

@@ -1,6 +1,6 @@
 //! Decodes the instructions in a module's `Code` chunk.
 
-/// The number of operands of each instruction, by opcode from 1 on, as of OTP 25 to 29.
+/// The number of operands of each instruction, indexed by opcode starting at 1, for OTP 25 to 29.
 const OPERANDS: &[u8; 193] = b"\
     \x01\x03\x00\x02\x03\x02\x02\x03\x02\x04\x05\x02\x03\x02\x03\x02\x01\x01\x00\x00\x00\x00\x02\x01\x01\
     \x02\x04\x04\x04\x04\x04\x04\x04\x04\x04\x04\x04\x03\x03\x03\x03\x03\x03\x03\x02\x02\x02\x02\x02\x02\
@@ -23,7 +23,7 @@ pub(super) struct BeamInstruction<'b> {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Operand<'b> {
     Plain(u64),
-    /// An index into the atom table, from 1 on; 0 is the empty list.
+    /// A 1-based index into the atom table; 0 is the empty list.
     Atom(u64),
     /// A label of this module; 0 is none.
     Label(u64),
@@ -55,7 +55,7 @@ impl Operand<'_> {
 /// The tag of integers.
 const INTEGER: u8 = 1;
 
-/// Decodes all instructions. Returns `None` if one of them is unknown, or the content is damaged.
+/// Decodes all instructions. Returns `None` if one of them is unknown, or the content is corrupt.
 pub(super) fn read(content: &[u8]) -> Option<Vec<BeamInstruction<'_>>> {
     let head = usize::try_from(u32::from_be_bytes(*content.first_chunk()?)).ok()?;
     let mut reader = Reader { rest: content.get(head.checked_add(4)?..)? };
@@ -85,7 +85,7 @@ impl<'b> Reader<'b> {
         Some(first)
     }
 
-    /// Decodes a tag and its number, if that fits.
+    /// Decodes a tag and its value, if the value fits in 64 bits.
     fn value(&mut self) -> Option<(u8, Option<u64>)> {
         let first = self.byte()?;
         let (kind, high) = (first & 0x07, u64::from(first >> 5));
@@ -144,7 +144,7 @@ impl<'b> Reader<'b> {
             (0 | 2 | 5 | 7, _) => return None,
             (kind, _) => Operand::Packed(kind, start.get(..start.len() - self.rest.len())?),
         });
-        // The compiler's knowledge of a register's type makes no difference.
+        // Skip the compiler's type annotation, which does not affect behaviour.
         if is_typed { self.plain().map(drop) } else { Some(()) }
     }
 }

@@ -1,5 +1,5 @@
-//! Compiled modules, as far as an upgrade depends on them: the digest of their code, their behaviours, and
-//! what a supervisor starts. Modules are parsed and never run.
+//! Extracts what an upgrade depends on from compiled modules: a digest of the code, the behaviours, and the children
+//! that a supervisor starts. Modules are parsed, never run.
 
 mod code;
 mod instructions;
@@ -13,18 +13,17 @@ use flate2::read::GzDecoder;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
 
-/// The largest module that is read, in bytes. Generated tables reach a few megabytes.
+/// The size limit for a module, in bytes. Generated tables reach a few megabytes.
 const MAX_BYTES: u64 = 64 << 20;
 
-/// A module has some fifteen chunks. The second number is a VM's default limit for atoms.
+/// A module has about fifteen chunks. `MAX_ATOMS` is the VM's default atom limit.
 const MAX_CHUNKS: usize = 256;
 const MAX_ATOMS: u32 = 1 << 20;
 
-/// The chunks that make up the code, as for `beam_lib:md5/1`: compile time, paths and debug information make
-/// no difference.
+/// The chunks that make up the code, as in `beam_lib:md5/1`. Excludes compile time, paths and debug information.
 const CODE_CHUNKS: [&[u8; 4]; 8] = [b"Atom", b"AtU8", b"Code", b"StrT", b"ImpT", b"ExpT", b"FunT", b"LitT"];
 
-/// The same without the literals.
+/// `CODE_CHUNKS` without the literals.
 const LOGIC_CHUNKS: &[&[u8; 4]] = &[b"Atom", b"AtU8", b"Code", b"StrT", b"ImpT", b"ExpT", b"FunT"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,32 +31,29 @@ pub struct Beam {
     pub module: String,
     /// Two modules with the same digest behave the same.
     pub code: Digest,
-    /// The digest without literals, which contain paths of the build machine.
+    /// The digest without literals, which contain paths from the build machine.
     pub logic: Digest,
     pub behaviours: BTreeSet<String>,
     /// Whether it calls `erlang:load_nif/2`.
     pub loads_nif: bool,
     /// Whether a supervisor can start it: it exports `start_link` or `child_spec`.
     pub can_be_child: bool,
-    /// The function that decides which processes it starts: `init/1` of a supervisor, `start/2` of an
-    /// application's own module. `None` for other modules, and if the code cannot be decoded.
+    /// The function that determines which processes it starts: a supervisor's `init/1`, or an application callback
+    /// module's `start/2`. `None` for other modules, or if the code cannot be decoded.
     pub starts: Option<Function>,
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("no readable BEAM file ({0}); build the release again")]
+#[error("invalid BEAM file ({0}); hint: rebuild the release")]
 pub struct BeamError(&'static str);
 
 impl Beam {
     /// Parses a `.beam` file, compressed or not.
-    ///
-    /// # Errors
-    /// If it is not a compiled module.
     pub fn parse(content: &[u8]) -> Result<Self, BeamError> {
         let unpacked = unpack(content)?;
         let chunks = chunks(&unpacked)?;
         let atoms = atoms(&chunks)?;
-        let module = atoms.first().ok_or(BeamError("it has no name"))?.clone();
+        let module = atoms.first().ok_or(BeamError("no module name"))?.clone();
         let behaviours = behaviours(&chunks);
         let decides = match (is_supervisor(&behaviours), is_application(&behaviours)) {
             (true, _) => Some(("init", 1)),
@@ -83,7 +79,7 @@ impl Beam {
         is_supervisor(&self.behaviours)
     }
 
-    /// Whether it is the module that starts an application, in Erlang or Elixir.
+    /// Whether it is an application callback module, in Erlang or Elixir.
     #[must_use]
     pub fn is_application(&self) -> bool {
         is_application(&self.behaviours)
@@ -101,31 +97,31 @@ fn is_application(behaviours: &BTreeSet<String>) -> bool {
 type Chunks<'b> = BTreeMap<[u8; 4], &'b [u8]>;
 
 fn unpack(content: &[u8]) -> Result<Vec<u8>, BeamError> {
-    const TOO_LARGE: BeamError = BeamError("it is larger than any module");
+    const TOO_LARGE: BeamError = BeamError("too large");
     if !content.starts_with(&[0x1f, 0x8b]) {
         return if content.len() as u64 <= MAX_BYTES { Ok(content.to_vec()) } else { Err(TOO_LARGE) };
     }
     let mut unpacked = Vec::new();
     let read = GzDecoder::new(content).take(MAX_BYTES + 1).read_to_end(&mut unpacked);
-    read.map_err(|_| BeamError("its compression is damaged"))?;
+    read.map_err(|_| BeamError("corrupt compressed data"))?;
     if unpacked.len() as u64 <= MAX_BYTES { Ok(unpacked) } else { Err(TOO_LARGE) }
 }
 
 /// Parses `FOR1`, length, `BEAM`, then chunks of name, length and content, padded to four bytes.
 fn chunks(content: &[u8]) -> Result<Chunks<'_>, BeamError> {
-    const CUT_OFF: BeamError = BeamError("it is cut off");
-    let (header, mut rest) = content.split_first_chunk::<12>().ok_or(CUT_OFF)?;
+    const TRUNCATED: BeamError = BeamError("truncated");
+    let (header, mut rest) = content.split_first_chunk::<12>().ok_or(TRUNCATED)?;
     if !header.starts_with(b"FOR1") || !header.ends_with(b"BEAM") {
-        return Err(BeamError("it does not begin as one"));
+        return Err(BeamError("bad header"));
     }
     let mut chunks = Chunks::new();
     while let Some((head, after)) = rest.split_first_chunk::<8>() {
         let [a, b, c, d, length @ ..] = *head;
-        let length = usize::try_from(u32::from_be_bytes(length)).map_err(|_| CUT_OFF)?;
+        let length = usize::try_from(u32::from_be_bytes(length)).map_err(|_| TRUNCATED)?;
         if chunks.len() == MAX_CHUNKS {
-            return Err(BeamError("it has more chunks than any module"));
+            return Err(BeamError("too many chunks"));
         }
-        chunks.insert([a, b, c, d], after.get(..length).ok_or(CUT_OFF)?);
+        chunks.insert([a, b, c, d], after.get(..length).ok_or(TRUNCATED)?);
         rest = after.get(length.next_multiple_of(4)..).unwrap_or_default();
     }
     Ok(chunks)
@@ -138,7 +134,7 @@ fn digest_of(chunks: &Chunks<'_>, of: &[&[u8; 4]]) -> Digest {
         hasher.update(name);
         hasher.update(&(content.len() as u64).to_be_bytes());
         match name {
-            // The last of six words is a hash over debug information, which `beam_lib` leaves out, too.
+            // The last of the six words is a hash of the debug information, which `beam_lib` also ignores.
             b"FunT" => {
                 for word in content.get(4..).unwrap_or_default().chunks(24) {
                     hasher.update(word.get(..20).unwrap_or(word));
@@ -152,21 +148,21 @@ fn digest_of(chunks: &Chunks<'_>, of: &[&[u8; 4]]) -> Digest {
     hasher.finalize().into()
 }
 
-/// The atom table, which begins with the module's name. From OTP 28 on, a negative count means that the
-/// lengths are encoded like small numbers in code.
+/// The atom table, which starts with the module's name. Since OTP 28, a negative count means that the lengths use the
+/// same compact encoding as small numbers in code.
 fn atoms(chunks: &Chunks<'_>) -> Result<Vec<String>, BeamError> {
-    const DAMAGED: BeamError = BeamError("its atoms are damaged");
+    const CORRUPT: BeamError = BeamError("corrupt atom table");
     let utf8 = chunks.get(b"AtU8");
-    let content = utf8.or_else(|| chunks.get(b"Atom")).ok_or(BeamError("it has no atoms"))?;
-    let (count, mut rest) = content.split_first_chunk::<4>().ok_or(DAMAGED)?;
+    let content = utf8.or_else(|| chunks.get(b"Atom")).ok_or(BeamError("no atom table"))?;
+    let (count, mut rest) = content.split_first_chunk::<4>().ok_or(CORRUPT)?;
     let count = i32::from_be_bytes(*count);
     if count.unsigned_abs() > MAX_ATOMS {
-        return Err(DAMAGED);
+        return Err(CORRUPT);
     }
     let mut atoms = Vec::new();
     for _ in 0..count.unsigned_abs() {
-        let (length, after) = atom_length(rest, count < 0).ok_or(DAMAGED)?;
-        let (name, after) = after.split_at_checked(length).ok_or(DAMAGED)?;
+        let (length, after) = atom_length(rest, count < 0).ok_or(CORRUPT)?;
+        let (name, after) = after.split_at_checked(length).ok_or(CORRUPT)?;
         atoms.push(match utf8 {
             Some(_) => String::from_utf8_lossy(name).into_owned(),
             None => name.iter().map(|&byte| char::from(byte)).collect(),

@@ -1,5 +1,5 @@
-//! What changes from one release to another, and what of it a hot upgrade applies. The files of both releases
-//! tell. Where they do not, the answer says so.
+//! Compares two releases and determines which changes a hot upgrade applies. The comparison uses only the files of
+//! both releases, and reports where they are inconclusive.
 
 mod modules;
 mod processes;
@@ -25,14 +25,14 @@ pub struct ReleaseDiff {
     pub erts: Option<(ErtsVersion, ErtsVersion)>,
     pub applications: Vec<ApplicationChange>,
     pub modules: Vec<ModuleChange>,
-    /// Changed parameters of the configuration, without their values.
+    /// Changed configuration parameters, without their values.
     pub configuration: Vec<KeyChange>,
-    /// Changed files that each host evaluates: only there it is known what they set.
+    /// Changed files that are evaluated on each host, so their effect is only known there.
     pub evaluated: Vec<&'static str>,
     pub supervisors: Vec<SupervisorChange>,
     /// The instructions for a hot upgrade, if there are any.
     pub script: Option<RelupScript>,
-    /// What takes effect only with the next restart, one sentence each.
+    /// The changes that only take effect at the next restart, one sentence each.
     pub not_applied: Vec<String>,
 }
 
@@ -42,17 +42,17 @@ pub enum ChangeKind {
     Added,
     /// Only the first release has it.
     Removed,
-    /// Both releases have it, but not the same.
+    /// Both releases have it, but it differs.
     Changed,
 }
 
-/// An application that was added, removed, or has another version.
+/// An application that was added or removed, or whose version changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApplicationChange {
     pub name: ApplicationName,
     pub from: Option<ApplicationVersion>,
     pub to: Option<ApplicationVersion>,
-    /// Whether the release starts it, and does not only load it.
+    /// Whether the release starts it rather than just loading it.
     pub is_started: bool,
 }
 
@@ -78,10 +78,7 @@ pub struct Side<'m, R> {
 }
 
 impl<'m, R: FnMut(&ManifestEntry) -> io::Result<Vec<u8>>> Side<'m, R> {
-    /// Reads the files that describe the release; `read` as for [`ReleaseInfo::extract`].
-    ///
-    /// # Errors
-    /// As [`ReleaseInfo::extract`].
+    /// Reads the files that describe the release. See [`ReleaseInfo::extract`] for `read`.
     pub fn open(manifest: &'m Manifest, mut read: R) -> Result<Self, ReleaseError> {
         let info = ReleaseInfo::extract(manifest, &mut read)?;
         let relup = relup(manifest, &mut read)?;
@@ -113,9 +110,6 @@ impl<'m, R: FnMut(&ManifestEntry) -> io::Result<Vec<u8>>> Side<'m, R> {
 
 impl ReleaseDiff {
     /// Compares two versions of a release.
-    ///
-    /// # Errors
-    /// If a file cannot be read.
     pub fn between<A, B>(from: &mut Side<'_, A>, to: &mut Side<'_, B>) -> Result<Self, ReleaseError>
     where
         A: FnMut(&ManifestEntry) -> io::Result<Vec<u8>>,
@@ -165,16 +159,16 @@ impl ReleaseDiff {
     }
 }
 
-/// The script that the release handler takes: from the target's relup, or else the way back in the relup of
-/// the release that is left.
+/// The script that the release handler would use: the upgrade in the target's relup, or else the downgrade in the
+/// current release's relup.
 fn script(
-    left: Option<&Relup>,
+    current: Option<&Relup>,
     target: Option<&Relup>,
     from: &ReleaseVersion,
     to: &ReleaseVersion,
 ) -> Option<RelupScript> {
     let up = target.and_then(|relup| relup.up_from(from));
-    up.or_else(|| left.and_then(|relup| relup.down_to(to))).cloned()
+    up.or_else(|| current.and_then(|relup| relup.down_to(to))).cloned()
 }
 
 fn applications(from: &ReleaseInfo, to: &ReleaseInfo) -> Vec<ApplicationChange> {
@@ -200,7 +194,7 @@ fn same(one: Option<&ManifestEntry>, other: Option<&ManifestEntry>) -> bool {
     }
 }
 
-/// Whether two entries have the same content. Permissions make no difference.
+/// Whether two entries have the same content. Permissions are ignored.
 fn same_content(one: &ManifestEntry, other: &ManifestEntry) -> bool {
     match (&one.kind, &other.kind) {
         (EntryKind::File { digest, .. }, EntryKind::File { digest: other, .. }) => digest == other,
@@ -211,11 +205,10 @@ fn same_content(one: &ManifestEntry, other: &ManifestEntry) -> bool {
 /// Files in the release's own directory that each host evaluates: mix's `runtime.exs`, and relx's template.
 const EVALUATED: [&str; 2] = ["runtime.exs", TEMPLATE];
 
-/// relx's start script makes `sys.config` of it.
+/// The relx start script renders `sys.config` from this file.
 const TEMPLATE: &str = "sys.config.src";
 
-/// A changed parameter of the system configuration. Its values are compared and never shown: they may be
-/// secret.
+/// A changed parameter of the system configuration. Values are compared but never shown, since they may be secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyChange {
     pub application: String,
@@ -223,8 +216,7 @@ pub struct KeyChange {
     pub change: ChangeKind,
 }
 
-/// Returns no changes if one of the configurations could not be read, because that does not mean that it is
-/// empty.
+/// Returns no changes if either configuration is unreadable, because unreadable does not mean empty.
 fn compare_parameters(from: Option<&Term>, to: Option<&Term>) -> Vec<KeyChange> {
     let (Some(from), Some(to)) = (from, to) else { return Vec::new() };
     let (from, to) = (parameters(from), parameters(to));

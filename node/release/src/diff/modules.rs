@@ -1,5 +1,5 @@
-//! The modules that differ, what the relup does about each of them, and the libraries that were built again
-//! under their old version.
+//! Finds the modules that differ, the relup instructions for each, and the libraries that were rebuilt without a
+//! version change.
 
 use super::{ChangeKind, Side, same_content};
 use crate::beam::Beam;
@@ -16,10 +16,10 @@ pub struct ModuleChange {
     pub application: ApplicationName,
     pub module: String,
     pub change: ChangeKind,
-    /// The behaviours that it declares, in the second release if it is there.
+    /// Its declared behaviours, taken from the second release if the module exists there.
     pub behaviours: BTreeSet<String>,
-    /// What the relup does about it, in this order: `load`, `suspend`, `code_change` and so on. Empty if it
-    /// does nothing, or if there is no relup.
+    /// The relup's instructions for it, in order: `load`, `suspend`, `code_change` and so on. Empty if there are
+    /// none, or if there is no relup.
     pub relup: Vec<String>,
 }
 
@@ -58,7 +58,7 @@ where
         };
         let behaviours =
             other.iter().chain(&one).next().map(|beam| beam.behaviours.clone()).unwrap_or_default();
-        let relup = script.map(|script| about(script, module)).unwrap_or_default();
+        let relup = script.map(|script| instructions_for(script, module)).unwrap_or_default();
         let change = ModuleChange {
             application: application.clone(),
             module: module.clone(),
@@ -71,9 +71,8 @@ where
     Ok(compared)
 }
 
-/// Whether a name in the code of a supervisor is that of a child's module. `supervisor` is also a type of
-/// child, and `shop` may be the application whose parameter is read. A module that cannot be read does not
-/// count.
+/// Whether an atom in a supervisor's code is a child's module. Not every module name is: `supervisor` is also a child
+/// type, and `shop` may be the application whose parameter is read. Returns false for an unreadable module.
 pub(super) fn can_be_child<A, B>(
     from: &mut Side<'_, A>,
     to: &mut Side<'_, B>,
@@ -106,7 +105,7 @@ fn opened<R: FnMut(&ManifestEntry) -> io::Result<Vec<u8>>>(
 
 type Beams<'m> = BTreeMap<(ApplicationName, String), &'m ManifestEntry>;
 
-/// The modules of the release's applications. Other directories below `lib` are never in the code path.
+/// The modules of the release's applications. Other directories under `lib` are never in the code path.
 fn beams<'m, R: FnMut(&ManifestEntry) -> io::Result<Vec<u8>>>(side: &Side<'m, R>) -> Beams<'m> {
     let versions: BTreeMap<String, (ApplicationName, ApplicationVersion)> = side
         .versions()
@@ -126,8 +125,8 @@ fn beams<'m, R: FnMut(&ManifestEntry) -> io::Result<Vec<u8>>>(side: &Side<'m, R>
     side.manifest.entries().iter().filter_map(module).collect()
 }
 
-/// The names of the instructions that apply to a module, except `load_object_code`, which has no effect yet.
-fn about(script: &RelupScript, module: &str) -> Vec<String> {
+/// The names of the instructions that apply to a module, except `load_object_code`, which only reads the code.
+fn instructions_for(script: &RelupScript, module: &str) -> Vec<String> {
     let has = |modules: &[String]| modules.iter().any(|one| one == module);
     let word = |instruction: &Instruction| match instruction {
         Instruction::Load { module: one, .. } => (one == module).then_some("load"),
@@ -145,13 +144,13 @@ fn about(script: &RelupScript, module: &str) -> Vec<String> {
     script.instructions.iter().filter_map(word).map(str::to_owned).collect()
 }
 
-/// Libraries that have the same version in both releases, but were built again in between: on another
-/// machine, in another directory, or for a security update of Erlang. A hot upgrade does not load them again.
+/// Libraries that have the same version in both releases but were rebuilt in between: on another machine, in another
+/// directory, or for an Erlang security update. A hot upgrade does not reload them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rebuilt {
-    /// Libraries with other code. Other paths, literals or debug information alone do not count.
+    /// Libraries whose code differs. Differences only in paths, literals or debug information are ignored.
     pub code: BTreeSet<String>,
-    /// Native code, by its path.
+    /// The paths of native binaries that differ.
     pub native: BTreeSet<String>,
 }
 
@@ -171,9 +170,6 @@ impl Rebuilt {
     }
 
     /// Reads and compares the files that differ.
-    ///
-    /// # Errors
-    /// If a file cannot be read.
     pub fn between(
         from: &Manifest,
         to: &Manifest,

@@ -1,6 +1,6 @@
-//! The processes that a restart would start or stop, and a hot upgrade does not. OTP gives a supervisor its
-//! new specification, but starts and stops no child for it. An application's `start/2` does not run again.
-//! Only the relup itself can start and stop processes, and its script says so.
+//! Finds the processes that a restart would start or stop but a hot upgrade does not. OTP gives a supervisor its new
+//! specification without starting or stopping any children, and does not rerun an application's `start/2`. Only
+//! explicit instructions in the relup start and stop processes.
 
 use super::modules::ComparedModule;
 use super::{ApplicationChange, ChangeKind, ReleaseDiff};
@@ -19,9 +19,9 @@ const APPLICATIONS: [&str; 2] = ["application", "Elixir.Application"];
 /// A change that takes effect only with the next restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingChange {
-    /// A sentence about it.
+    /// A one-sentence description.
     pub what: String,
-    /// Whether that is certain. Changed code may still start the same children.
+    /// Whether the processes certainly differ. Changed code may still start the same children.
     pub is_certain: bool,
 }
 
@@ -65,24 +65,24 @@ fn pending_application(change: &ApplicationChange, script: &RelupScript) -> Opti
 
 fn pending_children(of: &SupervisorChange) -> Option<PendingChange> {
     let module = &of.module;
-    let (whom, function) = match of.is_application {
-        true => (format!("what {module} starts"), "start/2"),
+    let (subject, function) = match of.is_application {
+        true => (format!("processes started by {module}"), "start/2"),
         false => (format!("children of {module}"), "init/1"),
     };
     let perhaps =
-        |why: &str| PendingChange { what: format!("{whom}, if that changes: {why}"), is_certain: false };
+        |why: &str| PendingChange { what: format!("{subject} may differ: {why}"), is_certain: false };
     Some(match &of.children {
         Children::SameInit => return None,
-        Children::CannotBeTold => perhaps("the OTP that compiled it is not known here"),
+        Children::CannotBeTold => perhaps("compiled by an unsupported OTP version"),
         Children::Change { added, removed } if added.is_empty() && removed.is_empty() => {
-            perhaps(&format!("its {function} does"))
+            perhaps(&format!("its {function} changed"))
         }
         Children::Change { added, removed } => {
             let why = match of.is_application {
                 true => "its start/2 does not run again",
-                false => "OTP takes the new specification over, but starts and stops nobody",
+                false => "OTP updates the child specs but does not start or stop children",
             };
-            let what = format!("{whom} ({}): {why}", named(added, removed));
+            let what = format!("{subject} ({}): {why}", named(added, removed));
             PendingChange { what, is_certain: true }
         }
     })
@@ -93,12 +93,12 @@ fn named(added: &BTreeSet<String>, removed: &BTreeSet<String>) -> String {
     all.collect::<Vec<_>>().join(", ")
 }
 
-/// A changed supervisor, or a changed module that starts its application.
+/// A changed supervisor or application callback module.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SupervisorChange {
     pub application: ApplicationName,
     pub module: String,
-    /// Whether it is the module that starts its application, and not a supervisor.
+    /// Whether it is an application callback module rather than a supervisor.
     pub is_application: bool,
     pub children: Children,
 }
@@ -106,17 +106,16 @@ pub struct SupervisorChange {
 /// What is known about the processes that such a module starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Children {
-    /// The function that starts them has changed. Both sets hold ids or modules that only one version names.
-    /// If both are empty, something else has changed.
+    /// The function that starts them has changed. The sets hold the ids or modules that appear in only one version.
+    /// If both are empty, something else in the function changed.
     Change { added: BTreeSet<String>, removed: BTreeSet<String> },
-    /// The function that starts them is the same. What it calls in other modules may still have changed.
+    /// The function that starts them is unchanged, though functions it calls in other modules may have changed.
     SameInit,
-    /// An unknown OTP has compiled the module.
+    /// The module was compiled by an unknown OTP version.
     CannotBeTold,
 }
 
-/// Lists the changed supervisors. `can_be_child` tells whether a name is that of a module which a supervisor
-/// can start.
+/// Lists the changed supervisors. `can_be_child` returns whether a name is a module that a supervisor can start.
 pub(super) fn changed_supervisors(
     modules: &[ComparedModule],
     mut can_be_child: impl FnMut(&str) -> bool,
@@ -145,8 +144,8 @@ fn compare_children(from: &Beam, to: &Beam, can_be_child: &mut impl FnMut(&str) 
     }
 }
 
-/// The children that `other` has and `one` does not name at all: by the ids in the code, or else by their
-/// modules. Where arguments are computed, the code contains no ids.
+/// The children that `other` has and `one` never mentions. They are identified by id or, failing that, by module: the
+/// code contains no literal ids when arguments are computed.
 fn new_children(
     one: &Function,
     other: &Function,
@@ -194,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_child_waits_unless_the_script_starts_it_or_its_application_anew() {
+    fn a_new_child_is_pending_unless_the_script_starts_it_or_restarts_its_application() {
         let children = Children::Change { added: ["cart".to_owned()].into(), removed: BTreeSet::new() };
         let change = SupervisorChange {
             application: "shop".parse().unwrap(),
@@ -203,8 +202,11 @@ mod tests {
             children,
         };
         let diff = upgrade(std::slice::from_ref(&change), &[]);
-        let [waits] = after(&diff, vec![]).try_into().unwrap();
-        assert!(waits.is_certain && waits.what.starts_with("children of shop_sup (+cart): "), "{waits:?}");
+        let [pending] = after(&diff, vec![]).try_into().unwrap();
+        assert!(
+            pending.is_certain && pending.what.starts_with("children of shop_sup (+cart): "),
+            "{pending:?}"
+        );
         for module in ["supervisor", "Elixir.Supervisor", "Elixir.DynamicSupervisor"] {
             assert_eq!(after(&diff, vec![apply(module, "restart_child", "[shop_sup, cart]")]), []);
         }
@@ -218,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn an_application_waits_that_the_release_starts_and_the_script_does_not() {
+    fn an_application_is_pending_if_the_release_starts_it_but_the_script_does_not() {
         let change = |is_started| ApplicationChange {
             name: "cart".parse().unwrap(),
             from: None,
@@ -237,11 +239,11 @@ mod tests {
     }
 
     #[test]
-    fn a_child_is_new_only_where_it_was_not_named_before() {
+    fn a_child_is_new_only_if_it_was_not_mentioned_before() {
         let mut startable = |name: &str| ["shop_web", "shop_cache"].contains(&name);
         let none = BTreeSet::new();
         let before = starting(&["shop_web"], &["shop_web", "start_link"]);
-        // Its port is computed now, so the code no longer contains the id.
+        // This version computes its port, so the code does not contain the id as a literal.
         let computed = starting(&[], &["shop_web", "start_link", "string", "shop_settings"]);
         assert_eq!(new_children(&before, &computed, &mut startable), none);
         assert_eq!(new_children(&computed, &before, &mut startable), none);

@@ -1,14 +1,15 @@
-//! What a hot upgrade does not apply: it is on disk afterwards, and takes effect with the next restart.
+//! Lists the changes that a hot upgrade does not apply. They are on disk afterwards and take effect at the next
+//! restart.
 
 use super::{ChangeKind, ReleaseDiff, Side, processes, same, same_content};
 use crate::manifest::ManifestEntry;
 use std::collections::BTreeMap;
 use std::io;
 
-/// Files in the release's own directory that only a starting VM reads.
+/// Files in the release's own directory that are only read at VM startup.
 const READ_AT_START: [&str; 4] = ["vm.args", "vm.args.src", "remote.vm.args", "env.sh"];
 
-/// Applications that read their environment only while they start.
+/// Applications that read their environment only at startup.
 const CONFIGURED_AT_START: [&str; 2] = ["kernel", "sasl"];
 
 pub(super) fn list<A, B>(diff: &ReleaseDiff, from: &Side<'_, A>, to: &Side<'_, B>) -> Vec<String>
@@ -18,11 +19,11 @@ where
 {
     let mut sentences = Vec::new();
     if let Some((before, after)) = &diff.erts {
-        sentences.push(format!("ERTS {before} -> {after}: this takes a restart"));
+        sentences.push(format!("ERTS {before} -> {after}: requires a restart"));
     }
     match &diff.script {
         None => sentences.push(format!(
-            "everything: no relup leads from {} to {}; make one with `relupctl release relup --from {} --to {}`",
+            "everything: no relup from {} to {}; create one with `relupctl release relup --from {} --to {}`",
             diff.from, diff.to, diff.from, diff.to
         )),
         Some(script) if script.restarts_emulator() => {
@@ -36,11 +37,11 @@ where
     for key in diff.configuration.iter().filter(|key| CONFIGURED_AT_START.contains(&key.application.as_str()))
     {
         sentences
-            .push(format!("{} {}: {} reads it when it starts", key.application, key.key, key.application));
+            .push(format!("{} {}: {} only reads it at startup", key.application, key.key, key.application));
     }
     for name in READ_AT_START {
         if !same(from.own_file(name), to.own_file(name)) {
-            sentences.push(format!("{name}: read when the VM starts"));
+            sentences.push(format!("{name}: only read at VM startup"));
         }
     }
     sentences.extend(native_code(from, to));
@@ -58,13 +59,13 @@ fn modules(diff: &ReleaseDiff) -> Vec<String> {
             ChangeKind::Added => format!("module {}: the relup does not load it", module.module),
             ChangeKind::Removed => format!("module {}: the relup leaves it loaded", module.module),
             ChangeKind::Changed => {
-                format!("module {}: the relup does not load it, the old code stays", module.module)
+                format!("module {}: the relup does not load it, so the old code stays", module.module)
             }
         })
         .collect()
 }
 
-/// Changed shared objects, compared by their path within the application, whatever its version.
+/// Changed shared objects, compared by their path within the application, ignoring its version.
 fn native_code<A, B>(from: &Side<'_, A>, to: &Side<'_, B>) -> Vec<String>
 where
     A: FnMut(&ManifestEntry) -> io::Result<Vec<u8>>,
@@ -76,7 +77,7 @@ where
         .filter(|(place, entry)| before.get(*place).is_some_and(|earlier| !same_content(earlier, entry)));
     changed
         .map(|((application, file), _)| {
-            format!("native code {file} of {application}: the loaded library stays where its module does not load it again")
+            format!("native code {file} of {application}: the old library stays loaded unless its module reloads it")
         })
         .collect()
 }
@@ -98,7 +99,7 @@ fn objects<'m, R: FnMut(&ManifestEntry) -> io::Result<Vec<u8>>>(side: &Side<'m, 
     objects
 }
 
-/// Elixir's consolidated protocols lie outside every application, and no relup mentions them.
+/// Elixir's consolidated protocols are stored outside every application, and no relup mentions them.
 fn protocols<A, B>(from: &Side<'_, A>, to: &Side<'_, B>) -> Option<String>
 where
     A: FnMut(&ManifestEntry) -> io::Result<Vec<u8>>,

@@ -1,5 +1,5 @@
-//! How a binary was hardened when it was built. Asks the questions of Debian's `hardening-check` and gives
-//! the same answers, except for stack clash protection, which only shows in the machine code.
+//! Detects the hardening features that a binary was built with. Runs the same checks as Debian's `hardening-check`,
+//! with the same results, except for stack clash protection, which is only visible in the machine code.
 
 use goblin::elf::Elf;
 use goblin::elf::dynamic::{DF_1_NOW, DF_BIND_NOW, DT_BIND_NOW};
@@ -16,15 +16,15 @@ use std::fmt;
 const X86_FEATURE_1_AND: u32 = 0xc000_0002;
 const IBT_AND_SHSTK: u32 = 3;
 
-/// The answer to one question.
+/// The result of one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Finding {
     Yes,
     No,
-    /// The question has no meaning for this kind of file.
+    /// The check does not apply to this kind of file.
     DoesNotApply,
-    /// The file does not tell.
+    /// The result cannot be determined from the file.
     Unknown,
 }
 
@@ -49,18 +49,18 @@ pub struct Hardening {
     pub fortify: Finding,
     /// Relocations are read-only once the program runs.
     pub relro: Finding,
-    /// All symbols are bound at the start, which makes all relocations read-only.
+    /// All symbols are bound at startup, which makes all relocations read-only.
     pub immediate_binding: Finding,
     /// Intel's control flow enforcement: indirect branch tracking and shadow stack.
     pub control_flow: Finding,
 }
 
-/// The names of the questions, in display order.
+/// The names of the checks, in display order.
 pub const QUESTIONS: [&str; 6] =
     ["pie", "relro", "immediate-binding", "stack-protector", "fortify", "control-flow"];
 
 impl Hardening {
-    /// The name and answer of each question.
+    /// The name and result of each check.
     #[must_use]
     pub const fn findings(&self) -> [(&'static str, Finding); 6] {
         [
@@ -162,7 +162,7 @@ fn feature_bits(mut properties: &[u8], word: usize) -> u32 {
     0
 }
 
-/// The functions of libc that `_FORTIFY_SOURCE` replaces by checked ones, as listed by Debian's `hardening-check`.
+/// The libc functions that `_FORTIFY_SOURCE` replaces with checked variants, as listed by Debian's `hardening-check`.
 const PROTECTABLE: &[&str] = &[
     "asprintf",
     "confstr",

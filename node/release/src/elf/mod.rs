@@ -1,5 +1,5 @@
-//! Executables and shared objects of a release: what they need from a host, and how they were hardened.
-//! [`HostLibraries`] and [`read_binary`] read files of this host.
+//! Inspects a release's executables and shared objects: what they need from a host, and how they were hardened.
+//! [`HostLibraries`] and [`read_binary`] read files on this host.
 
 mod hardening;
 
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 4] = b"\x7fELF";
 
-/// What an ELF file says about itself.
+/// The metadata of an ELF file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ElfFile {
     /// The processor that it was built for.
@@ -34,7 +34,7 @@ pub struct ElfFile {
     pub defined_versions: BTreeSet<String>,
     /// Additional directories for the loader to search, with `$ORIGIN` unexpanded.
     pub search: Vec<String>,
-    /// Whether a module of Erlang can load it as NIF library: it exports `nif_init`.
+    /// Whether it exports `nif_init`, so that an Erlang module can load it as a NIF library.
     pub is_nif: bool,
     pub hardening: Hardening,
 }
@@ -44,18 +44,14 @@ pub struct ElfFile {
 pub struct Machine {
     /// `e_machine`, as `readelf` numbers them.
     pub number: u16,
-    /// Whether its words have 64 bits.
     pub is_64: bool,
 }
 
-/// The length of an ELF header with 64-bit words.
+/// The length of a 64-bit ELF header.
 const HEADER: usize = 64;
 
 impl Machine {
-    /// Reads only the header of a file: with debug information a program can have a hundred megabytes.
-    ///
-    /// # Errors
-    /// If the file is not ELF, or ends too early.
+    /// Reads only the header, because a program with debug information can be a hundred megabytes.
     pub fn of(file: impl Read) -> Result<Self, ElfError> {
         let mut header = Vec::with_capacity(HEADER);
         file.take(HEADER as u64).read_to_end(&mut header).map_err(|error| ElfError(error.into()))?;
@@ -66,7 +62,7 @@ impl Machine {
 
 /// The file cannot be parsed as ELF.
 #[derive(Debug, thiserror::Error)]
-#[error("no readable ELF file; build the release again")]
+#[error("invalid ELF file; hint: rebuild the release")]
 pub struct ElfError(#[source] goblin::error::Error);
 
 #[must_use]
@@ -75,10 +71,6 @@ pub fn is_elf(content: &[u8]) -> bool {
 }
 
 impl ElfFile {
-    /// Parses the content of a file.
-    ///
-    /// # Errors
-    /// If it is not ELF, or damaged.
     pub fn parse(content: &[u8]) -> Result<Self, ElfError> {
         let elf = Elf::parse(content).map_err(ElfError)?;
         Ok(Self {
@@ -119,7 +111,7 @@ fn required_versions(elf: &Elf<'_>) -> BTreeMap<String, BTreeSet<String>> {
 
 fn defined_versions(elf: &Elf<'_>) -> BTreeSet<String> {
     let definitions = elf.verdef.iter().flat_map(|section| section.iter());
-    // The first name is the version's own; the others are those that it builds on.
+    // The first name is the version's own; the others are its parent versions.
     let names = definitions.filter_map(|definition| definition.iter().next());
     names.filter_map(|name| elf.dynstrtab.get_at(name.vda_name)).map(str::to_owned).collect()
 }
@@ -127,13 +119,13 @@ fn defined_versions(elf: &Elf<'_>) -> BTreeSet<String> {
 /// The loader's default directories.
 const DEFAULT_DIRECTORIES: [&str; 4] = ["/lib64", "/usr/lib64", "/lib", "/usr/lib"];
 
-/// The largest binary that is read, in bytes.
+/// The size limit for a binary, in bytes.
 const MAX_BINARY: u64 = 256 << 20;
 
 /// The length of the ELF identification: enough to tell whether a file is a binary.
-const BEGINNING: usize = 16;
+const IDENT_LEN: usize = 16;
 
-/// The deepest nesting of `include` in `ld.so.conf`. One level is usual.
+/// The nesting limit for `include` in `ld.so.conf`. One level is typical.
 const MAX_INCLUDES: u32 = 4;
 
 /// The shared objects of a host. Each file is read once.
@@ -166,7 +158,7 @@ impl HostLibraries {
         Self { directories, read: BTreeMap::new() }
     }
 
-    /// What the binary at `path` needs and this host lacks, one sentence each.
+    /// Lists the requirements of the binary at `path` that this host does not meet, one sentence each.
     pub fn unmet(&mut self, path: &Path, file: &ElfFile) -> Vec<String> {
         let mut unmet = BTreeSet::new();
         if let Some(interpreter) = file.interpreter.as_deref().filter(|loader| !Path::new(loader).exists()) {
@@ -184,7 +176,7 @@ impl HostLibraries {
                 .map(String::as_str)
                 .collect();
             if !missing.is_empty() {
-                unmet.insert(format!("{name} of this host lacks {}", missing.join(", ")));
+                unmet.insert(format!("{name} on this host lacks {}", missing.join(", ")));
             }
         }
         unmet.into_iter().collect()
@@ -209,18 +201,15 @@ impl HostLibraries {
     }
 }
 
-/// Reads a file, if it is an ELF binary of a plausible size. A release may name anything here: a device, a
+/// Reads a file if it is an ELF binary of a plausible size. A release can refer to any path, including a device, a
 /// pipe or a huge file.
-///
-/// # Errors
-/// If the file system refuses.
 pub fn read_binary(path: &Path) -> io::Result<Option<Vec<u8>>> {
     let found = fs::metadata(path)?;
     if !found.is_file() || found.len() > MAX_BINARY {
         return Ok(None);
     }
     let mut file = fs::File::open(path)?;
-    let mut content = vec![0; BEGINNING];
+    let mut content = vec![0; IDENT_LEN];
     if file.read_exact(&mut content).is_err() || !is_elf(&content) {
         return Ok(None);
     }
@@ -228,14 +217,14 @@ pub fn read_binary(path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(content))
 }
 
-/// The directories that the binary itself names, with `$ORIGIN` replaced by its own directory.
+/// The directories that the binary itself lists, with `$ORIGIN` replaced by its own directory.
 fn search_path(path: &Path, file: &ElfFile) -> Vec<PathBuf> {
     let origin = path.parent().unwrap_or(Path::new("/")).to_string_lossy();
     let expand = |text: &String| text.replace("$ORIGIN", &origin).replace("${ORIGIN}", &origin);
     file.search.iter().map(expand).map(PathBuf::from).collect()
 }
 
-/// The directories that `ld.so.conf` names. Comments and paths may be in any encoding.
+/// The directories that `ld.so.conf` lists. Comments and paths may be in any encoding.
 fn configured(path: &Path, depth: u32) -> Vec<PathBuf> {
     let Ok(text) = fs::read(path) else { return Vec::new() };
     let as_path = |bytes: &[u8]| PathBuf::from(OsStr::from_bytes(bytes.trim_ascii()));
@@ -256,7 +245,7 @@ fn configured(path: &Path, depth: u32) -> Vec<PathBuf> {
     directories
 }
 
-/// The files that match a pattern like `/etc/ld.so.conf.d/*.conf`, the only kind that distributions write.
+/// The files that match a pattern like `/etc/ld.so.conf.d/*.conf`, the only kind that distributions use.
 fn matching(pattern: &Path) -> Vec<PathBuf> {
     let name = pattern.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let Some((before, after)) = name.split_once('*') else { return vec![pattern.to_owned()] };

@@ -1,6 +1,6 @@
 //! The manifest: every file of a release, with its path, permissions, length and digest. The manifest's own
 //! digest identifies the release, so there is exactly one encoding: lines of text, sorted by path. Paths
-//! contain no control characters, so tabs and newlines always separate.
+//! contain no control characters, so tabs and newlines are always separators.
 //!
 //! ```text
 //! relupd manifest 1
@@ -11,7 +11,7 @@
 //! directory log
 //! ```
 //!
-//! A [`Manifest`] is always valid: its paths are unique and stay within the release, nothing lies below a
+//! A [`Manifest`] is always valid: its paths are unique and stay within the release, no entry is under a
 //! file or a link, and sizes are limited.
 
 mod path;
@@ -26,7 +26,7 @@ use std::str::FromStr;
 /// Real releases have hundreds to thousands of files.
 pub const MAX_ENTRIES: usize = 100_000;
 
-/// The largest release, unpacked, in bytes. Real ones have 20 to 500 MB.
+/// The size limit for an unpacked release, in bytes. Real ones are 20 to 500 MB.
 pub const MAX_TOTAL_SIZE: u64 = 8 << 30;
 
 /// The largest file that a push can upload, in bytes. The daemon holds it in memory until it is complete.
@@ -41,10 +41,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// Makes a manifest from entries in any order.
-    ///
-    /// # Errors
-    /// If these cannot be the entries of a release.
+    /// Creates a manifest from entries in any order.
     pub fn new(
         name: ReleaseName,
         version: ReleaseVersion,
@@ -104,7 +101,7 @@ impl Manifest {
         files.collect()
     }
 
-    /// The length of all files together.
+    /// The total size of all files.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.entries.iter().map(ManifestEntry::size).sum()
@@ -115,7 +112,7 @@ impl Manifest {
         self.entries.iter().filter(|entry| matches!(entry.kind, EntryKind::File { .. })).count()
     }
 
-    /// The digest of the canonical encoding: it identifies the release.
+    /// The digest of the canonical encoding, which identifies the release.
     #[must_use]
     pub fn digest(&self) -> Digest {
         Digest::of(&self.to_bytes())
@@ -139,7 +136,7 @@ impl ManifestEntry {
     }
 }
 
-/// Sorts the entries, and drops directories that others imply.
+/// Sorts the entries, and drops directories that other entries imply.
 fn in_order(entries: Vec<ManifestEntry>) -> Result<Vec<ManifestEntry>, ManifestError> {
     let mut sorted: BTreeMap<MemberPath, EntryKind> = BTreeMap::new();
     for entry in entries {
@@ -147,7 +144,7 @@ fn in_order(entries: Vec<ManifestEntry>) -> Result<Vec<ManifestEntry>, ManifestE
             None => {
                 sorted.insert(entry.path, entry.kind);
             }
-            // An archive may name the same directory several times.
+            // An archive may list the same directory several times.
             Some(EntryKind::Directory) if entry.kind == EntryKind::Directory => {}
             Some(_) => return Err(ManifestError::Duplicate { path: entry.path }),
         }
@@ -194,10 +191,7 @@ impl Manifest {
         text.into_bytes()
     }
 
-    /// Parses a manifest from an untrusted source.
-    ///
-    /// # Errors
-    /// If the bytes are not the canonical encoding of a valid manifest.
+    /// Parses a manifest from an untrusted source. Accepts only the canonical encoding of a valid manifest.
     pub fn parse(bytes: &[u8]) -> Result<Self, ManifestError> {
         let text = std::str::from_utf8(bytes).map_err(|_| ManifestError::Format)?;
         let mut lines = text.lines().zip(1..);
@@ -253,14 +247,13 @@ fn entry(text: &str, line: usize) -> Result<ManifestEntry, ManifestError> {
     }
 }
 
-/// One path of a release, and what it holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManifestEntry {
     pub path: MemberPath,
     pub kind: EntryKind,
 }
 
-/// What a path holds. Only empty directories are listed: the others are implied by their content.
+/// Only empty directories are listed; the others are implied by their contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EntryKind {
     File { mode: Mode, size: u64, digest: Digest },
@@ -268,8 +261,8 @@ pub enum EntryKind {
     Directory,
 }
 
-/// The permissions of a file. There are no set-id and sticky bits, and only the owner may write, because the
-/// app's user only reads a release. Read permissions stay as they were built: a release may contain secrets.
+/// The permissions of a file. Setuid, setgid and sticky bits are dropped, and only the owner may write, because the
+/// app's user only reads a release. Read permissions stay as they were built, since a release may contain secrets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mode(u16);
 
@@ -295,47 +288,47 @@ impl Mode {
     }
 }
 
-/// The manifest is not valid. Nothing of it is used.
+/// The manifest is invalid. None of its content is used.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ManifestError {
-    #[error("not a relupd manifest, or one of a newer format; upgrade relupd on this host")]
+    #[error("not a relupd manifest, or its format is too new; hint: upgrade relupd on this host")]
     Format,
-    #[error("line {line} of the manifest cannot be read; fetch it again from another node")]
+    #[error("cannot parse line {line} of the manifest; hint: fetch it again from another node")]
     Line { line: usize },
-    #[error("line {line} of the manifest holds an unusable name or version")]
+    #[error("line {line} of the manifest has an invalid name or version")]
     Text {
         line: usize,
         #[source]
         source: InvalidReleaseText,
     },
-    #[error("line {line} of the manifest holds an unusable path")]
+    #[error("line {line} of the manifest has an invalid path")]
     Path {
         line: usize,
         #[source]
         source: InvalidMemberPath,
     },
-    #[error("line {line} of the manifest holds a link that is not safe")]
+    #[error("line {line} of the manifest has an unsafe link")]
     Link {
         line: usize,
         #[source]
         source: InvalidLinkTarget,
     },
-    #[error("line {line} of the manifest holds no digest where one should be")]
+    #[error("line {line} of the manifest has an invalid digest")]
     Digest {
         line: usize,
         #[source]
         source: InvalidDigest,
     },
-    #[error("the manifest is not in canonical form; fetch it again from another node")]
+    #[error("the manifest is not in canonical form; hint: fetch it again from another node")]
     NotCanonical,
     #[error("the manifest has more than {limit} entries")]
     TooManyEntries { limit: usize },
     #[error("the release is larger than {limit} bytes")]
     TooLarge { limit: u64 },
-    #[error("{path} is there twice")]
+    #[error("{path} appears twice")]
     Duplicate { path: MemberPath },
-    #[error("{path} lies below {parent}, which is no directory")]
+    #[error("{path} is under {parent}, which is not a directory")]
     BelowNonDirectory { path: MemberPath, parent: MemberPath },
-    #[error("{path} is missing; it is what makes a directory a release")]
+    #[error("{path} is missing, so this is not a release")]
     NoRelFile { path: String },
 }

@@ -10,7 +10,7 @@ use std::str::FromStr;
 const MAX_PATH: usize = 2048;
 /// The longest file name that file systems accept, in bytes.
 const MAX_COMPONENT: usize = 255;
-/// Bounds the recursion of whatever walks the tree.
+/// Bounds the recursion depth of code that walks the tree.
 const MAX_DEPTH: usize = 64;
 
 /// A relative path that never leaves the directory it is joined to. It is UTF-8 without control characters.
@@ -21,17 +21,17 @@ pub struct MemberPath(String);
 
 #[derive(Debug, Clone, Copy, thiserror::Error, PartialEq, Eq)]
 pub enum InvalidMemberPath {
-    #[error("an empty path")]
+    #[error("the path is empty")]
     Empty,
-    #[error("an absolute path")]
+    #[error("the path is absolute")]
     Absolute,
-    #[error("an empty component, or one that is '.'")]
+    #[error("the path has an empty or '.' component")]
     EmptyComponent,
-    #[error("a component '..', which leads out of the release")]
+    #[error("the path has a '..' component, which could escape the release")]
     Parent,
-    #[error("control characters")]
+    #[error("the path contains control characters")]
     Control,
-    #[error("more than {MAX_PATH} bytes in all, {MAX_COMPONENT} in a component, or {MAX_DEPTH} components")]
+    #[error("the path exceeds {MAX_PATH} bytes, {MAX_COMPONENT} per component, or {MAX_DEPTH} components")]
     TooLong,
 }
 
@@ -47,7 +47,7 @@ impl MemberPath {
         root.join(&self.0)
     }
 
-    /// The components, the outermost first. There is at least one.
+    /// The components, outermost first. There is at least one.
     pub fn components(&self) -> impl DoubleEndedIterator<Item = &str> {
         self.0.split('/')
     }
@@ -57,12 +57,12 @@ impl MemberPath {
         self.0.rsplit_once('/').map_or(self.0.as_str(), |(_, name)| name)
     }
 
-    /// The directories that contain it, the innermost first.
+    /// The directories that contain it, innermost first.
     pub fn ancestors(&self) -> impl Iterator<Item = &str> {
         self.0.rmatch_indices('/').map(|(at, _)| &self.0[..at])
     }
 
-    /// Whether it is `directory`, or lies within it.
+    /// Whether it is `directory` or is inside it.
     #[must_use]
     pub fn is_within(&self, directory: &Self) -> bool {
         self == directory || self.ancestors().any(|ancestor| ancestor == directory.0)
@@ -134,26 +134,22 @@ impl fmt::Debug for MemberPath {
     }
 }
 
-/// The target of the symbolic link at a certain path: zero or more `..`, at most as many as there are
-/// directories above the link in the release, then a path without any.
+/// The target of the symbolic link at a given path: zero or more `..`, at most as many as there are directories above
+/// the link in the release, followed by a path without `..`.
 ///
-/// Nothing in a release lies below a link, so the leading `..` only pass real directories. The rest leads
-/// downward, perhaps through other links of the release, for which the same holds. So no chain of links
-/// leaves the release.
+/// No entry of a release is under a link, so the leading `..` only traverse real directories. The rest descends,
+/// possibly through other links in the release, which follow the same rule. So no chain of links can escape.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(into = "String")]
 pub struct LinkTarget(String);
 
-/// The link leaves the release, or might.
+/// The link may escape the release.
 #[derive(Debug, Clone, Copy, thiserror::Error, PartialEq, Eq)]
-#[error("its target is absolute, leads out of the release, or cannot be followed for certain")]
+#[error("its target is absolute, is outside the release, or cannot be resolved safely")]
 pub struct InvalidLinkTarget;
 
 impl LinkTarget {
-    /// Checks the target of the link at `link`.
-    ///
-    /// # Errors
-    /// If it could leave the release.
+    /// Checks that the target of the link at `link` cannot escape the release.
     pub fn new(link: &MemberPath, target: &str) -> Result<Self, InvalidLinkTarget> {
         let mut downward = target;
         let mut climbs = 0;

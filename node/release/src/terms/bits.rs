@@ -3,10 +3,10 @@
 use super::Term;
 use num_bigint::BigInt;
 
-/// The limit for all binaries of a file together, in bits. A short text can ask for any size.
+/// The limit for all binaries of a file together, in bits. A short input can request any size.
 pub(super) const MAX_BITS: usize = 16 << 23;
 
-/// How a segment is encoded, from what follows its value.
+/// How a segment is encoded, as given by the specifiers after its value.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SegmentLayout {
     pub(super) size: Option<usize>,
@@ -80,7 +80,7 @@ impl Bits {
             (SegmentKind::Integer, Term::Integer(value)) => self.integer(&BigInt::from(*value), layout),
             (SegmentKind::Integer, Term::BigInteger(value)) => self.integer(value, layout),
             (SegmentKind::Float, Term::Float(value)) => self.float(*value, layout),
-            #[expect(clippy::cast_precision_loss, reason = "as Erlang's own conversion")]
+            #[expect(clippy::cast_precision_loss, reason = "matches Erlang's own conversion")]
             (SegmentKind::Float, Term::Integer(value)) => self.float(*value as f64, layout),
             (SegmentKind::Utf8 | SegmentKind::Utf16 | SegmentKind::Utf32, Term::Integer(code))
                 if layout.size.is_none() =>
@@ -116,7 +116,7 @@ impl Bits {
     fn float(&mut self, value: f64, layout: SegmentLayout) -> Option<()> {
         let bits = match layout.bits(64)? {
             64 => BigInt::from(value.to_bits()),
-            #[expect(clippy::cast_possible_truncation, reason = "it is asked for")]
+            #[expect(clippy::cast_possible_truncation, reason = "the segment specifies 32 bits")]
             32 => BigInt::from((value as f32).to_bits()),
             _ => return None,
         };
@@ -128,7 +128,7 @@ impl Bits {
         if self.count() + size > self.limit {
             return None;
         }
-        // Two's complement, lowest byte first, cut to the requested size.
+        // Two's complement, lowest byte first, truncated to the requested size.
         let mut bytes = value.to_signed_bytes_le();
         bytes.resize(
             size.div_ceil(8).max(bytes.len()),
@@ -146,7 +146,7 @@ impl Bits {
         Some(())
     }
 
-    /// Appends the lowest `width` bits of a byte, the highest of them first.
+    /// Appends the lowest `width` bits of a byte, most significant first.
     fn low_bits(&mut self, byte: u8, width: u8) {
         for place in (0..width).rev() {
             if self.free == 0 {

@@ -1,5 +1,5 @@
-//! Erlang's external term format, as compiled modules contain it and as it crosses the link to a VM. The
-//! bytes are not trusted: lengths are checked, and depth and size are limited.
+//! Erlang's external term format, used in compiled modules and on the link to a VM. The input is untrusted: lengths
+//! are checked, and depth and size are limited.
 
 use super::Term;
 use flate2::read::ZlibDecoder;
@@ -9,41 +9,38 @@ use std::io::Read as _;
 const VERSION: u8 = 131;
 const COMPRESSED: u8 = 80;
 
-/// The largest unpacked term, in bytes. The abstract code of OTP's largest modules has about this size.
+/// The size limit for a decompressed term, in bytes. The abstract code of OTP's largest modules is about this size.
 const MAX_UNPACKED: u64 = 4 << 20;
 
 /// Abstract code is nested a few dozen levels deep.
 const MAX_DEPTH: u32 = 400;
 
-/// A decoded term takes some 50 bytes, and its shortest encoding takes one. So this many terms take 50 MB.
-/// They are enough for the digests of some 100,000 modules.
+/// A decoded term takes about 50 bytes but can be encoded in one, so this limits memory to 50 MB. It is enough for
+/// the digests of about 100,000 modules.
 const MAX_TERMS: u32 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExternalError {
-    #[error("it does not begin like an external term")]
+    #[error("not in the external term format")]
     NotATerm,
-    #[error("it cannot be unpacked, or is larger than {MAX_UNPACKED} bytes then")]
+    #[error("the term cannot be decompressed, or expands to more than {MAX_UNPACKED} bytes")]
     Packed,
-    #[error("it is nested deeper than {MAX_DEPTH}")]
+    #[error("nested deeper than {MAX_DEPTH} levels")]
     TooDeep,
-    #[error("it has more than {MAX_TERMS} terms")]
+    #[error("more than {MAX_TERMS} terms")]
     TooMany,
-    #[error("it claims to hold more than it does")]
+    #[error("the term is truncated")]
     CutOff,
-    /// A process, port, reference or closure. No file can contain one either.
-    #[error("it holds a term of the tag {0}, which is not read")]
+    /// A process, port, reference or closure. These cannot appear in a text file either.
+    #[error("unsupported term tag {0}")]
     Foreign(u8),
-    #[error("it holds an atom, a number or a function that is none")]
+    #[error("invalid atom, number or function")]
     Damaged,
-    #[error("bytes follow its end")]
+    #[error("trailing bytes after the term")]
     Trailing,
 }
 
-/// Decodes the one term in `content`.
-///
-/// # Errors
-/// If it is not a term, or not one that is supported.
+/// Decodes the single term in `content`.
 pub fn decode(content: &[u8]) -> Result<Term, ExternalError> {
     match content.split_first().ok_or(ExternalError::CutOff)? {
         (&VERSION, [COMPRESSED, rest @ ..]) => {
@@ -111,8 +108,7 @@ impl<'b> Reader<'b> {
         }
     }
 
-    /// Decodes a term without children. It is a function of its own to keep the stack frames of the recursive
-    /// ones small.
+    /// Decodes a term without children. Separate from `term` to keep the recursive stack frames small.
     fn leaf(&mut self, tag: u8) -> Result<Term, ExternalError> {
         match tag {
             97 => Ok(Term::Integer(u8::from_be_bytes(self.array()?).into())),
@@ -160,8 +156,7 @@ impl<'b> Reader<'b> {
         Ok(Term::Map(std::iter::from_fn(|| flat.next().zip(flat.next())).collect()))
     }
 
-    /// Each term takes at least one byte. So a count beyond the remaining bytes is wrong, and no memory is
-    /// reserved for it.
+    /// Each term takes at least one byte, so a count above the remaining length is rejected before allocating memory.
     fn terms(&mut self, count: usize, depth: u32) -> Result<Vec<Term>, ExternalError> {
         if count > self.rest.len() {
             return Err(ExternalError::CutOff);
@@ -333,10 +328,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_as_the_same() {
+    fn terms_round_trip() {
         assert_eq!(decode(&encode(&everything())), Ok(everything()));
         assert_eq!(decode(&encode(&nested(MAX_DEPTH))), Ok(nested(MAX_DEPTH)));
-        // Characters beyond one byte, and texts of more than 65,535 characters, are lists in Erlang.
+        // Characters beyond one byte, and strings of more than 65,535 characters, are lists in Erlang.
         for text in ["\u{4e16}\u{754c}".to_owned(), "x".repeat(70_000)] {
             let read = decode(&encode(&Term::string(&text))).unwrap();
             assert_eq!(read.as_text().as_deref(), Some(text.as_str()));
@@ -344,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_packed_is_read_as_what_was_not() {
+    fn compressed_and_plain_terms_decode_the_same() {
         let term = Ok(Term::Tuple(vec![Term::atom("ok"), Term::Integer(7), Term::Map(vec![])]));
         let content = b"\x68\x03\x77\x02ok\x61\x07\x74\0\0\0\0";
         assert_eq!(decode(&[&[131][..], content].concat()), term);
@@ -365,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_cost_more_than_it_weighs_is_refused() {
+    fn malformed_and_oversized_terms_are_rejected() {
         use ExternalError::{CutOff, Damaged, Foreign, NotATerm, Packed, TooDeep, TooMany, Trailing};
         for (claims, why) in [
             (&b""[..], CutOff),
@@ -397,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_of_a_term_is_refused() {
+    fn a_term_truncated_at_any_length_is_rejected() {
         let whole = encode(&everything());
         for length in 0..whole.len() {
             assert_eq!(decode(&whole[..length]), Err(ExternalError::CutOff), "{length}");

@@ -1,6 +1,6 @@
-//! Erlang terms as text, as `file:consult/1` reads them. Releases are described in such files (`.rel`,
-//! `relup`, `RELEASES`, `sys.config`). They are not trusted: any bytes give either terms or an error with a
-//! position, in limited time, memory and stack.
+//! Erlang terms as text, as `file:consult/1` reads them. Releases are described by such files (`.rel`, `relup`,
+//! `RELEASES`, `sys.config`). They are untrusted: any input yields either terms or an error with a position, using
+//! bounded time, memory and stack.
 
 mod bits;
 pub mod external;
@@ -16,10 +16,10 @@ use std::borrow::Cow;
 use std::fmt::{self, Write};
 use std::str::FromStr;
 
-/// An Erlang term, if text can represent it: no pids, ports or references.
+/// An Erlang term that can be written as text: no pids, ports or references.
 ///
 /// Erlang does not distinguish `"ab"` from `[97,98]`. This type keeps what was written, except that `""` is
-/// the empty list. Use [`Term::as_text`] where either form may come.
+/// the empty list. Use [`Term::as_text`] where either form may appear.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Term {
     /// `shop`, `'Elixir.Shop'`.
@@ -97,7 +97,7 @@ impl Term {
         if let Self::Tuple(items) = self { Some(items) } else { None }
     }
 
-    /// The elements of a proper list. A non-empty string does not count as one: in a release's files no list
+    /// The elements of a proper list. A non-empty string is not treated as one, because no list in a release's files
     /// has characters as elements.
     #[must_use]
     pub fn as_list(&self) -> Option<&[Self]> {
@@ -127,7 +127,7 @@ impl Term {
     }
 }
 
-/// Atoms that must be quoted. `maybe` and `else` are reserved since OTP 27 only.
+/// Atoms that must be quoted. `maybe` and `else` have only been reserved since OTP 27.
 const RESERVED: [&str; 29] = [
     "after", "and", "andalso", "band", "begin", "bnot", "bor", "bsl", "bsr", "bxor", "case", "catch", "cond",
     "div", "else", "end", "fun", "if", "let", "maybe", "not", "of", "or", "orelse", "receive", "rem", "try",
@@ -257,20 +257,20 @@ fn write_bits(f: &mut fmt::Formatter<'_>, bytes: &[u8], free: u8) -> fmt::Result
 /// A file that describes a release is malformed.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum FormatError {
-    #[error("{file} cannot be read as Erlang terms; build the release again")]
+    #[error("cannot parse {file} as Erlang terms; hint: rebuild the release")]
     Syntax {
         file: &'static str,
         #[source]
         source: TermError,
     },
-    #[error("{file}: expected {expected}, found {found}; build the release again")]
+    #[error("{file}: expected {expected}, found {found}; hint: rebuild the release")]
     Shape {
         file: &'static str,
         expected: &'static str,
         /// Shortened.
         found: String,
     },
-    #[error("{file} holds an unusable name or version; rename it and build the release again")]
+    #[error("{file} contains an invalid name or version; hint: change it and rebuild the release")]
     Text {
         file: &'static str,
         #[source]

@@ -10,9 +10,6 @@ use num_bigint::BigInt;
 use std::collections::HashMap;
 
 /// Reads all terms of a file, like `file:consult/1`.
-///
-/// # Errors
-/// If the bytes are not terms that each end with a full stop.
 pub fn consult(bytes: &[u8]) -> Result<Vec<Term>, TermError> {
     let text = source::decode(bytes)?;
     let mut parser = Parser::new(&text)?;
@@ -24,10 +21,7 @@ pub fn consult(bytes: &[u8]) -> Result<Vec<Term>, TermError> {
     Ok(terms)
 }
 
-/// Reads the only term of a file.
-///
-/// # Errors
-/// As [`consult`], and if the file contains none or several.
+/// Reads a file that must contain exactly one term.
 pub fn consult_one(bytes: &[u8]) -> Result<Term, TermError> {
     let terms = consult(bytes)?;
     let found = terms.len();
@@ -66,7 +60,7 @@ impl<'a> Parser<'a> {
     }
 
     fn no_token(&self, error: &erl_tokenize::Error) -> TermError {
-        // The position may be within a character.
+        // The position may be in the middle of a character.
         let found = self.source.get(error.position.offset()..).and_then(|rest| rest.chars().next());
         let misleads = found.and_then(|found| saved::misleading(found.encode_utf8(&mut [0; 4])));
         TermError::at(
@@ -128,7 +122,7 @@ impl<'a> Parser<'a> {
         let Some(token) = self.next else { return self.unexpected("a term") };
         match token.value(self.source) {
             TokenValue::Atom(name) => self.leaf(Term::Atom(name.into_owned())),
-            // OTP reserves these since version 27. Before they were plain atoms.
+            // Reserved since OTP 27, but plain atoms in earlier versions.
             TokenValue::Keyword(Keyword::Maybe) => self.leaf(Term::atom("maybe")),
             TokenValue::Keyword(Keyword::Else) => self.leaf(Term::atom("else")),
             TokenValue::Keyword(Keyword::Fun) => self.fun(),
@@ -227,7 +221,7 @@ impl<'a> Parser<'a> {
 
     /// The last of two equal keys wins, as in Erlang.
     fn map(&mut self, depth: usize) -> Result<Term, TermError> {
-        self.expect(Symbol::OpenBrace, "'{' (records cannot be read)")?;
+        self.expect(Symbol::OpenBrace, "'{' (records are not supported)")?;
         let pairs = self.sequence(Symbol::CloseBrace, "',' or '}'", |parser| {
             let key = parser.term(depth + 1)?;
             parser.expect(Symbol::DoubleRightArrow, "'=>'")?;

@@ -1,41 +1,41 @@
-//! The input of the parser: its limits, its encoding, and errors with a position in it.
+//! The parser's input: limits, encoding, and errors with a position.
 
 use erl_tokenize::{ErrorKind, Position};
 use std::borrow::Cow;
 
-/// The deepest nesting that is read. Real files stay below 20. Each level costs a stack frame here, and
-/// another one in whatever walks the term later.
+/// The nesting limit. Real files stay below 20. Each level costs a stack frame here, and another in any code that
+/// walks the term later.
 pub(super) const MAX_DEPTH: usize = 200;
 
-/// The most terms that are read. A file of 2 MB hardly has that many; each takes some 100 bytes of memory.
+/// The limit on the number of terms. Even a 2 MB file rarely has this many; each takes about 100 bytes of memory.
 pub(super) const MAX_TERMS: usize = 1_000_000;
 
-/// The longest integer that is read, in digits: the time to parse it grows with their square. Keys of 16,384
-/// bits have fewer than 5,000.
+/// The length limit for an integer, in digits, because parsing time is quadratic. A 16,384-bit key has fewer than
+/// 5,000.
 pub(super) const MAX_DIGITS: usize = 20_000;
 
 pub(super) const END_OF_FILE: &str = "the end of the file";
 
-/// A text is not valid Erlang terms. Columns count bytes.
+/// A syntax error in a file of Erlang terms. Columns count bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {problem}")]
 pub struct TermError {
-    /// From 1.
+    /// 1-based.
     pub line: usize,
-    /// From 1.
+    /// 1-based.
     pub column: usize,
     pub problem: TermProblem,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TermProblem {
-    #[error("the file has {bytes} bytes, more than the {limit} that are read")]
+    #[error("the file is {bytes} bytes, over the limit of {limit}")]
     TooLarge { bytes: usize, limit: usize },
-    #[error("the file has {escapes} escaped characters, more than are read in one of its size")]
+    #[error("the file has {escapes} escaped characters, too many for its size")]
     TooManyEscapes { escapes: usize },
-    #[error("UTF-16, which Erlang does not read: save the file as UTF-8")]
+    #[error("Erlang cannot read UTF-16: save the file as UTF-8")]
     Utf16,
-    #[error("not UTF-8; a Latin-1 file must say so in its first line: %% coding: latin-1")]
+    #[error("invalid UTF-8 (a Latin-1 file must start with `%% coding: latin-1`)")]
     NotUtf8,
     #[error("{0}")]
     Token(ErrorKind),
@@ -49,7 +49,7 @@ pub enum TermProblem {
     TooManyTerms,
     #[error("an integer of more than {MAX_DIGITS} digits")]
     TooManyDigits,
-    #[error("a binary segment that cannot be read")]
+    #[error("invalid binary segment")]
     BinarySegment,
     #[error("expected a number")]
     NotANumber,
@@ -60,8 +60,7 @@ pub enum TermProblem {
 }
 
 impl TermProblem {
-    /// The message, if it quotes nothing from the file: values there may be secrets. `None` for other
-    /// problems.
+    /// The message without any values from the file, which may be secrets. `None` if there is no such message.
     #[must_use]
     pub fn without_values(&self) -> Option<String> {
         match self {
@@ -75,8 +74,8 @@ impl TermProblem {
             | Self::Misleading(_)
             | Self::NotOneTerm { .. } => Some(self.to_string()),
             Self::Unexpected { expected, found } => {
-                let is_sign = found == END_OF_FILE || found.bytes().all(|byte| byte.is_ascii_punctuation());
-                Some(if is_sign { self.to_string() } else { format!("expected {expected}") })
+                let is_symbol = found == END_OF_FILE || found.bytes().all(|byte| byte.is_ascii_punctuation());
+                Some(if is_symbol { self.to_string() } else { format!("expected {expected}") })
             }
             _ => None,
         }
@@ -93,15 +92,15 @@ impl TermError {
     }
 }
 
-/// The largest file that is read, in bytes. Real relups of hundreds of modules stay below 200 kB.
+/// The size limit for a file, in bytes. Real relups with hundreds of modules stay below 200 kB.
 pub const MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// The limit for the file's length times the number of its escapes. The tokenizer scans from the start of a
-/// quoted text to each of its escapes, and 8 GiB of `memchr` take less than a second. A file of 200 kB may
-/// have 40,000 escapes, which is many times more than a certificate has lines.
+/// The limit on the file's length times its number of escapes. The tokenizer rescans quoted text from its start for
+/// each escape, and `memchr` covers 8 GiB in under a second. This allows 40,000 escapes in a 200 kB file, far more
+/// than a certificate has lines.
 const MAX_STEPS: usize = 8 << 30;
 
-/// Decodes a file like `epp:read_encoding`: it is UTF-8, unless it says `latin-1`.
+/// Decodes a file like `epp:read_encoding`: as UTF-8, unless it declares `latin-1`.
 pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TermError> {
     if bytes.len() > MAX_BYTES {
         return Err(TermError::at_start(TermProblem::TooLarge { bytes: bytes.len(), limit: MAX_BYTES }));
@@ -113,7 +112,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TermError> {
     if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, ..] | [0, _, ..]) {
         return Err(TermError::at_start(TermProblem::Utf16));
     }
-    if says_latin1(bytes) {
+    if declares_latin1(bytes) {
         return Ok(Cow::Owned(bytes.iter().map(|&byte| char::from(byte)).collect()));
     }
     std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
@@ -128,7 +127,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TermError> {
 }
 
 /// Whether one of the first two lines is a comment with `coding: latin-1`.
-fn says_latin1(bytes: &[u8]) -> bool {
+fn declares_latin1(bytes: &[u8]) -> bool {
     bytes.split(|&byte| byte == b'\n').take(2).filter(|line| line.trim_ascii_start().starts_with(b"%")).any(
         |line| {
             let line = String::from_utf8_lossy(line).to_ascii_lowercase();

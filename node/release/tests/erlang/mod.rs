@@ -1,6 +1,6 @@
-//! Asks the installed Erlang. `make setup` installs it.
+//! Runs the installed Erlang, which `make setup` provides.
 
-#![allow(dead_code, reason = "each test binary asks its own questions")]
+#![allow(dead_code, reason = "each test binary uses different helpers")]
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ pub(crate) fn eval(code: &str, arguments: &[&OsStr]) -> String {
     String::from_utf8(output.stdout).expect("the script prints UTF-8")
 }
 
-/// The files of terms below an OTP installation.
+/// The term files in an OTP installation.
 pub(crate) fn term_files(root: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     let mut directories = vec![PathBuf::from(root)];
@@ -32,7 +32,7 @@ pub(crate) fn term_files(root: &str) -> Vec<PathBuf> {
         }
     }
     files.sort();
-    assert!(!files.is_empty(), "no files of terms below {root}");
+    assert!(!files.is_empty(), "no term files under {root}");
     files
 }
 
@@ -44,12 +44,12 @@ fn is_term_file(path: &Path) -> bool {
 }
 
 /// Whether `file:consult/1` reads each of the files.
-pub(crate) fn consult_verdicts(files: &[PathBuf]) -> Vec<bool> {
+pub(crate) fn can_consult(files: &[PathBuf]) -> Vec<bool> {
     let code = "[io:put_chars(case file:consult(F) of {ok,_} -> \"y\"; _ -> \"n\" end) || F <- init:get_plain_arguments()], halt().";
     let arguments: Vec<&OsStr> = files.iter().map(|file| file.as_os_str()).collect();
-    let verdicts = eval(code, &arguments);
-    assert_eq!(verdicts.len(), files.len());
-    verdicts.bytes().map(|verdict| verdict == b'y').collect()
+    let results = eval(code, &arguments);
+    assert_eq!(results.len(), files.len());
+    results.bytes().map(|result| result == b'y').collect()
 }
 
 /// Reads `content` with `file:consult/1` and prints the terms again.
@@ -61,7 +61,7 @@ pub(crate) fn reprint(content: &str) -> String {
     eval(code, &[file.as_os_str()])
 }
 
-/// A release archive that `systools:make_tar/2` has made.
+/// A release archive created by `systools:make_tar/2`.
 pub(crate) fn systools_archive() -> Vec<u8> {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let code = r#"

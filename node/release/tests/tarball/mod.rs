@@ -1,6 +1,6 @@
-//! Makes archives, malformed ones included: headers are written without any check.
+//! Builds archives, including malformed ones: headers are written without validation.
 
-#![allow(dead_code, reason = "each test binary makes its own archives")]
+#![allow(dead_code, reason = "each test binary uses different helpers")]
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
