@@ -1,4 +1,4 @@
-//! What an agent can do next, grouped by its effect on the host.
+//! The actions that an agent can take, grouped by their effect on the host.
 
 use super::ledger::{RollbackProgress, Trial};
 use crate::clock::Monotonic;
@@ -10,20 +10,20 @@ use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Changes nothing that cannot simply be repeated, so it may be dropped at any time.
+    /// Safe to repeat, so it may be canceled at any time.
     Attempt(Attempt),
-    /// Is written to the ledger first, and runs to its end.
+    /// Recorded in the ledger first, then run to completion.
     Effect(Effect),
-    /// Wait for a change, at most until `until`.
+    /// Wait for a change, but no later than `until`.
     Wait { until: Option<Monotonic>, reason: WaitingFor },
 }
 
 /// Observations, preparations and reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Attempt {
-    /// Look at the disk, the process and the VM.
+    /// Inspect the disk, the process and the VM.
     Observe,
-    /// Put the release below the release root; fetch it if the local store does not have it.
+    /// Put the release under the release root, fetching it if it is not in the local store.
     Place {
         release: ReleaseId,
     },
@@ -31,24 +31,24 @@ pub enum Attempt {
     Preflight {
         transition: Transition,
     },
-    /// Check that the VM runs the new version entirely, and record that for `trial`.
+    /// Check that the VM runs only the new version, and record the result for `trial`.
     Verify {
         transition: Transition,
         trial: Trial,
         boot: BootNonce,
     },
-    /// Wait briefly for processes that run old code; `purge` says whether to kill them.
+    /// Wait briefly for processes that are running old code. `purge` controls whether they are killed.
     Drain {
         transition: Transition,
         purge: Purge,
     },
-    /// Wait until the life beside has no connections left.
+    /// Wait until the old instance has no connections left.
     DrainOld,
     Report {
         generation: Generation,
         report: Report,
     },
-    /// Report that this node reverted by itself.
+    /// Report that this node rolled back under the orphan rule.
     ReportOrphan {
         rollout: RolloutId,
         outcome: OrphanOutcome,
@@ -60,11 +60,11 @@ pub enum Attempt {
         noted: Option<Box<Noted>>,
         differs: BTreeSet<String>,
     },
-    /// Report that the app has ended here, as ordered.
+    /// Report that the app has been removed from this node, as ordered.
     ReportGone,
 }
 
-/// Changes which version is installed, or what runs.
+/// Changes which version is installed, or what is running.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Write `trial` to the ledger, then install.
@@ -76,8 +76,8 @@ pub enum Effect {
     Commit {
         transition: Transition,
     },
-    /// Write `ladder` to the ledger, then take this rung. `ill`: the node already runs the old version but
-    /// needs a fresh VM, so the driver must not treat the rung as done.
+    /// Write `fallback` to the ledger, then apply `strategy`. If `unhealthy` is set, the node already runs the old
+    /// version but needs a fresh VM, so the driver must not treat the rollback as done.
     RollBack {
         transition: Transition,
         strategy: RollbackStrategy,
@@ -85,46 +85,45 @@ pub enum Effect {
         by: Authority,
         unhealthy: bool,
     },
-    /// Repair towards the decided pair. `ordered` is the number of the operator's `node repair`. With
-    /// `by`, the repair belongs to an order of the cluster, may change the version, and needs the same
-    /// confirmation as any ordered effect.
+    /// Repair to the decided revision. `ordered` is the number of the operator's `node repair`. If `by` is set, the
+    /// repair is part of an order, may change the version, and must be confirmed like any other ordered effect.
     Repair {
         decided: Option<Revision>,
         ordered: Option<u64>,
         by: Option<Generation>,
     },
-    /// Give new connections to the current life. On the way back that belongs to a rung which has begun.
+    /// Send new connections to the current instance. In a rollback, this is part of a strategy already in progress.
     HandOver {
         by_order: bool,
     },
-    /// Give the current life up: the one beside, which still serves, is the current one again.
+    /// Abandon the current instance. The one in the other slot, which is still serving, becomes current again.
     SwapSlots,
-    /// Stop the life beside.
+    /// Stop the old instance.
     EndOld,
     Start,
     Stop,
-    /// Stop for good: the cluster takes the app away from this node.
+    /// Stop permanently, because the cluster is removing the app from this node.
     Retire {
         root: RootFate,
     },
 }
 
-/// What becomes of the release root of an app that ends.
+/// What happens to the release root when an app is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RootFate {
-    /// Everything stays, and the app stays stopped when the host boots.
+    /// The files are kept, and the app stays stopped when the host boots.
     Kept,
     Purged,
     /// Another app runs from it.
     Inherited,
 }
 
-/// Why a node may revert.
+/// What authorizes a node to roll back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Authority {
-    /// An order of the cluster.
+    /// An order from the cluster.
     Order(Generation),
-    /// The orphan rule: no contact to a leader for too long.
+    /// The orphan rule: no contact with a leader for too long.
     Orphan(RolloutId),
 }
 
@@ -134,11 +133,11 @@ pub enum WaitingFor {
     /// Permission to take the app down (see `Turn`).
     Turn,
     Health,
-    /// A health verdict on the version that a revert led to.
+    /// A health result for the version that a rollback restored.
     Recovery,
     /// The end of the bake.
     Bake,
-    /// Contact to a leader, or the time to revert without one.
+    /// Contact with a leader, or the deadline for rolling back without one.
     Contact,
     /// Nothing to do: the app is in its decided state.
     Nothing,
@@ -157,8 +156,7 @@ impl From<Effect> for Action {
 }
 
 impl Action {
-    /// Whether a linearizable read must confirm, right before the action, that the order is still the newest
-    /// (S4).
+    /// Whether a linearizable read must confirm, just before the action, that the order is still the latest (S4).
     #[must_use]
     pub const fn needs_barrier(&self) -> bool {
         match self {
@@ -216,7 +214,7 @@ impl Attempt {
 }
 
 impl Effect {
-    /// Whether an order of the cluster caused it. An orphan's revert has nobody to ask.
+    /// Whether an order from the cluster caused this effect. An orphan's rollback has no leader to confirm it.
     #[must_use]
     pub const fn is_by_order(&self) -> bool {
         match self {
@@ -284,8 +282,8 @@ mod tests {
         ordered.instance.repair = 1;
         let mut unwanted = Case::idle();
         (unwanted.app.running, unwanted.app.rollout) = (false, None);
-        let mut untold = Case::idle();
-        untold.instance.healthy = None;
+        let mut unreported = Case::idle();
+        unreported.instance.healthy = None;
         for (case, expected, harmless) in [
             (Case::idle().unobserved(), "observe", true),
             (Case::ordered(Order::Prepare), "place", true),
@@ -293,13 +291,13 @@ mod tests {
             (Case::ordered(Order::Upgrade).trial(TrialProgress::Begun).sees(trial()), "verify", true),
             (Case::ordered(Order::Drain).verified(), "drain", true),
             (Case::ordered(Order::Revert), "Reverted", true),
-            (untold, "announce", true),
+            (unreported, "announce", true),
             (Case::idle(), "wait for Nothing", true),
             (Case::ordered(Order::Upgrade), "install hot 1", false),
             (Case::ordered(Order::Commit).trial(verified()).sees(trial()), "commit", false),
             (Case::ordered(Order::Revert).sees(trial()), "roll back by relup down", false),
             (ordered, "repair", false),
-            (Case::idle().sees(down()).slots(Liveness::Down), "start", false),
+            (Case::idle().sees(down()).liveness(Liveness::Down), "start", false),
             (unwanted, "stop", false),
         ] {
             let action = case.decide();

@@ -1,5 +1,5 @@
-//! The state machine of one app's agent: what it knows, what it does next, and how results change that. It
-//! reads no clock and does no I/O. `work.rs` defines the order of confirming, noting and acting.
+//! The state machine of one app's agent: what it knows, what it does next, and how results update it. It reads no clock
+//! and does no I/O. `work.rs` sequences confirming, recording and acting.
 
 #[cfg(test)]
 mod tests;
@@ -23,27 +23,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Older observations are repeated, so that drift is found without an order.
+/// How often the app is observed, so that drift is detected even without an order.
 pub const OBSERVE_EVERY: Duration = Duration::from_secs(30);
 
-/// While a task runs, the decision is taken again at this interval, because time alone may change it.
+/// How often the decision is reevaluated while a task runs, because time alone can change it.
 pub const REDECIDE_EVERY: Duration = Duration::from_secs(1);
 
-/// An app that stayed up for this long counts as started; its next start is not delayed.
+/// An app that stays up for this long has started successfully, so its next start is not delayed.
 const STAYS_UP: Duration = Duration::from_secs(30);
 
-/// Longer than an election, and than the pause between two proofs of a quorum.
+/// Longer than an election, and longer than the interval between two quorum checks.
 const LEADER_SILENT_AFTER: Duration = Duration::from_secs(60);
 
-/// A problem that lasts is logged again after this time, for whoever reads only the end of the log.
+/// A persistent problem is logged again after this time, so that it appears near the end of the log.
 const LOG_AGAIN_AFTER: Duration = Duration::from_secs(3600);
 
-/// Time that a running effect gets to end after a newer order has arrived.
+/// How long a running effect may continue after a newer order arrives.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-pub(super) const CANNOT_OBSERVE: &str = "cannot observe the app; trying again";
-pub(super) const CANNOT_PLACE: &str = "cannot place the release yet; trying again";
-pub(super) const CANNOT_START: &str = "cannot start the app; trying again";
+pub(super) const CANNOT_OBSERVE: &str = "cannot observe the app; retrying";
+pub(super) const CANNOT_PLACE: &str = "cannot place the release; retrying";
+pub(super) const CANNOT_START: &str = "cannot start the app; retrying";
 
 #[derive(Debug)]
 pub struct Core {
@@ -56,21 +56,21 @@ pub struct Core {
     pub(super) logged: BTreeMap<&'static str, (String, Monotonic)>,
     /// The last `node repair` that this agent knows of.
     repair: u64,
-    /// The last thing this agent did was to observe, and it has not rested since.
+    /// The agent's last action was an observation, and it has not waited since.
     pub(super) just_looked: bool,
     node: NodeId,
     pub(super) spec: AppSpec,
     host_boot: String,
-    slots: Liveness,
+    liveness: Liveness,
     pub(super) up_since: Monotonic,
     generation: Option<Generation>,
-    /// When that order arrived. Only later observations count for it.
+    /// When that order arrived. Only later observations are valid for it.
     ordered_at: Monotonic,
     /// Whether this node has its turn under that order.
     in_turn: bool,
 }
 
-/// Everything that was pushed to the agent, at one moment.
+/// All of the agent's inputs at one point in time.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     /// As applied on this node.
@@ -87,23 +87,23 @@ pub struct Snapshot {
 /// How to carry out the next action now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scheduled {
-    /// Do nothing until something is pushed, at most until `until`.
+    /// Do nothing until an input changes, but no later than `until`.
     Rest { until: Option<Monotonic> },
-    /// Drop it as soon as the decision changes.
+    /// Cancel it as soon as the decision changes.
     Attempt(Attempt),
     /// Write it to the ledger first, and let it finish.
     Effect(Effect),
 }
 
 impl Core {
-    /// A new agent, with the ledger that it found on disk.
+    /// Creates an agent from the ledger found on disk.
     #[must_use]
     pub fn new(
         node: NodeId,
         spec: AppSpec,
         host_boot: String,
         entry: LedgerEntry,
-        slots: Liveness,
+        liveness: Liveness,
         now: Monotonic,
     ) -> Self {
         Self {
@@ -118,7 +118,7 @@ impl Core {
             node,
             spec,
             host_boot,
-            slots,
+            liveness,
             up_since: now,
             generation: None,
             ordered_at: now,
@@ -135,13 +135,13 @@ impl Core {
     #[must_use]
     pub fn spec_changed(&self, state: &ClusterState) -> bool {
         let differs = |app: &App| match state.format.has(Change::Revisions) {
-            // Files are placed for the app's user, which may be corrected until something is installed.
+            // Files are placed as the app's user, which can be corrected until something is installed.
             true if app.spec.user != self.spec.user
                 && self.instance(state).is_some_and(Instance::is_empty) =>
             {
                 true
             }
-            // Settings come with a rollout.
+            // Settings take effect only with a rollout.
             true => app.spec != self.spec && app.spec.with_settings_of(&self.spec) != self.spec,
             false => app.spec != self.spec,
         };
@@ -157,11 +157,11 @@ impl Core {
         state.apps.get(&self.app)?.instances.get(&self.node).map(Arc::as_ref)
     }
 
-    /// Takes in pushed changes and forgets what they make obsolete.
+    /// Applies changed inputs and discards the state that they make obsolete.
     pub fn refresh(&mut self, snapshot: &Snapshot) {
         let now = snapshot.now;
-        if snapshot.liveness != self.slots {
-            self.slots = snapshot.liveness.clone();
+        if snapshot.liveness != self.liveness {
+            self.liveness = snapshot.liveness.clone();
             self.up_since = now;
             self.observation = None;
         }
@@ -179,40 +179,40 @@ impl Core {
         let repair = instance.map_or(0, |instance| instance.repair);
         if repair != self.repair {
             self.repair = repair;
-            // Whoever ordered it wants to read why it fails.
+            // The operator who requested the repair needs to see why it fails.
             self.logged.clear();
         }
         let (ordered_at, stale) = (self.ordered_at, |at: Monotonic| now.since(at) >= OBSERVE_EVERY);
         self.observation.take_if(|(_, at)| *at < ordered_at || stale(*at));
         self.in_turn = self.turn_of(&snapshot.state) == Some(Turn::Given);
         self.memory.turn_to(generation);
-        let noted = |told: &Noted| {
-            let rollout = snapshot.state.rollout(told.rollout).ok();
+        let noted = |sent: &Noted| {
+            let rollout = snapshot.state.rollout(sent.rollout).ok();
             let progress = rollout.and_then(|rollout| rollout.nodes.get(&self.node));
-            progress.is_none_or(|progress| progress.notes == told.notes)
+            progress.is_none_or(|progress| progress.notes == sent.notes)
         };
-        let applied = |told: &mut Announcement| {
+        let applied = |sent: &mut Announcement| {
             let seen = |now: &Instance| {
-                now.observed.as_ref() == Some(&told.observation)
-                    && now.healthy == told.healthy
-                    && now.differs == told.differs
+                now.observed.as_ref() == Some(&sent.observation)
+                    && now.healthy == sent.healthy
+                    && now.differs == sent.differs
             };
-            instance.is_some_and(seen) && told.noted.as_deref().is_none_or(noted)
+            instance.is_some_and(seen) && sent.noted.as_deref().is_none_or(noted)
         };
         self.memory.announced.take_if(applied);
         let should_run = snapshot.state.apps.get(&self.app).is_none_or(|app| app.running);
         if self.memory.stays_stopped && should_run {
-            // The app went down by order. Neither that stop nor the start before it has failed.
+            // The app was stopped by order, so neither that stop nor the preceding start is a failure.
             self.memory.stays_stopped = false;
             self.memory.start_failures = 0;
             self.backoff.succeeded(Kind::Start);
             self.backoff.succeeded(Kind::Effect);
         }
-        if let Liveness::Up { boot_nonce } = &self.slots {
+        if let Liveness::Up { boot_nonce } = &self.liveness {
             let verified = self.entry.trial.as_ref().map(|trial| &trial.progress);
-            let judged =
+            let is_verified =
                 matches!(verified, Some(TrialProgress::Verified { boot_nonce: boot }) if boot == boot_nonce);
-            self.memory.boot_seen |= judged;
+            self.memory.boot_seen |= is_verified;
             self.memory.seen_up = true;
             self.memory.was_stopped &= !should_run;
             if now.since(self.up_since) >= STAYS_UP {
@@ -223,7 +223,7 @@ impl Core {
         }
     }
 
-    /// The next action; `None` if the app is no longer placed on this node.
+    /// The next action, or `None` if the app is not placed on this node.
     #[must_use]
     pub fn next(&self, snapshot: &Snapshot) -> Option<Action> {
         let app = snapshot.state.apps.get(&self.app)?;
@@ -239,7 +239,7 @@ impl Core {
             memory: &self.memory,
             observation: self.observation.as_ref().map(|(seen, _)| seen),
             observed_at: self.observation.as_ref().map(|(_, at)| *at),
-            liveness: &self.slots,
+            liveness: &self.liveness,
             health: &snapshot.health,
             contact_age: snapshot.contact_age,
             differs: &snapshot.differs,
@@ -250,15 +250,15 @@ impl Core {
         };
         let action = decide(&input);
         let kind = Kind::of(&action);
-        // While an action is delayed, there is time to report the observation, e.g. that the app does not
-        // come up. Reporting itself delays nothing: an agent without contact would stop observing and
-        // starting.
+        // While an action is delayed, use the time to report the observation, e.g. that the app does not start.
+        // Reporting must never delay anything else, or an agent without contact would stop observing and starting the
+        // app.
         let waits = kind != Kind::Cluster && self.backoff.blocked(kind, snapshot.now).is_some();
         Some(if waits { announce_seen(&input).unwrap_or(action) } else { action })
     }
 
-    /// The old version must not serve again: a task may have migrated its database since. After a crash or without a
-    /// leader, availability comes first.
+    /// The old version must not serve again, because a task may have migrated its database. After a crash or without a
+    /// leader, availability takes priority.
     fn waits_for_catch_up(&self, snapshot: &Snapshot, app: &App, instance: &Instance) -> bool {
         let state = &snapshot.state;
         let is_back = match instance.settled {
@@ -278,23 +278,23 @@ impl Core {
             && missed(state, app, self.node).is_some_and(|current| current.version != boots.version)
     }
 
-    /// When the next action is tried again, if a failure delays it.
+    /// When the next action will be retried, if a failure has delayed it.
     #[must_use]
     pub fn delayed_until(&self, snapshot: &Snapshot) -> Option<Monotonic> {
         let action = self.next(snapshot).filter(|action| !matches!(action, Action::Wait { .. }))?;
         self.backoff.blocked(Kind::of(&action), snapshot.now)
     }
 
-    /// Applies delays to an action. A report of success needs an observation right before it, because anybody
-    /// may have changed what runs in the meantime.
+    /// Applies retry delays to an action. A success report needs an observation immediately before it, because what is
+    /// running can be changed from outside at any time.
     #[must_use]
     pub fn schedule(&mut self, action: Action, now: Monotonic) -> Scheduled {
         let just_looked = std::mem::take(&mut self.just_looked);
         let blocked = self.backoff.blocked(Kind::of(&action), now);
         match action {
             Action::Wait { until, .. } => {
-                let look = self.observation.as_ref().map(|(_, at)| *at + OBSERVE_EVERY);
-                Scheduled::Rest { until: until.into_iter().chain(look).min() }
+                let refresh = self.observation.as_ref().map(|(_, at)| *at + OBSERVE_EVERY);
+                Scheduled::Rest { until: until.into_iter().chain(refresh).min() }
             }
             _ if blocked.is_some() => Scheduled::Rest { until: blocked },
             action if action.reports_success() && !just_looked => {
@@ -326,19 +326,19 @@ impl Core {
         self.entry = entry;
     }
 
-    /// The ledger could not be written, so the effect does not begin.
+    /// The ledger could not be written, so the effect does not start.
     pub fn not_noted(&mut self, effect: &Effect, now: Monotonic) {
         self.backoff.failed(Kind::of_effect(effect), now);
     }
 
-    /// An effect ended or was cut off; earlier observations are void.
+    /// An effect finished or was interrupted, which invalidates earlier observations.
     pub fn acted(&mut self) {
         self.observation = None;
         self.memory.unknown_observations = 0;
         self.memory.old_is_idle = false;
     }
 
-    /// Whether the running effect should stop: there is a newer order, or the turn was taken away.
+    /// Whether the running effect should stop because there is a newer order or the turn was revoked.
     #[must_use]
     pub fn is_overruled(&self, state: &ClusterState) -> bool {
         let order = self.order(state);
@@ -346,11 +346,11 @@ impl Core {
             || (self.in_turn && matches!(self.turn_of(state), Some(Turn::NotAsked | Turn::Asked)))
     }
 
-    /// Whether a noted effect may begin: its order and turn must still be the newest, because writing the
-    /// note took time (S4).
+    /// Whether a recorded effect may start. Writing the ledger takes time, so its order and turn must still be the
+    /// latest (S4).
     ///
-    /// An orphan cannot ask anybody. But if an order or the decision arrived while it wrote its note, it is
-    /// no orphan any more.
+    /// An orphan cannot confirm anything, but it stops being an orphan if an order or the commit decision arrived while
+    /// it was writing the ledger.
     #[must_use]
     pub fn may_begin(&self, effect: &Effect, state: &ClusterState) -> bool {
         let same = self.order(state).map(|order| order.generation) == self.generation;
@@ -368,7 +368,7 @@ impl Core {
         }
     }
 
-    /// Removes the note of an effect that may not begin, if the note alone would make this node act later.
+    /// Removes the record of an effect that must not start, if that record alone would make this node act later.
     /// `earlier` is the ledger without it. Returns whether the ledger must be written.
     #[must_use]
     pub fn withdraw(&mut self, effect: &Effect, earlier: LedgerEntry) -> bool {
@@ -380,28 +380,28 @@ impl Core {
         lasts
     }
 
-    /// Logs a problem that may last.
+    /// Logs a problem that may persist.
     pub(super) fn warn(&mut self, problem: &'static str, reason: &str, now: Monotonic) {
-        if self.is_news(problem, reason, now) {
+        if self.should_log(problem, reason, now) {
             tracing::warn!(app = %self.app, reason, "{problem}");
         }
     }
 
-    /// The same for an app that does not do what was ordered.
+    /// Like `warn`, for an app that is not in its ordered state.
     pub(super) fn error(&mut self, problem: &'static str, reason: &str, now: Monotonic) {
-        if self.is_news(problem, reason, now) {
+        if self.should_log(problem, reason, now) {
             tracing::error!(app = %self.app, reason, "{problem}");
         }
     }
 
-    /// Whether to log it: once for each reason, and again after a while.
-    fn is_news(&mut self, problem: &'static str, reason: &str, now: Monotonic) -> bool {
+    /// Whether to log the problem: once for each reason, and again after `LOG_AGAIN_AFTER`.
+    fn should_log(&mut self, problem: &'static str, reason: &str, now: Monotonic) -> bool {
         let last = self.logged.get(problem);
-        let is_news = last.is_none_or(|(known, at)| known != reason || now.since(*at) >= LOG_AGAIN_AFTER);
-        if is_news {
+        let should_log = last.is_none_or(|(known, at)| known != reason || now.since(*at) >= LOG_AGAIN_AFTER);
+        if should_log {
             self.logged.insert(problem, (reason.to_owned(), now));
         }
-        is_news
+        should_log
     }
 
     fn turn_of(&self, state: &ClusterState) -> Option<Turn> {

@@ -1,5 +1,5 @@
-//! The ledger: what this node is about to do, and for which order. It is on disk before each effect. After a
-//! crash it tells what may have begun; the result is always observed, never assumed.
+//! The ledger records what this node is about to do, and for which order. It is written to disk before each effect.
+//! After a crash it shows what may have started; the result is always observed, never assumed.
 
 use super::action::{Authority, Effect};
 use crate::driver::{Measured, Method, RollbackStrategy};
@@ -7,19 +7,18 @@ use crate::ids::{BootNonce, Generation, RolloutId};
 use crate::state::rollout::{Accident, TriedStrategy};
 use serde::{Deserialize, Serialize};
 
-/// One app's ledger. The default is that of an app which was never touched.
+/// One app's ledger. The default describes an app that was never touched.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LedgerEntry {
-    /// An earlier ledger was unreadable: orders up to this generation may have begun.
+    /// An earlier ledger was unreadable, so orders up to this generation may have started.
     pub lost_up_to: Option<Generation>,
-    /// The newest trial installation.
     pub trial: Option<Trial>,
-    /// The newest ordered revert.
+    /// The latest ordered rollback.
     #[serde(rename = "way_back")]
     pub rollback: Option<Rollback>,
-    /// The newest revert without contact to a leader.
+    /// The latest rollback without contact with a leader.
     pub orphan: Option<OrphanRevert>,
-    /// The number of the newest `node repair` that was carried out.
+    /// The number of the latest `node repair` that was carried out.
     pub repaired: u64,
 }
 
@@ -34,25 +33,25 @@ impl LedgerEntry {
         self.rollback.as_ref().filter(|back| back.generation == generation).map(|back| &back.fallback)
     }
 
-    /// How far this node came when it reverted by itself in this rollout.
+    /// The progress of this node's orphan rollback in this rollout.
     #[must_use]
     pub fn orphaned(&self, rollout: RolloutId) -> Option<&RollbackProgress> {
         self.orphan.as_ref().filter(|orphan| orphan.rollout == rollout).map(|orphan| &orphan.fallback)
     }
 
-    /// Whether this VM boot was healthy before the rollout and has since been upgraded and reverted by relup,
+    /// Whether this VM boot was healthy before the rollout and has since been upgraded and rolled back by relup, either
     /// by order or as an orphan.
     #[must_use]
     pub fn went_back_hot(&self, rollout: RolloutId, boot: &BootNonce) -> bool {
         let Some(trial) = self.trial_of(rollout) else { return false };
         let ordered = self.rollback.as_ref().filter(|back| back.generation > trial.generation);
-        let ladders = ordered.map(|back| &back.fallback).into_iter().chain(self.orphaned(rollout));
+        let rollbacks = ordered.map(|back| &back.fallback).into_iter().chain(self.orphaned(rollout));
         trial.was_healthy
             && trial.boot_before.as_ref() == Some(boot)
-            && ladders.into_iter().any(|fallback| fallback.took(RollbackStrategy::RelupDown))
+            && rollbacks.into_iter().any(|fallback| fallback.took(RollbackStrategy::RelupDown))
     }
 
-    /// Whether an order of this generation may have begun without a note.
+    /// Whether an order of this generation may have started without being recorded.
     #[must_use]
     pub fn lost(&self, generation: Generation) -> bool {
         self.lost_up_to.is_some_and(|lost| generation <= lost)
@@ -67,7 +66,7 @@ impl LedgerEntry {
         match effect {
             Effect::Install { trial, .. } => {
                 entry.trial = Some(trial.clone());
-                // A node that goes forward is no orphan any more, and must not resume that revert later.
+                // A node that moves forward stops being an orphan, and must not resume that rollback later.
                 entry.orphan = None;
             }
             Effect::Commit { .. } => entry.orphan = None,
@@ -80,9 +79,9 @@ impl LedgerEntry {
                 }
             },
             Effect::Repair { ordered: Some(count), .. } => entry.repaired = *count,
-            // An app of this name may come again.
+            // An app with this name may be created again.
             Effect::Retire { .. } => return Self { lost_up_to: entry.lost_up_to, ..Self::default() },
-            // Which life serves is in the host's own record, which a reboot removes together with the lives.
+            // The host keeps its own record of which instance is serving. A reboot clears it along with the instances.
             Effect::HandOver { .. } | Effect::SwapSlots | Effect::EndOld => {}
             Effect::Repair { ordered: None, .. } | Effect::Start | Effect::Stop => {}
         }
@@ -90,12 +89,12 @@ impl LedgerEntry {
     }
 }
 
-/// An installation that was begun.
+/// An installation that has been started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trial {
     pub rollout: RolloutId,
     pub generation: Generation,
-    /// Rises above 1 only after the decision to commit.
+    /// Exceeds 1 only after the commit is decided.
     pub attempt: u32,
     /// Earlier attempts under the same order and host boot in which the app did not stay up.
     #[serde(default)]
@@ -105,34 +104,34 @@ pub struct Trial {
     /// The VM boot before the installation.
     #[serde(rename = "life_before")]
     pub boot_before: Option<BootNonce>,
-    /// Whether the app was healthy before this rollout installed anything. Unknown counts as no.
+    /// Whether the app was healthy before this rollout installed anything. False if its health was unknown.
     #[serde(default)]
     pub was_healthy: bool,
-    /// The host boot in which it began.
+    /// The host boot in which the installation started.
     pub host_boot: String,
     pub progress: TrialProgress,
-    /// Cost of the installation for the app's processes, if measured.
+    /// The installation's impact on the app's processes, if measured.
     #[serde(default)]
     pub measured: Option<Box<Measured>>,
 }
 
-/// How far an installation is known to have come.
+/// The known progress of an installation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TrialProgress {
-    /// About to begin. Whether it did, and how it ended, must be observed.
+    /// About to start. Only an observation shows whether it did, and how it ended.
     Begun,
     /// The driver reported an error.
     Failed {
         reason: String,
-        /// Set if the error says something about the host, not the release.
+        /// Set if the host caused the error, not the release.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         accident: Option<Accident>,
     },
-    /// This VM boot ran the new version entirely.
+    /// This VM boot ran only the new version.
     Verified { boot_nonce: BootNonce },
 }
 
-/// A revert by order.
+/// A rollback ordered by the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollback {
     pub generation: Generation,
@@ -140,7 +139,7 @@ pub struct Rollback {
     pub fallback: RollbackProgress,
 }
 
-/// A revert that a node without contact began by itself.
+/// A rollback that a node started on its own after losing contact with the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrphanRevert {
     pub rollout: RolloutId,
@@ -148,24 +147,24 @@ pub struct OrphanRevert {
     pub fallback: RollbackProgress,
 }
 
-/// Progress of a revert through its rungs, from the gentlest to the last.
+/// The progress of a rollback through its strategies, least disruptive first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackProgress {
-    /// The rung that was about to begin last.
+    /// The most recent strategy that was about to start.
     pub begun: Option<RollbackStrategy>,
     /// The driver reported success for `begun`.
     pub ended: bool,
-    /// Failed rungs, one entry per attempt.
+    /// The failed strategies, one entry per attempt.
     pub tried: Vec<TriedStrategy>,
 }
 
 impl RollbackProgress {
-    /// Whether this rung may have begun.
+    /// Whether this strategy may have started.
     fn took(&self, strategy: RollbackStrategy) -> bool {
         self.begun == Some(strategy) || self.tried.iter().any(|tried| tried.strategy == strategy)
     }
 
-    /// Whether this rung has failed too often to be tried again.
+    /// Whether this strategy has used up its attempts.
     #[must_use]
     pub fn is_spent(&self, strategy: RollbackStrategy) -> bool {
         self.tried.iter().filter(|tried| tried.strategy == strategy).count() >= strategy.tries()

@@ -1,5 +1,5 @@
-//! What an agent remembers while its process runs, and its delays between attempts. Losing it costs only
-//! time: everything that must survive is in the ledger, on the host or in the replicated state.
+//! An agent's in-memory state and retry delays. Losing them only costs time: everything that must survive is in the
+//! ledger, on the host or in the replicated state.
 
 use super::action::{Action, Attempt, Effect};
 use crate::clock::Monotonic;
@@ -20,10 +20,10 @@ pub struct Announcement {
     pub differs: BTreeSet<String>,
 }
 
-/// Processes that run old code.
+/// Processes that are still running old code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lingering {
-    /// When the wait began.
+    /// When the wait started.
     pub since: Monotonic,
     /// From the latest check.
     pub processes: Vec<String>,
@@ -34,21 +34,20 @@ pub struct Lingering {
 pub struct Memory {
     /// The order that `announced` and the fields from `placed` on belong to.
     generation: Option<Generation>,
-    /// Earlier health rounds do not count towards a bake. Set when the agent starts, and when a new version
-    /// or VM boot is verified.
+    /// Health checks before this time do not count toward a bake. Set when the agent starts, and when a new version or
+    /// VM boot is verified.
     pub judge_from: Monotonic,
-    /// The driver's liveness has shown the verified VM boot, so from now on it alone tells whether that VM is
-    /// gone.
+    /// The driver's liveness has reported the verified VM boot, so liveness alone determines whether that VM is gone.
     pub boot_seen: bool,
-    /// When the current life last got the connections.
+    /// When traffic was last switched to the current instance.
     pub handed_over: Monotonic,
-    /// The life beside has had no connections since the last effect.
+    /// The old instance has had no connections since the last effect.
     pub old_is_idle: bool,
-    /// Observations in a row that could not tell what runs.
+    /// Consecutive observations that could not determine what is running.
     pub unknown_observations: u32,
     /// From the latest successful observation.
     pub last_permanent: Option<Revision>,
-    /// From the latest observation that saw what runs.
+    /// From the latest observation that found a running version.
     pub last_running: Option<Revision>,
     /// The app was seen running since this process started, or since it was stopped by order.
     pub seen_up: bool,
@@ -56,38 +55,37 @@ pub struct Memory {
     pub stays_stopped: bool,
     /// The app was stopped by order, and has not run since.
     pub was_stopped: bool,
-    /// Failed starts in a row.
+    /// Consecutive failed starts.
     pub start_failures: u32,
-    /// Set if the last failed start or installation says something about the host, not the release.
+    /// Set if the host, not the release, caused the last failed start or installation.
     pub accident: Option<Accident>,
     /// Kept until the state shows it, or another order arrives.
     pub announced: Option<Announcement>,
-    /// The rollout for which the cluster knows that this node reverted by itself.
+    /// The rollout whose orphan rollback has been reported to the cluster.
     pub orphan_reported: Option<RolloutId>,
-    /// The release is below the release root.
+    /// The release is in the release root.
     pub placed: bool,
     /// Why the last attempt to fetch the release failed.
     pub cannot_fetch: Option<String>,
     /// Failed attempts to place the release, for reasons on this host.
     pub place_failures: u32,
-    /// Why placing the release was given up.
+    /// Why the agent gave up placing the release.
     pub place_failed: Option<String>,
-    /// Results of preflight.
     pub checks: Option<Vec<Check>>,
     /// The driver reported a successful installation.
     pub installed: bool,
-    /// Why the VM does not run the new version entirely.
+    /// Why verification of the new version failed.
     pub verify_failed: Option<Cause>,
-    /// Times in a row that this host refused a rung of the revert.
+    /// The number of consecutive times that this host refused to start a rollback strategy.
     pub strategy_refusals: u32,
-    /// The VM boot in which no process runs old code any more.
+    /// The VM boot in which old code has been drained.
     pub drained: Option<BootNonce>,
     pub lingering: Option<Lingering>,
     /// Why old code cannot be drained.
     pub drain_failed: Option<Cause>,
-    /// The app was stopped for good.
+    /// The app was stopped permanently.
     pub retired: bool,
-    /// The last report that the cluster accepted, or rejected for good.
+    /// The last report that the cluster accepted or permanently rejected.
     pub answered: Option<Report>,
 }
 
@@ -146,7 +144,7 @@ impl Memory {
         self.orphan_reported = old.orphan_reported;
     }
 
-    /// Health is judged anew from `now` on, for a new version or VM boot.
+    /// Discards health results from before `now`, for a new version or VM boot.
     pub const fn judge_afresh(&mut self, now: Monotonic) {
         self.judge_from = now;
         self.boot_seen = false;
@@ -155,12 +153,12 @@ impl Memory {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
-    /// Requests to the cluster: cheap, and a new leader waits for them.
+    /// Requests to the cluster. They are cheap, and a new leader is waiting for them.
     Cluster,
     Observe,
     Place,
     Effect,
-    /// Steps between two lives. They follow an installation at once.
+    /// The steps of an overlap, which follow an installation immediately.
     Slots,
     Prove,
     Repair,
@@ -197,8 +195,8 @@ impl Kind {
         }
     }
 
-    /// First and longest delay. A lost leader is replaced within a second or two, so requests to the cluster
-    /// pause only for a fraction of that.
+    /// The initial and maximum delay. A lost leader is replaced within a second or two, so requests to the cluster back
+    /// off for only a fraction of that.
     const fn delays(self) -> (Duration, Duration) {
         match self {
             Self::Cluster => (Duration::from_millis(20), Duration::from_millis(250)),
@@ -211,7 +209,7 @@ impl Kind {
     }
 }
 
-/// Per kind: failures in a row, and the end of the delay.
+/// For each kind, the number of consecutive failures and the end of the delay.
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     failures: BTreeMap<Kind, (u32, Monotonic)>,
@@ -233,7 +231,7 @@ impl Backoff {
         self.failures.remove(&kind);
     }
 
-    /// After a new order every kind starts at once, except repairs and starts: those delays protect the app.
+    /// A new order resets all delays except those for repairs and starts, which protect the app.
     pub(super) fn clear(&mut self) {
         self.failures.retain(|kind, _| matches!(kind, Kind::Start | Kind::Repair));
     }

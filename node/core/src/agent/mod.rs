@@ -1,4 +1,4 @@
-//! The deciding half of an agent: what one app on one node needs next. The daemon's half carries it out.
+//! The agent's decision logic: what one app on one node needs next. The daemon carries out the decisions.
 
 pub mod action;
 pub mod core;
@@ -13,26 +13,26 @@ use crate::ids::AppName;
 use crate::state::release::ReleaseId;
 use std::time::Duration;
 
-/// The cluster or this host could not answer. That says nothing about the app, so the agent tries again.
+/// The cluster or this host did not respond. This says nothing about the app, so the agent retries.
 #[derive(Debug, thiserror::Error)]
 pub enum ContextError {
-    #[error("no leader with a quorum answered: {reason}")]
+    #[error("no response from a leader with a quorum: {reason}")]
     NoQuorum { reason: String },
     #[error("cannot fetch release {release}: {reason}")]
     Fetch { release: ReleaseId, reason: String },
-    #[error("cannot work on app {app} here: {reason}")]
+    #[error("cannot manage app {app} on this node: {reason}")]
     Open { app: AppName, reason: String },
 }
 
-/// What an agent tells of an ailing app, for whoever looks at it. `None`: that is over.
+/// A problem with an app, which the agent reports for display to operators. `None` clears it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// The health check that has failed, with its answer.
+    /// The failed health check and its result.
     Health(Option<String>),
-    /// The step that has failed.
+    /// The step that failed.
     Step(Option<String>),
-    /// The app went down while relupd did nothing to it.
+    /// The app stopped without relupd stopping it.
     Crashed,
-    /// In how much time a step is tried again.
+    /// The time until a step is retried.
     Retry(Option<Duration>),
 }

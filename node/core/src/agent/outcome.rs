@@ -1,4 +1,4 @@
-//! Results of actions, and how they change what an agent knows.
+//! The results of actions, and how they update an agent's state.
 
 use super::ContextError;
 use super::action::{Action, Attempt, Authority, Effect};
@@ -16,10 +16,10 @@ use crate::spec::ServiceKind;
 use crate::state::Outcome;
 use crate::state::rollout::{Accident, Cause, TriedStrategy};
 
-/// Failed attempts to place a release before the node reports that it cannot.
+/// The number of failed attempts to place a release before the node reports a failure.
 const PLACE_ATTEMPTS: u32 = 3;
 
-/// Retries, over a few seconds, of a rung that this host refused. After that the rung counts as tried.
+/// The number of retries, over a few seconds, when this host refuses a rollback strategy. After that it has failed.
 const STRATEGY_ATTEMPTS: u32 = 5;
 
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub enum Ended {
 }
 
 impl Ended {
-    /// What went wrong on this host.
+    /// The error that occurred on this host, if any.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         match self {
@@ -52,19 +52,19 @@ impl Ended {
 /// Why a release could not be placed.
 #[derive(Debug, thiserror::Error)]
 pub enum PlaceError {
-    /// The cluster's problem, not the node's. The node retries, and tells the leader why it is late.
+    /// The cluster's problem, not the node's. The node retries, and reports the reason for the delay to the leader.
     #[error(transparent)]
     Fetch(ContextError),
     #[error(transparent)]
     Driver(DriverError),
 }
 
-/// What to do after a result was taken in.
+/// What to do after a result has been processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct FollowUp {
-    /// The ledger changed and should be written. If that fails, nothing is lost: the next effect writes it,
-    /// and after a crash the effect counts as interrupted.
+    /// The ledger changed and should be written. A failed write loses nothing: the next effect writes it, and after a
+    /// crash the effect is treated as interrupted.
     pub store: bool,
     /// A new version was verified or seen; its health should be checked now.
     pub prompt_health: bool,
@@ -76,7 +76,7 @@ impl FollowUp {
 }
 
 impl Core {
-    /// Takes in the result of an action that ran from `began` to `now`.
+    /// Processes the result of an action that ran from `began` to `now`.
     pub fn take_in(&mut self, action: &Action, ended: Ended, began: Monotonic, now: Monotonic) -> FollowUp {
         match (action, ended) {
             (_, Ended::Observed(seen)) => return self.saw(seen, began, now),
@@ -90,7 +90,7 @@ impl Core {
             (Action::Attempt(Attempt::Verify { trial, boot, .. }), Ended::Proved(result)) => {
                 return self.verified(trial, boot, result, now);
             }
-            // Only `Verify` ends with a proof.
+            // Only `Verify` returns this result.
             (_, Ended::Proved(_)) => {}
             (Action::Effect(Effect::RollBack { strategy, by, .. }), Ended::Done(result)) => {
                 return self.tried_strategy(*strategy, *by, result, now);
@@ -102,7 +102,7 @@ impl Core {
                     self.memory.handed_over = now;
                 }
                 if matches!(action, Action::Effect(Effect::Stop)) {
-                    // As after a reboot, an order may be the first to need it again.
+                    // As after a reboot, an order may be the next thing that needs the app started.
                     self.memory.seen_up &= result.is_err();
                     self.memory.was_stopped |= result.is_ok();
                 }
@@ -136,14 +136,14 @@ impl Core {
                 self.backoff.succeeded(Kind::Repair);
             }
         }
-        // Health of one version says nothing about the next one.
+        // One version's health says nothing about the next.
         let ran = seen.version().cloned().and_then(|runs| self.memory.last_running.replace(runs));
         let changed = ran.is_some() && ran != self.memory.last_running;
         if changed {
             self.memory.judge_afresh(now);
         }
-        // The VM died or came up during the observation, which may show the state before that. Nothing else
-        // would trigger another look for a long time.
+        // If the VM stopped or started during the observation, the result may be stale, and nothing else would trigger
+        // another observation for a long time.
         self.observation = (began >= self.up_since).then_some((seen, began));
         self.just_looked = true;
         FollowUp { store: false, prompt_health: changed }
@@ -183,12 +183,12 @@ impl Core {
                 self.backoff.succeeded(Kind::Place);
             }
             Err(error @ (DriverError::Refused { .. } | DriverError::Failed { .. })) => {
-                let remedy = "see the daemon's log on this node, then plan again".to_owned();
+                let remedy = "check the daemon log on this node, then plan again".to_owned();
                 let result = CheckResult::Failed { reason: chain(&error), remedy };
                 self.memory.checks = Some(vec![Check { name: "preflight".to_owned(), result }]);
             }
             Err(error) => {
-                self.warn("preflight was interrupted; trying again", &chain(&error), now);
+                self.warn("preflight was interrupted; retrying", &chain(&error), now);
                 self.backoff.failed(Kind::Place, now);
             }
         }
@@ -209,7 +209,7 @@ impl Core {
                 self.memory.drain_failed = Some(quote(&error));
             }
             Err(error) => {
-                self.warn("cannot drain old code yet; trying again", &chain(&error), now);
+                self.warn("cannot drain old code; retrying", &chain(&error), now);
                 self.backoff.failed(Kind::Prove, now);
                 self.observation = None;
             }
@@ -219,7 +219,7 @@ impl Core {
     fn drained_old(&mut self, result: Result<(), DriverError>, now: Monotonic) {
         self.memory.old_is_idle = result.is_ok();
         if let Err(error) = result {
-            self.warn("cannot ask the old life for its connections; trying again", &chain(&error), now);
+            self.warn("cannot count the old instance's connections; retrying", &chain(&error), now);
             self.backoff.failed(Kind::Prove, now);
             // It may have died.
             self.observation = None;
@@ -230,14 +230,14 @@ impl Core {
         let outcome = match answer {
             Ok(outcome) => outcome,
             Err(error) => {
-                tracing::debug!(app = %self.app, error = chain(&error), "cannot reach the cluster; trying again");
+                tracing::debug!(app = %self.app, error = chain(&error), "cannot reach the cluster; retrying");
                 self.backoff.failed(Kind::Cluster, now);
                 return;
             }
         };
         self.backoff.succeeded(Kind::Cluster);
         if let Err(rejection) = outcome {
-            // Rejected for good: a newer order or decision is on its way to this node.
+            // The rejection is final: a newer order or decision is on its way to this node.
             tracing::debug!(app = %self.app, %rejection, "the cluster rejected the report");
         }
         match action {
@@ -254,16 +254,16 @@ impl Core {
     }
 
     fn installed(&mut self, trial: &Trial, result: Result<(), DriverError>, now: Monotonic) -> FollowUp {
-        // Whatever the result, the same installation is tried again only after a delay.
+        // Regardless of the result, the same installation is retried only after a delay.
         self.backoff.failed(Kind::Effect, now);
         match result {
             Ok(()) => {
                 self.memory.installed = true;
                 FollowUp::NOTHING
             }
-            // It may still succeed; the next observation tells.
+            // It may still succeed; the next observation will show.
             Err(error @ DriverError::TimedOut { .. }) => {
-                self.warn("the installation takes longer than expected", &chain(&error), now);
+                self.warn("the installation is taking longer than expected", &chain(&error), now);
                 FollowUp::NOTHING
             }
             Err(error) => {
@@ -298,7 +298,7 @@ impl Core {
                 FollowUp::NOTHING
             }
             Err(error) => {
-                self.warn("cannot verify the new version yet; trying again", &chain(&error), now);
+                self.warn("cannot verify the new version; retrying", &chain(&error), now);
                 self.backoff.failed(Kind::Prove, now);
                 self.observation = None;
                 FollowUp::NOTHING
@@ -319,19 +319,19 @@ impl Core {
         };
         let Some(fallback) = fallback else { return FollowUp::NOTHING };
         match result {
-            // Not worth an fsync: without it the rung counts as interrupted, and the node is observed anyway.
+            // Not worth an fsync: if this is lost, the strategy is treated as interrupted and the node observed anyway.
             Ok(()) => {
                 fallback.ended = true;
-                // A version that starts and dies again must not restart without a pause.
+                // A version that crashes after starting must not be restarted without a delay.
                 if fallback.tried.iter().any(|tried| tried.strategy == strategy) {
                     self.backoff.failed(Kind::Effect, now);
                 }
                 FollowUp::NOTHING
             }
-            // The rung did not begin. If it counted as interrupted, a relup down would be skipped and the
-            // next rung would restart the app.
+            // The strategy never started. Treating it as interrupted would skip a relup down, and the next strategy
+            // would restart the app.
             Err(error) if error.is_transient() && self.memory.strategy_refusals < STRATEGY_ATTEMPTS => {
-                tracing::warn!(app = %self.app, %strategy, error = chain(&error), "this host refuses to revert; trying again");
+                tracing::warn!(app = %self.app, %strategy, error = chain(&error), "rollback refused; retrying");
                 fallback.begun = None;
                 self.memory.strategy_refusals += 1;
                 self.backoff.failed(Kind::Effect, now);
@@ -339,7 +339,7 @@ impl Core {
             }
             Err(error) => {
                 let reason = chain(&error);
-                tracing::warn!(app = %self.app, %strategy, reason, "could not revert in this way");
+                tracing::warn!(app = %self.app, %strategy, reason, "rollback strategy failed");
                 fallback.begun = None;
                 fallback.tried.push(TriedStrategy { strategy, reason });
                 if !fallback.is_spent(strategy) {
@@ -350,17 +350,17 @@ impl Core {
         }
     }
 
-    /// Why the error would have hit any other release, too; `None` if it may be the release.
+    /// Why any other release would have hit the same error, or `None` if the release may be the cause.
     fn accident(&self, method: Method, error: &DriverError) -> Option<Accident> {
-        let untold = method != Method::Hot && matches!(self.spec.service, ServiceKind::Systemd { .. });
+        let is_opaque = method != Method::Hot && matches!(self.spec.service, ServiceKind::Systemd { .. });
         match error {
             error if error.is_transient() => Some(Accident::Host),
             DriverError::Refused { .. } => Some(Accident::NotBegun),
-            error => Accident::from_message(&chain(error)).or(untold.then_some(Accident::Untold)),
+            error => Accident::from_message(&chain(error)).or(is_opaque.then_some(Accident::Untold)),
         }
     }
 
-    /// A start counts as failed until the app has stayed up for a while.
+    /// A start is treated as failed until the app has stayed up for a while.
     fn started(&mut self, result: Result<(), DriverError>, now: Monotonic) {
         self.backoff.failed(Kind::Start, now);
         self.memory.start_failures = self.memory.start_failures.saturating_add(1);
@@ -370,23 +370,21 @@ impl Core {
         }
     }
 
-    /// Delays the next attempt, also after success: if the same effect is due again, it did not last.
+    /// Delays the next attempt even after a success: if the same effect is needed again, it did not last.
     fn done(&mut self, action: &Action, result: Result<(), DriverError>, now: Monotonic) {
         self.backoff.failed(Kind::of(action), now);
         if matches!(action, Action::Effect(Effect::Repair { .. })) {
-            // The repair may have removed what stood in the way.
+            // The repair may have removed the obstacle.
             self.memory.place_failed = None;
         }
         self.memory.stays_stopped |= result.is_ok() && matches!(action, Action::Effect(Effect::Stop));
         self.memory.retired |= result.is_ok() && matches!(action, Action::Effect(Effect::Retire { .. }));
         let problem = match action {
-            Action::Effect(Effect::Commit { .. }) => "cannot make the release permanent; trying again",
-            Action::Effect(Effect::Repair { .. }) => "cannot repair the app; trying again",
-            Action::Effect(Effect::HandOver { .. }) => "cannot hand the connections over; trying again",
-            Action::Effect(Effect::SwapSlots | Effect::EndOld) => {
-                "cannot end the app's second life; trying again"
-            }
-            _ => "cannot stop the app; trying again",
+            Action::Effect(Effect::Commit { .. }) => "cannot make the release permanent; retrying",
+            Action::Effect(Effect::Repair { .. }) => "cannot repair the app; retrying",
+            Action::Effect(Effect::HandOver { .. }) => "cannot switch traffic; retrying",
+            Action::Effect(Effect::SwapSlots | Effect::EndOld) => "cannot stop the second instance; retrying",
+            _ => "cannot stop the app; retrying",
         };
         match result {
             Ok(()) => drop(self.logged.remove(problem)),
@@ -395,7 +393,7 @@ impl Core {
     }
 }
 
-/// For errors of a running VM, whose answer is complete.
+/// For errors from a running VM, whose message is complete.
 fn quote(error: &DriverError) -> Cause {
     let accident =
         if error.is_transient() { Some(Accident::Host) } else { Accident::from_message(&chain(error)) };
@@ -411,7 +409,7 @@ mod tests {
     use crate::samples::{node, spec, version};
 
     #[test]
-    fn a_refused_rung_is_retried_for_a_while_and_a_failed_one_is_not() {
+    fn a_refused_strategy_is_retried_for_a_while_and_a_failed_one_is_not() {
         let now = Monotonic::default();
         let fallback =
             RollbackProgress { begun: Some(RollbackStrategy::Restart), ..RollbackProgress::default() };

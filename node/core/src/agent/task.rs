@@ -1,5 +1,5 @@
-//! What a host does about a task that it was ordered to run. A task begins once: whatever interrupts it, the host looks
-//! for its end, and says so if there is none.
+//! Decides what a host does with a task that it was ordered to run. A task starts only once: after any interruption,
+//! the host looks for its result, and reports it as unknown if there is none.
 
 use crate::ids::{AppName, CommandId, NodeId};
 use crate::state::ClusterState;
@@ -7,10 +7,10 @@ use crate::state::rollout::Phase;
 use crate::state::task::TaskEnd;
 use serde::{Deserialize, Serialize};
 
-/// What is left of a task on its host.
+/// What the host can find of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Trace {
-    /// It has not begun, or its trace is lost.
+    /// The task has not started, or its trace is lost.
     None,
     Running,
     Ended {
@@ -21,22 +21,22 @@ pub enum Trace {
 /// What the host does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TaskStep {
-    /// Ask a leader whether the order still stands, note it on disk, then begin.
+    /// Confirm the order with a leader, record it on disk, then start the task.
     Begin,
-    /// Look again after a while, and report the output.
+    /// Poll the task and report its output.
     Watch,
-    /// The rollout is over, so the task has to end.
+    /// The rollout has ended, so the task must be stopped.
     End,
     Report(TaskEnd),
 }
 
-/// The order of this app to this node.
+/// The id of the app's task order for this node, if any.
 #[must_use]
 pub fn order(state: &ClusterState, app: &AppName, node: NodeId) -> Option<CommandId> {
     state.apps.get(app)?.task.as_ref().filter(|order| order.node == node).map(|order| order.id)
 }
 
-/// Whether the rollout still waits for the task with this id.
+/// Whether the rollout is still waiting for the task with this id.
 #[must_use]
 pub fn is_wanted(state: &ClusterState, app: &AppName, id: CommandId) -> bool {
     let order = state.apps.get(app).and_then(|app| app.task.as_ref()).filter(|order| order.id == id);
@@ -44,7 +44,7 @@ pub fn is_wanted(state: &ClusterState, app: &AppName, id: CommandId) -> bool {
     rollout.is_some_and(|rollout| rollout.phase == Phase::Preparing)
 }
 
-/// PURE. `noted`: the host's disk says that the task has begun, or is about to.
+/// `noted` is true if the host has recorded on disk that the task has started, or is about to.
 #[must_use]
 pub fn next(is_wanted: bool, noted: bool, trace: &Trace) -> TaskStep {
     match trace {
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_begins_once() {
+    fn a_task_starts_once() {
         assert_eq!(next(true, false, &Trace::None), TaskStep::Begin);
         assert_eq!(next(true, true, &Trace::None), TaskStep::Report(TaskEnd::Unknown), "it was interrupted");
         assert_eq!(next(true, true, &Trace::Running), TaskStep::Watch);
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_ends_with_its_rollout() {
+    fn a_task_stops_with_its_rollout() {
         assert_eq!(next(false, true, &Trace::Running), TaskStep::End);
         assert_eq!(next(false, false, &Trace::None), TaskStep::Report(TaskEnd::NotBegun));
     }

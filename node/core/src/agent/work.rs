@@ -1,6 +1,5 @@
-//! The order of an agent's work (S4): a linearizable read confirms an effect, the ledger notes it, it runs,
-//! and its result is stored. No I/O here: the daemon and the simulator carry out one task at a time and
-//! report back.
+//! Sequences an agent's work (S4): an effect is confirmed by a linearizable read, recorded in the ledger and run, and
+//! then its result is stored. Does no I/O: the daemon and the simulator run one task at a time and report back.
 
 use super::action::{Action, Attempt, Effect};
 use super::core::{Core, PATIENCE, REDECIDE_EVERY, Scheduled, Snapshot};
@@ -32,7 +31,7 @@ enum Current {
     Left,
 }
 
-/// A task to carry out. It may be dropped before its end if the next call says so.
+/// A task to run. A later call may cancel it before it finishes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Task {
     /// Ask a leader to prove its quorum with a linearizable read.
@@ -59,9 +58,9 @@ pub enum NextTask {
     Continue,
     /// No task for now.
     Rest,
-    /// Drop the current task and begin this one.
+    /// Cancel the current task and start this one.
     Begin(Task),
-    /// The app is no longer placed here, or has to be opened again.
+    /// The app is not placed on this node, or has to be reopened.
     Leave,
 }
 
@@ -76,7 +75,7 @@ impl Work {
         &self.core
     }
 
-    /// When to call `look` even if nothing is pushed.
+    /// When to call `look` even if no input changes.
     #[must_use]
     pub fn due(&self) -> Option<Monotonic> {
         match &self.current {
@@ -87,13 +86,13 @@ impl Work {
         }
     }
 
-    /// Whether it changes something on its host, or is about to.
+    /// Whether the agent is changing its host, or is about to.
     #[must_use]
     pub const fn is_changing(&self) -> bool {
         matches!(self.current, Current::Note { .. } | Current::Effect { .. })
     }
 
-    /// Whether the app has to be opened again, if it is still placed here.
+    /// Whether the app has to be reopened, if it is still placed on this node.
     #[must_use]
     pub const fn has_left(&self) -> bool {
         matches!(self.current, Current::Left)
@@ -105,12 +104,12 @@ impl Work {
         std::mem::take(&mut self.prompts_health)
     }
 
-    /// Call this when something was pushed or `due` has passed.
+    /// Call this when an input has changed or `due` has passed.
     pub fn look(&mut self, snapshot: &Snapshot) -> NextTask {
         let now = snapshot.now;
         match &mut self.current {
             Current::Rest { .. } => self.decide(snapshot),
-            // Attempts are dropped as soon as the decision changes.
+            // Attempts are canceled as soon as the decision changes.
             Current::Confirm { action, until } | Current::Attempt { action, until, .. } => {
                 self.core.refresh(snapshot);
                 if self.core.next(snapshot).as_ref() == Some(&*action) {
@@ -126,7 +125,7 @@ impl Work {
                 if cut_off_at.is_none_or(|at| now < at) {
                     return NextTask::Continue;
                 }
-                tracing::warn!(app = %self.core.app, action = effect.name(), "cut off by a newer order");
+                tracing::warn!(app = %self.core.app, action = effect.name(), "interrupted by a newer order");
                 self.core.acted();
                 self.decide(snapshot)
             }
@@ -167,7 +166,7 @@ impl Work {
                 self.core.acted();
                 self.take_in(&effect.into(), ended, began, snapshot)
             }
-            // If the write failed, the next note writes the ledger.
+            // If the write failed, the next effect writes the ledger.
             (Current::Store, TaskResult::Written(_)) => self.decide(snapshot),
             (current, _) => {
                 self.current = current;
@@ -215,24 +214,23 @@ impl Work {
         }
     }
 
-    /// A rollout keeps what it started with: a changed spec or a raised format takes effect between rollouts.
+    /// A changed spec or a raised format takes effect between rollouts, never during one.
     fn is_outdated(&self, state: &ClusterState) -> bool {
         let is_in_rollout = state.apps.get(&self.core.app).is_none_or(|app| app.rollout.is_some());
         self.core.spec_changed(state) || (!is_in_rollout && state.format != self.format)
     }
 
-    /// Begins a noted effect. `earlier` is the ledger without that note.
+    /// Starts a recorded effect. `earlier` is the ledger without that record.
     fn act(&mut self, effect: Effect, earlier: LedgerEntry, snapshot: &Snapshot) -> NextTask {
         if self.core.may_begin(&effect, &snapshot.state) {
             let task = Task::Effect(effect.clone());
-            // An effect without an order may begin even though a newer order has arrived, but its time is
-            // limited from now on.
+            // An effect without an order may start even if a newer order has arrived, but only gets a limited time.
             let is_overruled = self.core.is_overruled(&snapshot.state);
             let cut_off_at = is_overruled.then_some(snapshot.now + PATIENCE);
             self.current = Current::Effect { effect, began: snapshot.now, cut_off_at };
             return NextTask::Begin(task);
         }
-        tracing::info!(app = %self.core.app, action = effect.name(), "not begun, because a newer order arrived");
+        tracing::info!(app = %self.core.app, action = effect.name(), "not started because a newer order arrived");
         if self.core.withdraw(&effect, earlier) { self.store() } else { self.decide(snapshot) }
     }
 

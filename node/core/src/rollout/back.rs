@@ -1,8 +1,7 @@
-//! Reverting a rollout: touched nodes only, failed nodes first, then the newest. A revert is never turned
-//! round.
+//! Rolls back the nodes that a rollout touched: failed nodes first, then newest first. A rollback is never reversed.
 //!
-//! Turns: reverting, or installing again after the decision, takes a running app down. At most
-//! `max_in_flight` nodes do that at once, no matter when they return, and also after the rollout has ended.
+//! Rolling back, or reinstalling after the commit is decided, takes a running app down, so nodes take turns. At most
+//! `max_in_flight` nodes do so at once, regardless of when they reconnect, and even after the rollout has ended.
 
 use super::{Assessment, View, Waiting};
 use crate::format::Told;
@@ -24,28 +23,28 @@ pub(super) fn after_halt(view: &View<'_>, reason: &HaltReason) -> Assessment {
         | HaltReason::Orphaned { .. } => view.rollout.spec.upgrade.on_failure == OnFailure::Hold,
     };
     if hold {
-        return Assessment::decide(Decision::Hold { elsewhere: still_away(view) });
+        return Assessment::decide(Decision::Hold { elsewhere: not_rolled_back(view) });
     }
     let mut assessment = Assessment::decide(Decision::BeginReverting);
     order_reverts(view, &mut assessment);
-    if still_away(view).is_empty() {
+    if not_rolled_back(view).is_empty() {
         assessment.push(Decision::FinishReverting);
     }
     assessment
 }
 
 pub(super) fn revert(view: &View<'_>) -> Assessment {
-    let away = still_away(view);
+    let away = not_rolled_back(view);
     if away.is_empty() {
         return Assessment::decide(Decision::FinishReverting);
     }
     let overdue = view.elapsed.revert >= view.rollout.spec.upgrade.revert_deadline;
     let failed = |node: &NodeId| matches!(view.rollout.nodes[node].step, Step::RevertFailed { .. });
-    // With many nodes this takes long. So the deadline ends the wait only for nodes that make no progress.
+    // Rolling back many nodes takes a long time, so the deadline applies only to nodes that make no progress.
     let is_stuck = |node: &NodeId| failed(node) || is_given_up(view, *node);
     let mut assessment = Assessment::default();
     if away.iter().all(failed) || (overdue && away.iter().all(is_stuck)) {
-        // The order waits for nodes that return later.
+        // The order stays pending for nodes that reconnect later.
         for node in unordered(view) {
             assessment.push(Decision::Assign { node, order: Order::Revert });
         }
@@ -57,22 +56,22 @@ pub(super) fn revert(view: &View<'_>) -> Assessment {
     assessment
 }
 
-/// After the rollout has ended with `NeedsOperator`, nodes that return late still revert, in their turn.
+/// After the rollout has ended with `NeedsOperator`, nodes that reconnect late still take turns to roll back.
 pub(super) fn late_reverts(view: &View<'_>) -> Assessment {
     let mut assessment = Assessment::default();
     assign_turns(view, &view.rollout.touched_newest_first(), &[], &mut assessment);
     assessment
 }
 
-/// Touched nodes that have not reverted yet.
-fn still_away(view: &View<'_>) -> Vec<NodeId> {
+/// Touched nodes that have not rolled back yet.
+fn not_rolled_back(view: &View<'_>) -> Vec<NodeId> {
     let rollout = view.rollout;
     rollout.touched_newest_first().into_iter().filter(|node| !rollout.nodes[node].is_back()).collect()
 }
 
-/// Touched nodes without an order to revert.
+/// Touched nodes that have not been ordered to roll back.
 fn unordered(view: &View<'_>) -> Vec<NodeId> {
-    still_away(view)
+    not_rolled_back(view)
         .into_iter()
         .filter(|node| {
             !matches!(view.rollout.nodes[node].step, Step::Reverting { .. } | Step::RevertFailed { .. })
@@ -80,14 +79,14 @@ fn unordered(view: &View<'_>) -> Vec<NodeId> {
         .collect()
 }
 
-/// Orders all of them to revert at once, so that none goes on forward. They take turns, at most
-/// `max_in_flight` at a time, and a node out of reach holds up nobody.
+/// Orders all touched nodes to roll back at once, so that none continues its upgrade. They take turns, at most
+/// `max_in_flight` at a time, and an unreachable node does not block the others.
 fn order_reverts(view: &View<'_>, assessment: &mut Assessment) {
     let new = unordered(view);
     for node in &new {
         assessment.push(Decision::Assign { node: *node, order: Order::Revert });
     }
-    let away = still_away(view);
+    let away = not_rolled_back(view);
     for node in &away {
         if view.out_of_reach(*node) || view.rollout.nodes[node].step.is_in_flight() {
             assessment.wait(wait_of(view, *node));
@@ -117,8 +116,8 @@ fn strand(view: &View<'_>, node: NodeId) -> Stranded {
     Stranded { node, reason: Told::Fact(stuck), remedy: String::new() }
 }
 
-/// Takes turns away from nodes that made no use of them, and gives the next ones in the order of `nodes`.
-/// `coming` are nodes that get a new order at the same time, so their current work does not count.
+/// Revokes unused turns, and grants the next ones in the order of `nodes`. The nodes in `coming` get a new order at the
+/// same time, so their current work is not counted.
 pub(super) fn assign_turns(
     view: &View<'_>,
     nodes: &[NodeId],
@@ -126,13 +125,13 @@ pub(super) fn assign_turns(
     assessment: &mut Assessment,
 ) {
     let limit = view.rollout.spec.upgrade.max_in_flight;
-    let mut at_work = view.in_flight();
-    at_work.retain(|node| !coming.contains(node));
+    let mut in_flight = view.in_flight();
+    in_flight.retain(|node| !coming.contains(node));
     for node in nodes {
         let had = turn_of(view, *node) == Some(Turn::Given);
         if let Some(why) = had.then(|| why_turn_is_lost(view, *node)).flatten() {
             assessment.push(Decision::TakeTurn { node: *node, why });
-            at_work.retain(|other| other != node);
+            in_flight.retain(|other| other != node);
         }
     }
     for node in by_precedence(view, nodes) {
@@ -140,19 +139,19 @@ pub(super) fn assign_turns(
         if !asks || view.out_of_reach(node) {
             continue;
         }
-        if u32::try_from(at_work.len()).is_ok_and(|count| count >= limit) {
-            assessment.wait(Waiting::Turn { node, limit, after: at_work.clone() });
+        if u32::try_from(in_flight.len()).is_ok_and(|count| count >= limit) {
+            assessment.wait(Waiting::Turn { node, limit, after: in_flight.clone() });
         } else {
             assessment.push(Decision::GiveTurn { node });
-            at_work.push(node);
+            in_flight.push(node);
         }
     }
 }
 
-/// Sorts by priority. First the nodes already at work: what they began goes on during the new order, so they
-/// finish before others start, and there is room for all of them. Then failed nodes, and the one that the
-/// rollout halted for: their apps may be down, so they come up again before another one goes down. Last the
-/// nodes that had a turn and made no progress, so that they do not block the others.
+/// Sorts by priority. Nodes already in progress come first: their work continues under the new order, so they finish
+/// before others start, and they all fit within the limit. Next come failed nodes and the node that caused the halt:
+/// their apps may be down, and should be restored before another one goes down. Nodes that had a turn and made no
+/// progress come last, so that they do not block the others.
 fn by_precedence(view: &View<'_>, nodes: &[NodeId]) -> Vec<NodeId> {
     let culprit = match &view.rollout.phase {
         Phase::Halted { reason: HaltReason::NodeFailed { node, .. } }
@@ -169,8 +168,8 @@ fn by_precedence(view: &View<'_>, nodes: &[NodeId]) -> Vec<NodeId> {
     nodes
 }
 
-/// A node that was silent for `progress_deadline` has ended what it began, and asks the cluster before it
-/// begins anything else. A node within reach may also make no progress.
+/// A node that has been silent for `progress_deadline` has finished whatever it started, and checks with the cluster
+/// before it starts anything else. A reachable node can also lose its turn by making no progress.
 fn why_turn_is_lost(view: &View<'_>, node: NodeId) -> Option<Spent> {
     if view.silent_for(node) >= view.rollout.spec.upgrade.progress_deadline {
         Some(Spent::Silent)
@@ -190,9 +189,9 @@ fn time_for_turn(view: &View<'_>, node: NodeId) -> Duration {
     }
 }
 
-/// Whether waiting for this node is pointless: it is out of reach, or has used up its time. A node that waits
-/// for its first turn has not; but one that had a turn has, otherwise turns could rotate for ever among nodes
-/// that never finish (S11).
+/// Whether to stop waiting for this node: it is unreachable or has run out of time. A node that is waiting for its
+/// first turn has not run out of time, but one that has had a turn has. Otherwise turns could rotate forever among
+/// nodes that never finish (S11).
 pub(super) fn is_given_up(view: &View<'_>, node: NodeId) -> bool {
     view.out_of_reach(node)
         || view.rollout.nodes.get(&node).is_some_and(|progress| progress.had_its_turn)

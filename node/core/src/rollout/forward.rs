@@ -1,4 +1,4 @@
-//! Moving a rollout forward: canary, batches, then the two-step commit.
+//! Moves a rollout forward: canary, batches, then the two-step commit.
 
 use super::{Assessment, View, Waiting, back, paused};
 use crate::format::Told;
@@ -24,9 +24,9 @@ pub(super) fn roll(view: &View<'_>) -> Assessment {
         return Assessment::halt(HaltReason::NobodyLeft);
     }
     make_permanent_one_by_one(view, &mut assessment);
-    if everybody(view, |step| matches!(step, Step::Healthy { .. } | Step::Committed)) {
+    if all_nodes(view, |step| matches!(step, Step::Healthy { .. } | Step::Committed)) {
         if view.rollout.spec.upgrade.permanent == Permanent::AtEnd
-            || everybody(view, |step| matches!(step, Step::Committed))
+            || all_nodes(view, |step| matches!(step, Step::Committed))
         {
             assessment.push(Decision::BeginCommitting);
             order_draining(view, &mut assessment);
@@ -60,7 +60,7 @@ pub(super) fn drain(view: &View<'_>) -> Assessment {
         return Assessment::halt(HaltReason::NobodyLeft);
     }
     order_draining(view, &mut assessment);
-    if everybody(view, |step| matches!(step, Step::ReadyToCommit { .. } | Step::Committed)) {
+    if all_nodes(view, |step| matches!(step, Step::ReadyToCommit { .. } | Step::Committed)) {
         assessment.push(Decision::CommitDecided);
     }
     assessment
@@ -75,13 +75,13 @@ fn order_draining(view: &View<'_>, assessment: &mut Assessment) {
     }
 }
 
-/// After the decision only a failed verdict can turn the rollout round. A pause no longer applies: the
-/// cluster must not rest with half of its nodes permanent.
+/// Once the commit is decided, only a failed node can halt the rollout. Pauses are ignored, because the cluster must
+/// not be left with the release permanent on only some nodes.
 pub(super) fn commit(view: &View<'_>) -> Assessment {
     if let Some(reason) = failed_verdict(view) {
         return Assessment::halt(reason);
     }
-    if everybody(view, |step| matches!(step, Step::Committed)) {
+    if all_nodes(view, |step| matches!(step, Step::Committed)) {
         return Assessment::decide(Decision::Complete);
     }
     let committing: Vec<NodeId> = view
@@ -105,7 +105,7 @@ pub(super) fn commit(view: &View<'_>) -> Assessment {
     assessment
 }
 
-/// Reasons to halt before the decision.
+/// Reasons to halt before the commit is decided.
 fn reason_to_halt(view: &View<'_>) -> Option<HaltReason> {
     let policy = &view.rollout.spec.upgrade;
     failed_verdict(view)
@@ -180,12 +180,12 @@ pub(super) fn order_canary(view: &View<'_>, assessment: &mut Assessment) {
     assign_next(view, assessment, |node| canaries.contains(&node));
 }
 
-/// Orders the next nodes of the plan to upgrade, as far as `max_in_flight` allows (S2). A node out of reach
-/// is left out or waited for; it never gets an order that it would not hear.
+/// Orders the next nodes in the plan to upgrade, as far as `max_in_flight` allows (S2). An unreachable node is skipped
+/// or waited for; it is never given an order that it would not receive.
 fn assign_next(view: &View<'_>, assessment: &mut Assessment, may: impl Fn(NodeId) -> bool) {
     let policy = &view.rollout.spec.upgrade;
-    let mut at_work = view.in_flight();
-    at_work.extend(assessment.decisions.iter().filter_map(|decision| match decision {
+    let mut in_flight = view.in_flight();
+    in_flight.extend(assessment.decisions.iter().filter_map(|decision| match decision {
         Decision::GiveTurn { node } => Some(*node),
         _ => None,
     }));
@@ -193,14 +193,14 @@ fn assign_next(view: &View<'_>, assessment: &mut Assessment, may: impl Fn(NodeId
         if !matches!(progress.step, Step::Prepared { .. }) || !may(node) {
             continue;
         }
-        if u32::try_from(at_work.len()).is_ok_and(|count| count >= policy.max_in_flight) {
-            assessment.wait(Waiting::InFlight { limit: policy.max_in_flight, nodes: at_work });
+        if u32::try_from(in_flight.len()).is_ok_and(|count| count >= policy.max_in_flight) {
+            assessment.wait(Waiting::InFlight { limit: policy.max_in_flight, nodes: in_flight });
             return;
         }
         let silent_for = view.silent_for(node);
         if !view.out_of_reach(node) {
             assessment.push(Decision::Assign { node, order: Order::Upgrade });
-            at_work.push(node);
+            in_flight.push(node);
         } else if silent_for < policy.progress_deadline {
             assessment.wait(Waiting::OutOfReach { node, silent_for, deadline: policy.progress_deadline });
             return;
@@ -247,7 +247,7 @@ fn make_permanent_one_by_one(view: &View<'_>, assessment: &mut Assessment) {
     }
 }
 
-fn everybody(view: &View<'_>, holds: impl Fn(&Step) -> bool) -> bool {
+fn all_nodes(view: &View<'_>, holds: impl Fn(&Step) -> bool) -> bool {
     view.rollout
         .nodes
         .values()
@@ -266,8 +266,7 @@ fn wait_of(view: &View<'_>, node: NodeId, progress: &NodeProgress, bake: Duratio
     let for_so_long = view.stalled_for(node);
     if view.out_of_reach(node) && progress.touched.is_some() && !matches!(progress.step, Step::Committed) {
         let (policy, silent_for) = (&view.rollout.spec.upgrade, view.silent_for(node));
-        // After the decision only the rollout's deadline counts: the node may stay silent for the time that
-        // is left.
+        // Once the commit is decided, only the rollout deadline applies, so the node may stay silent until then.
         let deadline = match view.rollout.phase {
             Phase::Committing { decided: true } => {
                 silent_for + policy.rollout_deadline.saturating_sub(view.elapsed.rollout)
@@ -293,25 +292,25 @@ fn wait_of(view: &View<'_>, node: NodeId, progress: &NodeProgress, bake: Duratio
     }
 }
 
-/// The first nodes of a rollout. The others follow when all of them are healthy and promoted.
+/// The nodes that are upgraded first. The rest follow once these are all healthy and promoted.
 enum Canary {
-    /// Not all of it is healthy yet.
+    /// Some canary nodes are not healthy yet.
     Open,
-    /// All of it is healthy, and nobody has promoted it.
+    /// All canary nodes are healthy, but have not been promoted.
     Healthy(Vec<NodeId>),
-    /// The other nodes may follow. Also without a canary.
+    /// The other nodes may follow. Also used when there is no canary.
     Promoted,
 }
 
-/// The first nodes of the plan that take part. If one is left out, the next one takes its place, so that the
-/// gate stays closed.
+/// The first participating nodes in the plan. If one is skipped, the next takes its place, so that skipping a node
+/// cannot bypass the canary.
 fn canary_nodes(rollout: &Rollout) -> Vec<(NodeId, &NodeProgress)> {
     let size = rollout.plan.steps.iter().filter(|step| step.canary).count();
     let takes_part = |(_, progress): &(NodeId, &NodeProgress)| !matches!(progress.step, Step::Skipped { .. });
     rollout.in_order().into_iter().filter(takes_part).take(size).collect()
 }
 
-/// Whether the rollout only waits for `rollout promote`.
+/// Whether the rollout is waiting only for `rollout promote`.
 pub(super) fn awaits_promotion(rollout: &Rollout) -> bool {
     matches!(rollout.phase, Phase::Rolling)
         && rollout.spec.upgrade.promote == Promote::Manual

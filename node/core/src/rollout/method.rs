@@ -1,4 +1,4 @@
-//! How a node gets to another release: hot if a relup leads there, else by restart. And how it gets back.
+//! Chooses a node's upgrade method (hot if there is a relup, otherwise restart) and its rollback strategies.
 
 use crate::driver::{Method, RollbackStrategy};
 use crate::format::Told;
@@ -10,7 +10,7 @@ use crate::state::rejection::Rejection;
 use crate::state::release::{ReleaseRecord, RevisionId};
 use crate::state::rollout::{Because, PlanStep, RelupBack};
 
-/// Distribution runs their code in processes of the kernel, which no appup of theirs knows of.
+/// Distribution runs these libraries' code in `kernel` processes, which their appups do not cover.
 const TLS_LIBRARIES: [&str; 4] = ["ssl", "crypto", "public_key", "asn1"];
 
 pub(super) fn choose_method(
@@ -24,13 +24,13 @@ pub(super) fn choose_method(
         (MethodPolicy::Restart, _) => (Method::Restart, Because::Policy),
         (MethodPolicy::Auto | MethodPolicy::Hot, Ok(because)) => (Method::Hot, because),
         (MethodPolicy::Auto, Err(because)) => (Method::Restart, because),
-        // Preflight refuses it for the same reason. The plan shows the method that the policy asks for.
+        // Preflight fails for the same reason. The plan shows the method that the policy requires.
         (MethodPolicy::Hot, Err(because)) => (Method::Hot, Because::Insists { against: Box::new(because) }),
     }
 }
 
-/// Whether a relup connects the two versions, according to the catalog. Going down uses the relup of the
-/// newer version, as OTP does (release_handler(3), `install_release`).
+/// Whether the catalog has a relup between the two versions. A downgrade uses the newer version's relup, as OTP does
+/// (release_handler(3), `install_release`).
 fn hot_reason(
     state: &ClusterState,
     app: &App,
@@ -61,8 +61,8 @@ fn hot_reason(
         RelupBack::Missing
     };
     if to.hot_up_from.contains(here) {
-        // A restart could go back, but an author who wrote a relup up wants a hot upgrade. So preflight
-        // refuses the missing way down, unless the policy accepts it (P3b).
+        // A restart could roll back, but the author of a relup expects a hot upgrade. So preflight
+        // rejects a relup without a downgrade, unless the policy accepts it (P3b).
         let back = if to.hot_down_to.contains(here) { RelupBack::Hot } else { one_way };
         return Ok(Because::Up { from: here.clone(), to: there.clone(), back });
     }
@@ -74,7 +74,7 @@ fn hot_reason(
     if back == RelupBack::Missing { Err(down) } else { Ok(down) }
 }
 
-/// A restart overlaps if the policy says so and the settings allow it. `next`: those that the node is to run with.
+/// Turns a restart into an overlap if the policy requests it and the settings allow it. `next` has the new settings.
 pub(super) fn overlapping(
     app: &App,
     from: Option<&RevisionId>,
@@ -83,7 +83,7 @@ pub(super) fn overlapping(
 ) -> Method {
     let is_possible = |from: &RevisionId| app.against_overlap(from.settings, next).is_none();
     match step {
-        // relupd has no link to what runs.
+        // relupd has no link to the running VM.
         (Method::Restart, Because::Adopted) => Method::Restart,
         (Method::Restart, _) if app.spec.upgrade.overlap.is_some() && from.is_some_and(is_possible) => {
             Method::Overlap
@@ -92,7 +92,7 @@ pub(super) fn overlapping(
     }
 }
 
-/// How a node restarts if its checks rule out the hot upgrade that was planned. `spec` is that of the rollout.
+/// How a node restarts if its checks rule out the planned hot upgrade. `spec` is the rollout's spec.
 #[must_use]
 pub fn restart_method(app: &App, spec: &AppSpec, from: Option<SettingsId>, to: SettingsId) -> Method {
     let is_possible = from.is_some_and(|from| app.against_overlap(from, &app.spec_with(to)).is_none());
@@ -113,7 +113,7 @@ pub fn rollback(app: &App, method: Method) -> Vec<RollbackStrategy> {
     }
 }
 
-/// Refuses what cannot be done under TLS distribution. `spec` is what the nodes are to run with.
+/// Rejects a plan that is incompatible with TLS distribution. `spec` is the spec that the nodes will run with.
 pub(super) fn refuse_against_tls(
     spec: &AppSpec,
     to: &ReleaseRecord,

@@ -1,5 +1,5 @@
-//! Decides what to do next with a rollout, and explains what it waits for. PURE: time, contact and health are
-//! arguments. Decisions change nothing until they are proposed and applied.
+//! Decides the next step of a rollout and explains what it is waiting for. Has no side effects: time, contact and
+//! health are arguments, and decisions take effect only once they are proposed and applied.
 
 mod back;
 mod forward;
@@ -27,7 +27,7 @@ use std::time::Duration;
 pub struct Assessment {
     /// To be proposed together, in this order.
     pub decisions: Vec<Decision>,
-    /// Why the rollout does not go on by itself.
+    /// Why the rollout cannot continue yet.
     pub waiting: Vec<Waiting>,
 }
 
@@ -64,36 +64,34 @@ pub fn step(view: &View<'_>) -> Assessment {
     }
 }
 
-/// A pause stops new orders forward. Failures are still noticed, and a revert is never paused.
+/// A pause blocks new upgrade orders. Failures are still detected, and a rollback is never paused.
 fn paused(view: &View<'_>) -> Option<Waiting> {
     view.rollout.paused.as_ref().map(|paused| Waiting::Resume { paused_by: paused.by.clone() })
 }
 
-/// Everything that a decision on one rollout may use.
+/// The inputs to a decision about one rollout.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     pub state: &'a ClusterState,
     pub rollout: &'a Rollout,
     pub app: &'a App,
-    /// How long each node has been silent, measured by this leader. A missing node has not been heard since
-    /// the leader was elected: that is unknown, not dead.
+    /// How long each node has been silent, measured by this leader. A node that is missing here has not been heard from
+    /// since the election, so its state is unknown, not dead.
     pub silence: &'a BTreeMap<NodeId, Duration>,
-    /// Time used up of each deadline: the committed part, and what this leader has measured since.
+    /// Time elapsed toward each deadline: the committed part, plus what this leader has measured since.
     pub elapsed: Elapsed,
-    /// How long each node has been in its current step without progress, not counting pauses. A new leader
-    /// measures anew, so it may lengthen a deadline but never shorten it.
+    /// How long each node has been in its current step without progress, excluding pauses. A new leader restarts these
+    /// timers, which can extend a deadline but never shorten it.
     pub stalled: &'a BTreeMap<NodeId, Duration>,
 }
 
-/// A node silent for this long counts as out of reach. It is longer than the silence of any live follower
-/// (heartbeats go out every 200 ms, an election takes about 1 s). It only starts a wait; the policy's
-/// deadlines decide what follows.
+/// A node that is silent for this long is considered unreachable. No live follower is silent for this long (heartbeats
+/// are sent every 200 ms, and an election takes about 1 s). It only starts a wait; the policy's deadlines decide what
+/// happens next.
 pub const OUT_OF_REACH: Duration = Duration::from_secs(2);
 
 impl<'a> View<'a> {
-    /// # Errors
-    ///
-    /// If the rollout's app is gone.
+    /// Fails if the rollout's app has been removed.
     pub fn new(
         state: &'a ClusterState,
         rollout: &'a Rollout,
@@ -121,7 +119,7 @@ impl<'a> View<'a> {
         self.app.instances.get(&node).map(Arc::as_ref)
     }
 
-    /// Nodes at work, over all rollouts of the app (S2).
+    /// The nodes in progress, across all rollouts of the app (S2).
     fn in_flight(&self) -> Vec<NodeId> {
         self.state.in_flight(self.app)
     }
@@ -146,29 +144,29 @@ pub enum Waiting {
         for_so_long: Duration,
         deadline: Duration,
     },
-    /// The node cannot fetch the release, and retries.
+    /// The node cannot fetch the release and is retrying.
     Fetching {
         node: NodeId,
         for_so_long: Duration,
         reason: String,
     },
-    /// The node cannot open the app's secrets yet. A voter seals them for it.
+    /// The node cannot decrypt the app's secrets until a voter seals them for it.
     Secrets {
         node: NodeId,
     },
-    /// The node runs this task. The times are those of the whole rollout.
+    /// The node is running this task. The durations refer to the whole rollout.
     Task {
         node: NodeId,
         task: String,
         for_so_long: Duration,
         deadline: Duration,
     },
-    /// Nobody can tell whether the node's task has ended until it is back.
+    /// The state of the node's task is unknown until the node is reachable again.
     TaskOutOfReach {
         node: NodeId,
         silent_for: Duration,
     },
-    /// An operator has to find out whether the task has ended.
+    /// An operator must check whether the task completed.
     TaskUnknown {
         rollout: RolloutId,
         node: NodeId,
@@ -179,7 +177,7 @@ pub enum Waiting {
         node: NodeId,
         rollout: RolloutId,
     },
-    /// For a node within reach that can run the task.
+    /// For a reachable node that can run the task.
     NobodyForTask {
         task: String,
     },
@@ -200,7 +198,7 @@ pub enum Waiting {
         bake: Duration,
         deadline: Duration,
     },
-    /// `max_in_flight` nodes are at work.
+    /// `max_in_flight` nodes are in progress.
     InFlight {
         limit: u32,
         nodes: Vec<NodeId>,
@@ -214,11 +212,10 @@ pub enum Waiting {
         node: NodeId,
         for_so_long: Duration,
         deadline: Duration,
-        /// Processes that still run it, as far as known.
+        /// The processes that are known to be still running old code.
         #[serde(default)]
         processes: Vec<String>,
     },
-    /// The node makes the release permanent.
     Committing {
         node: NodeId,
         for_so_long: Duration,
@@ -228,12 +225,12 @@ pub enum Waiting {
         for_so_long: Duration,
         deadline: Duration,
     },
-    /// The node lost its trial and installs the release again.
+    /// The node lost its trial and is reinstalling the release.
     Reinstalling {
         node: NodeId,
         for_so_long: Duration,
     },
-    /// The node's order takes its app down, and `max_in_flight` others are at work.
+    /// The node's order would take its app down, and `max_in_flight` other nodes are in progress.
     Turn {
         node: NodeId,
         limit: u32,
@@ -242,7 +239,7 @@ pub enum Waiting {
 }
 
 impl Waiting {
-    /// The node that it is about, if there is one.
+    /// The node that this wait concerns, if any.
     #[must_use]
     pub const fn node(&self) -> Option<NodeId> {
         match self {

@@ -1,4 +1,4 @@
-//! Plans: an ordered list of node steps, each with its method, the reason for it, and its way back.
+//! Builds plans: ordered lists of node steps, each with its method, the reason for it, and its rollback strategies.
 
 use super::OUT_OF_REACH;
 use super::method::{choose_method, overlapping, refuse_against_tls, rollback};
@@ -16,18 +16,17 @@ use crate::state::rollout::{Because, PlanStep, Purpose};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What an operator plans.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Goal {
-    /// This version, with the settings of the spec.
+    /// This version, with the settings from the spec.
     Version(ReleaseVersion),
-    /// The version that the app is committed to, with the settings of the spec.
+    /// The app's committed version, with the settings from the spec.
     Settings,
-    /// The same again, in another VM: on one node, or on all.
+    /// The same revision in a new VM, on one node or on all.
     Restart { only: Option<NodeId> },
-    /// The newest pair of the history before the current one that can be used.
+    /// The most recent usable revision before the current one.
     Earlier,
-    /// The version that runs without relupd, started by relupd.
+    /// Restart an unmanaged app under relupd, at the same version.
     Adopt,
 }
 
@@ -35,16 +34,16 @@ pub enum Goal {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Draft {
     pub app: AppName,
-    /// The app's `basis` when the plan was made.
+    /// The app's `basis` when the plan was created.
     pub basis: u64,
-    /// The pair for every node.
+    /// The target revision for every node.
     pub to: RevisionId,
-    /// In the order of execution.
+    /// In execution order.
     pub steps: Vec<PlanStep>,
     pub purpose: Purpose,
-    /// `to` gets the settings of the spec, under the plan's number.
+    /// `to` gets the settings from the spec, identified by the plan's number.
     pub renews_settings: bool,
-    /// Nodes that lose the app when the rollout completes, because the spec no longer matches them.
+    /// Nodes that the app is removed from when the rollout completes, because the spec does not match them.
     pub leaving: Vec<NodeId>,
     pub runs_tasks: bool,
 }
@@ -57,7 +56,7 @@ impl Draft {
     }
 }
 
-/// What a goal means for one app.
+/// A goal, resolved for one app.
 struct Target<'a> {
     release: &'a ReleaseRecord,
     settings: SettingsId,
@@ -66,12 +65,11 @@ struct Target<'a> {
     spec: AppSpec,
 }
 
-/// Plans a goal for every instance of an app. Nodes that are there already are left out. Order: by node name, canary
-/// first.
+/// Plans a goal for every instance of an app, skipping nodes that already meet it. Sorts by node name, canary first.
 ///
 /// # Errors
 ///
-/// If the app or release is unknown, the release is quarantined, a rollout is running, a node is on trial, or
+/// If the app or release is unknown, the release is quarantined, a rollout is in progress, a node is on trial, or
 /// nothing would change.
 pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft, Rejection> {
     let app = state.app(name)?;
@@ -85,7 +83,7 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
     let target = target(state, app, goal)?;
     state.refuse_quarantined(&target.release.id)?;
     if !app.running {
-        // A rollout starts it.
+        // The rollout would start the app.
         state.refuse_shared_root(&app.spec)?;
     }
     refuse_trials(state, app)?;
@@ -96,7 +94,7 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
     };
     let runs_tasks = matches!(goal, Goal::Version(_))
         && !app.spec.programs.tasks.is_empty()
-        && leads_on(app, &target.release.id, &steps);
+        && moves_forward(app, &target.release.id, &steps);
     let is_current = app.current.as_ref().is_some_and(|current| current.is_of(&target.release.id));
     if steps.is_empty() && (leaving.is_empty() || !is_current) {
         let mut nodes = drained(state, app);
@@ -122,17 +120,17 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
     })
 }
 
-/// Whether the rollout leads forward to another release: to one that the app was first committed to after the present
-/// one, or never. A way back runs no tasks.
-fn leads_on(app: &App, release: &ReleaseId, steps: &[PlanStep]) -> bool {
+/// Whether the rollout moves forward to another release: one that was first committed after the current one, or never.
+/// A rollback runs no tasks.
+fn moves_forward(app: &App, release: &ReleaseId, steps: &[PlanStep]) -> bool {
     let order = |version| app.committed.iter().position(|known| known == version);
     let is_back = app.current.as_ref().is_some_and(|current| {
         current.version == release.version
             || order(&release.version).is_some_and(|to| order(&current.version).is_some_and(|from| to < from))
     });
-    // Where it runs already without relupd, it is only restarted.
-    let brings_it = steps.iter().any(|step| step.from.as_ref().is_none_or(|from| !from.is_of(release)));
-    !is_back && brings_it
+    // A node that already runs the release without relupd is only restarted.
+    let deploys_it = steps.iter().any(|step| step.from.as_ref().is_none_or(|from| !from.is_of(release)));
+    !is_back && deploys_it
 }
 
 fn step_of(
@@ -198,8 +196,8 @@ fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<
     let settings = kept.unwrap_or(SettingsId::FOUND);
     let renews_settings = knows_revisions && kept.is_none();
     let unset = app.unset_secrets();
-    let brings_spec = renews_settings && !matches!(goal, Goal::Restart { .. });
-    if brings_spec && !unset.is_empty() && state.format.has(Change::Secrets) {
+    let applies_spec = renews_settings && !matches!(goal, Goal::Restart { .. });
+    if applies_spec && !unset.is_empty() && state.format.has(Change::Secrets) {
         return Err(Rejection::SecretsNotSet { app: name(), names: unset });
     }
     Ok(Target { release, settings, renews_settings, spec: app.spec.clone() })
@@ -216,13 +214,13 @@ fn found_release<'a>(state: &'a ClusterState, app: &App) -> Result<&'a ReleaseRe
     }
 }
 
-/// The pair that a rollback leads to.
+/// The revision that a rollback restores.
 #[must_use]
 pub fn earlier_revision<'a>(state: &ClusterState, app: &'a App) -> Option<&'a RevisionId> {
     state.earlier_revisions(app).next()
 }
 
-/// With the policy `hot` no plan may restart the app for its settings on the way to another version.
+/// With the `hot` policy, a plan that changes the version must not restart the app for changed settings.
 fn refuse_settings_by_hot_upgrade(app: &App, goal: &Goal, steps: &[PlanStep]) -> Result<(), Rejection> {
     let Goal::Version(version) = goal else { return Ok(()) };
     let changed = steps.iter().find_map(|step| match &step.because {
@@ -247,7 +245,7 @@ fn nodes_by_name(state: &ClusterState, app: &App) -> Vec<NodeId> {
     placed(state, app).filter(|node| node.drain.is_none()).map(|node| node.id).collect()
 }
 
-/// The nodes that rollouts of the app leave out.
+/// The drained nodes, which rollouts of the app skip.
 #[must_use]
 pub fn drained(state: &ClusterState, app: &App) -> Vec<NodeId> {
     placed(state, app).filter(|node| node.drain.is_some()).map(|node| node.id).collect()
@@ -262,7 +260,7 @@ fn placed<'a>(state: &'a ClusterState, app: &App) -> impl Iterator<Item = &'a No
     nodes.into_iter()
 }
 
-/// `None` if the node is there already, or must first end a trial or obey a pending order to revert or commit.
+/// `None` if the node is already at the target, or must first end a trial or finish a pending rollback or commit.
 fn step_to(state: &ClusterState, app: &App, node: NodeId, target: &Target<'_>) -> Option<PlanStep> {
     let instance = app.instances.get(&node).filter(|instance| is_free(instance))?;
     let from = comes_from(state, app, instance);
@@ -282,7 +280,7 @@ fn restart_of(state: &ClusterState, app: &App, node: NodeId, target: &Target<'_>
     let instance = app.instances.get(&node).filter(|instance| is_free(instance))?;
     // A node that was left on another version stays there.
     let from = comes_from(state, app, instance).filter(|from| from.is_of(&target.release.id))?;
-    // A restart brings the committed settings again, not those of the spec.
+    // A restart reuses the committed settings, not those in the spec.
     let again = app.spec_with(app.current.as_ref()?.settings);
     let method = overlapping(app, Some(&from), &again, (Method::Restart, &Because::Ordered));
     Some(step(app, node, Some(from), method, Because::Ordered))
@@ -299,7 +297,7 @@ fn step(app: &App, node: NodeId, from: Option<RevisionId>, method: Method, becau
     }
 }
 
-/// Why the node needs a step even with the version that it has, or a restart on the way to another one.
+/// Why the node needs a step even if it has the target version, or needs a restart to change versions.
 fn changes(
     state: &ClusterState,
     app: &App,
@@ -322,17 +320,17 @@ fn changes(
     if !names.is_empty() {
         return Some((Method::Restart, Because::Settings { names: names.into_iter().collect() }));
     }
-    // New health checks need no other VM.
-    let is_judged_anew = from.is_of(&target.release.id) && known.health != target.spec.health;
-    is_judged_anew.then(|| (Method::Hot, Because::Settings { names: vec!["health".to_owned()] }))
+    // Changing the health checks does not require a restart.
+    let health_changed = from.is_of(&target.release.id) && known.health != target.spec.health;
+    health_changed.then(|| (Method::Hot, Because::Settings { names: vec!["health".to_owned()] }))
 }
 
 fn is_free(instance: &Instance) -> bool {
     !instance.must_revert_or_commit() && !is_on_trial(instance)
 }
 
-/// A node on trial after its rollout has ended: it is unclear which version it should come from, so an
-/// operator has to end the trial first.
+/// If a node is still on trial after its rollout has ended, its starting version is ambiguous, so an operator must end
+/// the trial first.
 fn refuse_trials(state: &ClusterState, app: &App) -> Result<(), Rejection> {
     let mut nodes = nodes_by_name(state, app);
     nodes.retain(|node| {
@@ -351,7 +349,7 @@ fn is_on_trial(instance: &Instance) -> bool {
     })
 }
 
-/// The pair that the node would boot; without an observation, the one it was last settled on.
+/// The revision that the node would boot or, without an observation, the one it last settled on.
 fn comes_from(state: &ClusterState, app: &App, instance: &Instance) -> Option<RevisionId> {
     let Revision { version, settings } = match &instance.observed {
         None => return instance.settled.clone(),
@@ -373,11 +371,11 @@ pub fn catch_up(state: &ClusterState, silence: &BTreeMap<NodeId, Duration>) -> O
     state.apps.values().find_map(|app| draft_for(state, app, silence))
 }
 
-/// The committed pair, if this node lacks it and a catch-up will bring it there.
+/// The committed revision, if this node lacks it and a catch-up will deploy it.
 #[must_use]
 pub fn missed<'a>(state: &ClusterState, app: &'a App, node: NodeId) -> Option<&'a RevisionId> {
     let (current, instance) = (app.current.as_ref()?, app.instances.get(&node)?);
-    // The state of a restored cluster says that the app is installed on a host that has never had it.
+    // A restored cluster's state can list the app as installed on a host that has never had it.
     let is_lost = instance.observed.as_ref().is_some_and(|seen| seen.condition == Condition::Absent);
     let tried = instance.catch_up_failed.as_ref().is_some_and(|failed| app.is_same(failed, current));
     let is_free = |record: &NodeRecord| record.drain.is_none() && record.carries(&app.spec.placement);
@@ -415,14 +413,14 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
     })
 }
 
-/// A sick node waits until it is well, because a failed catch-up is not repeated. If nothing runs, nothing is
-/// sick.
+/// A catch-up waits until the node is healthy, because a failed catch-up is not retried. An app that is not running is
+/// not considered unhealthy.
 fn is_unhealthy(instance: &Instance) -> bool {
     let runs = instance.observed.as_ref().is_some_and(|observed| observed.running != Running::Down);
     runs && instance.healthy != Some(true)
 }
 
-/// Without an observation the node's state is unknown. A pending order goes first.
+/// Without an observation, the node's state is unknown. A pending order takes priority.
 const fn observed_without_order(instance: &Instance) -> bool {
     instance.observed.is_some() && instance.assignment.is_none()
 }

@@ -1,5 +1,5 @@
-//! The phase Preparing: every node fetches, places and checks the release. Any problem ends in Refused, with
-//! nothing changed.
+//! The `Preparing` phase: every node fetches, places and checks the release. Any problem ends the rollout as `Refused`,
+//! with nothing changed.
 
 use super::{Assessment, View, Waiting, paused, tasks};
 use crate::driver::{CheckResult, Running};
@@ -10,7 +10,6 @@ use crate::state::app::Order;
 use crate::state::command::Decision;
 use crate::state::rollout::{Because, LeftOut, NodeProgress, Purpose, Refusal, Step, Unready};
 
-/// Whether one node is ready.
 enum Readiness {
     Ready,
     Leave(Decision),
@@ -52,7 +51,7 @@ pub(super) fn step(view: &View<'_>) -> Assessment {
         return assessment;
     }
     if assessment.decisions.is_empty() && assessment.waiting.is_empty() {
-        if everybody_left_out(view) {
+        if all_skipped(view) {
             assessment.push(nobody_left());
         } else {
             return tasks::step(view);
@@ -116,7 +115,7 @@ fn preparing(view: &View<'_>, node: NodeId, cannot_fetch: Option<&str>) -> Readi
     let (stalled, deadline) = (view.stalled_for(node), policy.progress_deadline);
     let silent_for = view.silent_for(node);
     if let (Some(reason), false) = (cannot_fetch, view.out_of_reach(node)) {
-        // No fault of the node: it retries until the deadline of the whole rollout.
+        // This is not the node's fault, so it retries until the rollout deadline.
         let reason = reason.to_owned();
         return Readiness::Wait(Waiting::Fetching { node, for_so_long: stalled, reason });
     }
@@ -129,7 +128,7 @@ fn preparing(view: &View<'_>, node: NodeId, cannot_fetch: Option<&str>) -> Readi
             Readiness::Leave(Decision::Skip { node, reason })
         }
         (true, Unreachable::Refuse) => {
-            Readiness::Refuse(vec![refusal(Some(node), "reach", Unready::OutOfReach)])
+            Readiness::Refuse(vec![refusal(Some(node), "reachability", Unready::OutOfReach)])
         }
         (false, _) if stalled < deadline => {
             Readiness::Wait(Waiting::Preparing { node, for_so_long: stalled, deadline })
@@ -144,13 +143,13 @@ enum HealthBefore {
     Unknown,
 }
 
-/// Health before the rollout changes anything. If nothing is installed, nothing can be sick.
+/// The app's health before the rollout changes anything. An app that is not installed cannot be unhealthy.
 fn health_before(view: &View<'_>, node: NodeId) -> HealthBefore {
     if view.rollout.from_of(node).is_none() {
         return HealthBefore::Good;
     }
     let plan = &view.rollout.plan;
-    // A sick node is what these are for.
+    // Rollbacks and single-node restarts are meant for unhealthy nodes.
     let restarts_one = matches!(&plan.steps[..], [step] if step.because == Told::Fact(Because::Ordered));
     if plan.purpose == Purpose::Return || restarts_one {
         return HealthBefore::Good;
@@ -160,10 +159,10 @@ fn health_before(view: &View<'_>, node: NodeId) -> HealthBefore {
         && view.state.format.has(Change::Revisions)
         && instance.settled.is_none()
     {
-        // What an earlier app has left here says nothing about this one.
+        // Leftovers from an earlier app say nothing about this app's health.
         return HealthBefore::Good;
     }
-    // Nobody has judged an app that runs without relupd.
+    // An app that runs without relupd has had no health checks.
     if instance.observed.as_ref().is_some_and(|seen| seen.without_relupd().is_some()) {
         return HealthBefore::Good;
     }
@@ -210,7 +209,7 @@ fn too_many_unhealthy(view: &View<'_>) -> Option<Refusal> {
         .then(|| refusal(None, "max_unavailable", Unready::TooManyUnhealthy { unhealthy, limit }))
 }
 
-fn everybody_left_out(view: &View<'_>) -> bool {
+fn all_skipped(view: &View<'_>) -> bool {
     view.rollout.nodes.values().all(|progress| matches!(progress.step, Step::Skipped { .. }))
 }
 

@@ -1,5 +1,5 @@
-//! The leader's loop as a state machine without I/O: it reviews the state and proposes what is due, one
-//! command after the other. Another leader can take over without anything that it keeps.
+//! The leader's loop as a state machine without I/O. It reviews the state and proposes the commands that are due, one
+//! at a time. It holds nothing that a new leader needs in order to take over.
 
 use super::forward::awaits_promotion;
 use super::plan::{Draft, catch_up};
@@ -13,10 +13,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Applying a rejected command changes the state, too. Without a pause the same command would follow at once.
+/// Even a rejected command changes the state, so without this delay the same command would be proposed again
+/// immediately.
 const AFTER_REJECTION: Duration = Duration::from_millis(20);
 
-/// One leadership; the next leader starts with a new one.
+/// Lasts for one leadership term; the next leader creates its own.
 #[derive(Debug, Default)]
 pub struct Reconciler {
     timers: Timers,
@@ -24,7 +25,7 @@ pub struct Reconciler {
     commands: VecDeque<Command>,
     /// The state of the last review, and when to review it again if it does not change.
     reviewed: Option<(Arc<ClusterState>, Monotonic)>,
-    /// Proposes nothing until then.
+    /// Nothing is proposed until this time.
     pause: Option<Monotonic>,
     waits: Waits,
 }
@@ -57,7 +58,7 @@ impl Reconciler {
         self.commands.pop_front().map_or(Next::Rest, Next::Propose)
     }
 
-    /// The outcome of the last proposal, if it is known. The next review sees its effect either way.
+    /// Records the outcome of the last proposal, if it is known. The next review sees its effect either way.
     pub fn answer(&mut self, outcome: Option<&Outcome>, now: Monotonic) {
         match outcome {
             Some(Ok(Applied::Plan(plan))) => self.commands.push_front(Command::StartRollout { plan: *plan }),
@@ -83,7 +84,7 @@ impl Reconciler {
         self.pause.or(self.reviewed.as_ref().map(|(_, until)| *until))
     }
 
-    /// What each rollout waited for at the last review.
+    /// What each rollout was waiting for at the last review.
     #[must_use]
     pub const fn waits(&self) -> &Waits {
         &self.waits
@@ -104,23 +105,20 @@ impl Reconciler {
     }
 }
 
-/// Interval of checks for deadlines and silent nodes during a rollout. Changes of the state trigger a review
-/// at once.
+/// How often to check deadlines and silent nodes during a rollout. A state change triggers a review immediately.
 const WHILE_ROLLING: Duration = Duration::from_millis(250);
 
-/// Without a rollout only a returning node can cause work, and that is not urgent.
+/// Without a rollout, only a reconnecting node can create work, and that is not urgent.
 const WHILE_IDLE: Duration = Duration::from_secs(2);
 
-/// What each running rollout waits for. Only the leader knows; empty on other nodes.
+/// What each running rollout is waiting for. Empty on every node except the leader.
 pub type Waits = BTreeMap<RolloutId, Vec<Waiting>>;
 
 #[derive(Debug)]
 #[must_use]
 pub struct Review<'a> {
-    /// Per rollout, with the revision that they were made for. Decisions of one rollout are proposed
-    /// together.
+    /// Each rollout, at the sequence that was reviewed, with its decisions. These are proposed together.
     pub decisions: Vec<(&'a Rollout, Vec<Decision>)>,
-    /// What each of them waits for.
     pub waits: Waits,
     pub catch_up: Option<Draft>,
     /// No rollout is running.
@@ -128,7 +126,7 @@ pub struct Review<'a> {
 }
 
 impl<'a> Review<'a> {
-    /// Decides what is due now. Changes nothing.
+    /// Decides what is due now. Has no side effects.
     pub fn of(state: &'a ClusterState, silence: &BTreeMap<NodeId, Duration>, timers: &Timers) -> Self {
         let mut review = Self {
             decisions: Vec::new(),
@@ -171,17 +169,17 @@ fn assess(
 /// At most this much progress towards a deadline is lost when the leader changes.
 const RECORD_EVERY: Duration = Duration::from_secs(30);
 
-/// Stopwatches of all running rollouts.
+/// The stopwatches of all running rollouts.
 #[derive(Clone, Debug, Default)]
 pub struct Timers {
     rollouts: BTreeMap<RolloutId, Stopwatch>,
 }
 
-/// Stopwatches of one rollout.
+/// The timers of one rollout.
 #[derive(Clone, Debug)]
 pub struct Stopwatch {
     seen: Monotonic,
-    /// Time used up of each deadline.
+    /// Time elapsed toward each deadline.
     pub elapsed: Elapsed,
     /// How long each node has been in its current step.
     pub stalled: BTreeMap<NodeId, Duration>,
@@ -189,7 +187,7 @@ pub struct Stopwatch {
 }
 
 impl Timers {
-    /// Advances the stopwatches, and drops rollouts that need no leader any more.
+    /// Advances the stopwatches, and drops rollouts that do not need a leader.
     pub fn advance(&mut self, state: &ClusterState, now: Monotonic) {
         self.rollouts.retain(|id, _| state.rollouts.get(id).is_some_and(|rollout| rollout.needs_leader()));
         for rollout in state.rollouts.values().filter(|rollout| rollout.needs_leader()) {
@@ -230,7 +228,7 @@ impl Stopwatch {
         }
     }
 
-    /// The times to commit now, so that the next leader does not start at zero.
+    /// The elapsed times to record now, so that the next leader does not start from zero.
     #[must_use]
     pub fn worth_recording(&self, rollout: &Rollout) -> Option<Elapsed> {
         let due = self.elapsed.rollout >= rollout.elapsed.rollout + RECORD_EVERY;

@@ -1,4 +1,4 @@
-//! Tasks: once every node is prepared, and before any changes, each task runs on one node.
+//! Runs each task on one node, after every node is prepared and before any node is changed.
 
 use super::prepare::{nobody_left, refusal};
 use super::{Assessment, OUT_OF_REACH, View, Waiting, forward, paused};
@@ -9,7 +9,7 @@ use crate::state::rollout::{Rollout, Step, Unready};
 use crate::state::task::{TaskEnd, TaskRun};
 
 impl Rollout {
-    /// The task whose turn it is.
+    /// The first task that is not done yet.
     pub(crate) fn next_task(&self) -> Option<&Task> {
         let tasks = if self.plan.runs_tasks { &self.spec.programs.tasks[..] } else { &[] };
         tasks.iter().find(|task| self.run_of(task).is_none_or(|run| run.end != Some(TaskEnd::Done)))
@@ -19,15 +19,15 @@ impl Rollout {
         self.tasks.iter().find(|run| run.name == task.name)
     }
 
-    /// Whether the rollout only waits for `rollout task`.
+    /// Whether the rollout is waiting only for `rollout task`.
     pub(super) fn has_open_task(&self) -> bool {
         let run = self.next_task().and_then(|task| Some((task.if_unknown, self.run_of(task)?.end.as_ref()?)));
         matches!(run, Some((IfUnknown::Ask, TaskEnd::Unknown) | (_, TaskEnd::NodeRemoved)))
     }
 }
 
-/// Runs what is left of the tasks, then begins to roll. Nodes are not judged again: a migration may well slow the
-/// running version down.
+/// Runs the remaining tasks, then starts rolling. Node health is not checked again, because a migration may slow down
+/// the running version.
 pub(super) fn step(view: &View<'_>) -> Assessment {
     let rollout = view.rollout;
     let next = rollout.next_task().map(|task| (task, rollout.run_of(task)));
@@ -80,10 +80,10 @@ fn refuse(node: Option<NodeId>, check: &str, why: Unready) -> Assessment {
     Assessment::decide(Decision::Refuse { reasons: vec![refusal(node, check, why)] })
 }
 
-/// Orders the first node of the plan that is within reach to run the task.
+/// Assigns the task to the first reachable node in the plan.
 fn order(view: &View<'_>, task: &Task, assessment: &mut Assessment) {
     if let Some(earlier) = &view.app.task {
-        // A task of an ended rollout is told to end first.
+        // A task left over from a finished rollout has to be stopped first.
         let (node, silent_for) = (earlier.node, view.silent_for(earlier.node));
         return assessment.wait(match view.out_of_reach(node) {
             true => Waiting::TaskOutOfReach { node, silent_for },
@@ -91,10 +91,10 @@ fn order(view: &View<'_>, task: &Task, assessment: &mut Assessment) {
         });
     }
     let prepared = view.in_order().into_iter().filter(|(_, node)| matches!(node.step, Step::Prepared { .. }));
-    // A new leader has not heard from anybody but itself yet, and would choose a dead node.
-    let mut listened_to = prepared
+    // A new leader has not heard from any other node yet, and might choose a dead one.
+    let mut candidates = prepared
         .filter(|(node, _)| view.silent_for(*node).is_zero() || view.stalled_for(*node) >= OUT_OF_REACH);
-    match listened_to.find(|(node, _)| !view.out_of_reach(*node)) {
+    match candidates.find(|(node, _)| !view.out_of_reach(*node)) {
         Some((node, _)) => assessment.push(Decision::RunTask { task: task.name.clone(), node }),
         None => assessment.wait(Waiting::NobodyForTask { task: task.name.clone() }),
     }
@@ -126,7 +126,7 @@ mod tests {
         }
     }
 
-    /// What follows in a rollout with the tasks `a` and `b`, of which these have begun.
+    /// The next step of a rollout with tasks `a` and `b`. `runs` lists those that have started.
     fn next(if_unknown: IfUnknown, runs: Vec<TaskRun>, away: &[u64]) -> (Vec<Decision>, Vec<Waiting>) {
         let prepared = || Step::Prepared { checks: vec![] };
         let mut preparing = rollout(Phase::Preparing, [prepared(), prepared()]);
@@ -179,21 +179,21 @@ mod tests {
     }
 
     #[test]
-    fn a_task_runs_where_somebody_answers_and_never_twice_at_once() {
+    fn a_task_runs_on_a_reachable_node_and_never_twice_at_once() {
         assert_eq!(next(IfUnknown::Again, vec![], &[1]).0, ordered("a", 2));
         let (decisions, waits) = next(IfUnknown::Again, vec![run("a", None)], &[1]);
-        assert!(decisions.is_empty(), "it may still run there: {decisions:?}");
+        assert!(decisions.is_empty(), "it may still be running: {decisions:?}");
         assert!(matches!(waits[..], [Waiting::TaskOutOfReach { .. }]), "{waits:?}");
     }
 
     #[test]
-    fn the_policy_decides_on_a_task_whose_end_is_unknown() {
+    fn the_policy_handles_a_task_whose_result_is_unknown() {
         let unknown = || vec![run("a", Some(TaskEnd::Unknown))];
         assert_eq!(next(IfUnknown::Again, unknown(), &[]).0, ordered("a", 1));
         let (decisions, waits) = next(IfUnknown::Ask, unknown(), &[]);
         assert!(decisions.is_empty() && matches!(waits[..], [Waiting::TaskUnknown { .. }]), "{waits:?}");
         assert_eq!(next(IfUnknown::Ask, vec![run("a", Some(TaskEnd::ToRepeat))], &[]).0, ordered("a", 1));
-        // A node that has left the cluster may still run it.
+        // A node that has left the cluster may still be running it.
         let (decisions, _) = next(IfUnknown::Again, vec![run("a", Some(TaskEnd::NodeRemoved))], &[]);
         assert!(decisions.is_empty(), "{decisions:?}");
     }

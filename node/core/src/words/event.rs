@@ -1,4 +1,4 @@
-//! Events, failures and observations.
+//! Text for events, failures and observations.
 
 use super::{Names, halt_reason, left_out, whole_seconds};
 use crate::driver::{Condition, Observation, RollbackStrategy, Running};
@@ -11,7 +11,7 @@ use crate::state::rollout::{AbortMode, Cause, Failure, Interruption, Stage};
 use crate::state::task::TaskEnd;
 use std::fmt::{self, Display};
 
-/// The text of an event. Its app, node and rollout are shown beside it.
+/// The text of an event. Its app, node and rollout are displayed separately.
 #[must_use]
 pub fn event(event: &Event, names: &dyn Names) -> String {
     event.what.words(|what| happened(event, what, names))
@@ -25,51 +25,51 @@ fn happened(event: &Event, what: &Happened, names: &dyn Names) -> String {
         Happened::RelupMade { release } => format!("relup generated for release {release}"),
         Happened::ReleaseRemoved { release, is_surplus: false } => format!("release {release} removed"),
         Happened::ReleaseRemoved { release, is_surplus: true } => {
-            format!("release {release} removed, as `keep` says")
+            format!("release {release} removed by the `keep` limit")
         }
         Happened::Incident(Incident::Unhealthy { why }) => format!("app {app}: {why}"),
         Happened::Incident(Incident::Dumped { name, slogan }) => {
-            format!("app {app} wrote the crash dump {name}: {slogan}")
+            format!("app {app} wrote crash dump {name}: {slogan}")
         }
         Happened::Visit(Visit { is_console, lasted }) => {
             let what = if *is_console { "console" } else { "rpc" };
             let all = if event.node.is_none() { " on all nodes" } else { "" };
             let how = lasted
-                .map_or_else(|| "began".to_owned(), |time| format!("ended after {}", whole_seconds(time)));
+                .map_or_else(|| "started".to_owned(), |time| format!("ended after {}", whole_seconds(time)));
             format!("{what} in app {app}{all} {how}")
         }
-        Happened::ConsoleRight { name, console: true } => format!("operator {name} got the console right"),
-        Happened::ConsoleRight { name, console: false } => format!("operator {name} lost the console right"),
+        Happened::ConsoleRight { name, console: true } => format!("operator {name} gained console access"),
+        Happened::ConsoleRight { name, console: false } => format!("operator {name} lost console access"),
         Happened::AppCreated => format!("app {app} created"),
         Happened::SpecChanged => format!("spec of app {app} changed"),
-        Happened::RemovalOrdered => format!("app {app} ordered to end for good"),
-        Happened::AppGone => format!("app {app} is gone"),
+        Happened::RemovalOrdered => format!("app {app}: removal requested"),
+        Happened::AppGone => format!("app {app} removed"),
         Happened::RunningOrdered { running } => {
-            format!("app {app} ordered to {}", if *running { "start" } else { "stop" })
+            format!("app {app}: {} requested", if *running { "start" } else { "stop" })
         }
         Happened::SecretSet { name } => format!("secret {name} of app {app} set"),
         Happened::SecretRemoved { name } => format!("secret {name} of app {app} removed"),
-        Happened::TaskOrdered { name } => format!("ordered to run the task {name}"),
+        Happened::TaskOrdered { name } => format!("ordered to run task {name}"),
         Happened::TaskEnded { name, end } => format!("task {name}: {}", task_end(end)),
-        Happened::TaskSettled { name, again: true } => format!("task {name} is to run again"),
-        Happened::TaskSettled { name, again: false } => format!("task {name} counts as done"),
+        Happened::TaskSettled { name, again: true } => format!("task {name} marked to run again"),
+        Happened::TaskSettled { name, again: false } => format!("task {name} marked as done"),
         Happened::QuarantineLifted { release } => format!("quarantine of {release} lifted"),
-        Happened::RepairOrdered => "repair ordered".to_owned(),
+        Happened::RepairOrdered => "repair requested".to_owned(),
         Happened::TokenMade { token, expires_at } => {
-            format!("join token {token} made, valid until {expires_at}")
+            format!("join token {token} created, valid until {expires_at}")
         }
         Happened::NodeJoined { name, address } => format!("node {name} joined at {address}"),
         Happened::CertificateRenewed { not_after } => format!("certificate renewed, valid until {not_after}"),
         Happened::NodeRenamed { former, name } => format!("node {former} renamed to {name}"),
         Happened::NodeRemoved { name } => format!("node {name} removed; its certificates are revoked"),
         Happened::DrainOrdered { until, keeps_apps } => {
-            let apps = if *keeps_apps { ", and its apps go on" } else { "" };
+            let apps = if *keeps_apps { "; its apps keep running" } else { "" };
             match until {
                 Some(until) => format!("drained until {until}{apps}"),
-                None => format!("drained until an operator ends it{apps}"),
+                None => format!("drained until further notice{apps}"),
             }
         }
-        Happened::DrainEnded => "no longer drained".to_owned(),
+        Happened::DrainEnded => "drain ended".to_owned(),
         Happened::OperatorAdded { name } => format!("operator {name} added"),
         Happened::OperatorRevoked { name } => format!("operator {name} revoked"),
         Happened::FormatRaised { from, to } => format!("format raised from {from} to {to}"),
@@ -78,19 +78,19 @@ fn happened(event: &Event, what: &Happened, names: &dyn Names) -> String {
         Happened::Resumed => "resumed".to_owned(),
         Happened::Promoted => "promoted".to_owned(),
         Happened::PromotedByPolicy => "canary healthy, promoted automatically".to_owned(),
-        Happened::Aborted { mode: AbortMode::Hold } => "aborted; nodes stay as they are".to_owned(),
-        Happened::Aborted { mode: AbortMode::Revert } => "aborted; touched nodes revert".to_owned(),
+        Happened::Aborted { mode: AbortMode::Hold } => "aborted; nodes are left as they are".to_owned(),
+        Happened::Aborted { mode: AbortMode::Revert } => "aborted; rolling back changed nodes".to_owned(),
         Happened::Halted { reason } => format!("halted: {}", halt_reason(reason, names)),
         Happened::CommitDecided => "commit decided".to_owned(),
         Happened::Ended { outcome } => format!("rollout {rollout} {}", ending(*outcome)),
-        Happened::LeftOut { reason } => format!("left out: {}", reason.words(left_out)),
-        Happened::TurnGiven => "has its turn".to_owned(),
-        Happened::TurnTaken { why: Spent::Silent } => "lost its turn: out of reach".to_owned(),
+        Happened::LeftOut { reason } => format!("skipped: {}", reason.words(left_out)),
+        Happened::TurnGiven => "was given its turn".to_owned(),
+        Happened::TurnTaken { why: Spent::Silent } => "lost its turn: unreachable".to_owned(),
         Happened::TurnTaken { why: Spent::NoProgress } => "lost its turn: no progress".to_owned(),
         Happened::Ordered { order } => format!("ordered to {}", order.verb()),
         Happened::Answered { answer: given } => answer(given),
-        Happened::Orphaned { back: true } => "reverted by itself while it had no contact".to_owned(),
-        Happened::Orphaned { back: false } => "could not revert by itself while it had no contact".to_owned(),
+        Happened::Orphaned { back: true } => "lost contact with the leader and rolled back".to_owned(),
+        Happened::Orphaned { back: false } => "lost contact with the leader; rollback failed".to_owned(),
     }
 }
 
@@ -99,10 +99,10 @@ pub fn task_end(end: &TaskEnd) -> String {
     match end {
         TaskEnd::Done => "done".to_owned(),
         TaskEnd::Failed { reason } => format!("failed: {reason}"),
-        TaskEnd::NotBegun => "not begun, because the rollout had ended".to_owned(),
-        TaskEnd::Unknown => "interrupted, and nobody can tell how far it came".to_owned(),
-        TaskEnd::NodeRemoved => "its node has left the cluster, and may still run it".to_owned(),
-        TaskEnd::ToRepeat => "to run again".to_owned(),
+        TaskEnd::NotBegun => "not started because the rollout had ended".to_owned(),
+        TaskEnd::Unknown => "interrupted; the result is unknown".to_owned(),
+        TaskEnd::NodeRemoved => "its node left the cluster and may still be running it".to_owned(),
+        TaskEnd::ToRepeat => "marked to run again".to_owned(),
     }
 }
 
@@ -116,14 +116,14 @@ fn answer(answer: &Answer) -> String {
         Answer::Healthy => "healthy".to_owned(),
         Answer::Failed { failure: what } => failure(what),
         Answer::ReadyToCommit => "ready to commit".to_owned(),
-        Answer::AskedTurn => "asked for its turn".to_owned(),
+        Answer::AskedTurn => "requested its turn".to_owned(),
         Answer::Committed => "made the release permanent".to_owned(),
         Answer::Reverted { by: Some(RollbackStrategy::Unplace) } => {
-            "reverted by removing the release".to_owned()
+            "rolled back by removing the release".to_owned()
         }
-        Answer::Reverted { by: Some(strategy) } => format!("reverted by {strategy}"),
-        Answer::Reverted { by: None } => "reverted".to_owned(),
-        Answer::RevertFailed => "could not revert".to_owned(),
+        Answer::Reverted { by: Some(strategy) } => format!("rolled back by {strategy}"),
+        Answer::Reverted { by: None } => "rolled back".to_owned(),
+        Answer::RevertFailed => "rollback failed".to_owned(),
     }
 }
 
@@ -154,7 +154,6 @@ impl fmt::Display for Actor {
 }
 
 impl Stage {
-    /// What the node is doing.
     #[must_use]
     pub const fn verb(self) -> &'static str {
         match self {
@@ -174,7 +173,7 @@ impl Order {
             Self::Upgrade => "upgrade",
             Self::Drain => "drain",
             Self::Commit => "commit",
-            Self::Revert => "revert",
+            Self::Revert => "roll back",
         }
     }
 }
@@ -201,10 +200,10 @@ pub(super) fn cause(cause: &Cause) -> String {
     match cause {
         Cause::Quoted { words, accident: _ } => words.clone(),
         Cause::LedgerLost => {
-            "the node's ledger was unreadable, so the installation may already have begun".to_owned()
+            "the node's ledger was unreadable, so the installation may already have started".to_owned()
         }
         Cause::Elsewhere { from, seen: found } => {
-            format!("the order starts from {}, but {}", version(from.as_ref()), seen(found))
+            format!("expected to upgrade from {}, but {}", version(from.as_ref()), seen(found))
         }
         Cause::CutOff { to, by, seen: found } => {
             let what = match by {
@@ -215,46 +214,46 @@ pub(super) fn cause(cause: &Cause) -> String {
             format!("{what} during the installation of {to}: {}", seen(found))
         }
         Cause::NotRunning { to, seemed_well: true, seen: found } => {
-            format!("the installation of {to} seemed to succeed, but {}", seen(found))
+            format!("the installation of {to} reported success, but {}", seen(found))
         }
         Cause::NotRunning { to, seemed_well: false, seen: found } => {
             format!("{to} was installed, but {}", seen(found))
         }
         Cause::Mixed { to, condition } => {
-            format!("{to} was running, but is no longer intact: {}", torn(condition).unwrap_or_default())
+            format!("{to} was running, but has become inconsistent: {}", torn(condition).unwrap_or_default())
         }
-        Cause::TrialGone { to, seen: found } => format!("the trial of {to} is gone: {}", seen(found)),
+        Cause::TrialGone { to, seen: found } => format!("the trial of {to} was lost: {}", seen(found)),
         Cause::Suspended { longest: Some(longest), limit } => {
             format!("a process was suspended for {longest:?}, longer than `max_suspend` ({limit:?})")
         }
         Cause::Suspended { longest: None, limit } => format!(
-            "`max_suspend` is {limit:?}, but suspensions could not be measured: something else traces the \
-             release handler, or an older relupd started the app"
+            "`max_suspend` is {limit:?}, but suspensions could not be measured: another tracer is attached to \
+             the release handler, or an older relupd started the app"
         ),
         Cause::OldCode { after, processes } => {
-            format!("processes still run old code after {}: {}", whole_seconds(*after), processes.join("; "))
+            format!("old code still in use after {} by {}", whole_seconds(*after), processes.join("; "))
         }
         Cause::VmEnded { boot, next, rebooted } => {
             let what = match (rebooted, next) {
                 (true, _) => "the host rebooted",
                 (false, Some(_)) => "it restarted",
-                (false, None) => "it ended",
+                (false, None) => "it exited",
             };
             let next = next.as_ref().map(|next| format!(", then {next}")).unwrap_or_default();
             format!("{what} (boot nonce {boot}{next})")
         }
-        Cause::AnotherVm => "it has restarted since it was judged healthy".to_owned(),
+        Cause::AnotherVm => "it restarted after passing its health checks".to_owned(),
         Cause::Crashed { to, starts, accident: _ } => format!("{to} did not stay up after {starts} starts"),
     }
 }
 
-/// An observation of an app. Agents also store this text, in checks and in tried rungs.
+/// Describes an observation. Agents also store this text in check results and in failed rollback attempts.
 #[must_use]
 pub fn seen<V: Display>(seen: &Observation<V>) -> String {
     let running = match &seen.running {
-        Running::Down => "nothing runs".to_owned(),
-        Running::Up { version, boot_nonce } => format!("{version} runs (boot nonce {boot_nonce})"),
-        Running::Unknown { reason } => format!("it is unknown what runs: {reason}"),
+        Running::Down => "nothing is running".to_owned(),
+        Running::Up { version, boot_nonce } => format!("{version} is running (boot nonce {boot_nonce})"),
+        Running::Unknown { reason } => format!("the running version is unknown: {reason}"),
     };
     let torn = torn(&seen.condition).map_or_else(String::new, |detail| format!(", {detail}"));
     let old_instance =
@@ -262,14 +261,14 @@ pub fn seen<V: Display>(seen: &Observation<V>) -> String {
     format!("{running}, {} is permanent{torn}{old_instance}", version(seen.permanent.as_ref()))
 }
 
-/// The second life of an app.
+/// Describes the instance in the other slot.
 #[must_use]
 pub fn old_instance(old_instance: &OldInstance) -> String {
-    let what = old_instance.revision.as_ref().map_or_else(|| "another life".to_owned(), ToString::to_string);
+    let what = old_instance.revision.as_ref().map_or_else(|| "an instance".to_owned(), ToString::to_string);
     match old_instance.role {
-        Role::Serving => format!("{what} serves beside it"),
-        Role::Draining => format!("{what} finishes its connections beside it"),
-        Role::Ending => format!("{what} ends beside it"),
+        Role::Serving => format!("{what} is serving in the other slot"),
+        Role::Draining => format!("{what} is draining connections in the other slot"),
+        Role::Ending => format!("{what} is stopping in the other slot"),
     }
 }
 
@@ -277,7 +276,7 @@ fn version<V: Display>(version: Option<&V>) -> String {
     version.map_or_else(|| "nothing".to_owned(), ToString::to_string)
 }
 
-/// The damage, if there is any. Agents also store this text, in checks.
+/// Describes the inconsistency, if there is one. Agents also store this text in check results.
 #[must_use]
 pub fn torn(condition: &Condition) -> Option<String> {
     match condition {
@@ -286,9 +285,9 @@ pub fn torn(condition: &Condition) -> Option<String> {
         | Condition::Trial
         | Condition::Stopped
         | Condition::Debris { .. } => None,
-        Condition::HalfEnvironment { detail } => Some(format!("half an environment: {detail}")),
-        Condition::TornPointers { detail } => Some(format!("torn pointers: {detail}")),
-        Condition::HandlerLies { detail } => Some(format!("the release handler is wrong: {detail}")),
+        Condition::HalfEnvironment { detail } => Some(format!("mismatched app environment: {detail}")),
+        Condition::TornPointers { detail } => Some(format!("inconsistent version pointers: {detail}")),
+        Condition::HandlerLies { detail } => Some(format!("release handler mismatch: {detail}")),
         Condition::MixedCode { detail } => Some(format!("mixed code: {detail}")),
         Condition::Unknown { reason } => Some(format!("unknown: {reason}")),
     }

@@ -1,5 +1,5 @@
-//! Sentences for people. The state, the log and the decisions hold values; this module puts them into words.
-//! No state depends on the wording, so it may change. The caller provides the names of nodes.
+//! Human-readable text for the values in the state, the log and the decisions. No state depends on the wording, so it
+//! is safe to change. The caller provides the node names.
 
 mod event;
 mod rejection;
@@ -20,7 +20,7 @@ use event::cause;
 use std::fmt::{self, Display};
 use std::time::Duration;
 
-/// Names of nodes.
+/// Looks up node names.
 pub trait Names {
     /// The node's name, or its id if it has none.
     fn of(&self, node: NodeId) -> String;
@@ -32,7 +32,7 @@ impl Names for ClusterState {
     }
 }
 
-/// Names every node by its id: for logs, where the state is not available.
+/// Uses the id as each node's name. For logs, where the state is not available.
 #[derive(Clone, Copy, Debug)]
 pub struct Ids;
 
@@ -46,13 +46,13 @@ fn list(names: &dyn Names, nodes: &[NodeId]) -> String {
     nodes.iter().map(|node| names.of(*node)).collect::<Vec<_>>().join(", ")
 }
 
-/// Without fractions of a second, which help nobody.
+/// Formats a duration, rounded down to whole seconds.
 #[must_use]
 pub fn whole_seconds(duration: Duration) -> impl Display {
     humantime::format_duration(Duration::from_secs(duration.as_secs()))
 }
 
-/// Implements `Display` with a function of this module, and ids instead of names.
+/// Implements `Display` with a function from this module, using node ids instead of names.
 macro_rules! displayed_with_ids {
     ($($type:ty => $words:path),* $(,)?) => {
         $(impl Display for $type {
@@ -69,8 +69,8 @@ displayed_with_ids! {
 }
 
 impl Command {
-    /// The command as this cluster writes it. Format 1 has sentences where later formats have facts, which
-    /// its daemons cannot read.
+    /// Converts the command to the cluster's format. Format 1 stores text where later formats store structured values,
+    /// which format 1 daemons cannot read.
     #[must_use]
     pub fn written_in(mut self, state: &ClusterState) -> Self {
         if state.format.has(Change::Facts) {
@@ -90,7 +90,7 @@ impl Command {
     }
 }
 
-/// Replaces a fact by its sentence.
+/// Replaces a structured value with its text.
 fn to_text<F>(told: &mut Told<F>, words: impl FnOnce(&F) -> String) {
     *told = Told::Text(told.words(words));
 }

@@ -1,8 +1,9 @@
-//! After the decision to commit, the node makes `to` permanent and never gives up. If it runs something else,
-//! it installs `to` again in its turn. It reports only failed verdicts; the leader decides what follows.
+//! Once the commit is decided, the node makes `to` permanent and never gives up. If it is running something else, it
+//! reinstalls `to` in its turn. It reports only failed health checks and crashes; the leader decides what happens next.
 
 use super::{
-    Action, Attempt, Effect, Input, Ordered, STARTS, WaitingFor, is_hung, known, mendable, overlap, up, wait,
+    Action, Attempt, Effect, Input, Ordered, STARTS, WaitingFor, is_hung, known, overlap, repairable, up,
+    wait,
 };
 use crate::agent::ledger::{Trial, TrialProgress};
 use crate::driver::{Condition, Method, Observation, Running};
@@ -19,16 +20,16 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     if order.said_committed() && !order.is_live() {
         return None;
     }
-    // An orphan's revert may have begun a second life.
+    // An orphan's rollback may have started a second instance.
     if let Some(action) = overlap::settle(input, Some(order)) {
         return Some(action);
     }
     let Some(seen) = known(input) else {
-        // Until the repair nobody can tell which version runs, and the repair may restart the VM. A node that
-        // has committed has no turn any more; there only its health counts.
-        let mended = mendable(input).filter(|_| !order.said_committed());
-        let mended = mended.map(|_| order.in_turn(repair(order)));
-        return Some(mended.or_else(|| hung(input, order)).unwrap_or(Attempt::Observe.into()));
+        // The running version is unknown until the repair, which may restart the VM. A node that has committed cannot
+        // get a turn, so only its health matters.
+        let repaired = repairable(input).filter(|_| !order.said_committed());
+        let repaired = repaired.map(|_| order.in_turn(repair(order)));
+        return Some(repaired.or_else(|| hung(input, order)).unwrap_or(Attempt::Observe.into()));
     };
     let permanent = seen.permanent.as_ref() == Some(order.to());
     if let Some(failure) = verdict(input, order, seen, permanent) {
@@ -43,7 +44,7 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
             (Running::Down, true) => Effect::Start.into(),
             (Running::Down | Running::Up { .. } | Running::Unknown { .. }, _) => {
                 match install(input, order, seen) {
-                    // After the decision, an app that is down starts as the new version right away.
+                    // Once the commit is decided, an app that is down starts with the new version right away.
                     action @ Action::Effect(Effect::Install { .. })
                         if order.is_live() && !order.is_decided() =>
                     {
@@ -68,10 +69,10 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     if !permanent {
         return Some(make_permanent(input, order, boot));
     }
-    // The VM boot that was verified before the decision needs no second verdict; any other boot does.
-    let judged =
+    // The VM boot that was verified before the decision needs no second health check; any other boot does.
+    let is_checked =
         verified(input, order).is_some_and(|(trial, verified)| verified == boot && trial.attempt == 1);
-    let healthy = judged || input.health.proves(boot, input.memory.judge_from).is_some();
+    let healthy = is_checked || input.health.proves(boot, input.memory.judge_from).is_some();
     Some(if healthy { order.report(Report::Committed) } else { wait(WaitingFor::Health) })
 }
 
@@ -79,8 +80,8 @@ fn repair(order: &Ordered<'_>) -> Action {
     Effect::Repair { decided: Some(order.to().clone()), ordered: None, by: Some(order.generation()) }.into()
 }
 
-/// Failures that may still turn the rollout round before it ends: failed health, or an app that does not stay
-/// up. An unfinished step is no failure.
+/// Failures that can still halt the rollout before it ends: a failed health check, or an app that does not stay up. An
+/// unfinished step is not a failure.
 fn verdict(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation, permanent: bool) -> Option<Failure> {
     match up(&seen.running) {
         Some((version, boot)) if version == order.to() => {
@@ -101,7 +102,7 @@ fn verdict(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation, permanent
     }
 }
 
-/// A verified VM that answers nothing any more can only be judged by its health checks.
+/// A verified VM that has stopped responding can be evaluated only by its health checks.
 fn hung(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     let (_, boot) = verified(input, order).filter(|_| is_hung(input))?;
     match input.health.of(boot, input.memory.judge_from) {
@@ -149,7 +150,7 @@ fn make_permanent(input: &Input<'_>, order: &Ordered<'_>, boot: &BootNonce) -> A
         .into()
 }
 
-/// Installs again; a restart follows if the hot installation failed once.
+/// Reinstalls the release. Falls back to a restart after one failed hot installation.
 fn install(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation) -> Action {
     if !input.memory.placed {
         // Nothing can be placed while RELEASES is torn. Repairing it may restart the app, so that waits
@@ -167,7 +168,7 @@ fn install(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation) -> Action
     let hot = order.assignment.method == Method::Hot && boot.is_some() && earlier.is_none();
     let method = match order.assignment.method {
         Method::Hot if hot => Method::Hot,
-        // After the decision nothing is judged beside the old version any more.
+        // Once the commit is decided, the new version is never health-checked alongside the old one.
         Method::Hot | Method::Restart | Method::Overlap => Method::Restart,
         Method::First => Method::First,
     };

@@ -1,9 +1,9 @@
-//! Orders to prepare, upgrade and drain: one installation, its verification and bake, then watching the
-//! trial until the next order. A dead VM is reported at once; an installation never begins twice.
+//! Handles orders to prepare, upgrade and drain: installs, verifies and bakes a release, then monitors the trial until
+//! the next order. A crashed VM is reported immediately, and an installation never starts twice.
 
 use super::{
-    Action, Attempt, Effect, Input, Ordered, STARTS, WaitingFor, announce, announcement, known, mendable,
-    overlap, up, wait,
+    Action, Attempt, Effect, Input, Ordered, STARTS, WaitingFor, announce, announcement, known, overlap,
+    repairable, up, wait,
 };
 use crate::agent::ledger::{Trial, TrialProgress};
 use crate::clock::Monotonic;
@@ -18,43 +18,43 @@ use crate::state::command::Report;
 use crate::state::rollout::{Accident, Cause, Failure, Interruption, Stage, Step};
 use crate::words;
 
-/// Places and checks the release. Loads no code and changes nothing that runs.
+/// Places and checks the release. Loads no code and does not affect the running app.
 pub(super) fn prepare(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     if order.said_prepared() || overlap::old_instance(input).is_some() {
         return None;
     }
     // Nothing is repaired during a rollout, so waiting would not make damage go away.
-    let Some(seen) = known(input).or_else(|| mendable(input)) else { return Some(Attempt::Observe.into()) };
+    let Some(seen) = known(input).or_else(|| repairable(input)) else { return Some(Attempt::Observe.into()) };
     // After a reboot of the host, this daemon may have to start the app.
     let fresh = !input.memory.seen_up && input.memory.start_failures == 0 && !input.waits_for_catch_up;
     if fresh && seen.running == Running::Down && seen.permanent.is_some() && input.app.running {
         return Some(Effect::Start.into());
     }
-    if let Some(check) = standing(order, seen) {
+    if let Some(check) = check_start(order, seen) {
         return Some(order.report(Report::PrepareFailed { checks: vec![check] }));
     }
     if let Some(reason) = &input.memory.place_failed {
-        let remedy = "free the release root of what is in the way, then plan again".to_owned();
+        let remedy = "fix the problem in the release root, then plan again".to_owned();
         let result = CheckResult::Failed { reason: reason.clone(), remedy };
         let checks = vec![Check { name: "placed".to_owned(), result }];
         return Some(order.report(Report::PrepareFailed { checks }));
     }
-    // Reported once; another reason for the same problem is no news.
-    let told = order.said_cannot_fetch();
-    if let (Some(reason), false) = (&input.memory.cannot_fetch, told) {
+    // Reported only once, even if the reason changes.
+    let reported = order.said_cannot_fetch();
+    if let (Some(reason), false) = (&input.memory.cannot_fetch, reported) {
         return Some(order.report(Report::CannotFetch { reason: reason.clone() }));
     }
     if !input.memory.placed {
         return Some(Attempt::Place { release: order.assignment.to.release() }.into());
     }
-    if told {
+    if reported {
         return Some(order.report(Report::Fetched));
     }
     Some(match &input.memory.checks {
         None => {
             Attempt::Preflight { transition: order.transition(order.assignment.method, "preflight") }.into()
         }
-        // The leader decides whether a sick node may take part, so it needs the latest observation first.
+        // The leader decides whether an unhealthy node may take part, so it needs the latest observation first.
         Some(checks) => {
             announcement(input, seen).unwrap_or_else(|| order.report(report_of(input, order, checks)))
         }
@@ -66,7 +66,7 @@ fn report_of(input: &Input<'_>, order: &Ordered<'_>, checks: &[Check]) -> Report
     let mut checks: Vec<Check> = checks.iter().map(|check| apply_check_policy(order.spec, check)).collect();
     let not_hot = checks.iter().any(|check| matches!(check.result, CheckResult::NotHot { .. }));
     let method = match (order.assignment.method, order.spec.upgrade.method) {
-        // No VM runs, so there is no state for a hot upgrade to keep.
+        // No VM is running, so there is no state for a hot upgrade to preserve.
         (Method::Hot, _) if input.waits_for_catch_up => Some(Method::Restart),
         (Method::Hot, MethodPolicy::Hot) if not_hot => None,
         (Method::Hot, _) if not_hot => Some(restart_method(
@@ -77,8 +77,7 @@ fn report_of(input: &Input<'_>, order: &Ordered<'_>, checks: &[Check]) -> Report
         )),
         (method, _) => Some(method),
     };
-    // A node that was planned hot has checked for a second life, in case it needs one.
-
+    // A node with a planned hot upgrade also ran the overlap checks, in case it has to fall back.
     checks.retain(|check| method == Some(Method::Overlap) || !Check::is_about_overlap(&check.name));
     let failed = checks.iter().any(|check| matches!(check.result, CheckResult::Failed { .. }));
     match method {
@@ -90,10 +89,10 @@ fn report_of(input: &Input<'_>, order: &Ordered<'_>, checks: &[Check]) -> Report
 /// The state keeps the checks of every node, and a reason could list a thousand modules.
 const LONGEST_REASON: usize = 400;
 
-/// Applies the app's policy to a check: a failure may count as a warning.
+/// Applies the app's policy to a check, which may turn a failure into a warning.
 #[must_use]
 pub fn apply_check_policy(spec: &AppSpec, check: &Check) -> Check {
-    // A node checks what runs now, and does not know the mode that is to come.
+    // A node checks the running VM, and does not know the mode that the rollout will apply.
     let is_moot = check.name == Check::CLOSED && spec.distribution.mode.is_closed();
     let result = match (&check.result, spec.upgrade.preflight.of(check.key())) {
         _ if is_moot => CheckResult::Passed,
@@ -105,33 +104,35 @@ pub fn apply_check_policy(spec: &AppSpec, check: &Check) -> Check {
     Check { name: check.name.clone(), result: result.bounded(LONGEST_REASON) }
 }
 
-/// Fails if the node does not run what the plan expects, or needs a repair.
-fn standing(order: &Ordered<'_>, seen: &Observation) -> Option<Check> {
+/// Fails if the node is not running what the plan expects, or needs a repair.
+fn check_start(order: &Ordered<'_>, seen: &Observation) -> Option<Check> {
     let failed = |name: &str, reason: String, remedy: &str| {
         let result = CheckResult::Failed { reason, remedy: remedy.to_owned() };
         Some(Check { name: name.to_owned(), result })
     };
     if let Some(reason) = words::torn(&seen.condition) {
-        return failed("whole", reason, "run `relupctl node repair NODE --app APP`, then plan again");
+        return failed("consistency", reason, "run `relupctl node repair NODE --app APP`, then plan again");
     }
     if seen.permanent.as_ref() != order.from() {
         let wanted = order.from().map_or_else(|| "nothing".to_owned(), ToString::to_string);
-        let reason = format!("the plan comes from {wanted}, but {}", words::seen(seen));
+        let reason = format!("the plan starts from {wanted}, but {}", words::seen(seen));
         let on_trial = matches!(&seen.running, Running::Up { version, .. } if Some(version) == order.from());
         let remedy = if on_trial {
-            "a rollout has left it on trial: run `relupctl node repair NODE --app APP`, then plan again"
+            "run `relupctl node repair NODE --app APP` to end the leftover trial, then plan again"
         } else {
-            "plan again; the node has moved since"
+            "plan again, because the node's version has changed"
         };
-        return failed("stands on from", reason, remedy);
+        return failed("current version", reason, remedy);
     }
-    // The leader's policy decides whether a node that is down or sick may take part.
+    // The leader's policy decides whether a node that is down or unhealthy may take part.
     match (&seen.running, order.from()) {
         (Running::Up { version, .. }, Some(from)) if version != from => {
-            let reason = format!("{from} is to be upgraded, but {}", words::seen(seen));
-            failed("stands on from", reason, "run `relupctl node repair NODE --app APP`, then plan again")
+            let reason = format!("expected {from} to be running, but {}", words::seen(seen));
+            failed("current version", reason, "run `relupctl node repair NODE --app APP`, then plan again")
         }
-        (Running::Unknown { reason }, None) => failed("stands on from", reason.clone(), "then plan again"),
+        (Running::Unknown { reason }, None) => {
+            failed("current version", reason.clone(), "fix this, then plan again")
+        }
         (Running::Up { .. } | Running::Down | Running::Unknown { .. }, _) => None,
     }
 }
@@ -156,7 +157,7 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Action {
     }
 }
 
-/// The ledger has no installation yet: begin it if the node still runs `from`.
+/// Starts the installation, which is not in the ledger yet, if the node is still running `from`.
 fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
     let Some(seen) = known(input) else { return Attempt::Observe.into() };
     let trial = Trial {
@@ -196,10 +197,10 @@ fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
 
 /// After a reboot the old version may not be up yet. That says nothing about the new one.
 fn is_merely_down(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation) -> bool {
-    let stands =
+    let is_on_from =
         seen.permanent.is_some() && seen.permanent.as_ref() == order.from() && !seen.condition.is_torn();
     let down = seen.running == Running::Down && order.assignment.method == Method::Hot;
-    stands && down && input.app.running && input.memory.start_failures < STARTS
+    is_on_from && down && input.app.running && input.memory.start_failures < STARTS
 }
 
 fn install_failed(order: &Ordered<'_>, cause: Cause) -> Action {
@@ -216,17 +217,17 @@ fn vm_died(order: &Ordered<'_>, cause: Cause) -> Action {
 
 /// Whether the new version can be installed in this state.
 fn is_fit(order: &Ordered<'_>, seen: &Observation) -> bool {
-    let stands = seen.permanent.as_ref() == order.from() && !seen.condition.is_torn();
+    let is_on_from = seen.permanent.as_ref() == order.from() && !seen.condition.is_torn();
     let runs = match &seen.running {
         Running::Up { version, .. } => Some(version) == order.from(),
         Running::Down => order.assignment.method != Method::Hot,
-        // It runs without relupd, and ends before the installation.
+        // The app runs without relupd, and is stopped before the installation.
         Running::Unknown { .. } => order.assignment.method == Method::Restart,
     };
-    stands && runs
+    is_on_from && runs
 }
 
-/// The installation was about to begin. What runs now tells how it ended.
+/// Resumes an installation that was about to start. What is running shows how it ended.
 fn resume(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial) -> Action {
     let Some(seen) = known(input) else { return Attempt::Observe.into() };
     let rebooted = trial.host_boot != input.host_boot;
@@ -240,7 +241,7 @@ fn resume(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial) -> Action {
             Cause::NotRunning { to: order.to().clone(), seemed_well, seen: Box::new(seen.clone()) },
         )
     };
-    // With the same operation id, the driver attaches to an installation that still runs.
+    // With the same operation id, the driver attaches to an installation that is still in progress.
     let again = || {
         Action::Effect(Effect::Install {
             transition: order.transition(trial.method, "install"),
@@ -276,7 +277,7 @@ fn prove(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
     }
 }
 
-/// Watches the trial's VM and its health until the next order.
+/// Monitors the trial's VM and its health until the next order.
 fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce) -> Action {
     match vital(input, trial, boot) {
         Vital::Alive => {}
@@ -299,7 +300,7 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
     {
         return if matches!(action, Action::Effect(_)) { action } else { progress(order, action) };
     }
-    // A bake counts while the version has clients.
+    // Only the time in which the version receives traffic counts toward the bake.
     let since = since.map(|since| since.max(overlap::serves_since(input)));
     if order.assignment.order == Order::Drain {
         return drain(input, order, boot, since.is_some());
@@ -311,7 +312,7 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
     match since {
         Some(since) if input.now.since(since) >= bake => {
             let healthy = Report::Healthy { boot_nonce: boot.clone() };
-            after_a_look(input, order, since + bake, healthy)
+            observe_then_report(input, order, since + bake, healthy)
         }
         Some(since) => progress(order, Action::Wait { until: Some(since + bake), reason: WaitingFor::Bake }),
         None => progress(order, wait(WaitingFor::Health)),
@@ -332,7 +333,7 @@ fn drain(input: &Input<'_>, order: &Ordered<'_>, boot: &BootNonce, healthy: bool
         // Draining clears earlier observations, so this one is new.
         Some(drained) if drained == boot => {
             let ready = Report::ReadyToCommit { boot_nonce: boot.clone() };
-            after_a_look(input, order, input.memory.judge_from, ready)
+            observe_then_report(input, order, input.memory.judge_from, ready)
         }
         Some(_) | None => leave_old_code(input, order),
     }
@@ -365,9 +366,9 @@ fn suspended_too_long(order: &Ordered<'_>, trial: &Trial) -> Option<Cause> {
     longest.is_none_or(|longest| longest > limit).then_some(Cause::Suspended { longest, limit })
 }
 
-/// A verdict needs an observation from after `from`: health checks do not notice modules that somebody else
-/// loaded.
-fn after_a_look(input: &Input<'_>, order: &Ordered<'_>, from: Monotonic, verdict: Report) -> Action {
+/// A success report needs an observation from after `from`, because health checks do not detect modules that were
+/// loaded from outside relupd.
+fn observe_then_report(input: &Input<'_>, order: &Ordered<'_>, from: Monotonic, verdict: Report) -> Action {
     let seen = known(input).filter(|_| input.observed_at.is_some_and(|at| at >= from));
     match seen.map(|seen| up(&seen.running)) {
         Some(Some((version, _))) if version == order.to() => order.report(verdict),
@@ -375,7 +376,7 @@ fn after_a_look(input: &Input<'_>, order: &Ordered<'_>, from: Monotonic, verdict
     }
 }
 
-/// Whether code or configuration of two versions is mixed.
+/// The condition, if it shows that code or configuration from two versions is mixed.
 fn mixed<'a>(input: &Input<'a>) -> Option<&'a Condition> {
     let condition = &input.observation?.condition;
     matches!(condition, Condition::MixedCode { .. } | Condition::HalfEnvironment { .. }).then_some(condition)
@@ -394,8 +395,8 @@ enum Vital {
     Gone(Cause),
 }
 
-/// Whether the verified VM still runs. Liveness alone decides once it has shown this VM boot. Before that it
-/// may still describe the previous one, and an observation decides.
+/// Whether the verified VM is still running. Once liveness has reported this VM boot, it alone decides. Until then it
+/// may still describe the previous boot, so an observation decides.
 fn vital(input: &Input<'_>, trial: &Trial, boot: &BootNonce) -> Vital {
     let gone = |next: Option<&BootNonce>| {
         let rebooted = trial.host_boot != input.host_boot;

@@ -1,6 +1,6 @@
-//! Decides what this node does next for one app, from the newest order, the ledger and the latest
-//! observation. PURE. The agent acts, observes and asks again until the answer is to wait. Unknown is looked
-//! at again; it never counts as healthy or as failed.
+//! Decides what this node does next for one app, based on the latest order, the ledger and the latest observation. Has
+//! no side effects. The agent acts, observes and decides again until the decision is to wait. An unknown state is
+//! observed again; it is never treated as healthy or as failed.
 
 mod commit;
 mod forward;
@@ -33,12 +33,12 @@ pub struct Input<'a> {
     pub instance: &'a Instance,
     /// The rollout of the node's current order.
     pub rollout: Option<&'a Rollout>,
-    /// What began on this host.
+    /// What was started on this host.
     pub ledger: &'a LedgerEntry,
     pub memory: &'a Memory,
-    /// Since the last effect and the last change of liveness.
+    /// Taken after the last effect and the last change of liveness.
     pub observation: Option<&'a Observation>,
-    /// When the observation began.
+    /// When the observation started.
     pub observed_at: Option<Monotonic>,
     /// Pushed by the driver.
     pub liveness: &'a Liveness,
@@ -47,9 +47,9 @@ pub struct Input<'a> {
     pub contact_age: Duration,
     /// Settings that have changed on this host since the VM started.
     pub differs: &'a BTreeSet<String>,
-    /// The app ends or is stopped, and its release root is another one's, too.
+    /// The app is stopped or being removed, and shares its release root with another app.
     pub shares_root: bool,
-    /// The app is down on purpose, and a catch-up is about to replace the version that it would start with.
+    /// The app is deliberately down, and a catch-up is about to replace the version that it would start with.
     pub waits_for_catch_up: bool,
     /// Identifies this boot of the host.
     pub host_boot: &'a str,
@@ -70,13 +70,13 @@ pub fn decide(input: &Input<'_>) -> Action {
     announce(input).unwrap_or_else(|| no_later(action, due))
 }
 
-/// Reports the observation if the cluster knows something else. For times when another action is delayed.
+/// Reports the observation if it differs from the cluster's. Used while another action is delayed.
 #[must_use]
 pub fn announce_seen(input: &Input<'_>) -> Option<Action> {
     announcement(input, input.observation?)
 }
 
-/// Limits a wait.
+/// Ends a wait no later than `due`.
 fn no_later(action: Action, due: Option<Monotonic>) -> Action {
     match action {
         Action::Wait { until, reason } => Action::Wait { until: until.into_iter().chain(due).min(), reason },
@@ -84,7 +84,7 @@ fn no_later(action: Action, due: Option<Monotonic>) -> Action {
     }
 }
 
-/// The observation, unless it could not tell what runs.
+/// The observation, unless it could not determine what is running.
 fn known<'a>(input: &Input<'a>) -> Option<&'a Observation> {
     input.observation.filter(|seen| {
         let is_unknown = matches!(seen.running, Running::Unknown { .. })
@@ -93,20 +93,19 @@ fn known<'a>(input: &Input<'a>) -> Option<&'a Observation> {
     })
 }
 
-/// The observation of a running VM whose version is unknown because of damage that a repair mends: RELEASES,
-/// or the loaded modules. If the VM is merely silent, the node waits.
-fn mendable<'a>(input: &Input<'a>) -> Option<&'a Observation> {
-    let slots = matches!(input.liveness, Liveness::Up { .. });
+/// The observation of a running VM whose version is unknown because of repairable damage to RELEASES or the loaded
+/// modules. If the VM is merely unresponsive, the node waits.
+fn repairable<'a>(input: &Input<'a>) -> Option<&'a Observation> {
+    let is_up = matches!(input.liveness, Liveness::Up { .. });
     input.observation.filter(|seen| {
-        slots && !matches!(seen.condition, Condition::Unknown { .. }) && seen.condition.is_torn()
+        is_up && !matches!(seen.condition, Condition::Unknown { .. }) && seen.condition.is_torn()
     })
 }
 
-/// Unknown observations in a row after which a VM counts as hung.
+/// The number of consecutive unknown observations after which a VM is considered hung.
 const HUNG_AFTER: u32 = 5;
 
-/// Whether repeated observations could not tell what runs. No observation since the last effect does not
-/// count.
+/// Whether repeated observations could not determine what is running. False until the first one after an effect.
 fn is_hung(input: &Input<'_>) -> bool {
     input.observation.is_some() && known(input).is_none() && input.memory.unknown_observations >= HUNG_AFTER
 }
@@ -118,14 +117,14 @@ const fn up(running: &Running) -> Option<(&Revision, &BootNonce)> {
     }
 }
 
-/// Failed starts or installations after which the node is declared failed.
+/// The number of failed starts or installations after which the node has failed.
 const STARTS: u32 = 3;
 
 const fn wait(reason: WaitingFor) -> Action {
     Action::Wait { until: None, reason }
 }
 
-/// The newest order to this node, and what the cluster knows of its progress.
+/// This node's latest order, and what the cluster knows about its progress.
 #[derive(Clone, Debug)]
 struct Ordered<'a> {
     assignment: &'a Assignment,
@@ -152,14 +151,14 @@ impl<'a> Ordered<'a> {
         })
     }
 
-    /// The action that the order requires; `None` if the node should look after the app as usual.
+    /// The action that the order requires, or `None` if the node should manage the app as usual.
     fn decide(&self, input: &Input<'_>) -> Option<Action> {
         match self.assignment.order {
             Order::Prepare if self.is_live() => forward::prepare(input, self),
             Order::Upgrade | Order::Drain if self.is_live() => Some(forward::decide(input, self)),
-            // The end of a rollout cancels orders that lead to a trial,
+            // The end of a rollout cancels orders that start a trial,
             Order::Prepare | Order::Upgrade | Order::Drain => None,
-            // but not those that end one: a node that returns late still obeys them.
+            // but not those that end one: a node that reconnects late still carries them out.
             Order::Commit => commit::decide(input, self),
             Order::Revert => revert::decide(input, self),
         }
@@ -179,7 +178,7 @@ impl<'a> Ordered<'a> {
         self.assignment.generation
     }
 
-    /// The first order of this rollout that sent this node to a trial.
+    /// The first order in this rollout that put this node on trial.
     fn touched(&self, input: &Input<'_>) -> Option<Generation> {
         self.rollout?.nodes.get(&input.node)?.touched
     }
@@ -225,9 +224,9 @@ impl<'a> Ordered<'a> {
         }
     }
 
-    /// As `in_turn`, for apps that may be down already. Those need no turn, but a service manager may be
-    /// starting the app right now. So a node without a turn starts the app, which stops nothing, until it is
-    /// clear that it does not stay up.
+    /// Like `in_turn`, for an app that may already be down. That needs no turn, but a service manager may be starting
+    /// the app at this moment. So a node without a turn starts the app, which stops nothing, until it is clear that the
+    /// app does not stay up.
     fn in_turn_or_down(&self, input: &Input<'_>, seen: &Observation, action: Action) -> Action {
         if seen.running != Running::Down || seen.old_instance.is_some() {
             return self.in_turn(action);
@@ -254,7 +253,7 @@ impl<'a> Ordered<'a> {
             )
     }
 
-    /// From the state, because the last report may be older.
+    /// Reads the state, because the last report may be outdated.
     const fn said_cannot_fetch(&self) -> bool {
         matches!(self.step, Some(Step::Preparing { cannot_fetch: Some(_), .. }))
     }
@@ -289,7 +288,7 @@ impl<'a> Ordered<'a> {
     }
 }
 
-/// Ends the app for good, and reports it.
+/// Stops the app permanently, and reports that.
 fn retire(input: &Input<'_>) -> Action {
     if input.memory.retired {
         return Attempt::ReportGone.into();
@@ -307,7 +306,7 @@ fn decide_without_order(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Actio
         return retire(input);
     }
     if input.shares_root {
-        // The other app starts from there when the host boots, so nothing may stop that.
+        // The other app starts from this root when the host boots, and nothing may prevent that.
         return match known(input).map(|seen| &seen.running) {
             None | Some(Running::Unknown { .. }) => Attempt::Observe.into(),
             Some(Running::Up { .. }) => Effect::Retire { root: RootFate::Inherited }.into(),
@@ -319,14 +318,14 @@ fn decide_without_order(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Actio
         return if is_to_stop { Effect::Stop.into() } else { action };
     }
     let decided = decided_revision(input, order);
-    let seen = known(input).or_else(|| mendable(input));
-    // An ordered repair also goes ahead if the VM hangs.
+    let seen = known(input).or_else(|| repairable(input));
+    // A requested repair runs even if the VM is hung.
     if input.instance.repair > input.ledger.repaired && (seen.is_some() || is_hung(input)) {
         return Effect::Repair { decided, ordered: Some(input.instance.repair), by: None }.into();
     }
     let Some(seen) = seen else { return Attempt::Observe.into() };
-    // After a rollout has ended, an operator decides about its trials; during a rollout, its orders do.
-    // Nothing is repaired in either case.
+    // During a rollout, its orders decide what happens to a trial; afterwards, an operator does. Nothing is repaired
+    // automatically in either case.
     let held = order.is_some_and(|order| matches!(order.assignment.order, Order::Upgrade | Order::Drain));
     if seen.condition.is_torn() && decided.is_some() && !held && input.app.rollout.is_none() {
         return Effect::Repair { decided, ordered: None, by: None }.into();
@@ -335,17 +334,16 @@ fn decide_without_order(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Actio
         Running::Down if input.waits_for_catch_up => wait(WaitingFor::Order),
         Running::Down if input.app.running && seen.permanent.is_some() => Effect::Start.into(),
         Running::Up { .. } if is_to_stop => Effect::Stop.into(),
-        // It has fallen just now. Its service manager would start it again, and so would the next boot.
+        // It has just crashed. Its service manager would restart it, and so would the next boot.
         Running::Down if is_to_stop && seen.permanent.is_some() && !input.memory.stays_stopped => {
             Effect::Stop.into()
         }
-        // The next observation tells.
         Running::Unknown { .. } => Attempt::Observe.into(),
         Running::Down | Running::Up { .. } => wait(WaitingFor::Nothing),
     }
 }
 
-/// The pair that the cluster decided on for this node.
+/// The revision that the cluster decided on for this node.
 fn decided_revision(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Option<Revision> {
     let settled = input.instance.settled.as_ref().map(RevisionId::revision);
     match order.map(|order| (order, order.assignment.order)) {
@@ -355,7 +353,7 @@ fn decided_revision(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Option<Re
     }
 }
 
-/// Reports the observation if the cluster knows something else.
+/// Reports the observation if it differs from the cluster's.
 fn announce(input: &Input<'_>) -> Option<Action> {
     match input.observation {
         None => Some(Attempt::Observe.into()),

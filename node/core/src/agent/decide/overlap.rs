@@ -1,5 +1,5 @@
-//! Leads a host with two lives to one. The current life gets the connections once it is healthy, and only then does the
-//! other one drain and end. Every step follows from the observation, so an agent can take it up anywhere.
+//! Takes a host from two instances to one. Traffic switches to the current instance once it is healthy, and only then
+//! is the other one drained and stopped. Every step follows from the observation, so an agent can resume at any point.
 
 use super::{Action, Attempt, Effect, Input, Ordered, WaitingFor, announce, is_hung, known, up, wait};
 use crate::clock::Monotonic;
@@ -7,17 +7,17 @@ use crate::driver::Running;
 use crate::health::Verdict;
 use crate::slots::{OldInstance, Role};
 
-/// Also known while the current life does not answer.
+/// Available even while the current instance is not responding.
 pub(super) fn old_instance<'a>(input: &Input<'a>) -> Option<&'a OldInstance> {
     input.observation?.old_instance.as_deref()
 }
 
-/// Since when the current life has the connections, as far as this agent knows.
+/// When the current instance started receiving traffic, as far as this agent knows.
 pub(super) fn serves_since(input: &Input<'_>) -> Monotonic {
     input.memory.handed_over.max(input.memory.judge_from)
 }
 
-/// The next step of a trial that is not alone yet. `is_healthy`: its newest checks prove it.
+/// The next step of a trial that still runs alongside the old instance. `is_healthy`: its latest checks passed.
 pub(super) fn forward(input: &Input<'_>, order: &Ordered<'_>, is_healthy: bool) -> Option<Action> {
     if input.observation.is_none() {
         return Some(Attempt::Observe.into());
@@ -29,8 +29,8 @@ pub(super) fn forward(input: &Input<'_>, order: &Ordered<'_>, is_healthy: bool) 
     })
 }
 
-/// Nobody judges the current life any more, so the one that serves stays. If that has died, the permanent version beside it
-/// serves again.
+/// No order is evaluating the current instance, so the one that is serving stays. If that one has crashed, the
+/// permanent version in the other slot serves again.
 pub(super) fn settle(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Option<Action> {
     let (seen, old_instance) = (input.observation?, old_instance(input)?);
     match old_instance.role {
@@ -42,7 +42,7 @@ pub(super) fn settle(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Option<A
     }
 }
 
-/// Lets the life beside finish its connections, at most until `drain` is up, and then ends it.
+/// Lets the old instance finish its connections for up to `drain`, then stops it.
 pub(super) fn finish(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Option<Action> {
     let spec = order.map_or(&input.app.spec, |order| order.spec);
     let drain = spec.upgrade.overlap.as_ref().map(|overlap| overlap.drain).unwrap_or_default();
@@ -53,16 +53,16 @@ pub(super) fn finish(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Option<A
     })
 }
 
-/// What two lives mean for a revert.
+/// How a second instance affects a rollback.
 pub(super) enum Rollback {
-    /// The rung `overlap` makes `from` the current life: it runs beside, or its start was cut off.
+    /// The `overlap` strategy makes `from` current: it is running in the other slot, or its start was interrupted.
     TryStrategy,
     Do(Box<Action>),
-    /// `from` was started beside the life that serves, and is not healthy.
+    /// `from` was started alongside the serving instance, and is unhealthy.
     Failed(String),
 }
 
-/// `None` for a host with one life. `until`: how long `from` may take to become healthy.
+/// `None` if the host has only one instance. `until` is the deadline for `from` to become healthy.
 pub(super) fn rollback(input: &Input<'_>, order: &Ordered<'_>, until: Monotonic) -> Option<Rollback> {
     let (old_instance, from) = (old_instance(input)?, order.from()?);
     let action = |action| Some(Rollback::Do(Box::new(action)));
@@ -78,7 +78,7 @@ pub(super) fn rollback(input: &Input<'_>, order: &Ordered<'_>, until: Monotonic)
         return match known(input) {
             // It may be booting.
             None if input.now < until || !is_hung(input) => action(Attempt::Observe.into()),
-            None => Some(Rollback::Failed("it does not answer".to_owned())),
+            None => Some(Rollback::Failed("it is not responding".to_owned())),
             Some(_) => Some(Rollback::TryStrategy),
         };
     };

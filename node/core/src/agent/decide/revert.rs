@@ -1,14 +1,14 @@
-//! Reverting a node, one rung after the other: relup down or overlap, then restart. The observation decides which rungs
-//! apply, above all the permanent version. Only the last rung is tried more than once. After a relup down the
-//! app must be as healthy as before the upgrade; after the last rung health does not matter.
+//! Rolls a node back by trying one strategy after another: relup down or overlap, then restart. The observation, mainly
+//! the permanent version, determines which strategies apply. Only the last one is tried more than once. After a relup
+//! down, the app must be as healthy as before the upgrade; after the last strategy, health is not checked.
 //!
-//! The orphan rule: a node on trial without contact to a proven leader reverts by itself after a while. Later
-//! nodes of the plan go first, one `stagger` apart, so that no more nodes are down at once than before (S2).
-//! It never applies once `CommitDecided` is applied here.
+//! The orphan rule: a node on trial that loses contact with a proven leader rolls back automatically after a while.
+//! Nodes later in the plan go first, one `stagger` apart, so that no more nodes are down at once than before (S2). The
+//! rule never applies once this node has applied `CommitDecided`.
 //!
-//! A revert that has begun is finished and reported, even if the node's own order to commit arrives meanwhile
-//! (`permanent = "per-node"`). Its report may already be on its way, and would hit a node that had gone
-//! forward again.
+//! A rollback that has started is finished and reported, even if the node's own commit order arrives in the meantime
+//! (`permanent = "per-node"`). Its report may already be in transit, and would otherwise be applied to a node that had
+//! moved forward again.
 
 use super::overlap::{self, Rollback};
 use super::{Action, Attempt, Effect, Input, Ordered, WaitingFor, is_hung, known, up, wait};
@@ -43,17 +43,18 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
 }
 
 enum NextStrategy {
-    /// It is unknown what runs: observe first.
+    /// The running version is unknown, so observe first.
     Observe,
     /// The node runs `from`. Wait until this time for its health to recover.
-    WaitForHealth { until: Monotonic },
+    WaitForHealth {
+        until: Monotonic,
+    },
     /// The node runs `from`.
     Back,
-    /// Take this rung; the action contains the ladder to note first.
+    /// Apply a strategy. The action contains the progress to record first.
     Take(Box<Action>),
-    /// The node has two lives, and this leads to one.
+    /// The node has two instances, and this is the next step toward one.
     Finish(Box<Action>),
-    /// Every rung failed.
     Exhausted(Vec<TriedStrategy>),
 }
 
@@ -75,18 +76,18 @@ fn next_strategy(
             None if seen.is_none() && !is_hung(input) => return NextStrategy::Observe,
             Some(Rollback::TryStrategy) | None => None,
         };
-    let stands = seen.filter(|seen| stands_on(order.from(), seen, input.app.running));
-    let unhealthy = match stands.filter(|_| !is_to_be_cleared(input, order, fallback)) {
+    let restored = seen.filter(|seen| is_restored(order.from(), seen, input.app.running));
+    let unhealthy = match restored.filter(|_| !is_to_be_cleared(input, order, fallback)) {
         None => failed_in_overlap,
         Some(seen) if may_be_stopping(input, order, fallback, seen) => {
-            Some("what was cut off may have begun to stop it".to_owned())
+            Some("an interrupted step may be stopping the app".to_owned())
         }
         Some(seen) => match after_relup_down(input, order, fallback, seen) {
             Verdict::Healthy { .. } => return NextStrategy::Back,
             Verdict::Unhealthy { check, reason } => Some(format!("health check {check} failed: {reason}")),
             Verdict::Unknown => {
                 let until = input.memory.judge_from + recovery_time(order);
-                // Unknown health is no failure.
+                // Unknown health is not a failure.
                 return if input.now < until {
                     NextStrategy::WaitForHealth { until }
                 } else {
@@ -98,14 +99,14 @@ fn next_strategy(
     let strategies = strategies(input, order, unhealthy.is_some());
     let mut noted = RollbackProgress { begun: None, ended: false, tried: fallback.tried.clone() };
     if let Some(begun) = fallback.begun.filter(|begun| !fallback.is_spent(*begun)) {
-        // After an interruption the last rung is worth another try, and an overlap goes on where it was. A relup down
-        // leads to the next rung.
-        let goes_on = strategies.last() == Some(&begun)
+        // After an interruption, the last strategy is retried and an overlap resumes. A relup down falls back to the
+        // next strategy.
+        let resumes = strategies.last() == Some(&begun)
             || (begun == RollbackStrategy::Overlap && strategies.contains(&begun));
-        if fallback.ended || !goes_on {
-            let how = if fallback.ended { "seemed to succeed" } else { "was interrupted" };
+        if fallback.ended || !resumes {
+            let how = if fallback.ended { "reported success" } else { "was interrupted" };
             let found = unhealthy.clone().or_else(|| seen.map(words::seen));
-            let found = found.unwrap_or_else(|| "it could not be observed".to_owned());
+            let found = found.unwrap_or_else(|| "the app could not be observed".to_owned());
             noted.tried.push(TriedStrategy { strategy: begun, reason: format!("it {how}, but {found}") });
         }
     }
@@ -126,9 +127,9 @@ fn next_strategy(
     }
 }
 
-/// Whether the app may be stopping although it still runs. An installation by restart begins with a stop, and
-/// so does a restart of the old version. That stop continues after it was cut off or the daemon died, and no
-/// observation shows it. Only another VM boot is safe.
+/// Whether the app may be stopping even though it is still running. An installation by restart begins with a stop, and
+/// so does a restart of the old version. That stop continues after an interruption or a daemon crash, and no
+/// observation shows it. Only a different VM boot is safe.
 fn may_be_stopping(
     input: &Input<'_>,
     order: &Ordered<'_>,
@@ -142,7 +143,7 @@ fn may_be_stopping(
             let restarting = fallback.begun == Some(RollbackStrategy::Restart) && !fallback.ended;
             trial.boot_before.as_ref() == Some(boot) && (installing || restarting)
         }
-        // The ledger, and with it the earlier VM boot, is lost. Only a restart makes sure.
+        // The ledger is lost, and with it the earlier VM boot. Only a restart is safe.
         None => {
             order.assignment.method == Method::Restart
                 && !fallback.ended
@@ -152,10 +153,9 @@ fn may_be_stopping(
     begun && !fallback.is_spent(RollbackStrategy::Restart)
 }
 
-/// Health of a node that runs `from` again. Settings that the app made with `application:set_env` at its
-/// start are lost after a relup up and down, and a restart brings them back. So this asks only if the same VM
-/// boot went up and down, was healthy before, and can still be restarted. Otherwise the node counts as
-/// healthy.
+/// The health of a node that runs `from` again. Values that the app set with `application:set_env` at startup are lost
+/// after a relup up and down, and a restart restores them. So health is checked only if the same VM boot went up and
+/// down, was healthy before, and can still be restarted. Otherwise the node is considered healthy.
 fn after_relup_down(
     input: &Input<'_>,
     order: &Ordered<'_>,
@@ -163,23 +163,23 @@ fn after_relup_down(
     seen: &Observation,
 ) -> Verdict {
     let (rollout, judge_from) = (order.assignment.rollout, input.memory.judge_from);
-    let asked = !fallback.is_spent(RollbackStrategy::Restart) && !is_told(input, order);
+    let matters = !fallback.is_spent(RollbackStrategy::Restart) && !is_reported(input, order);
     match up(&seen.running) {
-        Some((_, boot)) if asked && input.ledger.went_back_hot(rollout, boot) => {
+        Some((_, boot)) if matters && input.ledger.went_back_hot(rollout, boot) => {
             input.health.of(boot, judge_from).clone()
         }
         Some(_) | None => Verdict::Healthy { since: judge_from },
     }
 }
 
-/// As long as for a node's first health verdict, but never so long that the node would lose its turn.
+/// The time allowed for a node's first health result, capped so that the node does not lose its turn.
 fn recovery_time(order: &Ordered<'_>) -> Duration {
     let policy = &order.spec.upgrade;
     policy.progress_deadline.min(policy.revert_deadline / 2)
 }
 
-/// Whether the node has reached the target of the revert.
-fn stands_on(from: Option<&Revision>, seen: &Observation, should_run: bool) -> bool {
+/// Whether the node has reached the target of the rollback.
+fn is_restored(from: Option<&Revision>, seen: &Observation, should_run: bool) -> bool {
     if seen.permanent.as_ref() != from || seen.condition.is_torn() || seen.old_instance.is_some() {
         return false;
     }
@@ -187,19 +187,18 @@ fn stands_on(from: Option<&Revision>, seen: &Observation, should_run: bool) -> b
         (Running::Up { version, .. }, Some(from)) => version == from,
         (Running::Down, Some(_)) => !should_run,
         (Running::Down, None) => true,
-        // It still runs without relupd, or does again.
+        // The app runs without relupd, still or again.
         (Running::Unknown { .. }, Some(_)) => true,
         (Running::Up { .. } | Running::Unknown { .. }, None) => false,
     }
 }
 
-/// Whether a first installation may have left files: that nothing runs and nothing boots does not prove that
-/// nothing is there.
+/// Whether a first installation may have left files behind, even if nothing is running and nothing would boot.
 fn is_to_be_cleared(input: &Input<'_>, order: &Ordered<'_>, fallback: &RollbackProgress) -> bool {
     order.from().is_none() && !fallback.ended && input.ledger.trial_of(order.assignment.rollout).is_some()
 }
 
-/// The rungs that fit the observation, gentlest first.
+/// The strategies that suit the observation, least disruptive first.
 fn strategies(input: &Input<'_>, order: &Ordered<'_>, is_unhealthy: bool) -> Vec<RollbackStrategy> {
     if order.from().is_none() {
         return vec![RollbackStrategy::Unplace];
@@ -241,7 +240,7 @@ pub(super) fn decide_as_orphan(input: &Input<'_>, order: &Ordered<'_>) -> Option
     match order.assignment.order {
         Order::Upgrade | Order::Drain => {}
         Order::Commit if begun.is_some() && is_per_node(order) && !order.said_committed() => {}
-        // While a leader can confirm it, an order to revert is carried out as an order.
+        // As long as a leader can confirm it, a rollback order is handled as a normal order.
         Order::Revert if input.contact_age >= contact_deadline(order)? && !order.said_reverted() => {}
         Order::Prepare | Order::Commit | Order::Revert => return None,
     }
@@ -249,7 +248,8 @@ pub(super) fn decide_as_orphan(input: &Input<'_>, order: &Ordered<'_>) -> Option
         return None;
     }
     let fallback = begun.cloned().unwrap_or_default();
-    if begun.is_none() && known(input).is_some_and(|seen| stands_on(order.from(), seen, input.app.running)) {
+    if begun.is_none() && known(input).is_some_and(|seen| is_restored(order.from(), seen, input.app.running))
+    {
         return None;
     }
     let outcome = match next_strategy(input, order, &fallback, Authority::Orphan(rollout)) {
@@ -259,30 +259,30 @@ pub(super) fn decide_as_orphan(input: &Input<'_>, order: &Ordered<'_>) -> Option
         NextStrategy::Back => OrphanOutcome::Back { version: order.from().cloned() },
         NextStrategy::Exhausted(tried) => OrphanOutcome::Stuck { tried },
     };
-    let told = is_told(input, order);
-    Some(if told { wait(WaitingFor::Order) } else { Attempt::ReportOrphan { rollout, outcome }.into() })
+    let reported = is_reported(input, order);
+    Some(if reported { wait(WaitingFor::Order) } else { Attempt::ReportOrphan { rollout, outcome }.into() })
 }
 
-/// Whether the cluster knows that this node reverted by itself.
-fn is_told(input: &Input<'_>, order: &Ordered<'_>) -> bool {
+/// Whether the cluster knows about this node's orphan rollback.
+fn is_reported(input: &Input<'_>, order: &Ordered<'_>) -> bool {
     input.memory.orphan_reported == Some(order.assignment.rollout)
         || order.rollout.and_then(|rollout| rollout.nodes.get(&input.node)).is_some_and(|node| node.orphaned)
 }
 
-/// With `per-node`, an order to commit is this node's own and no decision for all. With `at-end` there is
-/// such an order only after [`Ordered::is_decided`], and the rollout may have halted since.
+/// With `per-node`, a commit order applies to this node only and is not a cluster-wide decision. With `at-end`, such an
+/// order exists only after [`Ordered::is_decided`], and the rollout may have halted since.
 fn is_per_node(order: &Ordered<'_>) -> bool {
     order.spec.upgrade.permanent == Permanent::PerNode
 }
 
-/// When the rule applies if there is no contact until then.
+/// When the orphan rule will apply, unless contact is restored first.
 pub(super) fn orphan_due(input: &Input<'_>, order: &Ordered<'_>) -> Option<Monotonic> {
     let upgraded = matches!(order.assignment.order, Order::Upgrade | Order::Drain);
     if !upgraded || !order.is_live() || order.is_decided() || !may_hold_trial(input, order) {
         return None;
     }
     let left = contact_deadline(order)?.checked_sub(input.contact_age)?;
-    // At the deadline itself the rule has already acted or has nothing to do, so nobody waits for it.
+    // At the deadline itself, the rule has already acted or has nothing to do, so there is nothing to wait for.
     (!left.is_zero()).then(|| input.now + left)
 }
 
@@ -290,7 +290,7 @@ fn may_hold_trial(input: &Input<'_>, order: &Ordered<'_>) -> bool {
     input.ledger.trial_of(order.assignment.rollout).is_some() || input.ledger.lost(order.generation())
 }
 
-/// How long a trial waits for contact; `None` means for ever.
+/// How long a trial waits for contact; `None` means forever.
 fn contact_deadline(order: &Ordered<'_>) -> Option<Duration> {
     match order.spec.upgrade.orphan {
         Orphan::Hold => None,

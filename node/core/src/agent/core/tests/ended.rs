@@ -25,27 +25,27 @@ fn gone() -> DriverError {
 
 #[test]
 fn a_lasting_problem_is_logged_once_and_again_when_it_changes_or_returns() {
-    fn is_news(script: &mut Script, reason: &str) -> bool {
-        script.core.is_news(CANNOT_OBSERVE, reason, script.case.now)
+    fn should_log(script: &mut Script, reason: &str) -> bool {
+        script.core.should_log(CANNOT_OBSERVE, reason, script.case.now)
     }
     let mut script = Script::new(Case::idle());
     let observe = script.expect("observe");
     script.ends(&observe, Ended::Observed(Err(gone())));
-    assert!(!is_news(&mut script, &chain(&gone())), "it was logged already");
-    assert!(is_news(&mut script, "another reason"));
-    assert!(!is_news(&mut script, "another reason"));
+    assert!(!should_log(&mut script, &chain(&gone())), "it was logged already");
+    assert!(should_log(&mut script, "another reason"));
+    assert!(!should_log(&mut script, "another reason"));
     script.later(3600);
-    assert!(is_news(&mut script, "another reason"), "it lasts");
-    script.looks(&stands());
-    assert!(is_news(&mut script, "another reason"), "the problem had been solved");
+    assert!(should_log(&mut script, "another reason"), "it persists");
+    script.observes(&settled());
+    assert!(should_log(&mut script, "another reason"), "the problem had been solved");
 }
 
 #[test]
-fn placing_is_tried_once_if_the_host_refuses_and_else_three_times() {
+fn placing_is_tried_once_if_the_host_refuses_and_otherwise_three_times() {
     let errors: [(fn() -> DriverError, u32); 3] = [(refused, 1), (failed, 3), (gone, 3)];
     for (error, times) in errors {
         let mut script = Script::new(Case::ordered(Order::Prepare));
-        script.looks(&stands());
+        script.observes(&settled());
         for _ in 0..times {
             let place = script.expect("place");
             script.ends(&place, Ended::Placed(Err(PlaceError::Driver(error()))));
@@ -56,24 +56,24 @@ fn placing_is_tried_once_if_the_host_refuses_and_else_three_times() {
 }
 
 #[test]
-fn a_failed_fetch_is_reported_and_is_no_failure_of_the_node() {
+fn a_failed_fetch_is_reported_and_does_not_fail_the_node() {
     let mut script = Script::new(Case::ordered(Order::Prepare));
-    script.looks(&stands());
+    script.observes(&settled());
     for attempt in 0..5 {
         let place = script.expect("place");
         let reason = "no peer has it".to_owned();
         let error = ContextError::Fetch { release: release("0.2.0"), reason: reason.clone() };
         script.ends(&place, Ended::Placed(Err(PlaceError::Fetch(error))));
         if attempt == 0 {
-            script.says("CannotFetch");
-            script.stands_at(Step::Preparing { generation: GENERATION, cannot_fetch: Some(reason) });
+            script.reports("CannotFetch");
+            script.set_step(Step::Preparing { generation: GENERATION, cannot_fetch: Some(reason) });
         }
         assert_eq!(script.moves(), None, "it is not tried again at once");
         script.later(5);
     }
     let place = script.expect("place");
     script.ends(&place, Ended::Placed(Ok(())));
-    script.looks(&stands());
+    script.observes(&settled());
     script.expect("Fetched");
 }
 
@@ -88,7 +88,7 @@ fn a_failed_preflight_is_reported_and_an_interrupted_one_is_repeated() {
         let mut case = Case::ordered(Order::Prepare);
         case.memory.placed = true;
         let mut script = Script::new(case);
-        script.looks(&stands());
+        script.observes(&settled());
         let preflight = script.expect("preflight");
         script.ends(&preflight, Ended::Checked(found));
         if expected == "preflight" {
@@ -101,16 +101,16 @@ fn a_failed_preflight_is_reported_and_an_interrupted_one_is_repeated() {
 
 #[test]
 fn an_app_that_has_run_is_not_started_again_to_prepare() {
-    let mut script = Script::new(Case::ordered(Order::Prepare).slots(Liveness::Unknown));
-    script.looks(&stands());
+    let mut script = Script::new(Case::ordered(Order::Prepare).liveness(Liveness::Unknown));
+    script.observes(&settled());
     script.expect("place");
     script.later(30);
-    script.looks(&seen(None, Some("0.1.0")));
+    script.observes(&seen(None, Some("0.1.0")));
     script.expect("place");
 }
 
 #[test]
-fn old_code_is_drained_in_the_life_that_was_judged() {
+fn old_code_is_drained_in_the_verified_vm_boot() {
     for (drained, expected) in [
         (Ok(Drained::Clear(boot("a"))), "ReadyToCommit"),
         (Ok(Drained::Clear(boot("b"))), "drain"),
@@ -123,7 +123,7 @@ fn old_code_is_drained_in_the_life_that_was_judged() {
         script.ends(&drain, Ended::Drained(drained));
         script.later(1);
         if expected == "ReadyToCommit" {
-            script.looks(&trial());
+            script.observes(&trial());
         }
         script.expect(expected);
     }
@@ -140,18 +140,18 @@ fn the_wait_for_old_code_begins_with_the_first_process_seen() {
         assert!(matches!(drain, Action::Attempt(Attempt::Drain { purge: Purge::Soft, .. })));
         script.ends(&drain, Ended::Drained(Ok(Drained::Lingering(vec![names.to_owned()]))));
         if script.core.observation.is_none() {
-            script.looks(&trial());
+            script.observes(&trial());
         }
-        script.says("announce");
+        script.reports("announce");
         script.later(wait);
     }
     assert!(matches!(script.expect("drain"), Action::Attempt(Attempt::Drain { purge: Purge::Brutal, .. })));
 }
 
 #[test]
-fn an_installation_that_failed_is_noted_as_such() {
+fn a_failed_installation_is_recorded() {
     let mut script = Script::new(Case::ordered(Order::Upgrade));
-    script.looks(&stands());
+    script.observes(&settled());
     let install = script.expect("install hot 1");
     let now = script.case.now;
     let follow = script.core.take_in(&install, Ended::Done(Err(failed())), now, now);
@@ -165,7 +165,7 @@ fn an_installation_that_failed_is_noted_as_such() {
 fn proved() -> (Script, FollowUp) {
     let mut script =
         Script::new(Case::ordered(Order::Upgrade).trial(TrialProgress::Begun).sees(trial()).baking());
-    script.looks(&trial());
+    script.observes(&trial());
     let verify = script.expect("verify");
     let measured = Measured { suspended: 3, ..Measured::default() };
     let now = script.case.now;
@@ -174,25 +174,25 @@ fn proved() -> (Script, FollowUp) {
 }
 
 #[test]
-fn a_verification_is_noted_with_its_vm_boot_and_the_measured_cost() {
+fn a_verification_is_recorded_with_its_vm_boot_and_the_measured_cost() {
     let (script, follow) = proved();
     assert_eq!(follow, FollowUp { store: true, prompt_health: true });
-    let noted = script.core.ledger().trial.clone().expect("it was noted");
+    let noted = script.core.ledger().trial.clone().expect("it was recorded");
     assert_eq!(noted.progress, TrialProgress::Verified { boot_nonce: boot("a") });
     assert_eq!(noted.measured.expect("it was measured").suspended, 3);
 }
 
 #[test]
-fn health_from_before_the_proof_does_not_end_a_bake() {
+fn health_from_before_verification_does_not_end_a_bake() {
     let (mut script, _) = proved();
-    script.says("announce");
+    script.reports("announce");
     assert_eq!(script.moves(), None, "it waits for health");
 }
 
 #[test]
 fn the_end_of_a_verified_vm_boot_is_reported_without_an_observation() {
     let (mut script, _) = proved();
-    script.says("announce");
+    script.reports("announce");
     script.case.liveness = Liveness::Down;
     script.expect("failed VmDied");
 }
@@ -206,23 +206,23 @@ fn an_observation_from_before_the_vm_died_is_repeated() {
     let (observe, began) = (script.expect("observe"), script.case.now);
     script.later(1);
     script.case.liveness = Liveness::Down;
-    assert_eq!(script.moves().as_ref(), Some(&observe), "it goes on looking");
-    let _follow = script.core.take_in(&observe, Ended::Observed(Ok(stands())), began, script.case.now);
-    script.looks(&seen(None, Some("0.1.0")));
+    assert_eq!(script.moves().as_ref(), Some(&observe), "it keeps observing");
+    let _follow = script.core.take_in(&observe, Ended::Observed(Ok(settled())), began, script.case.now);
+    script.observes(&seen(None, Some("0.1.0")));
     script.expect("start");
 }
 
-/// Health of the new version says nothing about the old one, and the report needs an observation that is no
-/// older than the verdict.
+/// The new version's health says nothing about the old one, and the report needs an observation that is at least as
+/// recent as the health result.
 #[test]
-fn after_a_relup_down_the_old_version_is_judged_anew_even_by_a_new_daemon() {
+fn after_a_relup_down_the_old_version_is_checked_again_even_by_a_new_daemon() {
     for restarted in [false, true] {
         let mut case = Case::ordered(Order::Revert).verified();
         case.ledger.trial.as_mut().expect("it was installed").generation.0 -= 1;
         let mut script = Script::new(case);
-        script.looks(&trial());
+        script.observes(&trial());
         let back = script.begins("roll back by relup down");
-        let noted = script.core.note(&back).expect("it was not noted before");
+        let noted = script.core.note(&back).expect("it is not recorded yet");
         script.core.noted(noted.clone());
         script.core.acted();
         script.later(1);
@@ -233,18 +233,18 @@ fn after_a_relup_down_the_old_version_is_judged_anew_even_by_a_new_daemon() {
             script.ends(&back.into(), Ended::Done(Ok(())));
         }
         let (observe, now) = (script.expect("observe"), script.case.now);
-        let follow = script.core.take_in(&observe, Ended::Observed(Ok(stands())), now, now);
-        assert_eq!(follow.prompt_health, !restarted, "a daemon that starts asks at once anyhow");
-        script.says("announce");
+        let follow = script.core.take_in(&observe, Ended::Observed(Ok(settled())), now, now);
+        assert_eq!(follow.prompt_health, !restarted, "a new daemon checks immediately anyway");
+        script.reports("announce");
         assert_eq!(script.moves(), None, "it waits for health");
         script.later(5);
         script.case.health.judged_at = script.case.now;
-        script.looks(&stands());
+        script.observes(&settled());
         script.expect("Reverted");
     }
 }
 
-/// What the state says about this node.
+/// The cluster's record of this node.
 type Known = (Instance, Notes);
 
 fn known(script: &Script) -> Known {
@@ -266,26 +266,26 @@ fn news() -> [(Script, Observation); 3] {
     measured.ledger.trial.as_mut().expect("it is on trial").measured = Some(Box::new(cost));
     [
         (Script::new(Case::idle()), seen(Some(("0.1.0", "b")), Some("0.1.0"))),
-        (Script::new(unhealthy), stands()),
+        (Script::new(unhealthy), settled()),
         (Script::new(measured), trial()),
     ]
 }
 
 #[test]
 fn an_accepted_report_is_repeated_only_if_the_state_loses_it() {
-    for (mut script, sight) in news() {
-        script.looks(&sight);
+    for (mut script, observed) in news() {
+        script.observes(&observed);
         let before = known(&script);
         let Action::Attempt(Attempt::Announce { observation, healthy, noted, differs: _ }) =
-            script.says("announce")
+            script.reports("announce")
         else {
             panic!()
         };
-        assert_eq!(script.moves(), None, "{sight:?}: not applied here yet");
+        assert_eq!(script.moves(), None, "{observed:?}: not applied here yet");
         let notes = noted.map_or_else(|| before.1.clone(), |noted| noted.notes);
         let instance = Instance { observed: Some(observation), healthy, ..before.0.clone() };
         knows(&mut script, (instance, notes));
-        assert_eq!(script.moves(), None, "{sight:?}: applied");
+        assert_eq!(script.moves(), None, "{observed:?}: applied");
         knows(&mut script, before);
         script.expect("announce");
     }
@@ -295,7 +295,7 @@ fn an_accepted_report_is_repeated_only_if_the_state_loses_it() {
 fn a_report_is_not_repeated_even_if_the_cluster_rejected_it() {
     for outcome in [Ok(Applied::Done), Err(Rejection::NoSuchApp(spec().name))] {
         let mut script = Script::new(Case::ordered(Order::Upgrade).verified().baking());
-        script.looks(&trial());
+        script.observes(&trial());
         let healthy = script.expect("Healthy");
         script.ends(&healthy, Ended::Answered(Ok(outcome)));
         assert_eq!(script.moves(), None);
@@ -303,13 +303,13 @@ fn a_report_is_not_repeated_even_if_the_cluster_rejected_it() {
 }
 
 #[test]
-fn an_orphan_reports_its_revert_once() {
-    let mut case = Case::ordered(Order::Upgrade).verified().sees(stands());
+fn an_orphan_reports_its_rollback_once() {
+    let mut case = Case::ordered(Order::Upgrade).verified().sees(settled());
     let fallback = RollbackProgress { begun: Some(RollbackStrategy::RelupDown), ended: true, tried: vec![] };
     case.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, fallback });
     let mut script = Script::new(case);
-    script.looks(&stands());
-    script.says("reportorphan");
+    script.observes(&settled());
+    script.reports("reportorphan");
     assert_eq!(script.moves(), None);
 }
 
@@ -317,9 +317,9 @@ fn an_orphan_reports_its_revert_once() {
 fn a_request_for_a_turn_is_repeated_without_a_new_observation() {
     let step = Step::Reverting { generation: GENERATION, turn: Turn::NotAsked, tried: vec![] };
     let mut script = Script::new(Case::ordered(Order::Revert).at(step));
-    script.looks(&trial());
-    script.says_in_vain("AskTurn");
-    assert_eq!(script.moves(), None, "it is not said again at once");
+    script.observes(&trial());
+    script.fails_to_report("AskTurn");
+    assert_eq!(script.moves(), None, "it is not repeated immediately");
     script.later(1);
     script.expect("AskTurn");
 }

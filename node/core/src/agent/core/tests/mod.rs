@@ -16,7 +16,7 @@ use crate::state::command::Applied;
 use crate::state::rollout::Step;
 
 /// 0.1.0 runs in VM boot `a`, permanent.
-fn stands() -> Observation {
+fn settled() -> Observation {
     seen(Some(("0.1.0", "a")), Some("0.1.0"))
 }
 
@@ -25,7 +25,7 @@ fn trial() -> Observation {
     seen(Some(("0.2.0", "a")), Some("0.1.0"))
 }
 
-/// An agent in the situation of a case; the script moves time and state on.
+/// An agent set up from a `Case`. The script advances time and state.
 struct Script {
     case: Case,
     core: Core,
@@ -72,8 +72,8 @@ impl Script {
         self.case.instance.assignment = Some(Assignment { generation, ..assignment });
     }
 
-    /// The state now has the node at this step.
-    fn stands_at(&mut self, step: Step) {
+    /// Moves the node to this step in the state.
+    fn set_step(&mut self, step: Step) {
         let progress = self.case.rollout.nodes.get_mut(&node(2)).expect("it takes part");
         Arc::make_mut(progress).step = step;
     }
@@ -82,7 +82,7 @@ impl Script {
         self.case.now = self.case.now + Duration::from_secs(seconds);
     }
 
-    /// The next action; `None` if the agent rests.
+    /// The next action, or `None` if the agent waits.
     fn moves(&mut self) -> Option<Action> {
         let snapshot = self.snapshot();
         self.core.refresh(&snapshot);
@@ -115,21 +115,21 @@ impl Script {
 
     /// The agent observes this.
     #[track_caller]
-    fn looks(&mut self, seen: &Observation) {
+    fn observes(&mut self, seen: &Observation) {
         let observe = self.expect("observe");
         self.ends(&observe, Ended::Observed(Ok(seen.clone())));
     }
 
-    /// The agent reports this, but no leader answers.
+    /// The agent reports this, but no leader responds.
     #[track_caller]
-    fn says_in_vain(&mut self, expected: &str) {
+    fn fails_to_report(&mut self, expected: &str) {
         let report = self.expect(expected);
         self.ends(&report, Ended::Answered(Err(ContextError::NoQuorum { reason: "cut off".to_owned() })));
     }
 
     /// The agent reports this, and the cluster accepts it.
     #[track_caller]
-    fn says(&mut self, expected: &str) -> Action {
+    fn reports(&mut self, expected: &str) -> Action {
         let report = self.expect(expected);
         self.ends(&report, Ended::Answered(Ok(Ok(Applied::Done))));
         report
@@ -139,7 +139,7 @@ impl Script {
 #[test]
 fn an_observation_is_repeated_after_half_a_minute() {
     let mut script = Script::new(Case::idle());
-    script.looks(&stands());
+    script.observes(&settled());
     let snapshot = script.snapshot();
     let action = script.core.next(&snapshot).expect("the app is placed here");
     let until = Some(snapshot.now + OBSERVE_EVERY);
@@ -155,25 +155,25 @@ fn an_app_that_has_stayed_up_for_half_a_minute_has_not_failed_to_start() {
     for (stays_up, expected) in [(29, "failed VmDied"), (30, "start")] {
         let down = seen(None, Some("0.2.0"));
         let up = seen(Some(("0.2.0", "a")), Some("0.2.0"));
-        let mut script = Script::new(Case::ordered(Order::Commit).slots(Liveness::Down));
+        let mut script = Script::new(Case::ordered(Order::Commit).liveness(Liveness::Down));
         for _ in 0..3 {
-            script.looks(&down);
+            script.observes(&down);
             let start = script.expect("start");
             script.core.acted();
             script.ends(&start, Ended::Done(Ok(())));
             script.case.liveness = Liveness::Up { boot_nonce: boot("a") };
-            script.looks(&up);
+            script.observes(&up);
             script.later(stays_up);
             script.core.refresh(&script.snapshot());
             script.case.liveness = Liveness::Down;
         }
-        script.looks(&down);
+        script.observes(&down);
         script.expect(expected);
     }
 }
 
 #[test]
-fn requests_without_a_quorum_are_delayed_more_and_more_until_an_answer() {
+fn requests_without_a_quorum_back_off_until_one_succeeds() {
     let mut script = Script::new(Case::idle());
     let now = script.case.now;
     let milliseconds = |count| Some(now + Duration::from_millis(count));
@@ -184,23 +184,23 @@ fn requests_without_a_quorum_are_delayed_more_and_more_until_an_answer() {
 }
 
 #[test]
-fn an_effect_is_noted_once_and_other_notes_stay() {
+fn an_effect_is_recorded_once_and_other_records_are_kept() {
     let mut script = Script::new(Case::ordered(Order::Revert).verified());
-    script.looks(&trial());
+    script.observes(&trial());
     let back = script.begins("roll back by relup down");
-    let noted = script.core.note(&back).expect("it was not noted before");
+    let noted = script.core.note(&back).expect("it is not recorded yet");
     assert_eq!(noted.trial, script.case.ledger.trial);
     assert!(noted.fallback_of(GENERATION).is_some());
     script.core.noted(noted.clone());
     assert_eq!(script.core.ledger(), &noted);
     assert_eq!(script.core.note(&back), None);
-    assert_eq!(script.core.note(&Effect::Start), None, "there is nothing to note");
+    assert_eq!(script.core.note(&Effect::Start), None, "there is nothing to record");
 }
 
 #[test]
-fn an_effect_whose_note_could_not_be_written_waits_a_moment() {
+fn an_effect_that_could_not_be_recorded_is_delayed() {
     let mut script = Script::new(Case::ordered(Order::Upgrade));
-    script.looks(&stands());
+    script.observes(&settled());
     let install = script.begins("install hot 1");
     script.core.not_noted(&install, script.case.now);
     assert_eq!(script.moves(), None);
@@ -211,13 +211,13 @@ fn an_effect_whose_note_could_not_be_written_waits_a_moment() {
 #[test]
 fn an_effect_that_did_not_last_is_repeated_after_a_delay() {
     let failed = || DriverError::Failed { what: "commit", reason: "no".to_owned() };
-    for said in [Ok(()), Err(failed())] {
+    for result in [Ok(()), Err(failed())] {
         let mut script = Script::new(Case::ordered(Order::Commit).verified());
-        script.looks(&trial());
+        script.observes(&trial());
         let commit = script.expect("commit");
         script.core.acted();
-        script.ends(&commit, Ended::Done(said));
-        script.looks(&trial());
+        script.ends(&commit, Ended::Done(result));
+        script.observes(&trial());
         assert_eq!(script.moves(), None);
         script.later(1);
         script.expect("commit");

@@ -1,5 +1,5 @@
-//! Newer orders and lost turns, and the order of work (S4): an effect is confirmed, noted, carried out and
-//! stored. It does not begin if one of these fails or another order arrives.
+//! Newer orders, lost turns and the sequence of work (S4): an effect is confirmed, recorded, run and stored. It does
+//! not start if one of these steps fails or another order arrives.
 
 use super::*;
 use crate::agent::decide::tests::at;
@@ -7,9 +7,9 @@ use crate::agent::work::{NextTask, Task, TaskResult, Work};
 use crate::driver::{DriverError, Method};
 
 #[test]
-fn a_newer_order_overrules_running_and_noted_effects() {
+fn a_newer_order_overrules_running_and_recorded_effects() {
     let mut script = Script::new(Case::ordered(Order::Upgrade));
-    script.looks(&stands());
+    script.observes(&settled());
     let install = script.begins("install hot 1");
     assert!(!script.core.is_overruled(&script.state()));
     assert!(script.core.may_begin(&install, &script.state()));
@@ -19,30 +19,30 @@ fn a_newer_order_overrules_running_and_noted_effects() {
 }
 
 #[test]
-fn an_installation_that_never_began_costs_no_restart_when_reverting() {
+fn rolling_back_an_installation_that_never_started_needs_no_restart() {
     let mut script = Script::new(Case::ordered(Order::Upgrade).by(Method::Restart));
-    script.looks(&stands());
+    script.observes(&settled());
     let install = script.begins("install restart 1");
-    let noted = script.core.note(&install).expect("it was not noted before");
+    let noted = script.core.note(&install).expect("it is not recorded yet");
     script.core.noted(noted);
     script.receives(Order::Revert);
     assert!(!script.core.may_begin(&install, &script.state()));
-    assert!(script.core.withdraw(&install, LedgerEntry::default()), "it is on the disk");
+    assert!(script.core.withdraw(&install, LedgerEntry::default()), "it is on disk");
     script.later(1);
-    script.looks(&stands());
+    script.observes(&settled());
     script.expect("Reverted");
 }
 
 #[test]
-fn a_node_that_lost_its_turn_neither_begins_nor_continues() {
+fn a_node_that_lost_its_turn_neither_starts_nor_continues() {
     let reverting = |turn| Step::Reverting { generation: GENERATION, turn, tried: vec![] };
     let mut script = Script::new(Case::ordered(Order::Revert).at(reverting(Turn::Given)));
-    script.looks(&trial());
+    script.observes(&trial());
     let back = script.begins("roll back by relup down");
     assert!(!script.core.is_overruled(&script.state()));
     assert!(script.core.may_begin(&back, &script.state()));
     for lost in [Turn::NotAsked, Turn::Asked] {
-        script.stands_at(reverting(lost));
+        script.set_step(reverting(lost));
         assert!(script.core.is_overruled(&script.state()), "{lost:?}");
         assert!(!script.core.may_begin(&back, &script.state()), "{lost:?}");
     }
@@ -52,10 +52,10 @@ fn a_node_that_lost_its_turn_neither_begins_nor_continues() {
 fn an_effect_without_a_turn_cannot_lose_it() {
     for turn in [Turn::NotAsked, Turn::Asked] {
         let step = Step::Reverting { generation: GENERATION, turn, tried: vec![] };
-        let mut case = Case::ordered(Order::Revert).at(step).slots(Liveness::Down);
+        let mut case = Case::ordered(Order::Revert).at(step).liveness(Liveness::Down);
         case.memory.start_failures = 3;
         let mut script = Script::new(case);
-        script.looks(&seen(None, Some("0.1.0")));
+        script.observes(&seen(None, Some("0.1.0")));
         let back = script.begins("roll back by restart");
         assert!(!script.core.is_overruled(&script.state()), "{turn:?}");
         assert!(script.core.may_begin(&back, &script.state()), "{turn:?}");
@@ -63,22 +63,22 @@ fn an_effect_without_a_turn_cannot_lose_it() {
 }
 
 #[test]
-fn an_effect_without_an_order_begins_even_if_an_order_has_arrived() {
-    let mut script = Script::new(Case::idle().slots(Liveness::Down));
-    script.looks(&seen(None, Some("0.1.0")));
+fn an_effect_without_an_order_starts_even_if_an_order_has_arrived() {
+    let mut script = Script::new(Case::idle().liveness(Liveness::Down));
+    script.observes(&seen(None, Some("0.1.0")));
     let start = script.begins("start");
     script.receives(Order::Prepare);
     assert!(script.core.may_begin(&start, &script.state()));
 }
 
 #[test]
-fn every_order_is_prepared_anew() {
+fn every_order_is_prepared_from_scratch() {
     let mut script = Script::new(Case::ordered(Order::Prepare));
     script.core.memory = Memory::new(at(50));
-    script.looks(&stands());
+    script.observes(&settled());
     let place = script.expect("place");
     script.ends(&place, Ended::Placed(Ok(())));
-    script.looks(&stands());
+    script.observes(&settled());
     let preflight = script.expect("preflight");
     script.ends(&preflight, Ended::Checked(Ok(vec![])));
     script.expect("Prepared");
@@ -89,21 +89,21 @@ fn every_order_is_prepared_anew() {
 #[test]
 fn a_new_order_is_tried_at_once() {
     let mut script = Script::new(Case::ordered(Order::Upgrade));
-    script.looks(&stands());
+    script.observes(&settled());
     let install = script.expect("install hot 1");
     script.core.acted();
     let slow = DriverError::TimedOut { what: "install", after: Duration::from_secs(60) };
     script.ends(&install, Ended::Done(Err(slow)));
-    script.looks(&stands());
+    script.observes(&settled());
     assert_eq!(script.moves(), None, "under the same order it waits");
     script.receives(Order::Upgrade);
     script.expect("install hot 1");
 }
 
 #[test]
-fn a_changed_spec_takes_hold_between_rollouts() {
+fn a_changed_spec_takes_effect_between_rollouts() {
     let other = AppSpec { stop_grace: Duration::from_secs(2), ..spec() };
-    for (rollout, spec, takes_hold) in [
+    for (rollout, spec, takes_effect) in [
         (None, spec(), false),
         (None, other.clone(), true),
         (Case::idle().app.rollout, spec(), false),
@@ -111,11 +111,11 @@ fn a_changed_spec_takes_hold_between_rollouts() {
     ] {
         let mut script = Script::new(Case::idle());
         (script.case.app.rollout, script.case.app.spec) = (rollout, spec);
-        assert_eq!(script.core.spec_changed(&script.state()), takes_hold, "{rollout:?}");
+        assert_eq!(script.core.spec_changed(&script.state()), takes_effect, "{rollout:?}");
     }
 }
 
-/// An agent at work, in the situation of a script.
+/// An agent's `Work`, set up from a script.
 struct Working {
     script: Script,
     work: Work,
@@ -136,26 +136,26 @@ impl Working {
         Self { script, work: Work::new(core, format) }
     }
 
-    fn looks(&mut self) -> NextTask {
+    fn polls(&mut self) -> NextTask {
         self.work.look(&self.script.snapshot())
     }
 
-    fn hears(&mut self, answer: TaskResult) -> NextTask {
+    fn receives(&mut self, answer: TaskResult) -> NextTask {
         self.work.answer(answer, &self.script.snapshot())
     }
 
-    /// It observes this, and goes on.
+    /// Completes an observation with this result.
     fn sees(&mut self, seen: Observation) -> NextTask {
-        let looks = self.looks();
-        assert!(matches!(looks, NextTask::Begin(Task::Attempt(Attempt::Observe))), "{looks:?}");
-        self.hears(TaskResult::Ended(Ended::Observed(Ok(seen))))
+        let next = self.polls();
+        assert!(matches!(next, NextTask::Begin(Task::Attempt(Attempt::Observe))), "{next:?}");
+        self.receives(TaskResult::Ended(Ended::Observed(Ok(seen))))
     }
 
-    /// It is writing the note of an installation.
+    /// An agent that is recording an installation in the ledger.
     fn about_to_install() -> Self {
         let mut working = Self::new(Case::ordered(Order::Upgrade).by(Method::Restart));
-        assert_eq!(working.sees(stands()), NextTask::Begin(Task::Confirm));
-        let noted = working.hears(TaskResult::Confirmed(true));
+        assert_eq!(working.sees(settled()), NextTask::Begin(Task::Confirm));
+        let noted = working.receives(TaskResult::Confirmed(true));
         assert!(matches!(&noted, NextTask::Begin(Task::Write(entry)) if entry.trial.is_some()), "{noted:?}");
         assert!(working.work.is_changing());
         working
@@ -163,30 +163,30 @@ impl Working {
 }
 
 #[test]
-fn an_effect_begins_once_it_is_confirmed_and_on_disk_and_is_looked_at_afterwards() {
+fn an_effect_starts_once_it_is_confirmed_and_on_disk_and_is_observed_afterwards() {
     let mut working = Working::about_to_install();
-    assert_eq!(working.looks(), NextTask::Continue, "the disk is not hurried");
-    let begun = working.hears(TaskResult::Written(true));
+    assert_eq!(working.polls(), NextTask::Continue, "the write is not interrupted");
+    let begun = working.receives(TaskResult::Written(true));
     assert!(matches!(begun, NextTask::Begin(Task::Effect(Effect::Install { .. }))), "{begun:?}");
-    let looks = working.hears(TaskResult::Ended(Ended::Done(Ok(()))));
-    assert!(matches!(looks, NextTask::Begin(Task::Attempt(Attempt::Observe))), "{looks:?}");
+    let next = working.receives(TaskResult::Ended(Ended::Done(Ok(()))));
+    assert!(matches!(next, NextTask::Begin(Task::Attempt(Attempt::Observe))), "{next:?}");
 }
 
 #[test]
-fn without_a_quorum_or_a_disk_nothing_begins() {
+fn without_a_quorum_or_a_disk_nothing_starts() {
     let mut working = Working::new(Case::ordered(Order::Upgrade).by(Method::Restart));
-    assert_eq!(working.sees(stands()), NextTask::Begin(Task::Confirm));
-    assert_eq!(working.hears(TaskResult::Confirmed(false)), NextTask::Rest);
-    assert!(working.work.due().is_some(), "it asks again");
+    assert_eq!(working.sees(settled()), NextTask::Begin(Task::Confirm));
+    assert_eq!(working.receives(TaskResult::Confirmed(false)), NextTask::Rest);
+    assert!(working.work.due().is_some(), "it retries");
     let mut working = Working::about_to_install();
-    assert_eq!(working.hears(TaskResult::Written(false)), NextTask::Rest);
+    assert_eq!(working.receives(TaskResult::Written(false)), NextTask::Rest);
 }
 
 #[test]
-fn an_order_that_arrives_during_a_note_removes_the_note() {
+fn an_order_that_arrives_during_a_ledger_write_removes_the_record() {
     let mut working = Working::about_to_install();
     working.script.receives(Order::Revert);
-    let withdrawn = working.hears(TaskResult::Written(true));
+    let withdrawn = working.receives(TaskResult::Written(true));
     assert!(
         matches!(&withdrawn, NextTask::Begin(Task::Write(entry)) if entry.trial.is_none()),
         "{withdrawn:?}"
@@ -194,19 +194,19 @@ fn an_order_that_arrives_during_a_note_removes_the_note() {
 }
 
 #[test]
-fn a_newer_order_ends_an_attempt_at_once_and_an_effect_after_a_while() {
+fn a_newer_order_cancels_an_attempt_at_once_and_an_effect_after_a_while() {
     let mut working = Working::new(Case::ordered(Order::Upgrade).by(Method::Restart));
-    assert_eq!(working.sees(stands()), NextTask::Begin(Task::Confirm));
-    assert_eq!(working.looks(), NextTask::Continue);
+    assert_eq!(working.sees(settled()), NextTask::Begin(Task::Confirm));
+    assert_eq!(working.polls(), NextTask::Continue);
     working.script.receives(Order::Revert);
-    assert!(matches!(working.looks(), NextTask::Begin(Task::Attempt(_))));
+    assert!(matches!(working.polls(), NextTask::Begin(Task::Attempt(_))));
 
     let mut working = Working::about_to_install();
-    assert!(matches!(working.hears(TaskResult::Written(true)), NextTask::Begin(Task::Effect(_))));
+    assert!(matches!(working.receives(TaskResult::Written(true)), NextTask::Begin(Task::Effect(_))));
     working.script.receives(Order::Revert);
-    assert_eq!(working.looks(), NextTask::Continue);
+    assert_eq!(working.polls(), NextTask::Continue);
     working.script.later(PATIENCE.as_secs());
-    assert!(matches!(working.looks(), NextTask::Begin(Task::Attempt(Attempt::Observe))));
+    assert!(matches!(working.polls(), NextTask::Begin(Task::Attempt(Attempt::Observe))));
 }
 
 #[test]
@@ -216,18 +216,18 @@ fn the_agent_leaves_an_app_that_is_no_longer_placed_here() {
     snapshot.state = ClusterState::awaited(ClusterId::from_parts(1, 1)).into();
     assert_eq!(working.work.look(&snapshot), NextTask::Leave);
     let failed = TaskResult::Ended(Ended::Done(Err(DriverError::VmGone { what: "stop" })));
-    assert_eq!(working.hears(failed), NextTask::Continue, "nobody has asked for that");
+    assert_eq!(working.receives(failed), NextTask::Continue, "no task was running");
 }
 
 #[test]
-fn a_changed_spec_takes_hold_before_anything_else_is_done() {
+fn a_changed_spec_takes_effect_before_anything_else_is_done() {
     let mut case = Case::idle();
     case.app.rollout = None;
     let mut working = Working::new(case);
-    let looks = working.looks();
-    assert!(matches!(looks, NextTask::Begin(Task::Attempt(Attempt::Observe))), "{looks:?}");
+    let next = working.polls();
+    assert!(matches!(next, NextTask::Begin(Task::Attempt(Attempt::Observe))), "{next:?}");
     working.script.case.app.spec.stop_grace += Duration::from_secs(1);
-    assert_eq!(working.hears(TaskResult::Ended(Ended::Observed(Ok(stands())))), NextTask::Leave);
+    assert_eq!(working.receives(TaskResult::Ended(Ended::Observed(Ok(settled())))), NextTask::Leave);
     assert!(working.work.has_left());
 }
 
@@ -236,28 +236,28 @@ fn an_effect_without_an_order_has_limited_time_once_an_order_has_arrived() {
     let mut case = Case::idle();
     case.instance.repair = 1;
     let mut working = Working::new(case);
-    let noted = working.sees(stands());
+    let noted = working.sees(settled());
     assert!(matches!(noted, NextTask::Begin(Task::Write(_))), "{noted:?}");
     working.script.receives(Order::Prepare);
-    let begun = working.hears(TaskResult::Written(true));
+    let begun = working.receives(TaskResult::Written(true));
     assert!(matches!(begun, NextTask::Begin(Task::Effect(Effect::Repair { .. }))), "{begun:?}");
     assert_eq!(working.work.due(), Some(working.script.case.now + PATIENCE));
 }
 
 #[test]
 fn deliberate_stops_do_not_delay_the_next_start() {
-    let mut case = Case::idle().slots(Liveness::Down);
+    let mut case = Case::idle().liveness(Liveness::Down);
     case.app.rollout = None;
     let mut script = Script::new(case);
     for _ in 0..12 {
         script.case.app.running = true;
-        script.looks(&seen(None, Some("0.1.0")));
+        script.observes(&seen(None, Some("0.1.0")));
         let start = script.expect("start");
         script.core.acted();
         script.ends(&start, Ended::Done(Ok(())));
         script.case.liveness = Liveness::Up { boot_nonce: boot("a") };
         script.case.app.running = false;
-        script.looks(&stands());
+        script.observes(&settled());
         let stop = script.expect("stop");
         script.core.acted();
         script.ends(&stop, Ended::Done(Ok(())));

@@ -31,19 +31,19 @@ fn an_unknown_state_is_observed_again_under_every_order() {
             Action::Attempt(Attempt::Observe),
             "{order:?}"
         );
-        for sight in [
+        for found in [
             Observation { running: mute.clone(), ..usual.clone() },
             Observation { condition: unknown.clone(), ..usual.clone() },
         ] {
-            let mut case = Case::ordered(order).sees(sight.clone());
+            let mut case = Case::ordered(order).sees(found.clone());
             case.instance.healthy = None;
-            assert_eq!(case.decide(), Action::Attempt(Attempt::Observe), "{order:?} {sight:?}");
+            assert_eq!(case.decide(), Action::Attempt(Attempt::Observe), "{order:?} {found:?}");
         }
     }
 }
 
 #[test]
-fn a_verdict_needs_an_observation_that_is_no_older() {
+fn a_verdict_needs_an_observation_that_is_at_least_as_recent() {
     let mut baked = Case::ordered(Order::Upgrade).verified();
     assert_eq!(baked.name(), "Healthy");
     // Healthy since 60, so the bake ends at 70. An observation at 65 is too old.
@@ -56,11 +56,11 @@ fn a_verdict_needs_an_observation_that_is_no_older() {
     assert_eq!(drained.name(), "ReadyToCommit");
     assert_eq!(drained.unobserved().name(), "observe");
     let elsewhere = Case::ordered(Order::Upgrade).verified().sees(seen(Some(("0.1.0", "a")), Some("0.1.0")));
-    assert_eq!(elsewhere.name(), "observe", "the push and the look say different things");
+    assert_eq!(elsewhere.name(), "observe", "liveness and the observation disagree");
 }
 
 #[test]
-fn modules_loaded_by_somebody_else_fail_the_node() {
+fn modules_loaded_from_outside_fail_the_node() {
     for order in [Order::Upgrade, Order::Drain] {
         let mixed = Observation {
             running: Running::Unknown { reason: "modules of several releases".to_owned() },
@@ -72,9 +72,9 @@ fn modules_loaded_by_somebody_else_fail_the_node() {
 }
 
 #[test]
-fn an_upgrade_begins_only_where_the_node_stands_on_from() {
+fn an_upgrade_starts_only_from_the_planned_version() {
     let fit = seen(Some(("0.1.0", "a")), Some("0.1.0"));
-    for (sight, method, expected) in [
+    for (found, method, expected) in [
         (fit.clone(), Method::Hot, "install hot 1"),
         (fit.clone(), Method::Restart, "install restart 1"),
         (torn(fit), Method::Hot, "failed Install"),
@@ -83,18 +83,18 @@ fn an_upgrade_begins_only_where_the_node_stands_on_from() {
         (seen(None, Some("0.1.0")), Method::Restart, "install restart 1"),
         (seen(Some(("0.3.0", "a")), Some("0.3.0")), Method::Hot, "failed Install"),
         (seen(Some(("0.1.0", "a")), Some("0.2.0")), Method::Hot, "failed Install"),
-        // It runs already, e.g. after a crash, so it is verified and not installed.
+        // It is already running, e.g. after a crash, so it is verified and not installed.
         (seen(Some(("0.2.0", "a")), Some("0.1.0")), Method::Hot, "verify"),
     ] {
         assert_eq!(
-            Case::ordered(Order::Upgrade).by(method).sees(sight.clone()).name(),
+            Case::ordered(Order::Upgrade).by(method).sees(found.clone()).name(),
             expected,
-            "{sight:?}"
+            "{found:?}"
         );
     }
     assert_eq!(Case::ordered(Order::Upgrade).first().name(), "install first 1");
-    let down = |sight: Observation, start_failures| {
-        let mut case = Case::ordered(Order::Upgrade).sees(sight);
+    let down = |found: Observation, start_failures| {
+        let mut case = Case::ordered(Order::Upgrade).sees(found);
         case.memory.start_failures = start_failures;
         case.name()
     };
@@ -104,12 +104,12 @@ fn an_upgrade_begins_only_where_the_node_stands_on_from() {
     assert_eq!(down(seen(None, Some("0.3.0")), 0), "failed Install");
     let mut lost = Case::ordered(Order::Upgrade);
     lost.ledger.lost_up_to = Some(super::GENERATION);
-    assert_eq!(lost.name(), "failed Install", "it may have been begun before");
+    assert_eq!(lost.name(), "failed Install", "it may have started before");
 }
 
 #[test]
-fn the_running_version_tells_how_an_installation_ended() {
-    for (sight, method, expected) in [
+fn the_running_version_shows_how_an_installation_ended() {
+    for (found, method, expected) in [
         // Same operation id and same VM boot: the driver attaches.
         (seen(Some(("0.1.0", "a")), Some("0.1.0")), Method::Hot, "install hot 1"),
         (seen(Some(("0.1.0", "b")), Some("0.1.0")), Method::Hot, "failed VmDied"),
@@ -120,27 +120,27 @@ fn the_running_version_tells_how_an_installation_ended() {
         (seen(Some(("0.2.0", "b")), Some("0.1.0")), Method::Restart, "verify"),
         (seen(Some(("0.3.0", "a")), Some("0.1.0")), Method::Hot, "failed Verify"),
     ] {
-        let case = Case::ordered(Order::Upgrade).by(method).trial(TrialProgress::Begun).sees(sight.clone());
-        assert_eq!(case.name(), expected, "{method} {sight:?}");
+        let case = Case::ordered(Order::Upgrade).by(method).trial(TrialProgress::Begun).sees(found.clone());
+        assert_eq!(case.name(), expected, "{method} {found:?}");
     }
     let mut rebooted = Case::ordered(Order::Upgrade).by(Method::Restart).trial(TrialProgress::Begun);
     rebooted.ledger.trial.as_mut().unwrap().host_boot = "an earlier boot".to_owned();
     assert_eq!(rebooted.sees(seen(None, Some("0.1.0"))).name(), "failed VmDied");
     let mut lied = Case::ordered(Order::Upgrade).trial(TrialProgress::Begun);
     lied.memory.installed = true;
-    assert_eq!(lied.name(), "failed Verify", "it said that it installed, but the old version runs");
+    assert_eq!(lied.name(), "failed Verify", "the driver reported success, but the old version runs");
     let refused = TrialProgress::Failed { reason: "no relup".to_owned(), accident: None };
-    for sight in [seen(Some(("0.1.0", "a")), Some("0.1.0")), seen(Some(("0.2.0", "a")), Some("0.1.0"))] {
-        let case = Case::ordered(Order::Upgrade).trial(refused.clone()).sees(sight);
-        assert_eq!(case.name(), "failed Install", "it is never begun again");
+    for found in [seen(Some(("0.1.0", "a")), Some("0.1.0")), seen(Some(("0.2.0", "a")), Some("0.1.0"))] {
+        let case = Case::ordered(Order::Upgrade).trial(refused.clone()).sees(found);
+        assert_eq!(case.name(), "failed Install", "it is never started again");
     }
 }
 
 #[test]
-fn health_must_hold_for_the_bake_and_is_judged_from_the_proof_on() {
+fn health_must_hold_for_the_whole_bake_after_verification() {
     let baking = |since: u64, judge_from: u64| {
         let step = Step::Upgrading { generation: super::GENERATION, stage: Stage::Baking };
-        let mut case = Case::ordered(Order::Upgrade).verified().feels(healthy(since)).at(step);
+        let mut case = Case::ordered(Order::Upgrade).verified().with_health(healthy(since)).at(step);
         case.memory.judge_from = at(judge_from);
         case.decide()
     };
@@ -148,20 +148,20 @@ fn health_must_hold_for_the_bake_and_is_judged_from_the_proof_on() {
     assert_eq!(BAKE.as_secs(), 10);
     assert_eq!(super::name(&baking(90, 50)), "Healthy");
     assert_eq!(baking(91, 50), wait(101));
-    assert_eq!(baking(60, 95), wait(105), "health before the proof does not count");
-    let mut stale = Case::ordered(Order::Upgrade).verified().feels(unhealthy());
+    assert_eq!(baking(60, 95), wait(105), "health before verification does not count");
+    let mut stale = Case::ordered(Order::Upgrade).verified().with_health(unhealthy());
     stale.health.judged_at = at(49);
-    assert_eq!(stale.name(), "stage Baking", "a verdict on the old version is none on the new one");
+    assert_eq!(stale.name(), "stage Baking", "the old version's health does not apply");
     assert_eq!(stale.said(Report::Stage { stage: Stage::Baking }).name(), "wait for Health");
 }
 
 #[test]
 fn a_bake_never_ends_healthy_while_the_newest_round_has_failed() {
     let step = Step::Upgrading { generation: super::GENERATION, stage: Stage::Baking };
-    let mut baked = Case::ordered(Order::Upgrade).verified().feels(healthy(60)).at(step);
+    let mut baked = Case::ordered(Order::Upgrade).verified().with_health(healthy(60)).at(step);
     assert_eq!(baked.name(), "Healthy");
     baked.health.failing_since = Some(at(99));
-    assert_eq!(baked.name(), "wait for Health", "too short a streak for a verdict, and no proof either");
+    assert_eq!(baked.name(), "wait for Health", "neither unhealthy yet nor proven healthy");
     let mut ready = Case::ordered(Order::Drain).verified();
     ready.memory.drained = Some(boot("a"));
     ready.health.failing_since = Some(at(99));
@@ -170,21 +170,21 @@ fn a_bake_never_ends_healthy_while_the_newest_round_has_failed() {
 
 #[test]
 fn a_dead_vm_is_reported_at_once_in_every_step_that_watches() {
-    let healthy_said = Report::Healthy { boot_nonce: boot("a") };
-    let ready_said = Report::ReadyToCommit { boot_nonce: boot("a") };
+    let healthy_report = Report::Healthy { boot_nonce: boot("a") };
+    let ready_report = Report::ReadyToCommit { boot_nonce: boot("a") };
     for (order, said) in [
         (Order::Upgrade, None),
-        (Order::Upgrade, Some(healthy_said)),
+        (Order::Upgrade, Some(healthy_report)),
         (Order::Drain, None),
-        (Order::Drain, Some(ready_said)),
+        (Order::Drain, Some(ready_report)),
     ] {
         for liveness in [Liveness::Down, up("b")] {
             // No observation is needed.
-            let mut case = Case::ordered(order).verified().unobserved().slots(liveness);
+            let mut case = Case::ordered(order).verified().unobserved().liveness(liveness);
             case.memory.answered = said.clone();
             assert_eq!(case.name(), "failed VmDied", "{order:?} {said:?}");
         }
-        let mut case = Case::ordered(order).verified().feels(unhealthy());
+        let mut case = Case::ordered(order).verified().with_health(unhealthy());
         case.memory.answered = said.clone();
         assert_eq!(case.name(), "failed Health", "{order:?} {said:?}");
     }
@@ -192,19 +192,19 @@ fn a_dead_vm_is_reported_at_once_in_every_step_that_watches() {
 
 #[test]
 fn an_observation_decides_until_liveness_has_shown_the_new_vm_boot() {
-    let mut case = Case::ordered(Order::Upgrade).verified().slots(up("of the old VM")).unobserved();
+    let mut case = Case::ordered(Order::Upgrade).verified().liveness(up("of the old VM")).unobserved();
     case.memory.boot_seen = false;
     assert_eq!(case.decide(), Action::Attempt(Attempt::Observe));
     let case = case.sees(seen(Some(("0.2.0", "a")), Some("0.1.0")));
     assert_ne!(case.name(), "failed VmDied");
     let case = case.sees(seen(Some(("0.1.0", "b")), Some("0.1.0")));
     assert_eq!(case.name(), "failed VmDied");
-    let case = Case::ordered(Order::Upgrade).verified().slots(Liveness::Unknown).unobserved();
+    let case = Case::ordered(Order::Upgrade).verified().liveness(Liveness::Unknown).unobserved();
     assert_eq!(case.decide(), Action::Attempt(Attempt::Observe));
 }
 
 #[test]
-fn drain_answers_only_for_the_life_that_was_judged() {
+fn drain_reports_only_for_the_verified_vm_boot() {
     let mut case = Case::ordered(Order::Drain).verified();
     assert_eq!(case.name(), "drain");
     case.memory.drained = Some(boot("b"));
@@ -217,13 +217,13 @@ fn drain_answers_only_for_the_life_that_was_judged() {
             report: Report::ReadyToCommit { boot_nonce: boot("a") },
         })
     );
-    let case = Case::ordered(Order::Drain).verified().feels(Verdict::Unknown);
+    let case = Case::ordered(Order::Drain).verified().with_health(Verdict::Unknown);
     assert_eq!(case.name(), "wait for Health");
-    assert_eq!(Case::ordered(Order::Drain).name(), "failed VmDied", "there is no trial any more");
+    assert_eq!(Case::ordered(Order::Drain).name(), "failed VmDied", "the trial is gone");
 }
 
 #[test]
-fn after_its_answer_an_order_causes_no_more_actions() {
+fn after_its_report_an_order_causes_no_more_actions() {
     let failed = || Report::Failed { failure: Failure::Commit { reason: told("") } };
     for (case, expected) in [
         (Case::ordered(Order::Prepare).at(Step::Prepared { checks: vec![] }), "wait for Nothing"),
@@ -249,7 +249,7 @@ fn after_its_answer_an_order_causes_no_more_actions() {
 }
 
 #[test]
-fn the_end_of_a_rollout_cancels_orders_that_lead_to_a_trial() {
+fn the_end_of_a_rollout_cancels_orders_that_start_a_trial() {
     for order in [Order::Prepare, Order::Upgrade, Order::Drain] {
         let ended = Case::ordered(order).in_phase(Phase::Completed);
         assert_eq!(ended.name(), "wait for Nothing", "{order:?}");
@@ -270,7 +270,7 @@ fn draining(policy: OldCode, wait: Duration) -> Case {
     case
 }
 
-fn tells(case: &Case) -> Notes {
+fn reported(case: &Case) -> Notes {
     match case.decide() {
         Action::Attempt(Attempt::Announce { noted: Some(noted), .. }) => noted.notes,
         action => panic!("{action:?}"),
@@ -282,10 +282,10 @@ fn processes_in_old_code_are_reported_once_and_waited_for() {
     for policy in [OldCode::Wait, OldCode::Revert, OldCode::Kill] {
         let mut case = draining(policy, Duration::from_secs(11));
         // The report needs an observation from after the order.
-        let sight = case.observation.take();
+        let found = case.observation.take();
         assert_eq!(case.decide(), Action::Attempt(Attempt::Observe));
-        case.observation = sight;
-        let notes = tells(&case);
+        case.observation = found;
+        let notes = reported(&case);
         assert_eq!(notes.old_code, ["<0.1.0> in shop_routes"]);
         case.note(notes);
         assert!(
@@ -299,7 +299,7 @@ fn processes_in_old_code_are_reported_once_and_waited_for() {
 fn after_old_code_wait_the_policy_decides_about_processes_in_old_code() {
     let over = Duration::from_secs(10);
     let mut waits = draining(OldCode::Wait, over);
-    waits.note(tells(&waits));
+    waits.note(reported(&waits));
     assert!(matches!(waits.decide(), Action::Attempt(Attempt::Drain { purge: Purge::Soft, .. })));
     assert!(matches!(
         draining(OldCode::Kill, over).decide(),
@@ -344,7 +344,7 @@ fn the_measured_cost_is_reported_and_kept() {
     let mut case = Case::ordered(Order::Upgrade).verified().baking();
     case.rollout.spec.upgrade.bake = Duration::from_secs(1000);
     case.ledger.trial.as_mut().unwrap().measured = Some(Box::new(measured.clone()));
-    let notes = tells(&case);
+    let notes = reported(&case);
     assert_eq!(notes.measured, Some(measured));
     // Without its ledger the node has nothing better to report.
     case.note(notes);

@@ -1,4 +1,4 @@
-//! Tables: order, ledger and observation lead to one action.
+//! Table tests: each combination of order, ledger and observation produces one action.
 
 mod committed;
 mod forward;
@@ -29,7 +29,7 @@ pub(in crate::agent) const ROLLOUT: RolloutId = RolloutId(1);
 pub(in crate::agent) const GENERATION: Generation = Generation(5);
 pub(in crate::agent) const BAKE: Duration = Duration::from_secs(10);
 
-/// Node 2 of 3, between 0.1.0 and 0.2.0, 100 seconds after the start of its daemon.
+/// Node 2 of 3, upgrading from 0.1.0 to 0.2.0, 100 seconds after its daemon started.
 pub(in crate::agent) struct Case {
     pub(in crate::agent) app: App,
     pub(in crate::agent) instance: Instance,
@@ -194,7 +194,7 @@ impl Case {
         case.at(step)
     }
 
-    /// A first installation: nothing is there yet.
+    /// A first installation: nothing is installed yet.
     pub(in crate::agent) fn first(mut self) -> Self {
         let assignment = self.instance.assignment.as_mut().unwrap();
         (assignment.from, assignment.method) = (None, Method::First);
@@ -218,7 +218,7 @@ impl Case {
         self
     }
 
-    /// The cluster knows that the node bakes.
+    /// The cluster knows that the node is baking.
     pub(in crate::agent) fn baking(self) -> Self {
         self.at(Step::Upgrading { generation: GENERATION, stage: Stage::Baking })
     }
@@ -245,7 +245,7 @@ impl Case {
         self
     }
 
-    pub(in crate::agent) fn slots(mut self, liveness: Liveness) -> Self {
+    pub(in crate::agent) fn liveness(mut self, liveness: Liveness) -> Self {
         self.liveness = liveness;
         self
     }
@@ -266,7 +266,7 @@ impl Case {
         self
     }
 
-    /// 0.2.0 is on trial in VM boot `a`: verified, healthy since second 60, judged since second 50.
+    /// 0.2.0 is on trial in VM boot `a`: verified, healthy since second 60, evaluated since second 50.
     pub(in crate::agent) fn verified(self) -> Self {
         let mut case = self
             .trial(TrialProgress::Verified { boot_nonce: boot("a") })
@@ -275,7 +275,7 @@ impl Case {
         case
     }
 
-    pub(in crate::agent) fn feels(mut self, verdict: Verdict) -> Self {
+    pub(in crate::agent) fn with_health(mut self, verdict: Verdict) -> Self {
         self.health.verdict = verdict;
         self.instance.healthy = self.health.flag();
         self

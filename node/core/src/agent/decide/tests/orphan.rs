@@ -10,7 +10,7 @@ use crate::state::rollout::{Failure, HaltReason, Phase, Step, TriedStrategy, Tur
 use std::time::Duration;
 
 #[test]
-fn orphans_revert_one_after_the_other_the_last_of_the_plan_first() {
+fn orphans_roll_back_one_at_a_time_in_reverse_plan_order() {
     let second = Duration::from_secs(1);
     let after = Duration::from_secs(60);
     let orphan = |position: u32, age: Duration| {
@@ -27,7 +27,7 @@ fn orphans_revert_one_after_the_other_the_last_of_the_plan_first() {
             panic!("{position}")
         };
         assert_eq!((strategy, by), (RollbackStrategy::RelupDown, Authority::Orphan(ROLLOUT)));
-        assert!(!orphan(position, due).decide().needs_barrier(), "there is nobody to ask");
+        assert!(!orphan(position, due).decide().needs_barrier(), "no leader can confirm it");
         let early = orphan(position, second).decide();
         assert!(!matches!(early, Action::Effect(Effect::RollBack { .. })), "{early:?}");
     }
@@ -42,20 +42,20 @@ fn orphans_revert_one_after_the_other_the_last_of_the_plan_first() {
     }
 }
 
-/// Seed 6603: the node runs `from` already, exactly when the rule begins to apply.
+/// Seed 6603: the node is already running `from` at the exact moment the rule starts to apply.
 #[test]
-fn nobody_waits_for_a_deadline_that_has_come() {
+fn a_node_does_not_wait_for_a_deadline_that_has_passed() {
     for (age, until) in [(69, Some(at(101))), (70, None), (71, None)] {
         let case = Case::ordered(Order::Upgrade).verified().sees(seen(Some(("0.1.0", "a")), Some("0.1.0")));
         let mut case = waits(case, age).at(Step::Failed { failure: Failure::VmDied { detail: told("") } });
         case.instance.observed = case.observation.clone();
         let Action::Wait { until: found, .. } = case.decide() else { panic!("{:?}", case.decide()) };
-        assert_eq!(found, until, "alone for {age} s");
+        assert_eq!(found, until, "no contact for {age} s");
     }
 }
 
 #[test]
-fn an_orphan_that_has_reverted_reports_only_that() {
+fn an_orphan_that_has_rolled_back_reports_only_that() {
     let mut case = Case::ordered(Order::Upgrade).verified().sees(seen(Some(("0.1.0", "a")), Some("0.1.0")));
     case.ledger.orphan = Some(OrphanRevert {
         rollout: ROLLOUT,
@@ -68,26 +68,26 @@ fn an_orphan_that_has_reverted_reports_only_that() {
 }
 
 #[test]
-fn an_orphan_that_is_sick_after_its_relup_down_restarts_before_it_reports() {
+fn an_orphan_that_is_unhealthy_after_its_relup_down_restarts_before_it_reports() {
     let mut case = Case::ordered(Order::Upgrade).verified().sees(seen(Some(("0.1.0", "a")), Some("0.1.0")));
     let fallback = RollbackProgress { begun: Some(RollbackStrategy::RelupDown), ended: true, tried: vec![] };
     case.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, fallback });
     case.memory.judge_from = at(100);
     assert_eq!(case.name(), "wait for Recovery");
     case.memory.judge_from = at(90);
-    case = case.feels(unhealthy());
+    case = case.with_health(unhealthy());
     let Action::Effect(Effect::RollBack { strategy, by, unhealthy, .. }) = case.decide() else {
         panic!("{:?}", case.decide())
     };
     assert_eq!((strategy, by, unhealthy), (RollbackStrategy::Restart, Authority::Orphan(ROLLOUT), true));
     case.memory.orphan_reported = Some(ROLLOUT);
-    assert_eq!(case.name(), "wait for Order", "what happens to it later is another matter");
+    assert_eq!(case.name(), "wait for Order", "health is ignored after the report");
 }
 
-/// Seed 3047: the order to commit came during the node's revert. Its report may arrive late, so the node must
-/// not go forward before the cluster has it.
+/// Seed 3047: the commit order arrived during the node's rollback. Its report may arrive late, so the node must not
+/// move forward before the cluster has it.
 #[test]
-fn an_orphan_reports_its_revert_before_it_goes_forward() {
+fn an_orphan_reports_its_rollback_before_it_moves_forward() {
     let ordered = |phase, spent: bool| {
         let seen = if spent { seen(None, Some("0.1.0")) } else { seen(Some(("0.1.0", "a")), Some("0.1.0")) };
         let mut case = Case::ordered(Order::Commit).in_phase(phase).verified().sees(seen);
@@ -112,16 +112,16 @@ fn an_orphan_reports_its_revert_before_it_goes_forward() {
         );
     }
     let halfway = || ordered(Phase::Rolling, false).sees(seen(Some(("0.2.0", "a")), Some("0.1.0")));
-    assert_eq!(authority(&halfway()), Some(Authority::Orphan(ROLLOUT)), "it goes to the end");
-    assert_eq!(authority(&halfway().at(Step::Committed)), None, "it went forward since");
-    // The commit was decided for all nodes and then halted, so this node reverts only by order.
+    assert_eq!(authority(&halfway()), Some(Authority::Orphan(ROLLOUT)), "the rollback is finished");
+    assert_eq!(authority(&halfway().at(Step::Committed)), None, "it has moved forward since");
+    // The commit was decided for all nodes and then halted, so this node rolls back only by order.
     let mut halted = halfway().in_phase(Phase::Halted { reason: HaltReason::Orphaned { node: node(1) } });
     halted.rollout.spec.upgrade.permanent = Permanent::AtEnd;
     assert_eq!(authority(&halted), None);
 }
 
 #[test]
-fn a_node_that_goes_forward_is_no_orphan_any_more() {
+fn a_node_that_moves_forward_stops_being_an_orphan() {
     let mut case = Case::ordered(Order::Commit).sees(seen(None, Some("0.1.0")));
     case.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, fallback: RollbackProgress::default() });
     case.memory.placed = true;
@@ -147,7 +147,7 @@ fn authority(case: &Case) -> Option<Authority> {
 }
 
 #[test]
-fn an_order_to_revert_is_obeyed_as_an_order_while_a_leader_can_confirm_it() {
+fn a_rollback_order_is_handled_as_an_order_while_a_leader_can_confirm_it() {
     let (order, orphan) = (Authority::Order(GENERATION), Authority::Orphan(ROLLOUT));
     let revert = |age| {
         let case = Case::ordered(Order::Revert).verified();
@@ -156,13 +156,13 @@ fn an_order_to_revert_is_obeyed_as_an_order_while_a_leader_can_confirm_it() {
     for (age, by) in [(0, order), (69, order), (70, orphan), (1000, orphan)] {
         assert_eq!(authority(&revert(age)), Some(by), "{age}");
     }
-    // Also if it had begun to revert by itself.
+    // Even if it had started to roll back as an orphan.
     let mut begun = revert(0);
     begun.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, fallback: RollbackProgress::default() });
     assert_eq!(authority(&begun), Some(order));
-    // Nothing begins again after the report.
-    let said = revert(1000).at(Step::Reverted { by: None });
-    assert_eq!(said.name(), "wait for Nothing");
+    // Nothing starts again after the report.
+    let reported = revert(1000).at(Step::Reverted { by: None });
+    assert_eq!(reported.name(), "wait for Nothing");
 }
 
 #[test]
@@ -194,11 +194,11 @@ fn a_wait_ends_when_the_orphan_rule_would_apply() {
     }
     let mut hold = upgraded();
     hold.contact_age = Duration::from_secs(30);
-    assert!(matches!(hold.decide(), Action::Wait { until: None, .. }), "it waits for ever");
+    assert!(matches!(hold.decide(), Action::Wait { until: None, .. }), "it waits forever");
 }
 
 #[test]
-fn a_node_without_a_trial_is_no_orphan() {
+fn a_node_without_a_trial_is_not_an_orphan() {
     assert_eq!(authority(&waits(Case::ordered(Order::Upgrade), 1000)), None);
     let elsewhere = seen(Some(("0.2.0", "a")), Some("0.1.0"));
     assert_eq!(authority(&waits(Case::ordered(Order::Upgrade).sees(elsewhere), 1000)), None);

@@ -11,7 +11,7 @@ use crate::state::command::Report;
 use crate::state::rollout::Step;
 
 #[test]
-fn prepare_places_checks_and_answers_with_the_method_that_is_left() {
+fn prepare_places_checks_and_reports_the_remaining_method() {
     let check = |result: CheckResult| vec![Check { name: "P3".to_owned(), result }];
     let not_hot = || CheckResult::NotHot { reason: "no relup".to_owned(), remedy: String::new() };
     let failed = || CheckResult::Failed { reason: "torn".to_owned(), remedy: "build it again".to_owned() };
@@ -56,7 +56,7 @@ fn prepare_places_checks_and_answers_with_the_method_that_is_left() {
 }
 
 #[test]
-fn damage_that_hides_what_runs_refuses_at_once_and_silence_does_not() {
+fn damage_that_hides_the_version_fails_at_once_but_silence_does_not() {
     let mut hidden = torn(seen(None, Some("0.1.0")));
     hidden.running = Running::Unknown { reason: "its modules cannot be read".to_owned() };
     let mut case = Case::ordered(Order::Prepare).sees(hidden);
@@ -76,12 +76,12 @@ fn a_failed_fetch_is_reported_once_and_retried() {
     case.memory.cannot_fetch = Some("another reason".to_owned());
     assert_eq!(case.name(), "place");
     (case.memory.cannot_fetch, case.memory.placed) = (None, true);
-    assert_eq!(case.name(), "Fetched", "from here on its deadline runs");
+    assert_eq!(case.name(), "Fetched", "its deadline starts here");
 }
 
 /// Why the node cannot prepare with this observation.
-fn reason(sight: &Observation) -> String {
-    let action = Case::ordered(Order::Prepare).sees(sight.clone()).decide();
+fn reason(observed: &Observation) -> String {
+    let action = Case::ordered(Order::Prepare).sees(observed.clone()).decide();
     let Action::Attempt(Attempt::Report { report: Report::PrepareFailed { checks }, .. }) = action else {
         panic!("{action:?}")
     };
@@ -92,27 +92,28 @@ fn reason(sight: &Observation) -> String {
 }
 
 #[test]
-fn a_node_on_another_version_says_which() {
+fn a_node_on_another_version_reports_it() {
     for (running, permanent, expected) in [
         (
             Some(("0.3.0", "a")),
             Some("0.3.0"),
-            "the plan comes from 0.1.0, but 0.3.0 runs (boot nonce a), 0.3.0 is permanent",
+            "the plan starts from 0.1.0, but 0.3.0 is running (boot nonce a), 0.3.0 is permanent",
         ),
-        (None, None, "the plan comes from 0.1.0, but nothing runs, nothing is permanent"),
+        (None, None, "the plan starts from 0.1.0, but nothing is running, nothing is permanent"),
         (
             Some(("0.2.0", "a")),
             Some("0.1.0"),
-            "0.1.0 is to be upgraded, but 0.2.0 runs (boot nonce a), 0.1.0 is permanent",
+            "expected 0.1.0 to be running, but 0.2.0 is running (boot nonce a), 0.1.0 is permanent",
         ),
     ] {
         assert_eq!(reason(&seen(running, permanent)), expected);
     }
-    assert_eq!(reason(&torn(seen(Some(("0.1.0", "a")), Some("0.1.0")))), "half an environment: env of 0.2.0");
+    let mismatched = torn(seen(Some(("0.1.0", "a")), Some("0.1.0")));
+    assert_eq!(reason(&mismatched), "mismatched app environment: env of 0.2.0");
 }
 
 #[test]
-fn after_a_reboot_the_app_is_started_once_before_it_is_judged() {
+fn after_a_reboot_the_app_is_started_once_before_it_is_checked() {
     let down = || Case::ordered(Order::Prepare).sees(seen(None, Some("0.1.0")));
     assert_eq!(down().name(), "start");
     let mut tried = down();
@@ -124,9 +125,9 @@ fn after_a_reboot_the_app_is_started_once_before_it_is_judged() {
 }
 
 #[test]
-fn the_app_is_kept_as_it_was_decided() {
+fn the_app_is_kept_in_its_decided_state() {
     let settled = seen(Some(("0.1.0", "a")), Some("0.1.0"));
-    let stopped = || Case::idle().sees(seen(None, Some("0.1.0"))).slots(Liveness::Down);
+    let stopped = || Case::idle().sees(seen(None, Some("0.1.0"))).liveness(Liveness::Down);
     assert_eq!(Case::idle().name(), "wait for Nothing");
     assert_eq!(stopped().name(), "start");
     assert_eq!(Case::idle().sees(seen(None, None)).name(), "wait for Nothing", "there is nothing to start");
@@ -168,12 +169,12 @@ fn damage_is_repaired_even_if_it_hides_the_running_version() {
     case.app.rollout = None;
     assert_eq!(case.name(), "repair");
     case.liveness = Liveness::Unknown;
-    assert_ne!(case.name(), "repair", "a VM that has not dialled in yet is waited for");
+    assert_ne!(case.name(), "repair", "the agent waits for the VM to connect");
 }
 
 #[test]
-fn an_ordered_repair_also_goes_ahead_if_the_vm_hangs() {
-    let mute = || "the VM has not dialled in".to_owned();
+fn an_ordered_repair_runs_even_if_the_vm_hangs() {
+    let mute = || "the VM has not connected".to_owned();
     let hung = Observation {
         running: Running::Unknown { reason: mute() },
         condition: Condition::Unknown { reason: mute() },
@@ -190,18 +191,18 @@ fn an_ordered_repair_also_goes_ahead_if_the_vm_hangs() {
 }
 
 #[test]
-fn what_changed_is_told_once() {
+fn a_change_is_reported_once() {
     let other: Observation = seen(Some(("0.1.0", "b")), Some("0.1.0"));
     let mut case = Case::idle();
     case.observation = Some(other.clone());
     let (observation, healthy) = (other, Some(true));
-    let told = Action::Attempt(Attempt::Announce {
+    let report = Action::Attempt(Attempt::Announce {
         observation: observation.clone(),
         healthy,
         noted: None,
         differs: [].into(),
     });
-    assert_eq!(case.decide(), told);
+    assert_eq!(case.decide(), report);
     case.memory.announced = Some(Announcement { observation, healthy, noted: None, differs: [].into() });
     assert_eq!(case.name(), "wait for Nothing");
     case.instance.healthy = None;

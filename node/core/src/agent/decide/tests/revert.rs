@@ -1,4 +1,4 @@
-//! Ordered reverts.
+//! Ordered rollbacks.
 
 use super::{Case, GENERATION, ROLLOUT, at, seen, torn, unhealthy};
 use crate::agent::action::{Action, Attempt, Effect};
@@ -15,13 +15,13 @@ fn tried(strategy: RollbackStrategy) -> TriedStrategy {
 }
 
 #[test]
-fn a_running_app_reverts_in_its_turn() {
+fn a_running_app_rolls_back_in_its_turn() {
     let revert = |turn| {
         Case::ordered(Order::Revert).at(Step::Reverting { generation: GENERATION, turn, tried: vec![] })
     };
     let trial = seen(Some(("0.2.0", "a")), Some("0.1.0"));
     assert_eq!(revert(Turn::Asked).sees(trial.clone()).name(), "wait for Turn");
-    assert_eq!(revert(Turn::NotAsked).sees(trial.clone()).name(), "AskTurn", "it was taken away");
+    assert_eq!(revert(Turn::NotAsked).sees(trial.clone()).name(), "AskTurn", "the turn was revoked");
     assert_eq!(revert(Turn::Given).sees(trial).name(), "roll back by relup down");
     let back = seen(Some(("0.1.0", "a")), Some("0.1.0"));
     assert_eq!(revert(Turn::Asked).sees(back).name(), "Reverted", "there is nothing to do");
@@ -48,7 +48,7 @@ fn an_app_that_is_down_is_started_until_it_has_its_turn_or_does_not_stay_up() {
     }
     let mut stopped = down(Turn::Asked, "0.2.0", 0);
     stopped.app.running = false;
-    assert_eq!(stopped.name(), "roll back by restart", "nobody starts it");
+    assert_eq!(stopped.name(), "roll back by restart", "a stopped app is not started");
     let torn = down(Turn::Asked, "0.1.0", 0).sees(torn(seen(None, Some("0.1.0"))));
     assert_eq!(torn.name(), "roll back by restart", "it cannot be started as it is");
     let nothing = seen(None, None);
@@ -56,7 +56,7 @@ fn an_app_that_is_down_is_started_until_it_has_its_turn_or_does_not_stay_up() {
 }
 
 #[test]
-fn the_rung_depends_on_the_observation() {
+fn the_strategy_depends_on_the_observation() {
     let revert = || Case::ordered(Order::Revert);
     let trial = seen(Some(("0.2.0", "a")), Some("0.1.0"));
     for (case, expected) in [
@@ -69,27 +69,27 @@ fn the_rung_depends_on_the_observation() {
         (revert().sees(torn(trial.clone())), "roll back by restart"),
         (revert().sees(torn(seen(Some(("0.1.0", "a")), Some("0.1.0")))), "roll back by restart"),
         (revert().first(), "Reverted"),
-        // The first installation has begun, so its files are deleted even if nothing runs.
+        // The first installation has started, so its files are deleted even if nothing is running.
         (revert().first().trial(TrialProgress::Begun), "roll back by unplace"),
         (revert().first().sees(seen(Some(("0.2.0", "a")), None)), "roll back by unplace"),
         (revert().first().sees(seen(Some(("0.2.0", "a")), Some("0.2.0"))), "roll back by unplace"),
     ] {
-        assert_eq!(case.feels(unhealthy()).name(), expected, "health is not asked for");
+        assert_eq!(case.with_health(unhealthy()).name(), expected, "health is not checked");
     }
     let mute = Observation { running: Running::Unknown { reason: "hung".to_owned() }, ..trial };
-    let mut hung = revert().sees(mute).feels(Verdict::Unknown);
+    let mut hung = revert().sees(mute).with_health(Verdict::Unknown);
     assert_eq!(hung.decide(), Action::Attempt(Attempt::Observe));
     hung.memory.unknown_observations = 5;
     assert_eq!(hung.name(), "roll back by restart", "a VM that never answers is restarted");
     assert_eq!(
         hung.unobserved().decide(),
         Action::Attempt(Attempt::Observe),
-        "nobody has looked since the last effect"
+        "no observation since the last effect"
     );
 }
 
 #[test]
-fn a_gentle_rung_is_never_repeated_and_the_last_one_only_a_few_times() {
+fn only_the_last_strategy_is_repeated_and_only_a_few_times() {
     let on_fallback = |fallback: RollbackProgress| {
         let mut case = Case::ordered(Order::Revert).sees(seen(Some(("0.2.0", "a")), Some("0.1.0")));
         case.ledger.rollback = Some(Rollback { generation: GENERATION, fallback });
@@ -102,10 +102,10 @@ fn a_gentle_rung_is_never_repeated_and_the_last_one_only_a_few_times() {
     };
     for (noted, expected) in [
         (fallback(None, false, vec![tried(RollbackStrategy::RelupDown)]), "roll back by restart"),
-        // The rung did not help, or was interrupted: take the next one.
+        // The strategy did not help, or was interrupted, so the next one is tried.
         (fallback(Some(RollbackStrategy::RelupDown), true, vec![]), "roll back by restart"),
         (fallback(Some(RollbackStrategy::RelupDown), false, vec![]), "roll back by restart"),
-        // The last rung is repeated after an interruption, and a few times after a failure.
+        // The last strategy is repeated after an interruption, and a few times after a failure.
         (
             fallback(Some(RollbackStrategy::Restart), false, vec![tried(RollbackStrategy::RelupDown)]),
             "roll back by restart",
@@ -147,7 +147,7 @@ fn a_lost_ledger_only_forbids_what_it_may_have_held() {
 }
 
 #[test]
-fn debris_harms_nobody() {
+fn debris_is_harmless() {
     let mut back = seen(Some(("0.1.0", "a")), Some("0.1.0"));
     back.condition = Condition::Debris { detail: "lib/x".to_owned() };
     assert_eq!(Case::ordered(Order::Revert).sees(back.clone()).name(), "Reverted");
@@ -155,10 +155,10 @@ fn debris_harms_nobody() {
 }
 
 #[test]
-fn a_node_that_runs_its_old_version_has_reverted() {
-    let stands = Case::ordered(Order::Revert).trial(TrialProgress::Begun);
-    assert_eq!(stands.name(), "Reverted");
-    // A first installation is reverted once its files are gone.
+fn a_node_that_runs_its_old_version_has_rolled_back() {
+    let unchanged = Case::ordered(Order::Revert).trial(TrialProgress::Begun);
+    assert_eq!(unchanged.name(), "Reverted");
+    // A first installation is rolled back once its files are gone.
     let mut first = Case::ordered(Order::Revert).first().trial(TrialProgress::Begun);
     assert_eq!(first.name(), "roll back by unplace");
     let fallback = RollbackProgress { begun: Some(RollbackStrategy::Unplace), ended: true, tried: vec![] };
@@ -209,7 +209,7 @@ fn a_lost_ledger_costs_a_restart_if_the_installation_begins_with_a_stop() {
     assert_eq!(lost(Generation(upgrade.0 - 1)).name(), "Reverted", "it was lost before");
 }
 
-/// 0.1.0 runs again in the VM boot that was upgraded hot. It is permanent, and judged from second 90 on.
+/// 0.1.0 runs again in the VM boot that was hot upgraded. It is permanent, and evaluated from second 90 on.
 fn went_back_hot() -> Case {
     let mut case = Case::ordered(Order::Revert).verified().sees(seen(Some(("0.1.0", "a")), Some("0.1.0")));
     case.ledger.trial.as_mut().unwrap().generation = Generation(GENERATION.0 - 1);
@@ -220,16 +220,16 @@ fn went_back_hot() -> Case {
 }
 
 #[test]
-fn an_app_that_is_sick_after_a_relup_down_restarts_in_its_turn() {
+fn an_app_that_is_unhealthy_after_a_relup_down_restarts_in_its_turn() {
     assert_eq!(went_back_hot().name(), "Reverted", "it is healthy");
-    let unhealthy = went_back_hot().feels(unhealthy());
+    let unhealthy = went_back_hot().with_health(unhealthy());
     let Action::Effect(Effect::RollBack { strategy, fallback, unhealthy: is_unhealthy, .. }) =
         unhealthy.decide()
     else {
         panic!("{:?}", unhealthy.decide())
     };
     assert_eq!((strategy, is_unhealthy), (RollbackStrategy::Restart, true));
-    let reason = "it seemed to succeed, but health check http failed: 500".to_owned();
+    let reason = "it reported success, but health check http failed: 500".to_owned();
     assert_eq!(fallback.tried, [TriedStrategy { strategy: RollbackStrategy::RelupDown, reason }]);
     let waits = unhealthy.at(Step::Reverting { generation: GENERATION, turn: Turn::Asked, tried: vec![] });
     assert_eq!(waits.name(), "wait for Turn");
@@ -252,12 +252,12 @@ fn an_interrupted_restart_is_repeated_while_the_old_vm_boot_still_runs() {
 }
 
 #[test]
-fn unknown_health_after_a_relup_down_is_waited_for_and_is_no_failure() {
-    let mut case = went_back_hot().feels(unhealthy());
+fn unknown_health_after_a_relup_down_causes_a_wait_and_not_a_failure() {
+    let mut case = went_back_hot().with_health(unhealthy());
     case.memory.judge_from = case.now;
     let deadline = case.rollout.spec.upgrade.progress_deadline;
     let until = case.now + deadline;
-    assert_eq!(case.name(), "wait for Recovery", "that was said of 0.2.0");
+    assert_eq!(case.name(), "wait for Recovery", "that result was for 0.2.0");
     assert!(matches!(case.decide(), Action::Wait { until: Some(end), .. } if end == until));
     case.rollout.spec.upgrade.revert_deadline = deadline;
     let half = case.now + deadline / 2;
@@ -273,47 +273,47 @@ fn unknown_health_after_a_relup_down_is_waited_for_and_is_no_failure() {
 fn health_matters_only_after_a_relup_down_that_may_have_harmed_it() {
     type Change = fn(&mut Case);
     let cases: [(&str, Change); 6] = [
-        ("it was ill before", |case| case.ledger.trial.as_mut().unwrap().was_healthy = false),
+        ("it was unhealthy before", |case| case.ledger.trial.as_mut().unwrap().was_healthy = false),
         ("it was restarted since", |case| {
             case.observation = Some(seen(Some(("0.1.0", "b")), Some("0.1.0")));
         }),
-        ("nothing was taken back", |case| case.ledger.rollback = None),
-        ("that was an earlier way back", |case| {
+        ("nothing was rolled back", |case| case.ledger.rollback = None),
+        ("that was an earlier rollback", |case| {
             case.ledger.rollback.as_mut().unwrap().generation = Generation(GENERATION.0 - 1);
         }),
         ("it could not be restarted", |case| {
             case.ledger.rollback.as_mut().unwrap().fallback.tried = vec![tried(RollbackStrategy::Restart); 3];
         }),
-        ("it took itself back, and the cluster knows", |case| case.memory.orphan_reported = Some(ROLLOUT)),
+        ("its orphan rollback was reported", |case| case.memory.orphan_reported = Some(ROLLOUT)),
     ];
     for (why, change) in cases {
-        let mut case = went_back_hot().feels(unhealthy());
+        let mut case = went_back_hot().with_health(unhealthy());
         change(&mut case);
         assert_eq!(case.name(), "Reverted", "{why}");
     }
     // The driver reported a failure, but the relup down succeeded after all.
-    let mut late = went_back_hot().feels(unhealthy());
+    let mut late = went_back_hot().with_health(unhealthy());
     let fallback =
         RollbackProgress { begun: None, ended: false, tried: vec![tried(RollbackStrategy::RelupDown)] };
     late.ledger.rollback.as_mut().unwrap().fallback = fallback;
     assert_eq!(late.name(), "roll back by restart");
-    // The node reverted by itself, and now has an order to revert.
-    let mut orphan = went_back_hot().feels(unhealthy());
+    // The node rolled back as an orphan, then received a rollback order.
+    let mut orphan = went_back_hot().with_health(unhealthy());
     let fallback = orphan.ledger.rollback.take().unwrap().fallback;
     orphan.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, fallback });
     assert_eq!(orphan.name(), "roll back by restart");
 }
 
 #[test]
-fn earlier_health_is_noted_before_the_first_installation_of_a_rollout() {
+fn earlier_health_is_recorded_before_the_first_installation_of_a_rollout() {
     let noted = |case: &Case| match case.decide() {
         Action::Effect(Effect::Install { trial, .. }) => trial.was_healthy,
         other => panic!("{other:?}"),
     };
     assert!(noted(&Case::ordered(Order::Upgrade)));
-    assert!(!noted(&Case::ordered(Order::Upgrade).feels(unhealthy())));
-    assert!(!noted(&Case::ordered(Order::Upgrade).feels(Verdict::Unknown)));
-    let mut again = Case::ordered(Order::Commit).trial(TrialProgress::Begun).feels(Verdict::Unknown);
+    assert!(!noted(&Case::ordered(Order::Upgrade).with_health(unhealthy())));
+    assert!(!noted(&Case::ordered(Order::Upgrade).with_health(Verdict::Unknown)));
+    let mut again = Case::ordered(Order::Commit).trial(TrialProgress::Begun).with_health(Verdict::Unknown);
     again.memory.placed = true;
-    assert!(noted(&again), "it was before the trial that was lost");
+    assert!(noted(&again), "it was healthy before the lost trial");
 }
