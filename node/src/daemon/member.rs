@@ -121,10 +121,10 @@ impl RunningMember {
         let addresses = PeerAddresses::new(&peers);
         let network = QuicNetwork::new(transport.clone(), addresses.book());
         let machine = Replicated::new(ClusterState::awaited(identity.cluster));
-        let slot = u64::from_be_bytes(random());
+        let start_id = u64::from_be_bytes(random());
         let options = options(settings);
         let (consensus, exit) =
-            consensus::start(storage, machine, Arc::clone(&network) as Arc<dyn RaftNetwork>, options, slot)?;
+            consensus::start(storage, machine, Arc::clone(&network) as Arc<dyn RaftNetwork>, options, start_id)?;
         network.attach(&consensus);
         let cluster = Cluster::new(identity.node, Arc::new(consensus.clone()), daemon.metrics.clone());
         addresses.learn(&cluster.state());

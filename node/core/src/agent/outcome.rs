@@ -331,7 +331,7 @@ impl Core {
             // The strategy never started. Treating it as interrupted would skip a relup down, and the next strategy
             // would restart the app.
             Err(error) if error.is_transient() && self.memory.strategy_refusals < STRATEGY_ATTEMPTS => {
-                tracing::warn!(app = %self.app, %strategy, error = chain(&error), "rollback refused; retrying");
+                tracing::warn!(app = %self.app, rung = %strategy, error = chain(&error), "rollback refused; retrying");
                 fallback.begun = None;
                 self.memory.strategy_refusals += 1;
                 self.backoff.failed(Kind::Effect, now);
@@ -339,7 +339,7 @@ impl Core {
             }
             Err(error) => {
                 let reason = chain(&error);
-                tracing::warn!(app = %self.app, %strategy, reason, "rollback strategy failed");
+                tracing::warn!(app = %self.app, rung = %strategy, reason, "rollback strategy failed");
                 fallback.begun = None;
                 fallback.tried.push(TriedStrategy { strategy, reason });
                 if !fallback.is_spent(strategy) {

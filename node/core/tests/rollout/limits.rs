@@ -107,7 +107,7 @@ fn a_prepared_node_out_of_reach_is_left_out_or_halts_the_rollout_at_the_deadline
 #[test]
 fn a_lost_turn_goes_to_the_next_node_at_once() {
     let mut world = World::settled(3, spec());
-    world.misbehave.insert((node(2), "revert"), Misbehaviour::Silent);
+    world.misbehave.insert((node(2), "roll back"), Misbehaviour::Silent);
     let rollout = world.start("0.2.0");
     world.run_until(rollout, |rollout| matches!(rollout.nodes[&node(2)].step, Step::Healthy { .. }));
     world.apply(Command::Abort { rollout, mode: AbortMode::Revert }).unwrap();

@@ -70,21 +70,21 @@ fn a_failed_node_has_the_next_turn_wherever_it_is_in_the_plan() {
         let report = Report::Failed { failure: Failure::VmDied { detail: told("killed") } };
         world.apply(Command::Report { node: node(2), app: app(), generation, report }).unwrap();
         for number in [2, 4] {
-            world.misbehave.insert((node(number), "revert"), Misbehaviour::Silent);
+            world.misbehave.insert((node(number), "roll back"), Misbehaviour::Silent);
         }
         if is_silent {
             world.silence.insert(node(2), Duration::from_secs(5));
             world.run(rollout);
             assert_eq!(world.rollout(rollout).in_flight(), vec![node(4)]);
             world.silence.remove(&node(2));
-            world.misbehave.remove(&(node(4), "revert"));
+            world.misbehave.remove(&(node(4), "roll back"));
         }
         world.run(rollout);
         assert_eq!(world.rollout(rollout).in_flight(), vec![node(2)]);
         assert_eq!(world.step_of(rollout, 3).turn(), Some(Turn::Asked));
         // It had a turn and made no progress, so the others go first.
         for number in [3, 4] {
-            world.misbehave.insert((node(number), "revert"), Misbehaviour::Silent);
+            world.misbehave.insert((node(number), "roll back"), Misbehaviour::Silent);
         }
         world.stalled.insert(node(2), spec().upgrade.revert_deadline);
         world.run(rollout);
@@ -143,7 +143,7 @@ fn an_orphans_report_from_before_the_decision_is_ignored_after_it() {
             let committed = |number| rollout.nodes[&node(number)].step == Step::Committed;
             committed(1) == is_permanent && committed(2)
         });
-        world.misbehave.insert((node(1), "revert"), Misbehaviour::Silent);
+        world.misbehave.insert((node(1), "roll back"), Misbehaviour::Silent);
         world.apply(Command::Abort { rollout, mode: AbortMode::Revert }).unwrap();
         for is_ordered_back in [false, true] {
             if is_ordered_back {

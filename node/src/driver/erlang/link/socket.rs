@@ -117,7 +117,7 @@ impl Acceptor {
         let (requests, received) = mpsc::channel(16);
         let connection = Connection { boot_nonce: facts.boot_nonce.clone(), requests: requests.clone() };
         let (slot, boot_nonce) = (self.slot, facts.boot_nonce);
-        info!(%boot_nonce, os_pid = facts.os_pid, %slot, "link: the VM is connected");
+        info!(%boot_nonce, os_pid = facts.os_pid, life = %slot, "link: the VM is connected");
         let up = Liveness::Up { boot_nonce: boot_nonce.clone() };
         self.board.change(|vms| vms.each[slot as usize] = (Some(connection), up));
 
@@ -129,7 +129,7 @@ impl Acceptor {
             let vm = &mut vms.each[slot as usize];
             if vm.0.as_ref().is_some_and(mine) {
                 let (liveness, reason) = end.meaning();
-                info!(%boot_nonce, reason, %slot, "link: the VM is disconnected");
+                info!(%boot_nonce, reason, life = %slot, "link: the VM is disconnected");
                 *vm = (None, liveness);
             }
         });
