@@ -180,7 +180,8 @@ impl Choir {
             .filter_map(end)
             .max()
             .context("no certificate")?;
-        let is_over = async || Ok((relupd::clock::wall().as_second() > last.as_second() + 1).then_some(()));
+        let is_over =
+            async || Ok((relupd_sys::clock::wall().as_second() > last.as_second() + 1).then_some(()));
         wait::until("the certificates have expired", PATIENCE, is_over).await?;
         self.ask(0, "/disconnect").await?;
         self.in_tune().await.map(drop)

@@ -4,7 +4,7 @@
 use crate::history::{Call, Recorder};
 use crate::wait;
 use anyhow::{Context as _, bail};
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -3,7 +3,7 @@
 
 use crate::crash::cannot_mount;
 use crate::hosts::sandbox;
-use relupd::transport::MulticastGroup;
+use relupd_net::transport::MulticastGroup;
 use std::net::Ipv4Addr;
 use std::process::Command;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Waits for conditions, never for time to pass.
 
 use anyhow::bail;
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! What can be known of an app without asking relupd: its own answers, and its processes in /proc.
 
-use crate::http;
-use crate::wait;
+use crate::{http, wait};
 use anyhow::{Context as _, bail};
 use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};

@@ -1,11 +1,11 @@
 //! Stores events on each node for longer than the replicated state keeps them. Rollout steps, incidents and VM sessions
 //! have their own files, so that they cannot evict the record of who joined, left or changed a spec.
 
-use crate::durable::blocking;
 use relupd_core::format::Told;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Actor;
 use relupd_core::state::event::{Event, Happened};
+use relupd_sys::durable::blocking;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;

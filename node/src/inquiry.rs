@@ -1,13 +1,13 @@
 //! Forwards an operator's query about an app to the host that can answer it. The daemon that the operator is connected
 //! to has already checked the role.
 
-use crate::peers::{PeerError, Peers, answer_each};
-use crate::transport::{Connection, Exchange, Handler, Protocol};
 use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
 use prost::Message as _;
 use relupd_core::chain;
 use relupd_core::ids::{AppName, NodeId};
+use relupd_net::peers::{PeerError, Peers, answer_each};
+use relupd_net::transport::{Connection, Exchange, Handler, Protocol};
 pub use relupd_proto::peer::v1::app_question::Inquiry;
 use relupd_proto::peer::v1::{AppAnswer, AppQuestion};
 use std::error::Error;

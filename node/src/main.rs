@@ -3,16 +3,12 @@
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use relupd::config::{self, ConfigError, Overrides};
-use relupd::driver::launch::{
-    self, AskArgs, ChangedArgs, EvaluateArgs, IdentifyArgs, KeepSecretsArgs, LaunchArgs, LaunchError,
-    LookArgs, PostmortemArgs, RenderArgs, RunTaskArgs, TaskArgs,
-};
-use relupd::service::systemd::{commands, jobs};
-use relupd::{audit, daemon, redirect, telemetry, upgrade};
+use relupd::{daemon, launcher, telemetry, upgrade};
 use relupd_core::format::Format;
 use relupd_core::ids::AppName;
+use relupd_host::launcher::error::LaunchError;
+use relupd_otp::overlap::redirect;
 use std::error::Error;
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::LazyLock;
@@ -42,73 +38,8 @@ static LONG_VERSION: LazyLock<String> =
 
 #[derive(Subcommand)]
 enum Command {
-    /// Become an app. The app's own unit runs this
-    Launch(LaunchArgs),
-    /// Complete the configuration of an app's release. Runs as the app's user
-    #[command(hide = true)]
-    Render(RenderArgs),
-    /// Run jobs of the daemon as an app's user. relupd-run@.service runs this
-    #[command(hide = true)]
-    RunJob {
-        /// Name of the app
-        app: AppName,
-        /// Directory whose content does not survive a reboot
-        #[arg(long, value_name = "DIR", default_value = "/run/relupd")]
-        run_directory: PathBuf,
-    },
-    /// End the processes that an app has left behind, except epmd. relupd-app@.service runs this after the
-    /// app
-    #[command(hide = true)]
-    EndLeftovers,
-    /// Run a command of the release's own script, such as `rpc`. ROOT/bin/NAME runs this
-    #[command(hide = true)]
-    Ask(AskArgs),
-    /// Name the host's own variables that have changed since an app was started. Runs as the app's user
-    #[command(hide = true)]
-    ChangedVariables(ChangedArgs),
-    /// Name the lines that are wrong in the host's own variables for an app. Runs as the app's user
-    #[command(hide = true)]
-    CheckVariables {
-        /// Name of the app
-        app: AppName,
-    },
-    /// Mask the host's own variables for an app in a text. Runs as the app's user
-    #[command(hide = true)]
-    Mask {
-        /// Name of the app
-        app: AppName,
-    },
-    /// Evaluate Erlang in a new VM of a release. A task runs this
-    #[command(hide = true)]
-    Evaluate(EvaluateArgs),
-    /// Tell which node name a release would start with. Runs as the app's user
-    #[command(hide = true)]
-    Identify(IdentifyArgs),
-    /// Keep secrets for the next boot of an app. Runs as the app's user
-    #[command(hide = true)]
-    KeepSecrets(KeepSecretsArgs),
-    /// Run a task of a rollout, and keep its result. Runs as the app's user
-    #[command(hide = true)]
-    RunTask(RunTaskArgs),
-    /// Tell how far a task is
-    #[command(hide = true)]
-    LookAtTask(LookArgs),
-    /// End a task
-    #[command(hide = true)]
-    EndTask(TaskArgs),
-    /// Tell what an app's VM has open. Runs as the app's user
-    #[command(hide = true)]
-    Inspect(audit::InspectArgs),
-    /// List or read the crash dumps of an app. Runs as the app's user
-    #[command(hide = true)]
-    Postmortem(PostmortemArgs),
-    /// Become the VM that a release's start script has prepared
-    #[command(hide = true)]
-    Erlexec {
-        /// Arguments for the VM
-        #[arg(last = true)]
-        arguments: Vec<OsString>,
-    },
+    #[command(flatten)]
+    Launcher(launcher::Command),
     /// Redirect an app's address to the port of the life that serves. relupd-redirect@.service runs this as root
     Redirect {
         /// Name of the app
@@ -126,32 +57,12 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    let outcome = match arguments.command {
-        Some(Command::Launch(ref args)) => {
-            launch::launch(args).map(|never| match never {}).map_err(Into::into)
-        }
-        Some(Command::Render(ref args)) => launch::render(args).map_err(Into::into),
-        Some(Command::RunJob { ref app, ref run_directory }) => {
-            jobs::run_jobs(app, run_directory).map_err(Into::into)
-        }
-        Some(Command::EndLeftovers) => commands::end_leftovers().map_err(Into::into),
-        Some(Command::Ask(ref args)) => launch::ask(args).map_err(Into::into),
-        Some(Command::ChangedVariables(ref args)) => launch::changed_variables(args).map_err(Into::into),
-        Some(Command::CheckVariables { ref app }) => launch::check_variables(app).map_err(Into::into),
-        Some(Command::Mask { ref app }) => launch::mask(app).map_err(Into::into),
-        Some(Command::Evaluate(ref args)) => launch::evaluate(args).map_err(Into::into),
-        Some(Command::Identify(ref args)) => launch::identify(args).map_err(Into::into),
-        Some(Command::KeepSecrets(ref args)) => launch::keep_secrets(args).map_err(Into::into),
-        Some(Command::RunTask(ref args)) => launch::run_task(args).map_err(Into::into),
-        Some(Command::LookAtTask(ref args)) => launch::look_at_task(args).map_err(Into::into),
-        Some(Command::EndTask(ref args)) => launch::end_task(args).map_err(Into::into),
-        Some(Command::Postmortem(ref args)) => launch::postmortem(args).map_err(Into::into),
-        Some(Command::Inspect(ref args)) => audit::inspect(args).map_err(Into::into),
-        Some(Command::Erlexec { arguments }) => launch::erlexec(arguments).map_err(Into::into),
-        Some(Command::Redirect { ref app }) => redirect::run(app).map_err(Into::into),
+    let mut arguments = Arguments::parse();
+    let outcome = match arguments.command.take() {
+        Some(Command::Launcher(command)) => command.run(),
+        Some(Command::Redirect { app }) => redirect::run(&app).map_err(Into::into),
         Some(Command::InstallPackage) => install_package(&arguments),
-        Some(Command::Manual { ref directory }) => write_manual(directory),
+        Some(Command::Manual { directory }) => write_manual(&directory),
         None => run_daemon(arguments),
     };
     match outcome {

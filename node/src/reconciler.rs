@@ -1,11 +1,11 @@
 //! The leader's loop: proposes the [`Reconciler`]'s decisions and passes the outcomes back to it.
 
-use crate::clock::monotonic;
 use crate::cluster::Cluster;
 use relupd_core::ids::NodeId;
 use relupd_core::rollout::reconciler::{Next, Reconciler, Waits};
 use relupd_core::state::command::{Actor, Command};
 use relupd_core::state::{ClusterState, Outcome};
+use relupd_sys::clock::monotonic;
 use tokio::sync::watch;
 use tracing::{Instrument, Span, field};
 

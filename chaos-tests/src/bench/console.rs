@@ -5,7 +5,7 @@ use crate::artifacts::choirs;
 use crate::choir::Choir;
 use crate::cluster::LocalCluster;
 use crate::report::{Figure, RunReport};
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 
 pub(super) const PROMPT: &str = "console_first_prompt_ms";
 pub(super) const RPC: &str = "rpc_all_p50_ms";

@@ -9,7 +9,7 @@ use crate::cluster::{APP, LocalCluster};
 use crate::http;
 use crate::report::{Figure, RunReport};
 use anyhow::ensure;
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

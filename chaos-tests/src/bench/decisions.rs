@@ -9,7 +9,7 @@ use crate::report::{Figure, RunReport};
 use crate::wait;
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
-use relupd::clock::wall;
+use relupd_sys::clock::wall;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpListener;

@@ -8,14 +8,17 @@ use crate::artifacts::Samples;
 use crate::cluster::{APP, LocalCluster, SpecConfig, free_port};
 use crate::load::LoadClient;
 use crate::report::{Figure, RunReport};
-use crate::wait;
-use crate::witness;
+use crate::{wait, witness};
 use anyhow::{Context as _, ensure};
-use relupd::clock::{monotonic, wall};
-use relupd::driver::erlang::{ErlangDriver, ErlangSettings, Timeouts};
-use relupd::driver::{Method, ReleaseDriver, StagedRelease, Transition};
-use relupd::service::child::ChildService;
+use relupd_core::driver::{Method, Transition};
 use relupd_core::ids::{Digest, ReleaseVersion};
+use relupd_host::driver::backend::{
+    Installer as _, Preflight as _, Process as _, ReleaseStore as _, StagedRelease,
+};
+use relupd_host::service::child::ChildService;
+use relupd_otp::driver::ErlangDriver;
+use relupd_otp::settings::{ErlangSettings, Timeouts};
+use relupd_sys::clock::{monotonic, wall};
 use rustix::process::Signal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -227,7 +230,10 @@ async fn time_host(bench: &Benchmarks, releases: &Samples, directory: &Path) -> 
 
     let down = transition(Some(NEW), OLD, Method::Hot)?;
     let turned = monotonic();
-    ensure!(driver.is_placed(&down.to, &Digest::of(OLD.as_bytes())).await?, "{OLD} is not there any more");
+    ensure!(
+        driver.is_placed(&down.to.version, &Digest::of(OLD.as_bytes())).await?,
+        "{OLD} is not there any more"
+    );
     driver.install(&down).await?;
     driver.verify(&down).await?;
     let back = monotonic();
@@ -286,5 +292,10 @@ async fn stage_release(releases: &Samples, directory: &Path, version: &str) -> a
 
 fn transition(from: Option<&str>, to: &str, method: Method) -> anyhow::Result<Transition> {
     let from = from.map(str::parse::<ReleaseVersion>).transpose()?;
-    Ok(Transition { from, to: to.parse()?, method, operation: format!("bench-{method}-{to}") })
+    Ok(Transition {
+        from: from.map(ReleaseVersion::into),
+        to: to.parse::<ReleaseVersion>()?.into(),
+        method,
+        operation: format!("bench-{method}-{to}"),
+    })
 }

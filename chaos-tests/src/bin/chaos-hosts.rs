@@ -240,7 +240,7 @@ async fn play(
             return chaos::play_idle(hosts, samples, how_long, Show::Stdout).await;
         }
         Scene::Walk { minutes, seed, leg, from } => {
-            let seed = seed.unwrap_or_else(|| relupd::clock::wall().as_millisecond().unsigned_abs());
+            let seed = seed.unwrap_or_else(|| relupd_sys::clock::wall().as_millisecond().unsigned_abs());
             let histories = arguments.report.as_ref().and_then(|path| path.parent()).map(Path::to_owned);
             let limit = Duration::from_secs(*minutes * 60);
             let walk_options = WalkOptions { seed, limit, only: *leg, from: from.clone(), histories };

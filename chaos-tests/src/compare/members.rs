@@ -10,7 +10,7 @@ use crate::report::{Figure, RunReport};
 use crate::wait;
 use crate::witness::{ProcessId, Usage, read_lossy};
 use anyhow::Context as _;
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use rustix::process::Signal;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};

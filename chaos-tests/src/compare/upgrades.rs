@@ -3,13 +3,12 @@
 
 use super::Part;
 use crate::hosts::{APP_PORT, ContainerHosts};
-use crate::http;
 use crate::load::LoadClient;
 use crate::report::{Figure, RunReport};
-use crate::wait;
 use crate::witness::AppInfo;
+use crate::{http, wait};
 use anyhow::ensure;
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 
 use super::model::{CommandResult, Register, RegisterOperation, Registers};
 use super::{Call, interpret};
-use relupd::clock::Monotonic;
+use relupd_sys::clock::Monotonic;
 use std::collections::{BTreeMap, BTreeSet};
 use todc_utils::linearizability::WGLChecker;
 use todc_utils::linearizability::history::{Action, History};
@@ -157,9 +157,9 @@ fn describe(key: &Register, operations: &[Timed]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::model::Seen;
     use super::*;
     use crate::ctl::CommandOutput;
+    use crate::history::model::Seen;
     use std::time::Duration;
 
     fn call(asked: u64, answered: u64, arguments: &[&str], code: i32, stdout: &str, stderr: &str) -> Call {

@@ -8,12 +8,11 @@ use super::{ContainerHosts, elixir, figures, settings, smoke};
 use crate::artifacts::Samples;
 use crate::cluster::APP;
 use crate::ctl::{PlanJson, RolloutJson};
-use crate::history;
 use crate::load::LoadClient;
 use crate::report::{Figure, RunReport, Show};
-use crate::wait;
+use crate::{history, wait};
 use anyhow::{Context as _, ensure};
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use crate::choir::{Choir, PATIENCE, let_in};
 use crate::report::{Figure, Show};
 use crate::wait;
 use anyhow::ensure;
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;

@@ -9,7 +9,7 @@ use crate::report::{Figure, Show};
 use crate::wait;
 use crate::witness::Usage;
 use anyhow::{Context as _, ensure};
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use std::io;
 use std::process::Stdio;
 use std::thread::available_parallelism;

@@ -154,7 +154,7 @@ fn expect_valid(root: &Path) -> anyhow::Result<()> {
         let until = text.lines().find_map(|line| line.strip_prefix("Valid-Until: "));
         let until = until.map(|until| rfc2822::parse(&until.replace("UTC", "+0000"))).transpose()?;
         ensure!(
-            until.as_ref().is_none_or(|until| until.timestamp() > relupd::clock::wall()),
+            until.as_ref().is_none_or(|until| until.timestamp() > relupd_sys::clock::wall()),
             "its Release file was valid until {}",
             until.map(|until| until.to_string()).unwrap_or_default()
         );

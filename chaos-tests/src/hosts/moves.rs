@@ -8,7 +8,7 @@ use crate::artifacts::Samples;
 use crate::report::{Figure, Show};
 use crate::wait;
 use anyhow::{Context as _, ensure};
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use crate::overlap::{Overlapping, UNHEALTHY, VERSIONS};
 use crate::report::{Figure, Show};
 use crate::{http, wait};
 use anyhow::{Context as _, ensure};
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

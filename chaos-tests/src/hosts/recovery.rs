@@ -9,7 +9,7 @@ use crate::ctl::Ctl;
 use crate::report::{Figure, Show};
 use crate::wait;
 use anyhow::{Context as _, ensure};
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -88,7 +88,7 @@ impl Sandbox {
             }
         }
         // Pids repeat in every namespace, times do not.
-        let directory = hosts.join(format!("{RUN}{}", relupd::clock::wall().as_nanosecond()));
+        let directory = hosts.join(format!("{RUN}{}", relupd_sys::clock::wall().as_nanosecond()));
         fs::create_dir(&directory)?;
         // Containers copy all mounts when they boot. Unmounts here must reach them, too, since a disk can
         // only be checked when nothing has it mounted.

@@ -4,11 +4,10 @@ use super::host::ContainerHost;
 use super::{ContainerHosts, checks, install};
 use crate::artifacts::{ReleaseSeries, Samples};
 use crate::cluster::APP;
-use crate::http;
 use crate::report::{Figure, Show};
-use crate::wait;
+use crate::{http, wait};
 use anyhow::ensure;
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);

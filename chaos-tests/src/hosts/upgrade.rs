@@ -9,7 +9,7 @@ use crate::load::LoadClient;
 use crate::report::{Figure, Show};
 use crate::wait;
 use anyhow::{Context as _, ensure};
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use serde_json::Value;
 use std::fs;
 use std::path::PathBuf;

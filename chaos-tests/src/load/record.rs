@@ -1,6 +1,6 @@
 //! What follows from the logged requests. Pure.
 
-use relupd::clock::Monotonic;
+use relupd_sys::clock::Monotonic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -3,9 +3,8 @@
 use super::{SceneContext, expect_phase};
 use crate::cluster::free_port;
 use crate::ctl::{Ctl, RolloutJson};
-use crate::http;
 use crate::report::Figure;
-use crate::wait;
+use crate::{http, wait};
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 use std::fs;

@@ -2,10 +2,9 @@
 //! with the one that relupd starts.
 
 use crate::hosts::host::ContainerHost;
-use crate::http;
-use crate::wait;
+use crate::{http, wait};
 use anyhow::{Context as _, ensure};
-use relupd::driver::erlang::StartedVm;
+use relupd_otp::launcher::proc::StartedVm;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;

@@ -2,9 +2,8 @@
 
 use crate::support::{TestCluster, assert_says, quick};
 use chaos_tests::cluster::{APP, SpecConfig};
-use chaos_tests::http;
-use chaos_tests::wait;
 use chaos_tests::witness::AppSnapshot;
+use chaos_tests::{http, wait};
 use rustix::process::Signal;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;

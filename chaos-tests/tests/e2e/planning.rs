@@ -3,9 +3,8 @@
 use crate::support::{TestCluster, assert_says, quick};
 use chaos_tests::cluster::{APP, SpecConfig};
 use chaos_tests::ctl::{Ctl, PlanJson};
-use chaos_tests::http;
-use chaos_tests::wait;
 use chaos_tests::witness::AppSnapshot;
+use chaos_tests::{http, wait};
 use std::fs;
 use std::ops::Range;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,7 +1,7 @@
 //! The clocks of a host. A daemon reads only its host's clock, which has its own rate and may jump ahead.
 //! Integers only, so that every machine computes the same.
 
-use relupd::clock::Monotonic;
+use relupd_sys::clock::Monotonic;
 use std::time::Duration;
 
 const MILLION: u128 = 1_000_000;

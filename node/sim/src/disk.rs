@@ -4,7 +4,7 @@
 //! durable.
 
 use raft::eraftpb::{Entry, HardState, Snapshot};
-use relupd::consensus::{Batch, Content, Disk, Owner, StorageError, Truncated};
+use relupd_raft::{Batch, Content, Disk, Owner, StorageError, Truncated};
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};

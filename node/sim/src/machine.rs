@@ -2,13 +2,13 @@
 //! (S8, S12).
 
 use bytes::Bytes;
-use relupd::clock::monotonic;
 use relupd::cluster::Replicated;
-use relupd::consensus::{MachineError, StateMachine};
 use relupd_core::format::Format;
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::state::command::Entry;
 use relupd_core::state::{ClusterState, Outcome};
+use relupd_raft::{MachineError, StateMachine};
+use relupd_sys::clock::monotonic;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;

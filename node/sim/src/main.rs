@@ -3,10 +3,10 @@
 
 use anyhow::Context as _;
 use clap::Parser;
-use relupd::clock::monotonic;
 use relupd_core::format::Format;
 use relupd_sim::report::{Figure, SimReport, bug_figures, thousand_node_figures};
 use relupd_sim::run::{Case, RunSummary, run, run_seeds, shrink};
+use relupd_sys::clock::monotonic;
 use std::fmt::{self, Display, Formatter};
 use std::num::ParseIntError;
 use std::ops::Range;

@@ -1,10 +1,10 @@
 //! What a run records: its trace, wall times where wanted, and the entries that the released relupd replays.
 
-use relupd::clock::monotonic;
 use relupd_core::format::Format;
 use relupd_core::ids::Digest;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Entry;
+use relupd_sys::clock::monotonic;
 use std::fmt::Write as _;
 use std::time::Duration;
 

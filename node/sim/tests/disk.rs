@@ -3,8 +3,8 @@
 
 use raft::eraftpb::{Entry, HardState};
 use redb::StorageBackend;
-use relupd::consensus::{Batch, Disk, Owner, RedbDisk, Truncated};
 use relupd_core::ids::{ClusterId, NodeId, RaftId};
+use relupd_raft::{Batch, Disk, Owner, RedbDisk, Truncated};
 use relupd_sim::disk::SimulatedDisk;
 use relupd_sim::random::Random;
 use std::io;

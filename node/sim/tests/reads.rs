@@ -1,14 +1,14 @@
 //! Heartbeats and linearizable reads: a read costs a message to every voter and none to learners.
 
 use raft::eraftpb::{Message, MessageType};
-use relupd::clock::Monotonic;
-use relupd::consensus::Storage;
-use relupd::consensus::stepped::SteppedMember;
 use relupd_core::format::Format;
 use relupd_core::state::ClusterState;
+use relupd_raft::Storage;
+use relupd_raft::stepped::SteppedMember;
 use relupd_sim::disk::SimulatedDisk;
 use relupd_sim::genesis::{self, Shape, SimSettings, node_id};
 use relupd_sim::machine::{DecodedEntries, RecordedMachine};
+use relupd_sys::clock::Monotonic;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 

@@ -5,23 +5,14 @@
 //! `P1b` reads all files, which may take longer than the agent goes without observing the app. If the attempt
 //! is given up meanwhile, the check goes on, and the next attempt waits for it.
 
-use super::executor::ActionExecutor;
-use crate::driver::{Check, CheckResult, DriverError, Method};
+use super::executor::{ActionExecutor, DamageResult};
 use relupd_core::chain;
-use relupd_core::driver::Transition;
+use relupd_core::driver::{Check, CheckResult, DriverError, Method, Transition};
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout::Purpose;
 use relupd_release::diff::{Rebuilt, ReleaseDiff};
 use relupd_release::verify::{Difference, DifferenceKind};
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::sync::Mutex;
-use tokio::task::JoinHandle;
-
-/// Damage checks in progress.
-pub(super) type DamageChecks = Arc<Mutex<BTreeMap<ReleaseId, JoinHandle<DamageResult>>>>;
-
-type DamageResult = Result<Vec<Difference>, DriverError>;
 
 /// How many files or libraries a reason names.
 const NAMED: usize = 5;
@@ -32,31 +23,30 @@ const OLD_FILES_REMEDY: &str = "restore these files from the release's archive: 
 const NEW_FILES_REMEDY: &str = "delete these files, then plan again: preparing puts back what is missing; and look at the \
                              disk. Where somebody has changed them on purpose: `P1b = \"warn\"` in [upgrade.checks]";
 
-/// Runs all checks. Those of the old version's files come first, because the way back needs these files.
-pub(super) async fn preflight(
-    executor: &ActionExecutor,
-    transition: &Transition,
-) -> Result<Vec<Check>, DriverError> {
-    let mut checks = Vec::new();
-    let from = transition.from.as_ref().and_then(|from| executor.in_catalog(&from.version));
-    let to = executor.in_catalog(&transition.to.version);
-    let compared = match (&from, &to, transition.method) {
-        (Some(from), Some(to), Method::Hot) => executor.context.compared(from, to).await,
-        _ => Vec::new(),
-    };
-    // A restart, and new settings, keep the release.
-    let from = from.filter(|from| Some(from) != to.as_ref());
-    for (release, remedy) in [(from, OLD_FILES_REMEDY), (to, NEW_FILES_REMEDY)] {
-        if let Some(release) = release {
-            checks.push(files_check(&release, &damage_after_restoring(executor, &release).await, remedy));
+impl ActionExecutor {
+    /// Runs all checks. Those of the old version's files come first, because the way back needs these files.
+    pub(super) async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
+        let mut checks = Vec::new();
+        let from = transition.from.as_ref().and_then(|from| self.in_catalog(&from.version));
+        let to = self.in_catalog(&transition.to.version);
+        let compared = match (&from, &to, transition.method) {
+            (Some(from), Some(to), Method::Hot) => self.context.compared(from, to).await,
+            _ => Vec::new(),
+        };
+        // A restart, and new settings, keep the release.
+        let from = from.filter(|from| Some(from) != to.as_ref());
+        for (release, remedy) in [(from, OLD_FILES_REMEDY), (to, NEW_FILES_REMEDY)] {
+            if let Some(release) = release {
+                checks.push(files_check(&release, &damage_after_restoring(self, &release).await, remedy));
+            }
         }
+        checks.extend(self.driver.preflight(transition).await?);
+        checks.extend(compared);
+        let state = self.context.state().borrow().clone();
+        let rollout = state.apps.get(&self.app).and_then(|app| state.rollout(app.rollout?).ok());
+        let purpose = rollout.map_or(Purpose::Roll, |rollout| rollout.plan.purpose.clone());
+        Ok(checks.into_iter().map(|check| check.counted(&purpose, state.format)).collect())
     }
-    checks.extend(executor.driver.preflight(transition).await?);
-    checks.extend(compared);
-    let state = executor.context.state().borrow().clone();
-    let rollout = state.apps.get(&executor.app).and_then(|app| state.rollout(app.rollout?).ok());
-    let purpose = rollout.map_or(Purpose::Roll, |rollout| rollout.plan.purpose.clone());
-    Ok(checks.into_iter().map(|check| check.counted(&purpose, state.format)).collect())
 }
 
 /// Lists what is wrong with a release's files after missing ones were restored. That changes no existing
@@ -83,7 +73,7 @@ async fn damage(executor: &ActionExecutor, release: &ReleaseId) -> DamageResult 
     let Some(manifest) = executor.context.manifest(release).await else { return Ok(Vec::new()) };
     let mut damage_checks = executor.damage_checks.lock().await;
     let look = damage_checks.entry(release.clone()).or_insert_with(|| {
-        let (driver, version) = (Arc::clone(executor.driver.versions()), release.version.clone());
+        let (driver, version) = (Arc::clone(&executor.driver.files), release.version.clone());
         tokio::spawn(async move { driver.damage(&version, manifest).await })
     });
     let found = look.await;

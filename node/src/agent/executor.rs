@@ -1,15 +1,12 @@
 //! Executes actions: the driver does the work on this host, and the context proposes commands to the cluster.
 
-use super::AgentContext;
-use super::checks::{self, DamageChecks};
-use crate::driver::{Drained, DriverError, RevisionDriver, StagedRelease};
-use crate::fail_point;
+use super::context::AgentContext;
 use crate::telemetry::Metrics;
 use relupd_core::agent::action::{Action, Attempt, Effect};
 use relupd_core::agent::ledger::Trial;
 use relupd_core::agent::outcome::{Ended, PlaceError};
 use relupd_core::chain;
-use relupd_core::driver::{Revision, Transition};
+use relupd_core::driver::{Drained, DriverError, Revision, Transition};
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
 use relupd_core::spec::BEFORE_STOP_FAILED;
@@ -18,13 +15,21 @@ use relupd_core::state::event::Incident;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout::Stage;
+use relupd_host::driver::Driver;
+use relupd_host::driver::backend::StagedRelease;
+use relupd_host::driver::hooks::Occasion;
+use relupd_release::verify::Difference;
+use relupd_sys::fail_point;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
 
 #[derive(Clone)]
 pub(super) struct ActionExecutor {
     pub(super) context: Arc<dyn AgentContext>,
-    pub(super) driver: Arc<RevisionDriver>,
+    pub(super) driver: Arc<Driver>,
     pub(super) node: NodeId,
     pub(super) app: AppName,
     pub(super) damage_checks: DamageChecks,
@@ -37,12 +42,12 @@ impl ActionExecutor {
         let ended = match attempt {
             Attempt::Observe => Ended::Observed(self.driver.observe().await),
             Attempt::Place { release } => Ended::Placed(self.place(release).await),
-            Attempt::Preflight { transition } => Ended::Checked(checks::preflight(self, transition).await),
+            Attempt::Preflight { transition } => Ended::Checked(self.preflight(transition).await),
             Attempt::Verify { transition, .. } => Ended::Proved(self.driver.verify(transition).await),
             Attempt::Drain { transition, purge } => {
-                Ended::Drained(self.driver.drain(transition, *purge).await)
+                Ended::Drained(self.driver.steps().await.installer.drain(transition, *purge).await)
             }
-            Attempt::DrainOld => Ended::Done(async { self.driver.slots()?.drain_old().await }.await),
+            Attempt::DrainOld => Ended::Done(self.driver.drain_old().await),
             Attempt::Report { generation, report } => {
                 let (node, app, report) = (self.node, self.app.clone(), report.clone());
                 self.propose(Command::Report { node, app, generation: *generation, report }).await
@@ -67,28 +72,7 @@ impl ActionExecutor {
     /// Executes an action that changes what is installed or runs.
     pub(super) async fn act(&self, effect: &Effect) -> Ended {
         fail_point::step("begin", effect.name()).await;
-        let done = match effect {
-            Effect::Install { transition, trial } => self.install(transition, trial).await,
-            Effect::Commit { transition } => self.driver.commit(transition).await,
-            Effect::RollBack { transition, strategy, unhealthy: true, .. } => {
-                // The right version already runs, but not well. Without the stop the driver would have
-                // nothing to do.
-                match self.driver.stop_to_revert().await {
-                    Ok(()) => self.driver.roll_back(transition, *strategy).await,
-                    Err(error) => Err(error),
-                }
-            }
-            Effect::RollBack { transition, strategy, .. } => {
-                self.driver.roll_back(transition, *strategy).await
-            }
-            Effect::Repair { decided, .. } => self.repair(decided.as_ref()).await,
-            Effect::HandOver { .. } => async { self.driver.slots()?.hand_over().await }.await,
-            Effect::SwapSlots => self.driver.swap_slots().await,
-            Effect::EndOld => async { self.driver.slots()?.end_old().await }.await,
-            Effect::Start => self.start().await,
-            Effect::Stop => self.stop().await,
-            Effect::Retire { root } => self.driver.retire(*root).await,
-        };
+        let done = self.apply(effect).await;
         // Before the next observation: a drain that sees the app stopped must see this, too.
         if let Some(reason) = self.driver.take_hook_failure() {
             let incident = Incident::Unhealthy { why: format!("{BEFORE_STOP_FAILED}: {reason}") };
@@ -102,6 +86,29 @@ impl ActionExecutor {
         Ended::Done(done)
     }
 
+    async fn apply(&self, effect: &Effect) -> Result<(), DriverError> {
+        let driver = &self.driver;
+        match effect {
+            Effect::Install { transition, trial } => self.install(transition, trial).await,
+            Effect::Commit { transition } => driver.steps().await.commit(transition).await,
+            Effect::RollBack { transition, strategy, unhealthy, .. } => {
+                let steps = driver.steps_for(Occasion::Rollback).await;
+                if *unhealthy {
+                    // The right version is already running, so without a stop there would be nothing to do.
+                    steps.stop().await?;
+                }
+                steps.roll_back(transition, *strategy).await
+            }
+            Effect::Repair { decided, .. } => self.repair(decided.as_ref()).await,
+            Effect::HandOver { .. } => driver.steps().await.overlap()?.hand_over().await,
+            Effect::SwapSlots => driver.steps_for(Occasion::Rollback).await.swap_slots().await,
+            Effect::EndOld => driver.steps().await.overlap()?.end_old().await,
+            Effect::Start => self.start().await,
+            Effect::Stop => self.stop().await,
+            Effect::Retire { root } => driver.steps_for(Occasion::Stop).await.retire(*root).await,
+        }
+    }
+
     /// Installs the release, and reports meanwhile that it does. The installation does not wait for the
     /// report. If it ends first, only its result is reported.
     async fn install(&self, transition: &Transition, trial: &Trial) -> Result<(), DriverError> {
@@ -109,7 +116,7 @@ impl ActionExecutor {
         let report = Report::Stage { stage: Stage::Installing };
         let reporting =
             self.context.propose(Command::Report { node, app, generation: trial.generation, report });
-        let installing = self.driver.install(transition);
+        let installing = async { self.driver.steps_for(Occasion::Restart).await.install(transition).await };
         tokio::pin!(reporting, installing);
         tokio::select! {
             biased;
@@ -121,13 +128,14 @@ impl ActionExecutor {
     /// Starts the app. If it does not start because files of the decided version are missing, this places
     /// them again, as for a rollout, and starts the app once more.
     async fn start(&self) -> Result<(), DriverError> {
-        let Err(failed) = self.driver.start().await else { return Ok(()) };
+        let start = async || self.driver.steps_for(Occasion::Start).await.start().await;
+        let Err(failed) = start().await else { return Ok(()) };
         let Some(release) = self.settled() else { return Err(failed) };
-        let placed = self.driver.versions().is_placed(&release.version, &release.manifest).await;
+        let placed = self.driver.store().await.is_placed(&release.version, &release.manifest).await;
         if placed.unwrap_or(true) || self.place_again(&release).await.is_err() {
             return Err(failed);
         }
-        self.driver.start().await
+        start().await
     }
 
     /// A repair may end a VM that still serves, so it begins only with a version that can boot.
@@ -140,12 +148,12 @@ impl ActionExecutor {
                     .to_owned(),
             })?;
         }
-        self.driver.repair(decided).await
+        self.driver.steps_for(Occasion::Repair).await.repair(decided).await
     }
 
     /// Places the release again if somebody has deleted it.
     pub(super) async fn put_back(&self, release: &ReleaseId) -> Result<(), PlaceError> {
-        let is_deleted = self.driver.versions().is_deleted(&release.version).await.unwrap_or(false);
+        let is_deleted = self.driver.files.is_deleted(&release.version).await.unwrap_or(false);
         if is_deleted { self.place_again(release).await } else { Ok(()) }
     }
 
@@ -157,12 +165,9 @@ impl ActionExecutor {
 
     async fn stop(&self) -> Result<(), DriverError> {
         let is_drained = self.context.state().borrow().present(self.node).is_ok_and(NodeRecord::stops_apps);
-        if is_drained {
-            self.driver.stop_to_drain().await?
-        } else {
-            self.driver.stop().await?
-        }
-        self.driver.stay_stopped().await
+        let steps = self.driver.steps_for(if is_drained { Occasion::Drain } else { Occasion::Stop }).await;
+        steps.stop().await?;
+        steps.process.mark_stopped(true).await
     }
 
     /// The release that the cluster last made permanent on this node.
@@ -181,12 +186,12 @@ impl ActionExecutor {
     async fn place(&self, release: &ReleaseId) -> Result<(), PlaceError> {
         // A preparation begins here, so results of earlier damage checks no longer count.
         self.damage_checks.lock().await.clear();
-        let placed = self.driver.versions().is_placed(&release.version, &release.manifest).await;
+        let placed = self.driver.store().await.is_placed(&release.version, &release.manifest).await;
         if placed.map_err(PlaceError::Driver)? {
             return Ok(());
         }
         let staged = self.stage(release).await?;
-        let placed = self.driver.versions().place(&staged).await;
+        let placed = self.driver.store().await.place(&staged).await;
         remove_staged(&staged).await;
         placed.map_err(PlaceError::Driver)
     }
@@ -194,7 +199,7 @@ impl ActionExecutor {
     /// Restores missing files of a placed release, then removes the files that were staged for this.
     pub(super) async fn restore(&self, release: &ReleaseId) -> Result<(), PlaceError> {
         let staged = self.stage(release).await?;
-        let restored = self.driver.versions().mend(&staged).await;
+        let restored = self.driver.store().await.mend(&staged).await;
         remove_staged(&staged).await;
         restored.map_err(PlaceError::Driver)
     }
@@ -202,7 +207,7 @@ impl ActionExecutor {
     async fn stage(&self, release: &ReleaseId) -> Result<StagedRelease, PlaceError> {
         let is_whole = self.context.state().borrow().format.has(Change::WholeReleases);
         let parent = if is_whole {
-            self.driver.versions().staging_directory().await.map_err(PlaceError::Driver)?
+            self.driver.files.staging_directory().await.map_err(PlaceError::Driver)?
         } else {
             None
         };
@@ -248,10 +253,15 @@ fn verdict(report: &Report) -> Option<bool> {
     }
 }
 
+/// Damage checks in progress.
+pub(super) type DamageChecks = Arc<Mutex<BTreeMap<ReleaseId, JoinHandle<DamageResult>>>>;
+
+pub(crate) type DamageResult = Result<Vec<Difference>, DriverError>;
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::driver::DriverError;
+    use relupd_core::driver::DriverError;
     use relupd_core::ids::BootNonce;
     use relupd_core::state::app::Order;
     use relupd_core::state::command::Applied;

@@ -1,9 +1,9 @@
 //! The ledger on disk: one small file per app, replaced as a whole. It contains the BLAKE3 digest of the
 //! rest, then CBOR.
 
-use crate::durable;
 use relupd_core::agent::ledger::LedgerEntry;
 use relupd_core::ids::{AppName, Generation};
+use relupd_sys::durable;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;

@@ -2,25 +2,24 @@
 //! every pushed change. If `Work` drops a task, the worker gives it up. So the death of a VM never waits for
 //! a health check, a proposal or a fetch.
 
-use super::checks::DamageChecks;
-use super::executor::{ActionExecutor, count};
+use super::context::{AgentContext, OpenedApp};
+use super::executor::{ActionExecutor, DamageChecks, count};
 use super::ledger_file::LedgerFile;
-use super::{AgentContext, OpenedApp, Trouble};
-use crate::clock::{Monotonic, monotonic};
-use crate::driver::{Check, CheckResult, Liveness};
 use crate::health::{Health, Verdict};
 use crate::telemetry::Metrics;
 use futures::future::BoxFuture;
+use relupd_core::agent::Trouble;
 use relupd_core::agent::action::{Action, Attempt, Effect};
 use relupd_core::agent::core::{Core, Snapshot};
 use relupd_core::agent::outcome::Ended;
 use relupd_core::agent::work::{NextTask, Task, TaskResult, Work};
 use relupd_core::chain;
-use relupd_core::driver::Revision;
+use relupd_core::driver::{Check, CheckResult, Liveness, Revision};
 use relupd_core::ids::{AppName, BootNonce, Generation, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{Assignment, Order};
 use relupd_core::state::command::{Command, Report};
+use relupd_sys::clock::{Monotonic, monotonic};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

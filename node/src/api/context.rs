@@ -2,15 +2,15 @@
 //! this node is in a cluster.
 
 use super::control::{ControlError, ControlPlane, MemberHandles};
-use super::error::{from_control, internal, unavailable};
+use super::error::{Denied, from_control, internal, unavailable};
 use super::view::Observed;
-use crate::clock::{monotonic, wall};
 use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Actor, Applied, Command};
 use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;
+use relupd_sys::clock::{monotonic, wall};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,32 +40,6 @@ enum Caller {
     },
     /// Another daemon. Daemons use a separate protocol among themselves.
     Node(NodeId),
-}
-
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Denied {
-    #[error(
-        "uid {0} may not use the local socket; hint: run relupctl as root or as the daemon's user, or connect remotely with `relupctl --context`"
-    )]
-    Uid(u32),
-    #[error("this certificate is revoked; hint: ask an admin for a new one (`relupctl operator add`)")]
-    Revoked,
-    #[error(
-        "this certificate does not belong to an operator of this cluster; hint: ask an admin for one (`relupctl operator add`)"
-    )]
-    UnknownCertificate,
-    #[error("this certificate belongs to node {0}; hint: create an operator with `relupctl operator add`")]
-    Node(NodeId),
-    #[error("this requires role {needed}, but operator {name} has role {role}; hint: ask an admin")]
-    Role { name: String, role: &'static str, needed: &'static str },
-    #[error("this only works over the node's local socket; hint: run relupctl on that host")]
-    NotLocal,
-    #[error(
-        "operator {0} has no console access; hint: an admin can grant it with `relupctl operator allow {0} console`"
-    )]
-    Console(String),
-    #[error("only root and the app's user may do this, not uid {0}")]
-    NotAppUser(u32),
 }
 
 /// Looks up the peer in the current state, so that a certificate revoked after the handshake is rejected.

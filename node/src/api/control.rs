@@ -1,18 +1,20 @@
 //! The API's view of the daemon: handles to the running member, and the few operations that need the daemon itself.
 
-use crate::cluster::{CertificateSigner, Cluster, SecretKeeper};
+use crate::cluster::signer::CertificateSigner;
+use crate::cluster::{Cluster, SecretKeeper};
 use crate::history::EventHistory;
 use crate::inquiry::Inquiries;
-use crate::membership::GossipView;
 use crate::preflight::PreflightPeers;
 use crate::releases::NodeReleases;
-use crate::upgrade::{UpgradeClient, Upgrades};
+use crate::upgrade::Upgrades;
+use crate::upgrade::peers::UpgradeClient;
 use async_trait::async_trait;
 use bytes::Bytes;
 use relupd_core::ids::{ClusterId, NodeId};
 use relupd_core::rollout::reconciler::Waits;
 use relupd_core::state::command::Actor;
 use relupd_core::state::rejection::Rejection;
+use relupd_net::membership::GossipView;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::net::SocketAddr;

@@ -1,14 +1,13 @@
 //! Converts errors to gRPC statuses: a message with cause and remedy for people, and a metadata code for programs.
 
-use super::context::Denied;
 use super::control::ControlError;
-use crate::consensus::{ProposeError, ReadError};
 use crate::releases::RequestError;
 use crate::store::StoreError;
-use relupd_core::chain;
+use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::rejection::Rejection;
-use relupd_core::words;
+use relupd_core::{chain, words};
+use relupd_raft::{ProposeError, ReadError};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
@@ -128,6 +127,32 @@ impl From<RequestError> for ControlError {
             RequestError::Internal { what, source } => Self::Internal { what, source },
         }
     }
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Denied {
+    #[error(
+        "uid {0} may not use the local socket; hint: run relupctl as root or as the daemon's user, or connect remotely with `relupctl --context`"
+    )]
+    Uid(u32),
+    #[error("this certificate is revoked; hint: ask an admin for a new one (`relupctl operator add`)")]
+    Revoked,
+    #[error(
+        "this certificate does not belong to an operator of this cluster; hint: ask an admin for one (`relupctl operator add`)"
+    )]
+    UnknownCertificate,
+    #[error("this certificate belongs to node {0}; hint: create an operator with `relupctl operator add`")]
+    Node(NodeId),
+    #[error("this requires role {needed}, but operator {name} has role {role}; hint: ask an admin")]
+    Role { name: String, role: &'static str, needed: &'static str },
+    #[error("this only works over the node's local socket; hint: run relupctl on that host")]
+    NotLocal,
+    #[error(
+        "operator {0} has no console access; hint: an admin can grant it with `relupctl operator allow {0} console`"
+    )]
+    Console(String),
+    #[error("only root and the app's user may do this, not uid {0}")]
+    NotAppUser(u32),
 }
 
 #[cfg(test)]

@@ -2,20 +2,12 @@
 //! since the last contact with each node and with the quorum.
 
 mod secrets;
-mod signer;
+pub mod signer;
 
 pub(crate) use secrets::Sealed;
 pub use secrets::SecretKeeper;
-pub use signer::CertificateSigner;
-pub(crate) use signer::{IssueError, issued};
 
-use crate::clock::{Monotonic, monotonic, wall};
 use crate::config::Settings;
-use crate::consensus::voters;
-use crate::consensus::{
-    Handle, Leadership, MachineError, MemberStatus, ProposeError, ReadError, StateMachine, TransferError,
-};
-use crate::identity::random;
 use crate::telemetry::Metrics;
 use crate::telemetry::metrics::ProposalOutcome;
 use async_trait::async_trait;
@@ -25,6 +17,12 @@ use relupd_core::ids::{CommandId, NodeId, RaftId};
 use relupd_core::spec::NodeVariables;
 use relupd_core::state::command::{Actor, Command, Entry};
 use relupd_core::state::{ClusterState, Outcome};
+use relupd_net::identity::random;
+use relupd_raft::{
+    Handle, Leadership, MachineError, MemberStatus, ProposeError, ReadError, StateMachine, TransferError,
+    voters,
+};
+use relupd_sys::clock::{Monotonic, monotonic, wall};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Seals app secrets, and opens those for which this node has a key.
 
-use crate::identity::{CredentialSecrets, SealError, SealingPublic, SealingSecret, random};
 use relupd_core::ids::{AppName, NodeId, RaftId, SettingsId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::app_cluster::AppCredentials;
 use relupd_core::state::secret::{SealedFor, SecretVersion};
+use relupd_net::identity::{CredentialSecrets, SealError, SealingPublic, SealingSecret, random};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -2,12 +2,6 @@
 //! so learners can do neither.
 
 use super::Cluster;
-use crate::clock::wall;
-use crate::identity::{
-    AppAuthority, AuthorityError, CertificateAuthority, InvalidPeer, OperatorName, PeerIdentity, Role,
-    SealError, SealedKey, SealingPublic, SealingSecret, Serial, check_token, pem, random,
-};
-use crate::transport::join::{Admitted, JoinError, JoinHandler, JoinRequest, KnownPeer};
 use async_trait::async_trait;
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::state::ClusterState;
@@ -15,6 +9,12 @@ use relupd_core::state::app::App;
 use relupd_core::state::app_cluster::AppCredentials;
 use relupd_core::state::command::{Actor, Admission as NewNode, Applied, Command};
 use relupd_core::state::node::Certificate;
+use relupd_net::identity::{
+    AppAuthority, AuthorityError, CertificateAuthority, InvalidPeer, OperatorName, PeerIdentity, Role,
+    SealError, SealedKey, SealingPublic, SealingSecret, Serial, check_token, pem, random,
+};
+use relupd_net::transport::join::{Admitted, JoinError, JoinHandler, JoinRequest, KnownPeer};
+use relupd_sys::clock::wall;
 use std::collections::BTreeMap;
 
 #[derive(Clone)]

@@ -1,7 +1,8 @@
 //! Parses relupd.toml. `docs/examples/relupd.toml` shows the layout.
 
-use super::Installer;
-use super::{LogFormat, LogSettings, Overrides, RaftSettings, Settings, UpgradeSettings, directives};
+use super::settings::{
+    Installer, LogFormat, LogSettings, Overrides, RaftSettings, Settings, UpgradeSettings, directives,
+};
 use relupd_core::spec::trimmed;
 use relupd_core::toml_reader::{self, POSITIVE, Problem, Section};
 use relupd_release::saved;

@@ -4,12 +4,12 @@
 //! A node whose address has changed cannot report that to the state while the leader does not find it. Until
 //! it can, `search.rs` supplies its address.
 
-use crate::consensus::quic::{AddressBook, PeerAddress};
-use crate::membership::PeerList;
-use crate::transport::join::KnownPeer;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::node::NodeRecord;
+use relupd_net::membership::PeerList;
+use relupd_net::transport::join::KnownPeer;
+use relupd_raft::quic::{AddressBook, PeerAddress};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,49 +1,32 @@
 //! Starts this host as a member: of a new cluster, of an existing one, from a backup, or as the member that
 //! it was before a restart.
 
+use super::context::{DaemonContext, binding, state_file};
 use super::member::{RunningMember, StartError};
 use super::recovery::{self, RecoverError, RecoveryRequest, Restorable};
-use crate::clock::wall;
-use crate::cluster::{IssueError, issued, unix_ms};
-use crate::config::Settings;
-use crate::consensus::{Owner, Storage, StorageError};
-use crate::fail_point;
-use crate::identity::{
-    Candidate, CertificateAuthority, DirectoryError, IdentityDirectory, JoinToken, NodeIdentity, Serial,
-    Stored, pem, random,
-};
-use crate::program::program;
-use crate::telemetry::Metrics;
-use crate::transport::Binding;
-use crate::transport::join::{JoinDetails, KnownPeer, join};
+use crate::cluster::signer::{IssueError, issued};
+use crate::cluster::unix_ms;
 use relupd_core::format::Format;
 use relupd_core::ids::{ClusterId, Digest, NodeId, RaftId};
 use relupd_core::state::command::{Actor, Admission};
 use relupd_core::state::{ClusterState, Genesis};
-use std::path::PathBuf;
-use std::sync::Arc;
+use relupd_net::identity::{
+    Candidate, CertificateAuthority, DirectoryError, JoinToken, NodeIdentity, Serial, Stored, pem, random,
+};
+use relupd_net::transport::Binding;
+use relupd_net::transport::join::{JoinDetails, KnownPeer, join};
+use relupd_raft::{Owner, Storage, StorageError};
+use relupd_sys::clock::wall;
+use relupd_sys::fail_point;
+use relupd_sys::program::program;
 use std::time::Duration;
-use tokio_util::sync::CancellationToken;
 
 /// The raft id of a cluster's first node.
 pub(super) const FIRST_RAFT_ID: RaftId = RaftId(1);
 
 /// How long joining waits for the cluster's state. It arrives within a heartbeat or two of the leader,
 /// unless the network between them is broken.
-const STATE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The parts of the daemon that exist before it is a member. Cheap to clone.
-#[derive(Clone)]
-pub(crate) struct DaemonContext {
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) directory: Arc<IdentityDirectory>,
-    pub(crate) candidate: Candidate,
-    /// Cancelled when consensus has failed.
-    pub(crate) failed: CancellationToken,
-    /// Cancelled to restart the daemon within this process.
-    pub(crate) restart: CancellationToken,
-    pub(crate) metrics: Metrics,
-}
+pub(crate) const STATE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a backup was not restored.
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +39,16 @@ pub(crate) enum RestoreError {
     Request(#[from] RecoverError),
     #[error(transparent)]
     Identity(#[from] DirectoryError),
+}
+
+/// A new id, key and sealing secret for this host.
+pub(crate) fn new_candidate(name: &str) -> Result<Candidate, relupd_net::identity::KeyError> {
+    Ok(Candidate {
+        node: NodeId::from_parts(unix_ms(), u128::from_be_bytes(random())),
+        name: name.to_owned(),
+        key: relupd_net::identity::PrivateKey::generate()?,
+        sealing: relupd_net::identity::SealingSecret::from_bytes(random()),
+    })
 }
 
 impl DaemonContext {
@@ -172,32 +165,17 @@ impl DaemonContext {
     }
 }
 
-/// The address and interface for connections from other hosts.
-pub(crate) fn binding(settings: &Settings) -> Binding {
-    Binding { address: settings.listen, interface: settings.interface.clone() }
-}
-
-pub(crate) fn state_file(settings: &Settings) -> PathBuf {
-    settings.state_dir.join("raft.redb")
-}
-
-/// A new id, key and sealing secret for this host.
-pub(crate) fn new_candidate(name: &str) -> Result<Candidate, crate::identity::KeyError> {
-    Ok(Candidate {
-        node: NodeId::from_parts(unix_ms(), u128::from_be_bytes(random())),
-        name: name.to_owned(),
-        key: crate::identity::PrivateKey::generate()?,
-        sealing: crate::identity::SealingSecret::from_bytes(random()),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::{self, Overrides};
+    use crate::telemetry::Metrics;
+    use relupd_net::identity::IdentityDirectory;
     use std::net::{Ipv4Addr, TcpListener, UdpSocket};
     use std::path::Path;
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicU32, Ordering};
+    use tokio_util::sync::CancellationToken;
 
     fn daemon_context(directory: &Path) -> DaemonContext {
         let port = free_port();

@@ -1,20 +1,21 @@
 //! The daemon as the API sees it: it enters a cluster by `init`, `join` or a backup, goes on alone after a
 //! lost quorum, and hands out the running member.
 
-use super::bootstrap::{DaemonContext, FIRST_RAFT_ID};
+use super::bootstrap::FIRST_RAFT_ID;
+use super::context::DaemonContext;
 use super::member::{RunningMember, StartError};
 use super::recovery::{self, Backup, CannotRecover, RecoveryRequest, Situation};
 use super::troubles;
 use crate::api::control::{ControlError, ControlPlane, MemberHandles};
-use crate::clock::wall;
-use crate::identity::{JoinToken, Stored};
-use crate::membership::PeerLiveness;
 use async_trait::async_trait;
 use backon::{BackoffBuilder as _, ExponentialBuilder};
 use bytes::Bytes;
 use relupd_core::chain;
 use relupd_core::ids::{ClusterId, NodeId};
 use relupd_core::state::command::Actor;
+use relupd_net::identity::{JoinToken, Stored};
+use relupd_net::membership::PeerLiveness;
+use relupd_sys::clock::wall;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,13 +1,13 @@
 //! What this host tells the others about itself, for display.
 
-use super::app_troubles::{AppTroubles, Troubles};
 use super::disk;
+use crate::apps::problems::{AppTroubles, Troubles};
 use crate::cluster::Cluster;
-use crate::membership::{AppGossip, Gossip, NodeFacts};
-use crate::program::program;
 use relupd_core::driver::Running;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::Instance;
+use relupd_net::membership::{AppGossip, Gossip, NodeFacts};
+use relupd_sys::program::program;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

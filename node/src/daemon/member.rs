@@ -2,53 +2,53 @@
 //! publishes this node's facts by gossip, and its metrics.
 
 use super::addresses::{PeerAddresses, follow};
-use super::agent_context::HostContext;
-use super::app_troubles::Troubles;
-use super::bootstrap::DaemonContext;
-use super::host_address::{OutdatedApps, restart_outdated_apps};
+use super::context::DaemonContext;
 use super::host_facts::HostFacts;
-use super::local_settings::NodeSettings;
-use super::preflight_responder::{LocalResponder, OpenDrivers, PlanPlacement};
-use super::room::ReleaseCleaner;
+use super::removal::watch_removal;
 use super::search::{call_voters, exchange_hints, search};
-use super::systemd::is_unit;
-use super::tasks::run_tasks;
-use super::troubles::watch_removal;
 use super::upkeep::Upkeep;
-use crate::agent;
 use crate::api::control::MemberHandles;
-use crate::clock::wall;
-use crate::cluster::{
-    CertificateSigner, Cluster, IssueError, QuorumContact, Replicated, SecretKeeper, keep_contact,
-    raft_members,
-};
+use crate::apps::address_change::{OutdatedApps, restart_outdated_apps};
+use crate::apps::cleanup::ReleaseCleaner;
+use crate::apps::context::HostContext;
+use crate::apps::open::OpenDrivers;
+use crate::apps::plan_placement::PlanPlacement;
+use crate::apps::preflight::LocalResponder;
+use crate::apps::problems::Troubles;
+use crate::apps::settings::NodeSettings;
+use crate::apps::tasks::run_tasks;
+use crate::cluster::signer::{CertificateSigner, IssueError};
+use crate::cluster::{Cluster, QuorumContact, Replicated, SecretKeeper, keep_contact, raft_members};
 use crate::config::Settings;
-use crate::consensus::quic::QuicNetwork;
-use crate::consensus::voter_keeper::keep_voters;
-use crate::consensus::voters::VoterSettings;
-use crate::consensus::{self, Exit, Options, RaftNetwork, RaftRole, Storage, StorageError};
 use crate::history::EventHistory;
-use crate::identity::{DirectoryError, InvalidMembership, KeyError, NodeIdentity, Revocations, random};
 use crate::inquiry::Inquiries;
-use crate::membership::{
-    GenerationError, Gossip, GossipError, GossipSettings, GossipView, NodeFacts, quic_link, raise_generation,
-};
-use crate::peers::Peers;
 use crate::preflight::{PreflightServer, QuicPeers};
-use crate::program::program;
-use crate::reconciler;
 use crate::releases::NodeReleases;
-use crate::service::child::keep_logs_short;
-use crate::service::systemd::SystemBus;
-use crate::store::{StoreError, StoreServer};
+use crate::store::StoreError;
+use crate::store::server::StoreServer;
 use crate::telemetry::Metrics;
-use crate::transport::join::{JoinFailure, KnownPeer};
-use crate::transport::{BindError, Credentials, CredentialsError, Protocol, Transport};
-use crate::upgrade::{UpgradeClient, UpgradeHandler, Upgrades};
+use crate::upgrade::Upgrades;
+use crate::upgrade::peers::{UpgradeClient, UpgradeHandler};
+use crate::{agent, reconciler};
 use futures::future;
 use relupd_core::ids::NodeId;
 use relupd_core::rollout::reconciler::Waits;
 use relupd_core::state::ClusterState;
+use relupd_host::service::child::keep_logs_short;
+use relupd_host::service::systemd::SystemBus;
+use relupd_net::identity::{DirectoryError, InvalidMembership, KeyError, NodeIdentity, Revocations, random};
+use relupd_net::membership::{
+    GenerationError, Gossip, GossipError, GossipSettings, GossipView, NodeFacts, quic_link, raise_generation,
+};
+use relupd_net::peers::Peers;
+use relupd_net::transport::join::{JoinFailure, KnownPeer};
+use relupd_net::transport::{BindError, Credentials, CredentialsError, Protocol, Transport};
+use relupd_raft::quic::QuicNetwork;
+use relupd_raft::voter_keeper::keep_voters;
+use relupd_raft::voters::VoterSettings;
+use relupd_raft::{self, Exit, Options, RaftNetwork, RaftRole, Storage, StorageError};
+use relupd_sys::clock::wall;
+use relupd_sys::program::{is_unit, program};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct RunningMember {
     /// The parts that the API uses.
     pub(super) handles: Arc<MemberHandles>,
-    consensus: consensus::Handle<Replicated>,
+    consensus: relupd_raft::Handle<Replicated>,
     pub(super) transport: Transport,
     gossip: Arc<Gossip>,
     pub(super) addresses: PeerAddresses,
@@ -87,7 +87,7 @@ pub(crate) enum StartError {
     #[error("cannot use the state file")]
     Storage(#[from] StorageError),
     #[error("cannot take part in consensus")]
-    Consensus(#[from] consensus::MemberStartError),
+    Consensus(#[from] relupd_raft::MemberStartError),
     #[error("cannot use the release store")]
     Store(#[from] StoreError),
     #[error("cannot join")]
@@ -123,8 +123,13 @@ impl RunningMember {
         let machine = Replicated::new(ClusterState::awaited(identity.cluster));
         let start_id = u64::from_be_bytes(random());
         let options = options(settings);
-        let (consensus, exit) =
-            consensus::start(storage, machine, Arc::clone(&network) as Arc<dyn RaftNetwork>, options, start_id)?;
+        let (consensus, exit) = relupd_raft::start(
+            storage,
+            machine,
+            Arc::clone(&network) as Arc<dyn RaftNetwork>,
+            options,
+            start_id,
+        )?;
         network.attach(&consensus);
         let cluster = Cluster::new(identity.node, Arc::new(consensus.clone()), daemon.metrics.clone());
         addresses.learn(&cluster.state());
@@ -145,7 +150,7 @@ impl RunningMember {
         let secrets = SecretKeeper::new(identity.node, identity.sealing.clone());
         let gossip = Arc::new(start_gossip(settings, &identity, &transport, &addresses).await?);
         transport.register(Protocol::Store, Arc::new(StoreServer::new(releases.store().clone())));
-        let open = OpenDrivers::new();
+        let open = OpenDrivers::default();
         let placement = PlanPlacement::new(cluster.clone(), Arc::clone(&releases), open.clone());
         let node =
             NodeSettings { node: Arc::clone(settings), cluster: cluster.clone(), secrets: secrets.clone() };
@@ -272,7 +277,7 @@ impl RunningMember {
     ///
     /// # Errors
     /// When the member has ended.
-    pub(super) async fn pulse(&self) -> Result<(), consensus::ReadError> {
+    pub(super) async fn pulse(&self) -> Result<(), relupd_raft::ReadError> {
         self.consensus.pulse().await
     }
 

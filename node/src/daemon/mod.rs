@@ -2,46 +2,36 @@
 //! everything in order.
 
 pub mod addresses;
-mod agent_context;
-mod app_host;
-mod app_troubles;
 mod bootstrap;
+mod context;
 mod control;
 mod disk;
-mod drivers;
+mod error;
 mod host_address;
 mod host_facts;
-mod incidents;
-mod local_settings;
 mod member;
-mod peer_lists;
-mod preflight_responder;
 mod recovery;
-mod redirects;
-mod room;
+mod removal;
 mod search;
 mod systemd;
-mod tasks;
 mod troubles;
 pub mod upkeep;
-mod variables;
 
 use crate::api::{self, ServeError};
 use crate::config::Settings;
-use crate::driver::erlang::layout::CONSOLE_SOCKET;
-use crate::identity::{DirectoryError, IdentityDirectory, KeyError, Stored};
 use crate::telemetry::{Metrics, metrics};
-use crate::transport::{BindError, Binding, api_server_config};
-use bootstrap::{DaemonContext, binding, new_candidate};
+use bootstrap::new_candidate;
+use context::{DaemonContext, binding};
 use control::{Control, Enrollment, join_with_unit_token};
+pub use error::DaemonError;
 use member::{RunningMember, StartError, keep_metrics};
-use recovery::RecoverError;
+use relupd_net::identity::{IdentityDirectory, Stored};
+use relupd_net::transport::{Binding, api_server_config};
+use relupd_otp::layout::CONSOLE_SOCKET;
 use sd_notify::NotifyState;
-use std::error::Error;
-use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -54,40 +44,6 @@ const CALLS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time for the port of the previous run to become free. It does when the last task of that run has ended.
 const PORT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Why the daemon did not start, or had to stop.
-#[derive(Debug, thiserror::Error)]
-pub enum DaemonError {
-    #[error("cannot create {path}")]
-    Directory {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    #[error("cannot use the state directory")]
-    State(#[from] DirectoryError),
-    #[error("cannot make this host's key")]
-    Key(#[from] KeyError),
-    #[error("cannot recover")]
-    Recover(#[from] RecoverError),
-    #[error("cannot start as a member of the cluster")]
-    Member(#[source] Box<dyn Error + Send + Sync>),
-    #[error(
-        "`listen` names {0:?}, which is neither an address nor a network interface of this host (`ip address` lists both): correct it in relupd.toml"
-    )]
-    NoInterface(String),
-    #[error("cannot serve the API")]
-    Api(#[from] ServeError),
-    #[error("cannot serve the API")]
-    Bind(#[from] BindError),
-    #[error("cannot serve the API")]
-    Listener(#[source] io::Error),
-    #[error("cannot serve metrics")]
-    Metrics(#[from] metrics::MetricsError),
-    /// What this member has promised to others may no longer hold.
-    #[error("consensus has failed; see the log for why")]
-    Failed,
-}
 
 /// Why a run of the daemon ended without an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +61,7 @@ enum RunEnd {
 /// Why it did not start, or had to stop. Apps run on either way.
 pub async fn run(settings: Settings, stop: CancellationToken) -> Result<(), DaemonError> {
     // This first call of `program` must come before a package can replace the program on disk.
-    tracing::info!(version = crate::program::program().version, "relupd starts");
+    tracing::info!(version = relupd_sys::program::program().version, "relupd starts");
     let mut settings = settings;
     // Locked once for all runs: leftovers of one run may still hold it.
     let directory = Arc::new(IdentityDirectory::open(&settings.state_dir)?);

@@ -5,15 +5,9 @@
 //! uses the state file. The request is kept in the state directory in between. A crash changes nothing:
 //! carrying it out twice has the same result.
 
-use super::bootstrap::state_file;
-use crate::clock::wall;
+use super::context::state_file;
 use crate::cluster::{Replicated, new_command_id};
 use crate::config::Settings;
-use crate::consensus::RaftMembership;
-use crate::consensus::{MachineError, Recovery, RecoveryError, StateMachine as _};
-use crate::durable;
-use crate::identity::{DirectoryError, IdentityDirectory, NodeIdentity};
-use crate::program::program;
 use data_encoding::BASE64;
 use jiff::Timestamp;
 use relupd_core::format::Format;
@@ -21,6 +15,11 @@ use relupd_core::ids::{ClusterId, Digest, NodeId, RaftId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Actor, Command, Entry};
 use relupd_core::state::node::NodeRecord;
+use relupd_net::identity::{DirectoryError, IdentityDirectory, NodeIdentity};
+use relupd_raft::{MachineError, RaftMembership, Recovery, RecoveryError, StateMachine as _};
+use relupd_sys::clock::wall;
+use relupd_sys::durable;
+use relupd_sys::program::program;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;

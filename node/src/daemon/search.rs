@@ -6,12 +6,12 @@
 //! trusted: a node counts as found only when it proves by its certificate who it is.
 
 use super::addresses::PeerAddresses;
-use crate::clock::{Monotonic, monotonic};
 use crate::cluster::Cluster;
-use crate::consensus::quic::AddressBook;
-use crate::membership::{Gossip, PeerList, PeerLiveness};
-use crate::transport::{Binding, MulticastGroup, Protocol, Transport};
 use relupd_core::ids::{ClusterId, NodeId};
+use relupd_net::membership::{Gossip, PeerList, PeerLiveness};
+use relupd_net::transport::{Binding, MulticastGroup, Protocol, Transport};
+use relupd_raft::quic::AddressBook;
+use relupd_sys::clock::{Monotonic, monotonic};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;

@@ -12,16 +12,6 @@ use tokio::sync::watch;
 /// Name of the credential with the join token.
 const JOIN_TOKEN: &str = "join-token";
 
-/// Whether a systemd unit has started this process. Its descendants (a shell in a terminal, a test on a
-/// build machine) inherit the environment, so the pid decides.
-pub(super) fn is_unit() -> bool {
-    is_unit_process(std::env::var("SYSTEMD_EXEC_PID").ok().as_deref(), std::process::id())
-}
-
-fn is_unit_process(exec_pid: Option<&str>, own: u32) -> bool {
-    exec_pid.and_then(|pid| pid.parse().ok()) == Some(own)
-}
-
 /// The unit passes this if there is no token: a credential can be neither missing nor empty.
 const NO_TOKEN: &str = "none";
 
@@ -88,14 +78,6 @@ async fn feed<L: Future<Output = bool>>(interval: Duration, look: impl Fn() -> L
 mod tests {
     use super::*;
     use tokio::sync::mpsc;
-
-    #[test]
-    fn only_the_process_that_systemd_started_is_the_unit() {
-        assert!(is_unit_process(Some("77"), 77));
-        assert!(!is_unit_process(Some("77"), 78));
-        assert!(!is_unit_process(Some(""), 77));
-        assert!(!is_unit_process(None, 77));
-    }
 
     const INTERVAL: Duration = Duration::from_millis(1);
 

@@ -2,22 +2,20 @@
 //! cluster. The checks run when somebody asks for the status, and change nothing.
 
 use super::member::RunningMember;
-use crate::clock::{monotonic, wall};
-use crate::cluster::Cluster;
 use crate::config::Settings;
-use crate::identity::Validity;
-use crate::membership::PeerLiveness;
-use crate::transport::{ConnectError, Protocol, Transport};
 use jiff::Timestamp;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::NodeRecord;
+use relupd_net::identity::Validity;
+use relupd_net::membership::PeerLiveness;
+use relupd_net::transport::{ConnectError, Protocol, Transport};
+use relupd_sys::clock::wall;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
+use tokio::time::timeout;
 
 /// Time for a TCP connection. Hosts on one network answer within milliseconds, even if nothing listens. The
 /// status waits this long for hosts that are off.
@@ -123,44 +121,6 @@ async fn why_silent(transport: &Transport, node: NodeId, name: &str, address: So
         )),
         Err(error) => Some(format!("{name} is silent: {error}")),
     }
-}
-
-/// Time in which this node still answers others that depend on it.
-const FAREWELL_TIME: Duration = Duration::from_secs(5);
-
-const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Notices that this node was removed from the cluster, cancels `removed`, and closes the connections to the
-/// others. Apps are kept running.
-pub(super) async fn watch_removal(cluster: Cluster, transport: Transport, removed: CancellationToken) {
-    let mut dismissed = transport.removed_by();
-    let mut since = None;
-    loop {
-        if dismissed.wait_for(|by| !by.is_empty()).await.is_err() {
-            return;
-        }
-        let state = cluster.state();
-        let has_quorum = matches!(timeout(REMOVAL_INTERVAL, cluster.read_barrier()).await, Ok(Ok(())));
-        if has_quorum && state.present(cluster.me()).is_ok() {
-            // The others were wrong. That must not count in the next outage.
-            since = None;
-            transport.forget_removals();
-        } else {
-            let others = state.present_nodes().filter(|node| node.id != cluster.me()).count();
-            // A single node may be wrong: a host that was restored from a backup knows no other node.
-            let are_enough = dismissed.borrow().len() >= others.min(2);
-            let since = *since.get_or_insert_with(monotonic);
-            if are_enough && monotonic().since(since) >= FAREWELL_TIME {
-                break;
-            }
-        }
-        sleep(REMOVAL_INTERVAL).await;
-    }
-    tracing::warn!(
-        "this node was removed from the cluster; apps run on, and `relupctl status` says how to join again"
-    );
-    removed.cancel();
-    transport.shutdown().await;
 }
 
 #[cfg(test)]

@@ -2,17 +2,18 @@
 //! signs renewals for others, seals the CA's key for new voters and secrets for new nodes, ends drains that are over, and
 //! applies revocations.
 
-use crate::clock::{monotonic, wall};
-use crate::cluster::{CertificateSigner, Cluster, SecretKeeper};
+use crate::cluster::signer::CertificateSigner;
+use crate::cluster::{Cluster, SecretKeeper};
 use crate::config::Settings;
-use crate::consensus::ProposeError;
-use crate::identity::{IdentityDirectory, NodeIdentity, PrivateKey, Revocations};
-use crate::program::program;
-use crate::transport::{Credentials, FailureLog};
 use relupd_core::format::Format;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Actor, Command};
+use relupd_net::identity::{IdentityDirectory, NodeIdentity, PrivateKey, Revocations};
+use relupd_net::transport::{Credentials, FailureLog};
+use relupd_raft::ProposeError;
+use relupd_sys::clock::{monotonic, wall};
+use relupd_sys::program::program;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

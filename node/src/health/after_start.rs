@@ -1,10 +1,10 @@
 //! An app that relupd has started counts as healthy once its hook `after_start` has run, too.
 
-use super::{Health, Verdict};
-use crate::clock::{Monotonic, monotonic};
-use crate::driver::AppHooks;
+use relupd_core::health::{Health, Verdict};
 use relupd_core::ids::BootNonce;
 use relupd_core::spec::AFTER_START;
+use relupd_host::driver::hooks::AppHooks;
+use relupd_sys::clock::{Monotonic, monotonic};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -35,7 +35,14 @@ async fn follow(hooks: Arc<AppHooks>, mut health: watch::Receiver<Health>, publi
             (Verdict::Healthy { since }, Some(boot)) => {
                 let ran = if hooks.is_owed() {
                     tokio::select! {
-                        ran = run(&hooks) => ran.map(|()| admitted = Some((boot.clone(), monotonic()))),
+                        ran = run(&hooks) => match ran {
+                            // The health may have changed meanwhile.
+                            Ok(()) => {
+                                admitted = Some((boot.clone(), monotonic()));
+                                continue;
+                            }
+                            failed => failed,
+                        },
                         () = has_ended(health.clone(), boot) => continue,
                         () = publish.closed() => return,
                     }
@@ -89,8 +96,10 @@ async fn run(hooks: &AppHooks) -> Result<(), String> {
     }
 }
 
-/// Returns when this life of the VM has ended, or is not healthy any more.
+/// Returns when this VM has ended or is unhealthy. Unknown health does not interrupt the hook: it is also what a change of
+/// the health checks looks like, and the hook would then run twice.
 async fn has_ended(mut health: watch::Receiver<Health>, boot: &BootNonce) {
-    let _gone =
-        health.wait_for(|now| now.flag() != Some(true) || now.boot_nonce.as_ref() != Some(boot)).await;
+    let is_over =
+        |now: &Health| now.flag() == Some(false) || now.boot_nonce.as_ref().is_some_and(|now| now != boot);
+    let _gone = health.wait_for(is_over).await;
 }

@@ -1,7 +1,8 @@
 //! Judges an app by the health checks of the settings that it runs with. Checks that were changed since then take hold
 //! as soon as the running app passes them.
 
-use super::{Health, Monitor, Verdict};
+use super::monitor::Monitor;
+use relupd_core::health::{Health, Verdict};
 use relupd_core::ids::SettingsId;
 use relupd_core::slots::Slot;
 use std::future::pending;
@@ -147,12 +148,12 @@ async fn change_of(offered: &mut Option<watch::Receiver<Health>>) -> Result<(), 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::driver::Liveness;
-    use crate::health::Judged;
-    use crate::service::programs::{ProgramRunner, Surroundings};
+    use crate::health::monitor::Judged;
     use crate::telemetry::Metrics;
+    use relupd_core::driver::Liveness;
     use relupd_core::ids::BootNonce;
     use relupd_core::spec::{HealthCheck, HealthPolicy, Probe};
+    use relupd_host::service::programs::{ProgramRunner, Surroundings};
     use std::path::Path;
     use std::time::Duration;
 

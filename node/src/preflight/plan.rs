@@ -1,14 +1,13 @@
 //! Collects the preflight checks of all nodes for a plan.
 
+use super::ask::{Budget, PreflightAnswer, PreflightPeers, PreflightQuestion, ask_all};
 use super::wire::LONGEST_DESCRIPTION;
-use super::{Budget, PreflightAnswer, PreflightPeers, PreflightQuestion, ask_all};
 use crate::agent::checks;
 use crate::cluster::Cluster;
-use crate::driver::{Check, CheckResult, Description, Method, Outlook, PlannedCheck};
 use crate::releases::NodeReleases;
 use relupd_core::agent::decide::apply_check_policy;
 use relupd_core::chain;
-use relupd_core::driver::Running;
+use relupd_core::driver::{Check, CheckResult, Method, Outlook, PlannedCheck, Running};
 use relupd_core::format::Told;
 use relupd_core::ids::{NodeId, ReleaseVersion, SettingsId};
 use relupd_core::rollout::method::restart_method;
@@ -16,6 +15,7 @@ use relupd_core::spec::{AppSpec, MethodPolicy};
 use relupd_core::state::app::App;
 use relupd_core::state::release::{ReleaseId, RevisionId};
 use relupd_core::state::rollout::{Because, Plan, PlanStep};
+use relupd_host::driver::backend::Description;
 use relupd_release::relup::Relup;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

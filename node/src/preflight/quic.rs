@@ -1,14 +1,13 @@
 //! The preflight protocol over the transport between daemons: one question per stream. Any node with a
 //! certificate of the cluster may ask.
 
-use super::{
-    Budget, NoAnswer, PATIENCE, PreflightAnswer, PreflightPeers, PreflightQuestion, Responder, wire,
-};
-use crate::peers::{PeerError, Peers, answer_each};
-use crate::transport::{Connection, Exchange, Handler, Protocol, StreamError};
+use super::ask::{Budget, NoAnswer, PATIENCE, PreflightAnswer, PreflightPeers, PreflightQuestion, Responder};
+use super::wire;
 use async_trait::async_trait;
 use relupd_core::chain;
 use relupd_core::ids::NodeId;
+use relupd_net::peers::{PeerError, Peers, answer_each};
+use relupd_net::transport::{Connection, Exchange, Handler, Protocol, StreamError};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -105,5 +104,146 @@ impl Handler for PreflightServer {
             }
         })
         .await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::preflight::ask_all;
+    use relupd_core::driver::Method;
+    use relupd_core::driver::PlannedCheck;
+    use relupd_core::driver::{CheckResult, Outlook};
+    use relupd_core::ids::Digest;
+    use relupd_core::ids::SettingsId;
+    use relupd_core::state::release::ReleaseId;
+    use relupd_host::driver::backend::Description;
+    use std::collections::BTreeMap;
+
+    fn question(method: Method) -> PreflightQuestion {
+        let to = ReleaseId {
+            name: "shop".parse().unwrap(),
+            version: "0.2.0".parse().unwrap(),
+            manifest: Digest::of(b"manifest"),
+        };
+        let from = (method != Method::First).then(|| "0.1.0".parse().unwrap());
+        let relup = (method == Method::Hot).then(|| b"a relup".to_vec());
+        let description = (method != Method::First)
+            .then(|| Arc::new(Description { rel: b"a description".to_vec(), relup }));
+        PreflightQuestion {
+            app: "shop".parse().unwrap(),
+            to,
+            from,
+            method,
+            settings: Some([SettingsId(1), SettingsId(2)]),
+            description,
+        }
+    }
+
+    fn node(number: u128) -> NodeId {
+        NodeId::from_parts(1, number)
+    }
+
+    fn found() -> Vec<PlannedCheck> {
+        let (reason, remedy) = ("a reason".to_owned(), "a remedy".to_owned());
+        let outlooks = [
+            Outlook::Known(CheckResult::Passed),
+            Outlook::Known(CheckResult::NotHot { reason: reason.clone(), remedy: remedy.clone() }),
+            Outlook::Known(CheckResult::Warning { reason: reason.clone() }),
+            Outlook::Known(CheckResult::Failed { reason: reason.clone(), remedy }),
+            Outlook::Unknown { reason },
+            Outlook::Coming,
+        ];
+        outlooks.into_iter().map(|outlook| PlannedCheck { name: "P1 a check".to_owned(), outlook }).collect()
+    }
+
+    #[test]
+    fn questions_and_answers_arrive_as_they_were_sent() {
+        for method in [Method::Hot, Method::Restart, Method::First, Method::Overlap] {
+            let sent = question(method);
+            assert_eq!(wire::question(&wire::request(&sent)), Ok(sent));
+        }
+        for sent in [Ok(found()), Err(NoAnswer("the app is not open here".to_owned()))] {
+            assert_eq!(wire::answer(&wire::reply(sent.clone())), sent);
+        }
+    }
+
+    #[test]
+    fn an_answer_of_a_newer_daemon_that_is_not_understood_counts_as_none() {
+        use relupd_proto::peer::v1::{
+            PreflightCheck, PreflightChecks, PreflightReply, preflight_reply::Outcome,
+        };
+        let check = PreflightCheck { result: 99, ..PreflightCheck::default() };
+        let outcome = Some(Outcome::Checks(PreflightChecks { checks: vec![check] }));
+        let reply = prost::Message::encode_to_vec(&PreflightReply { outcome });
+        assert!(wire::answer(&reply).unwrap_err().0.contains("not known here"));
+        assert!(wire::answer(b"").is_err());
+        assert!(wire::question(b"\xff").is_err());
+    }
+
+    /// Node 1 answers, node 2 refuses, all others are silent.
+    struct ThreeNodes;
+
+    #[async_trait]
+    impl PreflightPeers for ThreeNodes {
+        async fn ask(&self, asked: NodeId, _question: &PreflightQuestion) -> PreflightAnswer {
+            match asked {
+                well if well == node(1) => Ok(found()),
+                closed if closed == node(2) => Err(NoAnswer("the app is not open here".to_owned())),
+                _ => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Gives up silent nodes soon.
+    fn short() -> Budget {
+        Budget { at_once: 64, each: Duration::from_millis(20), all: Duration::from_secs(60) }
+    }
+
+    async fn asked(nodes: u128, budget: Budget) -> BTreeMap<NodeId, PreflightAnswer> {
+        let questions = (1..=nodes).map(|number| (node(number), question(Method::Hot))).collect();
+        ask_all(Arc::new(ThreeNodes), questions, budget).await
+    }
+
+    #[tokio::test]
+    async fn a_silent_node_delays_no_other_and_is_reported_as_silent() {
+        let answers = asked(3, short()).await;
+        assert_eq!(answers[&node(1)], Ok(found()));
+        assert_eq!(answers[&node(2)], Err(NoAnswer("the app is not open here".to_owned())));
+        assert_eq!(answers[&node(3)], Err(NoAnswer("did not answer within 20ms".to_owned())));
+    }
+
+    #[tokio::test]
+    async fn asking_ends_with_its_budget_however_many_are_silent() {
+        let budget = Budget { at_once: 2, each: Duration::from_secs(3600), all: Duration::from_millis(100) };
+        let answers = asked(500, budget).await;
+        assert_eq!(answers.len(), 500);
+        assert_eq!(answers[&node(1)], Ok(found()));
+        assert_eq!(
+            answers[&node(3)],
+            Err(NoAnswer("did not answer: all nodes together had 100ms".to_owned()))
+        );
+        assert_eq!(
+            answers[&node(500)],
+            Err(NoAnswer("was not asked any more: all nodes together had 100ms".to_owned()))
+        );
+    }
+
+    /// Never answers.
+    struct Slow;
+
+    #[async_trait]
+    impl Responder for Slow {
+        async fn answer(&self, _question: &PreflightQuestion) -> PreflightAnswer {
+            std::future::pending().await
+        }
+    }
+
+    #[tokio::test]
+    async fn work_on_an_answer_ends_with_its_time() {
+        let mut server = PreflightServer::new(Arc::new(Slow));
+        server.patience = Duration::from_millis(20);
+        let answer = server.answer(&question(Method::Restart)).await;
+        assert_eq!(answer, Err(NoAnswer("its checks took longer than 20ms".to_owned())));
     }
 }

@@ -1,10 +1,11 @@
 //! Encodes and decodes the messages of `preflight.proto`.
 
-use super::{NoAnswer, PreflightAnswer, PreflightQuestion};
-use crate::driver::{CheckResult, Description, Method, Outlook, PlannedCheck};
+use super::ask::{NoAnswer, PreflightAnswer, PreflightQuestion};
 use prost::Message;
+use relupd_core::driver::{CheckResult, Method, Outlook, PlannedCheck};
 use relupd_core::ids::{Digest, SettingsId};
 use relupd_core::state::release::ReleaseId;
+use relupd_host::driver::backend::Description;
 use relupd_proto::peer::v1::{
     PreflightCheck, PreflightChecks, PreflightMethod, PreflightReply, PreflightRequest, PreflightResult,
     ReleaseDescription, preflight_reply::Outcome,

@@ -2,27 +2,30 @@
 //! trees for the drivers.
 
 mod push;
-mod relup;
-
-pub(crate) use relup::{MadeRelup, MissingAppup};
+pub(crate) mod relup;
 
 use crate::agent::checks;
-use crate::clock::wall;
 use crate::cluster::Cluster;
 use crate::config::Settings;
-use crate::driver::{Check, Description, StagedRelease};
-use crate::service::systemd::SystemBus;
-use crate::store::{FetchError, Store, StoreError, StorePeers, fetch, fetch_file, fetch_some};
+use crate::store::fetch::FetchError;
+use crate::store::fetch::fetch;
+use crate::store::fetch::{fetch_file, fetch_some};
+use crate::store::{Store, StoreError, StorePeers};
 use bytes::Bytes;
 use relupd_core::chain;
+use relupd_core::driver::Check;
 use relupd_core::format::Change;
-use relupd_core::ids::NodeId;
+use relupd_core::ids::{Digest, NodeId};
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::{ReleaseId, ReleaseRecord};
+use relupd_host::driver::backend::{Description, StagedRelease};
+use relupd_host::service::systemd::SystemBus;
 use relupd_release::Contents;
 use relupd_release::diff::{Rebuilt, ReleaseDiff, Side};
 use relupd_release::info::{ReleaseError, ReleaseInfo};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
+use relupd_sys::clock::{Monotonic, wall};
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -93,7 +96,7 @@ pub struct NodeReleases {
     relups: Semaphore,
     /// Counts the staged trees, to give each a unique name.
     staged: AtomicU64,
-    pushes: Mutex<push::Pushes>,
+    pushes: Mutex<Pushes>,
 }
 
 impl NodeReleases {
@@ -324,3 +327,6 @@ fn record(manifest: &Manifest, info: ReleaseInfo, who: &str) -> ReleaseRecord {
         has_run: false,
     }
 }
+
+/// Pushes in progress, by manifest: the time of their last activity, and their files.
+pub(super) type Pushes = BTreeMap<Digest, (Monotonic, Vec<Digest>)>;

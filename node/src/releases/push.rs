@@ -2,7 +2,6 @@
 //! lacks, so the ones that it already has must be kept until the release is registered.
 
 use super::{NodeReleases, RequestError, parse, record};
-use crate::clock::{Monotonic, monotonic};
 use crate::store::{StoreError, StoreKey};
 use bytes::Bytes;
 use relupd_core::ids::Digest;
@@ -12,14 +11,12 @@ use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::{ReleaseId, ReleaseRecord};
 use relupd_release::fit;
 use relupd_release::manifest::{Manifest, ManifestEntry};
-use std::collections::{BTreeMap, BTreeSet};
+use relupd_sys::clock::monotonic;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A push is considered abandoned after this long.
 const PUSH_TIME: Duration = Duration::from_hours(1);
-
-/// Pushes in progress, by manifest: the time of their last activity, and their files.
-pub(super) type Pushes = BTreeMap<Digest, (Monotonic, Vec<Digest>)>;
 
 impl NodeReleases {
     /// Returns the manifest's files that this node lacks. Before any file is sent, rejects a release that no host could

@@ -3,15 +3,15 @@
 
 use super::{NodeReleases, RequestError};
 use crate::cluster::node_variables;
-use crate::driver::erlang::helper::Helper;
-use crate::service::systemd::SystemdService;
-use crate::service::{Service as _, job};
 use bytes::Bytes;
 use relupd_core::chain;
 use relupd_core::ids::ReleaseName;
 use relupd_core::spec::{ServiceKind, resolve};
 use relupd_core::state::app::App;
 use relupd_core::state::release::{MadeFrom, ReleaseId, ReleaseRecord};
+use relupd_host::service::systemd::SystemdService;
+use relupd_host::service::{Service as _, job};
+use relupd_otp::helper::Helper;
 use relupd_release::diff::{ChangeKind, ReleaseDiff};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
 use relupd_release::relup::{Instruction, Relup, RelupScript};
@@ -150,7 +150,7 @@ impl NodeReleases {
         }
         let release = tree.join("releases").join(target.version().as_str());
         let helper = Helper {
-            boot: crate::driver::erlang::helper::clean_boot(&release),
+            boot: relupd_otp::helper::clean_boot(&release),
             root: tree.clone(),
             erts: info.erts.to_string(),
             user: nobody(),

@@ -1,13 +1,15 @@
 //! Fetches releases from peers into this node's store. Files that are already stored are skipped, so an interrupted
 //! fetch resumes where it stopped.
 
+use super::Store;
+use super::files::Writer;
+use super::key::{StoreError, StoreKey, WrongContent};
 use super::protocol::{self, ReplyStream, StorePeers};
-use super::{Store, StoreError, StoreKey, Writer, WrongContent};
-use crate::peers::PeerError;
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use relupd_core::chain;
 use relupd_core::ids::{Digest, NodeId};
+use relupd_net::peers::PeerError;
 use relupd_proto::peer::v1::store_reply::Outcome;
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use std::collections::BTreeMap;

@@ -6,10 +6,11 @@
 //! ROOT/incoming/N             not yet verified; emptied at each start
 //! ```
 
-use super::{StoreError, StoreKey, WrongContent, blocking};
-use crate::fail_point;
+use super::key::{StoreError, StoreKey, WrongContent};
 use bytes::Bytes;
 use relupd_core::ids::Digest;
+use relupd_sys::durable::blocking;
+use relupd_sys::fail_point;
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};

@@ -6,23 +6,23 @@
 //! - A file is verified again before it is used. If it is corrupt, it is removed and fetched again.
 //! - A failed or interrupted write leaves only a temporary file, which is removed at the next start.
 
-mod fetch;
+pub mod fetch;
 mod files;
+pub(crate) mod key;
 mod protocol;
+pub mod server;
 mod sweep;
 mod tree;
 
-pub use fetch::{FetchError, PeerFailure, fetch, fetch_file, fetch_some};
 pub use files::Writer;
-pub use protocol::{ReplyStream, RequestStream, StorePeers, StoreServeError, StoreServer};
+pub use protocol::{ReplyStream, RequestStream, StorePeers};
 
-use crate::durable::blocking;
 use bytes::Bytes;
 use files::Files;
+pub use key::{StoreError, StoreKey, WrongContent};
 use relupd_core::ids::Digest;
-use relupd_release::manifest::{Manifest, ManifestError};
-use std::fmt;
-use std::io;
+use relupd_release::manifest::Manifest;
+use relupd_sys::durable::blocking;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -133,91 +133,6 @@ impl Store {
 
 fn parse(wanted: StoreKey, bytes: &[u8]) -> Result<Manifest, StoreError> {
     Manifest::parse(bytes).map_err(|source| StoreError::InvalidManifest { wanted, source })
-}
-
-/// Identifies a file in the store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum StoreKey {
-    /// The manifest of a release.
-    Manifest(Digest),
-    /// The content of a release's file.
-    Blob(Digest),
-}
-
-impl StoreKey {
-    /// The digest that the content must have.
-    #[must_use]
-    pub const fn digest(self) -> Digest {
-        match self {
-            Self::Manifest(digest) | Self::Blob(digest) => digest,
-        }
-    }
-}
-
-impl fmt::Display for StoreKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Manifest(digest) => write!(f, "manifest {}", digest.short()),
-            Self::Blob(digest) => write!(f, "blob {}", digest.short()),
-        }
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum StoreError {
-    #[error("not enough space for {needed} bytes in {path}; hint: free disk space there, then try again")]
-    NoSpace { path: PathBuf, needed: u64 },
-    /// The received content is not what was announced. None of it was stored.
-    #[error("{wanted} was corrupted or truncated in transit: received {found}; hint: send it again")]
-    Mismatch { wanted: StoreKey, found: WrongContent },
-    #[error("{0} is not in the store; hint: fetch the release from a peer, or push it again")]
-    Missing(StoreKey),
-    /// The file on disk has changed since it was written. It was removed.
-    #[error("{wanted} at {path} was corrupt and has been removed; hint: fetch it again, and check the disk")]
-    Rotted { wanted: StoreKey, path: PathBuf },
-    /// The content has the right digest, but is not a manifest.
-    #[error("{wanted} is not valid")]
-    InvalidManifest {
-        wanted: StoreKey,
-        #[source]
-        source: ManifestError,
-    },
-    #[error("cannot {what} {path}")]
-    Io {
-        what: &'static str,
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-}
-
-/// How received content differs from what was announced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WrongContent {
-    Digest(Digest),
-    MoreThan { announced: u64 },
-    Only { bytes: u64, announced: u64 },
-}
-
-impl fmt::Display for WrongContent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Digest(digest) => write!(f, "different content ({})", digest.short()),
-            Self::MoreThan { announced } => write!(f, "more than the announced {announced} bytes"),
-            Self::Only { bytes, announced } => write!(f, "only {bytes} of the announced {announced} bytes"),
-        }
-    }
-}
-
-impl StoreError {
-    /// Converts an I/O error on `path`. `needed` is the size of the attempted write.
-    fn io(what: &'static str, path: &Path, needed: u64) -> impl FnOnce(io::Error) -> Self {
-        let path = path.to_owned();
-        move |source| match source.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::NoSpace { path, needed },
-            _ => Self::Io { what, path, source },
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,22 +1,20 @@
 //! The store protocol between two nodes: one request and one reply per stream. Each `store.proto` message is prefixed
 //! with its length as four big-endian bytes. The file's content follows the reply.
 
-use super::{Store, StoreError, StoreKey};
-use crate::peers::{PeerError, Peers, answer_each};
-use crate::transport::{Connection, Handler, Protocol, RecvStream};
+use super::key::StoreKey;
+use crate::store::server::StoreServeError;
 use async_trait::async_trait;
 use prost::Message;
-use relupd_core::chain;
 use relupd_core::ids::{Digest, NodeId};
-use relupd_proto::peer::v1::store_reply::{self, Outcome};
-use relupd_proto::peer::v1::{Absent, Found, StoreReply, StoreRequest, store_request};
+use relupd_net::peers::{PeerError, Peers};
+use relupd_net::transport::{Connection, Protocol, RecvStream};
+use relupd_proto::peer::v1::store_reply;
+use relupd_proto::peer::v1::{StoreReply, StoreRequest, store_request};
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, ReadBuf};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 /// The stream to a peer.
@@ -56,87 +54,19 @@ impl AsyncRead for HeldReply {
     }
 }
 
-#[async_trait]
-impl Handler for StoreServer {
-    async fn handle(&self, peer: NodeId, connection: Connection) {
-        let _cut_off = answer_each(&connection, |exchange| {
-            let server = self.clone();
-            async move {
-                let (mut reply, mut request) = exchange.into_streams();
-                match server.serve(&mut request, &mut reply).await {
-                    Ok(()) => {}
-                    Err(error @ StoreServeError::Store { .. }) => {
-                        tracing::warn!(%peer, error = chain(&error), "cannot read a file requested by a peer");
-                    }
-                    Err(error) => {
-                        tracing::debug!(%peer, error = chain(&error), "cannot send a requested file to a peer");
-                    }
-                }
-            }
-        })
-        .await;
-    }
-}
-
 /// The number of requests served concurrently, across all peers. Each holds a file and a buffer: 8 * 64 KiB is half a
 /// megabyte, and eight readers saturate any disk.
-const CONCURRENCY: usize = 8;
+pub(crate) const CONCURRENCY: usize = 8;
 const BUFFER: usize = 64 * 1024;
 /// A request is a few dozen bytes. A peer that takes longer to send it delays the others.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A peer that reads nothing for this long is considered gone.
 const STALL: Duration = Duration::from_secs(30);
 
-/// Serves this node's store to peers. Any peer that gets this far has a cluster certificate and may read any release.
-/// Cheap to clone: all clones share the concurrency limit.
-#[derive(Clone)]
-pub struct StoreServer {
-    store: Store,
-    permits: Arc<Semaphore>,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum StoreServeError {
-    #[error("a peer's request for a file was interrupted")]
-    Stream(#[from] io::Error),
-    #[error("the transfer to a peer stalled for {0:?}")]
-    Stalled(Duration),
-    #[error("cannot send {wanted} to a peer")]
-    Store {
-        wanted: StoreKey,
-        #[source]
-        source: StoreError,
-    },
-}
-
-impl StoreServer {
-    #[must_use]
-    pub fn new(store: Store) -> Self {
-        Self { store, permits: Arc::new(Semaphore::new(CONCURRENCY)) }
-    }
-
-    /// Serves a stream's single request, waiting if the concurrency limit is reached. If the peer is gone or too slow,
-    /// or the file cannot be read, the stream is aborted and the peer receives less than was announced.
-    pub async fn serve(
-        &self,
-        request: &mut (impl AsyncRead + Unpin),
-        reply: &mut (impl AsyncWrite + Unpin),
-    ) -> Result<(), StoreServeError> {
-        let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
-        let stalled = |_| StoreServeError::Stalled(REQUEST_TIMEOUT);
-        let wanted = timeout(REQUEST_TIMEOUT, read_request(request)).await.map_err(stalled)??;
-        let file = self.store.file(wanted).await;
-        let Some((file, size)) = file.map_err(|source| StoreServeError::Store { wanted, source })? else {
-            write_reply(reply, Outcome::Absent(Absent {})).await?;
-            return Ok(reply.shutdown().await?);
-        };
-        write_reply(reply, Outcome::Found(Found { size })).await?;
-        copy(file, reply).await?;
-        Ok(reply.shutdown().await?)
-    }
-}
-
-async fn copy(file: tokio::fs::File, reply: &mut (impl AsyncWrite + Unpin)) -> Result<(), StoreServeError> {
+pub(crate) async fn copy(
+    file: tokio::fs::File,
+    reply: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), StoreServeError> {
     use tokio::io::AsyncBufReadExt as _;
     let mut file = BufReader::with_capacity(BUFFER, file);
     loop {

@@ -2,9 +2,11 @@
 //! anything else.
 
 use super::files::Files;
-use super::{Store, StoreError, StoreKey, blocking, parse};
+use super::key::{StoreError, StoreKey};
+use super::{Store, parse};
 use relupd_core::ids::Digest;
 use relupd_release::manifest::Manifest;
+use relupd_sys::durable::blocking;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read as _;

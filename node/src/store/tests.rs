@@ -1,9 +1,13 @@
 //! Tests the store on a real disk, and fetching from misbehaving peers over in-memory streams.
 
 use super::*;
-use crate::peers::PeerError;
+use crate::store::fetch::FetchError;
+use crate::store::fetch::fetch;
+use crate::store::fetch::fetch_some;
+use crate::store::server::StoreServer;
 use async_trait::async_trait;
 use relupd_core::ids::NodeId;
+use relupd_net::peers::PeerError;
 use relupd_release::manifest::{EntryKind, LinkTarget, Manifest, ManifestEntry, Mode};
 use std::collections::BTreeMap;
 use std::fs;

@@ -2,10 +2,10 @@
 //! It never uses hard links: the app's user has access to the tree, and a write through a link would corrupt the store.
 
 use super::files::{Files, require_space, sync_folder};
-use super::{StoreError, StoreKey};
-use crate::fail_point;
+use super::key::{StoreError, StoreKey};
 use relupd_core::ids::Digest;
 use relupd_release::manifest::{EntryKind, Manifest, Mode};
+use relupd_sys::fail_point;
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read as _, Write as _};

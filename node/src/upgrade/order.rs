@@ -2,8 +2,8 @@
 //! own directory, and the installer writes its progress to root's. The installer does not trust the daemon's directory,
 //! because the daemon's user can put anything there at any time.
 
-use crate::durable;
 use relupd_release::Digest;
+use relupd_sys::durable;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use std::fmt;

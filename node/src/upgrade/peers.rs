@@ -2,12 +2,12 @@
 
 use super::order::{PackageOrder, Progress};
 use super::{DaemonReport, Upgrades};
-use crate::peers::{PeerError, Peers, answer_each};
-use crate::transport::{Connection, Exchange, Handler, Protocol};
 use async_trait::async_trait;
 use prost::Message as _;
 use relupd_core::chain;
 use relupd_core::ids::NodeId;
+use relupd_net::peers::{PeerError, Peers, answer_each};
+use relupd_net::transport::{Connection, Exchange, Handler, Protocol};
 use relupd_proto::peer::v1;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,16 +1,19 @@
 //! Gossip and store between real endpoints on the loopback interface, with mutual TLS.
 
 use bytes::Bytes;
-use relupd::clock;
-use relupd::identity::{
+use relupd::store::server::StoreServer;
+use relupd::store::{Store, fetch};
+use relupd_core::ids::{ClusterId, Digest, NodeId};
+use relupd_net::identity::{
     Candidate, CertificateAuthority, NodeIdentity, PrivateKey, Revocations, SealingSecret, Serial, random,
 };
-use relupd::membership::{Gossip, GossipSettings, GossipView, NodeFacts, PeerList, PeerLiveness, quic_link};
-use relupd::peers::Peers;
-use relupd::store::{Store, StoreServer, fetch};
-use relupd::transport::{Binding, Credentials, Protocol, Transport};
-use relupd_core::ids::{ClusterId, Digest, NodeId};
+use relupd_net::membership::{
+    Gossip, GossipSettings, GossipView, NodeFacts, PeerList, PeerLiveness, quic_link,
+};
+use relupd_net::peers::Peers;
+use relupd_net::transport::{Binding, Credentials, Protocol, Transport};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
+use relupd_sys::clock;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -189,7 +192,7 @@ async fn a_release_is_fetched_over_quic_past_a_peer_that_is_away() {
     // A slow peer is given up for one fetch.
     let fetched = async {
         loop {
-            match fetch(&empty, &peers, &asked, manifest.digest()).await {
+            match fetch::fetch(&empty, &peers, &asked, manifest.digest()).await {
                 Ok(fetched) => return fetched,
                 Err(error) => eprintln!("{error}"),
             }

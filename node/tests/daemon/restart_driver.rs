@@ -1,13 +1,16 @@
 //! The restart driver with real processes: shell scripts, and the sample app as its releases come.
 
-use relupd::driver::restart::{RestartDriver, RestartSettings};
-use relupd::driver::{
-    CheckResult, Condition, Drained, DriverError, Liveness, Method, Purge, ReleaseDriver, RollbackStrategy,
-    Running, StagedRelease, Transition,
+use relupd_core::driver::{
+    CheckResult, Condition, Drained, DriverError, Liveness, Method, Purge, RollbackStrategy, Running,
+    Transition,
 };
-use relupd::service::Service;
-use relupd::service::child::ChildService;
 use relupd_core::ids::{Digest, ReleaseVersion};
+use relupd_host::driver::backend::{
+    Installer as _, Preflight as _, Process as _, ReleaseStore as _, StagedRelease,
+};
+use relupd_host::restart::{RestartDriver, RestartSettings};
+use relupd_host::service::Service;
+use relupd_host::service::child::ChildService;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -85,7 +88,7 @@ impl Host {
 
     async fn stands(&self, permanent: Option<&str>, running: Option<&str>, condition: Condition) {
         let observed = self.driver.observe().await.unwrap();
-        assert_eq!(observed.permanent, permanent.map(vsn), "{observed:?}");
+        assert_eq!(observed.permanent_version().cloned(), permanent.map(vsn), "{observed:?}");
         assert_eq!(observed.version(), running.map(vsn).as_ref(), "{observed:?}");
         assert_eq!(observed.condition, condition, "{observed:?}");
     }
@@ -124,7 +127,7 @@ fn vsn(text: &str) -> ReleaseVersion {
 
 fn transition(from: &str, to: &str) -> Transition {
     let operation = format!("test/{from}-{to}");
-    Transition { from: Some(vsn(from)), to: vsn(to), method: Method::Restart, operation }
+    Transition { from: Some(vsn(from).into()), to: vsn(to).into(), method: Method::Restart, operation }
 }
 
 #[tokio::test]
@@ -192,15 +195,15 @@ async fn a_trial_is_taken_back() {
     let over = transition("0.1.0", "0.2.0");
     host.driver.install(&over).await.unwrap();
     for _ in 0..2 {
-        host.driver.roll_back(&over, RollbackStrategy::Restart).await.unwrap();
+        host.driver.restore(&over, RollbackStrategy::Restart).await.unwrap();
         host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
     }
     // Also one that is permanent already.
     host.driver.install(&over).await.unwrap();
     host.driver.commit(&over).await.unwrap();
-    host.driver.roll_back(&over, RollbackStrategy::Restart).await.unwrap();
+    host.driver.restore(&over, RollbackStrategy::Restart).await.unwrap();
     host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
-    let refused = host.driver.roll_back(&over, RollbackStrategy::RelupDown).await.unwrap_err();
+    let refused = host.driver.restore(&over, RollbackStrategy::RelupDown).await.unwrap_err();
     assert!(matches!(refused, DriverError::Refused { .. }), "{refused}");
     host.end().await;
 }
@@ -268,7 +271,7 @@ async fn a_first_installation_is_undone_without_a_trace() {
     host.stands(None, Some("0.1.0"), Condition::Trial).await;
     host.driver.commit(&first).await.unwrap();
     for _ in 0..2 {
-        host.driver.roll_back(&first, RollbackStrategy::Unplace).await.unwrap();
+        host.driver.restore(&first, RollbackStrategy::Unplace).await.unwrap();
         host.stands(None, None, Condition::Absent).await;
     }
     assert_eq!(fs::read_dir(host.directory.path().join("root/versions")).unwrap().count(), 0);
@@ -290,7 +293,7 @@ async fn a_program_that_ends_at_once_or_is_not_there_is_a_failed_installation() 
         failed => failed,
     };
     assert!(proven.is_err());
-    host.driver.roll_back(&over, RollbackStrategy::Restart).await.unwrap();
+    host.driver.restore(&over, RollbackStrategy::Restart).await.unwrap();
     host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
 
     let empty = host.staged("0.3.0", PROGRAM);

@@ -1,11 +1,10 @@
 //! The Erlang driver and its link, with real VMs of the sample app.
 
 use crate::support::{Host, Load, transition, vsn};
-use relupd::driver::erlang::link::{Link, LinkError};
-use relupd::driver::{
-    CheckResult, Condition, DriverError, Liveness, Method, ReleaseDriver, RollbackStrategy, Running,
-};
+use relupd_core::driver::{CheckResult, Condition, DriverError, Liveness, Method, RollbackStrategy, Running};
 use relupd_core::slots::Slot;
+use relupd_host::driver::backend::{Installer as _, Preflight as _, Process as _, ReleaseStore as _};
+use relupd_otp::link::{Link, LinkError};
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -25,7 +24,7 @@ async fn a_hot_upgrade_keeps_state_and_vm_and_survives_a_restart_once_committed(
 
     let observed = host.driver.observe().await.unwrap();
     assert_eq!(observed.condition, Condition::Trial);
-    assert_eq!(observed.permanent, Some(vsn("0.1.0")));
+    assert_eq!(observed.permanent_version().cloned(), Some(vsn("0.1.0")));
     assert_eq!(host.bump(), count + 1);
     let after = host.info();
     assert_eq!((&after["version"], &after["layout"]), (&"0.2.0".into(), &2.into()));
@@ -37,7 +36,7 @@ async fn a_hot_upgrade_keeps_state_and_vm_and_survives_a_restart_once_committed(
     host.driver.commit(&up).await.unwrap();
     let observed = host.driver.observe().await.unwrap();
     assert_eq!(observed.condition, Condition::Clean);
-    assert_eq!(observed.permanent, Some(vsn("0.2.0")));
+    assert_eq!(observed.permanent_version().cloned(), Some(vsn("0.2.0")));
     assert_eq!(host.bump(), count + 2);
 
     host.driver.stop().await.unwrap();
@@ -62,12 +61,15 @@ async fn every_step_may_be_repeated() {
     }
     assert_eq!(host.info()["code_changes_up"], 1);
     for _ in 0..2 {
-        host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
+        host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
     }
     let info = host.info();
     assert_eq!((&info["version"], &info["code_changes_down"]), (&"0.1.0".into(), &1.into()));
     let observed = host.driver.observe().await.unwrap();
-    assert_eq!((observed.permanent, observed.condition), (Some(vsn("0.1.0")), Condition::Clean));
+    assert_eq!(
+        (observed.permanent_version().cloned(), observed.condition),
+        (Some(vsn("0.1.0")), Condition::Clean)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,16 +80,16 @@ async fn a_trial_is_taken_back_hot() {
     host.place("0.2.0").await;
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     host.driver.install(&up).await.unwrap();
-    host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
+    host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
     let info = host.info();
     assert_eq!((&info["version"], &info["boot"], &info["layout"]), (&"0.1.0".into(), &boot, &1.into()));
     assert_eq!(host.bump(), count + 1);
     assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Clean);
 
     // Upgrade again, and roll back by restart.
-    let again = relupd::driver::Transition { operation: "test/again".to_owned(), ..up };
+    let again = relupd_core::driver::Transition { operation: "test/again".to_owned(), ..up };
     host.driver.install(&again).await.unwrap();
-    host.driver.roll_back(&again, RollbackStrategy::Restart).await.unwrap();
+    host.driver.restore(&again, RollbackStrategy::Restart).await.unwrap();
     let info = host.info();
     assert_eq!(info["version"], "0.1.0");
     assert_ne!(info["boot"], boot);
@@ -108,13 +110,13 @@ async fn a_crash_in_code_change_ends_on_the_old_release_with_the_reason() {
 
     let observed = host.driver.observe().await.unwrap();
     assert!(
-        matches!(&observed.running, Running::Up { version, .. } if version == &vsn("0.2.0")),
+        matches!(&observed.running, Running::Up { version, .. } if version.version == vsn("0.2.0")),
         "{observed:?}"
     );
     assert_eq!(observed.condition, Condition::Clean);
     assert_ne!(host.info()["boot"], boot);
     // The first rung finds nothing left to do.
-    host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
+    host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -135,7 +137,7 @@ async fn a_vm_killed_on_trial_boots_the_old_version() {
 async fn what_was_stopped_is_not_started_by_its_unit() {
     let host = Host::running("0.1.0").await;
     host.driver.stop().await.unwrap();
-    host.driver.stay_stopped().await.unwrap();
+    host.driver.mark_stopped(true).await.unwrap();
     let [root, run] = ["root", "run"].map(|name| host.directory.path().join(name));
     let mut launch = Command::new(env!("CARGO_BIN_EXE_relupd"));
     launch.args(["launch", "shop", "--root"]).arg(root).arg("--run-directory").arg(run);
@@ -166,17 +168,23 @@ async fn a_restart_is_a_trial_too() {
     host.driver.install(&over).await.unwrap();
     host.driver.verify(&over).await.unwrap();
     let observed = host.driver.observe().await.unwrap();
-    assert_eq!((observed.permanent, observed.condition), (Some(vsn("0.2.0")), Condition::Trial));
+    assert_eq!(
+        (observed.permanent_version().cloned(), observed.condition),
+        (Some(vsn("0.2.0")), Condition::Trial)
+    );
     assert_eq!(host.info()["version"], "0.4.0");
 
-    host.driver.roll_back(&over, RollbackStrategy::Restart).await.unwrap();
+    host.driver.restore(&over, RollbackStrategy::Restart).await.unwrap();
     assert_eq!(host.info()["version"], "0.2.0");
 
     host.driver.install(&over).await.unwrap();
     host.drained(&over).await;
     host.driver.commit(&over).await.unwrap();
     let observed = host.driver.observe().await.unwrap();
-    assert_eq!((observed.permanent, observed.condition), (Some(vsn("0.4.0")), Condition::Clean));
+    assert_eq!(
+        (observed.permanent_version().cloned(), observed.condition),
+        (Some(vsn("0.4.0")), Condition::Clean)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -184,10 +192,10 @@ async fn a_first_installation_can_be_taken_away_whole() {
     let host = Host::new();
     assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Absent);
     host.place("0.1.0").await;
-    let first = relupd::driver::Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
+    let first = relupd_core::driver::Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
     host.driver.install(&first).await.unwrap();
     assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Trial);
-    host.driver.roll_back(&first, RollbackStrategy::Unplace).await.unwrap();
+    host.driver.restore(&first, RollbackStrategy::Unplace).await.unwrap();
     let observed = host.driver.observe().await.unwrap();
     assert_eq!((observed.running, observed.condition), (Running::Down, Condition::Absent));
     assert!(!host.tree("0.1.0").exists());
@@ -218,7 +226,7 @@ async fn no_request_fails_while_versions_change_hot() {
     host.place("0.2.0").await;
     let load = Load::start(host.port);
     for round in 0..3 {
-        let up = relupd::driver::Transition {
+        let up = relupd_core::driver::Transition {
             operation: format!("test/round-{round}"),
             ..transition("0.1.0", "0.2.0", Method::Hot)
         };
@@ -226,7 +234,7 @@ async fn no_request_fails_while_versions_change_hot() {
         host.driver.verify(&up).await.unwrap();
         host.drained(&up).await;
         host.driver.commit(&up).await.unwrap();
-        host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
+        host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
     }
     let (answered, failures) = load.stop();
     assert!(failures.is_empty(), "{failures:?}");
@@ -252,11 +260,14 @@ async fn a_planned_way_down_is_hot_and_can_be_taken_back_hot() {
     host.driver.verify(&down).await.unwrap();
     assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Trial);
     assert_eq!(host.info()["layout"], 1);
-    host.driver.roll_back(&down, RollbackStrategy::RelupDown).await.unwrap();
+    host.driver.restore(&down, RollbackStrategy::RelupDown).await.unwrap();
     let info = host.info();
     assert_eq!((&info["version"], &info["boot"]), (&"0.2.0".into(), &boot));
     let observed = host.driver.observe().await.unwrap();
-    assert_eq!((observed.condition, observed.permanent), (Condition::Clean, Some(vsn("0.2.0"))));
+    assert_eq!(
+        (observed.condition.clone(), observed.permanent_version().cloned()),
+        (Condition::Clean, Some(vsn("0.2.0")))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

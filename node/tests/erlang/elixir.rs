@@ -1,10 +1,11 @@
 //! The driver with releases made by mix, and with the layout that Distillery uses.
 
 use crate::support::{Host, transition, vsn};
-use relupd::driver::{
-    Check, CheckResult, Condition, Method, ReleaseDriver, RollbackStrategy, StagedRelease, Transition,
-};
+use relupd_core::driver::{Check, CheckResult, Condition, Method, RollbackStrategy, Transition};
 use relupd_core::ids::Digest;
+use relupd_host::driver::backend::{
+    Installer as _, Preflight as _, Process as _, ReleaseStore as _, StagedRelease,
+};
 use relupd_release::archive::{Discard, Limits, read};
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
@@ -115,7 +116,7 @@ async fn a_release_of_mix_with_no_library_of_ours_goes_by_restart() {
     host.drained(&restart).await;
     host.driver.commit(&restart).await.unwrap();
     assert_eq!(answer(&host), (1, "0.2.0".to_owned(), "hello from 0.2.0 to tests".to_owned()));
-    host.driver.roll_back(&restart, RollbackStrategy::Restart).await.unwrap();
+    host.driver.restore(&restart, RollbackStrategy::Restart).await.unwrap();
     assert_eq!(answer(&host).1, "0.1.0");
 }
 
@@ -183,7 +184,7 @@ async fn a_release_of_mix_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_con
     let mode = fs::metadata(host.root().join("releases/0.2.0/sys.config")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600, "it may hold secrets");
 
-    host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
+    host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
     let (back, greeting) = answer_of(&host, "0.1.0");
     assert!(back > count + 1, "and keeps it on the way back");
     assert_eq!(greeting, "hello from 0.1.0 to tests");
@@ -234,10 +235,16 @@ async fn an_umbrella_goes_hot_where_each_of_its_applications_has_an_appup() {
     host.drained(&up).await;
     host.driver.commit(&up).await.unwrap();
     let observed = host.driver.observe().await.unwrap();
-    assert_eq!((observed.permanent, observed.condition), (Some(vsn("0.2.0")), Condition::Clean));
-    host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
+    assert_eq!(
+        (observed.permanent_version().cloned(), observed.condition),
+        (Some(vsn("0.2.0")), Condition::Clean)
+    );
+    host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
     let observed = host.driver.observe().await.unwrap();
-    assert_eq!((observed.permanent, observed.condition), (Some(vsn("0.1.0")), Condition::Clean));
+    assert_eq!(
+        (observed.permanent_version().cloned(), observed.condition),
+        (Some(vsn("0.1.0")), Condition::Clean)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -270,8 +277,14 @@ async fn goes_by_restart(host: &Host) {
     assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Trial);
     host.driver.commit(&up).await.unwrap();
     let observed = host.driver.observe().await.unwrap();
-    assert_eq!((observed.permanent, observed.condition), (Some(vsn("0.2.0")), Condition::Clean));
-    host.driver.roll_back(&up, RollbackStrategy::Restart).await.unwrap();
+    assert_eq!(
+        (observed.permanent_version().cloned(), observed.condition),
+        (Some(vsn("0.2.0")), Condition::Clean)
+    );
+    host.driver.restore(&up, RollbackStrategy::Restart).await.unwrap();
     let observed = host.driver.observe().await.unwrap();
-    assert_eq!((observed.permanent, observed.condition), (Some(vsn("0.1.0")), Condition::Clean));
+    assert_eq!(
+        (observed.permanent_version().cloned(), observed.condition),
+        (Some(vsn("0.1.0")), Condition::Clean)
+    );
 }

@@ -2,9 +2,11 @@
 //! between the two.
 
 use crate::support::{Host, get, transition, vsn};
-use relupd::driver::{
-    CheckResult, Condition, DriverError, Liveness, Method, ReleaseDriver, RollbackStrategy, StagedRelease,
-    Transition,
+use relupd_core::driver::{
+    CheckResult, Condition, DriverError, Liveness, Method, RollbackStrategy, Transition,
+};
+use relupd_host::driver::backend::{
+    Installer as _, Preflight as _, Process as _, ReleaseStore as _, StagedRelease,
 };
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,7 +28,10 @@ fn built_elsewhere(staged: &StagedRelease) {
 
 async fn clean(host: &Host, version: &str) {
     let observed = host.driver.observe().await.unwrap();
-    assert_eq!((observed.condition, observed.permanent), (Condition::Clean, Some(vsn(version))));
+    assert_eq!(
+        (observed.condition.clone(), observed.permanent_version().cloned()),
+        (Condition::Clean, Some(vsn(version)))
+    );
     assert_eq!(host.info()["version"], version);
 }
 
@@ -53,7 +58,7 @@ async fn a_library_of_the_same_version_and_other_bytes_is_no_hindrance() {
     host.driver.verify(&up).await.unwrap();
     host.driver.commit(&up).await.unwrap();
     clean(&host, "0.2.0").await;
-    host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
+    host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
     clean(&host, "0.1.0").await;
 }
 
@@ -81,7 +86,7 @@ async fn an_app_goes_hot_out_of_the_old_layout_and_back_into_it() {
     host.driver.commit(&up).await.unwrap();
     clean(&host, "0.2.0").await;
     assert_eq!(fs::read_link(host.root().join("current")).unwrap(), PathBuf::from("versions/0.2.0"));
-    host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
+    host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
     clean(&host, "0.1.0").await;
     assert!(!host.root().join("current").exists());
     assert_eq!(host.info()["boot"], boot, "the same life of the VM");
@@ -99,7 +104,7 @@ async fn an_app_goes_by_restart_out_of_the_old_layout_and_back_into_it() {
     host.driver.stop().await.unwrap();
     host.driver.start().await.unwrap();
     clean(&host, "0.2.0").await;
-    host.driver.roll_back(&up, RollbackStrategy::Restart).await.unwrap();
+    host.driver.restore(&up, RollbackStrategy::Restart).await.unwrap();
     clean(&host, "0.1.0").await;
     host.driver.stop().await.unwrap();
     host.driver.start().await.unwrap();
@@ -140,7 +145,7 @@ async fn mnesia_and_sqlite_keep_every_row_up_and_back_and_after_a_restart() {
         host.driver.stop().await.unwrap();
         host.driver.start().await.unwrap();
         one_more(&host);
-        host.driver.roll_back(&up, RollbackStrategy::Restart).await.unwrap();
+        host.driver.restore(&up, RollbackStrategy::Restart).await.unwrap();
         one_more(&host);
     }
 }

@@ -1,7 +1,8 @@
 //! What a hot upgrade does to processes that are busy meanwhile: how it measures, spares and names them.
 
 use crate::support::{Host, transition};
-use relupd::driver::{Drained, DriverError, Method, Purge, ReleaseDriver, RollbackStrategy};
+use relupd_core::driver::{Drained, DriverError, Method, Purge, RollbackStrategy};
+use relupd_host::driver::backend::{Installer as _, Process as _, ReleaseStore as _};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -163,7 +164,7 @@ async fn long_requests_outlive_a_trial_that_goes_back() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         before.wake(&host);
     };
-    let (back, ()) = tokio::join!(host.driver.roll_back(&up, RollbackStrategy::RelupDown), woken);
+    let (back, ()) = tokio::join!(host.driver.restore(&up, RollbackStrategy::RelupDown), woken);
     back.unwrap();
     assert_eq!(before.answered_by(), "0.1.0");
     assert!(!during.is_over(), "code of the version that is left becomes old, and is not purged");
@@ -179,7 +180,7 @@ async fn a_way_back_does_not_wait_for_ever() {
     host.get("/linger").unwrap();
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     host.driver.install(&up).await.unwrap();
-    host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
+    host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
     assert_eq!(host.info()["version"], "0.1.0");
 }
 
@@ -196,7 +197,7 @@ async fn who_lingers_does_not_turn_a_hot_way_back_into_a_restart() {
     let request = Request::begin(&host, "early").await;
     host.driver.install(&up).await.unwrap();
     let slot = host.info()["boot"].clone();
-    host.driver.roll_back(&up, RollbackStrategy::RelupDown).await.unwrap();
+    host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
     assert_eq!((&host.info()["version"], &host.info()["boot"]), (&"0.1.0".into(), &slot));
     assert!(request.asked.join().unwrap().is_ok_and(|(status, _)| status == 0), "it was ended");
 }

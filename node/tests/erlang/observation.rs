@@ -2,11 +2,13 @@
 //! version.
 
 use crate::support::{Host, transition, vsn};
-use relupd::driver::{
-    CheckResult, Condition, DriverError, Method, Observation, ReleaseDriver, RollbackStrategy, Running,
-    StagedRelease, Transition,
+use relupd_core::driver::{
+    CheckResult, Condition, DriverError, Method, Observation, RollbackStrategy, Running, Transition,
 };
 use relupd_core::ids::Digest;
+use relupd_host::driver::backend::{
+    Installer as _, Preflight as _, Process as _, ReleaseStore as _, StagedRelease,
+};
 use rustix::process::Signal;
 use std::fs;
 use std::path::PathBuf;
@@ -20,7 +22,10 @@ async fn seen(host: &Host) -> Observation {
 async fn repaired(host: &Host, decided: &str) {
     host.driver.repair(Some(&vsn(decided))).await.unwrap();
     let observed = seen(host).await;
-    assert_eq!((observed.condition, observed.permanent), (Condition::Clean, Some(vsn(decided))));
+    assert_eq!(
+        (observed.condition.clone(), observed.permanent_version().cloned()),
+        (Condition::Clean, Some(vsn(decided)))
+    );
     assert_eq!(host.info()["version"], decided);
 }
 
@@ -35,7 +40,10 @@ async fn clean_is_left_alone_by_a_repair() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let (observed, before, disk) = (seen(&host).await, host.info(), pointers(&host));
-    assert_eq!((&observed.condition, &observed.permanent), (&Condition::Clean, &Some(vsn("0.1.0"))));
+    assert_eq!(
+        (&observed.condition, &observed.permanent_version().cloned()),
+        (&Condition::Clean, &Some(vsn("0.1.0")))
+    );
     repaired(&host, "0.1.0").await;
     assert_eq!((seen(&host).await, host.info(), pointers(&host)), (observed, before, disk));
 }
@@ -80,7 +88,7 @@ async fn half_env_of_an_install_that_failed_early_is_seen_and_restarted() {
 
     // Nothing prevents the next attempt.
     fs::write(host.root().join("releases/0.2.0/relup"), sound).unwrap();
-    let again = relupd::driver::Transition {
+    let again = relupd_core::driver::Transition {
         operation: "test/again".to_owned(),
         ..transition("0.1.0", "0.2.0", Method::Hot)
     };
@@ -95,9 +103,12 @@ async fn half_env_is_cured_by_the_way_back_of_a_rollout_too() {
     fail_before_the_point_of_no_return(&host).await;
     assert!(matches!(seen(&host).await.condition, Condition::HalfEnvironment { .. }));
     let up = transition("0.1.0", "0.2.0", Method::Hot);
-    host.driver.roll_back(&up, RollbackStrategy::Restart).await.unwrap();
+    host.driver.restore(&up, RollbackStrategy::Restart).await.unwrap();
     let observed = seen(&host).await;
-    assert_eq!((observed.condition, observed.permanent), (Condition::Clean, Some(vsn("0.1.0"))));
+    assert_eq!(
+        (observed.condition.clone(), observed.permanent_version().cloned()),
+        (Condition::Clean, Some(vsn("0.1.0")))
+    );
     assert_eq!(host.info()["greeting"], "hello from 0.1.0");
 }
 
@@ -219,7 +230,10 @@ async fn torn_disk_without_a_book_is_rebuilt_from_the_placed_releases_under_the_
         }
         host.driver.repair(Some(&vsn("0.1.0"))).await.unwrap();
         let observed = host.driver.observe().await.unwrap();
-        assert_eq!((observed.permanent, observed.condition), (Some(vsn("0.1.0")), Condition::Clean));
+        assert_eq!(
+            (observed.permanent_version().cloned(), observed.condition),
+            (Some(vsn("0.1.0")), Condition::Clean)
+        );
         assert_eq!(files.each_ref().map(|file| std::fs::read(file).unwrap()), sound);
     }
     assert_eq!(host.info()["boot"], boot);
@@ -240,9 +254,12 @@ async fn torn_disk_does_not_bar_the_way_back_by_restart() {
             host.driver.stop().await.unwrap();
         }
         fs::write(&releases_file, "").unwrap();
-        host.driver.roll_back(&up, RollbackStrategy::Restart).await.unwrap();
+        host.driver.restore(&up, RollbackStrategy::Restart).await.unwrap();
         let observed = seen(&host).await;
-        assert_eq!((observed.permanent, observed.condition), (Some(vsn("0.1.0")), Condition::Clean));
+        assert_eq!(
+            (observed.permanent_version().cloned(), observed.condition),
+            (Some(vsn("0.1.0")), Condition::Clean)
+        );
         assert_eq!(host.info()["version"], "0.1.0");
         assert_eq!(fs::read(&releases_file).unwrap(), sound);
     }
@@ -283,7 +300,10 @@ async fn handler_lies_and_is_told_the_truth_under_the_running_vm() {
 
     host.driver.repair(Some(&vsn("0.1.0"))).await.unwrap();
     let observed = host.driver.observe().await.unwrap();
-    assert_eq!((observed.permanent, observed.condition), (Some(vsn("0.1.0")), Condition::Clean));
+    assert_eq!(
+        (observed.permanent_version().cloned(), observed.condition),
+        (Some(vsn("0.1.0")), Condition::Clean)
+    );
     assert_eq!((host.info()["version"].as_str(), &host.info()["boot"]), (Some("0.1.0"), &boot));
     assert_eq!(std::fs::read_to_string(&releases_file).unwrap(), sound);
 }
@@ -305,7 +325,10 @@ async fn mixed_code_is_found_and_cured_by_a_restart() {
     assert!(host.driver.commit(&up).await.is_err());
     host.driver.repair(Some(&vsn("0.1.0"))).await.unwrap();
     let observed = host.driver.observe().await.unwrap();
-    assert_eq!((observed.condition, observed.permanent), (Condition::Clean, Some(vsn("0.1.0"))));
+    assert_eq!(
+        (observed.condition.clone(), observed.permanent_version().cloned()),
+        (Condition::Clean, Some(vsn("0.1.0")))
+    );
     assert_eq!(host.info()["version"], "0.1.0");
 }
 
@@ -314,7 +337,7 @@ async fn down_is_seen_at_once_and_started_on_what_is_permanent() {
     let host = Host::running("0.1.0").await;
     let mut liveness = host.driver.liveness();
     host.signal(Signal::KILL).await;
-    let down = liveness.wait_for(|slots| *slots == relupd::driver::Liveness::Down);
+    let down = liveness.wait_for(|slots| *slots == relupd_core::driver::Liveness::Down);
     tokio::time::timeout(Duration::from_secs(60), down).await.unwrap().unwrap();
     // The VM's sockets close a moment before its process ends. In between it is neither up nor down.
     let mut observed = seen(&host).await;

@@ -3,10 +3,11 @@
 
 use crate::elixir::samples;
 use crate::support::{Host, archive, get, transition, vsn};
-use relupd::driver::erlang::StartedVm;
-use relupd::driver::{Method, ReleaseDriver, StagedRelease, Transition};
-use relupd::service::{Service as _, ServiceState};
+use relupd_core::driver::{Method, Transition};
 use relupd_core::ids::Digest;
+use relupd_host::driver::backend::{Installer as _, Process as _, ReleaseStore as _, StagedRelease};
+use relupd_host::service::{Service as _, ServiceState};
+use relupd_otp::launcher::proc::StartedVm;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::process::CommandExt as _;

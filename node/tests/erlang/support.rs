@@ -2,10 +2,13 @@
 //! of the test.
 
 use async_trait::async_trait;
-use relupd::driver::erlang::{ErlangDriver, ErlangSettings, Timeouts};
-use relupd::driver::{AppUser, Drained, Liveness, Method, Purge, ReleaseDriver, StagedRelease, Transition};
-use relupd::service::{Launch, Service, ServiceError, ServiceState};
+use relupd_core::driver::{Drained, Liveness, Method, Purge, Transition};
 use relupd_core::ids::{Digest, ReleaseVersion};
+use relupd_host::driver::backend::{Installer as _, Process as _, ReleaseStore as _, StagedRelease};
+use relupd_host::driver::start::AppUser;
+use relupd_host::service::{Launch, Service, ServiceError, ServiceState};
+use relupd_otp::driver::ErlangDriver;
+use relupd_otp::settings::{ErlangSettings, Timeouts};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -298,7 +301,12 @@ pub(crate) fn vsn(text: &str) -> ReleaseVersion {
 }
 
 pub(crate) fn transition(from: &str, to: &str, method: Method) -> Transition {
-    Transition { from: Some(vsn(from)), to: vsn(to), method, operation: format!("test/{from}-{to}") }
+    Transition {
+        from: Some(vsn(from).into()),
+        to: vsn(to).into(),
+        method,
+        operation: format!("test/{from}-{to}"),
+    }
 }
 
 /// A free port outside the range of which the kernel gives ports to others. The app uses it later, and again after

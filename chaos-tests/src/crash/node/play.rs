@@ -8,7 +8,7 @@ use crate::ctl::{CommandOutput, Ctl, RolloutJson};
 use crate::wait;
 use crate::witness::ProcessId;
 use anyhow::{bail, ensure};
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use rustix::process::Signal;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use crate::cluster::APP;
 use crate::crash::cell::{CellVerdict, CrashCell};
 use crate::wait;
 use anyhow::ensure;
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 use std::fs::{self, File};
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use crate::ctl::{Ctl, PlanJson, RolloutJson, SummaryJson};
 use crate::hosts::{checks, install, settings};
 use crate::load::ExpectedOutage;
 use anyhow::{Context as _, ensure};
-use relupd::clock::monotonic;
+use relupd_sys::clock::monotonic;
 
 impl Walk<'_> {
     pub(super) async fn act(&mut self, act: Act, to: &str) -> anyhow::Result<()> {

@@ -37,7 +37,7 @@ impl Disks {
         let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(archive);
         let unpacked = Command::new("tar").arg("-xf").arg(archive).args(["-C", FOLDER, cluster]).status();
         assert!(unpacked.unwrap().success());
-        let offset = now.parse::<Timestamp>().unwrap().duration_since(relupd::clock::wall()).as_secs();
+        let offset = now.parse::<Timestamp>().unwrap().duration_since(relupd_sys::clock::wall()).as_secs();
         let clock = [
             ("LD_PRELOAD", libfaketime().to_string_lossy().into_owned()),
             ("FAKETIME", format!("{offset:+}")),

@@ -137,7 +137,7 @@ impl Core {
             }
         }
         // One version's health says nothing about the next.
-        let ran = seen.version().cloned().and_then(|runs| self.memory.last_running.replace(runs));
+        let ran = seen.revision().cloned().and_then(|runs| self.memory.last_running.replace(runs));
         let changed = ran.is_some() && ran != self.memory.last_running;
         if changed {
             self.memory.judge_afresh(now);

@@ -23,10 +23,11 @@ pub struct Distribution {
     pub certificate_lifetime: Duration,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DistributionMode {
     /// As configured by the release and its environment.
+    #[default]
     Release,
     /// Both `Release` and `Tls`, for migrating between them.
     Both,

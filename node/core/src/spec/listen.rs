@@ -1,7 +1,8 @@
 //! `[listen]`, which routes clients to an app's serving instance, and `upgrade.restart`, which depends on it.
 
 use super::parse::check_text;
-use super::{AppSpec, DriverKind, HealthCheck, Probe, ServiceKind, check, secrets_in};
+use super::template::secrets_in;
+use super::{AppSpec, DriverKind, HealthCheck, Probe, ServiceKind, check};
 use crate::slots::Slot;
 use crate::toml_reader::{NOT_NEGATIVE, Section};
 use regex::Regex;

@@ -1,13 +1,13 @@
 //! Parses an app's spec and reports all errors at once. `docs/examples/app.toml` shows the layout.
 
-use super::check::Unfit;
+use super::check::{self, Unfit};
 use super::distribution::distribution;
 use super::listen::{check_together, listen, names_port, overlap, with_port};
 use super::programs::programs;
 use super::{
     AlreadyUnhealthy, AppSpec, CheckPolicy, DEFAULT_STOP_GRACE, DriverKind, HealthCheck, HealthPolicy,
     HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan, Paths, Permanent, PreflightPolicy, Probe, Promote,
-    SOFT_CHECKS, ServiceKind, Unreachable, UpgradePolicy, check, template,
+    SOFT_CHECKS, ServiceKind, Unreachable, UpgradePolicy, template,
 };
 use crate::ids::{AppName, ReleaseName};
 use crate::toml_reader::{self, NOT_NEGATIVE, POSITIVE, Problem, Section};

@@ -1,8 +1,8 @@
 //! Programs that run as the app's user and in its environment: tasks run once per rollout, and hooks run around each
 //! stop and start.
 
+use super::check::{self, Unfit};
 use super::parse::check_text;
-use super::{Unfit, check};
 use crate::toml_reader::{POSITIVE, Section};
 use serde::{Deserialize, Serialize};
 use std::path::Path;

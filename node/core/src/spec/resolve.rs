@@ -1,13 +1,12 @@
 //! Resolves an app's spec for one node by expanding its variables. With `[listen]`, `{{app.port}}` in the environment
 //! and in health checks expands to a slot's port.
 
-use super::check::Unfit;
-use super::listen::{names_port, with_port};
+use super::check::{self, Unfit};
+use super::distribution::{DistributionMode, MODE_VARIABLE};
+use super::listen::{Listening, names_port, with_port};
+use super::programs::{Hooks, Programs, Task};
 use super::template::{Addresses, NodeVariables, TemplateError, expand, expand_with, secrets_in};
-use super::{
-    AppSpec, CheckPolicy, DistributionMode, DriverKind, HealthCheck, HealthPolicy, Hooks, HotPolicy,
-    Listening, MODE_VARIABLE, Probe, Programs, ServiceKind, Task, check,
-};
+use super::{AppSpec, CheckPolicy, DriverKind, HealthCheck, HealthPolicy, HotPolicy, Probe, ServiceKind};
 use crate::ids::{AppName, ReleaseName};
 use crate::slots::Slot;
 use crate::state::node::NodeRecord;
@@ -29,6 +28,7 @@ pub struct ResolvedSpec {
     pub user: Option<String>,
     pub arguments: Vec<String>,
     pub environment: BTreeMap<String, String>,
+    pub network: Network,
     /// How long the app may take to stop before it is killed.
     pub stop_grace: Duration,
     pub health: HealthPolicy,
@@ -40,6 +40,25 @@ pub struct ResolvedSpec {
     /// Paths in the release that the app writes to.
     pub writable: BTreeSet<String>,
     pub programs: Programs,
+}
+
+/// `[listen]` and `distribution.mode` on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Network {
+    pub listening: Option<Listening>,
+    pub distribution: DistributionMode,
+}
+
+impl Network {
+    /// Adds the variables that carry these settings to the launcher. Only for an environment that is stored or executed.
+    #[must_use]
+    pub fn encode_into(&self, mut environment: BTreeMap<String, String>) -> BTreeMap<String, String> {
+        if self.distribution != DistributionMode::Release {
+            environment.insert(MODE_VARIABLE.to_owned(), self.distribution.word().to_owned());
+        }
+        environment.extend(self.listening.iter().flat_map(Listening::variables));
+        environment
+    }
 }
 
 /// Why a spec does not work on this node.
@@ -73,10 +92,8 @@ pub fn resolve_for(slot: Slot, spec: &AppSpec, node: &NodeVariables) -> Result<R
             Ok((name.clone(), resolver.expand(&field, value, Addresses::Plain)?))
         })
         .collect::<Result<_, ResolveError>>()?;
-    if spec.distribution.mode != DistributionMode::Release {
-        environment.insert(MODE_VARIABLE.to_owned(), spec.distribution.mode.word().to_owned());
-    }
-    resolver.add_listening(&mut environment)?;
+    let network =
+        Network { listening: resolver.listening(&mut environment)?, distribution: spec.distribution.mode };
     let checks =
         spec.health.checks.iter().map(|check| resolver.check(check, slot)).collect::<Result<_, _>>()?;
     Ok(ResolvedSpec {
@@ -88,6 +105,7 @@ pub fn resolve_for(slot: Slot, spec: &AppSpec, node: &NodeVariables) -> Result<R
         user: spec.user.clone(),
         arguments: resolver.expand_all("restart.arguments", &spec.arguments)?,
         environment,
+        network,
         stop_grace: spec.stop_grace,
         health: HealthPolicy { checks, ..spec.health.clone() },
         may_leave_children: spec.upgrade.preflight.of("P4c") == CheckPolicy::Warn,
@@ -139,8 +157,12 @@ struct Resolver<'s> {
 }
 
 impl Resolver<'_> {
-    fn add_listening(&self, environment: &mut BTreeMap<String, String>) -> Result<(), ResolveError> {
-        let Some(listen) = &self.spec.listen else { return Ok(()) };
+    /// Also fills in the port of slot a in `environment`.
+    fn listening(
+        &self,
+        environment: &mut BTreeMap<String, String>,
+    ) -> Result<Option<Listening>, ResolveError> {
+        let Some(listen) = &self.spec.listen else { return Ok(None) };
         let address = self.expand("listen.address", &listen.address, Addresses::Bracketed)?;
         let address =
             check::listen_address(&address).map_err(|reason| self.invalid("listen.address", reason))?;
@@ -149,8 +171,7 @@ impl Resolver<'_> {
             of_b.insert(name.clone(), with_port(value, b));
             *value = with_port(value, a);
         }
-        environment.extend(Listening { address, by: listen.by, ports: listen.ports, of_b }.variables());
-        Ok(())
+        Ok(Some(Listening { address, by: listen.by, ports: listen.ports, of_b }))
     }
 
     fn check(&self, check: &HealthCheck, slot: Slot) -> Result<HealthCheck, ResolveError> {

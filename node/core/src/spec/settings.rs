@@ -1,7 +1,9 @@
 //! The settings in a spec: the values that a VM gets at startup, and its health checks. The rest of a spec is policy,
 //! which takes effect as soon as it is applied.
 
-use super::{AppSpec, Distribution, ServiceKind, secrets_in};
+use super::distribution::Distribution;
+use super::template::secrets_in;
+use super::{AppSpec, ServiceKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl AppSpec {

@@ -324,7 +324,7 @@ fn each_slot_has_its_own_port() {
     assert_eq!(parse(&to_toml(&spec)).expect("relupd's own output"), spec);
     let of_b = resolve_for(crate::slots::Slot::B, &spec, &node(&[])).expect("nothing is missing");
     assert_eq!(of_b.health.checks[0].probe, Probe::Tcp { address: "localhost:4002".to_owned() });
-    let listening = Listening::of(&of_b.environment).expect("it listens");
+    let listening = Listening::of(&of_b.network.encode_into(Default::default())).expect("it listens");
     assert_eq!(listening.address.to_string(), "10.0.0.7:80");
     assert_eq!([&of_b.environment["PORT"], &listening.of_b["PORT"]], ["4001", "4002"]);
 }

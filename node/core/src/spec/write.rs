@@ -1,9 +1,9 @@
 //! Writes a spec as TOML, with all defaults.
 
-use super::{
-    AppSpec, Distribution, DriverKind, HealthCheck, HealthPolicy, Hooks, Listen, Orphan, Probe, ServiceKind,
-    Task, UpgradePolicy,
-};
+use super::distribution::Distribution;
+use super::listen::Listen;
+use super::programs::{Hooks, Task};
+use super::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Orphan, Probe, ServiceKind, UpgradePolicy};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;

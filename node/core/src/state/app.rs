@@ -1,14 +1,14 @@
 //! Apps and their instances.
 
+use super::app_cluster::AppCluster;
+use super::command::Actor;
+use super::release::RevisionId;
+use super::secret::Secrets;
+use super::task::TaskOrder;
 use crate::driver::{Method, Observation};
 use crate::format::Told;
 use crate::ids::{AppName, Generation, NodeId, ReleaseVersion, RolloutId, SettingsId};
 use crate::spec::AppSpec;
-use crate::state::app_cluster::AppCluster;
-use crate::state::command::Actor;
-use crate::state::release::RevisionId;
-use crate::state::secret::Secrets;
-use crate::state::task::TaskOrder;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

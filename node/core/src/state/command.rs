@@ -1,23 +1,23 @@
 //! The commands that can be proposed. `ClusterState::apply` handles all of them and repeats every check made before the
 //! proposal, because only the check at apply time is authoritative.
 
+use super::app::{Order, Removal};
+use super::app_cluster::AppCredentials;
+use super::event::{Incident, Visit};
+use super::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, TokenRecord};
+use super::release::{ReleaseId, ReleaseRecord, RevisionId};
+use super::rollout::{
+    AbortMode, Elapsed, Failure, HaltReason, LeftOut, Notes, PlanStep, Purpose, Refusal, Stage, Stranded,
+    TriedStrategy,
+};
+use super::secret::SealedFor;
+use super::task::TaskReport;
 use crate::driver::{Check, Method, Observation, Revision, RollbackStrategy};
 use crate::format::{Format, Told};
 use crate::ids::{
     AppName, BootNonce, CommandId, Digest, Generation, NodeId, PlanId, RaftId, RolloutId, TokenId,
 };
 use crate::spec::AppSpec;
-use crate::state::app::{Order, Removal};
-use crate::state::app_cluster::AppCredentials;
-use crate::state::event::{Incident, Visit};
-use crate::state::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, TokenRecord};
-use crate::state::release::{ReleaseId, ReleaseRecord, RevisionId};
-use crate::state::rollout::{
-    AbortMode, Elapsed, Failure, HaltReason, LeftOut, Notes, PlanStep, Purpose, Refusal, Stage, Stranded,
-    TriedStrategy,
-};
-use crate::state::secret::SealedFor;
-use crate::state::task::TaskReport;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

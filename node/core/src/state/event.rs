@@ -1,13 +1,13 @@
 //! The events that `relupctl events` shows, and the causes of node failures. No decision depends on events.
 
+use super::app::Order;
+use super::command::{Actor, Report, Spent};
+use super::release::ReleaseId;
+use super::rollout::{AbortMode, HaltReason, LeftOut, Phase, Stage};
+use super::task::TaskEnd;
 use crate::driver::{Condition, Method, Observation, Revision, RollbackStrategy};
 use crate::format::{Format, Told};
 use crate::ids::{AppName, BootNonce, NodeId, ReleaseVersion, RolloutId, TokenId};
-use crate::state::app::Order;
-use crate::state::command::{Actor, Report, Spent};
-use crate::state::release::ReleaseId;
-use crate::state::rollout::{AbortMode, HaltReason, LeftOut, Phase, Stage};
-use crate::state::task::TaskEnd;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;

@@ -1,10 +1,10 @@
 //! Invariants that hold in every state. Each check is named after its invariant.
 
+use super::ClusterState;
+use super::app::{Assignment, Order};
+use super::rollout::{Phase, Rollout, Stage, Step};
 use crate::ids::RolloutId;
 use crate::spec::Permanent;
-use crate::state::ClusterState;
-use crate::state::app::{Assignment, Order};
-use crate::state::rollout::{Phase, Rollout, Stage, Step};
 use std::collections::BTreeSet;
 
 /// A broken invariant.
@@ -113,7 +113,7 @@ const fn is_not_begun(order: &Assignment, step: &Step) -> bool {
 }
 
 fn terminal_means_settled(rollout: &Rollout, found: &mut Vec<Violation>) {
-    let bad = |node: &&std::sync::Arc<crate::state::rollout::NodeProgress>| match rollout.phase {
+    let bad = |node: &&std::sync::Arc<super::rollout::NodeProgress>| match rollout.phase {
         Phase::Completed => !matches!(node.step, Step::Committed | Step::Skipped { .. }),
         Phase::Reverted { .. } => node.touched.is_some() && !node.is_back(),
         Phase::Refused { .. } => node.touched.is_some(),

@@ -1,13 +1,13 @@
 //! Reasons for rejecting a command, either when it is applied or before it enters the log.
 
+use super::app::Order;
+use super::command::{Actor, Command, Entry};
+use super::release::Need;
+use super::rollout::{Failure, Phase};
 use crate::format::{Format, Told};
 use crate::ids::{
     AppName, Digest, Generation, NodeId, PlanId, ReleaseName, ReleaseVersion, RolloutId, TokenId,
 };
-use crate::state::app::Order;
-use crate::state::command::{Actor, Command, Entry};
-use crate::state::release::Need;
-use crate::state::rollout::{Failure, Phase};
 use serde::{Deserialize, Serialize};
 
 /// The command was refused and changed nothing.

@@ -2,14 +2,14 @@
 
 pub use super::event::{Accident, Cause, Failure, Interruption};
 
+use super::app::Order;
+use super::command::Actor;
+use super::release::RevisionId;
+use super::task::TaskRun;
 use crate::driver::{Check, Measured, Method, RollbackStrategy};
 use crate::format::Told;
 use crate::ids::{AppName, BootNonce, Generation, NodeId, PlanId, ReleaseVersion, RolloutId};
 use crate::spec::AppSpec;
-use crate::state::app::Order;
-use crate::state::command::Actor;
-use crate::state::release::RevisionId;
-use crate::state::task::TaskRun;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

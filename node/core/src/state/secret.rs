@@ -3,8 +3,8 @@
 
 use super::ClusterState;
 use super::app::App;
+use super::node::NodeRecord;
 use crate::ids::{AppName, NodeId, RaftId, SettingsId};
-use crate::state::node::NodeRecord;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,8 @@
 //! Text for events, failures and observations.
 
-use super::{Names, halt_reason, left_out, whole_seconds};
-use crate::driver::{Condition, Observation, RollbackStrategy, Running};
+use super::rollout::{halt_reason, left_out};
+use super::{Names, whole_seconds};
+use crate::driver::{Condition, Observation, Revision, RollbackStrategy, Running};
 use crate::format::Told;
 use crate::slots::{OldInstance, Role};
 use crate::state::app::Order;
@@ -9,7 +10,7 @@ use crate::state::command::{Actor, Spent};
 use crate::state::event::{Answer, Ending, Event, Happened, Incident, Visit};
 use crate::state::rollout::{AbortMode, Cause, Failure, Interruption, Stage};
 use crate::state::task::TaskEnd;
-use std::fmt::{self, Display};
+use std::fmt::{self};
 
 /// The text of an event. Its app, node and rollout are displayed separately.
 #[must_use]
@@ -249,7 +250,7 @@ pub(super) fn cause(cause: &Cause) -> String {
 
 /// Describes an observation. Agents also store this text in check results and in failed rollback attempts.
 #[must_use]
-pub fn seen<V: Display>(seen: &Observation<V>) -> String {
+pub fn seen(seen: &Observation) -> String {
     let running = match &seen.running {
         Running::Down => "nothing is running".to_owned(),
         Running::Up { version, boot_nonce } => format!("{version} is running (boot nonce {boot_nonce})"),
@@ -272,7 +273,7 @@ pub fn old_instance(old_instance: &OldInstance) -> String {
     }
 }
 
-fn version<V: Display>(version: Option<&V>) -> String {
+fn version(version: Option<&Revision>) -> String {
     version.map_or_else(|| "nothing".to_owned(), ToString::to_string)
 }
 

@@ -1,6 +1,7 @@
 //! Error messages for rejected commands, with their remedies.
 
-use super::{Ids, Names, failure, list};
+use super::event::failure;
+use super::{Ids, Names, list};
 use crate::state::rejection::{BadToken, Rejection, RolloutAction, SpecLock, Superseded};
 use crate::state::release::Need;
 use crate::state::rollout::Phase;

@@ -1,6 +1,7 @@
 //! Text about rollouts: what they wait for, why they halt, are refused or need an operator, and the remedies.
 
-use super::{Names, actor, failure, list, whole_seconds};
+use super::event::{actor, failure};
+use super::{Names, list, whole_seconds};
 use crate::format::Told;
 use crate::rollout::Waiting;
 use crate::state::app::Order;

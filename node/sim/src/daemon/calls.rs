@@ -4,11 +4,11 @@
 
 use super::{DaemonOutput, SimMember};
 use bytes::Bytes;
-use relupd::clock::Monotonic;
-use relupd::consensus::MembershipChange;
-use relupd::consensus::stepped::{AttemptResult, PendingRead, ProposalAttempt};
 use relupd_core::ids::{AppName, CommandId, RaftId};
 use relupd_core::state::Outcome;
+use relupd_raft::MembershipChange;
+use relupd_raft::stepped::{AttemptResult, PendingRead, ProposalAttempt};
+use relupd_sys::clock::Monotonic;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -9,10 +9,10 @@ use crate::host::SimulatedApp;
 use crate::random::Random;
 use crate::trace::{Trace, WallTimes};
 use relupd::agent::ledger_file;
-use relupd::clock::Monotonic;
 use relupd_core::agent::ledger::LedgerEntry;
 use relupd_core::ids::{AppName, CommandId, Digest, NodeId};
 use relupd_core::state::command::{Actor, Command, Entry};
+use relupd_sys::clock::Monotonic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

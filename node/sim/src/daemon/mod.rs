@@ -24,16 +24,16 @@ use context::{Context, LastContact, NodeFiles};
 use peers::PeerAccess;
 use raft::eraftpb::Message;
 use relupd::agent::ledger_file;
-use relupd::clock::Monotonic;
 use relupd::cluster::contact_interval;
-use relupd::consensus::Storage;
-use relupd::consensus::stepped::SteppedMember;
-use relupd::consensus::voters::VoterSettings;
-use relupd::transport::join::KnownPeer;
 use relupd_core::format::Format;
 use relupd_core::ids::{AppName, CommandId, NodeId, RaftId};
 use relupd_core::state::command::{Actor, Command};
 use relupd_core::state::{ClusterState, Outcome};
+use relupd_net::transport::join::KnownPeer;
+use relupd_raft::Storage;
+use relupd_raft::stepped::SteppedMember;
+use relupd_raft::voters::VoterSettings;
+use relupd_sys::clock::Monotonic;
 use rounds::{ReconcilerLoop, VoterLoop};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -193,7 +193,7 @@ impl Daemon {
         self.member.view()
     }
 
-    pub fn status(&self) -> relupd::consensus::MemberStatus {
+    pub fn status(&self) -> relupd_raft::MemberStatus {
         self.member.status()
     }
 

@@ -2,14 +2,14 @@
 //! revocations, derived from the state that it has applied.
 
 use super::Daemon;
-use relupd::consensus::quic::PeerAddress;
 use relupd::daemon::addresses::PeerAddresses;
 use relupd::daemon::upkeep::revocations;
-use relupd::identity::{PeerIdentity, Revocations};
-use relupd::transport::check_peer;
-use relupd::transport::join::KnownPeer;
 use relupd_core::ids::{NodeId, RaftId};
 use relupd_core::state::ClusterState;
+use relupd_net::identity::{PeerIdentity, Revocations};
+use relupd_net::transport::check_peer;
+use relupd_net::transport::join::KnownPeer;
+use relupd_raft::quic::PeerAddress;
 use std::net::SocketAddr;
 use std::sync::Arc;
 

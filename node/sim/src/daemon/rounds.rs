@@ -6,14 +6,14 @@ use super::calls::{CallId, CallResult, Caller};
 use super::context::{Context, PROPOSE_TIMEOUT};
 use super::{Daemon, DaemonDied, DaemonOutput, HostAccess, SentMessage, contact_due};
 use crate::host::HostEvent;
-use relupd::clock::Monotonic;
 use relupd::cluster::{raft_members, silence};
-use relupd::consensus::voter_keeper::{VoterAction, VoterKeeper};
-use relupd::consensus::voters::VoterSettings;
 use relupd_core::ids::AppName;
 use relupd_core::rollout::reconciler::{self, Reconciler};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Actor;
+use relupd_raft::voter_keeper::{VoterAction, VoterKeeper};
+use relupd_raft::voters::VoterSettings;
+use relupd_sys::clock::Monotonic;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ impl Daemon {
 
     fn run_until_idle(&mut self, now: Duration, access: &mut HostAccess<'_>) -> Result<(), DaemonDied> {
         let local = self.monotonic(access.clock, now);
-        let died = |error: relupd::consensus::MemberError| DaemonDied(format!("{error}"));
+        let died = |error: relupd_raft::MemberError| DaemonDied(format!("{error}"));
         if local >= self.next_tick {
             // Like the real daemon: after a pause it makes up for one tick, not for all of them.
             self.next_tick = local + self.settings.options.tick;

@@ -3,12 +3,12 @@
 use super::DaemonOutput;
 use super::calls::{CallId, CallResult, Caller};
 use super::context::Context;
-use relupd::clock::Monotonic;
 use relupd_core::agent::task::{TaskStep, Trace, is_wanted, next, order};
 use relupd_core::ids::{AppName, CommandId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
 use relupd_core::state::task::{Printed, TaskEnd, TaskReport};
+use relupd_sys::clock::Monotonic;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

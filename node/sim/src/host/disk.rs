@@ -4,10 +4,10 @@
 
 use super::state::HostState;
 use super::{ChangeCause, ChangedVersion, OperationId, VersionChange};
-use relupd::driver::erlang::simulated::Files;
-use relupd::driver::revisions::Pointers;
 use relupd_core::driver::Revision;
 use relupd_core::ids::{Digest, ReleaseName, ReleaseVersion, SettingsId};
+use relupd_host::settings::pointers::Pointers;
+use relupd_otp::simulated::Files;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;

@@ -3,7 +3,7 @@
 use super::disk::FileContent;
 use super::state::ProcessState;
 use super::{ChangeCause, ServiceManager, SimulatedApp};
-use relupd::driver::Liveness;
+use relupd_core::driver::Liveness;
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::slots::Slots;
 use std::io;

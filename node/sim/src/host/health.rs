@@ -5,11 +5,11 @@ use super::SimulatedApp;
 use super::release::HealthBehaviour;
 use super::settings::SettingsBehaviour;
 use super::state::HostState;
-use relupd::clock::Monotonic;
-use relupd::driver::Liveness;
 use relupd::health::Health;
+use relupd_core::driver::Liveness;
 use relupd_core::health::{CheckFailure, Judge, Round, Verdict};
 use relupd_core::spec::HealthPolicy;
+use relupd_sys::clock::Monotonic;
 use std::time::Duration;
 
 impl SimulatedApp {

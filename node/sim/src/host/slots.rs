@@ -3,8 +3,7 @@
 
 use super::state::{HostState, ProcessState};
 use super::{ChangeCause, OperationId};
-use relupd::driver::Liveness;
-use relupd_core::driver::Revision;
+use relupd_core::driver::{Liveness, Revision};
 use relupd_core::slots::{OldInstance, Role};
 use std::time::Duration;
 

@@ -5,9 +5,9 @@
 use super::{Violation, broken};
 use crate::disk::Persisted;
 use raft::eraftpb::{Message, MessageType};
-use relupd::identity::PeerIdentity;
 use relupd_core::ids::{CommandId, Digest, NodeId};
 use relupd_core::state::{ClusterState, Outcome};
+use relupd_net::identity::PeerIdentity;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, PartialEq)]

@@ -8,12 +8,12 @@ use crate::host::HostFault;
 use crate::intervention::{CertificateFlaw, Intervention, OperatorOrder};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
-use relupd::consensus::{Disk as _, Owner, Storage};
-use relupd::identity::PeerIdentity;
-use relupd::transport::join::KnownPeer;
 use relupd_core::format::Format;
 use relupd_core::ids::{ClusterId, NodeId, RaftId};
 use relupd_core::state::node::NodeRecord;
+use relupd_net::identity::PeerIdentity;
+use relupd_net::transport::join::KnownPeer;
+use relupd_raft::{Disk as _, Owner, Storage};
 use std::time::Duration;
 
 impl World {

@@ -3,15 +3,13 @@
 
 mod rollouts;
 
-use crate::agent::{self, AgentContext, ContextError, OpenedApp};
-use crate::clock::{Monotonic, monotonic};
-use crate::driver::fake::{FakeHost, FakeStep};
-use crate::driver::{
-    DriverError, Liveness, ReleaseDriver, RevisionDriver, SettingsSource, StagedRelease, StartSettings, Taken,
-};
+use super::context::{AgentContext, OpenedApp};
+use crate::agent;
 use crate::health::{Health, Verdict};
 use async_trait::async_trait;
 use jiff::Timestamp;
+use relupd_core::agent::ContextError;
+use relupd_core::driver::{DriverError, Liveness};
 use relupd_core::ids::{CommandId, NodeId, ReleaseVersion, RolloutId, SettingsId};
 use relupd_core::rollout::plan::{self, Goal};
 use relupd_core::rollout::{View, step};
@@ -21,6 +19,11 @@ use relupd_core::state::command::{Actor, Applied, Command, Entry};
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout::{Elapsed, Phase, Rollout};
 use relupd_core::state::{ClusterState, Outcome};
+use relupd_host::driver::Backend as _;
+use relupd_host::driver::backend::{SettingsSource, StagedRelease};
+use relupd_host::driver::fake::{FakeHost, FakeStep};
+use relupd_host::settings::start::{StartSettings, Taken};
+use relupd_sys::clock::{Monotonic, monotonic};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -312,7 +315,15 @@ impl SettingsSource for Shared {
     fn start_settings(&self, id: SettingsId) -> Result<Option<StartSettings>, DriverError> {
         let host = Taken { since: Timestamp::UNIX_EPOCH, is_first: true };
         let (environment, secrets) = (BTreeMap::new(), BTreeMap::new());
-        Ok(Some(StartSettings { id, environment, secrets, arguments: Vec::new(), user: None, host }))
+        Ok(Some(StartSettings {
+            id,
+            environment,
+            secrets,
+            arguments: Vec::new(),
+            user: None,
+            host,
+            network: Default::default(),
+        }))
     }
 
     fn runs_with(&self, _settings: SettingsId) {}
@@ -364,7 +375,7 @@ impl AgentContext for FakeContext {
         let (sender, health) = watch::channel(Health::UNKNOWN);
         tokio::spawn(probe(self.node, self.host.clone(), Arc::clone(&self.shared), sender));
         let settings = Arc::clone(&self.shared) as Arc<dyn SettingsSource>;
-        let driver = Arc::new(RevisionDriver::new(self.host.driver(), settings));
+        let driver = Arc::new(self.host.driver().into_driver(settings));
         Ok(OpenedApp { driver, health, differs: watch::channel(BTreeSet::new()).1 })
     }
 
@@ -379,7 +390,7 @@ impl AgentContext for FakeContext {
 
 /// Reports whatever runs as healthy, unless the test has made it sick.
 async fn probe(node: NodeId, host: FakeHost, shared: Arc<Shared>, sender: watch::Sender<Health>) {
-    let liveness = host.driver().liveness();
+    let liveness = host.liveness();
     let mut since: Option<(Liveness, Monotonic)> = None;
     while !sender.is_closed() {
         let slots = liveness.borrow().clone();

@@ -2,11 +2,11 @@
 //! worst moments: between the ledger and the effect, or between the effect and its report.
 
 use super::{Cluster, spec};
-use crate::driver::fake::{FakeStep, Fault};
-use crate::driver::{CheckResult, RollbackStrategy};
+use relupd_core::driver::{CheckResult, RollbackStrategy};
 use relupd_core::samples::{app, node};
 use relupd_core::spec::{MethodPolicy, Orphan};
 use relupd_core::state::rollout::{Failure, HaltReason, Phase, Stage, Step};
+use relupd_host::driver::fake::{FakeStep, Fault};
 use std::time::Duration;
 
 const NEW: (Option<String>, Option<String>) = (None, None);
@@ -208,7 +208,7 @@ async fn a_dead_app_is_started_again_and_a_stopped_one_stays_down() {
     cluster.host(1).until_running("0.1.0").await;
     cluster.apply(Command::SetRunning { app: app(), running: false }).await;
     let mut liveness = cluster.host(1).liveness();
-    liveness.wait_for(|slots| *slots == crate::driver::Liveness::Down).await.unwrap();
+    liveness.wait_for(|slots| *slots == relupd_core::driver::Liveness::Down).await.unwrap();
     cluster
         .until("seen down", |state| {
             let instance = &state.apps[&app()].instances[&node(1)];

@@ -5,11 +5,8 @@ use crate::api::control::ControlError;
 use crate::api::error::{costs_quorum, invalid, refused};
 use crate::api::view::cluster::StatusInput;
 use crate::api::{resolve, view};
-use crate::clock::wall;
-use crate::cluster::{CertificateSigner, unix_ms};
-use crate::identity::{
-    JoinToken, OperatorName, TokenSecret, api_server_name, certificate_digest, pem, random,
-};
+use crate::cluster::signer::CertificateSigner;
+use crate::cluster::unix_ms;
 use jiff::{SignedDuration, Timestamp};
 use relupd_core::chain;
 use relupd_core::format::Format;
@@ -17,7 +14,11 @@ use relupd_core::ids::TokenId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Actor, Command};
 use relupd_core::state::node::{NodeRecord, OperatorRecord, Role};
+use relupd_net::identity::{
+    JoinToken, OperatorName, TokenSecret, api_server_name, certificate_digest, pem, random,
+};
 use relupd_proto::api::v1;
+use relupd_sys::clock::wall;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};

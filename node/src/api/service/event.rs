@@ -2,8 +2,7 @@
 
 use crate::api::context::{Answers, ApiContext, Follower, peer};
 use crate::api::error::invalid;
-use crate::api::resolve;
-use crate::api::view;
+use crate::api::{resolve, view};
 use jiff::Timestamp;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;

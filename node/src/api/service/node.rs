@@ -3,10 +3,8 @@
 use crate::api::context::ApiContext;
 use crate::api::control::{ControlError, MemberHandles};
 use crate::api::error::{costs_quorum, invalid};
-use crate::api::resolve;
-use crate::api::view;
 use crate::api::view::node::UpgradeReports;
-use crate::clock::wall;
+use crate::api::{resolve, view};
 use crate::config::{NODE_NAMES, is_node_name};
 use crate::preflight::NoAnswer;
 use crate::upgrade::PackageOrder;
@@ -18,6 +16,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::{Drain, NodeRecord, Role};
 use relupd_proto::api::v1;
+use relupd_sys::clock::wall;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 

@@ -3,7 +3,7 @@
 use crate::api::context::{ApiContext, peer};
 use crate::api::error::{invalid, unavailable};
 use crate::api::{resolve, view};
-use crate::releases::MadeRelup;
+use crate::releases::relup::MadeRelup;
 use bytes::{Bytes, BytesMut};
 use relupd_core::ids::Digest;
 use relupd_core::state::command::{Actor, Command};

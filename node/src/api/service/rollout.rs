@@ -3,8 +3,6 @@
 use crate::api::context::{Answers, ApiContext, Follower, peer};
 use crate::api::error::{internal, invalid, not_found};
 use crate::api::{resolve, view};
-use crate::clock::monotonic;
-use crate::membership::{GossipView, PeerLiveness};
 use relupd_core::ids::{NodeId, RolloutId};
 use relupd_core::rollout::{View, Waiting, step};
 use relupd_core::state::ClusterState;
@@ -13,7 +11,9 @@ use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::rollout::AbortMode;
 use relupd_core::state::task::TaskEnd;
+use relupd_net::membership::{GossipView, PeerLiveness};
 use relupd_proto::api::v1;
+use relupd_sys::clock::monotonic;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

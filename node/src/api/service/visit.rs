@@ -1,10 +1,9 @@
 //! Authorizes and records sessions that run code in an app's VM.
 
 use super::inquiries::nodes_of;
-use crate::api::context::{ApiContext, Denied, Peer};
-use crate::api::error::refused;
+use crate::api::context::{ApiContext, Peer};
+use crate::api::error::{Denied, refused};
 use crate::api::{resolve, view};
-use crate::clock::monotonic;
 use crate::inquiry::Inquiry;
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId};
@@ -12,6 +11,7 @@ use relupd_core::state::command::{Actor, Command};
 use relupd_core::state::event::Visit;
 use relupd_core::state::node::Role;
 use relupd_proto::peer::v1::Nothing;
+use relupd_sys::clock::monotonic;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};

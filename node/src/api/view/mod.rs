@@ -10,15 +10,15 @@ pub(crate) mod rollout;
 pub(crate) mod secrets;
 pub(crate) mod settings;
 
-use crate::clock::Monotonic;
-use crate::consensus::MemberStatus;
-use crate::membership::{GossipPeer, GossipView, PeerLiveness};
 use jiff::{SignedDuration, Timestamp};
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::words::Names as _;
+use relupd_net::membership::{GossipPeer, GossipView, PeerLiveness};
 use relupd_proto::api::v1;
+use relupd_raft::MemberStatus;
+use relupd_sys::clock::Monotonic;
 use std::sync::Arc;
 use std::time::SystemTime;
 

@@ -2,19 +2,17 @@
 
 use super::quorum::{can_hand_over, has_successor};
 use super::{Observed, node_name, optional, settings, time};
-use crate::driver::Condition;
-use crate::membership::{GossipPeer, PeerLiveness};
 use crate::preflight::NoAnswer;
 use crate::upgrade::{DaemonReport, InstallPhase, Progress};
-use relupd_core::driver::{Observation, Revision, Running};
+use relupd_core::driver::{Condition, Observation, Revision, Running};
 use relupd_core::format::Told;
 use relupd_core::ids::{AppName, NodeId};
-use relupd_core::spec::BEFORE_STOP_FAILED;
-use relupd_core::spec::to_toml;
+use relupd_core::spec::{BEFORE_STOP_FAILED, to_toml};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Assignment, Instance, Order};
 use relupd_core::state::event::{Happened, Incident};
 use relupd_core::state::node::{Drain, NodeRecord};
+use relupd_net::membership::{GossipPeer, PeerLiveness};
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Releases (records, contents and diffs) and quarantines.
 
 use super::{optional, time};
-use crate::releases::MissingAppup;
+use crate::releases::relup::MissingAppup;
 use relupd_core::ids::{Digest, ReleaseName};
 use relupd_core::state::release::ReleaseRecord;
 use relupd_core::state::{ClusterState, Quarantine};

@@ -1,11 +1,8 @@
 //! Plans and rollouts.
 
 use super::{node_name, node_names, optional, optional_node_name, settings, time};
-use crate::driver::{
-    Check, CheckResult, Measured, Method, Outlook, PlannedCheck, RollbackStrategy, log_of_task,
-};
 use crate::preflight::{PreflightAnswer, expected_method};
-use crate::service::home;
+use relupd_core::driver::{Check, CheckResult, Measured, Method, Outlook, PlannedCheck, RollbackStrategy};
 use relupd_core::ids::{NodeId, ReleaseVersion, RolloutId};
 use relupd_core::rollout::method::rollback;
 use relupd_core::rollout::plan::drained;
@@ -18,6 +15,8 @@ use relupd_core::state::rollout::{
 };
 use relupd_core::state::task::{TaskEnd, TaskRun};
 use relupd_core::words;
+use relupd_host::launcher::task::log_of_task;
+use relupd_host::service::home;
 use relupd_proto::api::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

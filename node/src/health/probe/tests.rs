@@ -1,5 +1,5 @@
 use super::*;
-use crate::service::programs::Surroundings;
+use relupd_host::service::programs::Surroundings;
 use std::os::unix::fs::PermissionsExt as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket};

@@ -1,9 +1,8 @@
 //! Checks the health of this host's daemon through its local socket.
 
-use super::DaemonProbe;
-use crate::clock::{Monotonic, monotonic};
 use relupd_proto::api::v1::GetStatusRequest;
 use relupd_proto::api::v1::cluster_service_client::ClusterServiceClient;
+use relupd_sys::clock::{Monotonic, monotonic};
 use std::path::PathBuf;
 use std::time::Duration;
 use tonic::transport::Endpoint;
@@ -121,6 +120,14 @@ impl Trial {
 fn block_on<T>(work: impl Future<Output = Result<T, DaemonProblem>>) -> Result<T, DaemonProblem> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| DaemonProblem::Client(error.to_string()))?.block_on(work)
+}
+
+/// Checks the health of this host's daemon.
+pub(crate) trait DaemonProbe {
+    /// Checks that the daemon is running and has a quorum.
+    fn check_health(&self) -> Result<(), DaemonProblem>;
+    /// Waits until a daemon of this version has stayed healthy for a while. On timeout, returns the last problem.
+    fn wait_until_proved(&self, version: &str) -> Result<(), DaemonProblem>;
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! Runs dpkg as an administrator would, but with a fixed environment.
 
-use super::PackageManager;
 use relupd_release::package::NAME;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -203,6 +202,17 @@ fn remove(tree: &Path) -> io::Result<()> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
+}
+
+pub(crate) trait PackageManager {
+    /// The installed version.
+    fn installed(&self) -> Result<String, DpkgError>;
+    /// This host's Debian architecture.
+    fn architecture(&self) -> Result<String, DpkgError>;
+    /// Builds a package from the installed files.
+    fn keep(&self, to: &Path) -> Result<(), DpkgError>;
+    /// Installs a package. Its scripts restart the daemon.
+    fn install(&self, package: &Path) -> Result<(), DpkgError>;
 }
 
 #[cfg(test)]

@@ -4,13 +4,15 @@ use super::daemon::{MemoryCluster, Parts, authority, plan, refusal, status};
 use super::world::{World, spec};
 use jiff::Timestamp;
 use relupd::api::serve_tls;
-use relupd::clock::wall;
-use relupd::identity::{CertificateAuthority, PrivateKey, Revocations, Serial, api_server_name, pem, random};
-use relupd::transport::{Credentials, api_server_config};
 use relupd_core::ids::ClusterId;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::{Certificate, OperatorRecord, Role};
+use relupd_net::identity::{
+    CertificateAuthority, PrivateKey, Revocations, Serial, api_server_name, pem, random,
+};
+use relupd_net::transport::{Credentials, api_server_config};
 use relupd_proto::api::v1;
+use relupd_sys::clock::wall;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tempfile::TempDir;

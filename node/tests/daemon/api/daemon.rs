@@ -6,28 +6,30 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use relupd::api::control::{ControlError, ControlPlane, MemberHandles};
 use relupd::api::{bind_unix, serve_unix};
-use relupd::cluster::{CertificateSigner, Cluster, Consensus, SecretKeeper};
+use relupd::cluster::signer::CertificateSigner;
+use relupd::cluster::{Cluster, Consensus, SecretKeeper};
 use relupd::config::{self, Overrides};
-use relupd::consensus::{
-    Leadership, MemberStatus, ProposeError, RaftMembership, RaftRole, ReadError, TransferError,
-};
-use relupd::driver::{CheckResult, Outlook, PlannedCheck};
 use relupd::history::EventHistory;
-use relupd::identity::{CertificateAuthority, NodeIdentity, Serial, pem, random};
 use relupd::inquiry::{AppHost, HostError, Inquiries, Inquiry};
-use relupd::membership::{GossipPeer, GossipView, PeerList, PeerLiveness};
-use relupd::peers::Peers;
 use relupd::preflight::{NoAnswer, PreflightAnswer, PreflightPeers, PreflightQuestion};
 use relupd::releases::NodeReleases;
-use relupd::service::systemd::SystemBus;
 use relupd::telemetry::Metrics;
-use relupd::upgrade::{UpgradeClient, Upgrades};
+use relupd::upgrade::Upgrades;
+use relupd::upgrade::peers::UpgradeClient;
+use relupd_core::driver::{CheckResult, Outlook, PlannedCheck};
 use relupd_core::format::Format;
 use relupd_core::ids::{AppName, ClusterId, NodeId, RaftId, RolloutId};
 use relupd_core::state::command::{Actor, Command, Entry};
 use relupd_core::state::{ClusterState, Outcome};
+use relupd_host::service::systemd::SystemBus;
+use relupd_net::identity::{CertificateAuthority, NodeIdentity, Serial, pem, random};
+use relupd_net::membership::{GossipPeer, GossipView, PeerList, PeerLiveness};
+use relupd_net::peers::Peers;
 use relupd_proto::api::v1;
 use relupd_proto::peer::v1::AppAnswer;
+use relupd_raft::{
+    Leadership, MemberStatus, ProposeError, RaftMembership, RaftRole, ReadError, TransferError,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -207,7 +209,7 @@ pub(crate) struct Parts {
 }
 
 pub(crate) fn authority(cluster: ClusterId) -> CertificateAuthority {
-    CertificateAuthority::create(cluster, Serial::from_random(random()), relupd::clock::wall()).unwrap()
+    CertificateAuthority::create(cluster, Serial::from_random(random()), relupd_sys::clock::wall()).unwrap()
 }
 
 impl Parts {

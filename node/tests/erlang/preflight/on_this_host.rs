@@ -2,8 +2,10 @@
 
 use super::{has_remedy, reason_of, verdict};
 use crate::support::{Host, transition};
-use relupd::driver::{AppUser, CheckResult, Method, Outlook, PlannedTransition, ReleaseDriver, Transition};
+use relupd_core::driver::{CheckResult, Method, Outlook, Transition};
 use relupd_core::ids::Digest;
+use relupd_host::driver::backend::{PlannedTransition, Preflight as _, ReleaseStore as _};
+use relupd_host::driver::start::AppUser;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};

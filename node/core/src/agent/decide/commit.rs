@@ -1,10 +1,8 @@
 //! Once the commit is decided, the node makes `to` permanent and never gives up. If it is running something else, it
 //! reinstalls `to` in its turn. It reports only failed health checks and crashes; the leader decides what happens next.
 
-use super::{
-    Action, Attempt, Effect, Input, Ordered, STARTS, WaitingFor, is_hung, known, overlap, repairable, up,
-    wait,
-};
+use super::{Input, Ordered, STARTS, is_hung, known, overlap, repairable, up, wait};
+use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::agent::ledger::{Trial, TrialProgress};
 use crate::driver::{Condition, Method, Observation, Running};
 use crate::format::Told;

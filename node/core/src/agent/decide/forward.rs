@@ -1,10 +1,8 @@
 //! Handles orders to prepare, upgrade and drain: installs, verifies and bakes a release, then monitors the trial until
 //! the next order. A crashed VM is reported immediately, and an installation never starts twice.
 
-use super::{
-    Action, Attempt, Effect, Input, Ordered, STARTS, WaitingFor, announce, announcement, known, overlap,
-    repairable, up, wait,
-};
+use super::{Input, Ordered, STARTS, announce, announcement, known, overlap, repairable, up, wait};
+use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::agent::ledger::{Trial, TrialProgress};
 use crate::clock::Monotonic;
 use crate::driver::{Check, CheckResult, Condition, Liveness, Method, Observation, Purge, Running};

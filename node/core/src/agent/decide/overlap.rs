@@ -1,7 +1,8 @@
 //! Takes a host from two instances to one. Traffic switches to the current instance once it is healthy, and only then
 //! is the other one drained and stopped. Every step follows from the observation, so an agent can resume at any point.
 
-use super::{Action, Attempt, Effect, Input, Ordered, WaitingFor, announce, is_hung, known, up, wait};
+use super::{Input, Ordered, announce, is_hung, known, up, wait};
+use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::clock::Monotonic;
 use crate::driver::Running;
 use crate::health::Verdict;

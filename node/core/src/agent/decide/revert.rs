@@ -11,8 +11,8 @@
 //! moved forward again.
 
 use super::overlap::{self, Rollback};
-use super::{Action, Attempt, Effect, Input, Ordered, WaitingFor, is_hung, known, up, wait};
-use crate::agent::action::Authority;
+use super::{Input, Ordered, is_hung, known, up, wait};
+use crate::agent::action::{Action, Attempt, Authority, Effect, WaitingFor};
 use crate::agent::ledger::{RollbackProgress, TrialProgress};
 use crate::clock::Monotonic;
 use crate::driver::{Condition, Method, Observation, Revision, RollbackStrategy, Running, Transition};

@@ -56,7 +56,7 @@ impl ClusterState {
                 if self.format.has(Change::Revisions) {
                     // An earlier app, with this name or another, may have left its settings on the nodes.
                     let seen =
-                        app.instances.values().filter_map(|instance| instance.observed.as_ref()?.version());
+                        app.instances.values().filter_map(|instance| instance.observed.as_ref()?.revision());
                     for settings in seen.map(|revision| revision.settings).collect::<Vec<_>>() {
                         app.settings.entry(settings).or_insert_with(|| Arc::new(app.spec.clone()));
                     }

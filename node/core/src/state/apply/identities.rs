@@ -86,7 +86,7 @@ impl ClusterState {
 fn uses_tls(app: &App) -> bool {
     app.instances.values().any(|instance| {
         let runs =
-            instance.observed.as_ref().and_then(|seen| seen.version()).map(|revision| revision.settings);
+            instance.observed.as_ref().and_then(|seen| seen.revision()).map(|revision| revision.settings);
         let settings = instance.settled.iter().map(|revision| revision.settings).chain(runs);
         settings.filter_map(|id| app.settings.get(&id)).any(|spec| spec.distribution.mode.has_tls())
     })

@@ -15,11 +15,11 @@ mod secrets;
 mod settings;
 mod tasks;
 
+use super::command::{Actor, Applied, Command, Entry};
+use super::event::{Event, Happened};
+use super::{ClusterState, Outcome};
 use crate::format::{Change, Told};
 use crate::ids::{AppName, CommandId, NodeId, RolloutId};
-use crate::state::command::{Actor, Applied, Command, Entry};
-use crate::state::event::{Event, Happened};
-use crate::state::{ClusterState, Outcome};
 use jiff::Timestamp;
 use std::sync::Arc;
 

@@ -145,6 +145,6 @@ impl App {
 fn settings_of(instance: &Instance) -> Vec<SettingsId> {
     let ordered = instance.assignment.iter().flat_map(|order| order.from.iter().chain([&order.to]));
     let revisions = instance.settled.iter().chain(&instance.catch_up_failed).chain(ordered);
-    let observed = instance.observed.iter().flat_map(|seen| seen.permanent.iter().chain(seen.version()));
+    let observed = instance.observed.iter().flat_map(|seen| seen.permanent.iter().chain(seen.revision()));
     revisions.map(|revision| revision.settings).chain(observed.map(|revision| revision.settings)).collect()
 }

@@ -8,19 +8,18 @@ use super::context::Context;
 use crate::host::{HealthMonitor, HostEvent, SimulatedApp};
 use crate::promises::{an_effect_does_not_outlast_a_newer_order, an_effect_has_half_a_minute_to_end};
 use relupd::agent::ledger_file;
-use relupd::clock::Monotonic;
-use relupd::driver::Liveness;
 use relupd::health::Health;
 use relupd_core::agent::ContextError;
 use relupd_core::agent::core::{Core, Snapshot};
 use relupd_core::agent::ledger::LedgerEntry;
 use relupd_core::agent::outcome::Ended;
 use relupd_core::agent::work::{NextTask, TaskResult, Work};
-use relupd_core::driver::Revision;
+use relupd_core::driver::{Liveness, Revision};
 use relupd_core::ids::{AppName, Generation, NodeId};
 use relupd_core::spec::{AppSpec, HealthPolicy};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Instance};
+use relupd_sys::clock::Monotonic;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,7 +131,7 @@ impl Agent {
                     let ended = tasks::ended(&action, result);
                     let state = context.member.view();
                     if let Ended::Observed(Ok(seen)) = &ended
-                        && let (Some(runs), Some(app)) = (seen.version(), state.apps.get(&self.app))
+                        && let (Some(runs), Some(app)) = (seen.revision(), state.apps.get(&self.app))
                     {
                         self.judge_by(health_of(app, Some(runs)), context);
                     }
@@ -290,7 +289,7 @@ impl Agent {
 
 /// What the node ran when it last told the cluster, else what it was settled on.
 fn last_seen(instance: &Instance) -> Option<Revision> {
-    let observed = instance.observed.as_ref().and_then(|seen| seen.version().cloned());
+    let observed = instance.observed.as_ref().and_then(|seen| seen.revision().cloned());
     observed.or_else(|| instance.settled.as_ref().map(|settled| settled.revision()))
 }
 

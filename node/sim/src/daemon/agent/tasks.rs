@@ -1,24 +1,24 @@
 //! Carries out an agent's tasks on a simulated host, and passes to the promises what an effect or a report
 //! rests on.
 
-use super::super::DaemonOutput;
-use super::super::calls::{CallId, Caller};
-use super::super::context::Context;
 use super::Agent;
+use crate::daemon::DaemonOutput;
+use crate::daemon::calls::{CallId, Caller};
+use crate::daemon::context::Context;
 use crate::host::{Operation, OperationId, OperationResult};
 use crate::promises;
 use relupd::agent::ledger_file;
-use relupd::clock::Monotonic;
-use relupd::driver::Drained;
 use relupd_core::agent::ContextError;
 use relupd_core::agent::action::{Action, Attempt, Authority, Effect};
 use relupd_core::agent::ledger::LedgerEntry;
 use relupd_core::agent::outcome::{Ended, PlaceError};
 use relupd_core::agent::work::{Task, TaskResult};
+use relupd_core::driver::Drained;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Command, Report};
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout::Stage;
+use relupd_sys::clock::Monotonic;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -2,20 +2,20 @@
 //! `roll_back.rs` of the Erlang driver. RELEASES and pointers are written in an order in which every
 //! interruption shows as torn pointers.
 
-use super::super::ChangeCause;
-use super::super::disk::{Disk, FileContent, RegisteredVersions};
-use super::super::state::ProcessState;
 use super::{DRAIN, Driver, down_operation, failed, found, refused, until};
-use relupd::driver::{
+use crate::host::ChangeCause;
+use crate::host::disk::{Disk, FileContent, RegisteredVersions};
+use crate::host::state::ProcessState;
+use relupd_core::agent::action::RootFate;
+use relupd_core::driver::{
     Condition, Drained, DriverError, Method, Observation, Purge, RollbackStrategy, Transition,
 };
-use relupd_core::agent::action::RootFate;
 use relupd_core::ids::ReleaseVersion;
 
 impl Driver {
     pub(super) async fn drain(&self, transition: &Transition, purge: Purge) -> Result<Drained, DriverError> {
         const WHAT: &str = "drain old code";
-        let Some(before) = self.connected_slot() else { return Err(DriverError::VmGone { what: WHAT }) };
+        let Some(before) = self.connected_vm() else { return Err(DriverError::VmGone { what: WHAT }) };
         if transition.method == Method::Hot {
             // RELEASES names the modules that may run old code.
             self.registered_versions(WHAT)?;
@@ -40,7 +40,7 @@ impl Driver {
             until(&self.state, lingers, |state| state.linked_vm().is_none().then_some(())).await;
         }
         // The drained VM may have been replaced by another one.
-        if self.connected_slot().as_ref() == Some(&before) {
+        if self.connected_vm().as_ref() == Some(&before) {
             Ok(Drained::Clear(before))
         } else {
             Err(DriverError::VmGone { what: WHAT })
@@ -125,7 +125,7 @@ impl Driver {
         let observed = self.observation().await?;
         let whole = matches!(observed.condition, Condition::Clean | Condition::Debris { .. })
             && self.with(|state| state.disk.releases.whole().is_some());
-        if whole && observed.version() == Some(version) && observed.permanent.as_ref() == Some(version) {
+        if whole && observed.version() == Some(version) && observed.permanent_version() == Some(version) {
             return Ok(());
         }
         Err(failed(what, format!("{version} should run and be permanent; {}", found(&observed))))
@@ -138,15 +138,16 @@ impl Driver {
         transition: &Transition,
         strategy: RollbackStrategy,
     ) -> Result<(), DriverError> {
-        match (strategy, &transition.from) {
+        match (strategy, transition.old_version()) {
             (RollbackStrategy::RelupDown, Some(from)) => self.relup_down(transition, from).await,
             (RollbackStrategy::Restart | RollbackStrategy::Overlap, Some(from)) => {
                 self.restart_as("restart back", from).await
             }
-            (RollbackStrategy::Unplace, None) => self.unplace(&transition.to).await,
+            (RollbackStrategy::Unplace, None) => self.unplace(&transition.to.version).await,
             (RollbackStrategy::RelupDown | RollbackStrategy::Restart | RollbackStrategy::Overlap, None)
             | (RollbackStrategy::Unplace, Some(_)) => {
-                let reason = format!("the rung `{strategy}` does not lead back from {}", transition.to);
+                let reason =
+                    format!("the rung `{strategy}` does not lead back from {}", transition.to.version);
                 Err(refused("roll back", reason, "take another rung"))
             }
         }
@@ -156,12 +157,12 @@ impl Driver {
         const WHAT: &str = "relup down";
         let observed = self.observation().await?;
         if observed.version() != Some(from) {
-            if !observed.is_whole() || observed.version() != Some(&transition.to) {
+            if !observed.is_whole() || observed.version() != Some(&transition.to.version) {
                 return Err(refused(WHAT, found(&observed), "go back by restart"));
             }
             self.install_relup(WHAT, &down_operation(transition), from).await?;
         }
-        if observed.permanent.as_ref() != Some(from) || observed.condition != Condition::Clean {
+        if observed.permanent_version() != Some(from) || observed.condition != Condition::Clean {
             self.point_host_at(WHAT, from).await?;
             self.point_vm_at(WHAT, from).await?;
             self.forget_trial()?;
@@ -173,7 +174,7 @@ impl Driver {
     /// right version, too.
     async fn restart_as(&self, what: &'static str, version: &ReleaseVersion) -> Result<(), DriverError> {
         let observed = self.observation().await?;
-        let there = observed.version() == Some(version) && observed.permanent.as_ref() == Some(version);
+        let there = observed.version() == Some(version) && observed.permanent_version() == Some(version);
         if there && matches!(observed.condition, Condition::Clean | Condition::Debris { .. }) {
             return self.forget_trial();
         }
@@ -242,7 +243,7 @@ impl Driver {
     pub(super) async fn repair_towards(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {
         const WHAT: &str = "repair";
         let mut observed = self.observation().await?;
-        let Some(decided) = decided.or(observed.permanent.as_ref()).cloned() else {
+        let Some(decided) = decided.or(observed.permanent_version()).cloned() else {
             return match observed.condition {
                 Condition::Absent | Condition::Debris { .. } => self.remove_debris(),
                 _ => Err(refused(WHAT, "nobody says which version should run".to_owned(), "roll one out")),
@@ -277,8 +278,8 @@ impl Driver {
     async fn end_trial(&self, observed: &Observation, decided: &ReleaseVersion) -> Result<(), DriverError> {
         let Some(running) = observed.version().filter(|running| *running != decided) else { return Ok(()) };
         let transition = Transition {
-            from: Some(decided.clone()),
-            to: running.clone(),
+            from: Some(decided.clone().into()),
+            to: running.clone().into(),
             method: Method::Hot,
             // Each repair has its own id, so that it does not get the result of an earlier one.
             operation: format!("repair-{}", self.id.0),

@@ -1,23 +1,23 @@
 //! Checks, places and installs releases, like `preflight`, `place` and `install.rs` of the Erlang driver.
 
-use super::super::disk::{FileContent, RegisteredVersions};
-use super::super::release::RelupBehaviour;
 use super::{Driver, INSTALL, failed, found, refused, runs, until};
-use relupd::driver::erlang::simulated;
-use relupd::driver::{
-    Check, CheckResult, Condition, DriverError, Method, Observation, StagedRelease, Transition,
-};
+use crate::host::disk::{FileContent, RegisteredVersions};
+use crate::host::release::RelupBehaviour;
+use relupd_core::driver::{Check, CheckResult, Condition, DriverError, Method, Observation, Transition};
 use relupd_core::ids::ReleaseVersion;
+use relupd_host::driver::backend::StagedRelease;
+use relupd_otp::simulated;
 use std::time::Duration;
 
 impl Driver {
     pub(super) async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
         let observed = self.observation().await?;
-        let placed = self
-            .with(|state| state.disk.releases.whole().is_some_and(|versions| versions.has(&transition.to)));
+        let placed = self.with(|state| {
+            state.disk.releases.whole().is_some_and(|versions| versions.has(&transition.to.version))
+        });
         if !placed {
             let result = CheckResult::Failed {
-                reason: format!("{} is not registered in RELEASES", transition.to),
+                reason: format!("{} is not registered in RELEASES", transition.to.version),
                 remedy: "plan again".to_owned(),
             };
             return Ok(vec![check("P1 release is placed", result)]);
@@ -27,19 +27,19 @@ impl Driver {
             check("P1 release is placed", CheckResult::Passed),
             check("P6 pointers and release handler agree", agree),
         ];
-        if let (Method::Hot, Some(from)) = (transition.method, &transition.from) {
+        if let (Method::Hot, Some(from)) = (transition.method, transition.old_version()) {
             self.pause(5, 300).await;
             let relup = self.with(|state| {
                 let (host, catalog) = (state.setup.host, &state.catalog);
                 let missing = |from, to| catalog.relup_behaviour(host, from, to) == RelupBehaviour::Missing;
-                if missing(from, &transition.to) || missing(&transition.to, from) {
+                if missing(from, &transition.to.version) || missing(&transition.to.version, from) {
                     not_hot("no relup leads both ways")
                 } else {
                     CheckResult::Passed
                 }
             });
             checks.push(check("P3 relup both ways", relup));
-            let slots = self.connected_slot().is_some();
+            let slots = self.connected_vm().is_some();
             let handler = if slots { CheckResult::Passed } else { not_hot("the app does not run") };
             checks.push(check("P9 release handler", handler));
         }
@@ -125,20 +125,20 @@ impl Driver {
 impl Driver {
     pub(super) async fn install_hot(&self, transition: &Transition) -> Result<(), DriverError> {
         const WHAT: &str = "hot install";
-        let Some(from) = &transition.from else {
+        let Some(from) = transition.old_version() else {
             return Err(refused(WHAT, "there is no version to come from".to_owned(), "use `first`"));
         };
         if !self.knows(WHAT, &transition.operation)? {
             let observed = self.observation().await?;
-            if runs(&observed, &transition.to) {
+            if runs(&observed, &transition.to.version) {
                 return Ok(());
             }
             expect_clean_from(WHAT, &observed, from)?;
-            self.expect_relup(WHAT, from, &transition.to)?;
+            self.expect_relup(WHAT, from, &transition.to.version)?;
         }
-        self.install_relup(WHAT, &transition.operation, &transition.to).await?;
+        self.install_relup(WHAT, &transition.operation, &transition.to.version).await?;
         let after = self.observation().await?;
-        if runs(&after, &transition.to) { Ok(()) } else { Err(failed(WHAT, found(&after))) }
+        if runs(&after, &transition.to.version) { Ok(()) } else { Err(failed(WHAT, found(&after))) }
     }
 
     /// Whether the running VM has begun an operation with this id.
@@ -176,7 +176,7 @@ impl Driver {
         to: &ReleaseVersion,
     ) -> Result<(), DriverError> {
         self.pause(1, 5).await;
-        let Some(vm_boot) = self.connected_slot() else { return Err(DriverError::VmGone { what }) };
+        let Some(vm_boot) = self.connected_vm() else { return Err(DriverError::VmGone { what }) };
         self.with(|state| state.begin_job(self.id, operation, to));
         let answer = until(&self.state, INSTALL, |state| match state.linked_vm() {
             Some(vm) if vm.nonce == vm_boot => vm.done.get(operation).copied().map(Some),
@@ -198,31 +198,35 @@ impl Driver {
     pub(super) async fn install_by_restart(&self, transition: &Transition) -> Result<(), DriverError> {
         const WHAT: &str = "install by restart";
         let observed = self.observation().await?;
-        if runs(&observed, &transition.to) {
+        if runs(&observed, &transition.to.version) {
             return Ok(());
         }
-        if observed.permanent != transition.from {
+        if observed.permanent_version() != transition.old_version() {
             let reason = format!("permanent is {:?}, not {:?}", observed.permanent, transition.from);
             return Err(refused(WHAT, reason, "make a new plan"));
         }
-        if !self.registered_versions(WHAT)?.has(&transition.to) {
-            return Err(refused(WHAT, format!("{} is not registered", transition.to), "place it first"));
+        if !self.registered_versions(WHAT)?.has(&transition.to.version) {
+            return Err(refused(
+                WHAT,
+                format!("{} is not registered", transition.to.version),
+                "place it first",
+            ));
         }
         self.halt(true).await?;
         self.pause(1, 20).await;
-        self.with(|state| state.disk.trial = FileContent::Whole(transition.to.clone()));
+        self.with(|state| state.disk.trial = FileContent::Whole(transition.to.version.clone()));
         self.boot(WHAT).await.map(drop)
     }
 
     pub(super) async fn verify(&self, transition: &Transition) -> Result<(), DriverError> {
         const WHAT: &str = "verify";
         let observed = self.observation().await?;
-        if !runs(&observed, &transition.to) {
-            return Err(failed(WHAT, format!("{} should run; {}", transition.to, found(&observed))));
+        if !runs(&observed, &transition.to.version) {
+            return Err(failed(WHAT, format!("{} should run; {}", transition.to.version, found(&observed))));
         }
         self.pause(1, 50).await;
         // A skipped process still answers system messages. Only health checks find it.
-        self.connected_slot().map(drop).ok_or(DriverError::VmGone { what: WHAT })
+        self.connected_vm().map(drop).ok_or(DriverError::VmGone { what: WHAT })
     }
 }
 

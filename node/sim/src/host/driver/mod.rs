@@ -2,19 +2,19 @@
 //! It waits wherever the real driver waits or could be interrupted, for virtual time or for a condition on
 //! the host, and can be dropped at any of these points.
 
+mod backend;
 mod commit;
 mod install;
-mod settings;
 mod slots;
 
 use super::disk::{FileContent, RegisteredVersions};
 use super::state::{HostState, ProcessState};
 use super::{HostEvent, Operation, OperationId, OperationResult};
-use relupd::driver::erlang::simulated;
-use relupd::driver::revisions::{self, of_versions};
-use relupd::driver::{DriverError, Liveness, Observation, StagedRelease, Transition};
 use relupd_core::agent::action::RootFate;
+use relupd_core::driver::{DriverError, Liveness, Observation, Transition};
 use relupd_core::ids::{BootNonce, ReleaseVersion};
+use relupd_host::driver::backend::StagedRelease;
+use relupd_otp::simulated;
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -63,13 +63,13 @@ impl Driver {
     pub(super) async fn carry_out(self, operation: Operation) -> OperationResult {
         match operation {
             Operation::Observe => OperationResult::Observed(self.observe_revision().await),
-            Operation::Preflight(transition) => {
-                OperationResult::Checked(self.preflight(&of_versions(&transition)).await)
+            Operation::Preflight(transition) => OperationResult::Checked(self.preflight(&transition).await),
+            Operation::Verify(transition) => {
+                OperationResult::Done(self.steps().verify(&transition).await.map(drop))
             }
-            Operation::Verify(transition) => OperationResult::Done(self.verify_revision(&transition).await),
             Operation::Drain(transition, purge) => {
                 let _lock = self.lock_step().await;
-                OperationResult::Drained(self.drain(&of_versions(&transition), purge).await)
+                OperationResult::Drained(self.drain(&transition, purge).await)
             }
             Operation::DrainOld => OperationResult::Done(self.drain_old().await),
             effect => {
@@ -86,23 +86,21 @@ impl Driver {
                 let staged = StagedRelease { version, manifest, tree: PathBuf::new(), whole: true };
                 self.place(&staged).await
             }
-            Operation::Install(transition) => revisions::install(self, &transition).await,
-            Operation::Commit(transition) => revisions::commit(self, &transition).await,
-            Operation::RollBack(transition, strategy) => {
-                revisions::roll_back(self, &transition, strategy).await
-            }
-            Operation::Repair(decided) => revisions::repair(self, decided.as_ref()).await,
+            Operation::Install(transition) => self.steps().install(&transition).await,
+            Operation::Commit(transition) => self.steps().commit(&transition).await,
+            Operation::RollBack(transition, strategy) => self.steps().roll_back(&transition, strategy).await,
+            Operation::Repair(decided) => self.steps().repair(decided.as_ref()).await,
             Operation::HandOver => self.hand_over().await,
-            Operation::SwapSlots => revisions::swap_slots(self).await,
+            Operation::SwapSlots => self.steps().swap_slots().await,
             Operation::EndOld => {
                 self.end_old().await;
                 Ok(())
             }
-            Operation::Start => revisions::start(self).await,
+            Operation::Start => self.steps().start().await,
             Operation::Stop => self.end(RootFate::Kept).await,
             Operation::Restart => {
-                revisions::stop(self).await?;
-                revisions::start(self).await
+                self.steps().stop().await?;
+                self.steps().start().await
             }
             Operation::Retire(root) => {
                 self.end(root).await?;
@@ -271,7 +269,7 @@ impl Driver {
         let _in_time = until(&self.state, START, |state| state.link.connected.clone()).await;
     }
 
-    fn connected_slot(&self) -> Option<BootNonce> {
+    fn connected_vm(&self) -> Option<BootNonce> {
         self.with(|state| state.link.connected.clone())
     }
 }

@@ -1,15 +1,19 @@
 //! The steps between two lives, like `lives.rs` of the Erlang driver.
 
-use super::super::state::{HostState, ProcessState};
+use super::backend::Backend;
 use super::{Driver, START, until};
-use relupd::driver::DriverError;
-use relupd_core::slots::Role;
+use crate::host::state::{HostState, ProcessState};
+use async_trait::async_trait;
+use relupd_core::driver::{DriverError, Revision};
+use relupd_core::slots::{OldInstance, Role};
+use relupd_host::driver::backend::Overlap;
+use send_wrapper::SendWrapper;
 
 impl Driver {
     /// The VM has to answer, because it holds the socket.
     pub(super) async fn hand_over(&self) -> Result<(), DriverError> {
         self.pause(1, 20).await;
-        self.connected_slot().ok_or(DriverError::VmGone { what: "steer connections" })?;
+        self.connected_vm().ok_or(DriverError::VmGone { what: "steer connections" })?;
         self.with(|state| state.slots = state.slots.with_role(Role::Draining));
         Ok(())
     }
@@ -35,4 +39,47 @@ impl Driver {
 
 fn has_ended(state: &mut HostState) -> Option<()> {
     matches!(state.other, ProcessState::None).then_some(())
+}
+
+#[async_trait]
+impl Overlap for Backend {
+    async fn old_instance(&self) -> Result<Option<OldInstance>, DriverError> {
+        Ok(self.0.with(|state| state.old_instance()))
+    }
+
+    async fn begin_overlap(&self, running: &Revision) -> Result<(), DriverError> {
+        self.pause(1, 20).await;
+        self.0.connected_vm().ok_or(DriverError::VmGone { what: "steer connections" })?;
+        self.0.with(|state| state.swap_slots(Some(running.clone()), self.0.id));
+        Ok(())
+    }
+
+    async fn swap(&self, running: Option<&Revision>) -> Result<(), DriverError> {
+        self.0.forget_trial()?;
+        self.pause(1, 3).await;
+        self.0.with(|state| state.swap_slots(running.cloned(), self.0.id));
+        Ok(())
+    }
+
+    async fn hand_over(&self) -> Result<(), DriverError> {
+        SendWrapper::new(self.0.hand_over()).await
+    }
+
+    async fn drain_old(&self) -> Result<(), DriverError> {
+        SendWrapper::new(self.0.drain_old()).await
+    }
+
+    async fn end_old(&self) -> Result<(), DriverError> {
+        SendWrapper::new(self.0.end_old()).await;
+        Ok(())
+    }
+
+    async fn stop_old(&self) -> Result<(), DriverError> {
+        self.0.with(|state| {
+            if state.old_instance().is_some_and(|old| old.role == Role::Serving) {
+                state.taken_down();
+            }
+        });
+        self.end_old().await
+    }
 }

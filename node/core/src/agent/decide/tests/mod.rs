@@ -7,8 +7,8 @@ mod overlap;
 mod prepare;
 mod revert;
 
+use super::{Input, decide};
 use crate::agent::action::{Action, Attempt, Effect};
-use crate::agent::decide::{Input, decide};
 use crate::agent::ledger::{LedgerEntry, Trial, TrialProgress};
 use crate::agent::memory::Memory;
 use crate::clock::Monotonic;
@@ -25,33 +25,33 @@ use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-pub(in crate::agent) const ROLLOUT: RolloutId = RolloutId(1);
-pub(in crate::agent) const GENERATION: Generation = Generation(5);
-pub(in crate::agent) const BAKE: Duration = Duration::from_secs(10);
+pub(crate) const ROLLOUT: RolloutId = RolloutId(1);
+pub(crate) const GENERATION: Generation = Generation(5);
+pub(crate) const BAKE: Duration = Duration::from_secs(10);
 
 /// Node 2 of 3, upgrading from 0.1.0 to 0.2.0, 100 seconds after its daemon started.
-pub(in crate::agent) struct Case {
-    pub(in crate::agent) app: App,
-    pub(in crate::agent) instance: Instance,
-    pub(in crate::agent) rollout: Rollout,
-    pub(in crate::agent) ledger: LedgerEntry,
-    pub(in crate::agent) memory: Memory,
-    pub(in crate::agent) observation: Option<Observation>,
-    pub(in crate::agent) observed_at: Monotonic,
-    pub(in crate::agent) liveness: Liveness,
-    pub(in crate::agent) health: Health,
-    pub(in crate::agent) contact_age: Duration,
-    pub(in crate::agent) now: Monotonic,
+pub(crate) struct Case {
+    pub(crate) app: App,
+    pub(crate) instance: Instance,
+    pub(crate) rollout: Rollout,
+    pub(crate) ledger: LedgerEntry,
+    pub(crate) memory: Memory,
+    pub(crate) observation: Option<Observation>,
+    pub(crate) observed_at: Monotonic,
+    pub(crate) liveness: Liveness,
+    pub(crate) health: Health,
+    pub(crate) contact_age: Duration,
+    pub(crate) now: Monotonic,
 }
 
-pub(in crate::agent) fn at(seconds: u64) -> Monotonic {
+pub(crate) fn at(seconds: u64) -> Monotonic {
     Monotonic::from_start(Duration::from_secs(seconds))
 }
 
 static NO_DIFFERENCE: BTreeSet<String> = BTreeSet::new();
 
 /// The condition follows from the two versions.
-pub(in crate::agent) fn seen(running: Option<(&str, &str)>, permanent: Option<&str>) -> Observation {
+pub(crate) fn seen(running: Option<(&str, &str)>, permanent: Option<&str>) -> Observation {
     let condition = match (running, permanent) {
         (Some((running, _)), Some(permanent)) if running == permanent => Condition::Clean,
         (Some(_), _) => Condition::Trial,
@@ -65,14 +65,14 @@ pub(in crate::agent) fn seen(running: Option<(&str, &str)>, permanent: Option<&s
     Observation { permanent: permanent.map(|at| version(at).into()), running, condition, old_instance: None }
 }
 
-pub(in crate::agent) fn torn(mut seen: Observation) -> Observation {
+pub(crate) fn torn(mut seen: Observation) -> Observation {
     seen.condition = Condition::HalfEnvironment { detail: "env of 0.2.0".to_owned() };
     seen
 }
 
 impl Case {
     /// No order. 0.1.0 runs in VM boot `a`, permanent and healthy, as the cluster knows.
-    pub(in crate::agent) fn idle() -> Self {
+    pub(crate) fn idle() -> Self {
         let mut spec = spec();
         spec.upgrade.bake = BAKE;
         let steps = (1..=3).map(|number| PlanStep {
@@ -163,7 +163,7 @@ impl Case {
         }
     }
 
-    pub(in crate::agent) fn ordered(order: Order) -> Self {
+    pub(crate) fn ordered(order: Order) -> Self {
         let mut case = Self::idle();
         case.instance.assignment = Some(Assignment {
             generation: GENERATION,
@@ -195,62 +195,62 @@ impl Case {
     }
 
     /// A first installation: nothing is installed yet.
-    pub(in crate::agent) fn first(mut self) -> Self {
+    pub(crate) fn first(mut self) -> Self {
         let assignment = self.instance.assignment.as_mut().unwrap();
         (assignment.from, assignment.method) = (None, Method::First);
         self.liveness = Liveness::Down;
         self.sees(seen(None, None))
     }
 
-    pub(in crate::agent) fn by(mut self, method: Method) -> Self {
+    pub(crate) fn by(mut self, method: Method) -> Self {
         self.instance.assignment.as_mut().unwrap().method = method;
         self
     }
 
-    pub(in crate::agent) fn at(mut self, step: Step) -> Self {
+    pub(crate) fn at(mut self, step: Step) -> Self {
         std::sync::Arc::make_mut(self.rollout.nodes.get_mut(&node(2)).unwrap()).step = step;
         self
     }
 
     /// The node's first order to upgrade.
-    pub(in crate::agent) fn touched(mut self, by: Generation) -> Self {
+    pub(crate) fn touched(mut self, by: Generation) -> Self {
         std::sync::Arc::make_mut(self.rollout.nodes.get_mut(&node(2)).unwrap()).touched = Some(by);
         self
     }
 
     /// The cluster knows that the node is baking.
-    pub(in crate::agent) fn baking(self) -> Self {
+    pub(crate) fn baking(self) -> Self {
         self.at(Step::Upgrading { generation: GENERATION, stage: Stage::Baking })
     }
 
     /// The cluster has these notes.
-    pub(in crate::agent) fn note(&mut self, notes: Notes) {
+    pub(crate) fn note(&mut self, notes: Notes) {
         std::sync::Arc::make_mut(self.rollout.nodes.get_mut(&node(2)).unwrap()).notes = notes;
     }
 
-    pub(in crate::agent) fn in_phase(mut self, phase: Phase) -> Self {
+    pub(crate) fn in_phase(mut self, phase: Phase) -> Self {
         self.rollout.phase = phase;
         self
     }
 
     /// Observed now, and known to the cluster.
-    pub(in crate::agent) fn sees(mut self, seen: Observation) -> Self {
+    pub(crate) fn sees(mut self, seen: Observation) -> Self {
         self.instance.observed = Some(seen.clone());
         self.observation = Some(seen);
         self
     }
 
-    pub(in crate::agent) fn unobserved(mut self) -> Self {
+    pub(crate) fn unobserved(mut self) -> Self {
         self.observation = None;
         self
     }
 
-    pub(in crate::agent) fn liveness(mut self, liveness: Liveness) -> Self {
+    pub(crate) fn liveness(mut self, liveness: Liveness) -> Self {
         self.liveness = liveness;
         self
     }
 
-    pub(in crate::agent) fn trial(mut self, progress: TrialProgress) -> Self {
+    pub(crate) fn trial(mut self, progress: TrialProgress) -> Self {
         self.ledger.trial = Some(Trial {
             rollout: ROLLOUT,
             generation: GENERATION,
@@ -267,7 +267,7 @@ impl Case {
     }
 
     /// 0.2.0 is on trial in VM boot `a`: verified, healthy since second 60, evaluated since second 50.
-    pub(in crate::agent) fn verified(self) -> Self {
+    pub(crate) fn verified(self) -> Self {
         let mut case = self
             .trial(TrialProgress::Verified { boot_nonce: boot("a") })
             .sees(seen(Some(("0.2.0", "a")), Some("0.1.0")));
@@ -275,18 +275,18 @@ impl Case {
         case
     }
 
-    pub(in crate::agent) fn with_health(mut self, verdict: Verdict) -> Self {
+    pub(crate) fn with_health(mut self, verdict: Verdict) -> Self {
         self.health.verdict = verdict;
         self.instance.healthy = self.health.flag();
         self
     }
 
-    pub(in crate::agent) fn said(mut self, report: Report) -> Self {
+    pub(crate) fn said(mut self, report: Report) -> Self {
         self.memory.answered = Some(report);
         self
     }
 
-    pub(in crate::agent) fn input(&self) -> Input<'_> {
+    pub(crate) fn input(&self) -> Input<'_> {
         Input {
             waits_for_catch_up: false,
             node: node(2),
@@ -307,25 +307,25 @@ impl Case {
         }
     }
 
-    pub(in crate::agent) fn decide(&self) -> Action {
+    pub(crate) fn decide(&self) -> Action {
         decide(&self.input())
     }
 
     /// The next action, with its most important detail.
-    pub(in crate::agent) fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         name(&self.decide())
     }
 }
 
-pub(in crate::agent) fn healthy(since: u64) -> Verdict {
+pub(crate) fn healthy(since: u64) -> Verdict {
     Verdict::Healthy { since: at(since) }
 }
 
-pub(in crate::agent) fn unhealthy() -> Verdict {
+pub(crate) fn unhealthy() -> Verdict {
     Verdict::Unhealthy { check: "http".to_owned(), reason: "500".to_owned() }
 }
 
-pub(in crate::agent) fn name(action: &Action) -> String {
+pub(crate) fn name(action: &Action) -> String {
     let report = |report: &Report| match report {
         Report::Failed { failure } => {
             let kind = format!("{failure:?}");

@@ -60,7 +60,7 @@ fn damage_that_hides_the_version_fails_at_once_but_silence_does_not() {
     let mut hidden = torn(seen(None, Some("0.1.0")));
     hidden.running = Running::Unknown { reason: "its modules cannot be read".to_owned() };
     let mut case = Case::ordered(Order::Prepare).sees(hidden);
-    case.liveness = Liveness::Up { boot_nonce: super::boot("a") };
+    case.liveness = Liveness::Up { boot_nonce: crate::samples::boot("a") };
     assert_eq!(case.name(), "PrepareFailed");
     case.liveness = Liveness::Unknown;
     assert_eq!(case.name(), "observe");

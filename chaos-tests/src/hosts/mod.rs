@@ -1,0 +1,206 @@
+//! Real systemd hosts on one machine: containers that boot Debian, on a cluster network and a public one.
+//! Everything lives in namespaces that end with the program, however it ends. Needs root.
+
+pub mod ansible;
+pub mod audit;
+pub mod cells;
+pub mod chaos;
+pub mod checks;
+pub mod distribution;
+mod elixir;
+pub mod faults;
+mod figures;
+pub mod host;
+pub mod image;
+pub mod install;
+pub mod isolation;
+pub mod moves;
+pub mod network;
+pub mod overlap;
+mod programs;
+pub mod recovery;
+pub mod sandbox;
+pub mod servicing;
+mod settings;
+pub mod smoke;
+pub mod upgrade;
+pub mod walk;
+
+use crate::artifacts::Binaries;
+use crate::ctl::{Ctl, StatusJson};
+use crate::history::{Call, History, Recorder};
+use crate::{variables, wait};
+use anyhow::{Context as _, ensure};
+use host::{ContainerHost, Disks};
+use image::Image;
+use sandbox::Sandbox;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The app listens here, without privileges.
+pub const APP_PORT: u16 = 4000;
+
+/// Clients use this port. The host's firewall redirects it.
+pub const PUBLIC_PORT: u16 = 80;
+
+/// Longer than an election on a busy machine.
+const SETTLE_PATIENCE: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub struct ContainerHosts {
+    sandbox: Sandbox,
+    binaries: Binaries,
+    package: PathBuf,
+    hosts: Vec<ContainerHost>,
+    /// Lines of `[environment]` in every spec.
+    environment: &'static str,
+    recorder: Recorder,
+    history: History,
+    /// Relays that delay what a host sends, by host.
+    delayed: BTreeMap<usize, network::DelayRelay>,
+}
+
+impl ContainerHosts {
+    /// Boots this many hosts. The package is not installed yet.
+    pub async fn boot(
+        sandbox: Sandbox,
+        image: &Image,
+        package: &Path,
+        binaries: Binaries,
+        size: u8,
+        disks: Disks,
+    ) -> anyhow::Result<Self> {
+        network::make_networks()?;
+        let mut hosts = Vec::new();
+        for number in 1..=size {
+            let mut host = ContainerHost::prepare(image, sandbox.directory(), number, disks)?;
+            host.power_on()?;
+            hosts.push(host);
+        }
+        for host in &mut hosts {
+            host.wait_until_booted().await?;
+        }
+        let (recorder, history) = Recorder::new();
+        Ok(Self {
+            sandbox,
+            binaries,
+            package: package.to_owned(),
+            hosts,
+            environment: variables::ENVIRONMENT,
+            recorder,
+            history,
+            delayed: BTreeMap::new(),
+        })
+    }
+
+    #[must_use]
+    pub fn all(&self) -> &[ContainerHost] {
+        &self.hosts
+    }
+
+    pub fn host_mut(&mut self, index: usize) -> &mut ContainerHost {
+        &mut self.hosts[index]
+    }
+
+    pub fn index_of(&self, name: &str) -> anyhow::Result<usize> {
+        let found = self.hosts.iter().position(|host| host.name() == name);
+        found.with_context(|| format!("there is no host {name:?}"))
+    }
+
+    /// For the released relupd, which gives an app under systemd no variables of its spec.
+    pub(crate) const fn without_environment(&mut self) {
+        self.environment = "";
+    }
+
+    pub(crate) const fn environment(&self) -> &'static str {
+        self.environment
+    }
+
+    #[must_use]
+    pub fn package(&self) -> &Path {
+        &self.package
+    }
+
+    #[must_use]
+    pub fn relupctl(&self) -> &Path {
+        &self.binaries.relupctl
+    }
+
+    #[must_use]
+    pub const fn binaries(&self) -> &Binaries {
+        &self.binaries
+    }
+
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        self.sandbox.directory()
+    }
+
+    /// relupctl of this build, on the host's own socket.
+    pub fn ctl(&self, index: usize) -> anyhow::Result<Ctl> {
+        let socket = self.hosts[index].path("/run/relupd/relupd.sock")?;
+        Ok(Ctl::new(&self.binaries.relupctl, &socket).recorded(self.recorder.clone()))
+    }
+
+    /// Calls of relupctl that have ended since the last time.
+    pub fn take_history(&mut self) -> Vec<Call> {
+        self.history.take()
+    }
+
+    /// Public addresses of the app, host by host.
+    #[must_use]
+    pub fn apps(&self) -> Vec<(String, SocketAddr)> {
+        let at = |host: &ContainerHost| SocketAddr::from((host.public_address(), PUBLIC_PORT));
+        self.hosts.iter().map(|host| (host.name().to_owned(), at(host))).collect()
+    }
+
+    /// Waits until every host sees all of them alive, and a leader.
+    pub async fn wait_until_settled(&self) -> anyhow::Result<StatusJson> {
+        let size = self.hosts.len();
+        wait::until(&format!("every host sees {size} nodes alive"), SETTLE_PATIENCE, async || {
+            let mut seen = None;
+            for index in 0..size {
+                let status = self.ctl(index)?.status().await?;
+                let alive = status.cluster.nodes.iter().filter(|node| node.liveness == "alive").count();
+                ensure!(alive == size, "{} sees {alive} alive", self.hosts[index].name());
+                ensure!(!status.cluster.leader.is_empty(), "{} sees no leader", self.hosts[index].name());
+                seen = Some(status);
+            }
+            Ok(seen)
+        })
+        .await
+    }
+
+    /// The last journal lines of relupd and the app, for hosts that are on.
+    pub async fn journals(&self) -> String {
+        let mut text = String::new();
+        for host in self.hosts.iter().filter(|host| host.is_on()) {
+            for unit in ["relupd", "relupd-app@shop", "relupd-app-b@shop"] {
+                text += &format!("-- {} {unit}\n{}\n", host.name(), host.journal(unit).await);
+            }
+        }
+        text
+    }
+
+    /// The last lines of every host's console.
+    #[must_use]
+    pub fn consoles(&self) -> String {
+        let last = |host: &ContainerHost| {
+            let text = std::fs::read_to_string(host.console()).unwrap_or_default();
+            let lines: Vec<&str> = text.lines().collect();
+            format!("-- console of {}\n{}\n", host.name(), lines[lines.len().saturating_sub(8)..].join("\n"))
+        };
+        self.hosts.iter().map(last).collect()
+    }
+
+    /// Ends every host and removes its files.
+    pub fn end(mut self) -> anyhow::Result<()> {
+        for host in &mut self.hosts {
+            host.cut_power();
+        }
+        drop(self.hosts);
+        self.sandbox.remove_run()
+    }
+}

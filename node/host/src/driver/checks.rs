@@ -1,0 +1,96 @@
+//! What the preflights of both drivers share: the names of checks, and their results. The first word of a name is its
+//! key in policies and documents.
+
+use relupd_core::driver::{Check, CheckResult, Condition, Method, Observation, Transition};
+use relupd_core::ids::ReleaseVersion;
+use relupd_core::words::seen;
+
+pub fn check(name: &str, result: CheckResult) -> Check {
+    Check { name: name.to_owned(), result }
+}
+
+pub fn failed(reason: impl Into<String>, remedy: &str) -> CheckResult {
+    CheckResult::Failed { reason: reason.into(), remedy: remedy.to_owned() }
+}
+
+pub fn not_hot(reason: impl Into<String>, remedy: &str) -> CheckResult {
+    CheckResult::NotHot { reason: reason.into(), remedy: remedy.to_owned() }
+}
+
+/// The version, or "nothing", for messages.
+pub fn or_nothing(version: Option<&ReleaseVersion>) -> &str {
+    version.map_or("nothing", ReleaseVersion::as_str)
+}
+
+/// Whether the node runs the version that the transition starts from, in a clean condition.
+pub fn stands_on_from(observed: &Observation, transition: &Transition) -> CheckResult {
+    match (transition.old_version(), &observed.condition) {
+        (None, Condition::Absent | Condition::Debris { .. }) => CheckResult::Passed,
+        (Some(from), Condition::Clean | Condition::Debris { .. }) if observed.version() == Some(from) => {
+            CheckResult::Passed
+        }
+        (Some(from), Condition::Stopped | Condition::Debris { .. })
+            if observed.permanent_version() == Some(from) =>
+        {
+            match transition.method {
+                Method::Restart | Method::Overlap => CheckResult::Passed,
+                Method::Hot | Method::First => {
+                    not_hot("the app does not run", "see why with `relupctl app show APP`")
+                }
+            }
+        }
+        (_, Condition::Trial) => failed(
+            format!("{} runs on trial", observed.version().map_or("a version", ReleaseVersion::as_str)),
+            "end the rollout that it belongs to: commit it, or roll it back",
+        ),
+        (from, _) => {
+            let repair = "run `relupctl node repair NODE --app APP`, then plan again";
+            failed(format!("{} should run here, but {}", or_nothing(from), seen(observed)), repair)
+        }
+    }
+}
+
+pub const PLACED: &str = "P1 release is placed";
+pub const SAME_ERTS: &str = "P2 same ERTS";
+pub const RELUP_THERE: &str = "P3 relup leads there";
+pub const RELUP_BACK: &str = "P3b relup leads back";
+pub const PROTOCOLS: &str = "P4 consolidated protocols are the same";
+pub const RELUP_COVERS: &str = "P4 relup covers every changed module";
+pub const POINTERS_AGREE: &str = "P6 pointers and release handler agree";
+pub const LIBRARIES: &str = "P7 libraries and symbol versions are on this host";
+pub const ARGUMENTS: &str = "P5 arguments of the VM";
+pub const ONE_CONFIGURATION: &str = "P5 the VM has one configuration file";
+pub const NATIVE: &str = "P7b relup replaces no module with native code";
+pub const PERMISSIONS: &str = "P8 owner, permissions and space";
+pub const HANDLER: &str = "P9 release handler";
+pub const WOULD_INSTALL: &str = "P10 release handler would install it";
+pub const PROCESSES_ANSWER: &str = "P11 processes to be suspended answer";
+pub const OLD_CODE: &str = "P12 no process runs old code";
+pub const NOT_HALF: &str = "P13 nothing is half installed";
+pub const SMOKE_BOOT: &str = "P14 the runtime system starts on this host";
+pub const STARTS: &str = "P14 its own script starts the VM";
+pub const HARDENED: &str = "P15 programs and NIFs are hardened";
+
+pub const NEW_VM_NAME: &str = "P17 name and reach of the VM";
+pub const PRIVATE: &str = "P16 secrets are closed to other users";
+
+/// The checks of every hot upgrade.
+pub const HOT: [&str; 9] = [
+    SAME_ERTS,
+    RELUP_THERE,
+    RELUP_BACK,
+    NATIVE,
+    RELUP_COVERS,
+    HANDLER,
+    WOULD_INSTALL,
+    PROCESSES_ANSWER,
+    OLD_CODE,
+];
+
+pub fn boot_files_name(version: &ReleaseVersion) -> String {
+    format!("P5 boot files and configuration of {version}")
+}
+
+pub fn completed_name(version: &ReleaseVersion) -> String {
+    format!("P5 configuration of {version} is completed as at boot")
+}

@@ -1,0 +1,188 @@
+//! The driver of one app on this host. It knows nothing of rollouts: it observes the app, and runs one step at a time.
+
+pub mod backend;
+pub mod checks;
+#[cfg(any(test, feature = "testing"))]
+pub mod fake;
+pub mod hooks;
+pub mod pointer;
+pub mod removal;
+pub mod start;
+mod steps;
+
+pub use steps::Steps;
+
+use backend::{NextStart, Preflight, Process, ReleaseFiles, ReleaseStore, SettingsSource};
+use checks::{STARTS, check, failed};
+use hooks::{AppHooks, Occasion, StepGuard};
+use relupd_core::driver::{
+    Check, CheckResult, Condition, DriverError, Liveness, Measured, Method, Observation, Running, Transition,
+};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::ops::Deref;
+use std::sync::Arc;
+use tokio::sync::{Mutex, MutexGuard, watch};
+use tokio_util::sync::DropGuard;
+
+const VARIABLES: &str = "P22 the host's variables can be read";
+
+/// Everything that changes the host is reachable only through a [`Locked`] reference.
+pub struct Driver {
+    pub files: Arc<dyn ReleaseFiles>,
+    pub checks: Arc<dyn Preflight>,
+    store: Arc<dyn ReleaseStore>,
+    steps: Steps,
+    hooks: Option<Arc<AppHooks>>,
+    lock: Mutex<()>,
+    _workers: Option<DropGuard>,
+}
+
+/// A kind of app, which implements the traits in [`backend`].
+pub trait Backend: Process {
+    fn into_driver(self: Arc<Self>, source: Arc<dyn SettingsSource>) -> Driver;
+}
+
+/// A part of the driver, with the lock that allows changes.
+pub struct Locked<'a, T: ?Sized> {
+    part: &'a T,
+    _step: Option<StepGuard>,
+    _lock: MutexGuard<'a, ()>,
+}
+
+impl<T: ?Sized> Deref for Locked<'_, T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.part
+    }
+}
+
+impl Driver {
+    pub fn new<B>(backend: Arc<B>, steps: Steps, hooks: Option<Arc<AppHooks>>) -> Self
+    where
+        B: ReleaseFiles + ReleaseStore + Preflight + 'static,
+    {
+        let (files, checks) = (backend.clone(), backend.clone());
+        Self { files, checks, store: backend, steps, hooks, lock: Mutex::new(()), _workers: None }
+    }
+
+    /// Cancels the app's background workers when the driver is dropped.
+    #[must_use]
+    pub fn with_workers(self, workers: DropGuard) -> Self {
+        Self { _workers: Some(workers), ..self }
+    }
+
+    /// Locks the driver for a step that neither stops nor starts the app.
+    pub async fn steps(&self) -> Locked<'_, Steps> {
+        Locked { part: &self.steps, _step: None, _lock: self.lock.lock().await }
+    }
+
+    /// Locks the driver for a step that may stop or start the app. The hooks receive the occasion.
+    pub async fn steps_for(&self, occasion: Occasion) -> Locked<'_, Steps> {
+        let steps = self.steps().await;
+        Locked { _step: self.hooks.as_ref().map(|hooks| hooks.enter(occasion)), ..steps }
+    }
+
+    pub async fn store(&self) -> Locked<'_, dyn ReleaseStore> {
+        Locked { part: &*self.store, _step: None, _lock: self.lock.lock().await }
+    }
+
+    /// For cleanup, which should not wait for a step that may take minutes.
+    pub fn try_store(&self) -> Option<Locked<'_, dyn ReleaseStore>> {
+        Some(Locked { part: &*self.store, _step: None, _lock: self.lock.try_lock().ok()? })
+    }
+
+    #[must_use]
+    pub fn liveness(&self) -> watch::Receiver<Liveness> {
+        self.steps.process.liveness()
+    }
+
+    pub async fn observe(&self) -> Result<Observation, DriverError> {
+        let lock = self.lock.try_lock();
+        let observed = self.steps.observe().await?;
+        if let Some(running) = observed.revision() {
+            self.steps.source.runs_with(running.settings);
+            self.hooks.iter().for_each(|hooks| hooks.runs(Some(&running.version)));
+            if lock.is_ok() {
+                // An older relupd, which does not know the mark, may have started the app.
+                self.steps.process.mark_stopped(false).await?;
+            }
+        }
+        self.steps.source.observed(&observed);
+        if lock.is_ok() || !observed.condition.is_contradictory() {
+            return Ok(observed);
+        }
+        // The sources are read one after the other, so during a step a contradiction between them means nothing.
+        let reason = "a step is in progress".to_owned();
+        let running = Running::Unknown { reason: reason.clone() };
+        Ok(Observation { running, condition: Condition::Unknown { reason }, ..observed })
+    }
+
+    pub async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
+        let mut checks =
+            if transition.keeps_vm_as_is() { Vec::new() } else { self.checks.preflight(transition).await? };
+        // The start script was tried with the running VM's variables, and the new ones may be what it lacks.
+        for check in checks.iter_mut().filter(|check| transition.changes_settings() && check.name == STARTS) {
+            if let CheckResult::Failed { reason, .. } = &check.result {
+                check.result = CheckResult::Warning { reason: reason.clone() };
+            }
+        }
+        let settings = self.steps.source.start_settings(transition.to.settings);
+        if let Some(error) = settings.as_ref().err().filter(|_| !transition.to.settings.is_found()) {
+            let result = failed(error.to_string(), "correct the app's spec, then plan again");
+            checks.push(check("settings work on this node", result));
+        }
+        let settings = settings.ok().flatten();
+        if let Some(settings) = &settings {
+            checks.extend(self.checks.settings_checks(settings).await);
+        }
+        // A hot upgrade may turn out to need a restart.
+        let may_overlap = matches!(transition.method, Method::Overlap | Method::Hot)
+            && settings.as_ref().is_some_and(|settings| settings.network.listening.is_some());
+        if may_overlap {
+            checks.extend(self.checks.overlap_checks().await?.into_iter().map(Check::from));
+        }
+        checks.extend(self.start_checks(&NextStart { transition, settings, may_overlap }).await?);
+        Ok(checks)
+    }
+
+    /// The checks that depend on the new settings. A plan runs the same ones as a rollout.
+    pub async fn start_checks(&self, next: &NextStart<'_>) -> Result<Vec<Check>, DriverError> {
+        let mut checks = self.checks.data_checks(next).await?;
+        let problems =
+            self.variable_problems().await.unwrap_or_else(|error| vec![format!("unknown: {error}")]);
+        if !problems.is_empty() {
+            checks.push(check(VARIABLES, CheckResult::Warning { reason: problems.join("; ") }));
+        }
+        Ok(checks)
+    }
+
+    pub async fn verify(&self, transition: &Transition) -> Result<Option<Measured>, DriverError> {
+        self.steps.verify(transition).await
+    }
+
+    /// Takes no lock, because it may take as long as the app's clients do.
+    pub async fn drain_old(&self) -> Result<(), DriverError> {
+        self.steps.overlap()?.drain_old().await
+    }
+
+    pub async fn former_address(&self, current: IpAddr) -> Result<Option<IpAddr>, DriverError> {
+        self.steps.process.former_address(current).await
+    }
+
+    /// The host variables that have changed since the running instance started.
+    pub async fn changed_variables(&self) -> Result<BTreeSet<String>, DriverError> {
+        self.steps.changed_variables().await
+    }
+
+    pub async fn variable_problems(&self) -> Result<Vec<String>, DriverError> {
+        self.steps.settings.variable_problems().await
+    }
+
+    /// Returns, once, why the hook `before_stop` failed if the app was stopped anyway.
+    #[must_use]
+    pub fn take_hook_failure(&self) -> Option<String> {
+        self.hooks.as_ref()?.take_ignored_failure()
+    }
+}

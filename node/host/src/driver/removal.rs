@@ -1,0 +1,189 @@
+//! How a removed release leaves a release root. Its driver renames its directories to `versions/.removed/MANIFEST`, so
+//! that nothing takes half a release for a whole one. There the files that the manifest names are deleted. All others
+//! are somebody's data: they end up in `versions/.left`.
+
+use crate::files::{AtPath as _, PathError, blocking, directories, ensure_directory, exists, read_optional};
+use relupd_core::driver::DriverError;
+use relupd_core::ids::{Digest, ReleaseVersion};
+use relupd_release::manifest::Manifest;
+use relupd_sys::durable::sync_directory;
+use relupd_sys::fail_point;
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+/// Holds the digest of a placed release's manifest.
+pub const MARKER: &str = ".relupd-manifest";
+
+/// Within a release: the shipped content of the paths that the app writes.
+pub const SHIPPED: &str = ".shipped";
+
+/// How the names of relupd's own files in a release begin.
+const OWN: &str = ".relupd-";
+
+/// Manifests, by version.
+pub type PlacedReleases = BTreeMap<ReleaseVersion, Digest>;
+
+/// What came of an attempt to remove a release from a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Removal {
+    Gone,
+    /// The living VM uses its files, or cannot tell.
+    InUse,
+    /// Something else is at work on the app.
+    Later,
+}
+
+/// The directories in `parent` that relupd has placed.
+pub async fn placed_in(parent: PathBuf) -> Result<PlacedReleases, DriverError> {
+    blocking("list the placed releases", move || {
+        let mut placed = PlacedReleases::new();
+        for name in directories(&parent)? {
+            placed.extend(name.parse().ok().zip(marker(&parent.join(&name))?));
+        }
+        Ok(placed)
+    })
+    .await
+}
+
+/// The digest of the manifest that a placed directory was verified against.
+pub fn marker(directory: &Path) -> Result<Option<Digest>, PathError> {
+    let path = directory.join(MARKER);
+    let bytes = read_optional(&path).at(&path)?;
+    Ok(bytes.and_then(|bytes| String::from_utf8_lossy(&bytes).trim().parse().ok()))
+}
+
+/// What removed releases have left in one release root.
+#[derive(Clone, Debug)]
+pub struct Remains {
+    removed: PathBuf,
+    left: PathBuf,
+}
+
+impl Remains {
+    #[must_use]
+    pub fn of(root: &Path) -> Self {
+        let versions = root.join("versions");
+        Self { removed: versions.join(".removed"), left: versions.join(".left") }
+    }
+
+    /// Where a release's files wait to be deleted, laid out as in its manifest.
+    pub fn tree(&self, manifest: Digest) -> PathBuf {
+        self.removed.join(manifest.to_string())
+    }
+
+    /// The manifests of the trees that wait.
+    pub async fn waiting(&self) -> Result<Vec<Digest>, DriverError> {
+        let removed = self.removed.clone();
+        let names = blocking("list removed releases", move || directories(&removed)).await?;
+        Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
+    }
+
+    /// Deletes what the manifest names. If that is lost, nothing is known to be the release's.
+    pub async fn clear(&self, digest: Digest, manifest: Option<Manifest>) -> Result<(), DriverError> {
+        let (tree, left) = (self.tree(digest), self.left.clone());
+        blocking("delete a removed release", move || {
+            let is_named = |path: &Path| {
+                let below = path.strip_prefix(&tree).ok().and_then(Path::to_str);
+                manifest.as_ref().zip(below).is_some_and(|(manifest, below)| {
+                    manifest.entry(below).is_some() || Path::new(below).starts_with(SHIPPED)
+                })
+            };
+            fail_point::file("empty", Path::new("a removed release")).at(&tree)?;
+            delete_named(&tree, &is_named)?;
+            let mut name =
+                manifest.map_or_else(|| digest.to_string(), |manifest| manifest.version().to_string());
+            while exists(&left.join(&name))? {
+                name.push('+');
+            }
+            begin_overlap(&tree, &left.join(name))
+        })
+        .await
+    }
+
+    /// The first of the files that no manifest has named.
+    pub async fn strays(&self, at_most: usize) -> Result<Vec<PathBuf>, DriverError> {
+        let mut next = vec![self.left.clone()];
+        blocking("list what removed releases have left", move || {
+            let mut found = Vec::new();
+            while let Some(path) = next.pop().filter(|_| found.len() < at_most) {
+                let Ok(kind) = path.symlink_metadata() else { continue };
+                match kind.is_dir().then(|| fs::read_dir(&path).ok()).flatten() {
+                    Some(entries) => next.extend(entries.flatten().map(|entry| entry.path())),
+                    None => found.push(path),
+                }
+            }
+            found.sort();
+            Ok(found)
+        })
+        .await
+    }
+}
+
+/// Renames a directory or a file, if it is still there.
+pub fn begin_overlap(directory: &Path, to: &Path) -> Result<(), PathError> {
+    if !exists(directory)? {
+        return Ok(());
+    }
+    let parents = [to, directory].map(|path| path.parent().unwrap_or(path));
+    ensure_directory(parents[0], 0o700).at(to)?;
+    fail_point::file("remove", directory).and_then(|()| fs::rename(directory, to)).at(directory)?;
+    parents.iter().try_for_each(|parent| sync_directory(parent).at(parent))
+}
+
+/// Follows no link: those of `[paths] writable` lead to the app's data.
+fn delete_named(directory: &Path, is_named: &dyn Fn(&Path) -> bool) -> Result<(), PathError> {
+    let entries = match fs::read_dir(directory) {
+        // Another user has made it.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(()),
+        entries => entries.at(directory)?,
+    };
+    for entry in entries {
+        let entry = entry.at(directory)?;
+        let path = entry.path();
+        if entry.file_type().at(&path)?.is_dir() {
+            delete_named(&path, is_named)?;
+        } else if is_named(&path) || entry.file_name().to_string_lossy().starts_with(OWN) {
+            fs::remove_file(&path).at(&path)?;
+        }
+    }
+    match fs::remove_dir(directory) {
+        Err(error) if [ErrorKind::DirectoryNotEmpty, ErrorKind::PermissionDenied].contains(&error.kind()) => {
+            Ok(())
+        }
+        removed => removed.at(directory),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_is_deleted_and_what_it_leads_to_stays() {
+        let root = tempfile::tempdir().unwrap();
+        let (tree, data) = (root.path().join("tree"), root.path().join("data"));
+        for directory in [&tree, &data] {
+            fs::create_dir(directory).unwrap();
+            fs::write(directory.join("rows"), "1").unwrap();
+        }
+        std::os::unix::fs::symlink(&data, tree.join("priv")).unwrap();
+        delete_named(&tree, &|_| true).unwrap();
+        assert!(!tree.exists() && data.join("rows").exists());
+    }
+
+    #[tokio::test]
+    async fn without_its_manifest_a_release_is_listed_and_not_deleted() {
+        let root = tempfile::tempdir().unwrap();
+        let (remains, digest) = (Remains::of(root.path()), Digest::of(b"lost"));
+        for _ in 0..2 {
+            fs::create_dir_all(remains.tree(digest)).unwrap();
+            fs::write(remains.tree(digest).join("file"), "").unwrap();
+            assert_eq!(remains.waiting().await.unwrap(), [digest]);
+            remains.clear(digest, None).await.unwrap();
+        }
+        assert_eq!(remains.waiting().await.unwrap(), []);
+        assert_eq!(remains.strays(9).await.unwrap().len(), 2);
+    }
+}

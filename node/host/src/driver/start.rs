@@ -1,0 +1,233 @@
+//! The preparations of both drivers for starting an app: its settings, its run directory, and the mark of a stopped app.
+//!
+//! A rollback starts the previous version with the environment, user and arguments that it really ran with. What the
+//! spec says by now was meant for the version that failed.
+
+use crate::files::{AtPath as _, PathError, blocking, ensure_directory};
+use crate::service::foreign::{self, ForeignProcess};
+use crate::service::user::{self, UserError};
+use crate::service::{Launch, PreviousLaunch, Service, ServiceState};
+use relupd_core::agent::action::RootFate;
+use relupd_core::driver::DriverError;
+use relupd_core::ids::{AppName, ReleaseVersion};
+use relupd_sys::durable;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    /// The version is on trial, or is the one that the host runs anyway.
+    Forward,
+    /// The app returns to this version from a later one.
+    Back,
+}
+
+/// Chooses the settings to start this version with.
+pub(crate) async fn launch_settings(
+    service: &dyn Service,
+    planned: Launch,
+    version: Option<&ReleaseVersion>,
+    direction: Direction,
+) -> Result<Launch, DriverError> {
+    let earlier = service.previous(&planned.instance).await?;
+    Ok(choose_settings(planned, earlier, version, direction))
+}
+
+/// PURE. After a rollback the previous settings stay in force, through crashes and reboots, until an operator applies
+/// others.
+fn choose_settings(
+    planned: Launch,
+    earlier: Option<PreviousLaunch>,
+    version: Option<&ReleaseVersion>,
+    direction: Direction,
+) -> Launch {
+    // The program is relupd itself, whose path may have changed.
+    let here = |launch: Launch| Launch { program: planned.program.clone(), ..launch };
+    let Some(earlier) = earlier.filter(|earlier| Some(&earlier.version) == version) else { return planned };
+    if direction == Direction::Back || here(earlier.instead_of) == planned {
+        here(earlier.launch)
+    } else {
+        planned
+    }
+}
+
+/// A user of this host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AppUser {
+    pub name: String,
+    pub uid: u32,
+    pub gid: u32,
+}
+
+impl AppUser {
+    pub fn lookup(name: &str) -> Result<Self, UserError> {
+        user::lookup(name).map(|user| Self { name: name.to_owned(), uid: user.uid, gid: user.gid })
+    }
+}
+
+/// Prepares the run directory for the user `name` (`None`: the daemon's own) and returns that user's id. A previous
+/// version may run as another user than the one in the spec, `planned`.
+pub fn prepare_run_directory(
+    path: &Path,
+    planned: Option<&AppUser>,
+    name: Option<&str>,
+) -> Result<u32, DriverError> {
+    let user = match name {
+        Some(name) if planned.is_none_or(|planned| planned.name != name) => {
+            let failed = |error: UserError| DriverError::Failed {
+                what: "look up the app's user",
+                reason: error.to_string(),
+            };
+            Some(AppUser::lookup(name).map_err(failed)?)
+        }
+        Some(_) => planned.cloned(),
+        None => None,
+    };
+    make_run_directory(path, user.as_ref())?;
+    Ok(user.map_or_else(|| rustix::process::geteuid().as_raw(), |user| user.uid))
+}
+
+/// Only relupd may write there. The app's group may reach the socket and read the trial file.
+fn make_run_directory(path: &Path, user: Option<&AppUser>) -> Result<(), DriverError> {
+    let io = |source| DriverError::Io { what: "make the app's run directory", path: path.to_owned(), source };
+    ensure_directory(path.parent().unwrap_or(path), 0o711).map_err(io)?;
+    ensure_directory(path, 0o710).map_err(io)?;
+    let Some(user) = user else { return Ok(()) };
+    // A daemon without root relies on the host's set-up, which root has done.
+    if std::fs::metadata(path).map_err(io)?.gid() == user.gid {
+        return Ok(());
+    }
+    std::os::unix::fs::chown(path, None, Some(user.gid)).map_err(|source| match source.kind() {
+        std::io::ErrorKind::PermissionDenied => DriverError::Failed {
+            what: "give the app's run directory to its group",
+            reason: format!(
+                "{} does not belong to the group of user {}, and only root can change that; run `relupctl app setup` as root on this node",
+                path.display(),
+                user.name
+            ),
+        },
+        _ => io(source),
+    })
+}
+
+/// The app's VM, if relupd has not started it.
+pub async fn foreign_vm(root: &Path, state: &ServiceState) -> Result<Option<ForeignProcess>, DriverError> {
+    let root = root.to_owned();
+    let found =
+        blocking("look for the app's VM", move || foreign::find(&root, None).at(Path::new("/proc"))).await?;
+    Ok(match state {
+        ServiceState::Stopped => found,
+        // An adopted unit still runs what it ran before. systemd can end it.
+        ServiceState::Running { pid, .. } => found
+            .filter(|found| found.identity.pid == *pid)
+            .map(|found| ForeignProcess { may_be_ended: true, ..found }),
+    })
+}
+
+/// In the release root. The app's unit starts at boot, before any daemon can say that the app is to stay stopped.
+const STOPPED: &str = ".stopped";
+
+/// The same for an app that has ended for good. Another one may run from its release root by now.
+fn ended(root: &Path, app: &AppName) -> PathBuf {
+    root.join(format!("{STOPPED}-{app}"))
+}
+
+pub fn is_marked_stopped(root: &Path, app: &AppName) -> bool {
+    root.join(STOPPED).exists() || ended(root, app).exists()
+}
+
+/// Call it when none of the app's processes run any more.
+pub async fn mark_stopped(root: &Path, app: &AppName) -> Result<(), DriverError> {
+    // Another app that starts from this root removes the first one.
+    let marks = [root.join(STOPPED), ended(root, app)];
+    blocking("stop", move || marks.iter().try_for_each(|mark| durable::replace(mark, b"", 0o644).at(mark)))
+        .await
+}
+
+pub async fn clear_stopped(root: &Path, app: &AppName) -> Result<(), DriverError> {
+    if !is_marked_stopped(root, app) {
+        return Ok(());
+    }
+    let marks = [root.join(STOPPED), ended(root, app)];
+    blocking("start", move || marks.iter().try_for_each(|mark| durable::remove(mark).at(mark))).await
+}
+
+const NOT_OURS: [ErrorKind; 2] = [ErrorKind::PermissionDenied, ErrorKind::ReadOnlyFilesystem];
+
+/// What becomes of the release root of an app that was stopped for good.
+pub async fn retire(root: &Path, app: &AppName, fate: RootFate) -> Result<(), DriverError> {
+    if !root.exists() {
+        return Ok(());
+    }
+    let (root, mark) = (root.to_owned(), ended(root, app));
+    blocking("end the app in its release root", move || {
+        match durable::replace(&mark, b"", 0o644) {
+            // Where relupd may write nothing, it has installed nothing.
+            Err(error) if fate != RootFate::Purged && NOT_OURS.contains(&error.kind()) => return Ok(()),
+            marked => marked.at(&mark)?,
+        }
+        if fate == RootFate::Purged {
+            empty(&root.join("versions"), &[])?;
+            // The mark goes last: until then no boot starts what is left.
+            empty(&root, &[&root.join("versions"), &mark])?;
+            durable::remove(&mark).at(&mark)?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Deletes what is in a directory. The release root and its `versions` stay, because root has set them up.
+fn empty(directory: &Path, kept: &[&Path]) -> Result<(), PathError> {
+    let entries = match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.at(directory)?,
+    };
+    for entry in entries {
+        let entry = entry.at(directory)?;
+        let path = entry.path();
+        if kept.contains(&path.as_path()) {
+            continue;
+        }
+        let is_directory = entry.file_type().at(&path)?.is_dir();
+        if is_directory { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) }.at(&path)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with(greeting: &str) -> Launch {
+        Launch {
+            instance: "shop".to_owned(),
+            program: "/usr/bin/relupd".into(),
+            arguments: vec!["launch".to_owned()],
+            environment: [("GREETING".to_owned(), greeting.to_owned())].into(),
+            directory: "/opt/shop".into(),
+            user: None,
+        }
+    }
+
+    #[test]
+    fn the_old_version_comes_back_with_its_own_settings() {
+        let [old, new]: [ReleaseVersion; 2] = ["0.1.0", "0.2.0"].map(|version| version.parse().unwrap());
+        let (launch, instead_of) = (with("old"), with("new"));
+        let earlier = PreviousLaunch { version: old.clone(), launch, instead_of, addresses: None };
+        let started = |planned, version, direction| {
+            choose_settings(with(planned), Some(earlier.clone()), Some(version), direction)
+        };
+        assert_eq!(started("new", &new, Direction::Forward), with("new"));
+        assert_eq!(started("new", &old, Direction::Back), with("old"));
+        assert_eq!(started("new", &old, Direction::Forward), with("old"), "after a crash, too");
+        assert_eq!(
+            started("newer", &old, Direction::Forward),
+            with("newer"),
+            "an operator has applied others"
+        );
+        assert_eq!(started("newer", &old, Direction::Back), with("old"));
+        assert_eq!(choose_settings(with("new"), None, Some(&old), Direction::Back), with("new"));
+    }
+}

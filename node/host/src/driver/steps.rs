@@ -1,0 +1,341 @@
+//! The order in which a step changes the version and the settings, so that both take effect and roll back together,
+//! even after a crash or power loss at any point.
+//!
+//! A version boots with the settings that [`Pointers`] records for it. They are written before the version's own pointer
+//! moves, and no boot uses them until then. A trial has a separate pointer, which a reboot removes.
+//!
+//! An overlap is a restart in the other slot: the running instance becomes the old one first, so the restart finds
+//! nothing to stop. A hot upgrade keeps the VM and its environment, which then count as the new settings.
+
+use super::backend::{Installer, Overlap, Process, SettingsSource, SettingsStore};
+use crate::settings::pointers::Pointers;
+use crate::settings::start::StartSettings;
+use jiff::Timestamp;
+use relupd_core::agent::action::RootFate;
+use relupd_core::driver::{
+    DriverError, Measured, Method, Observation, Revision, RollbackStrategy, Running, Transition,
+};
+use relupd_core::ids::SettingsId;
+use relupd_core::slots::OldInstance;
+use relupd_core::words::seen;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The steps of one app. The daemon and the simulator both run them.
+pub struct Steps {
+    pub process: Arc<dyn Process>,
+    pub installer: Arc<dyn Installer>,
+    pub settings: Arc<dyn SettingsStore>,
+    /// `None` if the app cannot run two instances.
+    pub overlap: Option<Arc<dyn Overlap>>,
+    pub source: Arc<dyn SettingsSource>,
+}
+
+impl Steps {
+    /// Steps for an app that cannot overlap.
+    pub fn new<B: Process + Installer + 'static>(
+        backend: Arc<B>,
+        settings: Arc<dyn SettingsStore>,
+        source: Arc<dyn SettingsSource>,
+    ) -> Self {
+        Self { process: backend.clone(), installer: backend, settings, overlap: None, source }
+    }
+
+    pub async fn observe(&self) -> Result<Observation, DriverError> {
+        // The pointers are read first: a step that ends in between then looks unfinished, and is observed again.
+        let pointers = self.pointers().await?;
+        let old_instance = self.old_instance().await?.map(Box::new);
+        let Observation { permanent, mut running, condition, .. } = self.process.observe().await?;
+        if let Running::Up { version: revision, .. } = &mut running {
+            *revision = pointers.running(&revision.version, self.started_with().await?);
+        }
+        let permanent = permanent.map(|permanent| pointers.revision(&permanent.version));
+        let condition = pointers.condition(permanent.as_ref(), &running, condition);
+        Ok(Observation { permanent, running, condition, old_instance })
+    }
+
+    pub async fn install(&self, transition: &Transition) -> Result<(), DriverError> {
+        let Transition { from, to, method, .. } = transition;
+        let observed = self.observe().await?;
+        if observed.is_whole() && observed.revision() == Some(to) {
+            return Ok(());
+        }
+        if *method == Method::Hot {
+            if let Some(from) = from.as_ref().filter(|from| from.settings != to.settings) {
+                let mut pointers = self.pointers().await?;
+                pointers.started_as.insert(to.settings, pointers.start_of(from.settings));
+                self.settings.write_pointers(&pointers).await?;
+            }
+        } else if observed.permanent != *from && (*method == Method::Overlap || !transition.changes_version())
+        {
+            return Err(DriverError::Refused {
+                what: "install by restart",
+                reason: format!("{to} was planned, but {}", seen(&observed)),
+                remedy: "create a new plan".to_owned(),
+            });
+        } else if *method == Method::Overlap {
+            self.free_slot(&observed).await?;
+        }
+        // Needed for a hot upgrade too: settings without a number can only be saved while the app still runs with them.
+        self.prepare(to.settings).await?;
+        if transition.changes_version() {
+            self.write_trial(Some(to)).await?;
+            self.installer.install(transition).await
+        } else if *method == Method::Hot {
+            self.write_trial(Some(to)).await
+        } else {
+            self.process.stop().await?;
+            self.write_trial(Some(to)).await?;
+            self.process.start().await
+        }
+    }
+
+    /// Makes the running instance the old one, unless there is one already. A stopped app has nothing to overlap with.
+    async fn free_slot(&self, observed: &Observation) -> Result<(), DriverError> {
+        match (&observed.running, &observed.old_instance) {
+            (Running::Up { version, .. }, None) => self.overlap()?.begin_overlap(version).await,
+            // It may still be serving.
+            (Running::Unknown { reason }, None) => Err(DriverError::Refused {
+                what: "start a second instance",
+                reason: reason.clone(),
+                remedy: "plan again when the app responds".to_owned(),
+            }),
+            (Running::Down, None) | (_, Some(_)) => Ok(()),
+        }
+    }
+
+    /// Makes the old instance the current one again. This ends the trial, so a restart boots the permanent revision.
+    pub async fn swap_slots(&self) -> Result<(), DriverError> {
+        let observed = self.observe().await?;
+        if observed.old_instance.is_none() {
+            return Ok(());
+        }
+        self.write_trial(None).await?;
+        self.overlap()?.swap(observed.revision()).await
+    }
+
+    pub async fn verify(&self, transition: &Transition) -> Result<Option<Measured>, DriverError> {
+        let measured = match transition.keeps_vm_as_is() {
+            true => Some(Measured::default()),
+            false => self.installer.verify(transition).await?,
+        };
+        self.expect_running(&transition.to).await?;
+        self.source.runs_with(transition.to.settings);
+        Ok(measured)
+    }
+
+    async fn expect_running(&self, revision: &Revision) -> Result<(), DriverError> {
+        let observed = self.observe().await?;
+        if observed.revision() == Some(revision) {
+            return Ok(());
+        }
+        let reason = format!("expected {revision}, but {}", seen(&observed));
+        Err(DriverError::Failed { what: "verify", reason })
+    }
+
+    pub async fn commit(&self, transition: &Transition) -> Result<(), DriverError> {
+        let to = &transition.to;
+        let observed = self.observe().await?;
+        if observed.revision() != Some(to) {
+            return Err(DriverError::Refused {
+                what: "commit",
+                reason: format!("{to} is not running: {}", seen(&observed)),
+                remedy: "install it again, or roll the node back".to_owned(),
+            });
+        }
+        // The daemon may have restarted since the installation.
+        self.prepare(to.settings).await?;
+        self.point_at(to).await?;
+        self.installer.commit(transition).await?;
+        self.write_trial(None).await
+    }
+
+    pub async fn roll_back(
+        &self,
+        transition: &Transition,
+        strategy: RollbackStrategy,
+    ) -> Result<(), DriverError> {
+        let Some(from) = &transition.from else {
+            self.installer.restore(transition, strategy).await?;
+            return self.write_trial(None).await;
+        };
+        if strategy == RollbackStrategy::RelupDown {
+            if transition.changes_version() {
+                self.installer.restore(transition, strategy).await?;
+            }
+            self.point_at(from).await?;
+            return self.write_trial(None).await;
+        }
+        if strategy == RollbackStrategy::Overlap {
+            let observed = self.observe().await?;
+            if observed.old_instance.as_ref().is_some_and(|old| old.still_runs(from)) {
+                return self.swap_slots().await;
+            }
+            self.free_slot(&observed).await?;
+        } else if self.old_instance().await?.is_some() {
+            self.stop().await?;
+        }
+        self.prepare(from.settings).await?;
+        if transition.changes_version() {
+            self.point_at(from).await?;
+            self.installer.restore(transition, strategy).await?;
+            // Until now the trial could start again, and needed its settings.
+            self.write_trial(None).await?;
+        } else {
+            // Stop first: on some hosts only the pointers record what the app was started with.
+            self.process.stop().await?;
+            self.point_at(from).await?;
+            self.write_trial(None).await?;
+            self.installer.restore(transition, strategy).await?;
+        }
+        self.restart_unless_running(from).await
+    }
+
+    /// Repairs the host so that it has the decided revision, or else the permanent one.
+    pub async fn repair(&self, decided: Option<&Revision>) -> Result<(), DriverError> {
+        let (found, pointers) = (self.observe().await?, self.pointers().await?);
+        let revision = decided.or(found.permanent.as_ref());
+        // A version must never run with the settings of another, even briefly.
+        let started_with = match &found.running {
+            Running::Down => None,
+            Running::Up { version, .. } => Some(version.settings),
+            // The VM may still know its settings. One that does not respond is restarted anyway.
+            Running::Unknown { .. } => self.started_with().await.ok(),
+        };
+        let restarts = started_with.zip(revision).is_some_and(|(started, revision)| {
+            pointers.start_of(started) != pointers.start_of(revision.settings)
+        });
+        if let Some(revision) = revision {
+            self.prepare(revision.settings).await?;
+            if restarts {
+                // Stop first, as in a rollback.
+                self.process.stop().await?;
+            }
+            self.point_at(revision).await?;
+        }
+        self.write_trial(None).await?;
+        self.installer.repair(decided.map(|decided| &decided.version)).await?;
+        if restarts {
+            self.process.start().await?;
+        }
+        let observed = self.observe().await?;
+        match decided.or(observed.permanent.as_ref()) {
+            Some(decided) if observed.version() == Some(&decided.version) => {
+                self.restart_unless_running(decided).await
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Starts the permanent revision, unless the app is running.
+    pub async fn start(&self) -> Result<(), DriverError> {
+        let observed = self.observe().await?;
+        if observed.running == Running::Down {
+            self.write_trial(None).await?;
+        }
+        if let (None, Some(permanent)) = (observed.revision(), &observed.permanent) {
+            self.prepare(permanent.settings).await?;
+        }
+        self.process.start().await
+    }
+
+    /// Stops both instances. The current one goes first, because the hook `before_stop` runs for it.
+    pub async fn stop(&self) -> Result<(), DriverError> {
+        self.process.stop().await?;
+        self.stop_old().await
+    }
+
+    pub async fn retire(&self, root: RootFate) -> Result<(), DriverError> {
+        self.stop_old().await?;
+        self.process.retire(root).await
+    }
+
+    pub fn overlap(&self) -> Result<&dyn Overlap, DriverError> {
+        self.overlap.as_deref().ok_or_else(|| DriverError::Refused {
+            what: "overlap",
+            reason: "this app's driver runs only one instance".to_owned(),
+            remedy: "remove `restart = \"overlap\"` from its spec".to_owned(),
+        })
+    }
+
+    pub async fn changed_variables(&self) -> Result<BTreeSet<String>, DriverError> {
+        let observed = self.observe().await?;
+        let Some(running) = observed.revision() else { return Ok(BTreeSet::new()) };
+        match self.start_settings(running.settings, self.process.started_with().await?)? {
+            Some(settings) => self.settings.changed_variables(&settings).await,
+            None => Ok(BTreeSet::new()),
+        }
+    }
+
+    async fn old_instance(&self) -> Result<Option<OldInstance>, DriverError> {
+        let Some(overlap) = &self.overlap else { return Ok(None) };
+        overlap.old_instance().await
+    }
+
+    async fn stop_old(&self) -> Result<(), DriverError> {
+        let Some(overlap) = &self.overlap else { return Ok(()) };
+        overlap.stop_old().await
+    }
+
+    /// Restarts the app if it runs with other settings. If it is unknown what runs, the next observation decides.
+    async fn restart_unless_running(&self, revision: &Revision) -> Result<(), DriverError> {
+        if self.observe().await?.revision().is_none_or(|running| running == revision) {
+            return Ok(());
+        }
+        self.process.stop().await?;
+        self.prepare(revision.settings).await?;
+        self.process.start().await?;
+        self.expect_running(revision).await
+    }
+
+    fn has_numbered_settings(&self) -> bool {
+        !matches!(self.source.start_settings(SettingsId::FOUND), Ok(None))
+    }
+
+    /// Format 1 ignores the file, which a newer cluster may have left on this host.
+    async fn pointers(&self) -> Result<Pointers, DriverError> {
+        if self.has_numbered_settings() { self.settings.pointers().await } else { Ok(Pointers::default()) }
+    }
+
+    async fn started_with(&self) -> Result<SettingsId, DriverError> {
+        if self.has_numbered_settings() { self.process.started_with().await } else { Ok(SettingsId::FOUND) }
+    }
+
+    /// Writes even unchanged pointers, because an earlier write may not have reached the disk. Format 1 never gets a file.
+    async fn point_at(&self, revision: &Revision) -> Result<(), DriverError> {
+        let pointers = self.pointers().await?;
+        let pointing = pointers.with_permanent(revision);
+        if pointing == pointers && pointing.permanent.is_empty() {
+            return Ok(());
+        }
+        self.settings.write_pointers(&pointing).await
+    }
+
+    /// A trial needs no file if its version boots with the same settings anyway, as always in format 1.
+    async fn write_trial(&self, trial: Option<&Revision>) -> Result<(), DriverError> {
+        let pointers = self.pointers().await?;
+        let trial = trial.filter(|trial| pointers.boots_with(&trial.version) != trial.settings);
+        if pointers.trial.as_ref() == trial { Ok(()) } else { self.settings.write_trial(trial).await }
+    }
+
+    async fn prepare(&self, settings: SettingsId) -> Result<(), DriverError> {
+        let start_as = self.pointers().await?.start_of(settings);
+        let Some(settings) = self.start_settings(settings, start_as)? else { return Ok(()) };
+        self.settings.prepare(settings, &*self.process).await
+    }
+
+    /// What a VM is started with to run these settings. After a hot upgrade it keeps the number `start_as`, and the host
+    /// variables of that time.
+    fn start_settings(
+        &self,
+        settings: SettingsId,
+        start_as: SettingsId,
+    ) -> Result<Option<StartSettings>, DriverError> {
+        let Some(next) = self.source.start_settings(settings)? else { return Ok(None) };
+        let first =
+            (start_as != settings).then(|| self.source.start_settings(start_as).ok().flatten()).flatten();
+        // The cluster forgets settings that differ only in their health checks. Their time is the same.
+        let host = first.map(|first| first.host).filter(|host| host.since != Timestamp::UNIX_EPOCH);
+        Ok(Some(StartSettings { id: start_as, host: host.unwrap_or(next.host), ..next }))
+    }
+}

@@ -1,0 +1,222 @@
+//! Files and trees of releases on disk, changed so that a crash at any point leaves the old or the new one, complete.
+
+use relupd_core::driver::DriverError;
+use relupd_core::ids::ReleaseVersion;
+use relupd_sys::durable::{self, sync_directory};
+use relupd_sys::fail_point;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+/// An error of the operating system, with the path that it is about.
+#[derive(Debug)]
+pub struct PathError {
+    pub path: PathBuf,
+    pub source: io::Error,
+}
+
+/// The inner result is what a file says; the outer error means that it could not be read.
+pub type ReadResult<T, E> = Result<Result<T, E>, PathError>;
+
+pub trait AtPath<T> {
+    fn at(self, path: &Path) -> Result<T, PathError>;
+}
+
+impl<T> AtPath<T> for io::Result<T> {
+    fn at(self, path: &Path) -> Result<T, PathError> {
+        self.map_err(|source| PathError { path: path.to_owned(), source })
+    }
+}
+
+/// Runs file work on a thread that may block.
+pub async fn blocking<T: Send + 'static>(
+    what: &'static str,
+    work: impl FnOnce() -> Result<T, PathError> + Send + 'static,
+) -> Result<T, DriverError> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(PathError { path, source })) => Err(DriverError::Io { what, path, source }),
+        Err(ended) => Err(DriverError::Failed { what, reason: ended.to_string() }),
+    }
+}
+
+pub fn exists(path: &Path) -> Result<bool, PathError> {
+    path.try_exists().at(path)
+}
+
+pub fn read_optional(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Makes a directory with this mode, whatever the umask. An existing one keeps its mode.
+pub fn ensure_directory(path: &Path, mode: u32) -> io::Result<()> {
+    if path.is_dir() {
+        return Ok(());
+    }
+    fail_point::file("mkdir", path)?;
+    fs::DirBuilder::new().recursive(true).mode(mode).create(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(mode))
+}
+
+/// Flushes a whole tree at once. Renames come after it, so that no name ever refers to missing bytes.
+pub fn sync_tree(tree: &Path) -> Result<(), PathError> {
+    fail_point::file("syncfs", tree).at(tree)?;
+    let file = File::open(tree).at(tree)?;
+    rustix::fs::syncfs(&file).map_err(io::Error::from).at(tree)
+}
+
+/// The names of the directories in a directory, sorted, without relupd's own hidden ones.
+pub fn directories(path: &Path) -> Result<Vec<String>, PathError> {
+    let entries = match fs::read_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.at(path)?,
+    };
+    let mut names = Vec::new();
+    for entry in entries {
+        let entry = entry.at(path)?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if !name.starts_with('.') && entry.file_type().at(path)?.is_dir() {
+            names.push(name);
+        }
+    }
+    names.sort();
+    Ok(names)
+}
+
+/// Removes a directory. Renames it first, so that a half-removed directory is never taken for a complete one.
+pub fn remove_tree(path: &Path) -> Result<(), PathError> {
+    let Some((parent, name)) = path.parent().zip(path.file_name()) else { return Ok(()) };
+    let doomed = parent.join(format!(".{}.gone", name.to_string_lossy()));
+    if exists(&doomed)? {
+        fail_point::file("empty", path).at(path)?;
+        fs::remove_dir_all(&doomed).at(&doomed)?;
+    }
+    if exists(path)? {
+        fail_point::file("remove", path).at(path)?;
+        fs::rename(path, &doomed).at(path)?;
+        sync_directory(parent).at(parent)?;
+        fail_point::file("empty", path).at(path)?;
+        fs::remove_dir_all(&doomed).at(&doomed)?;
+    }
+    Ok(())
+}
+
+/// Renames a staged tree into place, or copies it if it lies on another file system.
+pub fn move_tree(staged: &Path, target: &Path) -> Result<(), PathError> {
+    let parent = target.parent().unwrap_or(Path::new("/"));
+    fail_point::file("move", target).at(target)?;
+    match fs::rename(staged, target) {
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            let name = target.file_name().unwrap_or_default().to_string_lossy();
+            let old_instance = parent.join(format!(".{name}.new"));
+            if exists(&old_instance)? {
+                fs::remove_dir_all(&old_instance).at(&old_instance)?;
+            }
+            fail_point::file("write", target).at(target)?;
+            copy_tree(staged, &old_instance)?;
+            sync_tree(&old_instance)?;
+            fail_point::file("rename", target).at(target)?;
+            fs::rename(&old_instance, target).at(target)?;
+        }
+        renamed => renamed.at(target)?,
+    }
+    sync_directory(parent).at(parent)
+}
+
+fn copy_tree(from: &Path, to: &Path) -> Result<(), PathError> {
+    fs::create_dir(to).at(to)?;
+    fs::set_permissions(to, fs::metadata(from).at(from)?.permissions()).at(to)?;
+    for entry in fs::read_dir(from).at(from)? {
+        let entry = entry.at(from)?;
+        let target = to.join(entry.file_name());
+        let kind = entry.file_type().at(from)?;
+        if kind.is_dir() {
+            copy_tree(&entry.path(), &target)?;
+        } else if kind.is_symlink() {
+            let link = fs::read_link(entry.path()).at(from)?;
+            std::os::unix::fs::symlink(link, &target).at(&target)?;
+        } else {
+            fs::copy(entry.path(), &target).at(&target)?;
+        }
+    }
+    Ok(())
+}
+
+const NAMES: &str = ".ahead";
+
+/// The list `versions/.ahead` of one app: releases that were placed for a plan and that no rollout needs yet. They
+/// are removed if the plan is dropped. Change it only while holding the driver's step lock.
+#[derive(Clone, Debug)]
+pub struct PlannedReleases(PathBuf);
+
+impl PlannedReleases {
+    /// The list in the directory that holds the app's versions.
+    pub fn of(versions: &Path) -> Self {
+        Self(versions.join(NAMES))
+    }
+
+    /// Skips lines that are no version: relupd did not write them.
+    pub fn read(&self) -> Result<BTreeSet<ReleaseVersion>, PathError> {
+        let text = read_optional(&self.0).at(&self.0)?.unwrap_or_default();
+        Ok(String::from_utf8_lossy(&text).lines().filter_map(|line| line.parse().ok()).collect())
+    }
+
+    /// Call it before the release is placed.
+    pub fn add(&self, version: &ReleaseVersion) -> Result<(), PathError> {
+        let mut names = self.read()?;
+        names.insert(version.clone());
+        self.write(&names)
+    }
+
+    /// Call it when a rollout needs the release, or when the release is gone.
+    pub fn remove(&self, version: &ReleaseVersion) -> Result<(), PathError> {
+        let mut names = self.read()?;
+        if names.remove(version) { self.write(&names) } else { Ok(()) }
+    }
+
+    fn write(&self, names: &BTreeSet<ReleaseVersion>) -> Result<(), PathError> {
+        if names.is_empty() {
+            return durable::remove(&self.0).at(&self.0);
+        }
+        let text: String = names.iter().map(|version| format!("{version}\n")).collect();
+        durable::replace(&self.0, text.as_bytes(), 0o644).at(&self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copied_tree_keeps_its_links_and_modes() {
+        let directory = tempfile::tempdir().unwrap();
+        let (from, to) = (directory.path().join("from"), directory.path().join("to"));
+        fs::create_dir_all(from.join("bin")).unwrap();
+        durable::replace(&from.join("bin/run"), b"#!/bin/sh\n", 0o755).unwrap();
+        std::os::unix::fs::symlink("bin", from.join("sbin")).unwrap();
+        copy_tree(&from, &to).unwrap();
+        assert_eq!(fs::read_link(to.join("sbin")).unwrap(), Path::new("bin"));
+        assert_eq!(fs::metadata(to.join("sbin/run")).unwrap().permissions().mode() & 0o777, 0o755);
+    }
+
+    #[test]
+    fn a_release_is_on_the_list_until_it_is_a_rollouts() {
+        let versions = tempfile::tempdir().unwrap();
+        let planned = PlannedReleases::of(versions.path());
+        let [one, two] = ["1.0.4+15-b6f1b64", "v2"].map(|version| version.parse::<ReleaseVersion>().unwrap());
+        assert_eq!(planned.read().unwrap(), BTreeSet::new());
+        planned.add(&one).unwrap();
+        planned.add(&two).unwrap();
+        planned.remove(&one).unwrap();
+        assert_eq!(planned.read().unwrap(), BTreeSet::from([two.clone()]));
+        planned.remove(&two).unwrap();
+        planned.remove(&two).unwrap();
+        assert_eq!(std::fs::read_dir(versions.path()).unwrap().count(), 0);
+    }
+}

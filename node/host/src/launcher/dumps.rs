@@ -1,0 +1,164 @@
+//! Crash dumps. They hold all that a VM had in memory, so they lie in a directory that only the app's user can enter. The
+//! daemon gets at them by errands, which run as that user.
+
+use super::environment::redactor_of_host;
+use super::error::{LaunchError, io_error};
+use super::exec::{print, set_default};
+use super::task::PRIVATE;
+use data_encoding::BASE64;
+use jiff::Timestamp;
+use relupd_core::ids::AppName;
+use serde::{Deserialize, Serialize};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// In the app's private directory.
+const DUMPS: &str = "dumps";
+
+/// Where the running VM would write. The next start renames it.
+const NEXT: &str = "erl_crash.dump";
+
+/// Beside the one that the running VM may write.
+const KEPT: usize = 3;
+
+/// The VM cuts a dump off at this size, in bytes.
+const LARGEST: u64 = 256 << 20;
+
+/// Bytes that one errand reads.
+const PART: u64 = 2 << 20;
+
+/// The slogan is the third line.
+const HEAD: u64 = 4096;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CrashDump {
+    /// When it was begun, so names sort by age.
+    pub name: String,
+    pub size: u64,
+    /// Why the VM ended.
+    pub slogan: String,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct PostmortemArgs {
+    /// The app
+    app: AppName,
+    /// Its working directory
+    home: PathBuf,
+    /// Print a part of this dump instead
+    dump: Option<String>,
+    /// Where the part begins
+    #[arg(default_value_t = 0)]
+    from: u64,
+}
+
+/// Makes room for the dump of the VM that `command` starts, and sends it there unless the app has a place of its own.
+pub fn direct(command: &mut Command, private: &Path) {
+    let directory = private.join(DUMPS);
+    // A full disk is no reason to keep the app down.
+    let _left = make_room(&directory);
+    if directory.is_dir() && std::env::var_os("ERL_CRASH_DUMP").is_none() {
+        command.env("ERL_CRASH_DUMP", directory.join(NEXT));
+        set_default(command, "ERL_CRASH_DUMP_BYTES", LARGEST.to_string());
+    }
+}
+
+fn make_room(directory: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    let (mut paths, mut dumps): (Vec<_>, Vec<_>) = list(directory)?.into_iter().unzip();
+    while dumps.len() > KEPT {
+        let at = least_telling(&dumps);
+        dumps.remove(at);
+        fs::remove_file(paths.remove(at))?;
+    }
+    paths.iter().zip(dumps).try_for_each(|(path, dump)| fs::rename(path, directory.join(dump.name + ".dump")))
+}
+
+/// PURE. An app that cannot boot any more writes the same dump each second. Those must not push out the one that tells
+/// how it began.
+fn least_telling(dumps: &[CrashDump]) -> usize {
+    // Pids and addresses differ each time.
+    let cause = |dump: &CrashDump| dump.slogan.replace(|c: char| c.is_ascii_digit(), "");
+    let is_repeat = |at: &usize| dumps[..*at].iter().any(|earlier| cause(earlier) == cause(&dumps[*at]));
+    (0..dumps.len() - 1).find(is_repeat).unwrap_or(0)
+}
+
+/// Oldest first.
+fn list(directory: &Path) -> io::Result<Vec<(PathBuf, CrashDump)>> {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let paths = entries.flatten().map(|entry| entry.path());
+    let mut dumps: Vec<_> = paths.filter_map(|path| describe(&path).map(|dump| (path, dump))).collect();
+    dumps.sort_by(|(_, one), (_, other)| one.name.cmp(&other.name));
+    Ok(dumps)
+}
+
+/// `None` for what is no dump, or not yet.
+fn describe(path: &Path) -> Option<CrashDump> {
+    let found = path.symlink_metadata().ok().filter(fs::Metadata::is_file)?;
+    let head = read(path, 0, HEAD).ok()?;
+    let slogan =
+        String::from_utf8_lossy(&head).lines().find_map(|line| line.strip_prefix("Slogan: "))?.to_owned();
+    let name = if path.ends_with(NEXT) {
+        let begun = Timestamp::try_from(found.created().or_else(|_| found.modified()).ok()?).ok()?;
+        begun.strftime("%Y%m%dT%H%M%S%.3fZ").to_string()
+    } else {
+        path.file_name()?.to_str()?.strip_suffix(".dump")?.to_owned()
+    };
+    Some(CrashDump { name, size: found.len(), slogan })
+}
+
+fn read(path: &Path, from: u64, length: u64) -> io::Result<Vec<u8>> {
+    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    file.seek(SeekFrom::Start(from))?;
+    file.take(length).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// The errand. It changes nothing.
+pub fn postmortem(args: &PostmortemArgs) -> Result<(), LaunchError> {
+    let directory = args.home.join(PRIVATE).join(DUMPS);
+    let unread = |source| io_error("read", &directory, source);
+    let dumps = list(&directory).map_err(unread)?;
+    let told = if let Some(name) = &args.dump {
+        let found = dumps.iter().find(|(_, dump)| dump.name == *name);
+        let (path, _) =
+            found.ok_or_else(|| LaunchError::Ask { reason: format!("there is no dump {name:?}") })?;
+        BASE64.encode(&read(path, args.from, PART).map_err(unread)?)
+    } else {
+        let redactor = redactor_of_host(&args.app);
+        let masked = |(_, dump): (_, CrashDump)| CrashDump { slogan: redactor.mask(&dump.slogan), ..dump };
+        serde_json::to_string(&Vec::from_iter(dumps.into_iter().map(masked)))
+            .expect("it has only texts and numbers")
+    };
+    print(&told)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loop_of_crashes_keeps_the_first_dump_of_each_cause_and_the_newest() {
+        let directory = tempfile::tempdir().unwrap();
+        let slogans = [
+            "out of memory",
+            "no table <0.81.0>",
+            "no table <0.82.0>",
+            "no table <0.9.0>",
+            "no table <0.7.0>",
+        ];
+        for (number, slogan) in slogans.iter().enumerate() {
+            let text = format!("=erl_crash_dump:0.5\nMon\nSlogan: {slogan}\n");
+            fs::write(directory.path().join(format!("{number}.dump")), text).unwrap();
+            make_room(directory.path()).unwrap();
+        }
+        let kept: Vec<_> = list(directory.path()).unwrap().into_iter().map(|(_, dump)| dump.name).collect();
+        assert_eq!(kept, ["0", "1", "4"]);
+    }
+}

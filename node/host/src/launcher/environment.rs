@@ -1,0 +1,280 @@
+//! The environment of an app that systemd starts, at boot or after a crash, without the daemon: that of the spec, and the
+//! host's own variables. `relupd launch` starts itself again with it, because everything after that reads it.
+
+use super::error::{LaunchError, io_error};
+use super::exec::{execute, this_program};
+use crate::files::{AtPath as _, PathError, read_optional};
+use crate::redact::Redactor;
+use crate::service::child::MARK;
+use crate::service::slots::SLOT_VARIABLE;
+use crate::service::{STATE_DIRECTORIES, process};
+use crate::settings::env_file::EnvFile;
+use crate::settings::files::SettingsFiles;
+use crate::settings::host_variables::{
+    Variables, all_kept, changed_since, differences, keep, known, problems, read_file, with,
+};
+use crate::settings::start::{Environment, SETTINGS, Taken};
+use relupd_core::ids::{AppName, ReleaseVersion, SettingsId};
+use relupd_sys::durable;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Variables that systemd sets for every unit (systemd.exec(5)). The spec may set them, too.
+const OF_SYSTEMD: [&str; 7] = ["HOME", "LANG", "LOGNAME", "PATH", "SHELL", "TERM", "USER"];
+
+/// Variables that say something about one start only.
+const OF_THIS_START: [&str; 22] = [
+    "CACHE_DIRECTORY",
+    "CONFIGURATION_DIRECTORY",
+    "CREDENTIALS_DIRECTORY",
+    "FDSTORE",
+    "INVOCATION_ID",
+    "JOURNAL_STREAM",
+    "LISTEN_FDNAMES",
+    "LISTEN_FDS",
+    "LISTEN_PID",
+    "LOGS_DIRECTORY",
+    "LOG_NAMESPACE",
+    "MEMORY_PRESSURE_WATCH",
+    "MEMORY_PRESSURE_WRITE",
+    "NOTIFY_SOCKET",
+    "PIDFILE",
+    SLOT_VARIABLE,
+    "RUNTIME_DIRECTORY",
+    "STATE_DIRECTORY",
+    "SYSTEMD_EXEC_PID",
+    "WATCHDOG_PID",
+    "WATCHDOG_USEC",
+    "XDG_RUNTIME_DIR",
+];
+
+/// Where the errands of an app find its directory and its credential.
+pub(super) const CREDENTIAL_VARIABLES: [&str; 2] = ["STATE_DIRECTORY", "CREDENTIALS_DIRECTORY"];
+
+/// The credential that holds `/etc/relupd/apps/APP.env`.
+const CREDENTIAL: &str = "environment";
+
+/// Starts this program again with the settings that belong to the version. Returns if it has them already, if the
+/// daemon has started it, or if they have no number.
+pub fn start_with_settings(
+    app: &AppName,
+    files: &SettingsFiles,
+    version: &ReleaseVersion,
+) -> Result<(), LaunchError> {
+    if [SETTINGS, MARK].iter().any(|own| std::env::var_os(own).is_some()) {
+        return Ok(());
+    }
+    let Some((settings, boot)) = files.next_start(version).map_err(unreadable)? else { return Ok(()) };
+    let secrets = secrets_of(app, settings, &boot.secrets)?;
+    let mut given: Environment = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect();
+    let file = operators_file();
+    let of_file = file.as_ref().map(|file| with_values_of_systemd(file, &given));
+    given.extend(of_file.into_iter().flatten());
+    let written = file.as_ref().map(EnvFile::variables);
+    let all = own_variables(&given, written.as_ref().unwrap_or(&Environment::new()));
+    // A rollout takes the operator's file. What the unit itself sets counts as it is now.
+    let is_of_file = |name: &String| written.as_ref().is_none_or(|written| written.contains_key(name));
+    // What the file says now may belong to later settings, also where systemd has a value of its own.
+    let is_replaced = |name: &&String| !is_of_unit(name) || (written.is_some() && is_of_file(name));
+    let replaced: Vec<String> = given.keys().filter(is_replaced).cloned().collect();
+    let (of_file, of_unit): (Environment, Environment) =
+        all.into_iter().partition(|(name, _)| is_of_file(name));
+    let now = Variables::of(&file.unwrap_or_default()).with_given(of_file);
+    // A unit without a state directory keeps nothing, so it starts with what its host has now.
+    let state = state_directory(app);
+    let own = if state.is_dir() { keep(&kept(&state), boot.host, now).map_err(unreadable)? } else { now };
+    let mut command = this_program()?;
+    // Variables that no text can hold stay as they are.
+    for name in &replaced {
+        command.env_remove(name);
+    }
+    command
+        .args(std::env::args_os().skip(1))
+        .envs(with(with(with(boot.environment, secrets), of_unit), own.given))
+        .env(SETTINGS, settings.to_string());
+    Err(execute(&mut command))
+}
+
+/// Names of the host's own variables that differ from those that the running app was started with. It runs as the app's
+/// user, beside its unit, with the environment of the spec.
+pub fn changed_variables(args: &ChangedArgs) -> Result<BTreeSet<String>, LaunchError> {
+    // Without the credential, the unit is older than this command: nothing is known then.
+    let Some(written) = operators_file().as_ref().map(EnvFile::variables) else { return Ok(BTreeSet::new()) };
+    let unread = |source| io_error("read", &Path::new("/proc").join(args.pid.to_string()), source);
+    let started = process::variables_of(args.pid).map_err(unread)?;
+    if started.is_empty() {
+        // It has ended, so nothing is known: not that it had other variables.
+        return Err(unread(io::ErrorKind::NotFound.into()));
+    }
+    let kept = kept(&state_directory(&args.app));
+    if started.get(SETTINGS).is_some_and(|settings| *settings != SettingsId::FOUND.to_string()) {
+        return changed_since(&kept, args.host_since, &written).map_err(unreadable);
+    }
+    // Nobody else knows what the app had before settings got numbers. The way back needs it.
+    let of_file = |name: &String| Some((name.clone(), started.get(name)?.clone()));
+    let given: Environment = written.keys().filter_map(of_file).collect();
+    keep(&kept, Taken { since: args.host_since, is_first: true }, Variables::found(given))
+        .map_err(unreadable)?;
+    let of_spec = std::env::vars().filter(|(name, _)| !OF_THIS_START.contains(&name.as_str())).collect();
+    let expected = with(of_spec, written);
+    let started = started.into_iter().filter(|(name, _)| expected.contains_key(name)).collect();
+    Ok(differences(&expected, &started))
+}
+
+/// What is wrong in the operator's file. It runs as the app's user, beside its unit.
+pub fn variable_problems(app: &AppName) -> Result<Vec<String>, LaunchError> {
+    let path = PathBuf::from(format!("/etc/relupd/apps/{app}.env"));
+    problems(&kept(&state_directory(app)), &operators_file().unwrap_or_default(), &path).map_err(unreadable)
+}
+
+/// The host's own variables that belong to settings, for a program that runs beside the app's unit. Only a start keeps
+/// them.
+pub(super) fn variables_of_host(app: &AppName, taken: Taken) -> Result<Environment, LaunchError> {
+    let file = operators_file().unwrap_or_default();
+    // The process that runs errands has what systemd has read.
+    let read = process::variables_of(std::os::unix::process::parent_id()).unwrap_or_default();
+    let now = Variables::of(&file).with_given(with_values_of_systemd(&file, &read));
+    known(&kept(&state_directory(app)), taken, now).map(|own| own.given).map_err(unreadable)
+}
+
+type Secrets = BTreeMap<SettingsId, Environment>;
+
+/// Only the app's user and root can read it.
+fn kept_secrets(app: &AppName) -> PathBuf {
+    state_directory(app).join(".relupd-secrets")
+}
+
+fn read_secrets(path: &Path) -> Result<Secrets, PathError> {
+    let text = read_optional(path).at(path)?;
+    text.map_or_else(
+        || Ok(Secrets::new()),
+        |text| serde_json::from_slice(&text).map_err(io::Error::from).at(path),
+    )
+}
+
+/// For an errand: masks the host's own variables, present and earlier ones, which the daemon cannot read.
+pub fn redactor_of_host(app: &AppName) -> Redactor {
+    let redactor = Redactor::default();
+    redactor.add_variables(all_kept(&kept(&state_directory(app))).iter().flatten());
+    redactor.add_variables(&operators_file().unwrap_or_default().variables());
+    redactor
+}
+
+/// The variables of these settings that hold secrets.
+fn secrets_of(
+    app: &AppName,
+    settings: SettingsId,
+    names: &BTreeSet<String>,
+) -> Result<Environment, LaunchError> {
+    if names.is_empty() {
+        return Ok(Environment::new());
+    }
+    let kept = read_secrets(&kept_secrets(app)).map_err(unreadable)?.remove(&settings).unwrap_or_default();
+    if names.iter().all(|name| kept.contains_key(name)) {
+        return Ok(kept);
+    }
+    let names = names.iter().cloned().collect::<Vec<_>>().join(", ");
+    Err(LaunchError::NoSecrets { app: app.clone(), names })
+}
+
+/// Runs as the app's user, beside its unit, with these variables as its environment.
+pub fn keep_secrets(args: &KeepSecretsArgs) -> Result<(), LaunchError> {
+    let path = kept_secrets(&args.app);
+    // A torn file is written anew: the daemon brings all that is needed before each start.
+    let mut kept = read_secrets(&path).unwrap_or_default();
+    kept.retain(|settings, _| args.needed.contains(settings));
+    let given = std::env::vars().filter(|(name, _)| !CREDENTIAL_VARIABLES.contains(&name.as_str()));
+    let given: Environment = given.collect();
+    if !given.is_empty() {
+        kept.insert(args.settings, given);
+    }
+    let text = serde_json::to_vec(&kept).expect("it has only texts");
+    durable::replace(&path, &text, 0o600).at(&path).map_err(unreadable)
+}
+
+fn unreadable(PathError { path, source }: PathError) -> LaunchError {
+    io_error("keep the app's settings in", &path, source)
+}
+
+fn state_directory(app: &AppName) -> PathBuf {
+    Path::new(STATE_DIRECTORIES).join(app.as_str())
+}
+
+/// Only the app's user and root can read it.
+fn kept(state: &Path) -> PathBuf {
+    state.join(".relupd-variables")
+}
+
+fn is_of_unit(name: &str) -> bool {
+    OF_SYSTEMD.contains(&name) || OF_THIS_START.contains(&name)
+}
+
+/// PURE. What the host's operator has set for the app. systemd's own defaults are none of that, unless the operator's
+/// file has them.
+fn own_variables(given: &Environment, written: &Environment) -> Environment {
+    let is_own = |name: &String| written.contains_key(name) || !is_of_unit(name);
+    given.iter().filter(|(name, _)| is_own(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// The operator's file, if the unit passes it on.
+fn operators_file() -> Option<EnvFile> {
+    let directory = std::env::var_os("CREDENTIALS_DIRECTORY")?;
+    let bytes = read_file(&Path::new(&directory).join(CREDENTIAL)).ok()??;
+    // The unit has this word in place of a missing file.
+    Some(if bytes == b"none" { EnvFile::default() } else { EnvFile::parse(&bytes) })
+}
+
+/// PURE. The file's variables. Where systemd has read a line, too, its value counts: a drop-in may have overridden it.
+fn with_values_of_systemd(file: &EnvFile, read: &Environment) -> Environment {
+    let entries = file.entries.iter();
+    entries
+        .map(|(name, entry)| {
+            (name.clone(), read.get(name).filter(|_| !entry.is_extension).unwrap_or(&entry.value).clone())
+        })
+        .collect()
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct ChangedArgs {
+    /// The app
+    pub app: AppName,
+    /// Its main process
+    pub pid: u32,
+    /// Since when the host's own variables count that it was started with
+    pub host_since: jiff::Timestamp,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct KeepSecretsArgs {
+    /// The app
+    pub app: AppName,
+    /// The settings that the secrets belong to
+    pub settings: SettingsId,
+    /// All settings whose secrets are still needed
+    pub needed: Vec<SettingsId>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str) -> Environment {
+        EnvFile::parse(text.as_bytes()).variables()
+    }
+
+    #[test]
+    fn lines_that_systemd_ignores_reach_the_app_all_the_same() {
+        let file = EnvFile::parse("\u{feff}A=1\nexport LANG=de\nB=2".as_bytes());
+        assert_eq!(with_values_of_systemd(&file, &parse("LANG=C\nB=3")), parse("A=1\nLANG=de\nB=3"));
+    }
+
+    #[test]
+    fn defaults_of_systemd_count_only_if_the_operator_has_set_them() {
+        let given = parse("LANG=C.UTF-8\nPORT=80\nINVOCATION_ID=1");
+        assert_eq!(own_variables(&given, &Environment::new()), parse("PORT=80"));
+        assert_eq!(own_variables(&given, &parse("LANG=C.UTF-8")), parse("LANG=C.UTF-8\nPORT=80"));
+    }
+}

@@ -1,0 +1,185 @@
+//! `relupd run-errand`, which `relupd-run@.service` runs: takes jobs from the daemon and runs them as the app's user.
+
+use crate::service::job::{self, Job, JobError};
+use crate::service::systemd::jobs::{Answer, Caller, socket};
+use relupd_core::ids::AppName;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::io::AsyncBufReadExt as _;
+use tokio::io::AsyncReadExt as _;
+use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::UnixStream;
+use tokio::task::JoinSet;
+
+/// How long the unit waits for the next errand. Health checks usually come sooner.
+const IDLE: Duration = Duration::from_secs(15);
+
+/// How often it calls while there is no daemon.
+const CALL_AGAIN: Duration = Duration::from_millis(200);
+
+/// For an errand whose time the daemon limits.
+const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
+
+/// `relupd run-errand APP`: takes errands, and runs them.
+///
+/// # Errors
+/// If the runtime of this process does not start.
+pub fn run_jobs(app: &AppName, run_directory: &Path) -> io::Result<()> {
+    let variables = PathBuf::from(format!("/etc/relupd/apps/{app}.env"));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(serve(&socket(&run_directory.join(app.as_str())), &variables));
+    Ok(())
+}
+
+/// `variables`: the operator's file with the host's own variables.
+pub(crate) async fn serve(socket: &Path, variables: &Path) {
+    let read = changed_at(variables);
+    let mut at_work = JoinSet::new();
+    loop {
+        let asked = tokio::time::timeout(IDLE, take(socket)).await;
+        while at_work.try_join_next().is_some() {}
+        let is_outdated = changed_at(variables) != read;
+        if is_outdated && at_work.is_empty() {
+            // The daemon starts the unit again for this errand.
+            return;
+        }
+        match asked {
+            Ok(Ok((caller, job))) if !(is_outdated && job.reads_variables) => {
+                at_work.spawn(carry_out(caller, job));
+            }
+            Ok(_) | Err(_) if at_work.is_empty() => return,
+            Ok(_) | Err(_) => tokio::time::sleep(CALL_AGAIN).await,
+        }
+    }
+}
+
+/// Whatever replaces a file changes this time, also a copy of an older one. `None` if there is no file.
+fn changed_at(file: &Path) -> Option<(i64, i64)> {
+    file.metadata().ok().map(|found| (found.ctime(), found.ctime_nsec()))
+}
+
+pub(crate) async fn take(socket: &Path) -> io::Result<(Caller, Job)> {
+    let mut caller = BufReader::new(UnixStream::connect(socket).await?);
+    let mut asked = String::new();
+    caller.read_line(&mut asked).await?;
+    Ok((caller, serde_json::from_str(&asked)?))
+}
+
+pub(crate) async fn answer(caller: &mut Caller, answer: &Answer) -> io::Result<()> {
+    let mut line = serde_json::to_vec(answer)?;
+    line.push(b'\n');
+    caller.write_all(&line).await
+}
+
+/// Ends the errand if the daemon hangs up, unless it outlives the daemon.
+async fn carry_out(mut caller: Caller, mut job: Job) {
+    if answer(&mut caller, &Answer::Taken).await.is_err() {
+        return;
+    }
+    // What is completed here belongs to the app's state, and the host's own variables are a credential of the unit.
+    for name in ["STATE_DIRECTORY", "CREDENTIALS_DIRECTORY"] {
+        job.environment.extend(std::env::var_os(name).map(|directory| (name.into(), directory)));
+    }
+    if job.is_detached {
+        let begun = job::begin(job).await;
+        let told = told(begun.as_ref().map(|_| String::new()));
+        let _nobody_listens = answer(&mut caller, &told).await;
+        if let Ok(mut child) = begun {
+            // The unit would take it along.
+            let _ended = child.wait().await;
+        }
+        return;
+    }
+    let ended = tokio::select! {
+        ended = job::run_here(job, FOR_EVER) => ended,
+        _ = caller.read_u8() => return,
+    };
+    let _nobody_listens = answer(&mut caller, &told(ended.as_ref().map(Clone::clone))).await;
+}
+
+fn told(ended: Result<String, &JobError>) -> Answer {
+    match ended {
+        Ok(output) => Answer::Done { output },
+        Err(JobError::Ended { status, output }) => {
+            Answer::Ended { status: status.clone(), output: output.clone() }
+        }
+        Err(error) => Answer::NotRun { reason: error.to_string() },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::systemd::jobs::hand_over;
+    use crate::service::systemd::jobs::next;
+    use std::ffi::{OsStr, OsString};
+    use std::os::unix::ffi::OsStrExt as _;
+    use tokio::net::UnixListener;
+
+    fn shell(script: &str) -> Job {
+        Job {
+            program: "/bin/sh".into(),
+            arguments: ["-c", script].map(OsString::from).into(),
+            environment: vec![("PATH".into(), "/usr/bin:/bin".into())],
+            ..Job::default()
+        }
+    }
+
+    async fn send(listener: &UnixListener, job: &Job) -> Caller {
+        let (caller, _) = listener.accept().await.expect("it calls");
+        hand_over(caller, &serde_json::to_vec(job).expect("a text")).await.expect("it takes the errand")
+    }
+
+    #[tokio::test]
+    async fn an_errand_arrives_as_it_was_sent_and_others_go_beside_it() {
+        let run = tempfile::tempdir().expect("a directory");
+        let path = socket(run.path());
+        let listener = UnixListener::bind(&path).expect("a socket");
+        let _serving =
+            tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move { serve(&path, &path).await }));
+        let mut slow = send(&listener, &shell("exec sleep 60")).await;
+        let latin = OsStr::from_bytes(b"M\xfcller").to_owned();
+        let mut job = shell("test \"$NAME\" = \"$0\" && echo same; exit 3");
+        job.arguments.push(latin.clone());
+        job.environment.push(("NAME".into(), latin));
+        let mut quick = send(&listener, &job).await;
+        let Answer::Ended { status, output } = next(&mut quick).await.expect("an answer") else { panic!() };
+        assert_eq!((status.as_str(), output.as_str()), ("exit status: 3", "same"));
+        assert!(tokio::time::timeout(Duration::ZERO, next(&mut slow)).await.is_err(), "it still runs");
+    }
+
+    #[tokio::test]
+    async fn an_errand_ends_when_the_daemon_hangs_up_unless_it_is_detached() {
+        let run = tempfile::tempdir().expect("a directory");
+        let (path, file) = (socket(run.path()), run.path().join("pid"));
+        let listener = UnixListener::bind(&path).expect("a socket");
+        let _serving =
+            tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move { serve(&path, &path).await }));
+        let script = format!("echo $$ > {0}.new; mv {0}.new {0}; echo begun; exec sleep 61", file.display());
+        for is_detached in [false, true] {
+            let _old = std::fs::remove_file(&file);
+            let caller = send(&listener, &Job { is_detached, ..shell(&script) }).await;
+            let pid = loop {
+                match std::fs::read_to_string(&file) {
+                    Ok(pid) => break pid.trim().parse::<u32>().expect("a pid"),
+                    Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
+                }
+            };
+            drop(caller);
+            let slots =
+                || crate::service::process::stat(pid).expect("/proc").is_some_and(|stat| stat.is_alive());
+            if is_detached {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                assert!(slots(), "nobody ends it");
+                let pid = rustix::process::Pid::from_raw(i32::try_from(pid).expect("a pid")).expect("a pid");
+                rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("ours");
+            }
+            while slots() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        }
+    }
+}

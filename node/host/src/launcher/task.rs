@@ -1,0 +1,457 @@
+//! The process that runs a task. It outlives the daemon, and leaves the task's output and end on disk. While the task runs,
+//! it and its own children hold a lock: so a later look tells a running task from one that was interrupted.
+//!
+//! All of this happens as the app's user.
+
+use super::environment::{self, CREDENTIAL_VARIABLES};
+use super::error::{LaunchError, io_error};
+use super::exec::{set_default, set_defaults};
+use crate::files::{AtPath as _, PathError, read_optional};
+use crate::service::process::{self, Identity};
+use crate::settings::start::{Environment, Taken};
+use relupd_core::agent::task::Trace;
+use relupd_core::ids::{AppName, CommandId};
+use relupd_core::state::task::{Printed, TaskEnd};
+use relupd_sys::durable;
+use rustix::io::FdFlags;
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus};
+use std::thread;
+use std::time::Duration;
+
+/// For files that only the app may read, in its working directory.
+pub const PRIVATE: &str = ".release";
+
+/// How often to look whether the task has ended.
+const LOOK: Duration = Duration::from_millis(50);
+
+/// How often to try to get the lock.
+const LOCK_LOOKS: u32 = 40;
+
+/// The log of a task begins again when it is longer, in bytes.
+const MAX_LOG: u64 = 16 << 20;
+
+/// At most this much of the output is told at once, in bytes.
+const TOLD: u64 = 16 << 10;
+
+/// Tasks whose files are kept.
+const KEPT: usize = 20;
+
+/// The processes of a task have this long to end by themselves.
+const GRACE: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct TaskArgs {
+    /// The app
+    pub app: AppName,
+    /// Its working directory
+    #[arg(long, value_name = "DIR")]
+    pub home: PathBuf,
+    /// The order to run it
+    #[arg(long)]
+    pub id: CommandId,
+}
+
+/// Which of the host's own variables the task has, if the daemon cannot read them.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct HostArgs {
+    /// Since when they count
+    #[arg(long, value_name = "TIME")]
+    pub host_since: Option<jiff::Timestamp>,
+    /// The settings came with these variables
+    #[arg(long)]
+    pub is_first: bool,
+}
+
+impl HostArgs {
+    /// The arguments that ask for these variables.
+    pub fn of(Taken { since, is_first }: Taken) -> impl Iterator<Item = OsString> {
+        ["--host-since".into(), since.to_string().into()]
+            .into_iter()
+            .chain(is_first.then(|| "--is-first".into()))
+    }
+
+    pub fn variables(&self, app: &AppName) -> Result<Environment, LaunchError> {
+        let Some(since) = self.host_since else { return Ok(Environment::new()) };
+        environment::variables_of_host(app, Taken { since, is_first: self.is_first })
+    }
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct RunTaskArgs {
+    #[command(flatten)]
+    pub task: TaskArgs,
+    #[command(flatten)]
+    pub host: HostArgs,
+    /// The program and its arguments
+    #[arg(last = true, required = true)]
+    pub command: Vec<OsString>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct LookArgs {
+    #[command(flatten)]
+    pub task: TaskArgs,
+    /// Position in the output to read from
+    #[arg(long, default_value_t = 0)]
+    pub from: u64,
+}
+
+/// What is left of a task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Look {
+    pub trace: Trace,
+    /// Whole lines, unless the task has ended.
+    pub printed: Printed,
+}
+
+impl Look {
+    /// Of a task that has not begun.
+    #[must_use]
+    pub fn nothing() -> Self {
+        Self { trace: Trace::None, printed: Printed::default() }
+    }
+}
+
+/// The file with a task's output, in the app's working directory.
+pub fn log_of_task(home: &Path, id: CommandId) -> PathBuf {
+    home.join(PRIVATE).join("tasks").join(format!("{id}.log"))
+}
+
+/// The files of one task.
+struct Files {
+    /// The app's working directory.
+    home: PathBuf,
+    directory: PathBuf,
+    id: CommandId,
+}
+
+impl Files {
+    fn of(args: &TaskArgs) -> Self {
+        Self { home: args.home.clone(), directory: args.home.join(PRIVATE).join("tasks"), id: args.id }
+    }
+
+    fn path(&self, what: &str) -> PathBuf {
+        self.directory.join(format!("{}.{what}", self.id))
+    }
+
+    fn open(&self, what: &str) -> Result<File, PathError> {
+        let path = self.path(what);
+        OpenOptions::new().create(true).append(true).read(true).mode(0o600).open(&path).at(&path)
+    }
+
+    fn end(&self) -> Result<Option<TaskEnd>, PathError> {
+        let path = self.path("end");
+        let end = read_optional(&path).at(&path)?;
+        end.map(|text| serde_json::from_slice(&text).map_err(io::Error::from).at(&path)).transpose()
+    }
+
+    /// Removes all but the newest tasks.
+    fn remove_old(&self) -> io::Result<()> {
+        let mut files: BTreeMap<CommandId, Vec<PathBuf>> = BTreeMap::new();
+        for path in std::fs::read_dir(&self.directory)?.flatten().map(|entry| entry.path()) {
+            // Ids rise with time.
+            let id = path.file_stem().and_then(|name| name.to_str()?.parse().ok());
+            if let Some(id) = id.filter(|id| *id != self.id) {
+                files.entry(id).or_default().push(path);
+            }
+        }
+        let old = files.len().saturating_sub(KEPT);
+        let remove = |path| std::fs::remove_file(path).or_else(|_| std::fs::remove_dir_all(path));
+        files.values().take(old).flatten().try_for_each(remove)
+    }
+}
+
+fn unreadable(PathError { path, source }: PathError) -> LaunchError {
+    io_error("use", &path, source)
+}
+
+fn refused(reason: &str) -> LaunchError {
+    LaunchError::Task { reason: reason.to_owned() }
+}
+
+/// `relupd run-task`: runs the program, and waits for it.
+///
+/// # Errors
+/// If the program has run before, or if it cannot be started.
+pub fn run(args: &RunTaskArgs) -> Result<(), LaunchError> {
+    let files = Files::of(&args.task);
+    make_directory(&files.directory)?;
+    let lock = files.open("lock").map_err(unreadable)?;
+    take_lock(&lock, &files)?;
+    if files.end().map_err(unreadable)?.is_some() {
+        return Err(refused("the task has run already"));
+    }
+    // The daemon waits for this line. Then it may be gone.
+    let _told = writeln!(io::stdout(), "begun");
+    let temporary = files.path("tmp");
+    let ended = make_directory(&temporary).and_then(|()| start(args, &files, &lock, &temporary));
+    // It may have completed configurations, with their passwords.
+    let _left = std::fs::remove_dir_all(&temporary);
+    let end = ended.unwrap_or_else(|error| TaskEnd::Failed { reason: relupd_core::chain(&error) });
+    let text = serde_json::to_vec(&end).expect("an end is a text");
+    let path = files.path("end");
+    durable::replace(&path, &text, 0o600).map_err(|source| io_error("write", &path, source))?;
+    drop(lock);
+    // What stays only takes room.
+    let _old = files.remove_old();
+    Ok(())
+}
+
+fn make_directory(path: &Path) -> Result<(), LaunchError> {
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    made.map_err(|source| io_error("make", path, source))
+}
+
+/// Whoever looks has the lock for a moment.
+fn take_lock(lock: &File, files: &Files) -> Result<(), LaunchError> {
+    for _ in 0..LOCK_LOOKS {
+        match lock.try_lock() {
+            Ok(()) => return Ok(()),
+            Err(TryLockError::WouldBlock) => thread::sleep(LOOK),
+            Err(TryLockError::Error(source)) => return Err(io_error("lock", &files.path("lock"), source)),
+        }
+    }
+    Err(refused("the task is running already"))
+}
+
+fn start(args: &RunTaskArgs, files: &Files, lock: &File, temporary: &Path) -> Result<TaskEnd, LaunchError> {
+    let log = files.open("log").map_err(unreadable)?;
+    let twin = |file: &File| file.try_clone().map_err(|source| io_error("open", &files.path("log"), source));
+    let inherited = twin(lock)?;
+    // The task's own processes hold the lock, too, should this process be killed.
+    rustix::io::fcntl_setfd(&inherited, FdFlags::empty())
+        .map_err(|error| io_error("lock", &files.path("lock"), error.into()))?;
+    let Some((program, arguments)) = args.command.split_first() else { return Err(refused("no program")) };
+    let mut command = Command::new(program);
+    command.args(arguments).current_dir(&files.home).stdin(std::process::Stdio::null());
+    command.stdout(twin(&log)?).stderr(twin(&log)?).process_group(0);
+    command.envs(args.host.variables(&args.task.app)?);
+    for name in CREDENTIAL_VARIABLES {
+        command.env_remove(name);
+    }
+    let defaults: [(&str, &Path); 3] = [
+        ("HOME", &files.home),
+        // Start scripts write there, because the app cannot write in its release.
+        ("RELEASE_TMP", temporary),
+        ("RELX_OUT_FILE_PATH", temporary),
+    ];
+    for (name, value) in defaults {
+        set_default(&mut command, name, value);
+    }
+    set_defaults(&mut command);
+    let mut child = command.spawn().map_err(|source| io_error("start", Path::new(program), source))?;
+    drop(inherited);
+    let group = files.path("group");
+    let leader = process::stat(child.id()).ok().flatten().map(|stat| stat.identity());
+    let leader = leader.map(|leader| format!("{} {}", leader.pid, leader.start_time)).unwrap_or_default();
+    std::fs::write(&group, leader).map_err(|source| io_error("write", &group, source))?;
+    loop {
+        if let Some(status) =
+            child.try_wait().map_err(|source| io_error("wait for", Path::new(program), source))?
+        {
+            if !status.success() {
+                // What a failed task has left in the background would run beside the next attempt.
+                let _none_left = kill_process_group(Pid::from_child(&child), Signal::KILL);
+            }
+            return Ok(judge(status));
+        }
+        if log.metadata().is_ok_and(|log| log.len() > MAX_LOG) {
+            // The task appends to it, so it goes on at the beginning.
+            let _longer = log.set_len(0);
+        }
+        thread::sleep(LOOK);
+    }
+}
+
+fn judge(status: ExitStatus) -> TaskEnd {
+    if status.success() {
+        TaskEnd::Done
+    } else {
+        TaskEnd::Failed { reason: format!("it ended with {status}") }
+    }
+}
+
+/// `relupd look-at-task`: tells the daemon how far the task is.
+///
+/// # Errors
+/// If its files cannot be read.
+pub fn look(args: &LookArgs) -> Result<(), LaunchError> {
+    let files = Files::of(&args.task);
+    let mut look = look_at(&files, args.from).map_err(unreadable)?;
+    look.printed.text = environment::redactor_of_host(&args.task.app).mask(&look.printed.text);
+    let text = serde_json::to_string(&look).expect("a look has only texts and numbers");
+    let told = writeln!(io::stdout(), "{text}");
+    told.map_err(|source| io_error("write to", Path::new("stdout"), source))
+}
+
+fn look_at(files: &Files, from: u64) -> Result<Look, PathError> {
+    // The end is read last: a task that ends in between is looked at again.
+    let is_running = is_locked(&files.path("lock"))?;
+    let trace = match files.end()? {
+        Some(end) => Trace::Ended { end },
+        None if is_running => Trace::Running,
+        None => Trace::None,
+    };
+    let path = files.path("log");
+    let (mut output, mut begins) = (Vec::new(), from);
+    if let Some(mut log) = opened(&path)? {
+        let length = log.metadata().at(&path)?.len();
+        // A log that became too long has begun again.
+        begins = if from > length { 0 } else { from };
+        let start = begins.max(length.saturating_sub(TOLD));
+        log.seek(SeekFrom::Start(start)).at(&path)?;
+        log.take(TOLD).read_to_end(&mut output).at(&path)?;
+        if start > begins {
+            // Half a secret could not be recognized.
+            let line = output.iter().position(|byte| *byte == b'\n').map_or(output.len(), |end| end + 1);
+            output.drain(..line);
+            begins = start + line as u64;
+        }
+    }
+    if trace == Trace::Running {
+        let lines = output.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        output.truncate(lines);
+    }
+    let (next, text) = (begins + output.len() as u64, String::from_utf8_lossy(&output).into_owned());
+    Ok(Look { trace, printed: Printed { from, skipped: begins.saturating_sub(from), text, next } })
+}
+
+fn opened(path: &Path) -> Result<Option<File>, PathError> {
+    match File::open(path) {
+        Ok(file) => Ok(Some(file)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(PathError { path: path.to_owned(), source }),
+    }
+}
+
+fn is_locked(path: &Path) -> Result<bool, PathError> {
+    let Some(lock) = opened(path)? else { return Ok(false) };
+    match lock.try_lock() {
+        Ok(()) => Ok(false),
+        Err(TryLockError::WouldBlock) => Ok(true),
+        Err(TryLockError::Error(source)) => Err(PathError { path: path.to_owned(), source }),
+    }
+}
+
+/// `relupd end-task`: asks the task's processes to end, and kills them after a while.
+///
+/// # Errors
+/// If they do not end.
+pub fn end(args: &TaskArgs) -> Result<(), LaunchError> {
+    let files = Files::of(args);
+    let (lock, path) = (files.path("lock"), files.path("group"));
+    let rounds = |time: Duration| time.as_millis() / LOOK.as_millis();
+    for round in 0..2 * rounds(GRACE) {
+        if !is_locked(&lock).map_err(unreadable)? || files.end().map_err(unreadable)?.is_some() {
+            return Ok(());
+        }
+        let signal = if round < rounds(GRACE) { Signal::TERM } else { Signal::KILL };
+        if round % rounds(Duration::from_secs(1)) == 0
+            && let Some(group) = group_in(&path)
+        {
+            // ESRCH: it has ended by itself.
+            let _ended = kill_process_group(group, signal);
+        }
+        thread::sleep(LOOK);
+    }
+    Err(refused("the task does not end, although it was killed"))
+}
+
+/// The task's process group. `None` if its number belongs to somebody else by now.
+fn group_in(path: &Path) -> Option<Pid> {
+    let text = std::fs::read_to_string(path).ok()?;
+    let (pid, start_time) = text.split_once(' ')?;
+    let (pid, start_time) = (pid.parse().ok()?, start_time.parse().ok()?);
+    let is_other = |stat: process::Stat| stat.identity() != Identity { pid, start_time };
+    if process::stat(pid).ok()?.is_some_and(is_other) {
+        return None;
+    }
+    Pid::from_raw(i32::try_from(pid).ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn args(root: &Path, script: &str) -> RunTaskArgs {
+        RunTaskArgs {
+            task: TaskArgs {
+                app: "shop".parse().unwrap(),
+                home: root.to_owned(),
+                id: CommandId::from_parts(1, 1),
+            },
+            host: HostArgs::default(),
+            command: ["/bin/sh", "-c", script].map(OsString::from).into(),
+        }
+    }
+
+    #[test]
+    fn a_task_runs_once_and_leaves_its_output_and_end() {
+        let root = tempfile::tempdir().unwrap();
+        let args = args(root.path(), "pwd; echo no >&2; printf half; exit 3");
+        let files = Files::of(&args.task);
+        assert_eq!(look_at(&files, 0).unwrap().trace, Trace::None);
+        run(&args).unwrap();
+        let Look { trace, printed } = look_at(&files, 0).unwrap();
+        let end = TaskEnd::Failed { reason: "it ended with exit status: 3".to_owned() };
+        assert_eq!(trace, Trace::Ended { end });
+        assert_eq!(printed.text, format!("{}\nno\nhalf", root.path().canonicalize().unwrap().display()));
+        assert_eq!(look_at(&files, printed.next).unwrap().printed.text, "");
+        assert!(!files.path("tmp").exists());
+        let again = run(&args).unwrap_err().to_string();
+        assert!(again.contains("has run already"), "{again}");
+    }
+
+    #[test]
+    fn too_much_output_is_told_from_a_whole_line_on() {
+        let root = tempfile::tempdir().unwrap();
+        let args = args(root.path(), "yes 0123456 | head -c 100000");
+        run(&args).unwrap();
+        let printed = look_at(&Files::of(&args.task), 8).unwrap().printed;
+        assert!(printed.text.starts_with("0123456\n") && printed.text.len() as u64 <= TOLD);
+        assert_eq!((printed.next, printed.skipped + printed.text.len() as u64), (100_000, 100_000 - 8));
+    }
+
+    #[test]
+    fn the_results_of_the_newest_tasks_stay_whatever_else_lies_there() {
+        let root = tempfile::tempdir().unwrap();
+        let mut args = args(root.path(), "touch $RELEASE_TMP/shop-1.runtime.config");
+        for number in 1..KEPT as u64 + 5 {
+            args.task.id = CommandId::from_parts(number, 1);
+            run(&args).unwrap();
+            assert_eq!(
+                look_at(&Files::of(&args.task), 0).unwrap().trace,
+                Trace::Ended { end: TaskEnd::Done }
+            );
+        }
+        let first = TaskArgs { id: CommandId::from_parts(1, 1), ..args.task };
+        assert_eq!(look_at(&Files::of(&first), 0).unwrap().trace, Trace::None);
+    }
+
+    #[test]
+    fn a_running_task_is_told_from_an_interrupted_one_and_ends_when_asked() {
+        let root = tempfile::tempdir().unwrap();
+        let args = args(root.path(), "echo begun; exec sleep 60");
+        let (files, task) = (Files::of(&args.task), args.task.clone());
+        let running = thread::spawn(move || run(&args));
+        while look_at(&files, 0).unwrap().printed.text != "begun\n" {
+            thread::sleep(LOOK);
+        }
+        assert_eq!(look_at(&files, 0).unwrap().trace, Trace::Running);
+        end(&task).unwrap();
+        running.join().unwrap().unwrap();
+        assert!(matches!(look_at(&files, 0).unwrap().trace, Trace::Ended { end: TaskEnd::Failed { .. } }));
+        // As after a power cut.
+        std::fs::remove_file(files.path("end")).unwrap();
+        assert_eq!(look_at(&files, 0).unwrap().trace, Trace::None);
+    }
+}

@@ -1,0 +1,12 @@
+//! Runs apps on this host: the driver, settings, service managers, and the launcher that runs as the app's user.
+
+pub mod driver;
+mod dumps;
+pub mod files;
+pub mod launcher;
+pub mod redact;
+pub mod restart;
+pub mod service;
+pub mod settings;
+pub mod tasks;
+pub mod variables;

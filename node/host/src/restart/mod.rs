@@ -1,0 +1,306 @@
+//! Drives any program by restarts. Complete versions lie side by side under the release root. A file of one line
+//! names the permanent one, and during a trial a second file, which a reboot removes, comes first.
+
+pub mod layout;
+mod observe;
+pub(super) mod process;
+mod steps;
+
+use crate::driver::backend::{
+    Installer, PlannedTransition, Preflight, Process, ReleaseFiles, ReleaseStore, SettingsSource,
+    SettingsStore, StagedRelease, Wanted,
+};
+use crate::driver::hooks::AppHooks;
+use crate::driver::removal::{PlacedReleases, Removal, placed_in};
+use crate::driver::start::{AppUser, Direction, clear_stopped, mark_stopped, prepare_run_directory, retire};
+use crate::driver::{Backend, Driver, Steps};
+use crate::files::{AtPath, AtPath as _, PlannedReleases, blocking, ensure_directory, exists};
+use crate::launcher::program::VERSION;
+use crate::service::{self, Launch, Service, ServiceState};
+use crate::settings::app::AppSettings;
+use crate::settings::host_variables::HostVariables;
+use crate::settings::start::SETTINGS;
+use async_trait::async_trait;
+use layout::RestartLayout;
+use relupd_core::agent::action::RootFate;
+use relupd_core::driver::{
+    Check, Drained, DriverError, Liveness, Measured, Observation, PlannedCheck, Purge, RollbackStrategy,
+    Transition,
+};
+use relupd_core::ids::{AppName, BootNonce, ReleaseVersion, SettingsId};
+use relupd_release::Digest;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, watch};
+use tokio_util::task::AbortOnDropHandle;
+
+/// The settings of the driver of one app.
+#[derive(Clone, Debug)]
+pub struct RestartSettings {
+    pub app: AppName,
+    /// The release root, absolute.
+    pub root: PathBuf,
+    /// The absolute directory below which the app gets its own one, for the trial file.
+    pub run_directory: PathBuf,
+    /// The program that has the command `launch`: relupd itself.
+    pub relupd: PathBuf,
+    /// The app's program, relative to a version's directory.
+    pub command: PathBuf,
+    pub arguments: Vec<String>,
+    pub environment: BTreeMap<String, String>,
+    /// The user that the app runs as, if it is not the daemon's own.
+    pub user: Option<AppUser>,
+    /// How long the app may take to stop before it is killed.
+    pub stop_grace: Duration,
+    /// How long the service manager may take until the app's program runs.
+    pub start_timeout: Duration,
+    /// The host's own variables for the app; `None` if systemd adds them.
+    pub variables: Option<HostVariables>,
+    pub hooks: Option<Arc<AppHooks>>,
+}
+
+impl RestartSettings {
+    fn launch(&self) -> Launch {
+        let text = |path: &Path| path.to_string_lossy().into_owned();
+        let mut arguments = vec![
+            "launch".to_owned(),
+            self.app.as_str().to_owned(),
+            "--root".to_owned(),
+            text(&self.root),
+            "--run-directory".to_owned(),
+            text(&self.run_directory),
+            "--program".to_owned(),
+            text(&self.command),
+            "--".to_owned(),
+        ];
+        arguments.extend(self.arguments.iter().cloned());
+        Launch {
+            instance: self.app.as_str().to_owned(),
+            program: self.relupd.clone(),
+            arguments,
+            environment: self.environment.clone(),
+            directory: self.root.clone(),
+            user: self.user.as_ref().map(|user| user.name.clone()),
+        }
+    }
+}
+
+/// The driver of one app.
+pub struct RestartDriver {
+    settings: RestartSettings,
+    layout: RestartLayout,
+    start_settings: Arc<AppSettings>,
+    service: Arc<dyn Service>,
+    /// Part of every boot nonce: pids and start times mean nothing after a reboot of the host.
+    host_boot: String,
+    liveness: Arc<watch::Sender<Liveness>>,
+    exit_watch: Mutex<Option<ExitWatch>>,
+}
+
+impl RestartDriver {
+    /// Makes the app's run directory. The first observation finds out whether the app runs.
+    ///
+    /// # Errors
+    ///
+    /// If the operating system refuses the directory.
+    pub fn open(settings: RestartSettings, service: Arc<dyn Service>) -> Result<Self, DriverError> {
+        let layout = RestartLayout::new(&settings.root, &settings.run_directory, &settings.app);
+        let planned = settings.user.as_ref();
+        let runs_as = service.user(settings.app.as_str());
+        let runs_as = runs_as.unwrap_or_else(|| planned.map(|user| user.name.clone()));
+        prepare_run_directory(layout.run(), planned, runs_as.as_deref())?;
+        let host_boot = service::process::boot_id().map_err(|source| DriverError::Io {
+            what: "tell this boot of the host",
+            path: "/proc/sys/kernel/random/boot_id".into(),
+            source,
+        })?;
+        Ok(Self {
+            start_settings: Arc::new(AppSettings::new(
+                settings.launch(),
+                layout.run(),
+                Arc::clone(&service),
+                settings.variables.clone(),
+            )),
+            settings,
+            layout,
+            service,
+            host_boot,
+            liveness: Arc::new(watch::Sender::new(Liveness::Unknown)),
+            exit_watch: Mutex::new(None),
+        })
+    }
+
+    fn instance(&self) -> &str {
+        self.settings.app.as_str()
+    }
+
+    /// The name of the process until it becomes the app's program.
+    fn launcher(&self) -> Vec<u8> {
+        service::process::kernel_name(self.settings.relupd.file_name().unwrap_or_default())
+    }
+}
+
+impl Backend for RestartDriver {
+    fn into_driver(self: Arc<Self>, source: Arc<dyn SettingsSource>) -> Driver {
+        let (steps, hooks) =
+            (Steps::new(self.clone(), self.start_settings.clone(), source), self.settings.hooks.clone());
+        Driver::new(self, steps, hooks)
+    }
+}
+
+#[async_trait]
+impl ReleaseFiles for RestartDriver {
+    async fn placed_releases(&self) -> Result<PlacedReleases, DriverError> {
+        placed_in(self.layout.versions()).await
+    }
+
+    async fn is_deleted(&self, version: &ReleaseVersion) -> Result<bool, DriverError> {
+        let directory = self.layout.version(version);
+        blocking("look at the placed release", move || Ok(!exists(&directory)?)).await
+    }
+}
+
+#[async_trait]
+impl ReleaseStore for RestartDriver {
+    async fn is_placed(&self, version: &ReleaseVersion, manifest: &Digest) -> Result<bool, DriverError> {
+        self.placed(version, manifest).await
+    }
+
+    async fn place(&self, release: &StagedRelease) -> Result<(), DriverError> {
+        self.place_release(release).await
+    }
+
+    async fn place_for_plan(&self, release: &StagedRelease) -> Result<(), DriverError> {
+        let (layout, version) = (self.layout.clone(), release.version.clone());
+        blocking("place", move || {
+            // A release that is there already was placed for more than a plan.
+            if exists(&layout.version(&version))? {
+                return Ok(());
+            }
+            let versions = layout.versions();
+            ensure_directory(&versions, 0o755).at(&versions)?;
+            PlannedReleases::of(&versions).add(&version)
+        })
+        .await?;
+        self.place_release(release).await
+    }
+
+    async fn remove_unplanned(&self, is_wanted: &Wanted) -> Result<bool, DriverError> {
+        self.remove_unplanned_releases(is_wanted).await
+    }
+
+    async fn remove(&self, version: &ReleaseVersion, manifest: Digest) -> Result<Removal, DriverError> {
+        self.remove_release(version, manifest).await
+    }
+}
+
+#[async_trait]
+impl Preflight for RestartDriver {
+    async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
+        self.preflight_checks(transition).await
+    }
+
+    async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {
+        self.planned_checks(planned).await
+    }
+}
+
+#[async_trait]
+impl Process for RestartDriver {
+    async fn observe(&self) -> Result<Observation, DriverError> {
+        self.observation().await
+    }
+
+    fn liveness(&self) -> watch::Receiver<Liveness> {
+        self.liveness.subscribe()
+    }
+
+    /// The environment of another user's process is hidden, and some programs overwrite their own. There the pointers
+    /// tell: every start follows them, and the app is stopped before they change for its version.
+    async fn started_with(&self) -> Result<SettingsId, DriverError> {
+        let ServiceState::Running { pid, .. } = self.service.state(self.instance()).await? else {
+            return Err(DriverError::VmGone { what: "ask for the settings" });
+        };
+        let environment = service::process::variables_of(pid).unwrap_or_default();
+        if environment.contains_key(VERSION) {
+            let settings = environment.get(SETTINGS).and_then(|settings| settings.parse().ok());
+            return Ok(settings.unwrap_or(SettingsId::FOUND));
+        }
+        let (pointers, observed) = (self.start_settings.pointers().await?, self.observation().await?);
+        let started = observed.version().map(|version| pointers.start_of(pointers.next_start(version)));
+        Ok(started.unwrap_or(SettingsId::FOUND))
+    }
+
+    async fn former_address(&self, _current: IpAddr) -> Result<Option<IpAddr>, DriverError> {
+        Ok(self.service.former_address(self.instance()).await?)
+    }
+
+    async fn start(&self) -> Result<(), DriverError> {
+        if self.service.state(self.instance()).await? == ServiceState::Stopped {
+            self.forget_trial("start").await?;
+            let observed = self.observation().await?;
+            self.boot("start", observed.permanent_version(), Direction::Forward).await?;
+        }
+        Ok(())
+    }
+
+    async fn stop(&self) -> Result<(), DriverError> {
+        self.halt().await
+    }
+
+    async fn mark_stopped(&self, is_stopped: bool) -> Result<(), DriverError> {
+        let (root, app) = (self.layout.root(), &self.settings.app);
+        if is_stopped { mark_stopped(root, app).await } else { clear_stopped(root, app).await }
+    }
+
+    async fn retire(&self, root: RootFate) -> Result<(), DriverError> {
+        self.halt().await?;
+        retire(self.layout.root(), &self.settings.app, root).await
+    }
+}
+
+#[async_trait]
+impl Installer for RestartDriver {
+    async fn install(&self, transition: &Transition) -> Result<(), DriverError> {
+        let (planned, version) =
+            (PlannedReleases::of(&self.layout.versions()), transition.to.version.clone());
+        blocking("install", move || planned.remove(&version)).await?;
+        self.install_trial(transition).await
+    }
+
+    async fn verify(&self, transition: &Transition) -> Result<Option<Measured>, DriverError> {
+        self.verify_trial(transition).await.map(|()| None)
+    }
+
+    async fn drain(&self, _transition: &Transition, _purge: Purge) -> Result<Drained, DriverError> {
+        self.running_nonce().await.map(Drained::Clear)
+    }
+
+    async fn commit(&self, transition: &Transition) -> Result<(), DriverError> {
+        self.make_permanent(&transition.to.version).await?;
+        self.start_settings.committed().await
+    }
+
+    async fn restore(&self, transition: &Transition, strategy: RollbackStrategy) -> Result<(), DriverError> {
+        self.try_strategy(transition, strategy).await
+    }
+
+    async fn repair(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {
+        self.repair_towards(decided).await
+    }
+}
+
+/// Waits for the end of the app's process.
+pub(super) struct ExitWatch {
+    boot_nonce: BootNonce,
+    waiting: AbortOnDropHandle<()>,
+}
+
+impl ExitWatch {
+    fn is_kept(&self, boot_nonce: &BootNonce) -> bool {
+        &self.boot_nonce == boot_nonce && !self.waiting.is_finished()
+    }
+}

@@ -1,0 +1,232 @@
+//! Reads the app's files and process, judges their condition, and runs the checks before a transition.
+
+use super::RestartDriver;
+use super::layout::{PointerFile, RestartLayout, debris, read_pointer};
+use crate::driver::backend::PlannedTransition;
+use crate::driver::checks::{check, failed, not_hot, stands_on_from};
+use crate::driver::pointer::LEFTOVER_TRIAL;
+use crate::driver::removal::marker;
+use crate::files::{AtPath, PathError, blocking};
+use crate::service::foreign;
+use relupd_core::driver::{
+    Check, CheckResult, Condition, DriverError, Method, Observation, Outlook, PlannedCheck, Running,
+    Transition,
+};
+use relupd_core::ids::{BootNonce, ReleaseVersion};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Disk {
+    permanent: PointerFile,
+    trial: PointerFile,
+    /// Directories that are no complete versions.
+    debris: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum AppProcess {
+    None,
+    /// It runs, but nothing says as which version.
+    UnknownVersion {
+        reason: String,
+    },
+    Runs {
+        version: ReleaseVersion,
+        boot_nonce: BootNonce,
+    },
+    /// It runs without relupd.
+    Foreign {
+        reason: String,
+    },
+}
+
+impl RestartDriver {
+    pub(super) async fn observation(&self) -> Result<Observation, DriverError> {
+        let layout = self.layout.clone();
+        let disk = blocking("read the release root", move || read(&layout)).await?;
+        let mut process = self.process().await?;
+        if disk.permanent == PointerFile::Absent && process == AppProcess::None {
+            let root = self.layout.root().to_owned();
+            let look = move || foreign::find_program(&root, None).at(Path::new("/proc"));
+            if let Some(found) = blocking("look for the app's process", look).await? {
+                let reason = format!("{}; end it, then roll a release out", found.reason(self.layout.root()));
+                process = AppProcess::Foreign { reason };
+            }
+        }
+        Ok(classify(disk, process))
+    }
+
+    pub(super) async fn preflight_checks(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
+        let mut checks = Vec::new();
+        // The version to return to must be complete before the upgrade begins.
+        for version in transition.old_version().into_iter().chain([&transition.to.version]) {
+            let (layout, program) = (self.layout.clone(), self.settings.command.clone());
+            let name = placed_name(version);
+            let version = version.clone();
+            let result = blocking("preflight", move || whole(&layout, &version, &program)).await?;
+            checks.push(check(&name, result));
+        }
+        let observed = self.observation().await?;
+        checks.push(check(
+            "P6 the node stands where the plan comes from",
+            stands_on_from(&observed, transition),
+        ));
+        if transition.method == Method::Hot {
+            let result = not_hot(
+                "the driver `restart` changes versions by restart only",
+                "set the method of the app's upgrades to auto or restart",
+            );
+            checks.push(check("P3 relup both ways", result));
+        }
+        Ok(checks)
+    }
+
+    pub(super) async fn planned_checks(
+        &self,
+        planned: &PlannedTransition,
+    ) -> Result<Vec<PlannedCheck>, DriverError> {
+        let PlannedTransition { transition, manifest, description: _, size: _ } = planned;
+        let is_here = self.placed(&transition.to.version, manifest).await?;
+        let target = placed_name(&transition.to.version);
+        let dry_run = |check: Check| {
+            if is_here || check.name != target {
+                return check.into();
+            }
+            let reason = "not known yet: the release is not on this node";
+            PlannedCheck { name: check.name, outlook: Outlook::Unknown { reason: reason.to_owned() } }
+        };
+        Ok(self.preflight_checks(transition).await?.into_iter().map(dry_run).collect())
+    }
+}
+
+fn read(layout: &RestartLayout) -> Result<Disk, PathError> {
+    let pointer = |path: PathBuf| read_pointer(&path).at(&path);
+    Ok(Disk {
+        permanent: pointer(layout.permanent())?,
+        trial: pointer(layout.trial())?,
+        debris: debris(layout)?,
+    })
+}
+
+/// PURE: compares the pointers with the process.
+fn classify(disk: Disk, process: AppProcess) -> Observation {
+    let permanent = disk.permanent.target().cloned();
+    let (running, condition) = match process {
+        AppProcess::None if permanent.is_some() => (Running::Down, Condition::Stopped),
+        AppProcess::None => (Running::Down, Condition::Absent),
+        AppProcess::Foreign { reason } => (Running::Unknown { reason }, Condition::Absent),
+        AppProcess::UnknownVersion { reason } => {
+            (Running::Unknown { reason: reason.clone() }, Condition::Unknown { reason })
+        }
+        AppProcess::Runs { version, boot_nonce } => {
+            let condition = match (permanent.as_ref() == Some(&version), &disk.trial) {
+                (true, PointerFile::Absent) => Condition::Clean,
+                (true, PointerFile::Points(_) | PointerFile::Torn { .. }) => {
+                    Condition::TornPointers { detail: LEFTOVER_TRIAL.to_owned() }
+                }
+                (false, _) => Condition::Trial,
+            };
+            (Running::Up { version: version.into(), boot_nonce }, condition)
+        }
+    };
+    let condition = match (disk.permanent, condition) {
+        (PointerFile::Torn { reason }, _) => Condition::TornPointers { detail: reason },
+        (_, Condition::Clean | Condition::Stopped | Condition::Absent) if !disk.debris.is_empty() => {
+            Condition::Debris { detail: disk.debris.join(", ") }
+        }
+        (_, condition) => condition,
+    };
+    Observation { permanent: permanent.map(Into::into), running, condition, old_instance: None }
+}
+
+fn placed_name(version: &ReleaseVersion) -> String {
+    format!("P1 {version} is placed, with its program")
+}
+
+fn whole(layout: &RestartLayout, version: &ReleaseVersion, program: &Path) -> Result<CheckResult, PathError> {
+    let remedy = "plan again: the preparation of a rollout places what is missing";
+    if marker(&layout.version(version))?.is_none() {
+        return Ok(failed(format!("{version} is not placed"), remedy));
+    }
+    let path = layout.version(version).join(program);
+    let wrong = match std::fs::metadata(&path) {
+        Ok(file) if file.is_file() && file.permissions().mode() & 0o111 != 0 => {
+            return Ok(CheckResult::Passed);
+        }
+        Ok(_) => "is not an executable file",
+        Err(error) if error.kind() == io::ErrorKind::NotFound => "is not there",
+        Err(error) => return Err(error).at(&path),
+    };
+    let remedy = "correct `restart.command` in the app's spec, or build the release with that program";
+    Ok(failed(format!("{} {wrong}", path.display()), remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_sys::durable;
+
+    #[test]
+    fn a_torn_pointer_is_told_apart_from_an_absent_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("permanent");
+        assert_eq!(read_pointer(&path).unwrap(), PointerFile::Absent);
+        for torn in ["", "\n", "../../etc", "1.0 2.0"] {
+            durable::replace(&path, torn.as_bytes(), 0o644).unwrap();
+            assert!(matches!(read_pointer(&path).unwrap(), PointerFile::Torn { .. }), "{torn:?}");
+        }
+        durable::replace(&path, b"0.4.0\n", 0o644).unwrap();
+        assert_eq!(read_pointer(&path).unwrap(), PointerFile::Points("0.4.0".parse().unwrap()));
+    }
+
+    fn vsn(text: &str) -> ReleaseVersion {
+        text.parse().unwrap()
+    }
+
+    fn disk(permanent: PointerFile) -> Disk {
+        Disk { permanent, trial: PointerFile::Absent, debris: Vec::new() }
+    }
+
+    fn runs(version: &str) -> AppProcess {
+        AppProcess::Runs { version: vsn(version), boot_nonce: BootNonce("1:2".to_owned()) }
+    }
+
+    #[test]
+    fn what_runs_without_being_permanent_is_a_trial() {
+        let points = PointerFile::Points(vsn("0.1.0"));
+        let condition = |process| classify(disk(points.clone()), process).condition;
+        assert_eq!(condition(runs("0.1.0")), Condition::Clean);
+        assert_eq!(condition(runs("0.2.0")), Condition::Trial);
+        assert_eq!(condition(AppProcess::None), Condition::Stopped);
+        let first = classify(disk(PointerFile::Absent), runs("0.1.0"));
+        assert_eq!((first.permanent, first.condition), (None, Condition::Trial));
+        assert_eq!(classify(disk(PointerFile::Absent), AppProcess::None).condition, Condition::Absent);
+    }
+
+    #[test]
+    fn a_trial_file_beside_what_is_permanent_is_torn() {
+        for trial in [PointerFile::Points(vsn("0.1.0")), PointerFile::Torn { reason: "empty".to_owned() }] {
+            let disk = Disk { trial, ..disk(PointerFile::Points(vsn("0.1.0"))) };
+            let observed = classify(disk, runs("0.1.0"));
+            assert!(matches!(observed.condition, Condition::TornPointers { .. }), "{observed:?}");
+        }
+    }
+
+    #[test]
+    fn a_process_of_no_known_version_is_neither_up_nor_down() {
+        let nameless = AppProcess::UnknownVersion { reason: "it does not say".to_owned() };
+        let observed = classify(disk(PointerFile::Points(vsn("0.1.0"))), nameless);
+        assert!(matches!(observed.running, Running::Unknown { .. }), "{observed:?}");
+        assert!(matches!(observed.condition, Condition::Unknown { .. }), "{observed:?}");
+    }
+
+    #[test]
+    fn a_torn_pointer_comes_before_everything_that_runs() {
+        let torn = PointerFile::Torn { reason: "it is empty".to_owned() };
+        let observed = classify(disk(torn), runs("0.1.0"));
+        assert!(matches!(observed.condition, Condition::TornPointers { .. }), "{observed:?}");
+        assert_eq!(observed.version(), Some(&vsn("0.1.0")));
+    }
+}

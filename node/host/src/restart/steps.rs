@@ -1,0 +1,318 @@
+//! The steps of the restart driver that change something: placing, trial, commit, rollback and repair.
+
+use super::RestartDriver;
+use super::layout::{PointerFile, RestartLayout, debris, read_pointer};
+use crate::driver::backend::ReleaseFiles as _;
+use crate::driver::backend::{StagedRelease, Wanted};
+use crate::driver::checks::or_nothing;
+use crate::driver::removal::{MARKER, Remains, Removal, begin_overlap, marker};
+use crate::driver::start::Direction;
+use crate::files::{AtPath, PathError, PlannedReleases, blocking, exists, move_tree, remove_tree, sync_tree};
+use relupd_core::driver::{
+    Condition, DriverError, Method, Observation, RollbackStrategy, Running, Transition,
+};
+use relupd_core::ids::{BootNonce, ReleaseVersion};
+use relupd_core::words::seen;
+use relupd_release::Digest;
+use relupd_sys::durable;
+use std::fs;
+use std::path::Path;
+
+impl RestartDriver {
+    /// Stops the app, writes the trial file, and starts the app as `to`. A reboot removes the trial file.
+    pub(super) async fn install_trial(&self, transition: &Transition) -> Result<(), DriverError> {
+        const WHAT: &str = "install by restart";
+        let refused = |reason: String, remedy: &str| {
+            Err(DriverError::Refused { what: WHAT, reason, remedy: remedy.to_owned() })
+        };
+        if transition.method == Method::Hot {
+            return refused("this driver has no hot upgrades".to_owned(), "use the method `restart`");
+        }
+        let observed = self.observation().await?;
+        if observed.is_whole() && observed.version() == Some(&transition.to.version) {
+            return Ok(());
+        }
+        if observed.permanent_version() != transition.old_version() {
+            let [permanent, from] = [observed.permanent_version(), transition.old_version()].map(or_nothing);
+            let reason = format!("{permanent} is permanent, not {from}");
+            return refused(reason, "make a new plan");
+        }
+        self.expect_placed(WHAT, &transition.to.version).await?;
+        if let Some(reason) = observed.without_relupd() {
+            return refused(reason.to_owned(), "then plan again");
+        }
+        let is_numbered = self.start_settings.are_numbered().await;
+        if let Some(from) = observed.version().filter(|running| Some(*running) == transition.old_version())
+            && !is_numbered
+        {
+            self.service.save_previous(from, &self.start_settings.planned.clone()).await?;
+        }
+        self.halt().await?;
+        self.write(WHAT, self.layout.trial(), &transition.to.version).await?;
+        self.boot(WHAT, Some(&transition.to.version), Direction::Forward).await
+    }
+
+    pub(super) async fn verify_trial(&self, transition: &Transition) -> Result<(), DriverError> {
+        let observed = self.observation().await?;
+        if observed.is_whole() && observed.version() == Some(&transition.to.version) {
+            return Ok(());
+        }
+        Err(unexpected("verify", &transition.to.version, &observed))
+    }
+
+    /// There is no old code to drain.
+    pub(super) async fn running_nonce(&self) -> Result<BootNonce, DriverError> {
+        match self.observation().await?.running {
+            Running::Up { boot_nonce, .. } => Ok(boot_nonce),
+            Running::Down | Running::Unknown { .. } => Err(DriverError::VmGone { what: "drain" }),
+        }
+    }
+
+    /// Makes `version` permanent if it runs. Otherwise it moves nothing.
+    pub(super) async fn make_permanent(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
+        const WHAT: &str = "commit";
+        let observed = self.observation().await?;
+        if observed.version() != Some(version) {
+            return Err(DriverError::Refused {
+                what: WHAT,
+                reason: format!("{version} does not run: {}", seen(&observed)),
+                remedy: "install it again, or roll the node back".to_owned(),
+            });
+        }
+        self.point_at(WHAT, version).await
+    }
+
+    pub(super) async fn try_strategy(
+        &self,
+        transition: &Transition,
+        strategy: RollbackStrategy,
+    ) -> Result<(), DriverError> {
+        match (strategy, transition.old_version()) {
+            (RollbackStrategy::Restart, Some(from)) => {
+                self.restart_as("restart back", from, Direction::Back).await
+            }
+            (RollbackStrategy::Unplace, None) => self.unplace(&transition.to.version).await,
+            (RollbackStrategy::RelupDown | RollbackStrategy::Overlap, _)
+            | (RollbackStrategy::Restart, None)
+            | (RollbackStrategy::Unplace, Some(_)) => Err(DriverError::Refused {
+                what: "roll back",
+                reason: format!(
+                    "the rung `{strategy}` does not lead from {} to {} with this driver",
+                    transition.to.version,
+                    or_nothing(transition.old_version())
+                ),
+                remedy: "use another rung".to_owned(),
+            }),
+        }
+    }
+
+    /// Moves the pointer before the restart, so that an interruption between the two ends in the right version as
+    /// well.
+    async fn restart_as(
+        &self,
+        what: &'static str,
+        version: &ReleaseVersion,
+        direction: Direction,
+    ) -> Result<(), DriverError> {
+        self.expect_placed(what, version).await?;
+        let observed = self.observation().await?;
+        self.point_at(what, version).await?;
+        // A version that runs already goes on, whatever was wrong with the pointer.
+        if observed.version() != Some(version) {
+            self.halt().await?;
+            self.boot(what, Some(version), direction).await?;
+        }
+        let observed = self.observation().await?;
+        let permanent = observed.permanent_version() == Some(version);
+        if permanent && observed.is_whole() && observed.version() == Some(version) {
+            return Ok(());
+        }
+        Err(unexpected(what, version, &observed))
+    }
+
+    /// Undoes a first installation.
+    async fn unplace(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
+        const WHAT: &str = "unplace";
+        self.halt().await?;
+        self.forget_trial(WHAT).await?;
+        let (layout, version) = (self.layout.clone(), version.clone());
+        blocking(WHAT, move || unplace(&layout, &version)).await
+    }
+
+    /// Removes releases that were placed only for plans, except those that run or are permanent.
+    pub(super) async fn remove_unplanned_releases(&self, is_wanted: &Wanted) -> Result<bool, DriverError> {
+        const WHAT: &str = "take away what was placed for a plan";
+        let planned = PlannedReleases::of(&self.layout.versions());
+        let read = planned.clone();
+        let placed = blocking(WHAT, move || read.read()).await?;
+        let (wanted, others): (Vec<_>, Vec<_>) = placed.into_iter().partition(|version| is_wanted(version));
+        for version in others {
+            let observed = self.observation().await?;
+            let in_use = [observed.permanent_version(), observed.version()].contains(&Some(&version));
+            // A rollout may have begun meanwhile.
+            if is_wanted(&version) {
+                return Ok(true);
+            }
+            let (layout, planned) = (self.layout.clone(), planned.clone());
+            blocking(WHAT, move || {
+                if !in_use {
+                    unplace(&layout, &version)?;
+                }
+                planned.remove(&version)
+            })
+            .await?;
+        }
+        Ok(!wanted.is_empty())
+    }
+
+    pub(super) async fn remove_release(
+        &self,
+        version: &ReleaseVersion,
+        manifest: Digest,
+    ) -> Result<Removal, DriverError> {
+        let observed = self.observation().await?;
+        let is_unknown = matches!(observed.running, Running::Unknown { .. });
+        if is_unknown || [observed.permanent_version(), observed.version()].contains(&Some(version)) {
+            return Ok(Removal::InUse);
+        }
+        self.start_settings.files.forget(version).await?;
+        let (tree, aside) = (self.layout.version(version), Remains::of(self.layout.root()).tree(manifest));
+        blocking("remove a release", move || begin_overlap(&tree, &aside)).await?;
+        Ok(Removal::Gone)
+    }
+
+    /// Repairs towards the version that the cluster decided on, else towards the permanent one.
+    pub(super) async fn repair_towards(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {
+        const WHAT: &str = "repair";
+        let observed = self.observation().await?;
+        let decided = decided.or(observed.permanent_version());
+        match (&observed.condition, decided) {
+            // A trial that an ended rollout left, of a version that the cluster did not decide on.
+            (Condition::Trial, Some(decided)) if observed.version() != Some(decided) => {
+                self.restart_as(WHAT, decided, Direction::Back).await
+            }
+            // A first installation that was held: undo it.
+            (Condition::Trial, None) => match observed.version() {
+                Some(running) => self.unplace(running).await,
+                None => Ok(()),
+            },
+            (Condition::Clean | Condition::Trial | Condition::Stopped | Condition::Absent, _) => Ok(()),
+            (Condition::Debris { .. }, _) => self.remove_debris().await,
+            (_, None) => Err(DriverError::Refused {
+                what: WHAT,
+                reason: "neither the cluster nor this host says which version should run".to_owned(),
+                remedy: "roll a release out to this node".to_owned(),
+            }),
+            // Pointers alone do not start an app that is down.
+            (Condition::TornPointers { .. }, Some(decided)) if observed.running == Running::Down => {
+                self.expect_placed(WHAT, decided).await?;
+                self.point_at(WHAT, decided).await
+            }
+            (
+                Condition::TornPointers { .. }
+                | Condition::HalfEnvironment { .. }
+                | Condition::HandlerLies { .. }
+                | Condition::MixedCode { .. }
+                | Condition::Unknown { .. },
+                Some(decided),
+            ) => self.restart_as(WHAT, decided, Direction::Forward).await,
+        }
+    }
+
+    async fn remove_debris(&self) -> Result<(), DriverError> {
+        let layout = self.layout.clone();
+        blocking("remove debris", move || debris(&layout)?.iter().map(Path::new).try_for_each(remove_tree))
+            .await
+    }
+
+    /// Moves the permanent pointer, which ends a trial.
+    async fn point_at(&self, what: &'static str, version: &ReleaseVersion) -> Result<(), DriverError> {
+        self.write(what, self.layout.permanent(), version).await?;
+        self.forget_trial(what).await
+    }
+
+    async fn write(
+        &self,
+        what: &'static str,
+        path: std::path::PathBuf,
+        version: &ReleaseVersion,
+    ) -> Result<(), DriverError> {
+        let line = format!("{version}\n");
+        blocking(what, move || durable::replace(&path, line.as_bytes(), 0o644).at(&path)).await
+    }
+
+    pub(super) async fn forget_trial(&self, what: &'static str) -> Result<(), DriverError> {
+        let path = self.layout.trial();
+        blocking(what, move || durable::remove(&path).at(&path)).await
+    }
+
+    async fn expect_placed(&self, what: &'static str, version: &ReleaseVersion) -> Result<(), DriverError> {
+        let marker = self.layout.marker(version);
+        if blocking(what, move || exists(&marker)).await? {
+            return Ok(());
+        }
+        Err(DriverError::Refused {
+            what,
+            reason: format!("{version} is not placed"),
+            remedy: "plan again: the preparation of a rollout places what is missing".to_owned(),
+        })
+    }
+
+    pub(super) async fn placed(
+        &self,
+        version: &ReleaseVersion,
+        manifest: &Digest,
+    ) -> Result<bool, DriverError> {
+        let (layout, version, manifest) = (self.layout.clone(), version.clone(), *manifest);
+        blocking("look at the placed release", move || {
+            Ok(marker(&layout.version(&version))? == Some(manifest))
+        })
+        .await
+    }
+
+    pub(super) async fn place_release(&self, release: &StagedRelease) -> Result<(), DriverError> {
+        const WHAT: &str = "place";
+        if self.placed(&release.version, &release.manifest).await? {
+            return Ok(());
+        }
+        let observed = self.observation().await?;
+        let in_use = [observed.permanent_version(), observed.version()];
+        // One that was deleted has no content to lose.
+        if in_use.contains(&Some(&release.version)) && !self.is_deleted(&release.version).await? {
+            return Err(DriverError::Refused {
+                what: WHAT,
+                reason: format!("{} is placed with other content, and in use", release.version),
+                remedy: "release it under another version".to_owned(),
+            });
+        }
+        let (layout, release) = (self.layout.clone(), release.clone());
+        blocking(WHAT, move || place(&layout, &release)).await
+    }
+}
+
+fn unexpected(what: &'static str, version: &ReleaseVersion, observed: &Observation) -> DriverError {
+    DriverError::Failed { what, reason: format!("{version} should run, but {}", seen(observed)) }
+}
+
+/// Writes the marker into the staged tree, so that both appear in one step.
+fn place(layout: &RestartLayout, release: &StagedRelease) -> Result<(), PathError> {
+    let versions = layout.versions();
+    fs::create_dir_all(&versions).at(&versions)?;
+    let target = layout.version(&release.version);
+    remove_tree(&target)?;
+    let marker = release.tree.join(MARKER);
+    durable::replace(&marker, release.manifest.to_string().as_bytes(), 0o644).at(&marker)?;
+    sync_tree(&release.tree)?;
+    move_tree(&release.tree, &target)
+}
+
+/// Removes a version, and the permanent pointer if it names that version.
+pub(super) fn unplace(layout: &RestartLayout, version: &ReleaseVersion) -> Result<(), PathError> {
+    let path = layout.permanent();
+    if read_pointer(&path).at(&path)? == PointerFile::Points(version.clone()) {
+        // The pointer goes first: it must never name a version that cannot boot.
+        durable::remove(&path).at(&path)?;
+    }
+    let directory = layout.version(version);
+    if exists(&directory)? { remove_tree(&directory) } else { Ok(()) }
+}

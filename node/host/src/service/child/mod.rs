@@ -1,0 +1,375 @@
+//! Apps as plain child processes that outlive the daemon. Each of them has its own process group, writes its
+//! output to a file, and has records on disk by which the daemon finds it after a restart. If the daemon
+//! itself runs as a systemd unit, that unit needs `KillMode=process`.
+
+mod processes;
+mod records;
+
+pub use processes::MARK;
+
+pub use log::keep_logs_short;
+
+use super::logs::file as log;
+
+use super::output::last_lines;
+use super::process::{self, Identity, Process};
+use super::slots::app_of;
+use super::{Launch, PreviousLaunch, Service, ServiceState, user};
+use crate::redact::Redactor;
+use async_trait::async_trait;
+use processes::AppProcesses;
+use records::{LaunchRecord, ProcessRecord, Record, Records, StartStage, contains_address, with_address};
+use relupd_core::driver::ServiceError;
+use relupd_core::ids::ReleaseVersion;
+use relupd_sys::durable::blocking;
+use relupd_sys::fail_point;
+use rustix::process::Signal;
+use std::collections::BTreeMap;
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::net::IpAddr;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::process::{Child, Command};
+use tokio::sync::Mutex;
+
+/// How long to wait after SIGKILL. A process in uninterruptible sleep does not end.
+const KILL_PATIENCE: Duration = Duration::from_secs(5);
+
+/// How much of the end of a log is read, in bytes. A single line of Erlang's may be long.
+const LAST_LINES: u64 = 16 * 1024;
+
+/// Starts apps as child processes, and finds those that it started before the daemon was restarted.
+#[derive(Debug)]
+pub struct ChildService {
+    directory: PathBuf,
+    /// Tells the directory from all others on this host.
+    id: String,
+    records: Records,
+    boot_id: String,
+    /// This host's address, for apps that have it in their settings.
+    address: Option<IpAddr>,
+    /// Allows one start or stop of an instance at a time.
+    turns: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
+}
+
+impl ChildService {
+    /// Opens a service that keeps its records and logs in `STATE_DIR/apps`.
+    pub fn open(state_dir: &Path) -> Result<Self, ServiceError> {
+        let directory = state_dir.join("apps");
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&directory)
+            .map_err(|source| ServiceError::Io { path: directory.clone(), source })?;
+        let found =
+            directory.metadata().map_err(|source| ServiceError::Io { path: directory.clone(), source })?;
+        let id = format!("{:x}-{:x}", found.dev(), found.ino());
+        let boot_id = process::boot_id()
+            .map_err(|source| ServiceError::Io { path: "/proc/sys/kernel/random/boot_id".into(), source })?;
+        Ok(Self {
+            records: Records::new(directory.clone()),
+            directory,
+            id,
+            boot_id,
+            address: None,
+            turns: Mutex::default(),
+        })
+    }
+
+    /// Sets this host's address. Apps may have been started when it was another one.
+    #[must_use]
+    pub fn at(self, address: IpAddr) -> Self {
+        Self { address: Some(address), ..self }
+    }
+
+    /// The file with the instance's output.
+    #[must_use]
+    pub fn log_path(&self, instance: &str) -> PathBuf {
+        self.directory.join(format!("{instance}.log"))
+    }
+
+    /// How the marks of an instance's processes begin. A host may also see the processes of its containers,
+    /// and one of these may run a relupd with the same paths and apps. But its directory is another one.
+    fn marks(&self, instance: &str) -> String {
+        format!("{}/{instance}:", self.id)
+    }
+
+    async fn turn(&self, instance: &str) -> Arc<Mutex<()>> {
+        Arc::clone(self.turns.lock().await.entry(instance.to_owned()).or_default())
+    }
+
+    /// The process in the record, even if it has ended.
+    async fn recorded(&self, instance: &str) -> Result<Option<Identity>, ServiceError> {
+        match self.read(instance).await? {
+            Some(ProcessRecord { boot_id, stage }) if boot_id == self.boot_id => match stage {
+                StartStage::Started { pid, start_time } => Ok(Some(Identity { pid, start_time })),
+                StartStage::Starting { mark } => {
+                    blocking(move || processes::leader(&mark).map_err(proc_error)).await
+                }
+            },
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    async fn read<T: Record + Send + 'static>(&self, instance: &str) -> Result<Option<T>, ServiceError> {
+        let (records, name) = (self.records.clone(), instance.to_owned());
+        blocking(move || records.read(&name)).await
+    }
+
+    async fn write<T: Record + Send + 'static>(&self, instance: &str, record: T) -> Result<(), ServiceError> {
+        let (records, name) = (self.records.clone(), instance.to_owned());
+        blocking(move || records.write(&name, &record)).await
+    }
+
+    async fn note(&self, instance: &str, stage: StartStage) -> Result<(), ServiceError> {
+        self.write(instance, ProcessRecord { boot_id: self.boot_id.clone(), stage }).await
+    }
+
+    async fn forget(&self, instance: &str) -> Result<(), ServiceError> {
+        let (records, name) = (self.records.clone(), instance.to_owned());
+        blocking(move || records.remove::<ProcessRecord>(&name)).await
+    }
+
+    async fn processes(&self, instance: &str, leader: Identity) -> Result<AppProcesses, ServiceError> {
+        let marks = self.marks(instance);
+        blocking(move || AppProcesses::of(leader, marks).map_err(proc_error)).await
+    }
+
+    /// Ends all processes that the app has left.
+    async fn end(&self, instance: &str, processes: AppProcesses) -> Result<(), ServiceError> {
+        match processes.end(KILL_PATIENCE).await.map_err(proc_error)? {
+            true => Ok(()),
+            false => Err(ServiceError::Stop { instance: instance.to_owned(), after: KILL_PATIENCE }),
+        }
+    }
+
+    /// The settings that this process was started with. If there is no record of them, an older relupd has
+    /// started it. Then the environment is that of the process, and the rest is taken from `planned`.
+    async fn launched(&self, leader: Identity, planned: &Launch) -> Result<Launch, ServiceError> {
+        let launched: Option<LaunchRecord> = self.read(&planned.instance).await?;
+        let started = match blocking(move || Ok(process::environment(leader.pid))).await? {
+            Ok(started) => started,
+            // A program with file capabilities shows its environment only to root.
+            Err(_hidden) => return Ok(launched.map_or_else(|| planned.clone(), |launched| launched.launch)),
+        };
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let pair = |variable: &Vec<u8>| {
+            let equals = variable.iter().position(|byte| *byte == b'=')?;
+            Some((text(&variable[..equals]), text(&variable[equals + 1..])))
+        };
+        let mut environment: BTreeMap<String, String> = started.iter().flatten().filter_map(pair).collect();
+        let mark = environment.remove(MARK);
+        Ok(match launched.filter(|launched| Some(&launched.mark) == mark.as_ref()) {
+            Some(launched) => launched.launch,
+            None => Launch { environment, ..planned.clone() },
+        })
+    }
+
+    fn log(&self, instance: &str) -> Result<File, ServiceError> {
+        let path = self.log_path(instance);
+        log::open(&path).map_err(|source| ServiceError::Io { path, source })
+    }
+
+    fn spawn(&self, launch: &Launch, mark: &str, output: File) -> Result<Child, ServiceError> {
+        let failed = |reason: String| ServiceError::Start { instance: launch.instance.clone(), reason };
+        let errors = output.try_clone().map_err(|error| failed(error.to_string()))?;
+        let mut command = Command::new(&launch.program);
+        command
+            .args(&launch.arguments)
+            .env_clear()
+            .envs(&launch.environment)
+            .env(MARK, mark)
+            .current_dir(&launch.directory)
+            .stdin(Stdio::null())
+            .stdout(output)
+            .stderr(errors)
+            .process_group(0);
+        if let Some(user) =
+            user::to_change_to(launch.user.as_deref()).map_err(|error| failed(error.to_string()))?
+        {
+            command.uid(user.uid).gid(user.gid);
+        }
+        command.spawn().map_err(|error| {
+            let (program, directory) = (launch.program.display(), launch.directory.display());
+            failed(format!("{program} in {directory}: {error}"))
+        })
+    }
+}
+
+#[async_trait]
+impl Service for ChildService {
+    async fn start(&self, launch: &Launch) -> Result<(), ServiceError> {
+        let instance = launch.instance.as_str();
+        let turn = self.turn(instance).await;
+        let _turn = turn.lock().await;
+        if let Some(identity) = self.recorded(instance).await? {
+            if process::is_alive(identity).map_err(proc_error)? {
+                return Ok(());
+            }
+            // The main process has ended, but processes that it left may still hold its port.
+            self.end(instance, self.processes(instance, identity).await?).await?;
+        }
+        let mark = format!("{}{:032x}", self.marks(instance), rand::random::<u128>());
+        let output = self.log(instance)?;
+        let log_begins = output.metadata().map(|log| log.len()).unwrap_or_default();
+        self.write(
+            instance,
+            LaunchRecord { mark: mark.clone(), launch: launch.clone(), log_begins, address: self.address },
+        )
+        .await?;
+        self.note(instance, StartStage::Starting { mark: mark.clone() }).await?;
+        fail_point::step("spawn", instance).await;
+        let child = match self.spawn(launch, &mark, output) {
+            Ok(child) => child,
+            Err(error) => {
+                self.forget(instance).await?;
+                return Err(error);
+            }
+        };
+        let pid = child.id().expect("it was not waited for yet");
+        let stat = process::stat(pid).map_err(proc_error)?;
+        reap(instance.to_owned(), pid, child);
+        fail_point::step("spawned", instance).await;
+        let Some(stat) = stat else { return Err(gone_at_once(instance)) };
+        self.note(instance, StartStage::Started { pid, start_time: stat.start_time }).await
+    }
+
+    async fn stop(&self, instance: &str, grace: Duration) -> Result<(), ServiceError> {
+        let turn = self.turn(instance).await;
+        let _turn = turn.lock().await;
+        if let Some(identity) = self.recorded(instance).await? {
+            let processes = self.processes(instance, identity).await?;
+            if let Some(process) = Process::open(identity).map_err(proc_error)? {
+                fail_point::step("terminate", instance).await;
+                process.signal(Signal::TERM).map_err(proc_error)?;
+                match tokio::time::timeout(grace, process.exited()).await {
+                    Ok(exited) => exited.map_err(proc_error)?,
+                    Err(_) => {
+                        tracing::warn!(
+                            instance,
+                            pid = identity.pid,
+                            ?grace,
+                            "did not stop in time; killing it"
+                        );
+                        process.signal(Signal::KILL).map_err(proc_error)?;
+                    }
+                }
+            }
+            self.end(instance, processes).await?;
+            fail_point::step("stopped", instance).await;
+        }
+        // The process has ended. If the record stays, it names a process that does not exist.
+        if let Err(error) = self.forget(instance).await {
+            tracing::warn!(instance, error = %error, "cannot remove the record of a stopped process");
+        }
+        Ok(())
+    }
+
+    async fn save_previous(&self, version: &ReleaseVersion, planned: &Launch) -> Result<(), ServiceError> {
+        let instance = planned.instance.as_str();
+        let Some(leader) = self.recorded(instance).await? else { return Ok(()) };
+        let launch = self.launched(leader, planned).await?;
+        let began_at = self.read::<LaunchRecord>(instance).await?.and_then(|launched| launched.address);
+        let addresses = began_at.zip(self.address);
+        let earlier =
+            PreviousLaunch { version: version.clone(), launch, instead_of: planned.clone(), addresses };
+        self.write(instance, earlier).await
+    }
+
+    async fn save_found(&self, found: PreviousLaunch) -> Result<(), ServiceError> {
+        let instance = found.launch.instance.clone();
+        self.write(&instance, found).await
+    }
+
+    /// Replaces the host's former address by the current one, so that the way back does not lead to another
+    /// host.
+    async fn previous(&self, instance: &str) -> Result<Option<PreviousLaunch>, ServiceError> {
+        let earlier: Option<PreviousLaunch> = self.read(instance).await?;
+        Ok(earlier.map(|earlier| match (earlier.addresses, self.address) {
+            (Some((began_at, tried_at)), Some(own)) => PreviousLaunch {
+                launch: with_address(earlier.launch, began_at, own),
+                instead_of: with_address(earlier.instead_of, tried_at, own),
+                ..earlier
+            },
+            _ => earlier,
+        }))
+    }
+
+    async fn last_launch(&self, instance: &str) -> Result<Option<Launch>, ServiceError> {
+        let launched: Option<LaunchRecord> = self.read(instance).await?;
+        Ok(launched.map(|launched| match (launched.address, self.address) {
+            (Some(began_at), Some(own)) => with_address(launched.launch, began_at, own),
+            (None, _) | (_, None) => launched.launch,
+        }))
+    }
+
+    async fn forget_previous(&self, instance: &str) -> Result<(), ServiceError> {
+        let (records, name) = (self.records.clone(), instance.to_owned());
+        blocking(move || records.remove::<PreviousLaunch>(&name)).await
+    }
+
+    async fn former_address(&self, instance: &str) -> Result<Option<IpAddr>, ServiceError> {
+        let Some(mut launched) = self.read::<LaunchRecord>(instance).await? else { return Ok(None) };
+        // An older relupd has started this app on this host, and did not record the address.
+        if let (None, Some(own)) = (launched.address, self.address)
+            && contains_address(&launched.launch, own)
+        {
+            launched.address = Some(own);
+            self.write(instance, launched).await?;
+            return Ok(None);
+        }
+        let former = launched.address.filter(|address| Some(*address) != self.address);
+        Ok(former.filter(|address| contains_address(&launched.launch, *address)))
+    }
+
+    fn user(&self, instance: &str) -> Option<Option<String>> {
+        let launched: LaunchRecord = self.records.read(instance).ok()??;
+        Some(launched.launch.user)
+    }
+
+    async fn last_output(&self, instance: &str) -> String {
+        let path = self.log_path(instance);
+        let elsewhere = format!("see {} on this host", path.display());
+        let Ok(Some(LaunchRecord { launch, log_begins, .. })) = self.read(instance).await else {
+            return elsewhere;
+        };
+        let tail = blocking(move || log::tail(&path, log_begins, LAST_LINES)).await;
+        let redactor = Redactor::of(app_of(instance));
+        redactor.add_variables(&launch.environment);
+        let words = tail.ok().and_then(|tail| last_lines(&redactor.mask(&String::from_utf8_lossy(&tail))));
+        words.unwrap_or(elsewhere)
+    }
+
+    async fn state(&self, instance: &str) -> Result<ServiceState, ServiceError> {
+        let Some(identity) = self.recorded(instance).await? else { return Ok(ServiceState::Stopped) };
+        Ok(match process::is_alive(identity).map_err(proc_error)? {
+            true => ServiceState::Running { pid: identity.pid, start_time: identity.start_time },
+            false => ServiceState::Stopped,
+        })
+    }
+}
+
+/// Waits for the child, so that it does not stay as a zombie. After a restart of the daemon, init does this.
+fn reap(instance: String, pid: u32, mut child: Child) {
+    tokio::spawn(async move {
+        match child.wait().await {
+            Ok(status) => tracing::info!(instance, pid, %status, "app process ended"),
+            Err(error) => tracing::warn!(instance, pid, %error, "cannot wait for the app process"),
+        }
+    });
+}
+
+fn gone_at_once(instance: &str) -> ServiceError {
+    ServiceError::Start { instance: instance.to_owned(), reason: "it ended at once".to_owned() }
+}
+
+fn proc_error(source: io::Error) -> ServiceError {
+    ServiceError::Io { path: "/proc".into(), source }
+}
+
+#[cfg(test)]
+mod tests;

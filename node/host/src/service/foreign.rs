@@ -1,0 +1,380 @@
+//! Finds an app that runs from a release root without relupd: somebody has unpacked a release there, and
+//! started it by its own script or unit. A second VM beside it would get neither its name nor its ports.
+//!
+//! Everybody may read command lines, so this needs no rights. That of a VM names the tree and the boot file
+//! of its release, and if relupd has started it, also the link.
+
+use super::process::{self, Identity, Process, Stat};
+use futures::future::join_all;
+use relupd_core::ids::ReleaseVersion;
+use relupd_sys::durable::blocking;
+use rustix::process::{Pid, Signal, test_kill_process};
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io, iter};
+
+/// Boot files of VMs that run no app: shells, scripts, and relupd's own helpers.
+const WITHOUT_APP: [&str; 3] = ["no_dot_erlang", "start_clean", "start_sasl"];
+
+/// On the command line of every VM that relupd has started, also by its first version.
+const LINK: &[u8] = b"relupd_link";
+
+/// How long port programs have to notice the end of their VM.
+const NOTICE: Duration = Duration::from_millis(500);
+
+/// How long to wait after SIGKILL.
+const KILL_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The main process of an app that runs without relupd.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForeignProcess {
+    pub identity: Identity,
+    pub uid: u32,
+    /// The version that it was started as, if it says so.
+    pub version: Option<ReleaseVersion>,
+    /// Whether relupd has the right to end it.
+    pub may_be_ended: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum StopError {
+    #[error("relupd may not end process {pid}, which belongs to another user (uid {uid})")]
+    NotAllowed { pid: u32, uid: u32 },
+    #[error("process {pid} still runs {after:?} after SIGKILL")]
+    StillRuns { pid: u32, after: Duration },
+    #[error("cannot look at processes")]
+    Io(#[from] io::Error),
+}
+
+/// Finds the VM of a release that runs from this root without relupd. `own` is the process that relupd's
+/// service has started for the app, if it runs.
+pub fn find(root: &Path, own: Option<Identity>) -> io::Result<Option<ForeignProcess>> {
+    search(root, own, |root, _, line| root.has_vm(line))
+}
+
+/// The same for any program. Ask only before relupd has installed anything there. Later, an operator may run
+/// the app's program for another purpose, and that must not keep the app from starting.
+pub(crate) fn find_program(root: &Path, own: Option<Identity>) -> io::Result<Option<ForeignProcess>> {
+    let vm = find(root, own)?;
+    if vm.is_some() {
+        return Ok(vm);
+    }
+    search(root, own, |root, pid, line| {
+        let executable = fs::read_link(format!("/proc/{pid}/exe")).ok();
+        root.has_program(line, executable.as_deref()) && !process::is_epmd(pid)
+    })
+}
+
+fn search(
+    root: &Path,
+    own: Option<Identity>,
+    is_it: impl Fn(&Root, u32, &[u8]) -> bool,
+) -> io::Result<Option<ForeignProcess>> {
+    let Some(root) = Root::open(root)? else { return Ok(None) };
+    let mut others = others(own)?.into_iter();
+    let found = others.find(|(stat, line)| is_it(&root, stat.pid, line) && root.is_that_of(stat.pid));
+    Ok(found.and_then(|(stat, line)| ForeignProcess::look(&stat, &line)))
+}
+
+/// Processes that relupd has not started, with their command lines. Those that started others come first.
+fn others(own: Option<Identity>) -> io::Result<Vec<(Stat, Vec<u8>)>> {
+    let all = process::all()?;
+    let parents = parents(&all);
+    // Its number may belong to another process by now.
+    let own = own.filter(|own| all.iter().any(|stat| stat.identity() == *own));
+    let is_own = |stat: &Stat| own.is_some_and(|own| descends(stat.pid, own.pid, &parents));
+    let mut others: Vec<(Stat, Vec<u8>)> = all
+        .iter()
+        .filter(|stat| stat.is_alive() && !is_own(stat))
+        // Processes may end while others are examined.
+        .filter_map(|stat| Some((*stat, fs::read(format!("/proc/{}/cmdline", stat.pid)).ok()?)))
+        .filter(|(_, line)| !has_link(line))
+        .collect();
+    others.sort_by_key(|(stat, _)| (stat.start_time, stat.pid));
+    Ok(others)
+}
+
+/// PURE. Whether relupd has started the VM with this command line, for whichever app.
+fn has_link(line: &[u8]) -> bool {
+    line.windows(LINK.len()).any(|part| part == LINK)
+}
+
+fn parents(all: &[Stat]) -> BTreeMap<u32, u32> {
+    all.iter().map(|stat| (stat.pid, stat.parent)).collect()
+}
+
+/// PURE. Whether the process is `ancestor`, or was started by it, directly or not.
+fn descends(pid: u32, ancestor: u32, parents: &BTreeMap<u32, u32>) -> bool {
+    let line = iter::successors(Some(pid), |pid| parents.get(pid).copied());
+    // Numbers may be used again while processes are read, so a line of parents may lead back to itself.
+    line.take(parents.len() + 1).any(|pid| pid == ancestor)
+}
+
+/// A release root, as processes may name it.
+#[derive(Debug)]
+struct Root {
+    given: PathBuf,
+    /// Without links. Start scripts resolve them.
+    resolved: PathBuf,
+    /// Device and inode.
+    directory: (u64, u64),
+}
+
+impl Root {
+    /// Returns `None` if there is no such directory.
+    fn open(root: &Path) -> io::Result<Option<Self>> {
+        let resolved = match fs::canonicalize(root) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            resolved => resolved?,
+        };
+        let found = fs::metadata(&resolved)?;
+        Ok(Some(Self { given: root.to_owned(), resolved, directory: (found.dev(), found.ino()) }))
+    }
+
+    /// PURE.
+    fn holds(&self, path: &Path) -> bool {
+        path.starts_with(&self.given) || path.starts_with(&self.resolved)
+    }
+
+    /// PURE. Whether this is the command line of a VM that runs a release from here. A release without a
+    /// runtime system of its own has only its boot file here.
+    fn has_vm(&self, line: &[u8]) -> bool {
+        let (Some(tree), Some(boot)) = (value(line, "-root"), value(line, "-boot")) else { return false };
+        let runs_app = boot.file_name().is_none_or(|name| WITHOUT_APP.iter().all(|without| name != *without));
+        runs_app && (self.holds(tree) || self.holds(boot))
+    }
+
+    /// PURE. Whether a program lies here. Shells and editors only have its path among their arguments.
+    fn has_program(&self, line: &[u8], executable: Option<&Path>) -> bool {
+        let name = arguments(line).next().map(Path::new);
+        [name, executable].into_iter().flatten().any(|path| self.holds(path))
+    }
+
+    /// Whether the process finds the same directory at this path. In a container it may be another one.
+    fn is_that_of(&self, pid: u32) -> bool {
+        let path = self.resolved.strip_prefix("/").unwrap_or(&self.resolved);
+        match fs::metadata(Path::new("/proc").join(pid.to_string()).join("root").join(path)) {
+            Ok(found) => (found.dev(), found.ino()) == self.directory,
+            // Only root can look there for other users' processes.
+            Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
+        }
+    }
+}
+
+fn arguments(line: &[u8]) -> impl Iterator<Item = &OsStr> {
+    line.split(|byte| *byte == 0).map(OsStr::from_bytes)
+}
+
+/// The argument that follows a flag of the VM. What follows `-extra` is the app's.
+fn value<'a>(line: &'a [u8], flag: &str) -> Option<&'a Path> {
+    let mut own = arguments(line).take_while(|argument| *argument != "-extra");
+    own.find(|argument| *argument == flag)?;
+    own.next().map(Path::new)
+}
+
+/// PURE. The version in `releases/VSN/start`.
+fn version(line: &[u8]) -> Option<ReleaseVersion> {
+    let release = value(line, "-boot")?.parent()?;
+    let is_release = release.parent()?.file_name()? == "releases";
+    release.file_name()?.to_str()?.parse().ok().filter(|_| is_release)
+}
+
+impl ForeignProcess {
+    /// Returns `None` if it has ended meanwhile.
+    fn look(stat: &Stat, line: &[u8]) -> Option<Self> {
+        let uid = fs::metadata(format!("/proc/{}", stat.pid)).ok()?.uid();
+        let of_script = || process::variable(stat.pid, "RELEASE_VSN").ok()??.parse().ok();
+        let pid = Pid::from_raw(i32::try_from(stat.pid).ok()?)?;
+        Some(Self {
+            identity: stat.identity(),
+            uid,
+            version: version(line).or_else(of_script),
+            may_be_ended: test_kill_process(pid).is_ok(),
+        })
+    }
+
+    /// What runs, for people.
+    pub fn reason(&self, root: &Path) -> String {
+        let version = self.version.as_ref().map(|version| format!(", started as {version},"));
+        format!(
+            "process {}{} runs from {} without relupd",
+            self.identity.pid,
+            version.unwrap_or_default(),
+            root.display()
+        )
+    }
+
+    /// What to do about it on a host that boots a version of the app.
+    pub fn remedy(&self, app: &str) -> String {
+        if self.may_be_ended {
+            return format!("to take it over, run `relupctl app adopt {app}`");
+        }
+        let Self { identity: Identity { pid, .. }, uid, .. } = self;
+        format!(
+            "it belongs to another user (uid {uid}), so end it yourself: run `kill {pid}` as root on this \
+             node, or stop and disable the unit that it belongs to. Then relupd starts {app}"
+        )
+    }
+
+    /// The environment that it was started with, without what is no UTF-8. It may hold secrets.
+    pub fn environment(&self) -> io::Result<BTreeMap<String, String>> {
+        let variables = process::environment(self.identity.pid)?.unwrap_or_default();
+        let pair = |variable: Vec<u8>| {
+            let text = String::from_utf8(variable).ok()?;
+            text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
+        };
+        Ok(variables.into_iter().filter_map(pair).collect())
+    }
+}
+
+/// Ends the process, and all that it has started: with SIGTERM, and after `grace` with SIGKILL.
+pub async fn stop(found: &ForeignProcess, grace: Duration) -> Result<(), StopError> {
+    let (Identity { pid, .. }, uid) = (found.identity, found.uid);
+    let Some(main) = Process::open(found.identity)? else { return Ok(()) };
+    let started = blocking(move || started_by(pid)).await?;
+    main.signal(Signal::TERM).map_err(|error| match error.kind() {
+        io::ErrorKind::PermissionDenied => StopError::NotAllowed { pid, uid },
+        _ => StopError::Io(error),
+    })?;
+    match tokio::time::timeout(grace, main.exited()).await {
+        Ok(exited) => {
+            exited?;
+            // Those that stay are killed below.
+            let _ = tokio::time::timeout(NOTICE, join_all(started.iter().map(Process::exited))).await;
+        }
+        Err(_) => tracing::warn!(pid, ?grace, "did not stop in time; killing it"),
+    }
+    let mut killed = Vec::new();
+    // `heart` comes before its VM, which it would start again.
+    for process in started.iter().chain([&main]) {
+        match process.signal(Signal::KILL) {
+            // A program that `sudo` runs goes on.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+            sent => {
+                sent?;
+                killed.push(process.exited());
+            }
+        }
+    }
+    match tokio::time::timeout(KILL_PATIENCE, join_all(killed)).await {
+        Ok(exited) => exited.into_iter().collect::<io::Result<()>>().map_err(StopError::Io),
+        Err(_) => Err(StopError::StillRuns { pid, after: KILL_PATIENCE }),
+    }
+}
+
+/// Port programs and the like. Erlang's port mapper serves other VMs, too.
+fn started_by(pid: u32) -> io::Result<Vec<Process>> {
+    let all = process::all()?;
+    let parents = parents(&all);
+    let started = all.iter().filter(|stat| stat.pid != pid && descends(stat.pid, pid, &parents));
+    let opened =
+        started.filter(|stat| !process::is_epmd(stat.pid)).map(|stat| Process::open(stat.identity()));
+    opened.filter_map(Result::transpose).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Newer runtime systems have `-bindir`, too.
+    const RELX: &str = "/opt/shop/erts-13.1.5/bin/beam.smp -K true -- -root /opt/shop \
+        -bindir /opt/shop/erts-13.1.5/bin -progname erl -- -home /root -- -noshell -noinput \
+        -boot /opt/shop/releases/0.1.0/start -mode embedded -boot_var SYSTEM_LIB_DIR /opt/shop/lib \
+        -config /opt/shop/releases/0.1.0/sys.config -sname shop -- -- foreground";
+    const MIX: &str = "/opt/shop/erts-13.1.5/bin/beam.smp -- -root /opt/shop -progname erl -- -home /root \
+        -- -noshell -s elixir start_cli -mode embedded -sname shop -config /opt/shop/releases/0.1.0/sys \
+        -boot /opt/shop/releases/0.1.0/start -boot_var RELEASE_LIB /opt/shop/lib -- -- -extra --no-halt";
+    const ERL: &str = "/usr/lib/erlang/erts-13.1.5/bin/beam.smp -- -root /usr/lib/erlang -progname erl -- \
+        -home /root --";
+
+    fn line(text: &str) -> Vec<u8> {
+        text.split_whitespace().collect::<Vec<_>>().join("\0").into_bytes()
+    }
+
+    /// `/opt/shop` is a link to it.
+    fn root() -> Root {
+        Root { given: "/opt/shop".into(), resolved: "/srv/shop".into(), directory: (1, 2) }
+    }
+
+    #[test]
+    fn the_vm_of_a_release_is_found_however_it_was_built() {
+        let with_erts_of_host = format!("{ERL} -boot /opt/shop/releases/0.1.0/shop -config /etc/shop");
+        let resolved = RELX.replace("/opt/shop", "/srv/shop");
+        let placed = RELX.replace("/opt/shop", "/opt/shop/versions/0.1.0");
+        for vm in [RELX, MIX, &with_erts_of_host, &resolved, &placed] {
+            assert!(root().has_vm(&line(vm)), "{vm}");
+            assert_eq!(version(&line(vm)), Some("0.1.0".parse().unwrap()), "{vm}");
+        }
+    }
+
+    #[test]
+    fn shells_helpers_and_other_apps_are_none() {
+        let shell = format!("{ERL} -pa /opt/shop/lib");
+        let remote = RELX.replace("0.1.0/start", "0.1.0/start_clean");
+        let neighbour = RELX.replace("/opt/shop", "/opt/shop2");
+        let only_named = format!("{ERL} -extra -boot /opt/shop/releases/0.1.0/start");
+        let editor = "vi /opt/shop/releases/0.1.0/start";
+        for other in [ERL, &shell, &remote, &neighbour, &only_named, editor, ""] {
+            assert!(!root().has_vm(&line(other)), "{other}");
+        }
+        let linked = format!("{RELX} -eval relupd_link:start(\"/run/relupd/shop/link.sock\")");
+        assert!(has_link(&line(&linked)) && !has_link(&line(RELX)));
+    }
+
+    #[test]
+    fn a_program_lies_below_the_root_and_an_editor_only_names_it() {
+        let is_program =
+            |text: &str, executable: &str| root().has_program(&line(text), Some(Path::new(executable)));
+        assert!(is_program("/opt/shop/bin/server --port 80", "/srv/shop/bin/server"));
+        assert!(is_program("./server", "/srv/shop/bin/server"));
+        assert!(!is_program("vi /opt/shop/bin/server", "/usr/bin/vi"));
+        assert!(!root().has_program(b"", None));
+    }
+
+    #[test]
+    fn a_line_of_parents_ends_even_if_it_leads_back() {
+        let parents = BTreeMap::from([(2, 1), (3, 2), (4, 5), (5, 4)]);
+        assert!(descends(3, 2, &parents) && descends(3, 3, &parents) && descends(3, 1, &parents));
+        assert!(!descends(2, 3, &parents) && !descends(4, 1, &parents));
+    }
+
+    #[test]
+    fn what_relupd_may_not_end_is_left_to_the_operator() {
+        let version = Some("0.1.0".parse().unwrap());
+        let identity = Identity { pid: 42, start_time: 1 };
+        let mut found = ForeignProcess { identity, uid: 1000, version, may_be_ended: true };
+        let reason = "process 42, started as 0.1.0, runs from /opt/shop without relupd";
+        assert_eq!(found.reason(Path::new("/opt/shop")), reason);
+        assert!(found.remedy("shop").contains("`relupctl app adopt shop`"));
+        found.may_be_ended = false;
+        assert!(found.remedy("shop").contains("`kill 42` as root"));
+    }
+
+    #[tokio::test]
+    async fn a_program_that_does_not_stop_is_killed_with_all_that_it_has_started() {
+        let root = tempfile::tempdir().unwrap();
+        let program = root.path().join("server");
+        std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
+        assert_eq!(find_program(root.path(), None).unwrap(), None);
+        let script = "trap '' TERM; sleep 60 & wait";
+        let mut server = std::process::Command::new(&program).args(["-c", script]).spawn().unwrap();
+        let started = loop {
+            let all = process::all().unwrap();
+            if let Some(stat) = all.iter().find(|stat| stat.parent == server.id()) {
+                break stat.identity();
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        };
+        let found = find_program(root.path(), None).unwrap().expect("it runs");
+        assert_eq!((found.identity.pid, found.may_be_ended), (server.id(), true));
+        assert_eq!(find_program(root.path(), Some(found.identity)).unwrap(), None, "relupd's own");
+        stop(&found, Duration::from_millis(50)).await.unwrap();
+        assert!(!process::is_alive(started).unwrap());
+        assert_eq!(find_program(root.path(), None).unwrap(), None);
+        server.wait().unwrap();
+    }
+}

@@ -1,0 +1,229 @@
+//! The log of an app that the daemon starts. It is a file, so that it does not end with the daemon.
+//!
+//! A long log moves to `NAME.log.1`. Readers see both files as one text, whose positions count from the first byte that
+//! the app has ever printed. `NAME.log.dropped` holds the position at which the older file begins.
+
+#![expect(
+    clippy::disallowed_types,
+    reason = "synchronous code takes the lock, never across an await, and ignores poison"
+)]
+
+use relupd_sys::durable::blocking;
+use rustix::fs::{FallocateFlags, fallocate};
+use std::fs::{self, DirEntry, File, OpenOptions};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// In bytes. A longer log is rotated.
+const MAX_BYTES: u64 = 16 * 1024 * 1024;
+
+/// A multiple of the block size of every file system.
+const BLOCK: u64 = 64 << 10;
+
+/// How often to look at the logs of running apps.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+const LOSSY_ROTATION: &str = "relupd: this log was rotated; output from that instant may be missing\n";
+
+/// Keeps readers from seeing a rotation half done.
+fn lock() -> MutexGuard<'static, ()> {
+    static ROTATION: Mutex<()> = Mutex::new(());
+    ROTATION.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Keeps the logs in this directory short. Runs until it is dropped.
+pub async fn keep_logs_short(directory: PathBuf) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let logs = directory.clone();
+        if let Err(error) = blocking(move || rotate_all(&logs)).await {
+            tracing::warn!(directory = %directory.display(), %error, "cannot rotate the log of an app");
+        }
+    }
+}
+
+/// Returns the first error after all logs were looked at.
+fn rotate_all(directory: &Path) -> io::Result<()> {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
+    };
+    let logs = entries.iter().map(DirEntry::path).filter(|path| path.extension() == Some("log".as_ref()));
+    let long = logs.filter(|log| length(log) > MAX_BYTES);
+    long.map(|log| rotate(&log)).fold(Ok(()), io::Result::and)
+}
+
+fn length(path: &Path) -> u64 {
+    fs::metadata(path).map_or(0, |found| found.len())
+}
+
+fn older(path: &Path) -> PathBuf {
+    path.with_extension("log.1")
+}
+
+fn dropped(path: &Path) -> u64 {
+    fs::read_to_string(path.with_extension("log.dropped"))
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(0)
+}
+
+fn add_dropped(path: &Path, bytes: u64) {
+    // On a full disk a reader loses its position, which must not stop the rotation.
+    let _lost = fs::write(path.with_extension("log.dropped"), (dropped(path) + bytes).to_string());
+}
+
+fn drop_older(path: &Path) {
+    let bytes = length(&older(path));
+    if fs::remove_file(older(path)).is_ok() {
+        add_dropped(path, bytes);
+    }
+}
+
+/// A running app keeps the file open, so the log is copied and not renamed. ext4 and XFS then cut the copied blocks out
+/// while the app appends. Other file systems can only empty the file.
+pub(super) fn rotate(path: &Path) -> io::Result<()> {
+    let _lock = lock();
+    drop_older(path);
+    let log = OpenOptions::new().read(true).write(true).open(path)?;
+    let blocks = log.metadata()?.len().saturating_sub(1) / BLOCK * BLOCK;
+    let moved = || {
+        let mut copy = OpenOptions::new().create_new(true).write(true).mode(0o640).open(older(path))?;
+        io::copy(&mut (&log).take(blocks), &mut copy)?;
+        if fallocate(&log, FallocateFlags::COLLAPSE_RANGE, 0, blocks).is_err() {
+            io::copy(&mut &log, &mut copy)?;
+            log.set_len(0)?;
+            append_to(path)?.write_all(LOSSY_ROTATION.as_bytes())?;
+        }
+        Ok(())
+    };
+    // The log is emptied all the same: it may be what has filled the disk.
+    moved().inspect_err(|_| {
+        let (_partial, bytes) = (fs::remove_file(older(path)), length(path));
+        if log.set_len(0).is_ok() {
+            add_dropped(path, bytes);
+        }
+    })
+}
+
+fn append_to(path: &Path) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).mode(0o640).open(path)
+}
+
+/// Opens the log for a new process. If it is too long, it is renamed first.
+pub(crate) fn open(path: &Path) -> io::Result<File> {
+    if length(path) > MAX_BYTES {
+        let _lock = lock();
+        drop_older(path);
+        fs::rename(path, older(path))?;
+    }
+    append_to(path)
+}
+
+/// Both files of a log. No log is rotated while this exists.
+pub(super) struct Log {
+    /// Each file, with the position after its last byte.
+    files: Vec<(File, u64)>,
+    pub(super) start: u64,
+    pub(super) end: u64,
+    _lock: MutexGuard<'static, ()>,
+}
+
+impl Log {
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        let (_lock, start) = (lock(), dropped(path));
+        let mut log = Self { files: Vec::new(), start, end: start, _lock };
+        for path in [&older(path), path] {
+            match File::open(path) {
+                Ok(file) => {
+                    log.end += file.metadata()?.len();
+                    log.files.push((file, log.end));
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(log)
+    }
+
+    pub(super) fn read(&self, from: u64, to: u64) -> io::Result<Vec<u8>> {
+        let (mut bytes, mut begins) = (Vec::new(), self.start);
+        for (file, ends) in &self.files {
+            let (from, to) = (from.clamp(begins, *ends), to.clamp(begins, *ends));
+            let mut part = vec![0; usize::try_from(to - from).map_err(io::Error::other)?];
+            file.read_exact_at(&mut part, from - begins)?;
+            bytes.append(&mut part);
+            begins = *ends;
+        }
+        Ok(bytes)
+    }
+
+    /// Where the newest lines begin, and how many of the wanted ones are missing.
+    pub(super) fn find_newest(&self, mut wanted: u32) -> io::Result<(u64, u32)> {
+        if wanted == 0 || self.start == self.end {
+            return Ok((self.end, wanted));
+        }
+        // The last byte belongs to the last line, whatever it is.
+        let mut to = self.end - 1;
+        while to > self.start {
+            let from = to.saturating_sub(BLOCK).max(self.start);
+            for (at, _) in self.read(from, to)?.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
+                wanted -= 1;
+                if wanted == 0 {
+                    return Ok((from + at as u64 + 1, 0));
+                }
+            }
+            to = from;
+        }
+        Ok((self.start, wanted - 1))
+    }
+}
+
+/// The end of a log: at most `bytes`, and nothing before the offset `begins`. A line whose beginning is cut
+/// off is left out, because half a secret could not be recognized.
+pub(crate) fn tail(path: &Path, begins: u64, bytes: u64) -> io::Result<Vec<u8>> {
+    let mut file = File::open(path)?;
+    let length = file.metadata()?.len();
+    // The log was emptied since.
+    let begins = if begins > length { 0 } else { begins };
+    let from = length.saturating_sub(bytes).max(begins);
+    file.seek(SeekFrom::Start(from))?;
+    let mut tail = Vec::new();
+    file.take(bytes).read_to_end(&mut tail)?;
+    if from > begins {
+        let whole = tail.iter().position(|byte| *byte == b'\n').map_or(tail.len(), |end| end + 1);
+        tail.drain(..whole);
+    }
+    Ok(tail)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_log_of_a_running_app_is_rotated() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("shop.log");
+        let app = open(&path).expect("a log");
+        for (bytes, is_rotated) in [(MAX_BYTES, false), (MAX_BYTES + 1, true)] {
+            app.set_len(bytes).expect("longer");
+            rotate_all(directory.path()).expect("looked at");
+            assert_eq!((older(&path).exists(), length(&path) < BLOCK), (is_rotated, is_rotated));
+        }
+    }
+
+    #[test]
+    fn sets_a_long_log_aside_and_keeps_a_short_one() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("shop.log");
+        open(&path).and_then(|file| file.set_len(MAX_BYTES)).expect("a log");
+        open(&path).and_then(|file| file.set_len(MAX_BYTES + 1)).expect("the same log");
+        assert!(!directory.path().join("shop.log.1").exists());
+        assert_eq!(open(&path).and_then(|file| file.metadata()).expect("a new log").len(), 0);
+        assert!(directory.path().join("shop.log.1").exists());
+    }
+}

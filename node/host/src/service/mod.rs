@@ -1,0 +1,155 @@
+//! Starts and stops the processes of apps: through systemd over D-Bus, or as plain child processes of the
+//! daemon. Either way an app outlives the daemon.
+
+pub mod child;
+pub mod foreign;
+pub mod job;
+pub mod logs;
+pub(crate) mod output;
+pub mod process;
+pub mod programs;
+pub mod slots;
+pub mod systemd;
+pub mod user;
+
+pub use relupd_core::driver::ServiceError;
+
+use crate::redact::Redactor;
+use async_trait::async_trait;
+use job::{Job, JobError};
+use relupd_core::ids::{AppName, ReleaseVersion};
+use relupd_core::spec::ServiceKind;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Without a locale a VM reads and writes Latin-1, and Elixir encodes every other character twice.
+pub(crate) const LOCALE: (&str, &str) = ("LANG", "C.UTF-8");
+
+/// The parent of the state directories that systemd makes for apps: `StateDirectory=relupd-app/APP`.
+pub const STATE_DIRECTORIES: &str = "/var/lib/relupd-app";
+
+/// The working directory of an app with this release root.
+pub fn home(service: &ServiceKind, app: &AppName, root: &Path) -> PathBuf {
+    match service {
+        ServiceKind::Child => root.to_owned(),
+        ServiceKind::Systemd { .. } => Path::new(STATE_DIRECTORIES).join(app.as_str()),
+    }
+}
+
+/// The settings to start an app with, made from its spec for this node. The environment may contain secrets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Launch {
+    /// The name of the app.
+    pub instance: String,
+    /// An absolute path.
+    pub program: PathBuf,
+    /// They must not contain secrets: everybody on the host can read them.
+    pub arguments: Vec<String>,
+    /// The whole environment: nothing is inherited from the daemon.
+    pub environment: BTreeMap<String, String>,
+    pub directory: PathBuf,
+    /// The app's user, if that is not the daemon's own.
+    pub user: Option<String>,
+}
+
+/// The settings of the version that ran before another one was tried.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PreviousLaunch {
+    pub version: ReleaseVersion,
+    /// The settings that it was started with.
+    pub launch: Launch,
+    /// The settings in the spec at the time when the other version was tried.
+    pub instead_of: Launch,
+    /// This host's addresses: when the former version was started, and when the other one was tried.
+    #[serde(default)]
+    pub addresses: Option<(IpAddr, IpAddr)>,
+}
+
+/// What the service manager says about an instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ServiceState {
+    /// No main process is running.
+    Stopped,
+    /// The main process. The start time (clock ticks since boot, field 22 of /proc/PID/stat) distinguishes it
+    /// from a later process with the same pid.
+    Running { pid: u32, start_time: u64 },
+}
+
+/// Starts and stops apps.
+#[async_trait]
+pub trait Service: Send + Sync {
+    /// Starts the instance, unless it runs already.
+    async fn start(&self, launch: &Launch) -> Result<(), ServiceError>;
+
+    /// Sends SIGTERM to the instance, waits for `grace`, then kills it. All processes that it has started end
+    /// with it.
+    async fn stop(&self, instance: &str, grace: Duration) -> Result<(), ServiceError>;
+
+    /// Saves the settings that `version` runs with, before another version is tried with `planned`. A service
+    /// manager that keeps the settings itself has nothing to save: no spec changes the unit of systemd.
+    async fn save_previous(&self, _version: &ReleaseVersion, _planned: &Launch) -> Result<(), ServiceError> {
+        Ok(())
+    }
+
+    /// Saves what ran without relupd, for the way back.
+    async fn save_found(&self, _found: PreviousLaunch) -> Result<(), ServiceError> {
+        Ok(())
+    }
+
+    /// The settings that were saved last.
+    async fn previous(&self, _instance: &str) -> Result<Option<PreviousLaunch>, ServiceError> {
+        Ok(None)
+    }
+
+    /// The settings that the instance was last started with, if the service manager knows them.
+    async fn last_launch(&self, _instance: &str) -> Result<Option<Launch>, ServiceError> {
+        Ok(None)
+    }
+
+    /// Deletes the saved settings, because the other version stays.
+    async fn forget_previous(&self, _instance: &str) -> Result<(), ServiceError> {
+        Ok(())
+    }
+
+    /// This host's address at the time when the instance was started. `None` if that is still its address, or
+    /// if the settings do not contain it.
+    async fn former_address(&self, _instance: &str) -> Result<Option<IpAddr>, ServiceError> {
+        Ok(None)
+    }
+
+    /// The user that the instance was last started as, if that is known. `Some(None)` is the daemon's own
+    /// user.
+    fn user(&self, _instance: &str) -> Option<Option<String>> {
+        None
+    }
+
+    /// Variables that the service manager itself gives the app.
+    async fn own_variables(&self) -> Result<BTreeMap<String, String>, ServiceError> {
+        Ok(BTreeMap::new())
+    }
+
+    /// Runs a short program beside the app, and returns its output.
+    async fn job(&self, job: Job, patience: Duration) -> Result<String, JobError> {
+        job::run_here(job, patience).await
+    }
+
+    /// Has root's step redirect the app's address, as the daemon's wish in the run directory says.
+    async fn redirect(&self, instance: &str) -> Result<(), ServiceError> {
+        let reason = "only systemd can have root redirect a port".to_owned();
+        Err(ServiceError::Manager { instance: instance.to_owned(), reason })
+    }
+
+    /// Masks a text of the app with all that this host knows of its variables. `None` if that is not possible now.
+    async fn mask(&self, app: &str, text: &str) -> Option<String> {
+        Some(Redactor::of(app).mask(text))
+    }
+
+    /// The last output of the instance, or where to find it. It completes a sentence that says that the
+    /// instance has ended.
+    async fn last_output(&self, instance: &str) -> String;
+
+    async fn state(&self, instance: &str) -> Result<ServiceState, ServiceError>;
+}

@@ -1,0 +1,310 @@
+//! Processes of this host. The start time distinguishes a process from a later one with the same pid. All
+//! signals go through a pidfd that was opened before the start time was compared, so they never reach another
+//! process.
+
+use relupd_sys::fail_point;
+use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open, pidfd_send_signal};
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::time::Duration;
+use tokio::net::unix::pipe;
+use tokio::process::Child;
+
+/// How often, and how long apart, to look at a process that has no environment. A process has none in the
+/// instant in which it starts to execute another program. That takes well under a millisecond, but longer if
+/// the program must be read from disk, or if no core is free. Zombies, kernel threads, and processes that
+/// were started without any variable never have one.
+const EXEC_LOOKS: u32 = 50;
+const EXEC_LOOK: Duration = Duration::from_millis(2);
+
+/// Distinguishes a process from all others of this boot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Identity {
+    pub pid: u32,
+    /// In clock ticks since boot.
+    pub(crate) start_time: u64,
+}
+
+/// A process that was alive when it was opened.
+#[derive(Debug)]
+pub(crate) struct Process {
+    pidfd: OwnedFd,
+}
+
+impl Process {
+    /// Opens the process, if it still is the same one.
+    pub(crate) fn open(identity: Identity) -> io::Result<Option<Self>> {
+        let Some(pid) = raw_pid(identity.pid) else { return Ok(None) };
+        let pidfd = match pidfd_open(pid, PidfdFlags::empty()) {
+            Ok(pidfd) => pidfd,
+            // EINVAL: the number belongs to a thread by now.
+            Err(Errno::SRCH | Errno::INVAL) => return Ok(None),
+            Err(error) => return Err(error.into()),
+        };
+        Ok(is_alive(identity)?.then_some(Self { pidfd }))
+    }
+
+    /// Sends a signal. It is no error if the process has ended.
+    pub(crate) fn signal(&self, signal: Signal) -> io::Result<()> {
+        match pidfd_send_signal(&self.pidfd, signal) {
+            Ok(()) | Err(Errno::SRCH) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Waits until the process has exited, whoever reaps it. A pidfd becomes readable then.
+    pub(crate) async fn exited(&self) -> io::Result<()> {
+        // tokio can wait for any descriptor only with `unsafe`, but for an unchecked pipe without it. Nothing
+        // is ever read from this one.
+        pipe::Receiver::from_owned_fd_unchecked(self.pidfd.try_clone()?)?.readable().await
+    }
+}
+
+/// The fields of /proc/PID/stat that matter here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stat {
+    pub pid: u32,
+    state: u8,
+    pub(super) parent: u32,
+    pub(super) group: u32,
+    pub(super) session: u32,
+    pub(super) start_time: u64,
+}
+
+impl Stat {
+    /// A zombie no longer runs, whether or not somebody reaps it.
+    pub(crate) fn is_alive(&self) -> bool {
+        !matches!(self.state, b'Z' | b'X')
+    }
+
+    pub(crate) fn identity(&self) -> Identity {
+        Identity { pid: self.pid, start_time: self.start_time }
+    }
+
+    /// The second field is the program's name in parentheses. It may contain any bytes, parentheses too, and
+    /// the kernel may cut it off within a character. Only numbers follow its last parenthesis.
+    fn parse(line: &[u8]) -> Option<Self> {
+        let end_of_name = line.iter().rposition(|byte| *byte == b')')?;
+        let number = |field: &[u8]| std::str::from_utf8(field).ok()?.parse::<u64>().ok();
+        let small = |field: &[u8]| u32::try_from(number(field)?).ok();
+        let fields: Vec<&[u8]> = line[end_of_name + 1..].trim_ascii().split(|byte| *byte == b' ').collect();
+        // proc_pid_stat(5) counts from 1, and the first field here, `state`, is number 3.
+        let field = |number: usize| fields.get(number - 3).copied();
+        Some(Self {
+            pid: small(line.split(|byte| *byte == b' ').next()?)?,
+            state: *field(3)?.first()?,
+            parent: small(field(4)?)?,
+            group: small(field(5)?)?,
+            session: small(field(6)?)?,
+            start_time: number(field(22)?)?,
+        })
+    }
+}
+
+/// Whether this process is still alive.
+pub(super) fn is_alive(identity: Identity) -> io::Result<bool> {
+    Ok(stat(identity.pid)?.is_some_and(|stat| stat.is_alive() && stat.start_time == identity.start_time))
+}
+
+/// Returns `None` if there is no such process.
+pub(crate) fn stat(pid: u32) -> io::Result<Option<Stat>> {
+    let Some(line) = read(pid, "stat")? else { return Ok(None) };
+    Stat::parse(&line).map(Some).ok_or_else(|| {
+        let line = line.escape_ascii();
+        io::Error::other(format!("/proc/{pid}/stat has an unknown format: {line}"))
+    })
+}
+
+/// All processes of the host that can be read. This reads a file for each of them, so use it only to start or
+/// stop something.
+pub(crate) fn all() -> io::Result<Vec<Stat>> {
+    let mut processes = Vec::new();
+    for entry in fs::read_dir("/proc")? {
+        let name = entry?.file_name();
+        if let Some(pid) = name.to_str().and_then(|name| name.parse().ok()) {
+            // If another program's process cannot be read, that does not matter here.
+            processes.extend(stat(pid).ok().flatten());
+        }
+    }
+    Ok(processes)
+}
+
+/// The environment that the process was started with, as `NAME=value`. `None` if the process is gone. Only
+/// root can read those of other users.
+pub(super) fn environment(pid: u32) -> io::Result<Option<Vec<Vec<u8>>>> {
+    for _ in 0..EXEC_LOOKS {
+        match read(pid, "environ")? {
+            Some(environment) if environment.is_empty() => std::thread::sleep(EXEC_LOOK),
+            Some(environment) => return Ok(Some(variables(&environment).map(<[u8]>::to_vec).collect())),
+            None => return Ok(None),
+        }
+    }
+    Ok(Some(Vec::new()))
+}
+
+/// The value of a variable in the environment that the process was started with.
+pub(crate) fn variable(pid: u32, name: &str) -> io::Result<Option<String>> {
+    Ok(environment(pid)?.unwrap_or_default().iter().find_map(|variable| value(variable, name)))
+}
+
+/// The command line; empty if the process has ended.
+pub fn arguments(pid: u32) -> Vec<std::ffi::OsString> {
+    let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned().into()).collect()
+}
+
+/// All of them that are text.
+pub fn variables_of(pid: u32) -> io::Result<BTreeMap<String, String>> {
+    let text = |variable: Vec<u8>| {
+        let variable = String::from_utf8(variable).ok()?;
+        variable.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
+    };
+    Ok(environment(pid)?.unwrap_or_default().into_iter().filter_map(text).collect())
+}
+
+/// The same variable of many processes. Those that do not have it, or that cannot be read, are left out.
+pub(super) fn with_variable(mut pids: Vec<u32>, name: &str) -> BTreeMap<u32, String> {
+    let mut found = BTreeMap::new();
+    for _ in 0..EXEC_LOOKS {
+        pids.retain(|pid| {
+            let Ok(Some(environment)) = read(*pid, "environ") else { return false };
+            found.extend(
+                variables(&environment).find_map(|variable| value(variable, name)).map(|value| (*pid, value)),
+            );
+            environment.is_empty()
+        });
+        if pids.is_empty() {
+            break;
+        }
+        std::thread::sleep(EXEC_LOOK);
+    }
+    found
+}
+
+fn variables(environment: &[u8]) -> impl Iterator<Item = &[u8]> {
+    environment.split(|byte| *byte == 0).filter(|variable| !variable.is_empty())
+}
+
+fn value(variable: &[u8], name: &str) -> Option<String> {
+    let value = variable.strip_prefix(name.as_bytes())?.strip_prefix(b"=")?;
+    Some(String::from_utf8_lossy(value).into_owned())
+}
+
+/// The kernel's name for the process: the name of the file that it executes, cut off.
+pub(crate) fn name(pid: u32) -> io::Result<Option<Vec<u8>>> {
+    Ok(read(pid, "comm")?.map(|name| name.trim_ascii_end().to_vec()))
+}
+
+/// Whether this is epmd, Erlang's port mapper. It serves all VMs of the host, whichever of them has started
+/// it.
+pub(crate) fn is_epmd(pid: u32) -> bool {
+    name(pid).is_ok_and(|name| name.as_deref() == Some(b"epmd"))
+}
+
+/// The control group of the process; `None` if the process is gone.
+pub(crate) fn control_group(pid: u32) -> io::Result<Option<Vec<u8>>> {
+    read(pid, "cgroup")
+}
+
+/// A file's name as the kernel cuts it off: TASK_COMM_LEN is 16, with a zero at the end.
+pub(crate) fn kernel_name(file: &OsStr) -> Vec<u8> {
+    file.as_encoded_bytes().iter().take(15).copied().collect()
+}
+
+/// Reads a file of the process; `None` if there is no such process. The content may be any bytes, because
+/// programs choose their names and arguments.
+fn read(pid: u32, file: &str) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(format!("/proc/{pid}/{file}")) {
+        Ok(content) if content.is_empty() && file == "stat" => Ok(None),
+        Ok(content) => Ok(Some(content)),
+        // The process may end between the opening of its file and the reading.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::SRCH) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Changes with every boot. Pids and start times of another boot mean nothing.
+pub fn boot_id() -> io::Result<String> {
+    if let Some(boot) = fail_point::boot() {
+        return Ok(boot);
+    }
+    fs::read_to_string(Path::new("/proc/sys/kernel/random/boot_id")).map(|text| text.trim().to_owned())
+}
+
+fn raw_pid(pid: u32) -> Option<Pid> {
+    i32::try_from(pid).ok().and_then(Pid::from_raw)
+}
+
+/// The process group of a program, which is killed when this is dropped before the program has ended. Until
+/// then nobody has waited for its leader, so no other group can have its number.
+pub(crate) struct ProcessGroup(Option<Pid>);
+
+impl ProcessGroup {
+    /// The group of a child that was started with `process_group(0)`.
+    pub(crate) fn of(child: &Child) -> Self {
+        Self(child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)))
+    }
+
+    pub(crate) fn has_ended(&mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        if let Some(pid) = self.0 {
+            // ESRCH: it has ended by itself.
+            let _ended = kill_process_group(pid, Signal::KILL);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_may_be_called_anything() {
+        let numbers = b" S 1 40 39 0 -1 4194560 10 0 0 0 1 2 0 0 20 0 1 0 777 1000 10 1844\n";
+        let stat = Stat { pid: 42, state: b'S', parent: 1, group: 40, session: 39, start_time: 777 };
+        // The third name is "\u{dc}berwachungsz\u{e4}hler" as the kernel cuts it off.
+        for name in [&b"a) R (b"[..], b"", b"\xc3\x9cberwachungsz\xc3", b"\n) (\xff"] {
+            assert_eq!(Stat::parse(&[b"42 (", name, b")", numbers].concat()), Some(stat), "{name:?}");
+        }
+        assert_eq!(Stat::parse(b"42 (a) S 1"), None);
+        assert_eq!(Stat::parse(b""), None);
+    }
+
+    #[tokio::test]
+    async fn the_end_of_a_process_is_waited_for_and_not_polled() {
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().expect("sleep");
+        let stat = stat(child.id()).expect("/proc").expect("it runs");
+        let identity = Identity { pid: stat.pid, start_time: stat.start_time };
+        let process = Process::open(identity).expect("a pidfd").expect("it runs");
+        let early = tokio::time::timeout(Duration::from_millis(50), process.exited()).await;
+        assert!(early.is_err(), "it still runs");
+        process.signal(Signal::KILL).expect("ours");
+        // It stays as a zombie, because nobody has waited for it yet.
+        tokio::time::timeout(Duration::from_secs(60), process.exited())
+            .await
+            .expect("it ended")
+            .expect("a wait");
+        assert!(!is_alive(identity).expect("/proc"));
+        child.wait().expect("ours");
+    }
+
+    #[tokio::test]
+    async fn a_later_holder_of_the_pid_is_somebody_else() {
+        let own = stat(std::process::id()).expect("/proc").expect("this process runs");
+        let identity = Identity { pid: own.pid, start_time: own.start_time };
+        assert!(Process::open(identity).expect("/proc").is_some());
+        let earlier = Identity { start_time: own.start_time - 1, ..identity };
+        assert!(Process::open(earlier).expect("/proc").is_none());
+    }
+}

@@ -1,0 +1,181 @@
+//! The two lives of an app as a service manager sees them: two instances, and the record that says which is current.
+
+use super::job::{Job, JobError};
+use super::{Launch, PreviousLaunch, Service, ServiceState};
+use crate::redact::Redactor;
+use async_trait::async_trait;
+use futures::StreamExt;
+use relupd_core::driver::ServiceError;
+use relupd_core::ids::{AppName, ReleaseVersion};
+use relupd_core::slots::{Slot, Slots};
+use relupd_sys::durable;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Tells a process which life it is. Life a may be without it.
+pub const SLOT_VARIABLE: &str = "RELUPD_LIFE";
+
+/// Ends the name of life b's instance. No app has a dot in its name.
+const OF_B: &str = ".b";
+
+/// The instance that runs this life of an app.
+pub fn instance(app: &str, slot: Slot) -> String {
+    match slot {
+        Slot::A => app.to_owned(),
+        Slot::B => format!("{app}{OF_B}"),
+    }
+}
+
+pub(super) fn app_of(instance: &str) -> &str {
+    instance.strip_suffix(OF_B).unwrap_or(instance)
+}
+
+pub(super) fn slot_of(instance: &str) -> Slot {
+    if instance.ends_with(OF_B) { Slot::B } else { Slot::A }
+}
+
+/// The record, in the app's run directory. An app that has only ever had life a has no file.
+#[derive(Clone, Debug)]
+pub struct SlotsFile(PathBuf);
+
+impl SlotsFile {
+    #[must_use]
+    pub fn new(run_directory: &Path, app: &AppName) -> Self {
+        Self::within(&run_directory.join(app.as_str()))
+    }
+
+    pub fn within(run: &Path) -> Self {
+        Self(run.join("lives"))
+    }
+
+    /// A damaged record counts as none. If life b runs then, it connects and is ended.
+    pub fn read(&self) -> Result<Slots, ServiceError> {
+        match std::fs::read(&self.0) {
+            Ok(text) => Ok(serde_json::from_slice(&text).unwrap_or_default()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Slots::default()),
+            Err(source) => Err(ServiceError::Io { path: self.0.clone(), source }),
+        }
+    }
+
+    /// For those who only look.
+    pub fn current(&self) -> Slot {
+        self.read().unwrap_or_default().current
+    }
+
+    pub fn write(&self, slots: &Slots) -> Result<(), ServiceError> {
+        let text = serde_json::to_vec(slots).expect("it has only texts");
+        let written = match *slots == Slots::default() {
+            true => durable::remove(&self.0),
+            false => durable::replace(&self.0, &text, 0o644),
+        };
+        written.map_err(|source| ServiceError::Io { path: self.0.clone(), source })
+    }
+}
+
+/// A service whose instance is the app's current life. What ran before settings had numbers was always life a.
+pub struct CurrentSlot {
+    both: Arc<dyn Service>,
+    record: SlotsFile,
+    redactor: Redactor,
+}
+
+impl CurrentSlot {
+    #[must_use]
+    pub fn of(both: Arc<dyn Service>, record: SlotsFile, app: &AppName) -> Arc<dyn Service> {
+        Arc::new(Self { both, record, redactor: Redactor::of(app.as_str()) })
+    }
+
+    fn instance(&self, app: &str) -> Result<String, ServiceError> {
+        Ok(instance(app, self.record.read()?.current))
+    }
+}
+
+#[async_trait]
+impl Service for CurrentSlot {
+    async fn start(&self, launch: &Launch) -> Result<(), ServiceError> {
+        let mut launch = Launch { instance: self.instance(&launch.instance)?, ..launch.clone() };
+        if slot_of(&launch.instance) == Slot::B {
+            launch.environment.insert(SLOT_VARIABLE.to_owned(), Slot::B.to_string());
+        }
+        self.both.start(&launch).await
+    }
+
+    async fn stop(&self, app: &str, grace: Duration) -> Result<(), ServiceError> {
+        self.both.stop(&self.instance(app)?, grace).await
+    }
+
+    async fn save_previous(&self, version: &ReleaseVersion, planned: &Launch) -> Result<(), ServiceError> {
+        self.both.save_previous(version, planned).await
+    }
+
+    async fn save_found(&self, found: PreviousLaunch) -> Result<(), ServiceError> {
+        self.both.save_found(found).await
+    }
+
+    async fn previous(&self, app: &str) -> Result<Option<PreviousLaunch>, ServiceError> {
+        self.both.previous(app).await
+    }
+
+    async fn last_launch(&self, app: &str) -> Result<Option<Launch>, ServiceError> {
+        self.both.last_launch(&self.instance(app)?).await
+    }
+
+    async fn forget_previous(&self, app: &str) -> Result<(), ServiceError> {
+        self.both.forget_previous(app).await
+    }
+
+    async fn former_address(&self, app: &str) -> Result<Option<IpAddr>, ServiceError> {
+        self.both.former_address(&self.instance(app)?).await
+    }
+
+    fn user(&self, app: &str) -> Option<Option<String>> {
+        self.both.user(&instance(app, self.record.current()))
+    }
+
+    async fn own_variables(&self) -> Result<BTreeMap<String, String>, ServiceError> {
+        self.both.own_variables().await
+    }
+
+    async fn job(&self, job: Job, patience: Duration) -> Result<String, JobError> {
+        let declared = if job.hides_values { self.redactor.declared() } else { job.declared };
+        self.both.job(Job { declared, ..job }, patience).await.map_err(|error| match error {
+            JobError::Ended { status, output } => {
+                JobError::Ended { status, output: self.redactor.mask(&output) }
+            }
+            error => error,
+        })
+    }
+
+    async fn mask(&self, app: &str, text: &str) -> Option<String> {
+        let launch = self.last_launch(app).await.ok()?;
+        self.redactor.add_variables(launch.iter().flat_map(|launch| &launch.environment));
+        self.both.mask(app, text).await
+    }
+
+    async fn redirect(&self, app: &str) -> Result<(), ServiceError> {
+        self.both.redirect(app).await
+    }
+
+    async fn last_output(&self, app: &str) -> String {
+        self.both.last_output(&instance(app, self.record.current())).await
+    }
+
+    async fn state(&self, app: &str) -> Result<ServiceState, ServiceError> {
+        self.both.state(&self.instance(app)?).await
+    }
+}
+
+/// How the names of the package's own units for apps begin.
+pub(crate) const APP_UNITS: &str = "relupd-app@";
+
+/// The same for their second lives.
+pub(crate) const SECOND_UNITS: &str = "relupd-app-b@";
+
+/// The unit of an app's life b.
+pub(crate) fn second_unit(app: &AppName) -> String {
+    format!("{SECOND_UNITS}{app}.service")
+}

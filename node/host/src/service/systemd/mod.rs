@@ -1,0 +1,420 @@
+//! Apps as systemd units, over D-Bus. The unit itself defines what runs, as which user and in which
+//! environment, and only the host's privileged setup writes units. So this ignores the settings in
+//! [`Launch`]: the daemon only starts units, stops them, and asks for their state.
+
+pub mod jobs;
+
+use super::job::{Job, JobError};
+use super::logs::journal;
+use super::output::last_lines;
+use super::process::{self, Stat};
+use super::slots::{APP_UNITS, SECOND_UNITS, second_unit, slot_of};
+use super::{Launch, Service, ServiceState};
+use crate::redact::Redactor;
+use async_trait::async_trait;
+use futures::StreamExt;
+use relupd_core::driver::ServiceError;
+use relupd_core::ids::AppName;
+use relupd_core::slots::Slot;
+use relupd_sys::program;
+use rustix::process::Signal;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::future::Future;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::UnixListener;
+use tokio::sync::Mutex;
+use zbus::proxy::CacheProperties;
+use zbus::{Connection, OwnedObjectPath, proxy};
+
+/// Hands a text to `relupd mask`. Arguments are public.
+pub const TEXT_VARIABLE: &str = "RELUPD_TEXT";
+
+const MASK_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Units have timeouts of their own. This one only ends the wait for a signal that was lost.
+const START_PATIENCE: Duration = Duration::from_secs(300);
+
+/// How long the bus may take to answer one call. D-Bus has the same default.
+const CALL_PATIENCE: Duration = Duration::from_secs(25);
+
+/// How long to wait after SIGKILL.
+const KILL_PATIENCE: Duration = Duration::from_secs(5);
+
+/// `None` before the first errand.
+type Listening = Arc<Mutex<Option<UnixListener>>>;
+
+/// The system bus. It connects when it is first needed, and its clones share the connection until that
+/// breaks.
+#[derive(Clone, Debug, Default)]
+pub struct SystemBus {
+    connection: Arc<Mutex<Option<Connection>>>,
+    /// Where the units for errands call, by app.
+    jobs: Arc<Mutex<BTreeMap<AppName, Listening>>>,
+}
+
+impl SystemBus {
+    async fn connection(&self) -> zbus::Result<Connection> {
+        let mut current = self.connection.lock().await;
+        if let Some(connection) = &*current {
+            return Ok(connection.clone());
+        }
+        Ok(current.insert(Connection::system().await?).clone())
+    }
+
+    /// Drops the connection, which usually breaks because the bus was restarted. The next call connects
+    /// again.
+    async fn forget(&self) {
+        *self.connection.lock().await = None;
+    }
+}
+
+/// Whether the connection itself can no longer be used.
+fn is_broken(error: &zbus::Error) -> bool {
+    match error {
+        zbus::Error::InputOutput(_) => true,
+        zbus::Error::FDO(error) => matches!(**error, zbus::fdo::Error::Disconnected(_)),
+        _ => false,
+    }
+}
+
+/// Whether systemd says that this connection has subscribed to its signals before.
+fn is_subscribed(error: &zbus::Error) -> bool {
+    matches!(error, zbus::Error::MethodError(name, _, _) if name.as_str() == "org.freedesktop.systemd1.AlreadySubscribed")
+}
+
+#[derive(Clone, Debug)]
+pub struct SystemdService {
+    bus: SystemBus,
+    unit: String,
+    app: AppName,
+    /// The app's directory below the daemon's run directory.
+    run: PathBuf,
+}
+
+impl SystemdService {
+    /// The service of an app. `unit` is the full name of its unit.
+    #[must_use]
+    pub fn new(bus: SystemBus, unit: String, app: AppName, run_directory: &Path) -> Self {
+        let run = run_directory.join(app.as_str());
+        Self { bus, unit, app, run }
+    }
+
+    /// The service of the life that this instance runs.
+    fn of(&self, instance: &str) -> Self {
+        match slot_of(instance) {
+            Slot::A => self.clone(),
+            Slot::B => Self { unit: second_unit(&self.app), ..self.clone() },
+        }
+    }
+
+    async fn manager(&self) -> Result<ManagerProxy<'static>, ServiceError> {
+        let connection = self.call("the system bus", self.bus.connection()).await?;
+        self.call("systemd", ManagerProxy::new(&connection)).await
+    }
+
+    /// Makes one call over the bus, with a time limit.
+    async fn call<T>(
+        &self,
+        what: &str,
+        call: impl Future<Output = zbus::Result<T>>,
+    ) -> Result<T, ServiceError> {
+        match tokio::time::timeout(CALL_PATIENCE, call).await {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(error)) => {
+                if is_broken(&error) {
+                    self.bus.forget().await;
+                }
+                Err(self.failed(what, error))
+            }
+            Err(_) => {
+                self.bus.forget().await;
+                Err(self.failed(what, format!("no answer within {CALL_PATIENCE:?}")))
+            }
+        }
+    }
+
+    /// The stream of jobs that have ended. Open it before queueing a job, or the end of that job may be
+    /// missed.
+    async fn ended_jobs(&self, manager: &ManagerProxy<'static>) -> Result<JobRemovedStream, ServiceError> {
+        let subscribing = async {
+            match manager.subscribe().await {
+                // The subscription belongs to the connection, which all apps share.
+                Err(error) if is_subscribed(&error) => Ok(()),
+                answered => answered,
+            }
+        };
+        self.call("subscribe", subscribing).await?;
+        self.call("subscribe", manager.receive_job_removed()).await
+    }
+
+    async fn job_result(&self, ended: &mut JobRemovedStream, job: &str) -> Result<String, ServiceError> {
+        while let Some(signal) = ended.next().await {
+            let arguments = signal.args().map_err(|error| self.failed("read the end of a job", error))?;
+            if arguments.job().as_str() == job {
+                return Ok(arguments.result().clone());
+            }
+        }
+        self.bus.forget().await;
+        Err(self.failed("wait for the job", "the bus went away"))
+    }
+
+    /// Starts a unit, unless it runs.
+    async fn start_unit(&self, unit: &str) -> Result<(), ServiceError> {
+        let manager = self.manager().await?;
+        let mut ended = self.ended_jobs(&manager).await?;
+        let job = self.call("start it", manager.start_unit(unit, "replace")).await?;
+        self.started(unit, &mut ended, job.as_str()).await
+    }
+
+    async fn started(&self, unit: &str, ended: &mut JobRemovedStream, job: &str) -> Result<(), ServiceError> {
+        match tokio::time::timeout(START_PATIENCE, self.job_result(ended, job)).await {
+            Ok(result) => judge_job(unit, &result?),
+            Err(_) => Err(ServiceError::Start {
+                instance: unit.to_owned(),
+                reason: format!("not started within {START_PATIENCE:?}"),
+            }),
+        }
+    }
+
+    async fn active_state_and_main_pid(&self) -> zbus::Result<(String, u32)> {
+        let (connection, path) = self.loaded_unit().await?;
+        // A cached state may be outdated.
+        let unit = UnitProxy::builder(&connection)
+            .path(path.clone())
+            .cache_properties(CacheProperties::No)
+            .build()
+            .await?;
+        Ok((unit.active_state().await?, service_unit(&connection, path).await?.main_pid().await?))
+    }
+
+    async fn unit_environment(&self) -> zbus::Result<Vec<String>> {
+        let (connection, path) = self.loaded_unit().await?;
+        service_unit(&connection, path).await?.environment().await
+    }
+
+    async fn loaded_unit(&self) -> zbus::Result<(Connection, OwnedObjectPath)> {
+        let connection = self.bus.connection().await?;
+        let path = ManagerProxy::new(&connection).await?.load_unit(&self.unit).await?;
+        Ok((connection, path))
+    }
+
+    fn failed(&self, what: &str, error: impl Display) -> ServiceError {
+        ServiceError::Manager { instance: self.unit.clone(), reason: format!("{what}: {error}") }
+    }
+
+    async fn start_app(&self) -> Result<(), ServiceError> {
+        let manager = self.manager().await?;
+        // If a release died at every start, the unit has reached its start limit, which would also block the
+        // way back. Resetting fails for a unit that is not loaded yet, and that can be ignored.
+        let reset = self.call("reset its start limit", manager.reset_failed_unit(&self.unit)).await;
+        if let Err(error) = reset {
+            tracing::debug!(unit = self.unit, %error, "the start limit was not reset");
+        }
+        self.start_unit(&self.unit).await
+    }
+
+    async fn stop_app(&self, grace: Duration) -> Result<(), ServiceError> {
+        let manager = self.manager().await?;
+        let mut ended = self.ended_jobs(&manager).await?;
+        let stopping = manager.stop_unit(&self.unit, "replace");
+        let job = self.call("stop it", stopping).await?;
+        let result = match tokio::time::timeout(grace, self.job_result(&mut ended, job.as_str())).await {
+            Ok(result) => result?,
+            Err(_) => {
+                tracing::warn!(unit = self.unit, ?grace, "did not stop in time; killing it");
+                // relupd's own units end leftover processes themselves, and spare epmd.
+                let whom = if [APP_UNITS, SECOND_UNITS].iter().any(|own| self.unit.starts_with(own)) {
+                    "main"
+                } else {
+                    "all"
+                };
+                let killing = manager.kill_unit(&self.unit, whom, Signal::KILL.as_raw());
+                let killed = self.call("kill it", killing).await;
+                match tokio::time::timeout(KILL_PATIENCE, self.job_result(&mut ended, job.as_str())).await {
+                    // The job also ends if there was nothing left to kill.
+                    Ok(result) => result?,
+                    Err(_) => {
+                        killed?;
+                        return Err(ServiceError::Stop { instance: self.unit.clone(), after: KILL_PATIENCE });
+                    }
+                }
+            }
+        };
+        judge_job(&self.unit, &result)
+    }
+
+    async fn state_of_app(&self) -> Result<ServiceState, ServiceError> {
+        let (active_state, main_pid) =
+            self.call("ask for its state", self.active_state_and_main_pid()).await?;
+        let stat = match main_pid {
+            0 => None,
+            pid => process::stat(pid)
+                .map_err(|source| ServiceError::Io { path: "/proc".into(), source })?
+                .filter(Stat::is_alive),
+        };
+        judge_state(&self.unit, &active_state, stat)
+    }
+}
+
+#[async_trait]
+impl Service for SystemdService {
+    async fn start(&self, launch: &Launch) -> Result<(), ServiceError> {
+        self.of(&launch.instance).start_app().await
+    }
+
+    async fn own_variables(&self) -> Result<BTreeMap<String, String>, ServiceError> {
+        let variables = self.call("ask for its environment", self.unit_environment()).await?;
+        let variables = variables.iter().filter_map(|variable| variable.split_once('='));
+        Ok(variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    async fn job(&self, job: Job, patience: Duration) -> Result<String, JobError> {
+        self.run_job(job, patience).await
+    }
+
+    /// A restart, because a run that is under way may have read an earlier wish.
+    async fn redirect(&self, _instance: &str) -> Result<(), ServiceError> {
+        let (manager, unit) = (self.manager().await?, format!("relupd-redirect@{}.service", self.app));
+        let mut ended = self.ended_jobs(&manager).await?;
+        let job = self.call("redirect its address", manager.restart_unit(&unit, "replace")).await?;
+        self.started(&unit, &mut ended, job.as_str()).await
+    }
+
+    async fn stop(&self, instance: &str, grace: Duration) -> Result<(), ServiceError> {
+        self.of(instance).stop_app(grace).await
+    }
+
+    /// Only the app's user can read the host's own variables.
+    async fn mask(&self, app: &str, text: &str) -> Option<String> {
+        let job = Job {
+            program: program::path().to_owned(),
+            arguments: vec!["mask".into(), app.into()],
+            environment: vec![(TEXT_VARIABLE.into(), Redactor::of(app).mask(text).replace('\0', "").into())],
+            ..Job::default()
+        };
+        self.run_job(job, MASK_PATIENCE).await.ok()
+    }
+
+    async fn last_output(&self, instance: &str) -> String {
+        let unit = self.of(instance).unit;
+        let explained =
+            async { last_lines(&self.mask(self.app.as_str(), &journal::last_run(&unit).await.ok()?).await?) };
+        explained.await.unwrap_or_else(|| format!("see `journalctl --unit {unit}` on this host"))
+    }
+
+    async fn state(&self, instance: &str) -> Result<ServiceState, ServiceError> {
+        self.of(instance).state_of_app().await
+    }
+}
+
+async fn service_unit(
+    connection: &Connection,
+    path: OwnedObjectPath,
+) -> zbus::Result<ServiceUnitProxy<'static>> {
+    ServiceUnitProxy::builder(connection).path(path).cache_properties(CacheProperties::No).build().await
+}
+
+/// Interprets the result of a job, in systemd's words.
+fn judge_job(unit: &str, result: &str) -> Result<(), ServiceError> {
+    match result {
+        "done" | "skipped" => Ok(()),
+        other => Err(ServiceError::Manager {
+            instance: unit.to_owned(),
+            reason: format!("the job ended with {other:?}; see `systemctl status {unit}`"),
+        }),
+    }
+}
+
+/// Interprets the state of a unit and its main process.
+fn judge_state(unit: &str, active_state: &str, main: Option<Stat>) -> Result<ServiceState, ServiceError> {
+    match (main, active_state) {
+        (Some(stat), _) => Ok(ServiceState::Running { pid: stat.pid, start_time: stat.start_time }),
+        (None, "active" | "reloading") => Err(ServiceError::Manager {
+            instance: unit.to_owned(),
+            reason: "active without a main process; its unit needs `Type=exec`".to_owned(),
+        }),
+        (None, _) => Ok(ServiceState::Stopped),
+    }
+}
+
+// The part of systemd's interface on the bus that relupd uses (org.freedesktop.systemd1(5)).
+
+#[proxy(
+    interface = "org.freedesktop.systemd1.Manager",
+    default_service = "org.freedesktop.systemd1",
+    default_path = "/org/freedesktop/systemd1"
+)]
+pub trait Manager {
+    fn subscribe(&self) -> zbus::Result<()>;
+    fn load_unit(&self, name: &str) -> zbus::Result<OwnedObjectPath>;
+    fn start_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
+    fn restart_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
+    fn stop_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
+    fn kill_unit(&self, name: &str, whom: &str, signal: i32) -> zbus::Result<()>;
+    fn reset_failed_unit(&self, name: &str) -> zbus::Result<()>;
+    #[zbus(signal)]
+    fn job_removed(&self, id: u32, job: OwnedObjectPath, unit: String, result: String) -> zbus::Result<()>;
+}
+
+#[proxy(interface = "org.freedesktop.systemd1.Unit", default_service = "org.freedesktop.systemd1")]
+pub(crate) trait Unit {
+    #[zbus(property)]
+    fn active_state(&self) -> zbus::Result<String>;
+}
+
+#[proxy(interface = "org.freedesktop.systemd1.Service", default_service = "org.freedesktop.systemd1")]
+pub(crate) trait ServiceUnit {
+    #[zbus(property, name = "MainPID")]
+    fn main_pid(&self) -> zbus::Result<u32>;
+    /// As `NAME=value`. Not what stands in files.
+    #[zbus(property)]
+    fn environment(&self) -> zbus::Result<Vec<String>>;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn main_process() -> Option<Stat> {
+        process::stat(std::process::id()).expect("/proc")
+    }
+
+    #[test]
+    fn a_unit_runs_as_long_as_its_main_process_does() {
+        let stat = main_process().expect("this test runs");
+        let running = ServiceState::Running { pid: stat.pid, start_time: stat.start_time };
+        for active_state in ["active", "activating", "deactivating"] {
+            assert_eq!(judge_state("x.service", active_state, Some(stat)).expect("a state"), running);
+        }
+        for active_state in ["inactive", "failed", "activating", "deactivating"] {
+            let state = judge_state("x.service", active_state, None).expect("a state");
+            assert_eq!(state, ServiceState::Stopped);
+        }
+    }
+
+    #[test]
+    fn a_unit_without_a_main_process_is_not_taken_for_stopped() {
+        let error = judge_state("x.service", "active", None).expect_err("nothing to watch");
+        assert!(error.to_string().contains("Type=exec"), "{error}");
+    }
+
+    #[test]
+    fn a_job_that_failed_says_where_to_look() {
+        judge_job("x.service", "done").expect("done");
+        for result in ["failed", "timeout", "dependency", "canceled"] {
+            let error = judge_job("x.service", result).expect_err("not done").to_string();
+            assert!(error.contains(result) && error.contains("systemctl status x.service"), "{error}");
+        }
+    }
+
+    #[test]
+    fn only_a_broken_bus_is_connected_to_anew() {
+        let io = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
+        assert!(is_broken(&zbus::Error::from(io)));
+        assert!(is_broken(&zbus::Error::from(zbus::fdo::Error::Disconnected(String::new()))));
+        assert!(!is_broken(&zbus::Error::from(zbus::fdo::Error::AccessDenied(String::new()))));
+    }
+}

@@ -1,0 +1,234 @@
+//! Applies an app's settings on its host: stores them for the next boot, and builds the command that starts the app.
+
+use super::files::SettingsFiles;
+use super::host_variables::HostVariables;
+use super::pointers::Pointers;
+use super::start::{Environment, SETTINGS, StartSettings, Taken};
+use crate::driver::backend::{Process, SettingsStore};
+use crate::driver::start::{Direction, launch_settings};
+use crate::service::job::Job;
+use crate::service::{Launch, Service, ServiceState, process};
+use async_trait::async_trait;
+use jiff::Timestamp;
+use relupd_core::driver::{DriverError, Observation, Revision, Running};
+use relupd_core::ids::ReleaseVersion;
+use relupd_core::spec::Network;
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+const JOB_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub struct AppSettings {
+    pub files: SettingsFiles,
+    /// How the spec that the driver was opened with starts the app.
+    pub planned: Launch,
+    service: Arc<dyn Service>,
+    /// `None` if systemd starts the app, which it also does without the daemon.
+    host: Option<HostVariables>,
+    /// `None` in format 1, where settings have no numbers.
+    next: Mutex<Option<StartSettings>>,
+}
+
+impl AppSettings {
+    /// `run` is the app's own run directory.
+    pub fn new(planned: Launch, run: &Path, service: Arc<dyn Service>, host: Option<HostVariables>) -> Self {
+        Self {
+            files: SettingsFiles::new(&planned.directory, run),
+            planned,
+            service,
+            host,
+            next: Mutex::default(),
+        }
+    }
+
+    /// Whether the next start has `[listen]`.
+    pub async fn listens(&self) -> bool {
+        self.next.lock().await.as_ref().is_some_and(|next| next.network.listening.is_some())
+    }
+
+    pub async fn are_numbered(&self) -> bool {
+        let is_prepared = self.next.lock().await.is_some();
+        is_prepared || self.files.pointers().await.is_ok_and(|pointers| !pointers.permanent.is_empty())
+    }
+
+    /// After a commit, format 1 no longer needs its record of how the previous version was started.
+    pub async fn committed(&self) -> Result<(), DriverError> {
+        if self.are_numbered().await {
+            return Ok(());
+        }
+        Ok(self.service.forget_previous(&self.planned.instance).await?)
+    }
+
+    /// The host variables that these settings would get, or `None` if only the app's user can read them.
+    pub async fn host_variables(&self, taken: Taken) -> Result<Option<Environment>, DriverError> {
+        let Some(host) = &self.host else { return Ok(None) };
+        host.known(taken).await.map(Some)
+    }
+
+    /// How to start this version.
+    pub async fn launch(
+        &self,
+        version: Option<&ReleaseVersion>,
+        direction: Direction,
+    ) -> Result<Launch, DriverError> {
+        let Some(next) = self.next.lock().await.clone() else {
+            return launch_settings(&*self.service, self.planned.clone(), version, direction).await;
+        };
+        let mut launch =
+            Launch { environment: next.encoded_environment(), user: next.user, ..self.planned.clone() };
+        if let Some(begin) = launch.arguments.iter().position(|argument| argument == "--") {
+            launch.arguments.truncate(begin + 1);
+            launch.arguments.extend(next.arguments);
+        }
+        if !next.id.is_found() {
+            launch.environment.insert(SETTINGS.to_owned(), next.id.to_string());
+            return Ok(launch);
+        }
+        // Only this host knows what the app really ran with before settings had numbers.
+        let earlier = self.service.previous(&launch.instance).await?;
+        let found = match earlier.filter(|earlier| Some(&earlier.version) == version) {
+            Some(earlier) => Some(earlier.launch),
+            None => self.service.last_launch(&launch.instance).await?,
+        };
+        let found = found
+            .filter(|found| !found.environment.contains_key(SETTINGS) && found.directory == launch.directory);
+        Ok(found.map_or(launch, |found| Launch { program: self.planned.program.clone(), ..found }))
+    }
+
+    /// Whether a start with `next` would overwrite the only record of settings without a number.
+    async fn replaces_found(&self, next: &StartSettings) -> Result<bool, DriverError> {
+        if self.host.is_none() || next.id.is_found() {
+            return Ok(false);
+        }
+        let last = self.service.last_launch(&self.planned.instance).await?;
+        Ok(last.is_none_or(|last| !last.environment.contains_key(SETTINGS)))
+    }
+
+    /// A unit of format 1 had none of the spec's variables. Another app in this release root may have left its own.
+    async fn keep_without_variables(&self, settings: &StartSettings) -> Result<(), DriverError> {
+        let (environment, network) = (Environment::new(), Network::default());
+        self.files.keep(&StartSettings { environment, network, ..settings.clone() }).await
+    }
+
+    /// Stores the secrets as the app's user, where no other user can read them, for a boot without the daemon.
+    async fn keep_secrets(&self, settings: &StartSettings) -> Result<(), DriverError> {
+        let (needed, handed_over) = self.files.with_secrets().await?;
+        if settings.secrets.is_empty() && handed_over.iter().all(|id| needed.contains(id)) {
+            return Ok(());
+        }
+        // After a power loss it is unknown which of them were stored.
+        self.files.handed_over(&needed | &handed_over).await?;
+        let ids = Vec::from_iter([&settings.id].into_iter().chain(&needed).map(ToString::to_string));
+        let job = self.job("keep-secrets", &ids, &settings.secrets);
+        self.run("store the app's secrets for its next boot", job).await?;
+        self.files.handed_over(needed).await
+    }
+
+    fn job(&self, command: &str, arguments: &[String], environment: &Environment) -> Job {
+        let words = [command, &self.planned.instance].into_iter().chain(arguments.iter().map(String::as_str));
+        Job {
+            program: self.planned.program.clone(),
+            arguments: words.map(OsString::from).collect(),
+            environment: environment.iter().map(|(name, value)| (name.into(), value.into())).collect(),
+            ..Job::default()
+        }
+    }
+
+    async fn run(&self, what: &'static str, job: Job) -> Result<Vec<String>, DriverError> {
+        let output = self.service.job(job, JOB_TIMEOUT).await;
+        let output = output.map_err(|error| DriverError::Failed { what, reason: error.to_string() })?;
+        Ok(output.lines().map(str::to_owned).collect())
+    }
+}
+
+#[async_trait]
+impl SettingsStore for AppSettings {
+    async fn pointers(&self) -> Result<Pointers, DriverError> {
+        self.files.pointers().await
+    }
+
+    async fn write_pointers(&self, pointers: &Pointers) -> Result<(), DriverError> {
+        self.files.write_pointers(pointers).await
+    }
+
+    async fn write_trial(&self, trial: Option<&Revision>) -> Result<(), DriverError> {
+        self.files.write_trial(trial).await
+    }
+
+    async fn prepare(&self, mut settings: StartSettings, process: &dyn Process) -> Result<(), DriverError> {
+        if self.replaces_found(&settings).await?
+            && let Some(version) = started_version(&process.observe().await?)
+        {
+            self.service.save_previous(version, &self.planned).await?;
+        }
+        match &self.host {
+            None if is_from_format_1(&settings) => self.keep_without_variables(&settings).await?,
+            Some(_) if is_from_format_1(&settings) => {}
+            None => {
+                self.files.keep(&settings).await?;
+                self.keep_secrets(&settings).await?;
+            }
+            Some(host) => {
+                settings.environment.extend(std::mem::take(&mut settings.secrets));
+                settings.environment.extend(host.of(settings.host).await?);
+            }
+        }
+        *self.next.lock().await = Some(settings);
+        Ok(())
+    }
+
+    async fn changed_variables(&self, settings: &StartSettings) -> Result<BTreeSet<String>, DriverError> {
+        let instance = &self.planned.instance;
+        let ServiceState::Running { pid, .. } = self.service.state(instance).await? else {
+            return Ok(BTreeSet::new());
+        };
+        let environment = settings.encoded_environment();
+        if let Some(host) = &self.host {
+            let started = match self.service.last_launch(instance).await? {
+                Some(last) => Some(last.environment),
+                // relupd 0.1.0 started it, and kept no record.
+                None => process::variables_of(pid).ok().map(|mut started| {
+                    started.retain(|name, _| environment.contains_key(name));
+                    started
+                }),
+            };
+            return host.changed(settings, started).await;
+        }
+        let job =
+            self.job("changed-variables", &[pid.to_string(), settings.host.since.to_string()], &environment);
+        let names = self
+            .run("compare the app's variables with the host's", Job { reads_variables: true, ..job })
+            .await?;
+        if is_from_format_1(settings) {
+            self.keep_without_variables(settings).await?;
+        }
+        Ok(BTreeSet::from_iter(names))
+    }
+
+    async fn variable_problems(&self) -> Result<Vec<String>, DriverError> {
+        if let Some(host) = &self.host {
+            return host.problems().await;
+        }
+        let job = self.job("check-variables", &[], &Environment::new());
+        self.run("read the host variables", Job { reads_variables: true, ..job }).await
+    }
+}
+
+/// The cluster knows the time of settings that predate format 11. Without one, this is a new app whose release was
+/// unpacked here by hand.
+fn is_from_format_1(settings: &StartSettings) -> bool {
+    settings.id.is_found() && settings.host.since != Timestamp::UNIX_EPOCH
+}
+
+/// The version of the running process, even if it does not respond.
+fn started_version(observed: &Observation) -> Option<&ReleaseVersion> {
+    match &observed.running {
+        Running::Up { .. } => observed.version(),
+        Running::Unknown { .. } => observed.permanent_version(),
+        Running::Down => None,
+    }
+}

@@ -1,0 +1,219 @@
+//! PURE. Reads `APP.env` with the grammar of systemd's `EnvironmentFile=` (systemd.exec(5)), and also accepts `export` and a
+//! byte-order mark. A problem names its line and never quotes it, because the line may be a part of a key.
+
+use super::start::Environment;
+use relupd_core::spec::check_variable_size;
+use std::collections::BTreeMap;
+use std::iter::Peekable;
+
+/// Far more than the environment of a process can hold.
+pub(super) const MAX_BYTES: u64 = 4 << 20;
+
+const BLANKS: [u8; 2] = [b' ', b'\t'];
+const LINE_ENDS: [u8; 2] = [b'\n', b'\r'];
+
+/// It has no `Debug`, because the values may be secrets.
+#[derive(Clone, Default)]
+pub(crate) struct EnvFile {
+    pub entries: BTreeMap<String, Entry>,
+    /// Line numbers, and what is wrong there.
+    pub problems: Vec<(usize, String)>,
+    /// What relupd 0.2.0 makes of the file.
+    pub(super) line_by_line: Environment,
+}
+
+#[derive(Clone)]
+pub(crate) struct Entry {
+    pub value: String,
+    pub(super) line: usize,
+    /// systemd itself ignores this line.
+    pub(crate) is_extension: bool,
+}
+
+impl EnvFile {
+    pub(crate) fn parse(bytes: &[u8]) -> Self {
+        let mut file =
+            Self { line_by_line: line_by_line(&String::from_utf8_lossy(bytes)), ..Self::default() };
+        if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
+            file.problems.push((1, "the file is UTF-16, and is ignored; save it as UTF-8".to_owned()));
+            return file;
+        }
+        let unmarked = bytes.strip_prefix(b"\xef\xbb\xbf");
+        let mut reader =
+            Reader { bytes: unmarked.unwrap_or(bytes).iter().copied().peekable(), line: 1, problem: None };
+        loop {
+            reader.take_while(|byte| BLANKS.contains(&byte) || LINE_ENDS.contains(&byte));
+            let line = reader.line;
+            match reader.bytes.peek() {
+                None => return file,
+                Some(b'#' | b';') => drop(reader.take_while(|byte| !LINE_ENDS.contains(&byte))),
+                Some(_) => match reader.assignment() {
+                    Ok((name, value, is_exported)) => {
+                        let is_extension = is_exported || (line == 1 && unmarked.is_some());
+                        file.entries.insert(name, Entry { value, line, is_extension });
+                        file.problems.extend(reader.problem.map(|what| (line, what.to_owned())));
+                    }
+                    Err(what) => file.problems.push((line, what)),
+                },
+            }
+            reader.problem = None;
+        }
+    }
+
+    pub(crate) fn variables(&self) -> Environment {
+        self.entries.iter().map(|(name, entry)| (name.clone(), entry.value.clone())).collect()
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    !name.is_empty()
+        && !name.starts_with(|c: char| c.is_ascii_digit())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+}
+
+/// Whether the name may leave the host. Without quotes around a key, its last line of base64 reads as a name whose value
+/// is the padding.
+pub(super) fn is_safe_to_show(name: &str, value: &str) -> bool {
+    let is_padding = value.trim_matches(['=', '"', '\'']).is_empty();
+    is_name(name) && !(is_padding && name.contains(|c: char| c.is_ascii_lowercase()))
+}
+
+struct Reader<I: Iterator<Item = u8>> {
+    bytes: Peekable<I>,
+    line: usize,
+    /// Of the current value, which systemd accepts all the same.
+    problem: Option<&'static str>,
+}
+
+impl<I: Iterator<Item = u8>> Reader<I> {
+    fn next_if(&mut self, is_wanted: impl Fn(u8) -> bool) -> Option<u8> {
+        let byte = self.bytes.next_if(|byte| is_wanted(*byte))?;
+        self.line += usize::from(byte == b'\n');
+        Some(byte)
+    }
+
+    fn next(&mut self) -> Option<u8> {
+        self.next_if(|_| true)
+    }
+
+    fn take_while(&mut self, is_wanted: impl Fn(u8) -> bool) -> Vec<u8> {
+        std::iter::from_fn(|| self.next_if(&is_wanted)).collect()
+    }
+
+    /// Name, value, and whether `export` stands before them.
+    fn assignment(&mut self) -> Result<(String, String, bool), String> {
+        let key = self.take_while(|byte| byte != b'=' && !LINE_ENDS.contains(&byte));
+        self.next_if(|byte| byte == b'=')
+            .ok_or("it has no `=`, and is ignored; put a value of several lines in quotes")?;
+        let value = String::from_utf8(self.value()).map_err(|_| "it is not UTF-8, and is ignored")?;
+        let key = String::from_utf8_lossy(key.trim_ascii_end()).into_owned();
+        let exported = key.strip_prefix("export").filter(|rest| rest.starts_with([' ', '\t']));
+        let name = exported.map_or(key.as_str(), str::trim_start);
+        if !is_name(name) {
+            return Err("what stands before `=` is no name of a variable, so it is ignored".to_owned());
+        }
+        if value.contains('\0') {
+            return Err("it holds a zero byte, and is ignored".to_owned());
+        }
+        check_variable_size(name, &value).map_err(|error| error.to_string())?;
+        Ok((name.to_owned(), value, exported.is_some()))
+    }
+
+    /// Any number of quoted parts, then the unquoted rest of the line.
+    fn value(&mut self) -> Vec<u8> {
+        let (mut value, mut was_quoted) = (Vec::new(), false);
+        loop {
+            let has_gap = !self.take_while(|byte| BLANKS.contains(&byte)).is_empty();
+            if was_quoted && has_gap && self.bytes.peek().is_some_and(|byte| !LINE_ENDS.contains(byte)) {
+                self.problem = Some(
+                    "what follows the closing quote becomes part of the value; a comment needs its own line",
+                );
+            }
+            let Some(quote) = self.next_if(|byte| byte == b'"' || byte == b'\'') else { break };
+            if self.quoted(quote, &mut value).is_none() {
+                self.problem = Some("its quote is never closed, so the value takes the rest of the file");
+            }
+            was_quoted = true;
+        }
+        let mut kept = value.len();
+        while let Some(byte) = self.next_if(|byte| !LINE_ENDS.contains(&byte)) {
+            match byte {
+                b'\\' => value.extend(self.next().filter(|next| !LINE_ENDS.contains(next))),
+                byte => value.push(byte),
+            }
+            if !BLANKS.contains(&byte) {
+                kept = value.len();
+            }
+        }
+        value.truncate(kept);
+        value
+    }
+
+    fn quoted(&mut self, quote: u8, value: &mut Vec<u8>) -> Option<()> {
+        loop {
+            match self.next()? {
+                byte if byte == quote => return Some(()),
+                b'\\' if quote == b'"' => match self.next()? {
+                    b'\n' => {}
+                    escaped @ (b'"' | b'\\' | b'`' | b'$') => value.push(escaped),
+                    other => value.extend([b'\\', other]),
+                },
+                byte => value.push(byte),
+            }
+        }
+    }
+}
+
+fn line_by_line(text: &str) -> Environment {
+    let is_comment = |line: &&str| line.is_empty() || line.starts_with(['#', ';']);
+    let lines = text.lines().map(str::trim).filter(|line| !is_comment(line));
+    let variable = |line: &str| {
+        let (name, value) = line.split_once('=')?;
+        let value = value.trim();
+        let unquoted =
+            ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+        Some((name.trim().to_owned(), unquoted.unwrap_or(value).to_owned()))
+    };
+    lines.filter_map(variable).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_read_as_systemd_reads_them() {
+        for (text, value) in [
+            ("# note\n\n; note\n  A = two words \t\r\n", "two words"),
+            ("A=", ""),
+            ("A='it''s \\n'", "its \\n"),
+            ("A=it's \"so\" # too", "it's \"so\" # too"),
+            (r#"A="say \"hi\" \$5 \\ \n""#, r#"say "hi" $5 \ \n"#),
+            ("A=one \\\ntwo\\ ", "one two "),
+            ("A=\"one\\\ntwo\"", "onetwo"),
+            (
+                "A=\"-----BEGIN-----\n#x\nbGFzdA==\n-----END-----\n\"\n",
+                "-----BEGIN-----\n#x\nbGFzdA==\n-----END-----\n",
+            ),
+            ("\u{feff}A=ü", "ü"),
+            ("A=1\nexport \tA=2", "2"),
+        ] {
+            let file = EnvFile::parse(text.as_bytes());
+            assert_eq!(
+                (file.variables(), file.problems),
+                ([("A".to_owned(), value.to_owned())].into(), vec![]),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn anything_else_is_named_by_its_line_and_not_quoted() {
+        let file = EnvFile::parse(
+            b"A='1\n2'\nhunter2\nB=\"a b\" # hunter2\nC=gr\xfc\nhunter-2=x\nD='hunter2\nE=1\n",
+        );
+        assert_eq!(Vec::from_iter(file.problems.iter().map(|(line, _)| *line)), [3, 4, 5, 6, 7]);
+        assert!(file.problems.iter().all(|(_, what)| !what.contains("hunter")));
+        assert_eq!(Vec::from_iter(file.entries.keys()), ["A", "B", "D"]);
+    }
+}

@@ -1,0 +1,177 @@
+//! The files that hold an app's settings. They are below the release root, so that a boot without the daemon has them.
+//! Only relupd and the app's group can read them.
+
+use super::pointers::Pointers;
+use super::start::{Environment, StartSettings, Taken};
+use crate::driver::backend::SettingsStore;
+use crate::files::{AtPath as _, PathError, blocking, read_optional};
+use relupd_core::driver::{DriverError, Revision};
+use relupd_core::ids::{ReleaseVersion, SettingsId};
+use relupd_sys::durable;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+/// The file below the release root.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Stored {
+    pointers: Pointers,
+    /// For starts without the daemon. Everything that a pointer leads to has one.
+    boots: BTreeMap<SettingsId, BootSettings>,
+    /// Those whose secrets the app's user keeps. It has to delete what is not needed any more.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    with_secrets: BTreeSet<SettingsId>,
+}
+
+/// What a unit needs to start an app without the daemon.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BootSettings {
+    /// Of the spec, without those that hold secrets.
+    pub environment: Environment,
+    pub host: Taken,
+    /// Names of the variables that hold secrets. The app's user keeps their values.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub secrets: BTreeSet<String>,
+}
+
+/// Where the settings of one app are.
+#[derive(Clone, Debug)]
+pub struct SettingsFiles {
+    stored: PathBuf,
+    /// In the run directory, which a reboot empties.
+    trial: PathBuf,
+    /// The daemon also writes when it first looks at an app, while a step may be at work.
+    changing: Arc<Mutex<()>>,
+}
+
+impl SettingsFiles {
+    pub fn new(root: &Path, run: &Path) -> Self {
+        Self {
+            stored: root.join("versions").join(".settings"),
+            trial: run.join("settings"),
+            changing: Arc::default(),
+        }
+    }
+
+    fn read(&self) -> Result<Stored, PathError> {
+        let broken = |path: &Path, error: serde_json::Error| PathError {
+            path: path.to_owned(),
+            source: io::Error::other(error),
+        };
+        let stored = read_optional(&self.stored).at(&self.stored)?;
+        let mut stored: Stored = match stored {
+            Some(text) => serde_json::from_slice(&text).map_err(|error| broken(&self.stored, error))?,
+            None => Stored::default(),
+        };
+        let trial = read_optional(&self.trial).at(&self.trial)?;
+        // A torn trial counts as none, because the permanent pair can always boot.
+        stored.pointers.trial = trial.and_then(|text| serde_json::from_slice(&text).ok());
+        Ok(stored)
+    }
+
+    fn write(&self, stored: &Stored) -> Result<(), PathError> {
+        let directory = self.stored.parent().unwrap_or(Path::new("/"));
+        crate::files::ensure_directory(directory, 0o755).at(directory)?;
+        let text = serde_json::to_vec(stored).expect("it has only texts and numbers");
+        durable::replace(&self.stored, &text, 0o640).at(&self.stored)
+    }
+
+    /// Keeps the settings for a boot without the daemon.
+    pub async fn keep(&self, settings: &StartSettings) -> Result<(), DriverError> {
+        let (files, id) = (self.clone(), settings.id);
+        let boot = BootSettings {
+            environment: settings.encoded_environment(),
+            host: settings.host,
+            secrets: settings.secrets.keys().cloned().collect(),
+        };
+        let _changing = self.changing.lock().await;
+        blocking("write the app's settings", move || {
+            let mut stored = files.read()?;
+            if stored.boots.get(&id) == Some(&boot) {
+                return Ok(());
+            }
+            stored.boots.insert(id, boot);
+            files.write(&stored)
+        })
+        .await
+    }
+
+    /// The settings here that need secrets, and those whose secrets the app's user keeps.
+    pub(super) async fn with_secrets(
+        &self,
+    ) -> Result<(BTreeSet<SettingsId>, BTreeSet<SettingsId>), DriverError> {
+        let files = self.clone();
+        let Stored { boots, with_secrets, .. } =
+            blocking("read the app's settings", move || files.read()).await?;
+        let needed = boots.into_iter().filter(|(_, boot)| !boot.secrets.is_empty()).map(|(id, _)| id);
+        Ok((needed.collect(), with_secrets))
+    }
+
+    pub(super) async fn handed_over(&self, with_secrets: BTreeSet<SettingsId>) -> Result<(), DriverError> {
+        let files = self.clone();
+        let _changing = self.changing.lock().await;
+        blocking("write the app's settings", move || {
+            let stored = files.read()?;
+            let is_known = stored.with_secrets == with_secrets;
+            if is_known { Ok(()) } else { files.write(&Stored { with_secrets, ..stored }) }
+        })
+        .await
+    }
+
+    /// Forgets with which settings a removed version boots.
+    pub async fn forget(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
+        let (files, version) = (self.clone(), version.clone());
+        let _changing = self.changing.lock().await;
+        blocking("write the app's settings", move || {
+            let mut stored = files.read()?;
+            stored.pointers.permanent.remove(&version).map_or(Ok(()), |_| files.write(&stored))
+        })
+        .await
+    }
+
+    /// What this version starts with now; `None` if its settings have no number.
+    pub(crate) fn next_start(
+        &self,
+        version: &ReleaseVersion,
+    ) -> Result<Option<(SettingsId, BootSettings)>, PathError> {
+        let Stored { pointers, mut boots, .. } = self.read()?;
+        let settings = pointers.start_of(pointers.next_start(version));
+        Ok(boots.remove(&settings).map(|boot| (settings, boot)))
+    }
+
+    pub async fn pointers(&self) -> Result<Pointers, DriverError> {
+        let files = self.clone();
+        blocking("read the app's settings", move || Ok(files.read()?.pointers)).await
+    }
+
+    /// Also drops environments that nothing leads to any more.
+    pub(super) async fn write_pointers(&self, pointers: &Pointers) -> Result<(), DriverError> {
+        let (files, pointers) = (self.clone(), pointers.clone());
+        let _changing = self.changing.lock().await;
+        blocking("write the app's settings", move || {
+            let Stored { pointers: _, mut boots, with_secrets } = files.read()?;
+            let booted =
+                pointers.permanent.values().chain(pointers.trial.iter().map(|trial| &trial.settings));
+            let needed: Vec<SettingsId> =
+                booted.chain([&SettingsId::FOUND]).map(|settings| pointers.start_of(*settings)).collect();
+            boots.retain(|settings, _| settings.is_found() || needed.contains(settings));
+            files.write(&Stored { pointers, boots, with_secrets })
+        })
+        .await
+    }
+
+    pub async fn write_trial(&self, trial: Option<&Revision>) -> Result<(), DriverError> {
+        let (path, trial) = (self.trial.clone(), trial.cloned());
+        blocking("write the settings on trial", move || match trial {
+            Some(trial) => {
+                let text = serde_json::to_vec(&trial).expect("a pair is a text");
+                durable::replace(&path, &text, 0o644).at(&path)
+            }
+            None => durable::remove(&path).at(&path),
+        })
+        .await
+    }
+}

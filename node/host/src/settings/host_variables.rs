@@ -1,0 +1,321 @@
+//! The variables that an operator has set for an app on its host, in `/etc/relupd/apps/APP.env`. They come before those of
+//! the spec, and their values never leave the host. A rollout that finds changed ones takes them, and the host keeps those
+//! of before for the way back.
+//!
+//! systemd adds them to the apps that it starts. For the others the daemon does.
+
+use super::env_file::{EnvFile, MAX_BYTES, is_safe_to_show};
+use super::start::{Environment, StartSettings, Taken};
+use crate::files::{AtPath as _, PathError, blocking, read_optional};
+use jiff::Timestamp;
+use relupd_core::driver::DriverError;
+use relupd_sys::durable;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::Read as _;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+/// How many sets of variables a host keeps for each app.
+const KEPT: usize = 32;
+
+const READING: &str = "read the host's own variables";
+
+/// Stands for a changed variable whose name may be a part of a key.
+const UNNAMED: &str = "APP.env";
+
+/// How many problems of a file are listed.
+const LISTED: usize = 5;
+
+/// Where the variables of an app are that the daemon starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostVariables {
+    /// The operator's file.
+    pub file: PathBuf,
+    /// Those of earlier settings.
+    pub kept: PathBuf,
+}
+
+impl HostVariables {
+    fn now(&self) -> Result<EnvFile, PathError> {
+        read_file(&self.file).map(|bytes| EnvFile::parse(&bytes.unwrap_or_default()))
+    }
+
+    /// Those that belong to settings. They are kept for the next start.
+    pub async fn of(&self, taken: Taken) -> Result<Environment, DriverError> {
+        let host = self.clone();
+        blocking(READING, move || Ok(keep(&host.kept, taken, Variables::of(&host.now()?))?.given)).await
+    }
+
+    /// The same, and keeps nothing.
+    pub async fn known(&self, taken: Taken) -> Result<Environment, DriverError> {
+        let host = self.clone();
+        blocking(READING, move || Ok(known(&host.kept, taken, Variables::of(&host.now()?))?.given)).await
+    }
+
+    pub async fn problems(&self) -> Result<Vec<String>, DriverError> {
+        let host = self.clone();
+        blocking(READING, move || problems(&host.kept, &host.now()?, &host.file)).await
+    }
+
+    /// Names of what the next plan would change, because the host has other variables now. `started` is what the daemon
+    /// has started the app with.
+    pub async fn changed(
+        &self,
+        spec: &StartSettings,
+        started: Option<Environment>,
+    ) -> Result<BTreeSet<String>, DriverError> {
+        let (host, since, of_spec) = (self.clone(), spec.host.since, spec.encoded_environment());
+        let is_found = spec.id.is_found();
+        blocking(READING, move || {
+            let now = host.now()?.variables();
+            Ok(if is_found {
+                started.map(|started| differences(&started, &with(of_spec, now))).unwrap_or_default()
+            } else {
+                changed_since(&host.kept, since, &now)?
+            })
+        })
+        .await
+    }
+}
+
+/// The variables that settings were first started with.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Variables {
+    /// What the app gets.
+    pub given: Environment,
+    /// What relupd 0.2.0 makes of the operator's file. It compares this, if it is put back.
+    written: Environment,
+    /// What the operator's file says. `None` if relupd 0.2.0 has kept these.
+    #[serde(default)]
+    parsed: Option<Environment>,
+}
+
+impl Variables {
+    pub(crate) fn of(file: &EnvFile) -> Self {
+        Self { given: file.variables(), written: file.line_by_line.clone(), parsed: Some(file.variables()) }
+    }
+
+    /// The variables that a running app was found with.
+    pub(crate) fn found(given: Environment) -> Self {
+        Self { written: given.clone(), parsed: Some(given.clone()), given }
+    }
+
+    pub(crate) fn with_given(self, given: Environment) -> Self {
+        Self { given, ..self }
+    }
+}
+
+/// `None` if there is no such file.
+pub(crate) fn read_file(path: &Path) -> Result<Option<Vec<u8>>, PathError> {
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes)) {
+        Ok(length) if length as u64 > MAX_BYTES => {
+            Err(io::Error::other(format!("it is larger than {} MiB", MAX_BYTES >> 20))).at(path)
+        }
+        Ok(_) => Ok(Some(bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).at(path),
+    }
+}
+
+/// The lines of the file that are wrong, and those that the running app has as relupd 0.2.0 read them.
+pub(crate) fn problems(kept: &Path, file: &EnvFile, path: &Path) -> Result<Vec<String>, PathError> {
+    let mut problems = file.problems.clone();
+    let newest = read(kept)?.pop_last().map(|(_, newest)| newest);
+    if let Some(old) = newest.filter(|old| old.parsed.is_none() && old.written == file.line_by_line) {
+        let misread = file.entries.iter().filter(|(name, entry)| old.given.get(*name) != Some(&entry.value));
+        let what = "the app has this line as relupd 0.2.0 read it; the next rollout brings the correct value";
+        problems.extend(misread.map(|(_, entry)| (entry.line, what.to_owned())));
+    }
+    problems.sort();
+    let listed =
+        problems.iter().take(LISTED).map(|(line, what)| format!("{}, line {line}: {what}", path.display()));
+    Ok(listed
+        .chain((problems.len() > LISTED).then(|| format!("and {} more", problems.len() - LISTED)))
+        .collect())
+}
+
+/// By the time since when they count.
+pub(crate) type Kept = BTreeMap<Timestamp, Variables>;
+
+/// A broken file counts as none: the host's variables of today are the best that is left.
+fn read(path: &Path) -> Result<Kept, PathError> {
+    let text = read_optional(path).at(path)?;
+    Ok(text.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default())
+}
+
+/// Every set that the app has got.
+pub(crate) fn all_kept(path: &Path) -> Vec<Environment> {
+    read(path).unwrap_or_default().into_values().map(|variables| variables.given).collect()
+}
+
+/// Returns the variables that belong to settings, and keeps nothing.
+pub(crate) fn known(path: &Path, taken: Taken, now: Variables) -> Result<Variables, PathError> {
+    let is_known = taken.since != Timestamp::UNIX_EPOCH;
+    Ok(if is_known { taken.of(&read(path)?, now) } else { now })
+}
+
+/// Returns the variables that belong to settings, and keeps them for the next start. Only its owner can read the file.
+pub(crate) fn keep(path: &Path, taken: Taken, now: Variables) -> Result<Variables, PathError> {
+    let since = taken.since;
+    // The cluster does not know these settings. The next ones that it does not know must not get the same variables.
+    if since == Timestamp::UNIX_EPOCH {
+        return Ok(now);
+    }
+    let mut kept = read(path)?;
+    let is_kept = kept.contains_key(&since);
+    let now = taken.of(&kept, now);
+    if is_kept {
+        return Ok(now);
+    }
+    kept.insert(since, now.clone());
+    while kept.len() > KEPT {
+        kept.pop_first();
+    }
+    let text = serde_json::to_vec(&kept).expect("it has only texts and numbers");
+    durable::replace(path, &text, 0o600).at(path)?;
+    Ok(now)
+}
+
+/// Names of the variables that the operator has changed since then.
+pub(crate) fn changed_since(
+    path: &Path,
+    since: Timestamp,
+    written: &Environment,
+) -> Result<BTreeSet<String>, PathError> {
+    let known = read(path)?.remove(&since);
+    Ok(known.map(|known| differences(&known.parsed.unwrap_or(known.given), written)).unwrap_or_default())
+}
+
+/// PURE. Variables of a spec, with those of the host before them.
+pub(crate) fn with(mut of_spec: Environment, own: Environment) -> Environment {
+    of_spec.extend(own);
+    of_spec
+}
+
+/// PURE. Names of variables that only one of them has, or that have another value.
+pub(crate) fn differences(one: &Environment, other: &Environment) -> BTreeSet<String> {
+    let changed = one.iter().chain(other).filter(|(name, _)| one.get(*name) != other.get(*name));
+    changed
+        .map(|(name, value)| if is_safe_to_show(name, value) { name } else { UNNAMED }.to_owned())
+        .collect()
+}
+
+impl Taken {
+    /// The variables that are kept since then. If there are none, those of before if they stayed the same here, else those of
+    /// `now`.
+    fn of(self, kept: &Kept, now: Variables) -> Variables {
+        if let Some(known) = kept.get(&self.since) {
+            return known.clone();
+        }
+        let is_rollback = kept.range(self.since..).next().is_some();
+        let before = kept.range(..self.since).next_back().map(|(_, before)| before.clone());
+        before.filter(|_| is_rollback || !self.is_first).unwrap_or(now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_core::ids::SettingsId;
+    use std::os::unix::fs::PermissionsExt as _;
+
+    fn parse(text: &str) -> Environment {
+        EnvFile::parse(text.as_bytes()).variables()
+    }
+
+    fn at(second: i64) -> Taken {
+        Taken { since: Timestamp::from_second(second).expect("a time"), is_first: true }
+    }
+
+    fn settings(id: u64, environment: &str) -> StartSettings {
+        StartSettings {
+            network: Default::default(),
+            id: SettingsId(id),
+            environment: parse(environment),
+            secrets: Environment::new(),
+            arguments: Vec::new(),
+            user: None,
+            host: at(i64::try_from(id).expect("a small number")),
+        }
+    }
+
+    fn host(directory: &Path) -> HostVariables {
+        HostVariables { file: directory.join("shop.env"), kept: directory.join("kept") }
+    }
+
+    #[tokio::test]
+    async fn no_line_of_a_changed_key_is_shown_as_a_name() {
+        for (quote, shown) in [("\"", "KEY"), ("", UNNAMED)] {
+            let directory = tempfile::tempdir().expect("a directory");
+            let host = host(directory.path());
+            let write = |last| {
+                std::fs::write(&host.file, format!("KEY={quote}-----BEGIN\n{last}==\n-----END{quote}\n"))
+            };
+            write("b2xkIGtleQ").expect("written");
+            host.of(at(1)).await.expect("kept");
+            write("bmV3IGtleQ").expect("written");
+            assert_eq!(
+                host.changed(&settings(1, ""), None).await.expect("readable"),
+                [shown.to_owned()].into()
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn what_0_2_0_has_misread_stays_and_is_named_until_a_rollout() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let host = host(directory.path());
+        std::fs::write(&host.file, "PORT=80\nDIR=C:\\\\tmp\n").expect("written");
+        let read = r#"{"DIR":"C:\\\\tmp","PORT":"80"}"#;
+        let kept = format!(r#"{{"1970-01-01T00:00:01Z":{{"given":{read},"written":{read}}}}}"#);
+        std::fs::write(&host.kept, kept).expect("written");
+        assert_eq!(host.of(at(1)).await.expect("kept")["DIR"], r"C:\\tmp");
+        assert_eq!(host.changed(&settings(1, ""), None).await.expect("readable"), ["DIR".to_owned()].into());
+        let problems = host.problems().await.expect("readable");
+        assert!(matches!(&problems[..], [only] if only.contains("shop.env, line 2")), "{problems:?}");
+        assert_eq!(host.of(at(2)).await.expect("new")["DIR"], r"C:\tmp");
+        assert!(host.problems().await.expect("readable").is_empty());
+    }
+
+    #[tokio::test]
+    async fn settings_keep_the_variables_that_they_were_first_started_with() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let host = host(directory.path());
+        assert!(host.of(at(1)).await.expect("no file").is_empty());
+        std::fs::write(&host.file, "PASSWORD=new\n").expect("written");
+        assert!(host.of(at(1)).await.expect("kept").is_empty(), "a crash brings nothing new");
+        assert_eq!(host.of(at(2)).await.expect("new"), parse("PASSWORD=new"));
+        let changed = host.changed(&settings(1, "LANG=C"), None).await.expect("readable");
+        assert_eq!(changed, ["PASSWORD".to_owned()].into());
+        assert!(host.changed(&settings(2, "LANG=C"), None).await.expect("readable").is_empty());
+        let mode = std::fs::metadata(&host.kept).expect("kept").permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+    }
+
+    #[tokio::test]
+    async fn a_host_that_sat_out_a_change_keeps_what_it_had() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let host = host(directory.path());
+        std::fs::write(&host.file, "PASSWORD=old\n").expect("written");
+        host.of(at(1)).await.expect("new");
+        std::fs::write(&host.file, "PASSWORD=new\n").expect("written");
+        let restarted = Taken { is_first: false, ..at(2) };
+        assert_eq!(host.of(restarted).await.expect("as before"), parse("PASSWORD=old"));
+        assert_eq!(host.of(at(4)).await.expect("new"), parse("PASSWORD=new"));
+        assert_eq!(host.of(at(3)).await.expect("the way back"), parse("PASSWORD=old"));
+    }
+
+    #[tokio::test]
+    async fn an_app_from_before_settings_is_compared_with_what_it_really_has() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let host = host(directory.path());
+        std::fs::write(&host.file, "PORT=4001\n").expect("written");
+        let started = Some(parse("LANG=C\nOLD=1\nPORT=4001"));
+        let changed = host.changed(&settings(0, "LANG=C\nPORT=1"), started).await.expect("readable");
+        assert_eq!(changed, ["OLD".to_owned()].into());
+        assert!(!host.kept.exists(), "looking writes nothing");
+    }
+}

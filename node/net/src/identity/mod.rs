@@ -1,0 +1,29 @@
+//! The cluster's CA, certificates, join tokens, revocations, and the node's identity on disk. Time and random numbers
+//! are passed in; only [`IdentityDirectory`] accesses files.
+//!
+//! Invariants: a private key never leaves the host that generated it, except for the CA key, which leaves only sealed
+//! to a voter; `Debug` never prints a secret.
+
+mod app_authority;
+mod authority;
+mod certificate;
+mod directory;
+mod key;
+mod node;
+pub mod pem;
+mod token;
+
+pub use app_authority::{AppAuthority, CredentialSecrets, identity_number};
+pub use authority::{
+    AuthorityError, CertificateAuthority, NODE_LIFETIME, OPERATOR_LIFETIME, api_server_name,
+    certificate_digest,
+};
+pub use certificate::{
+    InvalidOperatorName, InvalidPeer, InvalidSerial, OperatorName, PeerIdentity, Revocations, Serial,
+    Validity,
+};
+pub use directory::{DirectoryError, IdentityDirectory, Stored};
+pub use key::{CaKey, KeyError, PrivateKey, SealError, SealedKey, SealingPublic, SealingSecret, random};
+pub use node::{Candidate, InvalidMembership, NodeIdentity};
+pub use relupd_core::state::node::{InvalidRole, Role, TokenRecord};
+pub use token::{JoinToken, PresentedToken, TokenError, TokenSecret, TokenTextError, check_token};

@@ -1,0 +1,243 @@
+//! The gossip data: what each node announces about itself, and this node's view of the cluster. Has no side effects.
+
+use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
+use relupd_sys::clock::Monotonic;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+
+const DAEMON_VERSION: &str = "daemon.version";
+const APP_PREFIX: &str = "app.";
+const DISK: &str = "disk";
+
+/// The facts that a node publishes about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeFacts {
+    /// `None` if the node did not report it.
+    pub daemon_version: Option<String>,
+    pub apps: BTreeMap<AppName, AppGossip>,
+    /// A human-readable warning about its disks.
+    pub disk: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppGossip {
+    /// The running version; `None` if nothing is running or the version is unknown.
+    pub version: Option<ReleaseVersion>,
+    /// The result of the health checks; `None` if it is not known.
+    pub healthy: Option<bool>,
+    /// A human-readable description of its problem.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trouble: Option<String>,
+}
+
+impl NodeFacts {
+    pub(super) fn to_key_values(&self) -> BTreeMap<String, String> {
+        let version = self.daemon_version.iter().map(|version| (DAEMON_VERSION.to_owned(), version.clone()));
+        let apps = self.apps.iter().map(|(name, app)| {
+            let text = serde_json::to_string(app).expect("two optional plain values are always JSON");
+            (format!("{APP_PREFIX}{name}"), text)
+        });
+        let disk = self.disk.iter().map(|disk| (DISK.to_owned(), disk.clone()));
+        version.chain(apps).chain(disk).collect()
+    }
+
+    pub(super) fn from_key_values<'a>(key_values: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+        let mut facts = Self::default();
+        for (key, value) in key_values {
+            if key == DAEMON_VERSION {
+                facts.daemon_version = Some(value.to_owned());
+            } else if key == DISK {
+                facts.disk = Some(value.to_owned());
+            } else if let Some(name) = key.strip_prefix(APP_PREFIX)
+                && let Ok(name) = name.parse()
+                && let Ok(app) = serde_json::from_str(value)
+            {
+                facts.apps.insert(name, app);
+            }
+        }
+        facts
+    }
+}
+
+/// The nodes of the cluster and where they listen, from the replicated state.
+pub type PeerList = BTreeMap<NodeId, SocketAddr>;
+
+/// The gossip state of the nodes in the [`PeerList`], including this one. Only a hint.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GossipView {
+    pub members: BTreeMap<NodeId, GossipPeer>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GossipPeer {
+    /// While the node is alive, the address that it announces; otherwise the one in the [`PeerList`].
+    pub address: SocketAddr,
+    pub liveness: PeerLiveness,
+    pub daemon_version: Option<String>,
+    pub apps: BTreeMap<AppName, AppGossip>,
+    /// As in [`NodeFacts`].
+    pub disk: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerLiveness {
+    /// Its heartbeat is advancing.
+    Alive,
+    /// It was alive, and its heartbeat has stopped. `since` is when this daemon noticed it.
+    Dead { since: Monotonic },
+    /// No heartbeat has arrived since this daemon started.
+    Unknown,
+}
+
+impl fmt::Display for PeerLiveness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Alive => "alive",
+            Self::Dead { .. } => "dead",
+            Self::Unknown => "unknown",
+        })
+    }
+}
+
+/// The address and facts that a live node announces.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Announcement {
+    pub(super) address: SocketAddr,
+    pub(super) facts: NodeFacts,
+}
+
+impl GossipView {
+    pub fn alive(&self) -> impl Iterator<Item = (&NodeId, &GossipPeer)> {
+        self.members.iter().filter(|(_, peer)| peer.liveness == PeerLiveness::Alive)
+    }
+
+    /// The next view, given that exactly the `live` nodes are alive. It contains only the nodes in `peer_list`.
+    pub(super) fn next(
+        &self,
+        peer_list: &PeerList,
+        live: &BTreeMap<NodeId, Announcement>,
+        now: Monotonic,
+    ) -> Self {
+        let peer = |(id, address): (&NodeId, &SocketAddr)| {
+            let peer = match (live.get(id), self.members.get(id)) {
+                (Some(announced), _) => GossipPeer::alive(announced),
+                (None, Some(before)) => before.silent(*address, now),
+                (None, None) => GossipPeer::unknown(*address),
+            };
+            (*id, peer)
+        };
+        Self { members: peer_list.iter().map(peer).collect() }
+    }
+
+    /// The same view with all nodes unknown.
+    pub(super) fn with_all_unknown(&self) -> Self {
+        let unknown = |(id, peer): (&NodeId, &GossipPeer)| {
+            let liveness = PeerLiveness::Unknown;
+            (*id, GossipPeer { liveness, ..peer.clone() })
+        };
+        Self { members: self.members.iter().map(unknown).collect() }
+    }
+}
+
+impl GossipPeer {
+    fn alive(announced: &Announcement) -> Self {
+        let NodeFacts { daemon_version, apps, disk } = announced.facts.clone();
+        Self { address: announced.address, liveness: PeerLiveness::Alive, daemon_version, apps, disk }
+    }
+
+    fn unknown(address: SocketAddr) -> Self {
+        let (daemon_version, apps, disk) = (None, BTreeMap::new(), None);
+        Self { address, liveness: PeerLiveness::Unknown, daemon_version, apps, disk }
+    }
+
+    fn silent(&self, address: SocketAddr, now: Monotonic) -> Self {
+        let liveness = match self.liveness {
+            PeerLiveness::Alive => PeerLiveness::Dead { since: now },
+            PeerLiveness::Dead { since } => PeerLiveness::Dead { since },
+            PeerLiveness::Unknown => PeerLiveness::Unknown,
+        };
+        Self { address, liveness, ..self.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    fn facts() -> NodeFacts {
+        let app = AppGossip { version: Some("0.2.0".parse().unwrap()), healthy: None, trouble: None };
+        NodeFacts {
+            daemon_version: Some("0.1.0".to_owned()),
+            apps: BTreeMap::from([("shop".parse().unwrap(), app)]),
+            disk: Some("/opt has 9 MiB of 9000 MiB left".to_owned()),
+        }
+    }
+
+    #[test]
+    fn facts_round_trip() {
+        let values = facts().to_key_values();
+        let parsed =
+            NodeFacts::from_key_values(values.iter().map(|(key, value)| (key.as_str(), value.as_str())));
+        assert_eq!(parsed, facts());
+    }
+
+    #[test]
+    fn values_that_do_not_parse_are_left_out() {
+        let values = [
+            ("app.shop", "{"),
+            ("app.NOT A NAME", "{}"),
+            ("of a later version", "1"),
+            ("daemon.version", "9"),
+        ];
+        let parsed = NodeFacts::from_key_values(values.into_iter());
+        assert_eq!(parsed, NodeFacts { daemon_version: Some("9".to_owned()), ..NodeFacts::default() });
+    }
+
+    fn node(number: u64) -> NodeId {
+        NodeId::from_parts(number, 0)
+    }
+
+    fn address(port: u16) -> SocketAddr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    fn at(seconds: u64) -> Monotonic {
+        Monotonic::from_start(Duration::from_secs(seconds))
+    }
+
+    fn announced(number: u64, port: u16) -> BTreeMap<NodeId, Announcement> {
+        let facts = NodeFacts { daemon_version: Some("0.1.0".to_owned()), ..NodeFacts::default() };
+        BTreeMap::from([(node(number), Announcement { address: address(port), facts })])
+    }
+
+    #[test]
+    fn a_node_never_seen_is_unknown_and_not_dead() {
+        let peer_list = PeerList::from([(node(1), address(1))]);
+        let view = GossipView::default().next(&peer_list, &BTreeMap::new(), at(1));
+        let view = view.next(&peer_list, &BTreeMap::new(), at(100));
+        assert_eq!(view.members[&node(1)].liveness, PeerLiveness::Unknown);
+    }
+
+    #[test]
+    fn a_dead_node_keeps_its_time_of_death_and_last_facts_until_it_returns() {
+        let peer_list = PeerList::from([(node(1), address(1))]);
+        let alive = GossipView::default().next(&peer_list, &announced(1, 7), at(1));
+        let dead = alive.next(&peer_list, &BTreeMap::new(), at(2)).next(&peer_list, &BTreeMap::new(), at(3));
+        let peer = &dead.members[&node(1)];
+        assert_eq!(peer.liveness, PeerLiveness::Dead { since: at(2) });
+        assert_eq!(peer.daemon_version.as_deref(), Some("0.1.0"));
+        assert_eq!(peer.address, address(1));
+        assert_eq!(dead.next(&peer_list, &announced(1, 7), at(4)), alive);
+    }
+
+    #[test]
+    fn only_listed_nodes_are_shown() {
+        let peer_list = PeerList::from([(node(1), address(1))]);
+        let view = GossipView::default().next(&peer_list, &announced(2, 2), at(1));
+        assert_eq!(view.members.keys().copied().collect::<Vec<_>>(), [node(1)]);
+        assert_eq!(view.next(&PeerList::new(), &announced(1, 1), at(2)), GossipView::default());
+    }
+}

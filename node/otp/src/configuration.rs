@@ -1,0 +1,357 @@
+//! The configuration of a release, and whether its VM can start with it.
+//!
+//! Some configurations are completed while the release boots (`config/runtime.exs`, `sys.config.src`). A hot
+//! installation reads only the file and would lose what was completed. So `relupd render` completes it beforehand, as
+//! the app's user and with the app's environment, in a file that only this user can read. The release handler finds a
+//! link to that file. `relupd render` also updates the files that all versions share (`writable.rs`).
+
+use crate::driver::ErlangDriver;
+use crate::launcher::erlexec::SCRIPT_VARIABLES;
+use crate::launcher::render::{ONLY_AT_BOOT, STARTS, STARTS_NOT};
+use crate::launcher::script::{SITE_FILES, given_as};
+use crate::layout::{Layout, SHIPPED, boot_stem};
+use crate::link::LinkError;
+use crate::{start_files, writable};
+use relupd_core::chain;
+use relupd_core::driver::{CheckResult, DriverError};
+use relupd_core::ids::ReleaseVersion;
+use relupd_host::driver::checks::{failed, not_hot};
+use relupd_host::files::{AtPath, PathError, blocking, exists, read_optional};
+use relupd_host::service::job::{Job, JobError};
+use relupd_host::variables::START_VARIABLES;
+use relupd_release::fit::{check_configuration, has_variables};
+use relupd_release::info::provider_init;
+use relupd_release::terms::consult_one;
+use relupd_sys::durable;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Longer than `relupd render` waits for the configuration providers and then for a VM.
+const RENDER_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, thiserror::Error)]
+enum RenderError {
+    #[error(transparent)]
+    Environment(#[from] LinkError),
+    #[error("the configuration of {version} cannot be completed: {why}")]
+    Script { version: ReleaseVersion, why: String },
+}
+
+impl ErlangDriver {
+    /// Completes the configurations of these versions on disk, if they are completed at boot.
+    pub(super) async fn render_configurations(
+        &self,
+        what: &'static str,
+        versions: [&ReleaseVersion; 2],
+    ) -> Result<(), DriverError> {
+        for version in versions {
+            let is_completed = self.is_completed_at_boot(what, version).await?;
+            let (layout, of) = (self.layout.clone(), version.clone());
+            let linked_paths = blocking(what, move || writable::linked_paths(&layout.release(&of))).await?;
+            if !is_completed && linked_paths.is_empty() {
+                continue;
+            }
+            let completed = self.render(version).await.map_err(|error| DriverError::Refused {
+                what,
+                reason: error.to_string(),
+                remedy: "correct config/runtime.exs or the app's environment, or upgrade by restart"
+                    .to_owned(),
+            })?;
+            if is_completed {
+                let (layout, version) = (self.layout.clone(), version.clone());
+                blocking(what, move || link_configuration(&layout, &version, &completed)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the release handler's configuration is a link to a completed one.
+    pub(super) fn is_rendered(&self, version: &ReleaseVersion) -> bool {
+        let config = self.layout.release(version).join("sys.config");
+        std::fs::read_link(config).is_ok_and(|target| target.is_absolute())
+    }
+
+    pub(super) async fn is_completed_at_boot(
+        &self,
+        what: &'static str,
+        version: &ReleaseVersion,
+    ) -> Result<bool, DriverError> {
+        // A link must not outlive the settings that it was rendered with.
+        if self.is_rendered(version) || self.has_site_configuration(version).await {
+            return Ok(true);
+        }
+        let (layout, version) = (self.layout.clone(), version.clone());
+        blocking(what, move || {
+            let shipped = layout.shipped_config(&version);
+            let shipped = read_optional(&shipped).at(&shipped)?.unwrap_or_default();
+            let template = layout.release(&version).join("sys.config.src");
+            if start_files::completes_configuration(&layout, &version)
+                && (has_variables(&shipped) || exists(&template)?)
+            {
+                return Ok(true);
+            }
+            Ok(consult_one(&shipped).is_ok_and(|configuration| provider_init(&configuration).is_some()))
+        })
+        .await
+    }
+
+    /// Whether the start script takes another file than the one that the release handler would read.
+    async fn has_site_configuration(&self, version: &ReleaseVersion) -> bool {
+        let tree = self.layout.tree(version);
+        let environment = self.environment_of_next_start().await.unwrap_or_default();
+        let is_named = SITE_FILES.iter().any(|name| environment.contains_key(OsStr::new(name)));
+        tree.is_whole(&self.layout) && (is_named || tree.root().join("sys.config").exists())
+    }
+
+    /// `P5`: a hot upgrade reads one file, and resets every parameter that came from another one.
+    pub(super) async fn check_one_configuration(&self) -> Result<CheckResult, DriverError> {
+        if self.vm.process_environment().await.is_ok_and(|environment| has_lost_site_file(&environment)) {
+            return Ok(not_hot(
+                "relupd 0.2.0 started this VM, and did not record which file RELEASE_SYS_CONFIG named",
+                "restart the app once: `relupctl app restart APP`",
+            ));
+        }
+        let arguments = self.app_vm().arguments().await?;
+        let own = arguments.iter().take_while(|word| *word != "-extra");
+        let mut is_file = false;
+        let files = own.filter(|word| {
+            let is_flag = word.as_bytes().starts_with(b"-") || word.as_bytes().starts_with(b"+");
+            is_file = *word == "-config" || (is_file && !is_flag);
+            is_file && !is_flag
+        });
+        Ok(match files.map(|file| file.to_string_lossy()).collect::<BTreeSet<_>>() {
+            files if files.len() > 1 => not_hot(
+                format!(
+                    "the VM has several configuration files, and a hot upgrade keeps one: {}",
+                    Vec::from_iter(files).join(", ")
+                ),
+                "name the others in sys.config instead of by `-config`",
+            ),
+            _ => CheckResult::Passed,
+        })
+    }
+
+    /// Completes the configuration and returns the file that holds it.
+    async fn render(&self, version: &ReleaseVersion) -> Result<PathBuf, RenderError> {
+        let environment = self.environment_of_next_start().await?;
+        let rendered = self.run_render(version, RenderMode::Keep, environment).await;
+        let rendered = rendered.map_err(|error| {
+            let why = match error {
+                JobError::Ended { output, .. } => output,
+                error => chain(&error),
+            };
+            RenderError::Script { version: version.clone(), why }
+        })?;
+        Ok(PathBuf::from(rendered.lines().last().unwrap_or_default()))
+    }
+
+    async fn run_render(
+        &self,
+        version: &ReleaseVersion,
+        mode: RenderMode,
+        environment: BTreeMap<OsString, OsString>,
+    ) -> Result<String, JobError> {
+        let text = |text: &str| OsString::from(text);
+        let mut arguments = vec![
+            text("render"),
+            text(self.instance()),
+            text("--root"),
+            self.settings.root.clone().into(),
+            text("--run-directory"),
+            self.settings.run_directory.clone().into(),
+            text("--release"),
+            text(version.as_str()),
+        ];
+        arguments.extend((mode == RenderMode::Try).then(|| text("--try")));
+        let job = Job {
+            program: self.settings.relupd.clone(),
+            arguments,
+            environment: environment.into_iter().collect(),
+            user: self.jobs_user(),
+            ..Job::default()
+        };
+        // Each run begins with an empty directory for what scripts write.
+        let _lock = self.rendering.lock().await;
+        self.service.job(job, RENDER_TIMEOUT).await
+    }
+
+    /// The environment that the app's next start will have: that of the running VM, without the variables that its
+    /// start script has set.
+    async fn environment_of_next_start(&self) -> Result<BTreeMap<OsString, OsString>, LinkError> {
+        let mut environment = self.vm.process_environment().await?;
+        let given =
+            SITE_FILES.map(|name| Some((name.into(), environment.remove(OsStr::new(&given_as(name)))?)));
+        let own = environment.remove(OsStr::new(SCRIPT_VARIABLES)).unwrap_or_default();
+        for name in own.as_bytes().split(|byte| *byte == b' ') {
+            environment.remove(OsStr::from_bytes(name));
+        }
+        environment.retain(|name, _| {
+            !crate::helper::controls_the_vm(name) && !START_VARIABLES.iter().any(|own| name == *own)
+        });
+        environment.extend(given.into_iter().flatten());
+        environment.insert("RELEASE_NAME".into(), self.settings.release.as_str().into());
+        Ok(environment)
+    }
+
+    pub(super) async fn try_start(&self, version: &ReleaseVersion) -> StartAttempt {
+        let environment = match self.environment_of_next_start().await {
+            Ok(environment) => environment,
+            Err(error) => return StartAttempt::unknown(error.to_string()),
+        };
+        match self.run_render(version, RenderMode::Try, environment).await {
+            Ok(said) => StartAttempt::read(&said),
+            Err(JobError::Ended { status, output }) => {
+                // Output of the release's scripts may come before relupd's own message.
+                let own = output.rsplit_once("relupd: ").map(|(_, own)| own.to_owned());
+                let reason = own.unwrap_or_else(|| format!("its script ends with {status} and starts no VM"));
+                StartAttempt { incomplete: Some(reason.clone()), starts: StartOutcome::Fails(reason) }
+            }
+            Err(error) => StartAttempt::unknown(chain(&error)),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RenderMode {
+    Keep,
+    Try,
+}
+
+/// Makes the release handler's configuration a link to the completed one. Releases of format 1 have their own
+/// configuration in this place, which is kept beside the link.
+fn link_configuration(layout: &Layout, version: &ReleaseVersion, completed: &Path) -> Result<(), PathError> {
+    let release = layout.release(version);
+    let (path, kept) = (release.join("sys.config"), release.join(SHIPPED));
+    if !layout.tree(version).is_whole(layout)
+        && !exists(&kept)?
+        && let Some(shipped) = read_optional(&path).at(&path)?
+    {
+        durable::replace(&kept, &shipped, 0o644).at(&kept)?;
+    }
+    durable::link(&path, completed).at(&path)
+}
+
+/// The result of trying to start a version beside the running one, with everything but the app itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct StartAttempt {
+    /// Why no file can hold its configuration, in the environment of the running VM.
+    pub(super) incomplete: Option<String>,
+    pub(super) starts: StartOutcome,
+}
+
+/// Whether its VM starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum StartOutcome {
+    Starts,
+    Fails(String),
+    /// It could not be tried.
+    Unknown,
+}
+
+impl StartAttempt {
+    pub(super) fn unknown(reason: String) -> Self {
+        Self { incomplete: Some(reason), starts: StartOutcome::Unknown }
+    }
+
+    /// PURE. Reads the output of `relupd render --try`.
+    fn read(said: &str) -> Self {
+        let after = |mark: &str| said.lines().find_map(|line| line.strip_prefix(mark)).map(str::to_owned);
+        let starts = match (after(STARTS_NOT), after(STARTS)) {
+            (Some(reason), _) => StartOutcome::Fails(reason),
+            (None, Some(_)) => StartOutcome::Starts,
+            (None, None) => StartOutcome::Unknown,
+        };
+        Self { incomplete: after(ONLY_AT_BOOT), starts }
+    }
+}
+
+/// Checks that a release has its boot files and a readable configuration. OTP takes an unreadable one for an empty one
+/// when it installs, and fails with it when it boots.
+pub(super) fn check_boot_files(layout: &Layout, version: &ReleaseVersion) -> Result<CheckResult, PathError> {
+    let release = &layout.release(version);
+    if !exists(&boot_stem(release).with_added_extension("boot"))? {
+        let reason = format!("{} has no start.boot", release.display());
+        return Ok(failed(reason, "build the release with rebar3/relx or mix"));
+    }
+    // Only the app can read a completed configuration. `relupd render` has checked it.
+    let config = layout.shipped_config(version);
+    let Some(bytes) = read_optional(&config).at(&config)? else {
+        return Ok(if exists(&release.join("sys.config.src"))? {
+            if start_files::completes_configuration(layout, version) {
+                return Ok(CheckResult::Passed);
+            }
+            failed(
+                "the release ships a sys.config.src only, which its start script does not complete",
+                "ship a sys.config, and let the app read its environment when it starts",
+            )
+        } else {
+            failed(format!("{} is missing", config.display()), "build the release with a sys.config")
+        });
+    };
+    let is_replaced = has_variables(&bytes) && start_files::completes_configuration(layout, version);
+    Ok(match check_configuration(&config.display().to_string(), &bytes) {
+        Err(error) if !is_replaced => failed(error.to_string(), "correct it, and build the release again"),
+        Ok(()) | Err(_) => CheckResult::Passed,
+    })
+}
+
+/// Whether the VM would start without the arguments that its release has for it.
+pub(super) fn check_vm_args(release: &Path) -> Result<CheckResult, PathError> {
+    let lacks = !exists(&release.join("vm.args"))? && exists(&release.join("vm.args.src"))?;
+    Ok(if lacks {
+        failed(
+            "the release ships a vm.args.src only, which its start script does not complete: the VM would start without it",
+            "ship a vm.args, without variables",
+        )
+    } else {
+        CheckResult::Passed
+    })
+}
+
+/// Whether the VM was given `RELEASE_SYS_CONFIG`, and nothing has kept the value that Mix's script overwrites.
+fn has_lost_site_file(environment: &BTreeMap<OsString, OsString>) -> bool {
+    const NAME: &str = "RELEASE_SYS_CONFIG";
+    let own = environment.get(OsStr::new(SCRIPT_VARIABLES)).map(|names| names.to_string_lossy());
+    let set_by_script = |name| own.as_ref().is_some_and(|own| own.split(' ').any(|set| set == name));
+    let is_mix = set_by_script("RELEASE_COMMAND");
+    is_mix && !set_by_script(NAME) && !environment.contains_key(OsStr::new(&given_as(NAME)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_the_attempt_has_said_is_told_apart_from_what_scripts_say() {
+        let read = |said: String| StartAttempt::read(&said);
+        assert_eq!(
+            read(format!("Exec: x\n{STARTS}\n")),
+            StartAttempt { incomplete: None, starts: StartOutcome::Starts }
+        );
+        let both = read(format!("{ONLY_AT_BOOT}a fun\nmore\n{STARTS_NOT}a flag\n"));
+        let expected = StartAttempt {
+            incomplete: Some("a fun".to_owned()),
+            starts: StartOutcome::Fails("a flag".to_owned()),
+        };
+        assert_eq!(both, expected);
+        assert_eq!(read(String::new()), StartAttempt { incomplete: None, starts: StartOutcome::Unknown });
+    }
+
+    #[test]
+    fn a_site_file_is_lost_only_if_it_was_given_and_not_recorded() {
+        let is_lost = |set_by_script: &str, more: &str| {
+            let variables =
+                [("RELEASE_SYS_CONFIG", "/tmp/copy"), (SCRIPT_VARIABLES, set_by_script), (more, "/etc/site")];
+            has_lost_site_file(
+                &variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
+            )
+        };
+        assert!(is_lost("RELEASE_COMMAND", "OTHER"));
+        assert!(!is_lost("RELEASE_COMMAND", "RELUPD_GIVEN_RELEASE_SYS_CONFIG"));
+        assert!(!is_lost("RELEASE_COMMAND RELEASE_SYS_CONFIG", "OTHER"));
+        assert!(!is_lost("RELEASE_VSN", "OTHER"), "a relx VM gets the variable in a hot upgrade");
+    }
+}

@@ -1,0 +1,303 @@
+//! Drives releases of Erlang/OTP. relupd owns every file under the release root. OTP's release handler does what only
+//! it can do: `install_release` in the running VM. To register or commit a release, relupd writes RELEASES and the
+//! pointers durably, then makes the handler read RELEASES again.
+//!
+//! Every step observes, checks, acts and observes again. A step whose work is already done succeeds.
+
+use crate::settings::ErlangSettings;
+use relupd_host::driver::backend::{
+    Installer, NextStart, PlannedTransition, Preflight, Process, ReleaseFiles, ReleaseStore, SettingsSource,
+    StagedRelease, Wanted,
+};
+use relupd_host::driver::{Backend, Driver, Steps};
+
+use crate::layout::Layout;
+use crate::link::{Link, LinkError};
+use crate::observe::VmState;
+use crate::vm::{Md5, VmClient, explain};
+use async_trait::async_trait;
+use relupd_core::agent::action::RootFate;
+use relupd_core::driver::{
+    Check, Drained, DriverError, Liveness, Measured, Method, Observation, PlannedCheck, Purge,
+    RollbackStrategy, Transition,
+};
+use relupd_core::ids::{ReleaseVersion, SettingsId};
+use relupd_core::slots::Slot;
+use relupd_host::driver::removal::{PlacedReleases, Removal, placed_in};
+use relupd_host::driver::start::{Direction, clear_stopped, mark_stopped, prepare_run_directory, retire};
+use relupd_host::redact::Redactor;
+use relupd_host::service::slots::{CurrentSlot, SlotsFile};
+use relupd_host::service::{Service, ServiceState};
+use relupd_host::settings::app::AppSettings;
+use relupd_host::settings::start::{SETTINGS, StartSettings};
+use relupd_release::Digest;
+use relupd_release::manifest::Manifest;
+use relupd_release::verify::Difference;
+use std::collections::{BTreeMap, HashMap};
+use std::ffi::OsStr;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use tokio::sync::{Mutex, RwLock, watch};
+
+/// The driver of one app.
+pub struct ErlangDriver {
+    pub(crate) settings: ErlangSettings,
+    pub(crate) layout: Layout,
+    pub(crate) start_settings: Arc<AppSettings>,
+    /// Like `link` and `vm`, it stands for the current life.
+    pub(crate) service: Arc<dyn Service>,
+    pub(crate) both: Arc<dyn Service>,
+    pub(crate) record: SlotsFile,
+    /// The life that the kernel was last told to give new connections to, if that is known.
+    pub(crate) steered: Mutex<Option<Slot>>,
+    /// Why root's step has failed the last time, if it has.
+    pub(crate) redirect_failure: watch::Sender<Option<String>>,
+    pub(crate) link: Link,
+    pub(crate) vm: VmClient,
+    /// Digests of the modules in each `ebin` directory of a registered release. Those never change.
+    pub(crate) beams: Mutex<HashMap<PathBuf, Arc<BTreeMap<String, Md5>>>>,
+    /// A removal restarts the release handler at a time when nobody expects it, so nobody may look then.
+    pub(crate) looking: RwLock<()>,
+    /// Allows one `relupd render` at a time.
+    pub(crate) rendering: Mutex<()>,
+    pub(crate) has_staged: AtomicBool,
+}
+
+impl ErlangDriver {
+    /// Opens the link's socket. If the app's VM runs, it connects within a second.
+    pub fn open(settings: ErlangSettings, both: Arc<dyn Service>) -> Result<Self, DriverError> {
+        let layout = Layout::new(&settings.root, &settings.run_directory, &settings.app);
+        let record = layout.slots();
+        let service = CurrentSlot::of(Arc::clone(&both), record.clone(), &settings.app);
+        // The app may still run as another user than the spec says by now. The link must accept it.
+        let planned = settings.user.as_ref();
+        let runs_as = service.user(settings.app.as_str());
+        let runs_as = runs_as.unwrap_or_else(|| planned.map(|user| user.name.clone()));
+        let uid = prepare_run_directory(layout.run(), planned, runs_as.as_deref())?;
+        let link = Link::listen(&Slot::BOTH.map(|slot| (slot, layout.socket(slot))), uid);
+        let mut link = link.map_err(|error| from_link("open the link", error))?;
+        link.redactor = Redactor::of(settings.app.as_str());
+        link.follow(record.current());
+        let vm = VmClient::new(link.clone());
+        Ok(Self {
+            start_settings: Arc::new(AppSettings::new(
+                settings.launch(),
+                layout.run(),
+                Arc::clone(&service),
+                settings.variables.clone(),
+            )),
+            settings,
+            layout,
+            service,
+            both,
+            record,
+            steered: Mutex::new(None),
+            redirect_failure: watch::Sender::new(None),
+            link,
+            vm,
+            beams: Mutex::new(HashMap::new()),
+            looking: RwLock::new(()),
+            rendering: Mutex::new(()),
+            has_staged: AtomicBool::new(false),
+        })
+    }
+
+    pub fn instance(&self) -> &str {
+        self.settings.app.as_str()
+    }
+}
+
+pub(crate) fn from_link(what: &'static str, error: LinkError) -> DriverError {
+    match error {
+        LinkError::Absent | LinkError::Gone => DriverError::VmGone { what },
+        LinkError::TimedOut(after) => DriverError::TimedOut { what, after },
+        LinkError::Listen { path, source } => DriverError::Io { what, path, source },
+        LinkError::Failed(answer) => DriverError::Failed { what, reason: explain(&answer) },
+        LinkError::Malformed { .. } => DriverError::Failed { what, reason: error.to_string() },
+    }
+}
+
+impl Backend for ErlangDriver {
+    fn into_driver(self: Arc<Self>, source: Arc<dyn SettingsSource>) -> Driver {
+        let steps = Steps::new(self.clone(), self.start_settings.clone(), source);
+        let (steps, hooks) = (Steps { overlap: Some(self.clone()), ..steps }, self.settings.hooks.clone());
+        Driver::new(self, steps, hooks)
+    }
+}
+
+#[async_trait]
+impl ReleaseFiles for ErlangDriver {
+    async fn staging_directory(&self) -> Result<Option<PathBuf>, DriverError> {
+        self.make_staging_directory().await.map(Some)
+    }
+
+    async fn placed_releases(&self) -> Result<PlacedReleases, DriverError> {
+        placed_in(self.layout.releases()).await
+    }
+
+    async fn is_deleted(&self, version: &ReleaseVersion) -> Result<bool, DriverError> {
+        self.deleted(version).await
+    }
+
+    async fn damage(
+        &self,
+        version: &ReleaseVersion,
+        manifest: Arc<Manifest>,
+    ) -> Result<Vec<Difference>, DriverError> {
+        self.damaged_files(version, manifest).await
+    }
+}
+
+#[async_trait]
+impl ReleaseStore for ErlangDriver {
+    async fn is_placed(&self, version: &ReleaseVersion, manifest: &Digest) -> Result<bool, DriverError> {
+        // The preflight reports a VM that does not answer.
+        Ok(self.placed(version, manifest).await? && self.handler_knows(version).await.unwrap_or(true))
+    }
+
+    async fn place(&self, release: &StagedRelease) -> Result<(), DriverError> {
+        self.place_release(release).await
+    }
+
+    async fn place_for_plan(&self, release: &StagedRelease) -> Result<(), DriverError> {
+        self.place_release_for_plan(release).await
+    }
+
+    async fn mend(&self, release: &StagedRelease) -> Result<(), DriverError> {
+        self.place_again(release).await
+    }
+
+    async fn remove_unplanned(&self, is_wanted: &Wanted) -> Result<bool, DriverError> {
+        self.remove_unplanned_releases(is_wanted).await
+    }
+
+    async fn remove(&self, version: &ReleaseVersion, manifest: Digest) -> Result<Removal, DriverError> {
+        let Ok(_alone) = self.looking.try_write() else { return Ok(Removal::Later) };
+        self.remove_release(version, manifest).await
+    }
+}
+
+#[async_trait]
+impl Preflight for ErlangDriver {
+    async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
+        self.preflight_checks(transition).await
+    }
+
+    async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {
+        let _looking = self.looking.read().await;
+        self.planned_checks(planned).await
+    }
+
+    async fn settings_checks(&self, StartSettings { network, .. }: &StartSettings) -> Vec<Check> {
+        let mut checks =
+            Vec::from_iter(network.listening.as_ref().and_then(|listening| self.check_redirect(listening)));
+        if network.distribution.has_tls() {
+            checks.push(self.check_peer_list().await);
+        }
+        checks
+    }
+
+    async fn overlap_checks(&self) -> Result<Vec<PlannedCheck>, DriverError> {
+        self.second_instance_checks().await
+    }
+
+    async fn data_checks(&self, next: &NextStart<'_>) -> Result<Vec<Check>, DriverError> {
+        self.check_data(next).await
+    }
+}
+
+#[async_trait]
+impl Process for ErlangDriver {
+    async fn observe(&self) -> Result<Observation, DriverError> {
+        let _looking = self.looking.read().await;
+        self.observation().await
+    }
+
+    fn liveness(&self) -> watch::Receiver<Liveness> {
+        self.link.liveness()
+    }
+
+    async fn started_with(&self) -> Result<SettingsId, DriverError> {
+        let started = match self.vm.process_environment().await {
+            Ok(environment) => environment.get(OsStr::new(SETTINGS)).cloned(),
+            // The link of a VM that an older relupd started may not know this request.
+            Err(LinkError::Failed(_)) => None,
+            Err(error) => return Err(from_link("ask for the settings", error)),
+        };
+        let started = started.and_then(|settings| settings.to_str()?.parse().ok());
+        Ok(started.unwrap_or(SettingsId::FOUND))
+    }
+
+    /// Under TLS distribution a VM listens on the address that its host had when it started.
+    async fn former_address(&self, current: IpAddr) -> Result<Option<IpAddr>, DriverError> {
+        let bound = self.app_vm().tls_address().await?.filter(|bound| *bound != current);
+        Ok(self.service.former_address(self.instance()).await?.or(bound))
+    }
+
+    async fn start(&self) -> Result<(), DriverError> {
+        if self.service.state(self.instance()).await? == ServiceState::Stopped {
+            self.forget_trial()?;
+        }
+        let observed = self.observation().await?;
+        self.boot("start", observed.permanent_version(), Direction::Forward).await.map(drop)
+    }
+
+    async fn stop(&self) -> Result<(), DriverError> {
+        self.end_foreign("stop").await?;
+        self.halt().await
+    }
+
+    async fn mark_stopped(&self, is_stopped: bool) -> Result<(), DriverError> {
+        let (root, app) = (self.layout.root(), &self.settings.app);
+        if is_stopped { mark_stopped(root, app).await } else { clear_stopped(root, app).await }
+    }
+
+    async fn retire(&self, root: RootFate) -> Result<(), DriverError> {
+        if root == RootFate::Purged
+            && let VmState::Foreign { told, .. } = self.sources().await?.process
+        {
+            let remedy = "then the app's files are purged".to_owned();
+            return Err(DriverError::Refused { what: "purge", reason: told, remedy });
+        }
+        self.halt().await?;
+        // Another app may want the address.
+        if let Err(error) = self.redirect_to(None).await {
+            tracing::warn!(app = %self.settings.app, error = relupd_core::chain(&error), "the app's redirect stays");
+        }
+        retire(self.layout.root(), &self.settings.app, root).await
+    }
+}
+
+#[async_trait]
+impl Installer for ErlangDriver {
+    async fn install(&self, transition: &Transition) -> Result<(), DriverError> {
+        self.take_off_plan_list(&transition.to.version).await?;
+        match transition.method {
+            Method::Hot => self.install_hot(transition).await,
+            Method::Restart | Method::Overlap | Method::First => self.install_by_restart(transition).await,
+        }
+    }
+
+    async fn verify(&self, transition: &Transition) -> Result<Option<Measured>, DriverError> {
+        self.verify_installed(transition).await
+    }
+
+    async fn drain(&self, transition: &Transition, purge: Purge) -> Result<Drained, DriverError> {
+        self.drain_old_code(transition, purge).await
+    }
+
+    async fn commit(&self, transition: &Transition) -> Result<(), DriverError> {
+        self.make_permanent(&transition.to.version).await?;
+        self.start_settings.committed().await
+    }
+
+    async fn restore(&self, transition: &Transition, strategy: RollbackStrategy) -> Result<(), DriverError> {
+        self.try_strategy(transition, strategy).await
+    }
+
+    async fn repair(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {
+        self.repair_towards(decided).await
+    }
+}

@@ -1,0 +1,395 @@
+//! Gathers what disk, process and VM say, and finds out to which registered versions the VM's modules belong.
+
+use crate::disk::{self, DiskState, RegisteredReleases, ReleasesFile};
+use crate::driver::{ErlangDriver, from_link};
+use crate::link::LinkError;
+use crate::observe::{Sources, VmState, VmView, classify};
+use crate::relup_checks::{self, ReleasePair, UsableRelup};
+use crate::vm::{HandlerStatus, LoadedModule, Md5};
+use relupd_core::chain;
+use relupd_core::driver::{DriverError, Observation};
+use relupd_core::ids::ReleaseVersion;
+use relupd_host::driver::start::foreign_vm;
+use relupd_host::files::{AtPath, PathError, blocking, read_optional};
+use relupd_host::service::ServiceState;
+use relupd_release::beam::Beam;
+use relupd_release::{ApplicationName, ApplicationVersion};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+/// The modules in one directory, by name.
+type Beams = Arc<BTreeMap<String, Md5>>;
+
+/// The modules of one application version, by name. Two releases may have the same application version with different
+/// code. A hot upgrade between them loads none of it, so both digests count.
+type Digests = BTreeMap<String, BTreeSet<Md5>>;
+
+/// The directories that hold each application version.
+type EbinDirectories = BTreeMap<(ApplicationName, ApplicationVersion), BTreeSet<PathBuf>>;
+
+/// The versions of each application.
+type Versions = BTreeMap<ApplicationName, BTreeSet<ApplicationVersion>>;
+
+impl ErlangDriver {
+    pub(super) async fn observation(&self) -> Result<Observation, DriverError> {
+        Ok(classify(&self.sources().await?))
+    }
+
+    pub(super) async fn sources(&self) -> Result<Sources, DriverError> {
+        self.sources_within(self.settings.timeouts.observe).await
+    }
+
+    /// Gathers the sources. `limit` bounds all requests to the VM together.
+    pub(super) async fn sources_within(&self, limit: Duration) -> Result<Sources, DriverError> {
+        let disk = self.read_disk().await?;
+        let process = self.process(&disk, limit).await?;
+        Ok(Sources { disk, process })
+    }
+
+    pub(super) async fn read_disk(&self) -> Result<DiskState, DriverError> {
+        let (layout, name) = (self.layout.clone(), self.settings.release.clone());
+        blocking("read the release root", move || disk::read(&layout, &name)).await
+    }
+
+    /// The registered releases. Fails with a remedy if RELEASES is torn or missing.
+    pub(super) async fn registered(&self, what: &'static str) -> Result<RegisteredReleases, DriverError> {
+        let refused = |reason: String| DriverError::Refused {
+            what,
+            reason,
+            remedy: format!("run `relupctl node repair NODE --app {}`", self.settings.app),
+        };
+        match self.read_disk().await?.registered {
+            ReleasesFile::Read(registered) => Ok(registered),
+            ReleasesFile::Absent => Err(refused("there is no RELEASES".to_owned())),
+            ReleasesFile::Torn { reason } => Err(refused(format!("RELEASES cannot be read: {reason}"))),
+        }
+    }
+
+    async fn process(&self, disk: &DiskState, limit: Duration) -> Result<VmState, DriverError> {
+        if self.link.boot_nonce().is_some() {
+            return Ok(match tokio::time::timeout(limit, self.view(disk)).await {
+                Ok(Ok(view)) => VmState::Answers(Box::new(view)),
+                Ok(Err(error)) => VmState::Silent { reason: error.to_string() },
+                Err(_) => VmState::Silent { reason: LinkError::TimedOut(limit).to_string() },
+            });
+        }
+        let state = self.service.state(self.instance()).await?;
+        if let Some(found) = foreign_vm(self.layout.root(), &state).await? {
+            self.link.no_process();
+            let remedy = match disk.permanent.target() {
+                Some(_) => found.remedy(self.instance()),
+                None => "nothing here says which version it is: end it, then roll a release out".to_owned(),
+            };
+            let told = format!("{}; {remedy}", found.reason(self.layout.root()));
+            return Ok(VmState::Foreign { found, told });
+        }
+        Ok(match state {
+            ServiceState::Stopped => {
+                self.link.no_process();
+                VmState::None
+            }
+            ServiceState::Running { pid, .. } => {
+                VmState::Silent { reason: format!("process {pid} runs, but its VM has not connected") }
+            }
+        })
+    }
+
+    async fn view(&self, disk: &DiskState) -> Result<VmView, LinkError> {
+        // Ask the handler first: it answers only between installations.
+        let releases = self.vm.releases().await?;
+        let with = |status| releases.iter().find(|r| r.status == status).map(|r| r.version.clone());
+        let code = match &disk.registered {
+            ReleasesFile::Read(registered) => self.code(registered).await?,
+            ReleasesFile::Absent | ReleasesFile::Torn { .. } => Code::default(),
+        };
+        let facts = self.vm.facts().await?;
+        let current = with(HandlerStatus::Current).or_else(|| with(HandlerStatus::Permanent));
+        let environment = match (&disk.registered, current, &facts.unfinished) {
+            (ReleasesFile::Read(registered), Some(current), Some(begun)) => {
+                self.foreign_parameters(registered, &current, begun).await?
+            }
+            _ => Vec::new(),
+        };
+        Ok(VmView {
+            boot_nonce: facts.boot_nonce,
+            booted: facts.booted,
+            has_sasl: facts.running.iter().any(|name| name == "sasl"),
+            handler_permanent: with(HandlerStatus::Permanent),
+            handler_current: with(HandlerStatus::Current),
+            code: code.versions,
+            code_detail: code.detail,
+            applications: facts.applications,
+            environment,
+        })
+    }
+
+    /// Parameters that an unfinished installation has left: OTP changes the environment before it tries the relup.
+    /// Without such an installation nothing is compared, because an application may set any parameter.
+    async fn foreign_parameters(
+        &self,
+        registered: &RegisteredReleases,
+        current: &str,
+        begun: &str,
+    ) -> Result<Vec<String>, LinkError> {
+        let file = |version: &str| {
+            let version = version.parse().ok().filter(|version| registered.entry(version).is_some())?;
+            Some(self.layout.config(&version).with_added_extension("config"))
+        };
+        let (Some(config), Some(other)) = (file(current), file(begun)) else { return Ok(Vec::new()) };
+        let answer = match self.vm.foreign_parameters(&config, Some(&other)).await {
+            // The other file may be gone, together with the release that failed.
+            Err(LinkError::Failed(_)) => self.vm.foreign_parameters(&config, None).await,
+            answer => answer,
+        };
+        answer.map_err(|error| match error {
+            // Erlang's message about a file that it cannot read may quote the file.
+            LinkError::Failed(_) => {
+                LinkError::Failed(format!("it cannot compare its parameters with {}", config.display()))
+            }
+            error => error,
+        })
+    }
+
+    async fn code(&self, registered: &RegisteredReleases) -> Result<Code, LinkError> {
+        let changed = changed_applications(registered);
+        let ebin_directories = self.ebin_directories(registered, &changed);
+        // One directory of each version is enough, unless the loaded modules come from another one.
+        let code = self.code_in(registered, &changed, &ebin_directories, 1).await?;
+        if code.versions.is_empty() && ebin_directories.values().any(|directories| directories.len() > 1) {
+            return self.code_in(registered, &changed, &ebin_directories, usize::MAX).await;
+        }
+        Ok(code)
+    }
+
+    /// The directories that hold these application versions.
+    fn ebin_directories(&self, registered: &RegisteredReleases, changed: &Versions) -> EbinDirectories {
+        let mut found = EbinDirectories::new();
+        for (version, entry) in registered.entries() {
+            let tree = self.layout.tree(version);
+            for (name, of) in entry.applications.iter().filter(|(name, _)| changed.contains_key(*name)) {
+                found.entry((name.clone(), of.clone())).or_default().insert(tree.ebin(name, of));
+            }
+        }
+        found
+    }
+
+    async fn code_in(
+        &self,
+        registered: &RegisteredReleases,
+        changed: &Versions,
+        ebin_directories: &EbinDirectories,
+        at_most: usize,
+    ) -> Result<Code, LinkError> {
+        let protocols = self.consolidated_protocols(registered).await?;
+        let mut known = BTreeMap::new();
+        for (application, directories) in ebin_directories {
+            for directory in directories.iter().take(at_most) {
+                match self.beams_in(directory).await {
+                    Ok(beams) => {
+                        let digests: &mut Digests = known.entry(application.clone()).or_default();
+                        for (module, md5) in beams.iter().filter(|(module, _)| !protocols.contains(*module)) {
+                            digests.entry(module.clone()).or_default().insert(*md5);
+                        }
+                    }
+                    // Files of a registered release are missing, so no loaded module can belong to it.
+                    Err(LinkError::Failed(_)) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        let modules: BTreeSet<_> =
+            known.values().flat_map(|digests| digests.keys().map(String::as_str)).collect();
+        let loaded = self.vm.loaded(modules).await?;
+        Ok(match_code(registered, changed, &known, &loaded))
+    }
+
+    /// Protocols that Elixir loads from the release's own directory, in front of those of the applications. No relup
+    /// names them.
+    async fn consolidated_protocols(
+        &self,
+        registered: &RegisteredReleases,
+    ) -> Result<BTreeSet<String>, LinkError> {
+        let release = |version: &ReleaseVersion| self.layout.tree(version).release(version);
+        let releases: Vec<PathBuf> = registered.entries().map(|(version, _)| release(version)).collect();
+        let read =
+            move || releases.iter().map(|release| protocol_names(release)).collect::<Result<Vec<_>, _>>();
+        let names = blocking("look for protocols", read).await;
+        Ok(names.map_err(|error| LinkError::Failed(chain(&error)))?.into_iter().flatten().collect())
+    }
+
+    /// The digests of the modules in an `ebin` directory, read once: placed directories never change.
+    async fn beams_in(&self, ebin: &Path) -> Result<Beams, LinkError> {
+        if let Some(digests) = self.beams.lock().await.get(ebin) {
+            return Ok(Arc::clone(digests));
+        }
+        let digests = Arc::new(self.vm.beams(ebin).await?);
+        self.beams.lock().await.insert(ebin.to_owned(), Arc::clone(&digests));
+        Ok(digests)
+    }
+
+    /// Modules that have old code after a hot upgrade between these versions: those that differ, and those that the
+    /// relup loads again anyway.
+    pub(super) async fn replaced_modules(
+        &self,
+        what: &'static str,
+        from: &ReleaseVersion,
+        to: &ReleaseVersion,
+    ) -> Result<BTreeSet<String>, DriverError> {
+        let changed = self.changed_modules(what, from, to).await?;
+        let relup = self.relup_between(what, from, to).await?;
+        Ok(relup.map(|relup| relup.replaced()).unwrap_or_default().into_iter().chain(changed).collect())
+    }
+
+    /// The relup between these versions; `None` if there is none.
+    pub(super) async fn relup_between(
+        &self,
+        what: &'static str,
+        from: &ReleaseVersion,
+        to: &ReleaseVersion,
+    ) -> Result<Option<UsableRelup>, DriverError> {
+        let sides = ReleasePair::placed(self.registered(what).await?, from, to);
+        let layout = self.layout.clone();
+        Ok(blocking(what, move || relup_checks::read(&layout, &sides)).await?.ok())
+    }
+
+    /// Modules that differ between these versions.
+    pub(super) async fn changed_modules(
+        &self,
+        what: &'static str,
+        from: &ReleaseVersion,
+        to: &ReleaseVersion,
+    ) -> Result<BTreeSet<String>, DriverError> {
+        let registered = self.registered(what).await?;
+        let mut changed = BTreeSet::new();
+        for (application, versions) in changed_between(&registered, from, to) {
+            let mut sides = Vec::new();
+            for (release, version) in [from, to].into_iter().zip(versions) {
+                sides.push(match version {
+                    Some(version) => {
+                        let ebin = self.layout.tree(release).ebin(&application, &version);
+                        self.beams_in(&ebin).await.map_err(|error| from_link(what, error))?
+                    }
+                    None => Beams::default(),
+                });
+            }
+            if let [from, to] = sides.as_slice() {
+                let names: BTreeSet<_> = from.keys().chain(to.keys()).collect();
+                changed.extend(names.into_iter().filter(|name| from.get(*name) != to.get(*name)).cloned());
+            }
+        }
+        Ok(changed)
+    }
+}
+
+/// Applications whose version differs between the releases, with both versions.
+fn changed_between(
+    registered: &RegisteredReleases,
+    from: &ReleaseVersion,
+    to: &ReleaseVersion,
+) -> Vec<(ApplicationName, [Option<ApplicationVersion>; 2])> {
+    let side = |version| registered.entry(version).map(|entry| &entry.applications);
+    let (from, to) = (side(from), side(to));
+    let names: BTreeSet<_> = from.iter().chain(to.iter()).flat_map(|side| side.keys()).collect();
+    names
+        .into_iter()
+        .map(|name| (name.clone(), [from, to].map(|side| side.and_then(|side| side.get(name)).cloned())))
+        .filter(|(_, [from, to])| from != to)
+        .collect()
+}
+
+/// Applications that some registered releases have in another version, or not at all.
+fn changed_applications(registered: &RegisteredReleases) -> Versions {
+    let mut versions = Versions::new();
+    let mut releases_with: BTreeMap<ApplicationName, usize> = BTreeMap::new();
+    for (_, entry) in registered.entries() {
+        for (name, version) in &entry.applications {
+            versions.entry(name.clone()).or_default().insert(version.clone());
+            *releases_with.entry(name.clone()).or_default() += 1;
+        }
+    }
+    let releases = registered.entries().count();
+    versions.retain(|name, versions| versions.len() > 1 || releases_with.get(name) != Some(&releases));
+    versions
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Code {
+    versions: BTreeSet<ReleaseVersion>,
+    detail: String,
+}
+
+/// PURE: the registered releases that all loaded modules belong to.
+fn match_code(
+    registered: &RegisteredReleases,
+    changed: &Versions,
+    known: &BTreeMap<(ApplicationName, ApplicationVersion), Digests>,
+    loaded: &[LoadedModule],
+) -> Code {
+    let mut versions = BTreeSet::new();
+    let mut misfits = Vec::new();
+    for (version, entry) in registered.entries() {
+        let of = |(application, of): (&ApplicationName, &ApplicationVersion)| {
+            known.get(&(application.clone(), of.clone()))
+        };
+        let missing =
+            entry.applications.iter().find(|pair| changed.contains_key(pair.0) && of(*pair).is_none());
+        if let Some((application, of)) = missing {
+            misfits.push(format!("the modules of {application}-{of} cannot be read"));
+            continue;
+        }
+        let expected: BTreeMap<&str, &BTreeSet<Md5>> = entry
+            .applications
+            .iter()
+            .filter_map(of)
+            .flat_map(|digests| digests.iter().map(|(module, known)| (module.as_str(), known)))
+            .collect();
+        let misfit = loaded.iter().find(|module| match &module.md5 {
+            Some(md5) => expected.get(module.name.as_str()).is_none_or(|known| !known.contains(md5)),
+            None => false,
+        });
+        match misfit {
+            None => {
+                versions.insert(version.clone());
+            }
+            Some(module) => misfits.push(format!("{} does not belong to {version}", module.name)),
+        }
+    }
+    Code { versions, detail: misfits.join(", ") }
+}
+
+const DIRECTORY: &str = "consolidated";
+
+/// Elixir's consolidated protocols that differ between the releases.
+pub(super) fn changed_protocols([from, to]: &[PathBuf; 2]) -> Result<Vec<String>, PathError> {
+    let mut changed = Vec::new();
+    for name in protocol_names(from)?.union(&protocol_names(to)?) {
+        let [before, after] = [from, to].map(|release| release.join(DIRECTORY).join(format!("{name}.beam")));
+        if code(&before)? != code(&after)? {
+            changed.push(name.trim_start_matches("Elixir.").to_owned());
+        }
+    }
+    Ok(changed)
+}
+
+/// The modules of a release's consolidated protocols.
+fn protocol_names(release: &Path) -> Result<BTreeSet<String>, PathError> {
+    let directory = release.join(DIRECTORY);
+    let entries = match fs::read_dir(&directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
+        entries => entries.at(&directory)?,
+    };
+    let mut names = BTreeSet::new();
+    for entry in entries {
+        let name = entry.at(&directory)?.file_name().to_string_lossy().into_owned();
+        names.extend(name.strip_suffix(".beam").map(str::to_owned));
+    }
+    Ok(names)
+}
+
+fn code(path: &Path) -> Result<Option<relupd_release::Digest>, PathError> {
+    let content = read_optional(path).at(path)?;
+    Ok(content.and_then(|content| Beam::parse(&content).ok()).map(|beam| beam.code))
+}

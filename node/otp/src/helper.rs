@@ -1,0 +1,133 @@
+//! Small VMs beside the app's, without distribution and without the link. They show that a runtime system starts on
+//! this host, and compute what only Erlang can.
+
+use relupd_host::launcher::error::{LaunchError, io_error};
+use relupd_host::service::child::MARK;
+use relupd_host::service::job::Job;
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Stdio};
+use std::time::Duration;
+
+/// How to start a helper VM. Its environment may hold secrets, so it has no `Debug`.
+#[derive(Clone)]
+pub struct Helper {
+    /// A tree with `erts-VSN` and `lib`.
+    pub root: PathBuf,
+    /// The version of ERTS.
+    pub erts: String,
+    /// The boot file without its extension; `None` boots OTP's default.
+    pub boot: Option<PathBuf>,
+    /// User and group, if they are not the daemon's own. Only root can change them.
+    pub user: Option<(u32, u32)>,
+    /// The environment, except for what the VM itself needs.
+    pub environment: BTreeMap<OsString, OsString>,
+}
+
+impl Helper {
+    /// Evaluates an expression, which must end the VM. The expression gets the arguments by
+    /// `init:get_plain_arguments/0`.
+    #[must_use]
+    pub fn eval(&self, expression: &str, plain: &[OsString]) -> Job {
+        let binaries = self.root.join(format!("erts-{}", self.erts)).join("bin");
+        let mut environment: BTreeMap<OsString, OsString> = BTreeMap::from([("HOME".into(), "/".into())]);
+        let own = self.environment.iter().filter(|(name, _)| !controls_the_vm(name));
+        environment.extend(own.map(|(name, value)| (name.clone(), value.clone())));
+        let needed: [(&str, OsString); 5] = [
+            ("ROOTDIR", self.root.clone().into()),
+            ("BINDIR", binaries.clone().into()),
+            ("EMU", "beam".into()),
+            ("PROGNAME", "relupd".into()),
+            ("PATH", "/usr/local/bin:/usr/bin:/bin".into()),
+        ];
+        environment.extend(needed.map(|(name, value)| (name.into(), value)));
+        let mut arguments: Vec<OsString> = Vec::new();
+        if let Some(boot) = &self.boot {
+            arguments.extend(["-boot".into(), boot.into()]);
+        }
+        for variable in ["ERTS_LIB_DIR", "RELEASE_LIB"] {
+            arguments.extend(["-boot_var".into(), variable.into(), self.root.join("lib").into()]);
+        }
+        arguments
+            .extend(["-noshell", "-noinput", "+S", "1:1", "-eval", expression, "-extra"].map(OsString::from));
+        arguments.extend_from_slice(plain);
+        Job {
+            program: binaries.join("erlexec"),
+            arguments,
+            environment: environment.into_iter().collect(),
+            user: self.user,
+            ..Job::default()
+        }
+    }
+}
+
+/// Whether a variable changes which code the VM runs, rather than how the app is configured. The app controls its own
+/// environment. It must not get code run by the user who starts the helper.
+pub(super) fn controls_the_vm(name: &OsStr) -> bool {
+    // The mark ends all processes of the app together with it. The helper must not have it.
+    let names = ["ERL_", "LD_", "RELDIR", "GLIBC_TUNABLES", "GCONV_PATH", MARK];
+    names.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
+}
+
+/// The boot file, without its extension, of a release that starts only kernel and stdlib.
+#[must_use]
+pub fn clean_boot(release: &Path) -> Option<PathBuf> {
+    ["start_clean", "no_dot_erlang"]
+        .into_iter()
+        .map(|stem| release.join(stem))
+        .find(|stem| stem.with_added_extension("boot").is_file())
+}
+
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
+
+/// The output of a VM, kept in memory because it may hold secrets. The status is `None` if the VM had to be
+/// killed.
+pub(super) struct HelperOutput {
+    pub(super) status: Option<ExitStatus>,
+    pub(super) printed: String,
+}
+
+/// The treatment of standard error. A configuration is read from standard output, and nothing may come between.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stderr {
+    Kept,
+    Dropped,
+}
+
+/// Runs a VM until it ends, and kills it after `limit`.
+pub(super) fn run_vm(
+    mut command: Command,
+    errors: Stderr,
+    limit: Duration,
+) -> Result<HelperOutput, LaunchError> {
+    let program = Path::new(command.get_program()).to_owned();
+    let at = |what| move |source: io::Error| (what, source);
+    let mut ended = || {
+        let output = rustix::fs::memfd_create("output", rustix::fs::MemfdFlags::CLOEXEC).map(File::from);
+        let mut output = output.map_err(io::Error::from).map_err(at("prepare"))?;
+        command.stdin(Stdio::null()).stdout(output.try_clone().map_err(at("prepare"))?);
+        match errors {
+            Stderr::Kept => command.stderr(output.try_clone().map_err(at("prepare"))?),
+            Stderr::Dropped => command.stderr(Stdio::null()),
+        };
+        let mut child = command.spawn().map_err(at("start"))?;
+        let (mut waited, mut status) = (Duration::ZERO, None);
+        while status.is_none() && waited < limit {
+            std::thread::sleep(LOOK_AGAIN);
+            waited += LOOK_AGAIN;
+            status = child.try_wait().map_err(at("wait for"))?;
+        }
+        if status.is_none() {
+            // It does not matter if the process has just ended by itself.
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+        let mut printed = Vec::new();
+        output.rewind().and_then(|()| output.read_to_end(&mut printed)).map_err(at("read from"))?;
+        Ok(HelperOutput { status, printed: String::from_utf8_lossy(&printed).into_owned() })
+    };
+    ended().map_err(|(what, source)| io_error(what, &program, source))
+}

@@ -1,0 +1,273 @@
+//! Checks a release against this host: libraries and symbol versions, permissions and space, hardening, and whether its
+//! runtime system starts.
+
+use crate::disk::RegisteredRelease;
+use crate::helper::{Helper, clean_boot};
+use crate::layout::{Layout, ReleaseTree};
+use crate::writable;
+use relupd_core::driver::CheckResult;
+use relupd_core::ids::ReleaseVersion;
+use relupd_host::driver::checks::{failed, not_hot};
+use relupd_host::driver::start::AppUser;
+use relupd_host::files::{AtPath, PathError};
+use relupd_host::service::Service;
+use relupd_host::service::job::JobError;
+use relupd_release::elf::{ElfFile, Finding, HostLibraries, Machine, read_binary};
+use std::collections::BTreeSet;
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Pointers, RELEASES, crash dumps and logs need some room. A host with less than this is full.
+const MIN_FREE: u64 = 64 << 20;
+
+/// A VM with kernel and stdlib boots in half a second on a slow disk.
+const SMOKE_BOOT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// At most so many findings are listed.
+const LISTED: usize = 5;
+
+/// A program or shared object of a placed release.
+pub(super) struct NativeFile {
+    /// The directory name of the application that ships it; `None` for the runtime system.
+    application: Option<String>,
+    path: PathBuf,
+    file: ElfFile,
+}
+
+/// The programs of the runtime system and the shared objects of the applications.
+pub(super) fn native_code(
+    tree: &ReleaseTree,
+    entry: &RegisteredRelease,
+) -> Result<Vec<NativeFile>, PathError> {
+    let mut found = Vec::new();
+    collect(&tree.runtime(&entry.erts).join("bin"), None, &mut found)?;
+    for directory in entry.directories() {
+        let private = Path::new("lib").join(&directory).join("priv");
+        collect(&writable::shipped_path(tree.root(), &private), Some(&directory), &mut found)?;
+    }
+    Ok(found)
+}
+
+fn collect(
+    directory: &Path,
+    application: Option<&str>,
+    found: &mut Vec<NativeFile>,
+) -> Result<(), PathError> {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.at(directory)?,
+    };
+    for entry in entries {
+        let entry = entry.at(directory)?;
+        let path = entry.path();
+        let kind = entry.file_type().at(&path)?;
+        if kind.is_dir() {
+            collect(&path, application, found)?;
+        } else if kind.is_file()
+            && let Some(content) = read_binary(&path).at(&path)?
+            && let Ok(file) = ElfFile::parse(&content)
+        {
+            found.push(NativeFile { application: application.map(str::to_owned), path, file });
+        }
+    }
+    Ok(())
+}
+
+/// `P7`: every library and every symbol version exists for this host's processor. An application may ship native code
+/// for several processors, or firmware for a device. Code for another processor only matters if there is none for
+/// this one.
+pub(super) fn libraries(root: &Path, native: &[NativeFile], search: &str) -> CheckResult {
+    let own = own_machine();
+    let is_own = |native: &NativeFile| own.is_none_or(|own| own == native.file.machine);
+    let served: BTreeSet<&str> = native
+        .iter()
+        .filter(|native| is_own(native))
+        .filter_map(|native| native.application.as_deref())
+        .collect();
+    let mut host = HostLibraries::of_this_host().with_search_path(search);
+    let (mut unmet, mut foreign) = (Vec::new(), Vec::new());
+    for native in native {
+        let NativeFile { application, path, file } = native;
+        let name = path.strip_prefix(root).unwrap_or(path).display();
+        match application.as_deref() {
+            _ if is_own(native) => {
+                unmet.extend(host.unmet(path, file).into_iter().map(|what| format!("{name}: {what}")));
+            }
+            None => unmet.push(format!("{name} was built for another processor")),
+            Some(application) if served.contains(application) => {}
+            Some(_) => foreign
+                .push(format!("{name} was built for another processor, and there is none for this one")),
+        }
+    }
+    match (listed(&unmet), listed(&foreign)) {
+        (None, None) => CheckResult::Passed,
+        (None, Some(reason)) => CheckResult::Warning { reason },
+        (Some(reason), _) => failed(
+            reason,
+            "install what is missing on this host, or build the release on the oldest system that it has to run on",
+        ),
+    }
+}
+
+fn own_machine() -> Option<Machine> {
+    Machine::of(fs::File::open("/proc/self/exe").ok()?).ok()
+}
+
+/// `P15`: the hardening that the app's policy requires. A question that does not apply to a file, or that the file
+/// does not answer, is no fault.
+pub(super) fn hardening(root: &Path, native: &[NativeFile], required: &BTreeSet<String>) -> CheckResult {
+    let mut soft = Vec::new();
+    for NativeFile { path, file, application: _ } in native {
+        let missing: Vec<&str> = file
+            .hardening
+            .findings()
+            .into_iter()
+            .filter(|(question, finding)| required.contains(*question) && *finding == Finding::No)
+            .map(|(question, _)| question)
+            .collect();
+        if !missing.is_empty() {
+            let name = path.strip_prefix(root).unwrap_or(path).display();
+            soft.push(format!("{name} lacks {}", missing.join(", ")));
+        }
+    }
+    match listed(&soft) {
+        None => CheckResult::Passed,
+        Some(reason) => failed(
+            reason,
+            "build OTP and the NIFs with these flags, or take them out of `upgrade.require_hardening`",
+        ),
+    }
+}
+
+fn listed(findings: &[String]) -> Option<String> {
+    let first = findings.iter().take(LISTED).cloned().collect::<Vec<_>>().join("; ");
+    match findings.len().checked_sub(LISTED) {
+        _ if findings.is_empty() => None,
+        None | Some(0) => Some(first),
+        Some(more) => Some(format!("{first}; and {more} more")),
+    }
+}
+
+/// `P8`: relupd can write below the release root and others cannot, the app's user can read what it boots, and there
+/// is enough space. `placed` is `None` while the release is not on this node.
+pub(super) fn permissions_and_space(
+    layout: &Layout,
+    placed: Option<(&RegisteredRelease, &ReleaseVersion)>,
+    user: Option<&AppUser>,
+    coming: u64,
+) -> Result<CheckResult, PathError> {
+    let root = layout.root();
+    let mut written = vec![
+        root.to_owned(),
+        layout.shared().libraries(),
+        layout.versions(),
+        layout.releases(),
+        root.join("bin"),
+    ];
+    written.retain(|directory| directory == root || directory.exists());
+    for directory in &written {
+        if let Err(error) = rustix::fs::access(directory, rustix::fs::Access::WRITE_OK) {
+            let reason = format!("{} cannot be written: {}", directory.display(), io::Error::from(error));
+            return Ok(failed(reason, "make relupd its owner, and the file system writable"));
+        }
+    }
+    let compare_release = placed;
+    let release = placed.map(|(_, version)| layout.release(version));
+    let placed: Vec<PathBuf> = placed
+        .into_iter()
+        .flat_map(|(entry, version)| own_directories(&layout.tree(version), entry))
+        .chain(release)
+        .collect();
+    for directory in written.iter().chain(&placed) {
+        let found = fs::metadata(directory).at(directory)?;
+        // The app may create its own files in the root, as in `/tmp`.
+        let is_shared = directory == root && found.permissions().mode() & 0o1002 == 0o1000;
+        if found.permissions().mode() & 0o022 != 0 && !is_shared {
+            let reason = format!("{} can be written by others than its owner", directory.display());
+            return Ok(failed(reason, "take the permission away: `chmod go-w`"));
+        }
+    }
+    if let Some(user) = user {
+        let booted = |(_, version): (&RegisteredRelease, &ReleaseVersion)| {
+            let release = layout.release(version);
+            [layout.shipped_config(version), release.join("start.boot"), release.join("vm.args")]
+        };
+        let files: Vec<PathBuf> =
+            compare_release.into_iter().flat_map(booted).filter(|path| path.exists()).collect();
+        for path in written.iter().chain(&placed).chain(&files) {
+            let found = fs::metadata(path).at(path)?;
+            if found.uid() == user.uid {
+                let reason = format!("{} belongs to the app's own user {}", path.display(), user.name);
+                return Ok(failed(
+                    reason,
+                    "make relupd its owner: an app must not be able to change its own release",
+                ));
+            }
+            if !readable(&found, user) {
+                let reason = format!("{} cannot be read by the app's user {}", path.display(), user.name);
+                return Ok(failed(reason, "restore its permissions, or place the release again"));
+            }
+        }
+    }
+    let space = rustix::fs::statvfs(layout.root()).map_err(io::Error::from).at(layout.root())?;
+    let free = space.f_bavail.saturating_mul(space.f_frsize);
+    let needed = coming.saturating_add(MIN_FREE);
+    if free < needed || (space.f_files > 0 && space.f_favail < 100) {
+        let root = layout.root().display();
+        let reason = format!(
+            "{root} has {} kB and {} files left; {} kB are needed",
+            free >> 10,
+            space.f_favail,
+            needed >> 10
+        );
+        return Ok(failed(reason, "free some space there"));
+    }
+    Ok(CheckResult::Passed)
+}
+
+fn own_directories(tree: &ReleaseTree, entry: &RegisteredRelease) -> Vec<PathBuf> {
+    let libraries = entry.directories().map(|directory| tree.libraries().join(directory));
+    libraries.chain([tree.runtime(&entry.erts)]).collect()
+}
+
+/// Whether a user may read a file, or list and enter a directory.
+fn readable(found: &Metadata, user: &AppUser) -> bool {
+    let wanted = if found.is_dir() { 0o5 } else { 0o4 };
+    let shift = if found.uid() == user.uid {
+        6
+    } else if found.gid() == user.gid {
+        3
+    } else {
+        0
+    };
+    user.uid == 0 || (found.permissions().mode() >> shift) & wanted == wanted
+}
+
+/// `P14`: the runtime system starts on this host, as the app's user, and halts again.
+pub(super) async fn smoke_boot(service: &dyn Service, helper: &Helper, release: &Path) -> CheckResult {
+    let Some(boot) = clean_boot(release) else {
+        return not_hot(
+            format!("{} has no start_clean.boot to try its runtime system with", release.display()),
+            "build the release with rebar3/relx or mix",
+        );
+    };
+    let helper = Helper { boot: Some(boot), ..helper.clone() };
+    let job = helper.eval("io:put_chars(erlang:system_info(version)), halt(0).", &[]);
+    match service.job(job, SMOKE_BOOT_TIMEOUT).await {
+        Ok(version) if version == helper.erts => CheckResult::Passed,
+        Ok(other) => failed(
+            format!("the runtime system says that it is {other:?}, not {}", helper.erts),
+            "build the release again from a clean directory",
+        ),
+        Err(error @ JobError::Nobody { .. }) => {
+            CheckResult::Warning { reason: format!("it could not be tried: {error}") }
+        }
+        Err(error) => failed(
+            format!("the runtime system does not run on this host: {}", relupd_core::chain(&error)),
+            "see its message, and build the release on the oldest system that it has to run on",
+        ),
+    }
+}

@@ -1,0 +1,426 @@
+//! Installs a version as a trial, and proves that it runs completely.
+
+use crate::configuration::check_boot_files;
+use crate::disk;
+use crate::driver::{ErlangDriver, from_link};
+use crate::layout::Layout;
+use crate::link::LinkError;
+use crate::relup_checks::{self, ReleasePair};
+use crate::vm::explain;
+use relupd_core::driver::{
+    CheckResult, Condition, DriverError, Liveness, Measured, Method, Observation, Transition,
+};
+use relupd_core::ids::{ReleaseName, ReleaseVersion};
+use relupd_core::words::seen;
+use relupd_host::driver::checks::or_nothing;
+use relupd_host::driver::start::Direction;
+use relupd_host::files::{AtPath, ReadResult, blocking, read_optional};
+use relupd_release::FormatError;
+use relupd_release::pointer::StartErl;
+use relupd_release::rel::Rel;
+use relupd_release::terms::{Term, consult_one};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// How often, and how far apart, to check whether the VM restarts after a failed installation.
+const RESTART_LOOKS: u32 = 10;
+const RESTART_LOOK: Duration = Duration::from_millis(100);
+
+impl ErlangDriver {
+    /// Installs by relup in the running VM. A repeated call attaches to the operation that has the same id.
+    pub(super) async fn install_hot(&self, transition: &Transition) -> Result<(), DriverError> {
+        const WHAT: &str = "hot install";
+        let from = transition.old_version().ok_or_else(|| DriverError::Refused {
+            what: WHAT,
+            reason: "there is no version to come from".to_owned(),
+            remedy: "use the method `first`".to_owned(),
+        })?;
+        // If the operation has already begun, only wait for it: the release handler does not answer until it ends.
+        let begun = self.vm.has_begun(&transition.operation).await.map_err(|error| from_link(WHAT, error))?;
+        if !begun {
+            let observed = self.observation().await?;
+            if observed.is_whole() && observed.version() == Some(&transition.to.version) {
+                return Ok(());
+            }
+            expect(WHAT, &observed, from, &transition.operation)?;
+            if !self.start_settings.are_numbered().await {
+                self.service.save_previous(from, &self.start_settings.planned.clone()).await?;
+            }
+            self.expect_relup(WHAT, from, &transition.to.version).await?;
+            self.render_configurations(WHAT, [from, &transition.to.version]).await?;
+            self.expect_configuration(WHAT, &transition.to.version).await?;
+            self.expect_suspendable(WHAT, from, &transition.to.version).await?;
+        }
+        self.install_relup(WHAT, &transition.operation, [from, &transition.to.version]).await?;
+        let after = self.observation().await?;
+        if after.version() == Some(&transition.to.version) && after.is_whole() {
+            return Ok(());
+        }
+        Err(DriverError::Failed {
+            what: WHAT,
+            reason: format!("{} should run, but {}", transition.to.version, seen(&after)),
+        })
+    }
+
+    /// Checks in the file itself that there is a relup. OTP accepts a missing one as well, and then names the target
+    /// as the version to come from, as it does for every relup down.
+    pub(super) async fn expect_relup(
+        &self,
+        what: &'static str,
+        from: &ReleaseVersion,
+        to: &ReleaseVersion,
+    ) -> Result<(), DriverError> {
+        let pair = ReleasePair::placed(self.registered(what).await?, from, to);
+        let layout = self.layout.clone();
+        let read = blocking(what, move || relup_checks::read(&layout, &pair)).await?;
+        let reason = match read {
+            Err(problem) => problem.to_string(),
+            Ok(_) => match self.vm.check_install(to.as_str()).await {
+                Ok(named) if named == from.as_str() || named == to.as_str() => return Ok(()),
+                Ok(other) => format!("the release handler would come from {other}, not from {from}"),
+                Err(LinkError::Failed(reason)) => reason,
+                Err(error) => return Err(from_link(what, error)),
+            },
+        };
+        let remedy = "build the release with a relup for it, or upgrade by restart".to_owned();
+        Err(DriverError::Refused { what, reason, remedy })
+    }
+
+    /// Applies one relup, up or down. After a lost or bad answer the caller observes.
+    pub(super) async fn install_relup(
+        &self,
+        what: &'static str,
+        operation: &str,
+        [from, to]: [&ReleaseVersion; 2],
+    ) -> Result<(), DriverError> {
+        let replaced =
+            self.relup_between(what, from, to).await?.map(|relup| relup.replaced()).unwrap_or_default();
+        let timeouts = self.settings.timeouts;
+        let installing = self.vm.install(operation, to.as_str(), &replaced, &timeouts);
+        let installed = installing.await;
+        match installed {
+            // The version in the answer depends on the direction. The next observation decides.
+            Ok(_) => Ok(()),
+            Err(LinkError::Failed(answer)) if timeouts.abandon.is_some() && is_stuck(&answer) => {
+                Err(self.abandon(what, &answer).await)
+            }
+            Err(error @ (LinkError::Failed(_) | LinkError::Gone)) => {
+                Err(self.after_failed_install(what, error).await)
+            }
+            Err(error) => Err(from_link(what, error)),
+        }
+    }
+
+    /// Kills a VM whose installation is stuck, and starts the permanent version. An orderly stop would wait for the very
+    /// processes that hang, and so would a hook that asks them.
+    async fn abandon(&self, what: &'static str, answer: &str) -> DriverError {
+        tracing::warn!(app = %self.settings.app, answer, "a process stays suspended beyond `max_suspend`; restarting the app");
+        let restarted = async {
+            self.service.stop(self.instance(), Duration::ZERO).await?;
+            self.link.no_process();
+            self.link.disconnected().await;
+            let permanent = self.read_disk().await?.permanent.target().map(|pointer| pointer.release.clone());
+            self.boot(what, permanent.as_ref(), Direction::Back).await
+        };
+        let then = restarted.await.map_or_else(
+            |error| format!("and the app could not be restarted: {error}"),
+            |_| "so the app was restarted".to_owned(),
+        );
+        DriverError::Failed {
+            what,
+            reason: format!("processes stayed suspended beyond `max_suspend`, {then}: {}", explain(answer)),
+        }
+    }
+
+    /// After a crash beyond the point of no return, OTP answers first and then restarts the VM. Waits for the
+    /// restarted VM, so that the next observation finds one.
+    async fn after_failed_install(&self, what: &'static str, error: LinkError) -> DriverError {
+        let mut liveness = self.link.liveness();
+        let gone = async move {
+            liveness.wait_for(|liveness| !matches!(liveness, Liveness::Up { .. })).await.is_ok()
+        };
+        tokio::pin!(gone);
+        for _ in 0..RESTART_LOOKS {
+            if tokio::time::timeout(RESTART_LOOK, &mut gone).await.is_ok() {
+                // The next observation shows whether it came back.
+                let _ = self.wait_until_connected(what).await;
+                break;
+            }
+            // A VM takes as long to stop as its applications do.
+            if self.vm.facts().await.is_ok_and(|facts| facts.stopping) {
+                let _ = tokio::time::timeout(self.settings.timeouts.start, &mut gone).await;
+                let _ = self.wait_until_connected(what).await;
+                break;
+            }
+        }
+        from_link(what, error)
+    }
+
+    /// Stops the app, writes the trial file, and starts the app. A reboot removes the trial file.
+    pub(super) async fn install_by_restart(&self, transition: &Transition) -> Result<(), DriverError> {
+        const WHAT: &str = "install by restart";
+        let observed = self.observation().await?;
+        if observed.is_whole() && observed.version() == Some(&transition.to.version) {
+            return Ok(());
+        }
+        if observed.permanent_version() != transition.old_version() {
+            return Err(DriverError::Refused {
+                what: WHAT,
+                reason: format!(
+                    "{} is permanent, not {}",
+                    or_nothing(observed.permanent_version()),
+                    or_nothing(transition.old_version())
+                ),
+                remedy: "make a new plan".to_owned(),
+            });
+        }
+        let registered = self.registered(WHAT).await?;
+        let entry = registered.entry(&transition.to.version).ok_or_else(|| DriverError::Refused {
+            what: WHAT,
+            reason: format!("{} is not registered", transition.to.version),
+            remedy: "plan again: the preparation of a rollout places what is missing".to_owned(),
+        })?;
+        let is_numbered = self.start_settings.are_numbered().await;
+        if let Some(from) = observed.version().filter(|running| Some(*running) == transition.old_version())
+            && !is_numbered
+        {
+            self.service.save_previous(from, &self.start_settings.planned.clone()).await?;
+        }
+        self.end_foreign(WHAT).await?;
+        self.halt().await?;
+        let pointer = StartErl { erts: entry.erts.clone(), release: transition.to.version.clone() };
+        let layout = self.layout.clone();
+        blocking(WHAT, move || disk::write_trial(&layout, &pointer)).await?;
+        self.boot(WHAT, Some(&transition.to.version), Direction::Forward).await.map(drop)
+    }
+
+    pub(super) async fn verify_installed(
+        &self,
+        transition: &Transition,
+    ) -> Result<Option<Measured>, DriverError> {
+        const WHAT: &str = "verify";
+        let failed = |reason: String| DriverError::Failed { what: WHAT, reason };
+        let observed = self.observation().await?;
+        if !observed.is_whole() || observed.version() != Some(&transition.to.version) {
+            return Err(failed(format!("{} should run, but {}", transition.to.version, seen(&observed))));
+        }
+        let Method::Hot = transition.method else {
+            // After a restart the app itself decides which applications run. The health checks judge the result.
+            self.log_missing_applications(WHAT, &transition.to.version).await;
+            return Ok(None);
+        };
+        let reading =
+            self.vm.measured(&transition.operation).await.map_err(|error| from_link(WHAT, error))?;
+        let lost = reading.as_ref().map(|reading| reading.lost.clone()).unwrap_or_default();
+        let missing: Vec<String> = self.not_running(WHAT, &transition.to.version).await?;
+        let known = transition.old_version().map(|from| self.started_applications(WHAT, from));
+        let known = match known {
+            Some(known) => known.await?,
+            None => BTreeSet::new(),
+        };
+        let by_relup = |name: &String| lost.contains(name) || !known.contains(name);
+        let missing: Vec<String> = missing.into_iter().filter(by_relup).collect();
+        if !missing.is_empty() {
+            return Err(failed(format!(
+                "these applications do not run after the relup: {}",
+                missing.join(", ")
+            )));
+        }
+        self.expect_answers(WHAT, transition).await?;
+        let Some(reading) = reading else { return Ok(None) };
+        if !reading.passed_over.is_empty() {
+            let names = reading.passed_over.join("; ");
+            let reason = "did not suspend in time, so they run the new code with their old state";
+            return Err(failed(format!("processes {reason}: {names}")));
+        }
+        if !reading.not_started.is_empty() && !self.settings.may_leave_children {
+            let names = reading.not_started.join(", ");
+            return Err(failed(format!(
+                "the relup has not started {names}: start them in the appup, upgrade by restart, or allow it by \
+                 `P4c = \"warn\"` in [upgrade.checks]"
+            )));
+        }
+        Ok(Some(reading.measured))
+    }
+
+    /// Refuses a configuration that OTP cannot read: OTP would take it for an empty one.
+    async fn expect_configuration(
+        &self,
+        what: &'static str,
+        version: &ReleaseVersion,
+    ) -> Result<(), DriverError> {
+        let (layout, version) = (self.layout.clone(), version.clone());
+        match blocking(what, move || check_boot_files(&layout, &version)).await? {
+            CheckResult::Failed { reason, remedy } => Err(DriverError::Refused { what, reason, remedy }),
+            CheckResult::Passed | CheckResult::NotHot { .. } | CheckResult::Warning { .. } => Ok(()),
+        }
+    }
+
+    /// With `max_suspend`: expects every process to suspend in time, because the others stay suspended until it does.
+    async fn expect_suspendable(
+        &self,
+        what: &'static str,
+        from: &ReleaseVersion,
+        to: &ReleaseVersion,
+    ) -> Result<(), DriverError> {
+        let Some(limit) = self.settings.timeouts.suspend else { return Ok(()) };
+        let relup = self.relup_between(what, from, to).await?;
+        let suspended = relup.map(|relup| relup.suspended()).unwrap_or_default();
+        let late = self.vm.unsuspendable(suspended.iter().map(String::as_str), limit).await;
+        match late.map_err(|error| from_link(what, error))?.unwrap_or_default().first() {
+            None => Ok(()),
+            Some(late) => Err(DriverError::Refused {
+                what,
+                reason: format!("{late} within {limit:?}, and others would be suspended for as long"),
+                remedy: "find out what it waits for, or raise `max_suspend`".to_owned(),
+            }),
+        }
+    }
+
+    /// Expects that the relup has left no process suspended.
+    async fn expect_answers(&self, what: &'static str, transition: &Transition) -> Result<(), DriverError> {
+        let Some(from) = transition.old_version() else { return Ok(()) };
+        let relup = self.relup_between(what, from, &transition.to.version).await?;
+        let suspended = relup.map(|relup| relup.suspended()).unwrap_or_default();
+        let limit = self.settings.timeouts.answer;
+        let unfit = self.vm.unsuspendable(suspended.iter().map(String::as_str), limit).await;
+        let unfit = unfit.map_err(|error| from_link(what, error))?.unwrap_or_default();
+        let suspended: Vec<&str> =
+            unfit.iter().filter(|unfit| unfit.is_suspended()).map(|unfit| unfit.process.as_str()).collect();
+        if suspended.is_empty() {
+            return Ok(());
+        }
+        let reason = format!("processes were left suspended: {}", suspended.join("; "));
+        Err(DriverError::Failed { what, reason })
+    }
+
+    /// Logs which applications of the release do not run. Only the health checks judge that.
+    async fn log_missing_applications(&self, what: &'static str, version: &ReleaseVersion) {
+        match self.not_running(what, version).await {
+            Ok(missing) if missing.is_empty() => {}
+            Ok(missing) => {
+                let (app, missing) = (&self.settings.app, missing.join(", "));
+                tracing::warn!(%app, %version, missing, "some applications of the release do not run");
+            }
+            Err(error) => tracing::debug!(%error, "cannot find out which applications run"),
+        }
+    }
+
+    /// Applications of the release that do not run.
+    async fn not_running(
+        &self,
+        what: &'static str,
+        version: &ReleaseVersion,
+    ) -> Result<Vec<String>, DriverError> {
+        let facts = self.vm.facts().await.map_err(|error| from_link(what, error))?;
+        let expected = self.started_applications(what, version).await?;
+        Ok(expected.into_iter().filter(|name| !facts.running.contains(name)).collect())
+    }
+
+    /// The applications that must run as long as the release does: those that its boot script starts as permanent,
+    /// without those that another application includes.
+    async fn started_applications(
+        &self,
+        what: &'static str,
+        version: &ReleaseVersion,
+    ) -> Result<BTreeSet<String>, DriverError> {
+        let (layout, name, version) = (self.layout.clone(), self.settings.release.clone(), version.clone());
+        let read = blocking(what, move || permanent_applications(&layout, &name, &version)).await?;
+        read.map_err(|error| DriverError::Failed { what, reason: error.to_string() })
+    }
+}
+
+/// Whether the link has reported the limit, or OTP has given up on a `code_change`.
+fn is_stuck(answer: &str) -> bool {
+    answer.contains("{still_suspended,") || answer.contains("{timeout,{sys,change_code")
+}
+
+fn expect(
+    what: &'static str,
+    observed: &Observation,
+    from: &ReleaseVersion,
+    operation: &str,
+) -> Result<(), DriverError> {
+    let clean = matches!(observed.condition, Condition::Clean | Condition::Debris { .. });
+    if clean && observed.version() == Some(from) {
+        return Ok(());
+    }
+    Err(DriverError::Refused {
+        what,
+        reason: format!("{operation} starts from {from}, but {}", seen(observed)),
+        remedy: "repair the node, or make a new plan".to_owned(),
+    })
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RelError {
+    #[error("{0} is missing")]
+    Missing(PathBuf),
+    #[error("{path}: {error}")]
+    Unreadable { path: PathBuf, error: FormatError },
+}
+
+/// Reads them from the release's `.rel` file. Included applications are started by those that include them, and are
+/// never listed as running.
+fn permanent_applications(
+    layout: &Layout,
+    name: &ReleaseName,
+    version: &ReleaseVersion,
+) -> ReadResult<BTreeSet<String>, RelError> {
+    let path = layout.release(version).join(format!("{name}.rel"));
+    let Some(bytes) = read_optional(&path).at(&path)? else {
+        return Ok(Err(RelError::Missing(path)));
+    };
+    let rel = match Rel::parse(&bytes) {
+        Ok(rel) => rel,
+        Err(error) => return Ok(Err(RelError::Unreadable { path, error })),
+    };
+    let mut started: BTreeSet<String> = rel.permanent.iter().map(ToString::to_string).collect();
+    for application in &rel.applications {
+        let file = format!("{application}/ebin/{}.app", application.name);
+        let path = layout.tree(version).libraries().join(file);
+        let bytes = read_optional(&path).at(&path)?.unwrap_or_default();
+        for included in consult_one(&bytes).iter().flat_map(included) {
+            started.remove(&included);
+        }
+    }
+    Ok(Ok(started))
+}
+
+/// `{application, Name, [{included_applications, [Name]} | _]}`
+fn included(description: &Term) -> Vec<String> {
+    let parameters = description.as_tuple().and_then(|parts| parts.get(2)).and_then(Term::as_list);
+    let of = |pair: &Term| match pair.as_tuple() {
+        Some([key, names]) if key.as_atom() == Some("included_applications") => {
+            names.as_list().unwrap_or_default().iter().filter_map(Term::as_atom).map(str::to_owned).collect()
+        }
+        _ => Vec::new(),
+    };
+    parameters.unwrap_or_default().iter().flat_map(of).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn included_applications_are_no_applications_of_their_own() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(root.path(), root.path(), &"shop".parse().unwrap());
+        let write = |path: &str, content: &str| {
+            let path = root.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, content).unwrap();
+        };
+        write("lib/shop-1/ebin/shop.app", "{application,shop,[{included_applications,[part]}]}.");
+        write("lib/part-1/ebin/part.app", "{application,part,[]}.");
+        write("lib/once-1/ebin/once.app", "{application,once,[]}.");
+        let rel =
+            "{release,{\"shop\",\"1\"},{erts,\"13\"},[{shop,\"1\"},{part,\"1\",[]},{once,\"1\",load}]}.";
+        write("releases/1/shop.rel", rel);
+        let started =
+            permanent_applications(&layout, &"shop".parse().unwrap(), &"1".parse().unwrap()).unwrap();
+        assert_eq!(started.unwrap().into_iter().collect::<Vec<_>>(), ["shop"]);
+    }
+}

@@ -1,0 +1,111 @@
+//! `relupd launch` for an Erlang release. It runs the release's own start script, so that the app gets what its authors
+//! intended. Where the script would run the VM, `relupd erlexec` takes over.
+
+use super::arguments::VmArguments;
+use super::home::Home;
+use super::modules::LinkCode;
+use super::rehearsal::update_shared_files;
+use super::script::{ErlexecTask, Handover, StartScript};
+use super::{managed, slot};
+use crate::layout::{Layout, boot_stem, read_pointer};
+use relupd_core::ids::AppName;
+use relupd_host::driver::pointer::choose_version;
+use relupd_host::launcher::dumps;
+use relupd_host::launcher::environment::start_with_settings;
+use relupd_host::launcher::error::{LaunchError, io_error};
+use relupd_host::launcher::exec::{execute, set_default, set_defaults, there};
+use relupd_host::settings::files::SettingsFiles;
+use relupd_release::pointer::StartErl;
+use std::convert::Infallible;
+use std::path::Path;
+use std::process::Command;
+
+/// Becomes the app's VM. Returns only if that fails.
+pub fn launch(layout: &Layout, app: &AppName) -> Result<Infallible, LaunchError> {
+    slot::expect_current(&layout.slots(), app)?;
+    let trial = (layout.trial(), read_pointer(&layout.trial()));
+    let pointer = choose_version(app, [trial, (layout.start_erl(), layout.read_permanent())])?;
+    start_with_settings(app, &SettingsFiles::new(layout.root(), layout.run()), &pointer.release)?;
+    slot::start_with_own_port()?;
+    let home = Home::find(layout.root(), app)?;
+    if !layout.tree(&pointer.release).is_whole(layout) {
+        return launch_without_script(layout, &pointer, &home);
+    }
+    update_shared_files(layout, &pointer.release, &home)?;
+    match StartScript::find(layout, &pointer.release)? {
+        Some(script) => {
+            let handover = Handover::new(layout, &pointer, &home, ErlexecTask::Boot)?;
+            Err(execute(&mut script.command(&home, &handover)?))
+        }
+        None => launch_without_script(layout, &pointer, &home),
+    }
+}
+
+/// Runs `erlexec` directly, for a release without a script that relupd knows. Releases of format 1 have none
+/// either: their script would start another version and write below the root. They also run there, not in `home`.
+fn launch_without_script(
+    layout: &Layout,
+    pointer: &StartErl,
+    home: &Home,
+) -> Result<Infallible, LaunchError> {
+    let link = LinkCode::prepare();
+    let mut link = link.map_err(|source| io_error("prepare", Path::new("the link's modules"), source))?;
+    let is_whole = layout.tree(&pointer.release).is_whole(layout);
+    let directory = if is_whole { home.directory() } else { layout.root() };
+    let mut command = direct_command(layout, pointer, directory, &mut link)?;
+    dumps::direct(&mut command, &home.private());
+    if is_whole {
+        command.current_dir(home.directory()).env("HOME", home.variable());
+    }
+    let _inherited = slot::open_socket(&layout.slots())?;
+    Err(execute(&mut command))
+}
+
+fn direct_command(
+    layout: &Layout,
+    pointer: &StartErl,
+    home: &Path,
+    link: &mut LinkCode,
+) -> Result<Command, LaunchError> {
+    let there = |path| there(&pointer.release, path);
+    let tree = layout.tree(&pointer.release);
+    let release = tree.release(&pointer.release);
+    let binaries = there(tree.runtime(&pointer.erts).join("bin"))?;
+    let boot = boot_stem(&release);
+    there(boot.with_added_extension("boot"))?;
+    let config = release.join("sys");
+    there(config.with_added_extension("config"))?;
+    let vm_args = release.join("vm.args");
+
+    let mut command = Command::new(there(binaries.join("erlexec"))?);
+    command.env("ROOTDIR", tree.root()).env("BINDIR", &binaries).env("EMU", "beam").env("PROGNAME", "relupd");
+    set_default(&mut command, "HOME", home);
+    set_defaults(&mut command);
+    // mix's start script sets these, and Elixir's configuration providers read them.
+    command
+        .env("RELEASE_ROOT", tree.root())
+        .env("RELEASE_VSN", pointer.release.as_str())
+        .env("RELEASE_SYS_CONFIG", &config)
+        .env("RELEASE_VM_ARGS", &vm_args)
+        .env("RELEASE_MODE", "embedded");
+    // The release handler looks for RELEASES there, whatever the environment says.
+    match tree.is_whole(layout) {
+        true => command.env("RELDIR", layout.releases()),
+        false => command.env_remove("RELDIR"),
+    };
+    command.args(["-noshell", "-noinput", "+Bd", "-mode", "embedded"]);
+    command.arg("-boot").arg(boot).arg("-config").arg(config);
+    // Boot scripts by relx and mix name the library directory by these variables.
+    for variable in ["ERTS_LIB_DIR", "RELEASE_LIB"] {
+        command.args(["-boot_var", variable]).arg(tree.libraries());
+    }
+    let flags = if vm_args.exists() { vec!["-args_file".into(), vm_args.into()] } else { Vec::new() };
+    let own = managed::take_over(
+        VmArguments { flags, extra: Vec::new() },
+        &mut command,
+        &layout.peer_list(),
+        link,
+    )?;
+    command.args(link.arguments(&layout.socket(slot::own()))).args(own.into_vec());
+    Ok(command)
+}

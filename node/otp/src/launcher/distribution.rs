@@ -1,0 +1,261 @@
+//! The name and the cookie of a VM, and who can reach it. The app's settings come before the release's own. If only
+//! the start script makes the VM distributed, it is reachable on this host alone unless somebody names an address:
+//! older relupds started such a VM without distribution, and an upgrade of relupd must not open a port.
+
+use super::arguments::{self, VmArguments};
+use super::script::{NodeName, TEMPORARY_NAME};
+use relupd_core::slots::Slot;
+use std::env;
+use std::ffi::{OsStr, OsString};
+use std::io::{Read as _, Write as _};
+use std::net::{Ipv4Addr, TcpStream};
+use std::time::Duration;
+
+const NAMES: [&str; 2] = ["-name", "-sname"];
+const COOKIE: &str = "-setcookie";
+pub(crate) const INTERFACE: &str = "inet_dist_use_interface";
+pub(crate) const LOOPBACK: &str = "{127,0,0,1}";
+
+/// Everything that decides how a VM can be reached.
+pub(super) struct DistributionSettings<'a> {
+    /// The arguments that the script gives, before files are expanded.
+    pub(super) given: &'a [OsString],
+    /// The arguments from ERL_FLAGS and similar variables, which `erlexec` adds.
+    pub(super) of_variables: &'a [OsString],
+    /// From the app's settings.
+    pub(super) node: Option<&'a NodeName>,
+    pub(super) cookie: Option<&'a str>,
+    /// The content of the configuration that the VM boots with.
+    pub(super) configuration: &'a [u8],
+    pub(super) slot: Slot,
+}
+
+/// PURE. Corrects the arguments, and returns whether the VM is reachable on this host alone. If only the script names
+/// the VM and the name is taken, the VM gets no name, as it did with older relupds.
+pub(super) fn set_distribution(
+    arguments: &mut VmArguments,
+    settings: &DistributionSettings<'_>,
+    is_taken: impl FnOnce(&str) -> bool,
+) -> bool {
+    let named = |of: &[OsString]| NAMES.iter().any(|flag| arguments::value(of, flag).is_some());
+    let by_script =
+        named(settings.given) && NAMES.iter().all(|flag| !is_in_files(arguments, settings.given, flag));
+    prefer_arguments_files(arguments, settings.given);
+    if named(settings.of_variables) {
+        NAMES.iter().for_each(|flag| arguments.remove(flag));
+    } else if let Some(node) = settings.node {
+        let own = match node {
+            NodeName::Named(flag, name) => Some((flag, name)),
+            NodeName::None => None,
+        };
+        let others = NAMES.iter().filter(|other| own.is_none_or(|(flag, _)| flag != *other));
+        others.for_each(|flag| arguments.remove(flag));
+        if let Some((flag, name)) = own {
+            arguments.set(flag, name);
+        }
+    }
+    if NAMES.iter().any(|flag| arguments.value(flag) == Some(OsStr::new(TEMPORARY_NAME))) {
+        NAMES.iter().for_each(|flag| arguments.remove(flag));
+    }
+    if arguments::value(settings.of_variables, COOKIE).is_some() {
+        arguments.remove(COOKIE);
+    } else if let Some(cookie) = settings.cookie {
+        arguments.set(COOKIE, cookie);
+    }
+    let name =
+        NAMES.iter().find_map(|flag| arguments.value(flag)).map(|name| name.to_string_lossy().into_owned());
+    let Some(name) = name.filter(|_| by_script && !names_address(arguments, settings)) else { return false };
+    // No other host knows the name, so each life can have its own.
+    let name = settings.slot.node_name(&name);
+    let is_local = !is_taken(&name);
+    if is_local {
+        if let Some(flag) = NAMES.iter().find(|flag| arguments.value(flag).is_some()) {
+            arguments.set(flag, &name);
+        }
+        arguments.flags.extend(["-kernel", INTERFACE, LOOPBACK].map(OsString::from));
+    } else {
+        NAMES.iter().for_each(|flag| arguments.remove(flag));
+    }
+    is_local
+}
+
+/// Whether a flag stands in a file of arguments, not only in what the script gives.
+fn is_in_files(arguments: &VmArguments, given: &[OsString], flag: &str) -> bool {
+    arguments.count(flag) > given.iter().filter(|argument| *argument == flag).count()
+}
+
+/// A name or a cookie in the release's own `vm.args` replaces the one that the script gives to every release. OTP
+/// accepts only one of each.
+fn prefer_arguments_files(arguments: &mut VmArguments, given: &[OsString]) {
+    if NAMES.iter().any(|flag| is_in_files(arguments, given, flag)) {
+        let of_script = NAMES.iter().filter(|flag| arguments::value(given, flag).is_some());
+        of_script.for_each(|flag| arguments.remove_first(flag));
+    }
+    if is_in_files(arguments, given, COOKIE) && arguments::value(given, COOKIE).is_some() {
+        arguments.remove_first(COOKIE);
+    }
+}
+
+fn names_address(arguments: &VmArguments, settings: &DistributionSettings<'_>) -> bool {
+    let says_interface = |of: &[OsString]| of.iter().any(|argument| argument == INTERFACE);
+    let configured = settings.configuration.windows(INTERFACE.len()).any(|part| part == INTERFACE.as_bytes());
+    let host = arguments.value("-name").and_then(OsStr::to_str).and_then(|name| name.split_once('@'));
+    let elsewhere = host.is_some_and(|(_, host)| host != "localhost" && !host.starts_with("127."));
+    configured || elsewhere || says_interface(&arguments.flags) || says_interface(settings.of_variables)
+}
+
+const PORT: &str = "ERL_EPMD_PORT";
+const ADDRESS: &str = "ERL_EPMD_ADDRESS";
+const USUAL_PORT: u16 = 4369;
+const OWN_PORT: u16 = 14369;
+const EPMD_TIMEOUT: Duration = Duration::from_secs(2);
+/// PORT_PLEASE2_REQ and the answer for a known name (erl_dist_protocol(3)).
+const ASK: u8 = 122;
+const ANSWER: [u8; 2] = [119, 0];
+
+/// Variables that give a VM which is reachable on this host alone its own epmd. The VM that starts epmd decides where
+/// it listens, and the usual one may have to serve the network. The app's own settings stay. If they only name a
+/// port, epmd still listens on this host alone, unless it is the usual port.
+pub(super) fn epmd_variables() -> Vec<(&'static str, String)> {
+    epmd_variables_for(env::var_os(ADDRESS).is_some(), port())
+}
+
+fn epmd_variables_for(has_address: bool, port: Option<u16>) -> Vec<(&'static str, String)> {
+    if has_address || port == Some(USUAL_PORT) {
+        return Vec::new();
+    }
+    let local = (ADDRESS, Ipv4Addr::LOCALHOST.to_string());
+    if port.is_some() { vec![local] } else { vec![local, (PORT, OWN_PORT.to_string())] }
+}
+
+fn port() -> Option<u16> {
+    env::var(PORT).ok()?.parse().ok()
+}
+
+/// Whether another VM on this host has this name; a VM with a taken name does not start. Without epmd no name is
+/// taken.
+pub(super) fn is_name_taken(node: &str) -> bool {
+    let name = node.split('@').next().unwrap_or_default();
+    let usual = if env::var_os(ADDRESS).is_some() { USUAL_PORT } else { OWN_PORT };
+    ask_epmd(name, port().unwrap_or(usual)).unwrap_or(false)
+}
+
+fn ask_epmd(name: &str, port: u16) -> std::io::Result<bool> {
+    let mut connection = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+    connection.set_read_timeout(Some(EPMD_TIMEOUT))?;
+    let length = u16::try_from(name.len() + 1).map_err(std::io::Error::other)?;
+    connection.write_all(&[&length.to_be_bytes()[..], &[ASK], name.as_bytes()].concat())?;
+    let mut answer = [0; 2];
+    connection.read_exact(&mut answer)?;
+    Ok(answer == ANSWER)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    struct Row {
+        script: &'static str,
+        /// The release's own file of arguments.
+        file: &'static str,
+        variables: &'static str,
+        node: Option<NodeName>,
+        cookie: Option<&'static str>,
+        configuration: &'static str,
+    }
+
+    const MIX: Row = Row {
+        script: "-sname greeter -setcookie drawn",
+        file: "",
+        variables: "",
+        node: None,
+        cookie: None,
+        configuration: "[]",
+    };
+
+    fn settled(row: &Row) -> String {
+        let words = |text: &str| arguments::words(text.as_bytes(), arguments::Comments::Text);
+        let given = words(row.script);
+        let mut all = VmArguments { flags: [given.clone(), words(row.file)].concat(), extra: Vec::new() };
+        let of_variables = words(row.variables);
+        let settings = DistributionSettings {
+            given: &given,
+            of_variables: &of_variables,
+            node: row.node.as_ref(),
+            cookie: row.cookie,
+            configuration: row.configuration.as_bytes(),
+            slot: Slot::A,
+        };
+        let is_local = set_distribution(&mut all, &settings, |name| name == "taken");
+        let said: Vec<_> = all.flags.iter().map(|flag| flag.to_str().unwrap()).collect();
+        assert_eq!(is_local, said.contains(&"{127,0,0,1}"));
+        said.join(" ").replace(" -kernel inet_dist_use_interface {127,0,0,1}", " LOCAL")
+    }
+
+    #[test]
+    fn a_name_and_a_cookie_in_the_settings_come_first() {
+        assert_eq!(settled(&MIX), "-sname greeter -setcookie drawn LOCAL");
+        let by_flags = Row { variables: "-name greeter@10.0.0.7 -setcookie x", ..MIX };
+        assert_eq!(settled(&by_flags), "");
+        let named = |flag: &str, name: &str| Some(NodeName::Named(flag.to_owned(), name.to_owned()));
+        let by_release_node = Row { node: named("-name", "greeter@10.0.0.7"), cookie: Some("x"), ..MIX };
+        assert_eq!(settled(&by_release_node), "-setcookie x -name greeter@10.0.0.7");
+        assert_eq!(settled(&Row { node: Some(NodeName::None), ..MIX }), "-setcookie drawn");
+        let in_file = Row { file: "-name greeter@10.0.0.7 -setcookie own", ..MIX };
+        assert_eq!(settled(&in_file), "-name greeter@10.0.0.7 -setcookie own");
+        let relx = Row { script: "", file: "-sname shop", ..MIX };
+        assert_eq!(settled(&relx), "-sname shop");
+        assert_eq!(settled(&Row { node: named("-sname", "other"), ..relx }), "-sname other");
+    }
+
+    #[test]
+    fn who_had_no_port_gets_none_to_the_network_unless_an_address_is_named() {
+        let local = |row: &Row| settled(row).ends_with("LOCAL");
+        assert!(local(&Row { script: "-name greeter@127.0.0.1", ..MIX }));
+        assert!(local(&Row { script: "-name greeter", ..MIX }));
+        assert_eq!(settled(&Row { script: "-noinput -sname taken", ..MIX }), "-noinput");
+        for named in [
+            Row { script: "-name greeter@web-1.example", ..MIX },
+            Row { file: "-kernel inet_dist_use_interface {0,0,0,0}", ..MIX },
+            Row { variables: "-kernel inet_dist_use_interface {0,0,0,0}", ..MIX },
+            Row { configuration: "[{kernel,[{inet_dist_use_interface,{10,0,0,7}}]}]", ..MIX },
+            Row { script: "", file: "-sname shop", ..MIX },
+            Row { script: "-noinput", ..MIX },
+        ] {
+            assert!(!local(&named), "{}", settled(&named));
+        }
+        assert_eq!(settled(&Row { script: "", file: "-sname relupd-lent@localhost", ..MIX }), "");
+    }
+
+    #[test]
+    fn a_port_alone_is_heard_on_this_host_only() {
+        let names = |has_address, port| {
+            epmd_variables_for(has_address, port).into_iter().map(|(name, _)| name).collect::<Vec<_>>()
+        };
+        assert_eq!(names(false, None), [ADDRESS, PORT]);
+        assert_eq!(names(false, Some(5000)), [ADDRESS]);
+        for settled in [(false, Some(USUAL_PORT)), (true, None), (true, Some(5000))] {
+            assert!(names(settled.0, settled.1).is_empty(), "{settled:?}");
+        }
+    }
+
+    #[test]
+    fn a_name_is_taken_where_the_port_mapper_knows_it() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let mapper = std::thread::spawn(move || {
+            for answer in [[119, 0], [119, 1]] {
+                let (mut asker, _) = listener.accept().unwrap();
+                let mut question = [0; 7];
+                asker.read_exact(&mut question).unwrap();
+                assert_eq!(&question, b"\x00\x05\x7ashop");
+                asker.write_all(&answer).unwrap();
+            }
+        });
+        assert!(ask_epmd("shop", port).unwrap());
+        assert!(!ask_epmd("shop", port).unwrap());
+        mapper.join().unwrap();
+        assert!(ask_epmd("shop", port).is_err(), "nobody listens any more");
+    }
+}

@@ -1,0 +1,168 @@
+//! `relupd erlexec`: runs in place of the `erlexec` that a release's start script would call, with everything that
+//! the script has prepared. It adds the link and the working directory, and replaces paths into the script's tree by
+//! paths into the release.
+
+use super::arguments::{self, VmArguments, of_variable};
+use super::distribution::{self, DistributionSettings, epmd_variables, is_name_taken};
+use super::modules::LinkCode;
+use super::render::{self, try_vm};
+use super::script::{ErlexecTask, HANDOVER, Handover, PROGRAM_VARIABLE, TEMPORARY_NAME};
+use super::{evaluate, identity, managed, slot};
+use relupd_host::launcher::dumps;
+use relupd_host::launcher::error::{LaunchError, io_error};
+use relupd_host::launcher::exec::execute;
+use relupd_host::service::slots::SlotsFile;
+use std::convert::Infallible;
+use std::env;
+use std::ffi::OsString;
+use std::io::{self};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::Path;
+use std::process::Command;
+
+/// Boot files of the helper VMs that scripts start on the way.
+const HELPER_BOOT_FILES: [&str; 3] = ["start_clean", "start_sasl", "no_dot_erlang"];
+
+/// Becomes the VM. Returns only if that fails, or after it has written or tried a configuration.
+pub fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError> {
+    let handed = env::var(HANDOVER).ok();
+    let handover: Option<Handover> = handed.and_then(|handed| serde_json::from_str(&handed).ok());
+    let Some(handover) = handover else {
+        let source = io::Error::other("start the app with `relupd launch APP`");
+        return Err(io_error("read", Path::new(HANDOVER), source));
+    };
+    let given: Vec<OsString> =
+        given.into_iter().map(|argument| with_real_paths(argument, &handover)).collect();
+    let binaries = with_real_paths(env::var_os("BINDIR").unwrap_or_default(), &handover);
+    let command = || {
+        let mut command = Command::new(Path::new(&binaries).join("erlexec"));
+        command.envs(env::vars_os().map(|(name, value)| (name, with_real_paths(value, &handover))));
+        command
+    };
+    let boot = arguments::value(&given, "-boot").map(Path::new).and_then(Path::file_name);
+    if boot.is_none_or(|boot| HELPER_BOOT_FILES.iter().any(|helper| boot == *helper)) {
+        return Err(execute(command().args(managed::for_helpers(&handover.task)).args(given)));
+    }
+    let command = || {
+        let mut command = command();
+        for own in [HANDOVER, PROGRAM_VARIABLE] {
+            command.env_remove(own);
+        }
+        command
+    };
+    match &handover.task {
+        ErlexecTask::Boot => {
+            let Err(error) = become_app(command(), &given, &handover);
+            Err(error)
+        }
+        ErlexecTask::Identify => {
+            let (all, _) = with_distribution(&given, &handover, |_| false)?;
+            identity::report(all, &handover.peer_list, &handover.home)
+        }
+        ErlexecTask::Evaluate { expressions } => {
+            evaluate::become_vm(given, command(), &handover, expressions)
+        }
+        ErlexecTask::Render { into } => render::write(&given, command(), into),
+        ErlexecTask::Rehearse => {
+            render::attempt(&given, command())?;
+            try_vm(given, command(), &handover.home)
+        }
+    }
+}
+
+/// The arguments with the VM's name and cookie, and whether the VM is reachable on this host alone.
+fn with_distribution(
+    given: &[OsString],
+    handover: &Handover,
+    is_taken: impl FnOnce(&str) -> bool,
+) -> Result<(VmArguments, bool), LaunchError> {
+    let mut read = |path: &Path| std::fs::read(path).map_err(|source| io_error("read", path, source));
+    let of_variables =
+        ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"].into_iter().flat_map(|name| of_variable(env::var_os(name)));
+    let of_variables: Vec<OsString> = of_variables.collect();
+    let configuration = match arguments::value(given, "-config") {
+        Some(path) => read(&arguments::file_of(path))?,
+        None => Vec::new(),
+    };
+    let mut all = VmArguments::expand(given.to_vec(), &mut read)?;
+    let settings = DistributionSettings {
+        given,
+        of_variables: &of_variables,
+        node: handover.node.as_ref(),
+        cookie: handover.cookie.as_deref(),
+        configuration: &configuration,
+        slot: slot::own(),
+    };
+    let is_local =
+        !managed::mode().is_closed() && distribution::set_distribution(&mut all, &settings, is_taken);
+    Ok((all, is_local))
+}
+
+fn become_app(
+    mut command: Command,
+    given: &[OsString],
+    handover: &Handover,
+) -> Result<Infallible, LaunchError> {
+    let (all, is_local) = with_distribution(given, handover, is_name_taken)?;
+    let resolver = handover.private.join(RESOLVER);
+    if is_local {
+        command.envs(epmd_variables());
+        std::fs::write(&resolver, resolver_for_this_host())
+            .map_err(|source| io_error("write", &resolver, source))?;
+    } else if resolver.exists() {
+        std::fs::remove_file(&resolver).map_err(|source| io_error("remove", &resolver, source))?;
+    }
+    command.env("RELDIR", &handover.releases).env(PRIVATE, &handover.private);
+    dumps::direct(&mut command, &handover.private);
+    command.env(SCRIPT_VARIABLES, own_variables(handover));
+    command.env("PWD", &handover.home).env_remove("OLDPWD");
+    if env::var("NAME").is_ok_and(|name| name == TEMPORARY_NAME) {
+        command.env_remove("NAME").env_remove("VMARGS_PATH");
+    }
+    let link = LinkCode::prepare();
+    let mut link = link.map_err(|source| io_error("prepare", Path::new("the link's modules"), source))?;
+    let all = managed::take_over(all, &mut command, &handover.peer_list, &mut link)?;
+    command.args(link.arguments(&handover.socket)).args(all.into_vec()).current_dir(&handover.home);
+    let run = handover.socket.parent().unwrap_or(Path::new("/"));
+    let _inherited = slot::open_socket(&SlotsFile::within(run))?;
+    Err(execute(&mut command))
+}
+
+/// Resolves this host's name to the loopback address, for those who connect to a VM that is reachable on this host
+/// alone.
+pub(super) const RESOLVER: &str = "inetrc";
+
+fn resolver_for_this_host() -> String {
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let short = host.split('.').next().unwrap_or_default();
+    format!("{{lookup,[file,native]}}.\n{{host,{{127,0,0,1}},[\"{host}\",\"{short}\"]}}.\n")
+}
+
+/// Names the directory for files that only the app may read.
+pub(super) const PRIVATE: &str = "RELUPD_PRIVATE";
+
+/// Lists the variables that the script has set. The script of a later version is started without them.
+pub(crate) const SCRIPT_VARIABLES: &str = "RELUPD_SET_BY_SCRIPT";
+
+fn own_variables(handover: &Handover) -> String {
+    let given = |name: &String| {
+        handover.given.contains(name) || [HANDOVER, PROGRAM_VARIABLE].contains(&name.as_str())
+    };
+    let names = env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
+    names.filter(|name| !given(name)).collect::<Vec<_>>().join(" ")
+}
+
+/// Replaces paths into the script's tree by paths into the release. Scripts may also have removed the leading slash.
+fn with_real_paths(text: OsString, handover: &Handover) -> OsString {
+    let [stand, tree] = [&handover.stand, &handover.tree]
+        .map(|path| path.strip_prefix("/").unwrap_or(path).as_os_str().as_bytes());
+    let mut rest = text.as_bytes();
+    let mut real = Vec::with_capacity(rest.len());
+    while let Some(at) = rest.windows(stand.len().max(1)).position(|part| part == stand) {
+        real.extend_from_slice(&rest[..at]);
+        real.extend_from_slice(tree);
+        rest = &rest[at + stand.len()..];
+    }
+    real.extend_from_slice(rest);
+    OsString::from_vec(real)
+}

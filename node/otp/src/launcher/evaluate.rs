@@ -1,0 +1,71 @@
+//! `relupd evaluate`: `bin/NAME eval` for a task of a relx release, as a Mix release has it. A new VM without a name loads
+//! the release's applications with their configuration, starts none of them, and evaluates the expressions.
+
+use super::arguments;
+use super::rehearsal::ScriptArgs;
+use super::render::{all_arguments, without_the_app};
+use super::script::{ErlexecTask, Handover};
+use crate::helper::clean_boot;
+use relupd_host::launcher::error::{LaunchError, io_error};
+use relupd_host::launcher::exec::execute;
+use std::ffi::OsString;
+use std::path::Path;
+use std::process::Command;
+
+/// Its arguments follow those of the start script: the word `evaluate`, the expressions and the code path.
+const EVALUATE: &str = r#"
+[_, Text | Path] = lists:dropwhile(fun(Word) -> Word =/= "evaluate" end, init:get_plain_arguments()),
+ok = io:setopts([{encoding, unicode}]),
+ok = code:add_pathsa(Path),
+[application:load(list_to_atom(filename:basename(File, ".app"))) || Ebin <- Path, File <- filelib:wildcard("*.app", Ebin)],
+Parsed = fun({error, {_, Module, Why}}) -> io:format("~ts~n", [Module:format_error(Why)]), halt(1);
+            ({ok, Result}) -> Result
+         end,
+Tokens = case erl_scan:string(Text) of {ok, Scanned, _} -> Scanned; {error, Error, _} -> Parsed({error, Error}) end,
+Expressions = Parsed(erl_parse:parse_exprs([Token || Token <- Tokens, element(1, Token) =/= dot] ++ [{dot, 1}])),
+Status = try erl_eval:exprs(Expressions, []) of {value, Value, _} -> io:format("~tp~n", [Value]), 0
+         catch Class:Reason:Stack -> io:format("~ts~n", [erl_error:format_exception(Class, Reason, Stack)]), 1
+         end,
+init:stop(Status)."#;
+
+/// Becomes the VM. Returns only if that fails.
+pub fn evaluate(EvaluateArgs { script, expressions }: &EvaluateArgs) -> Result<(), LaunchError> {
+    script.run(ErlexecTask::Evaluate { expressions: expressions.to_owned() })?;
+    Err(LaunchError::Task {
+        reason: format!("release {} has no start script that relupd knows", script.release),
+    })
+}
+
+/// Takes over at the end of the script. `given` are the arguments of `erlexec`, which `command` starts.
+pub(super) fn become_vm(
+    given: Vec<OsString>,
+    mut command: Command,
+    handover: &Handover,
+    expressions: &str,
+) -> Result<(), LaunchError> {
+    let release = arguments::value(&given, "-boot").map(Path::new).and_then(Path::parent);
+    let boot = release.and_then(clean_boot).ok_or_else(|| LaunchError::Task {
+        reason: format!("release {} has no start_clean.boot", handover.release),
+    })?;
+    let mut all = all_arguments(given, &mut command)?;
+    without_the_app(&mut all);
+    // The kernel would wait for other nodes, which a VM without a name cannot reach.
+    for parameter in ["sync_nodes_mandatory", "sync_nodes_optional"] {
+        command.args(["-kernel", parameter, "[]"]);
+    }
+    let libraries = handover.tree.join("lib");
+    let entries = std::fs::read_dir(&libraries).map_err(|source| io_error("read", &libraries, source))?;
+    let path = entries.flatten().map(|entry| entry.path().join("ebin")).filter(|ebin| ebin.is_dir());
+    command.env("PWD", &handover.home).env("ERL_CRASH_DUMP_SECONDS", "0").current_dir(&handover.home);
+    command.args(["-noshell", "-eval", EVALUATE, "-boot"]).arg(boot).args(all.into_vec());
+    Err(execute(command.args(["-extra", "evaluate", expressions]).args(path)))
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct EvaluateArgs {
+    #[command(flatten)]
+    pub script: ScriptArgs,
+    /// Erlang expressions
+    #[arg(last = true)]
+    pub expressions: String,
+}

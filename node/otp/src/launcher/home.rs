@@ -1,0 +1,113 @@
+//! The app's working directory, and its private files there.
+
+use crate::layout::Layout;
+use relupd_core::ids::AppName;
+use relupd_host::launcher::error::{LaunchError, io_error};
+use relupd_host::service::{STATE_DIRECTORIES, user};
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+/// For files that only the app may read, such as configurations with secrets.
+const PRIVATE: &str = ".release";
+
+/// Follows the version in the name of life b's directory there. Both lives may run the same version.
+pub(crate) const OF_SLOT_B: &str = "@b";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Home {
+    /// The app's working directory.
+    pub(crate) directory: PathBuf,
+    /// Holds the files that only the app may read, and those that its versions share.
+    pub(crate) data: PathBuf,
+}
+
+impl Home {
+    /// The directories of the current process, which is about to become the app.
+    pub(crate) fn find(root: &Path, app: &AppName) -> Result<Self, LaunchError> {
+        let here = std::env::current_dir().map_err(|source| io_error("find", Path::new("."), source))?;
+        let data = Path::new(STATE_DIRECTORIES).join(app.as_str());
+        // `relupctl app setup` makes this directory if systemd starts the app.
+        let is_unit = std::env::var_os("INVOCATION_ID").is_some() && data.is_dir();
+        let given = std::env::var_os("STATE_DIRECTORY").map(PathBuf::from);
+        Ok(Self::of(root, here, is_unit.then_some(data), given.as_deref()))
+    }
+
+    /// `data` is the state directory if systemd starts the app, and `given` the one that its unit names.
+    fn of(root: &Path, here: PathBuf, data: Option<PathBuf>, given: Option<&Path>) -> Self {
+        match data {
+            None => Self { directory: root.to_owned(), data: root.to_owned() },
+            Some(data) if given == Some(&data) => Self { directory: data.clone(), data },
+            Some(data) => Self { directory: here, data },
+        }
+    }
+
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    pub(crate) fn data(&self) -> &Path {
+        &self.data
+    }
+
+    pub(crate) fn private(&self) -> PathBuf {
+        self.data.join(PRIVATE)
+    }
+
+    /// Makes an empty directory that only the app can enter.
+    pub(crate) fn make_private(&self, name: &str) -> Result<PathBuf, LaunchError> {
+        let path = self.private().join(name);
+        let made = match fs::remove_dir_all(&path) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
+            Ok(()) | Err(_) => DirBuilder::new().recursive(true).mode(0o700).create(&path),
+        };
+        made.map_err(|source| io_error("make", &path, source))?;
+        Ok(path)
+    }
+
+    /// Deletes the completed configurations of versions that have left the host. What stays is tried again the next time.
+    pub(crate) fn forget_removed(&self, layout: &Layout) {
+        for entry in fs::read_dir(self.private()).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let version =
+                [".config", OF_SLOT_B].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(&name);
+            // relupd's other names here are words.
+            let is_version = version.contains(|c: char| c.is_ascii_digit()) && !version.starts_with('.');
+            if is_version && layout.releases().join(version).try_exists().is_ok_and(|is_placed| !is_placed) {
+                let _left = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));
+            }
+        }
+    }
+
+    /// The value of HOME. An explicit setting stays. The value that systemd takes from `/etc/passwd` does not count
+    /// as one.
+    pub(crate) fn variable(&self) -> OsString {
+        let home = std::env::var_os("HOME");
+        let keeps_its_own = self.directory != self.data;
+        match home {
+            Some(home) if keeps_its_own || Some(&home) != user::own_home().as_ref() => home,
+            Some(_) | None => self.directory.clone().into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_app_of_systemd_never_writes_in_its_release_root() {
+        let (root, data) = (Path::new("/opt/shop"), Path::new("/var/lib/relupd-app/shop"));
+        let home = |here: &str, is_unit: bool, given| {
+            let home = Home::of(root, here.into(), is_unit.then(|| data.to_owned()), given);
+            (home.directory, home.data)
+        };
+        let paths = |directory: &Path, data: &Path| (directory.to_owned(), data.to_owned());
+        assert_eq!(home("/opt/shop", false, None), paths(root, root));
+        assert_eq!(home("/", true, Some(data)), paths(data, data));
+        // Units that existed before relupd have their own working directory, often the root itself.
+        assert_eq!(home("/", true, None), paths(Path::new("/"), data));
+        assert_eq!(home("/opt/shop", true, None), paths(root, data));
+    }
+}

@@ -1,0 +1,20 @@
+//! The Erlang-specific code that runs as the app's user. See [`relupd_host::launcher`] for the boundary.
+
+pub(crate) mod arguments;
+pub mod ask;
+pub mod boot;
+mod by_link;
+pub(crate) mod distribution;
+pub mod erlexec;
+pub mod evaluate;
+mod home;
+pub mod identity;
+pub mod inspect;
+pub(crate) mod managed;
+mod modules;
+#[cfg(any(test, feature = "testing"))]
+pub mod proc;
+pub mod rehearsal;
+pub mod render;
+pub(crate) mod script;
+pub(super) mod slot;

@@ -1,0 +1,78 @@
+//! Runs a release's start script without booting the app, to find out what it would do.
+
+use super::home::Home;
+use super::script::{ErlexecTask, Handover, StartScript};
+use crate::layout::{Layout, START_ERL, read_pointer};
+use crate::writable;
+use relupd_core::ids::{AppName, ReleaseVersion};
+use relupd_host::files::PathError;
+use relupd_host::launcher::error::{LaunchError, io_error};
+use relupd_host::launcher::exec::execute;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// Has the release's start script hand this task to `relupd erlexec`. Returns if there is no script that relupd knows.
+pub(super) fn run_script(
+    layout: &Layout,
+    version: &ReleaseVersion,
+    home: &Home,
+    task: ErlexecTask,
+) -> Result<(), LaunchError> {
+    if !layout.tree(version).is_whole(layout) {
+        return Ok(());
+    }
+    let Some(script) = StartScript::find(layout, version)? else { return Ok(()) };
+    let path = layout.release(version).join(START_ERL);
+    let pointer = read_pointer(&path).map_err(|source| io_error("read", &path, source))?;
+    let pointer =
+        pointer.target().ok_or_else(|| LaunchError::Incomplete { version: version.to_string(), path })?;
+    let handover = Handover::new(layout, pointer, home, task)?;
+    Err(execute(&mut script.command(home, &handover)?))
+}
+
+impl ScriptArgs {
+    pub(super) fn layout(&self) -> Layout {
+        Layout::new(&self.root, &self.run_directory, &self.app)
+    }
+
+    pub(super) fn run(&self, task: ErlexecTask) -> Result<(), LaunchError> {
+        run_script(
+            &self.layout(),
+            &self.release,
+            &Home { directory: self.home.clone(), data: self.home.clone() },
+            task,
+        )
+    }
+}
+
+pub(crate) fn update_shared_files(
+    layout: &Layout,
+    version: &ReleaseVersion,
+    home: &Home,
+) -> Result<(), LaunchError> {
+    home.forget_removed(layout);
+    writable::update_shared(layout, version, home.data())
+        .map_err(|PathError { path, source }| io_error("update", &path, source))
+}
+
+/// A release whose start script is to run up to the point where it would start the VM.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ScriptArgs {
+    /// The app
+    pub app: AppName,
+    /// Its release root
+    pub root: PathBuf,
+    /// The directory for files that must not survive a reboot
+    pub run_directory: PathBuf,
+    /// The version of the release
+    pub release: ReleaseVersion,
+    /// The app's working directory
+    pub home: PathBuf,
+}
+
+impl ScriptArgs {
+    pub(crate) fn words(&self) -> [OsString; 5] {
+        let Self { app, root, run_directory, release, home } = self;
+        [app.as_str().into(), root.into(), run_directory.into(), release.as_str().into(), home.into()]
+    }
+}

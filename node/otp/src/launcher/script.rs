@@ -1,0 +1,256 @@
+//! A release's own start script, and what relupd hands through it to `relupd erlexec`.
+
+use super::home::{Home, OF_SLOT_B};
+use super::slot;
+use crate::layout::{Layout, script_tree};
+use relupd_core::ids::ReleaseVersion;
+use relupd_host::launcher::error::{LaunchError, io_error};
+use relupd_host::launcher::exec::{set_default, set_defaults};
+use relupd_release::pointer::StartErl;
+use serde::{Deserialize, Serialize};
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Holds the [`Handover`] to `relupd erlexec`.
+pub(super) const HANDOVER: &str = "RELUPD_HANDOVER";
+
+/// Tells the `erlexec` of the script's tree where relupd is.
+pub(super) const PROGRAM_VARIABLE: &str = "RELUPD_PROGRAM";
+
+/// Variables by which a site names its own files. Scripts overwrite them with the paths of completed copies.
+pub(crate) const SITE_FILES: [&str; 2] = ["RELX_CONFIG_PATH", "RELEASE_SYS_CONFIG"];
+
+/// The variable that keeps the value which the script was given.
+pub(crate) fn given_as(name: &str) -> String {
+    format!("RELUPD_GIVEN_{name}")
+}
+
+/// The start script of a release that has a directory of its own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StartScript {
+    path: PathBuf,
+    kind: ScriptKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ScriptKind {
+    /// Written by `mix release`.
+    Mix,
+    /// Written by relx.
+    Relx,
+    /// relx's script without commands: its arguments are the VM's.
+    Plain,
+}
+
+impl ScriptKind {
+    /// Recognizes a script by text that no other kind has. `None` if relupd does not know how to start it.
+    pub(crate) fn of(text: &str) -> Option<Self> {
+        if text.contains("RELEASE_COMMAND") {
+            Some(Self::Mix)
+        } else if text.contains("foreground)") && text.contains("RELX_CONFIG_PATH") {
+            Some(Self::Relx)
+        } else if text.contains("/erlexec\"") && !text.contains("foreground") {
+            Some(Self::Plain)
+        } else {
+            None
+        }
+    }
+
+    const fn arguments(self) -> &'static [&'static str] {
+        match self {
+            Self::Mix => &["start"],
+            Self::Relx => &["foreground"],
+            Self::Plain => &["-noshell", "-noinput", "+Bd"],
+        }
+    }
+}
+
+/// The task of `relupd erlexec` at the end of the script.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ErlexecTask {
+    /// Become the app.
+    Boot,
+    /// Write the configuration that the app would boot with.
+    Render { into: PathBuf },
+    /// Check whether the app would boot.
+    Rehearse,
+    /// Print the name that the VM would have.
+    Identify,
+    /// Evaluate these in a VM that does not start the app.
+    Evaluate { expressions: String },
+}
+
+/// Goes from `relupd launch` through the script to `relupd erlexec`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Handover {
+    pub(super) task: ErlexecTask,
+    /// The tree that the script sees, and the release's real one.
+    pub(super) stand: PathBuf,
+    pub(super) tree: PathBuf,
+    /// The directory where the release handler looks for RELEASES.
+    pub(super) releases: PathBuf,
+    pub(super) socket: PathBuf,
+    #[serde(default)]
+    #[serde(rename = "roster")]
+    pub(super) peer_list: PathBuf,
+    /// The app's working directory.
+    pub(super) home: PathBuf,
+    /// The directory for files that only the app may read.
+    pub(super) private: PathBuf,
+    /// The variables that the script was started with. It has set all others itself.
+    pub(super) given: Vec<String>,
+    /// Name and cookie from the app's settings, which come before the release's own.
+    pub(super) node: Option<NodeName>,
+    pub(super) cookie: Option<String>,
+    pub(super) release: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum NodeName {
+    None,
+    /// The flag, `-name` or `-sname`, and the name.
+    Named(String, String),
+}
+
+impl Handover {
+    pub(super) fn new(
+        layout: &Layout,
+        pointer: &StartErl,
+        home: &Home,
+        task: ErlexecTask,
+    ) -> Result<Self, LaunchError> {
+        // Scripts resolve their own path.
+        let real = |path: &Path| path.canonicalize().map_err(|source| io_error("find", path, source));
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let node = match (variable("RELEASE_DISTRIBUTION").as_deref(), variable("RELEASE_NODE")) {
+            (Some("none"), _) => Some(NodeName::None),
+            (kind, Some(node)) => Some(NodeName::Named(format!("-{}", kind.unwrap_or("sname")), node)),
+            (Some(_) | None, None) => None,
+        };
+        Ok(Self {
+            task,
+            stand: real(&script_tree(&layout.release(&pointer.release)))?,
+            tree: real(layout.tree(&pointer.release).root())?,
+            releases: layout.releases(),
+            socket: layout.socket(slot::own()),
+            peer_list: layout.peer_list(),
+            home: home.directory().to_owned(),
+            private: home.private(),
+            given: std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned()).collect(),
+            node,
+            cookie: variable("RELEASE_COOKIE").or_else(|| variable("RELX_COOKIE")),
+            release: pointer.release.to_string(),
+        })
+    }
+}
+
+impl StartScript {
+    /// Finds the release's script, if relupd knows how to start it.
+    pub(crate) fn find(layout: &Layout, version: &ReleaseVersion) -> Result<Option<Self>, LaunchError> {
+        let release = layout.release(version);
+        let entries = std::fs::read_dir(&release).map_err(|source| io_error("read", &release, source))?;
+        let scripts = script_tree(&release).join("bin");
+        for entry in entries {
+            let name = entry.map_err(|source| io_error("read", &release, source))?.file_name();
+            let name = Path::new(&name);
+            if name.extension().is_none_or(|extension| extension != "rel") {
+                continue;
+            }
+            let path = scripts.join(name.with_extension(""));
+            match std::fs::read(&path) {
+                Ok(text) => {
+                    let kind = ScriptKind::of(&String::from_utf8_lossy(&text));
+                    return Ok(kind.map(|kind| Self { path, kind }));
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(source) => return Err(io_error("read", &path, source)),
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn completes_configuration(&self) -> bool {
+        self.kind == ScriptKind::Relx
+    }
+
+    /// The command that runs the script as the app's user.
+    pub(super) fn command(&self, home: &Home, handover: &Handover) -> Result<Command, LaunchError> {
+        // Files of an earlier start are removed, but not those of the running VM.
+        let private = match handover.task {
+            ErlexecTask::Boot => {
+                home.make_private(&format!("{}{}", handover.release, slot::own().of(&["", OF_SLOT_B])))?
+            }
+            ErlexecTask::Render { .. } | ErlexecTask::Rehearse => home.make_private("render")?,
+            ErlexecTask::Identify => home.make_private("identify")?,
+            ErlexecTask::Evaluate { .. } => home.make_private("evaluate")?,
+        };
+        let relupd =
+            std::env::current_exe().map_err(|source| io_error("find", Path::new("relupd"), source))?;
+        let handed = serde_json::to_string(handover).expect("paths of a release are texts");
+        let mut command = Command::new(&self.path);
+        command.args(self.kind.arguments()).env(HANDOVER, handed).env(PROGRAM_VARIABLE, relupd);
+        command.env("HOME", home.variable());
+        command.envs(SITE_FILES.iter().filter_map(|name| Some((given_as(name), std::env::var_os(name)?))));
+        set_defaults(&mut command);
+        // Scripts write completed files there, because the app cannot write in its release.
+        set_default(&mut command, "RELEASE_TMP", &private);
+        set_default(&mut command, "RELX_OUT_FILE_PATH", &private);
+        if self.kind == ScriptKind::Relx {
+            self.add_temporary_name(handover, &private, &mut command)?;
+        }
+        if handover.task != ErlexecTask::Boot && self.kind == ScriptKind::Relx {
+            command.arg("--relx-disable-hooks");
+        }
+        Ok(command)
+    }
+
+    /// relx's script refuses a VM without a name. If the release has none, the script gets a temporary one, which
+    /// `relupd erlexec` removes again: relupd must not give a release a name, and with it an open port.
+    fn add_temporary_name(
+        &self,
+        handover: &Handover,
+        private: &Path,
+        command: &mut Command,
+    ) -> Result<(), LaunchError> {
+        let own = handover.tree.join("releases").join(&handover.release);
+        let lent = private.join("vm.args");
+        for suffix in ["", ".src"] {
+            let path = own.join(format!("vm.args{suffix}"));
+            let text = match std::fs::read(&path) {
+                Ok(text) => text,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                Err(source) => return Err(io_error("read", &path, source)),
+            };
+            let is_name = |line: &[u8]| line.starts_with(b"-name ") || line.starts_with(b"-sname ");
+            if text.split(|byte| *byte == b'\n').any(is_name) {
+                return Ok(());
+            }
+            let named = [&text[..], b"\n-sname ", TEMPORARY_NAME.as_bytes(), b"\n"].concat();
+            let path = private.join(format!("vm.args{suffix}"));
+            std::fs::write(&path, named).map_err(|source| io_error("write", &path, source))?;
+            command.env("VMARGS_PATH", OsString::from(&lent));
+        }
+        Ok(())
+    }
+}
+
+/// The name for VMs that have none.
+pub(super) const TEMPORARY_NAME: &str = "relupd-lent@localhost";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scripts_are_told_apart_by_what_they_say() {
+        assert_eq!(ScriptKind::of("export RELEASE_COMMAND\ncase start)"), Some(ScriptKind::Mix));
+        assert_eq!(
+            ScriptKind::of("RELX_CONFIG_PATH=x\n foreground) exec \"$BINDIR/erlexec\""),
+            Some(ScriptKind::Relx)
+        );
+        assert_eq!(ScriptKind::of("exec \"$BINDIR/erlexec\" \"$@\""), Some(ScriptKind::Plain));
+        assert_eq!(ScriptKind::of("exec \"$ROOT/releases/1/shop.sh\" \"$@\""), None);
+    }
+}

@@ -1,0 +1,263 @@
+//! Where everything of an app lies on this host, including the permanent pointer and the trial file, which say what to
+//! launch. `relupd launch` reads these without the daemon.
+//!
+//! ```text
+//! ROOT/versions/VSN/             a release in a directory of its own, as it was shipped ("whole")
+//! ROOT/releases/VSN/             what the release handler needs of it, made by relupd (`place/whole.rs`)
+//! ROOT/releases/RELEASES         the release handler's list of registered releases
+//! ROOT/current -> versions/VSN   the permanent pointer
+//! ```
+//!
+//! Releases of format 1 share `ROOT/lib` with each other and have their own files in `ROOT/releases/VSN`. Their
+//! permanent pointer is `ROOT/releases/start_erl.data`, which counts while there is no `current`.
+
+use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
+use relupd_core::slots::Slot;
+use relupd_host::driver::pointer;
+use relupd_host::service::slots::SlotsFile;
+use relupd_release::pointer::StartErl;
+use relupd_release::{ApplicationName, ApplicationVersion, ErtsVersion};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// In the daemon's run directory. There the users of apps reach the consoles of their own VMs.
+pub const CONSOLE_SOCKET: &str = "console.sock";
+
+/// The paths of one app on this host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Layout {
+    root: PathBuf,
+    run: PathBuf,
+}
+
+impl Layout {
+    /// An app with its release root at `root` and its own directory below `run_directory`.
+    #[must_use]
+    pub fn new(root: &Path, run_directory: &Path, app: &AppName) -> Self {
+        Self { root: root.to_owned(), run: run_directory.join(app.as_str()) }
+    }
+
+    pub(super) fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// The app's own directory for files that must not survive a reboot.
+    pub(super) fn run(&self) -> &Path {
+        &self.run
+    }
+
+    /// Where the VM of this life finds the link.
+    pub(super) fn socket(&self, slot: Slot) -> PathBuf {
+        self.run.join(slot.of(&["link.sock", "b.sock"]))
+    }
+
+    /// Where a VM sends its listening socket when the daemon asks for it.
+    pub(super) fn lending(&self) -> PathBuf {
+        self.run.join("lend.sock")
+    }
+
+    pub(super) fn slots(&self) -> SlotsFile {
+        SlotsFile::within(&self.run)
+    }
+
+    pub(super) fn trial(&self) -> PathBuf {
+        self.run.join("trial")
+    }
+
+    /// Holds releases that have a directory of their own.
+    pub(super) fn versions(&self) -> PathBuf {
+        self.root.join("versions")
+    }
+
+    pub(super) fn peer_list(&self) -> PathBuf {
+        self.versions().join(".roster")
+    }
+
+    /// The tree of a release that has a directory of its own.
+    pub(super) fn whole(&self, version: &ReleaseVersion) -> ReleaseTree {
+        ReleaseTree { root: self.versions().join(version.as_str()) }
+    }
+
+    /// The tree that releases of format 1 share.
+    pub(super) fn shared(&self) -> ReleaseTree {
+        ReleaseTree { root: self.root.clone() }
+    }
+
+    /// The tree that a placed release lies in, even if part of it has been removed.
+    pub(super) fn tree(&self, version: &ReleaseVersion) -> ReleaseTree {
+        let whole = self.whole(version);
+        let is_whole = whole.root.is_dir() || script_tree(&self.release(version)).is_dir();
+        if is_whole { whole } else { self.shared() }
+    }
+
+    pub(super) fn releases(&self) -> PathBuf {
+        self.root.join("releases")
+    }
+
+    /// The directory where the release handler looks for a release.
+    pub(super) fn release(&self, version: &ReleaseVersion) -> PathBuf {
+        self.releases().join(version.as_str())
+    }
+
+    /// The release handler's file RELEASES.
+    pub(super) fn releases_file(&self) -> PathBuf {
+        self.releases().join("RELEASES")
+    }
+
+    /// Links to the permanent release, if that has a directory of its own.
+    pub(super) fn current(&self) -> PathBuf {
+        self.root.join("current")
+    }
+
+    /// Names the permanent release if there is no `current`.
+    pub(super) fn start_erl(&self) -> PathBuf {
+        self.releases().join(START_ERL)
+    }
+
+    pub(super) fn read_permanent(&self) -> io::Result<PointerFile> {
+        // The root may have had a `current` of somebody else before.
+        let target = match std::fs::read_link(self.current()) {
+            Ok(target) if target.parent() == Some(Path::new("versions")) => target,
+            Ok(_) => return read_pointer(&self.start_erl()),
+            Err(error) if [io::ErrorKind::NotFound, io::ErrorKind::InvalidInput].contains(&error.kind()) => {
+                return read_pointer(&self.start_erl());
+            }
+            Err(error) => return Err(error),
+        };
+        let torn = || PointerFile::Torn { reason: format!("current leads to {}", target.display()) };
+        let version = target.file_name().and_then(|name| name.to_str()).and_then(|name| name.parse().ok());
+        let Some(version) = version else { return Ok(torn()) };
+        match read_pointer(&self.release(&version).join(START_ERL))? {
+            PointerFile::Points(pointer) if pointer.release == version => Ok(PointerFile::Points(pointer)),
+            PointerFile::Points(_) | PointerFile::Absent | PointerFile::Torn { .. } => Ok(torn()),
+        }
+    }
+
+    pub(super) fn script(&self, name: &ReleaseName) -> PathBuf {
+        self.root.join("bin").join(name.as_str())
+    }
+
+    pub(super) fn script_of(&self, name: &ReleaseName, version: &ReleaseVersion) -> PathBuf {
+        self.root.join("bin").join(format!("{name}-{version}"))
+    }
+
+    /// The boot script of a version, without its extension, as `init` takes it.
+    pub(super) fn boot(&self, version: &ReleaseVersion) -> PathBuf {
+        boot_stem(&self.release(version))
+    }
+
+    /// The configuration as it was shipped. The completed one may have taken its place.
+    pub(super) fn shipped_config(&self, version: &ReleaseVersion) -> PathBuf {
+        let own = self.tree(version).release(version);
+        let kept = own.join(SHIPPED);
+        if kept.exists() { kept } else { own.join("sys.config") }
+    }
+
+    pub(super) fn config(&self, version: &ReleaseVersion) -> PathBuf {
+        self.release(version).join("sys")
+    }
+}
+
+/// The directory that holds `lib` and the runtime systems of a release.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ReleaseTree {
+    root: PathBuf,
+}
+
+impl ReleaseTree {
+    pub(super) fn root(&self) -> &Path {
+        &self.root
+    }
+
+    pub(super) fn libraries(&self) -> PathBuf {
+        self.root.join("lib")
+    }
+
+    pub(super) fn ebin(&self, application: &ApplicationName, version: &ApplicationVersion) -> PathBuf {
+        self.libraries().join(format!("{application}-{version}")).join("ebin")
+    }
+
+    /// A release's own directory, as it was shipped.
+    pub(super) fn release(&self, version: &ReleaseVersion) -> PathBuf {
+        self.root.join("releases").join(version.as_str())
+    }
+
+    pub(super) fn runtime(&self, erts: &ErtsVersion) -> PathBuf {
+        self.root.join(format!("erts-{erts}"))
+    }
+
+    /// Whether it belongs to one release alone.
+    pub(super) fn is_whole(&self, layout: &Layout) -> bool {
+        self.root != layout.root
+    }
+}
+
+/// The shipped configuration of a release of format 1, in the release's own directory.
+pub(super) const SHIPPED: &str = ".relupd-shipped-sys.config";
+
+/// Names the runtime system of a release, in the release's own directory.
+pub(super) const START_ERL: &str = "start_erl.data";
+
+/// The tree that a release's start script sees, within the release handler's directory for the release.
+pub(super) fn script_tree(release: &Path) -> PathBuf {
+    release.join("stand")
+}
+
+/// `start.boot` without its extension, as relx and mix write it. Distillery and OTP name it after the release, like
+/// the `.rel` file beside it. If there is neither, returns the path of `start`.
+pub(super) fn boot_stem(release: &Path) -> PathBuf {
+    let start = release.join("start");
+    if start.with_added_extension("boot").exists() {
+        return start;
+    }
+    let entries = std::fs::read_dir(release).into_iter().flatten().flatten();
+    let named = entries.map(|entry| entry.path()).find(|path| {
+        let stem = path.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default();
+        let of_otp = ["start_clean", "start_sasl", "no_dot_erlang"].contains(&stem.as_str());
+        !of_otp && path.extension().is_some_and(|end| end == "boot") && path.with_extension("rel").exists()
+    });
+    named.map_or(start, |path| path.with_extension(""))
+}
+
+pub(super) type PointerFile = pointer::PointerFile<StartErl>;
+
+pub(super) fn read_pointer(path: &Path) -> io::Result<PointerFile> {
+    PointerFile::read(path, StartErl::parse)
+}
+
+/// The second line of `bin/NAME` if relupd has written it.
+pub(super) const SCRIPT_IS_OURS: &str =
+    "# Written by relupd: asks the start script of the version that runs.";
+
+/// Trees that are being placed. Others cannot read them, because their secrets are not protected yet.
+pub(crate) const INCOMING: &str = ".coming";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_sys::durable;
+
+    #[test]
+    fn a_boot_file_named_after_the_release_is_found() {
+        let release = tempfile::tempdir().unwrap();
+        let touch = |name: &str| std::fs::write(release.path().join(name), "").unwrap();
+        for name in ["start_clean.boot", "start_clean.rel", "shop-1.2.boot", "shop-1.2.rel", "other.boot"] {
+            touch(name);
+        }
+        // `with_extension` removes only what follows the last dot.
+        assert_eq!(boot_stem(release.path()), release.path().join("shop-1.2"));
+        touch("start.boot");
+        assert_eq!(boot_stem(release.path()), release.path().join("start"));
+    }
+
+    #[test]
+    fn a_torn_pointer_is_told_apart_from_an_absent_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("start_erl.data");
+        assert_eq!(read_pointer(&path).unwrap(), PointerFile::Absent);
+        for torn in ["", "13.1.5", "13.1.5 0.2.0 more", "13.1.5 ../../etc"] {
+            durable::replace(&path, torn.as_bytes(), 0o644).unwrap();
+            assert!(matches!(read_pointer(&path).unwrap(), PointerFile::Torn { .. }), "{torn:?}");
+        }
+    }
+}

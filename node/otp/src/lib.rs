@@ -1,0 +1,30 @@
+//! Everything that knows Erlang/OTP.
+
+pub mod app_vm;
+pub mod audit;
+mod commit;
+mod configuration;
+mod console;
+mod disk;
+pub mod driver;
+mod gather;
+pub mod helper;
+mod host_checks;
+mod install;
+pub mod launcher;
+pub mod layout;
+pub mod link;
+mod observe;
+pub mod overlap;
+pub mod peer_list;
+mod place;
+mod preflight;
+mod process;
+mod relup_checks;
+mod roll_back;
+pub mod settings;
+#[cfg(any(test, feature = "testing"))]
+pub mod simulated;
+pub mod start_files;
+mod vm;
+mod writable;

@@ -1,0 +1,81 @@
+//! The state that the link shares with its sockets: which VMs are connected, and their pending requests.
+
+use relupd_core::driver::Liveness;
+use relupd_core::ids::BootNonce;
+use relupd_core::slots::Slot;
+use relupd_release::terms::Term;
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot, watch};
+
+/// Why a request over the link has no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum LinkError {
+    #[error("no VM is connected to the link")]
+    Absent,
+    /// It is unknown whether the VM has done what was requested.
+    #[error("the connection to the VM ended before it answered")]
+    Gone,
+    /// The VM may still be working on it.
+    #[error("the VM did not answer within {0:?}")]
+    TimedOut(Duration),
+    /// The VM could not do it.
+    #[error("the VM answered: {0}")]
+    Failed(String),
+    #[error("the VM's answer to {request} has an unexpected shape: {answer}")]
+    Malformed { request: &'static str, answer: String },
+    #[error("cannot listen on {path}")]
+    Listen {
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+}
+
+pub(crate) struct Request {
+    pub(crate) term: Term,
+    pub(crate) answer: oneshot::Sender<Result<Term, LinkError>>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Connection {
+    pub boot_nonce: BootNonce,
+    pub requests: mpsc::Sender<Request>,
+}
+
+/// The VMs of both lives.
+#[derive(Debug)]
+pub(crate) struct Vms {
+    pub(super) current: Slot,
+    pub(super) each: [(Option<Connection>, Liveness); 2],
+}
+
+/// Holds the [`Vms`], and publishes the liveness of the current one with each change of them.
+#[derive(Clone, Debug)]
+pub(crate) struct Switchboard {
+    pub(crate) vms: watch::Sender<Vms>,
+    pub(super) liveness: watch::Sender<Liveness>,
+}
+
+impl Switchboard {
+    pub(super) fn change(&self, change: impl FnOnce(&mut Vms)) {
+        self.vms.send_modify(|vms| {
+            change(vms);
+            let (_, now) = vms.current.of(&vms.each);
+            self.liveness.send_if_modified(|known| std::mem::replace(known, now.clone()) != *now);
+        });
+    }
+}
+
+impl std::fmt::Debug for Connection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Connection").field("boot_nonce", &self.boot_nonce).finish_non_exhaustive()
+    }
+}
+
+/// The name of a request, without its arguments.
+pub(crate) fn name_of(request: &Term) -> String {
+    let tag = request.as_atom().or_else(|| request.as_tuple()?.first()?.as_atom());
+    tag.unwrap_or("something").to_owned()
+}

@@ -1,0 +1,156 @@
+//! The daemon's end of the link: a Unix socket that the app's VM connects to. The newest connection is the current
+//! one. When the kernel closes it, the daemon knows at once that the VM is gone. Each life of an app has its own socket.
+
+mod connections;
+mod socket;
+
+pub use connections::LinkError;
+use connections::{Connection, Request, Switchboard, Vms, name_of};
+use relupd_core::driver::Liveness;
+use relupd_core::ids::BootNonce;
+use relupd_core::slots::Slot;
+use relupd_host::redact::Redactor;
+use relupd_release::terms::Term;
+use relupd_sys::fail_point;
+use socket::{Acceptor, bind};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+const END_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Sends requests to the VM of the current life. Cheap to clone. The sockets close when the last clone is dropped.
+#[derive(Clone, Debug)]
+pub struct Link {
+    board: Switchboard,
+    /// Another life than the current one to talk to.
+    pinned: Option<Slot>,
+    uid: Arc<AtomicU32>,
+    pub(super) redactor: Redactor,
+    _open: Arc<DropGuard>,
+}
+
+impl Link {
+    /// Listens for the VMs of an app that runs as `uid`. Only relupd may write to the directory: anybody who
+    /// can put a socket there speaks for the daemon.
+    pub fn listen(sockets: &[(Slot, PathBuf)], uid: u32) -> Result<Self, LinkError> {
+        let vms = Vms { current: Slot::A, each: Slot::BOTH.map(|_| (None, Liveness::Unknown)) };
+        let board =
+            Switchboard { vms: watch::Sender::new(vms), liveness: watch::Sender::new(Liveness::Unknown) };
+        let closed = CancellationToken::new();
+        let _open = Arc::new(closed.clone().drop_guard());
+        let uid = Arc::new(AtomicU32::new(uid));
+        for (slot, path) in sockets {
+            let listener = bind(path).map_err(|source| LinkError::Listen { path: path.clone(), source })?;
+            let acceptor = Acceptor {
+                slot: *slot,
+                uid: Arc::clone(&uid),
+                board: board.clone(),
+                refused: watch::Sender::new(None),
+                closed: closed.clone(),
+            };
+            tokio::spawn(closed.clone().run_until_cancelled_owned(acceptor.accept(listener)));
+        }
+        Ok(Self { board, pinned: None, uid, redactor: Redactor::default(), _open })
+    }
+
+    /// This life is the current one from now on.
+    pub(super) fn follow(&self, slot: Slot) {
+        if self.board.vms.borrow().current != slot {
+            self.board.change(|vms| vms.current = slot);
+        }
+    }
+
+    /// A clone that talks to this life, whichever is current.
+    pub(super) fn of(&self, slot: Slot) -> Self {
+        Self { pinned: Some(slot), ..self.clone() }
+    }
+
+    pub(super) fn slot(&self) -> Slot {
+        self.pinned.unwrap_or_else(|| self.board.vms.borrow().current)
+    }
+
+    fn connection<'v>(&self, vms: &'v Vms) -> Option<&'v Connection> {
+        self.pinned.unwrap_or(vms.current).of(&vms.each).0.as_ref()
+    }
+
+    /// A clone that does not keep the socket open.
+    pub(super) fn borrowed(&self) -> Self {
+        Self { _open: Arc::new(CancellationToken::new().drop_guard()), ..self.clone() }
+    }
+
+    /// From now on accepts the VM of an app that runs as this user.
+    pub(super) fn admit(&self, uid: u32) {
+        self.uid.store(uid, Ordering::Relaxed);
+    }
+
+    pub(super) fn uid(&self) -> u32 {
+        self.uid.load(Ordering::Relaxed)
+    }
+
+    /// Reports each change of the current life's liveness.
+    #[must_use]
+    pub fn liveness(&self) -> watch::Receiver<Liveness> {
+        self.board.liveness.subscribe()
+    }
+
+    /// The boot nonce of the connected VM.
+    #[must_use]
+    pub fn boot_nonce(&self) -> Option<BootNonce> {
+        self.connection(&self.board.vms.borrow()).map(|connection| connection.boot_nonce.clone())
+    }
+
+    /// The service manager says that there is no process, so an unknown VM is down.
+    pub fn no_process(&self) {
+        let slot = self.slot();
+        self.board.change(|vms| {
+            if let (_, liveness @ Liveness::Unknown) = &mut vms.each[slot as usize] {
+                *liveness = Liveness::Down;
+            }
+        });
+    }
+
+    /// Call this when the process is gone: the link's end of file is on its way. It does no harm if that comes late.
+    pub(super) async fn disconnected(&self) {
+        let mut vms = self.board.vms.subscribe();
+        let _late = timeout(END_TIMEOUT, vms.wait_for(|vms| self.connection(vms).is_none())).await.map(drop);
+    }
+
+    /// Waits until a VM with another boot nonce than `before` is connected.
+    pub async fn connected(
+        &self,
+        before: Option<&BootNonce>,
+        limit: Duration,
+    ) -> Result<BootNonce, LinkError> {
+        let mut vms = self.board.vms.subscribe();
+        let another = vms.wait_for(|vms| self.connection(vms).is_some_and(|c| Some(&c.boot_nonce) != before));
+        match timeout(limit, another).await {
+            Ok(Ok(vms)) => self.connection(&vms).map(|c| c.boot_nonce.clone()).ok_or(LinkError::Absent),
+            Ok(Err(_)) => Err(LinkError::Absent),
+            Err(_) => Err(LinkError::TimedOut(limit)),
+        }
+    }
+
+    /// Sends a request to the connected VM and waits for the answer.
+    pub(super) async fn request(&self, term: Term, limit: Duration) -> Result<Term, LinkError> {
+        let name = name_of(&term);
+        fail_point::step("ask", &name).await;
+        let connection = self.connection(&self.board.vms.borrow()).cloned().ok_or(LinkError::Absent)?;
+        let (answer, answered) = oneshot::channel();
+        let asked = async {
+            connection.requests.send(Request { term, answer }).await.map_err(|_| LinkError::Gone)?;
+            answered.await.map_err(|_| LinkError::Gone)?
+        };
+        let answer = timeout(limit, asked).await.map_err(|_| LinkError::TimedOut(limit))?;
+        fail_point::step("answered", &name).await;
+        // A crash reason may hold the whole state of a process.
+        answer.map_err(|error| match error {
+            LinkError::Failed(reason) => LinkError::Failed(self.redactor.mask(&reason)),
+            error => error,
+        })
+    }
+}

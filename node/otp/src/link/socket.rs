@@ -1,0 +1,285 @@
+//! The link's socket: accepts the app's VM, and carries requests and answers in frames.
+
+use super::connections::{Connection, LinkError, Request, Switchboard, name_of};
+use crate::vm::answers::{Facts, as_text, tagged};
+use bytes::Bytes;
+use futures::{SinkExt, StreamExt};
+use relupd_core::driver::Liveness;
+use relupd_core::slots::Slot;
+use relupd_release::terms::{Term, external};
+use relupd_sys::fail_point;
+use std::collections::HashMap;
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::timeout;
+use tokio_util::codec::{Framed, LengthDelimitedCodec};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info, warn};
+
+const PROTOCOL: u64 = 1;
+/// The largest answer holds the digests of all modules of a big app, some 100 bytes each.
+const MAX_FRAME: usize = 8 << 20;
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A `sockaddr_un` holds 108 bytes, including the terminating zero.
+const MAX_SOCKET_PATH: usize = 107;
+
+pub(super) fn bind(path: &Path) -> io::Result<UnixListener> {
+    if path.as_os_str().len() > MAX_SOCKET_PATH {
+        let reason =
+            format!("the path is longer than {MAX_SOCKET_PATH} bytes; choose a shorter run directory");
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
+    }
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Ok(()) | Err(_) => {}
+    }
+    let listener = UnixListener::bind(path)?;
+    // The directory's permissions decide who can reach the socket. SO_PEERCRED decides who is accepted.
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))?;
+    Ok(listener)
+}
+
+#[derive(Clone)]
+pub(super) struct Acceptor {
+    pub(super) slot: Slot,
+    pub(super) uid: Arc<AtomicU32>,
+    pub(super) board: Switchboard,
+    /// Why the last connection was refused.
+    pub(super) refused: watch::Sender<Option<String>>,
+    pub(super) closed: CancellationToken,
+}
+
+impl Acceptor {
+    pub(super) async fn accept(self, listener: UnixListener) {
+        let mut is_failing = false;
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => {
+                    is_failing = false;
+                    let connection = self.clone().serve(stream);
+                    tokio::spawn(self.closed.clone().run_until_cancelled_owned(connection));
+                }
+                Err(error) => {
+                    if !is_failing {
+                        warn!(%error, "link: cannot accept connections");
+                    }
+                    is_failing = true;
+                    // Usually the daemon is out of file descriptors. Waiting avoids a busy loop until that passes.
+                    tokio::time::sleep(Duration::from_millis(200)).await;
+                }
+            }
+        }
+    }
+
+    /// Logs the reason once for as long as it stays the same: a VM that is refused connects again every second.
+    fn refuse(&self, reason: String) {
+        let is_new = self.refused.send_if_modified(|last| {
+            let is_new = last.as_ref() != Some(&reason);
+            *last = Some(reason.clone());
+            is_new
+        });
+        if is_new {
+            warn!(reason, "link: refused a connection");
+        } else {
+            debug!(reason, "link: refused a connection");
+        }
+    }
+
+    async fn serve(self, stream: UnixStream) {
+        let expected = self.uid.load(Ordering::Relaxed);
+        match stream.peer_cred() {
+            Ok(peer) if peer.uid() == expected => {}
+            Ok(peer) => {
+                return self
+                    .refuse(format!("it comes from user {}, but the app runs as {expected}", peer.uid()));
+            }
+            Err(error) => return self.refuse(format!("its user is unknown: {error}")),
+        }
+        let codec = LengthDelimitedCodec::builder().max_frame_length(MAX_FRAME).new_codec();
+        let mut frames = Framed::new(stream, codec);
+        let facts = match timeout(HELLO_TIMEOUT, frames.next()).await {
+            Ok(Some(Ok(frame))) => match hello(&frame) {
+                Some(facts) => facts,
+                None => return self.refuse(format!("its first frame is no hello of protocol {PROTOCOL}")),
+            },
+            Ok(Some(Err(error))) => return self.refuse(format!("it sent no hello: {error}")),
+            Ok(None) | Err(_) => return debug!("link: a connection ended before its hello"),
+        };
+
+        self.refused.send_replace(None);
+        let (requests, received) = mpsc::channel(16);
+        let connection = Connection { boot_nonce: facts.boot_nonce.clone(), requests: requests.clone() };
+        let (slot, boot_nonce) = (self.slot, facts.boot_nonce);
+        info!(%boot_nonce, os_pid = facts.os_pid, life = %slot, "link: the VM is connected");
+        let up = Liveness::Up { boot_nonce: boot_nonce.clone() };
+        self.board.change(|vms| vms.each[slot as usize] = (Some(connection), up));
+
+        let end = exchange(frames, received).await;
+
+        // A newer connection may have taken over while this one was ending.
+        let mine = |connection: &Connection| connection.requests.same_channel(&requests);
+        self.board.change(|vms| {
+            let vm = &mut vms.each[slot as usize];
+            if vm.0.as_ref().is_some_and(mine) {
+                let (liveness, reason) = end.meaning();
+                info!(%boot_nonce, reason, life = %slot, "link: the VM is disconnected");
+                *vm = (None, liveness);
+            }
+        });
+    }
+}
+
+fn decode(frame: &[u8]) -> Option<Term> {
+    external::decode(frame).inspect_err(|reason| debug!(%reason, "link: a frame was refused")).ok()
+}
+
+fn hello(frame: &[u8]) -> Option<Facts> {
+    let term = decode(frame)?;
+    match term.as_tuple()? {
+        [tag, protocol, facts] if tag.as_atom() == Some("hello") && protocol.as_u64() == Some(PROTOCOL) => {
+            Facts::parse(facts)
+        }
+        _ => None,
+    }
+}
+
+/// How a connection ended. Only if the VM ended it is the VM gone. If the daemon closed it, the VM may live on and
+/// connect again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    ByVm(&'static str),
+    ByDaemon(&'static str),
+}
+
+impl End {
+    const fn meaning(self) -> (Liveness, &'static str) {
+        match self {
+            Self::ByVm(reason) => (Liveness::Down, reason),
+            Self::ByDaemon(reason) => (Liveness::Unknown, reason),
+        }
+    }
+
+    fn of(error: &io::Error) -> Self {
+        match error.kind() {
+            // The codec reports an end of file within a frame as `Other`.
+            io::ErrorKind::ConnectionReset
+            | io::ErrorKind::BrokenPipe
+            | io::ErrorKind::UnexpectedEof
+            | io::ErrorKind::Other => Self::ByVm("connection broken"),
+            io::ErrorKind::InvalidData => Self::ByDaemon("it sent a frame that is too long"),
+            _ => Self::ByDaemon("the socket failed"),
+        }
+    }
+}
+
+/// A request that waits for its answer.
+struct PendingRequest {
+    name: String,
+    answer: oneshot::Sender<Result<Term, LinkError>>,
+}
+
+/// Carries requests and answers until the connection ends. Dropping the pending requests tells their callers.
+async fn exchange(
+    mut frames: Framed<UnixStream, LengthDelimitedCodec>,
+    mut requests: mpsc::Receiver<Request>,
+) -> End {
+    let mut pending: HashMap<u64, PendingRequest> = HashMap::new();
+    let mut next = 0_i32;
+    loop {
+        tokio::select! {
+            frame = frames.next() => match frame {
+                Some(Ok(frame)) => match reply(&frame) {
+                    Some((number, answer)) => {
+                        if let Some(request) = pending.remove(&number) {
+                            if fail_point::loses(&request.name) {
+                                return End::ByVm("its answer was lost");
+                            }
+                            // The caller may have stopped waiting.
+                            let _ = request.answer.send(answer);
+                        }
+                    }
+                    None => debug!(bytes = frame.len(), "link: ignored a frame that is no reply"),
+                },
+                Some(Err(error)) => return End::of(&error),
+                None => return End::ByVm("end of file"),
+            },
+            request = requests.recv() => {
+                let Some(Request { term, answer }) = request else { return End::ByDaemon("it is not needed any more") };
+                next = next.wrapping_add(1) & i32::MAX;
+                let name = name_of(&term);
+                let numbered = Term::Tuple(vec![Term::atom("request"), Term::Integer(next.into()), term]);
+                let frame = external::encode(&numbered);
+                pending.retain(|_, request| !request.answer.is_closed());
+                pending.insert(u64::from(next.unsigned_abs()), PendingRequest { name, answer });
+                match timeout(WRITE_TIMEOUT, frames.send(Bytes::from(frame))).await {
+                    Ok(Ok(())) => {}
+                    Ok(Err(error)) => return End::of(&error),
+                    Err(_) => return End::ByDaemon("it does not read"),
+                }
+            }
+        }
+    }
+}
+
+/// The number of a request, and its answer. An answer that cannot be decoded only fails its own request.
+fn reply(frame: &[u8]) -> Option<(u64, Result<Term, LinkError>)> {
+    let Some(term) = decode(frame) else {
+        let answer = format!("{} bytes that cannot be decoded", frame.len());
+        return Some((reply_number(frame)?, Err(LinkError::Malformed { request: "a request", answer })));
+    };
+    let [tag, number, result] = term.as_tuple()? else { return None };
+    if tag.as_atom() != Some("reply") {
+        return None;
+    }
+    let answer = match (tagged(result, "ok"), tagged(result, "error")) {
+        (Some(answer), _) => Ok(answer.clone()),
+        (None, Some(reason)) => Err(LinkError::Failed(as_text(reason)?)),
+        (None, None) => return None,
+    };
+    Some((number.as_u64()?, answer))
+}
+
+/// The number in the head of a reply that cannot be decoded as a whole: `{reply, Number, ...`, with the atom as OTP
+/// 26 and as older versions encode it.
+fn reply_number(frame: &[u8]) -> Option<u64> {
+    let heads = [&b"\x83\x68\x03\x77\x05reply"[..], b"\x83\x68\x03\x64\x00\x05reply"];
+    match heads.iter().find_map(|head| frame.strip_prefix(*head))? {
+        [97, number, ..] => Some(u64::from(*number)),
+        [98, a, b, c, d, ..] => Some(u64::from(u32::from_be_bytes([*a, *b, *c, *d]))),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_that_cannot_be_decoded_fails_its_question_alone() {
+        for (number, head) in [(7, &b"\x61\x07"[..]), (70_000, b"\x62\x00\x01\x11\x70")] {
+            let frame = [b"\x83\x68\x03\x77\x05reply", head, b"\x6c\xff\xff\xff\xff\x6a"].concat();
+            let (answered, answer) = reply(&frame).unwrap();
+            assert_eq!(answered, number);
+            assert!(matches!(answer, Err(LinkError::Malformed { .. })));
+        }
+        assert!(reply(b"\x83\x6c\xff\xff\xff\xff\x6a").is_none());
+    }
+
+    #[test]
+    fn only_the_vms_own_end_says_that_it_is_gone() {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, InvalidData, Other, OutOfMemory, UnexpectedEof};
+        for kind in [BrokenPipe, ConnectionReset, Other, UnexpectedEof] {
+            assert_eq!(End::of(&kind.into()).meaning().0, Liveness::Down, "{kind}");
+        }
+        for kind in [InvalidData, OutOfMemory] {
+            assert_eq!(End::of(&kind.into()).meaning().0, Liveness::Unknown, "{kind}");
+        }
+    }
+}

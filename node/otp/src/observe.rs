@@ -1,0 +1,404 @@
+//! PURE: compares the sources and decides what condition the node is in. No single source is trusted: the release
+//! handler may be wrong, the application environment changes before the code does, and there are several pointers on
+//! disk.
+
+use crate::disk::{DiskState, ReleasesFile, ScriptFile};
+use crate::layout::PointerFile;
+use relupd_core::driver::{Condition, Observation, Running};
+use relupd_core::ids::{BootNonce, ReleaseVersion};
+use relupd_host::driver::pointer::LEFTOVER_TRIAL;
+use relupd_host::service::foreign::ForeignProcess;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Everything that was read, unchanged.
+#[derive(Clone, Debug)]
+pub(super) struct Sources {
+    pub(super) disk: DiskState,
+    pub(super) process: VmState,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum VmState {
+    None,
+    /// There is a process, but its VM does not answer.
+    Silent {
+        reason: String,
+    },
+    Answers(Box<VmView>),
+    /// It runs without relupd. `told` says so, and what to do.
+    Foreign {
+        found: ForeignProcess,
+        told: String,
+    },
+}
+
+/// The VM's answers, reduced to versions.
+#[derive(Clone, Debug)]
+pub(super) struct VmView {
+    pub(super) boot_nonce: BootNonce,
+    /// The version that the VM was booted as.
+    pub(super) booted: String,
+    /// Whether there should be a release handler.
+    pub(super) has_sasl: bool,
+    pub(super) handler_permanent: Option<String>,
+    pub(super) handler_current: Option<String>,
+    /// Registered versions whose modules are exactly the loaded ones. Several if versions have the same code; none if
+    /// the code is mixed.
+    pub(super) code: BTreeSet<ReleaseVersion>,
+    /// The modules that do not fit, for people.
+    pub(super) code_detail: String,
+    /// Loaded applications and the versions that they claim.
+    pub(super) applications: BTreeMap<String, String>,
+    /// Parameters that an unfinished installation has left.
+    pub(super) environment: Vec<String>,
+}
+
+pub(super) fn classify(sources: &Sources) -> Observation {
+    let permanent = permanent(&sources.disk);
+    let disk = disk_condition(&sources.disk);
+    let (running, condition) = match &sources.process {
+        VmState::None => (Running::Down, disk.unwrap_or_else(|| at_rest(&sources.disk))),
+        VmState::Silent { reason } => {
+            let unknown = Condition::Unknown { reason: reason.clone() };
+            (Running::Unknown { reason: reason.clone() }, disk.unwrap_or(unknown))
+        }
+        VmState::Foreign { told, .. } => (Running::Unknown { reason: told.clone() }, at_rest(&sources.disk)),
+        VmState::Answers(vm) => {
+            let (version, condition) = running(&sources.disk, vm, permanent.as_ref());
+            let running = match version {
+                Some(version) => Running::Up { version: version.into(), boot_nonce: vm.boot_nonce.clone() },
+                None => Running::Unknown { reason: vm.code_detail.clone() },
+            };
+            (running, disk.unwrap_or(condition))
+        }
+    };
+    let condition = match condition {
+        Condition::Clean | Condition::Stopped | Condition::Absent
+            if !sources.disk.unregistered.is_empty() =>
+        {
+            Condition::Debris { detail: sources.disk.unregistered.join(", ") }
+        }
+        other => other,
+    };
+    Observation { permanent: permanent.map(Into::into), running, condition, old_instance: None }
+}
+
+pub(crate) fn permanent(disk: &DiskState) -> Option<ReleaseVersion> {
+    disk.permanent.target().map(|pointer| pointer.release.clone())
+}
+
+fn at_rest(disk: &DiskState) -> Condition {
+    if disk.permanent.target().is_some() { Condition::Stopped } else { Condition::Absent }
+}
+
+/// Whether the pointers on disk contradict each other; `None` if they agree.
+fn disk_condition(disk: &DiskState) -> Option<Condition> {
+    let torn = |detail: String| Some(Condition::TornPointers { detail });
+    let pointer = match &disk.permanent {
+        PointerFile::Torn { reason } => return torn(reason.clone()),
+        PointerFile::Points(pointer) => Some(pointer.release.as_str()),
+        PointerFile::Absent => None,
+    };
+    let booked = match &disk.registered {
+        ReleasesFile::Torn { reason } => return torn(reason.clone()),
+        ReleasesFile::Read(registered) => match registered.permanent() {
+            Ok(version) => version.map(ReleaseVersion::as_str),
+            Err(several) => return torn(format!("RELEASES has several permanent releases: {several}")),
+        },
+        ReleasesFile::Absent => None,
+    };
+    if pointer != booked {
+        let or_nothing = |version: Option<&str>| version.unwrap_or("nothing").to_owned();
+        return torn(format!(
+            "the permanent pointer leads to {}, RELEASES says {}",
+            or_nothing(pointer),
+            or_nothing(booked)
+        ));
+    }
+    match (&disk.script, pointer) {
+        (ScriptFile::Torn { reason }, _) => torn(reason.clone()),
+        (ScriptFile::Names(script), Some(pointer)) if script.as_str() != pointer => {
+            torn(format!("the permanent pointer leads to {pointer}, the script in bin/ says {script}"))
+        }
+        (ScriptFile::Names(_) | ScriptFile::Follows, _) => None,
+    }
+}
+
+/// The running version, and the condition that it is in.
+fn running(
+    disk: &DiskState,
+    vm: &VmView,
+    permanent: Option<&ReleaseVersion>,
+) -> (Option<ReleaseVersion>, Condition) {
+    let trial = disk.trial.target().map(|pointer| &pointer.release);
+    let Some(version) = loaded_version(vm, permanent, trial) else {
+        return (None, Condition::MixedCode { detail: vm.code_detail.clone() });
+    };
+    let condition = if let Some(detail) = foreign_environment(disk, vm, &version) {
+        Condition::HalfEnvironment { detail }
+    } else if let Some(detail) = handler_lie(vm, permanent, trial, &version) {
+        Condition::HandlerLies { detail }
+    } else if Some(&version) != permanent {
+        Condition::Trial
+    } else if disk.trial == PointerFile::Absent {
+        Condition::Clean
+    } else {
+        Condition::TornPointers { detail: LEFTOVER_TRIAL.to_owned() }
+    };
+    (Some(version), condition)
+}
+
+/// The version whose code is loaded. If several versions have the same code, the one that the other sources name.
+fn loaded_version(
+    vm: &VmView,
+    permanent: Option<&ReleaseVersion>,
+    trial: Option<&ReleaseVersion>,
+) -> Option<ReleaseVersion> {
+    let named = |name: &str| vm.code.iter().find(|version| version.as_str() == name);
+    let booted_trial = trial.filter(|version| version.as_str() == vm.booted).and_then(|v| vm.code.get(v));
+    vm.handler_current
+        .as_deref()
+        .and_then(named)
+        .or(booted_trial)
+        .or_else(|| permanent.and_then(|version| vm.code.get(version)))
+        .or_else(|| named(&vm.booted))
+        .or_else(|| vm.code.first())
+        .cloned()
+}
+
+/// Applications that claim another version than the release has. An installation that failed before its point of no
+/// return has already changed the application environment. If both releases have the same applications, only the
+/// parameters show it.
+fn foreign_environment(disk: &DiskState, vm: &VmView, version: &ReleaseVersion) -> Option<String> {
+    let ReleasesFile::Read(registered) = &disk.registered else { return None };
+    if !vm.environment.is_empty() {
+        return Some(format!("{version} runs, but {}", vm.environment.join(", ")));
+    }
+    registered.entry(version)?.applications.iter().find_map(|(name, expected)| {
+        let claimed = vm.applications.get(name.as_str())?;
+        (claimed != expected.as_str())
+            .then(|| format!("{name} has the code of {expected} and the environment of {claimed}"))
+    })
+}
+
+fn handler_lie(
+    vm: &VmView,
+    permanent: Option<&ReleaseVersion>,
+    trial: Option<&ReleaseVersion>,
+    version: &ReleaseVersion,
+) -> Option<String> {
+    if !vm.has_sasl {
+        return None;
+    }
+    let believed = vm.handler_permanent.as_deref();
+    if believed != permanent.map(ReleaseVersion::as_str) {
+        let on_disk = permanent.map_or("nothing", ReleaseVersion::as_str);
+        return Some(format!(
+            "it takes {} for permanent, the disk says {on_disk}",
+            believed.unwrap_or("nothing")
+        ));
+    }
+    let by_restart = trial == Some(version) && vm.booted == version.as_str();
+    let expected = vm.handler_current.as_deref().or(believed);
+    (expected != Some(version.as_str()) && !by_restart).then(|| {
+        format!("it takes {} for the running version, the code is {version}", expected.unwrap_or("nothing"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::RegisteredReleases;
+    use relupd_release::pointer::StartErl;
+
+    fn version(text: &str) -> ReleaseVersion {
+        text.parse().unwrap()
+    }
+
+    fn pointer(text: &str) -> PointerFile {
+        PointerFile::Points(StartErl::parse(format!("13.1.5 {text}").as_bytes()).unwrap())
+    }
+
+    /// A host where 0.1.0 and 0.2.0 are registered and this one is permanent.
+    fn disk(permanent: &str) -> DiskState {
+        let status = |this: &str| if this == permanent { "permanent" } else { "old" };
+        let entry = |v: &str| {
+            format!(
+                "{{release,\"shop\",\"{v}\",\"13.1.5\",[{{shop,\"{v}\",\"lib/shop-{v}\"}}],{}}}",
+                status(v)
+            )
+        };
+        let text = format!("[{},{}].", entry("0.1.0"), entry("0.2.0"));
+        DiskState {
+            permanent: pointer(permanent),
+            trial: PointerFile::Absent,
+            registered: ReleasesFile::Read(
+                RegisteredReleases::parse(text.as_bytes(), &"shop".parse().unwrap()).unwrap(),
+            ),
+            script: ScriptFile::Names(version(permanent)),
+            unregistered: Vec::new(),
+        }
+    }
+
+    /// A VM where every source names this version.
+    fn vm(v: &str) -> VmView {
+        VmView {
+            boot_nonce: BootNonce("n1".to_owned()),
+            booted: v.to_owned(),
+            has_sasl: true,
+            handler_permanent: Some(v.to_owned()),
+            handler_current: None,
+            code: BTreeSet::from([version(v)]),
+            code_detail: String::new(),
+            applications: BTreeMap::from([("shop".to_owned(), v.to_owned())]),
+            environment: Vec::new(),
+        }
+    }
+
+    fn hot_trial() -> VmView {
+        VmView {
+            handler_permanent: Some("0.1.0".to_owned()),
+            handler_current: Some("0.2.0".to_owned()),
+            ..vm("0.2.0")
+        }
+    }
+
+    #[track_caller]
+    fn seen(disk: DiskState, vm: VmView) -> Observation {
+        classify(&Sources { disk, process: VmState::Answers(Box::new(vm)) })
+    }
+
+    fn is_up(observation: &Observation, v: &str) -> bool {
+        matches!(&observation.running, Running::Up { version, .. } if version.version.as_str() == v)
+    }
+
+    #[test]
+    fn agreement_is_clean() {
+        let observed = seen(disk("0.1.0"), vm("0.1.0"));
+        assert!(is_up(&observed, "0.1.0"));
+        assert_eq!(observed.condition, Condition::Clean);
+    }
+
+    #[test]
+    fn a_committed_hot_upgrade_is_clean_although_the_vm_was_booted_as_the_old_version() {
+        let observed = seen(disk("0.2.0"), VmView { booted: "0.1.0".to_owned(), ..vm("0.2.0") });
+        assert_eq!(observed.condition, Condition::Clean);
+    }
+
+    #[test]
+    fn what_the_handler_calls_current_is_a_trial() {
+        let observed = seen(disk("0.1.0"), hot_trial());
+        assert!(is_up(&observed, "0.2.0"));
+        assert_eq!(
+            (observed.condition, observed.permanent),
+            (Condition::Trial, Some(version("0.1.0").into()))
+        );
+    }
+
+    #[test]
+    fn what_the_trial_file_booted_is_a_trial() {
+        let on_trial = DiskState { trial: pointer("0.2.0"), ..disk("0.1.0") };
+        let booted = VmView { handler_permanent: Some("0.1.0".to_owned()), ..vm("0.2.0") };
+        assert_eq!(seen(on_trial, booted).condition, Condition::Trial);
+    }
+
+    #[test]
+    fn new_environment_over_old_code_is_told_by_the_code() {
+        let claims = BTreeMap::from([("shop".to_owned(), "0.2.0".to_owned())]);
+        let observed = seen(disk("0.1.0"), VmView { applications: claims, ..vm("0.1.0") });
+        assert!(is_up(&observed, "0.1.0"));
+        assert!(matches!(observed.condition, Condition::HalfEnvironment { .. }), "{observed:?}");
+    }
+
+    #[test]
+    fn an_environment_that_an_install_left_behind_is_told_where_the_code_is_the_same() {
+        let both = BTreeSet::from([version("0.1.0"), version("0.2.0")]);
+        let left = vec!["shop greeting has the value of the other version".to_owned()];
+        let observed = seen(disk("0.1.0"), VmView { code: both, environment: left, ..vm("0.1.0") });
+        assert!(is_up(&observed, "0.1.0"));
+        assert!(
+            matches!(&observed.condition, Condition::HalfEnvironment { detail } if detail.contains("greeting"))
+        );
+    }
+
+    #[test]
+    fn a_handler_that_forgot_its_current_release_lies() {
+        let observed = seen(disk("0.1.0"), VmView { handler_current: None, ..hot_trial() });
+        assert!(is_up(&observed, "0.2.0"));
+        assert!(matches!(observed.condition, Condition::HandlerLies { .. }), "{observed:?}");
+    }
+
+    #[test]
+    fn a_handler_that_believes_in_another_permanent_release_lies() {
+        let observed =
+            seen(disk("0.2.0"), VmView { handler_permanent: Some("0.1.0".to_owned()), ..vm("0.2.0") });
+        assert!(matches!(observed.condition, Condition::HandlerLies { .. }), "{observed:?}");
+    }
+
+    #[test]
+    fn code_of_no_release_is_mixed_and_what_runs_is_unknown() {
+        let observed = seen(disk("0.1.0"), VmView { code: BTreeSet::new(), ..vm("0.1.0") });
+        assert!(matches!(observed.condition, Condition::MixedCode { .. }), "{observed:?}");
+        assert!(matches!(observed.running, Running::Unknown { .. }), "{observed:?}");
+    }
+
+    #[test]
+    fn versions_of_equal_code_are_told_apart_by_the_other_sources() {
+        let both = BTreeSet::from([version("0.1.0"), version("0.2.0")]);
+        assert!(is_up(&seen(disk("0.1.0"), VmView { code: both.clone(), ..vm("0.1.0") }), "0.1.0"));
+        assert!(is_up(&seen(disk("0.1.0"), VmView { code: both, ..hot_trial() }), "0.2.0"));
+    }
+
+    #[test]
+    fn pointers_that_disagree_are_torn_whatever_runs() {
+        let script = DiskState { script: ScriptFile::Names(version("0.2.0")), ..disk("0.1.0") };
+        let start = DiskState { permanent: pointer("0.2.0"), ..disk("0.1.0") };
+        let absent = DiskState { permanent: PointerFile::Absent, ..disk("0.1.0") };
+        let registered = DiskState {
+            registered: ReleasesFile::Torn { reason: "RELEASES: empty".to_owned() },
+            ..disk("0.1.0")
+        };
+        for torn in [script, start, absent, registered] {
+            let observed = seen(torn, vm("0.1.0"));
+            assert!(matches!(observed.condition, Condition::TornPointers { .. }), "{observed:?}");
+        }
+    }
+
+    #[test]
+    fn a_silent_process_is_neither_up_nor_down() {
+        let process = VmState::Silent { reason: "it boots".to_owned() };
+        let observed = classify(&Sources { disk: disk("0.1.0"), process });
+        assert!(matches!(observed.running, Running::Unknown { .. }));
+        assert!(matches!(observed.condition, Condition::Unknown { .. }));
+    }
+
+    #[test]
+    fn an_empty_host_is_absent_and_debris_on_it_is_named() {
+        let empty = DiskState {
+            permanent: PointerFile::Absent,
+            registered: ReleasesFile::Absent,
+            script: ScriptFile::Follows,
+            ..disk("0.1.0")
+        };
+        let observed = classify(&Sources { disk: empty.clone(), process: VmState::None });
+        assert_eq!((observed.condition, observed.permanent), (Condition::Absent, None));
+        let littered = DiskState { unregistered: vec!["lib/shop-0.3.0".to_owned()], ..empty };
+        let observed = classify(&Sources { disk: littered, process: VmState::None });
+        assert!(matches!(observed.condition, Condition::Debris { detail } if detail.contains("shop-0.3.0")));
+    }
+
+    #[test]
+    fn a_release_without_sasl_has_no_handler_that_could_lie() {
+        let without = VmView { has_sasl: false, handler_permanent: None, ..vm("0.1.0") };
+        assert_eq!(seen(disk("0.1.0"), without).condition, Condition::Clean);
+    }
+
+    #[test]
+    fn a_trial_file_beside_what_is_permanent_is_torn() {
+        for left in [pointer("0.1.0"), pointer("0.2.0"), PointerFile::Torn { reason: "empty".to_owned() }] {
+            let observed = seen(DiskState { trial: left, ..disk("0.1.0") }, vm("0.1.0"));
+            assert!(matches!(observed.condition, Condition::TornPointers { .. }), "{observed:?}");
+            assert!(is_up(&observed, "0.1.0"), "{observed:?}");
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Keeps an app's redirect pointing at the life that serves. Steps between two lives do that themselves. This is for
+//! everything else: a start, settings that bring or drop the redirect, and rules that somebody has removed.
+
+use crate::driver::ErlangDriver;
+use relupd_core::chain;
+use relupd_core::driver::Liveness;
+use relupd_core::ids::AppName;
+use std::sync::Weak;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs for as long as the app is open.
+pub async fn keep_redirect(
+    app: AppName,
+    driver: Weak<ErlangDriver>,
+    mut liveness: watch::Receiver<Liveness>,
+) {
+    let (mut steered_for, mut logged) = (None, None);
+    loop {
+        let vm = liveness.borrow_and_update().clone();
+        // The driver is held only briefly: a worker opens the next one once this one is dropped.
+        let Some(erlang) = driver.upgrade() else { return };
+        let has_redirect = erlang.has_redirect();
+        let is_up = matches!(vm, Liveness::Up { .. });
+        if has_redirect && is_up && (steered_for.as_ref() != Some(&vm) || erlang.has_lost_redirect().await) {
+            let failure = erlang.steer_anew().await.err().map(|error| chain(&error));
+            if failure.is_some() && failure != logged {
+                tracing::warn!(%app, error = failure, "cannot redirect the app's address; trying again");
+            }
+            (steered_for, logged) = (failure.is_none().then_some(vm), failure);
+        }
+        drop(erlang);
+        tokio::select! {
+            changed = liveness.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(LOOK_INTERVAL), if has_redirect => {}
+        }
+    }
+}

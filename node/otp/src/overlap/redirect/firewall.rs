@@ -1,0 +1,178 @@
+//! What the host's firewall means for a redirect. Only root can list the rules, so `relupd redirect` inspects them and
+//! leaves the result for `relupctl audit`.
+
+use super::permit::{KEPT, NFT, Permit, kept_file};
+use relupd_core::ids::AppName;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::fs;
+use std::process::Command;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Firewall {
+    /// The port that clients connect to.
+    pub port: u16,
+    /// Whether nftables listed its rules. If not, a bypass is unknown.
+    pub(crate) is_listed: bool,
+    /// A chain that accepts redirected connections from everybody, although `port` itself is not open to everybody.
+    pub(crate) bypassed_in: Option<String>,
+    pub(crate) survives_reload: bool,
+}
+
+impl Firewall {
+    pub(super) fn inspect(permit: Permit) -> Self {
+        let listed = Command::new(NFT).args(["--json", "--terse", "list", "ruleset"]).output().ok();
+        let listed: Value =
+            listed.and_then(|listed| serde_json::from_slice(&listed.stdout).ok()).unwrap_or_default();
+        let ruleset = listed["nftables"].as_array();
+        let includes = |text: String| {
+            text.lines().any(|line| line.trim_start().starts_with("include") && line.contains(KEPT))
+        };
+        Self {
+            port: permit.address.port(),
+            is_listed: ruleset.is_some(),
+            bypassed_in: ruleset.and_then(|ruleset| bypass(ruleset, permit)),
+            survives_reload: fs::read_to_string("/etc/nftables.conf").ok().is_none_or(includes),
+        }
+    }
+
+    /// What the last run of `relupd redirect` found. `None` if the app has no redirect.
+    pub(crate) fn last_seen(app: &AppName) -> Option<Self> {
+        serde_json::from_slice(&fs::read(kept_file(app, "firewall")).ok()?).ok()?
+    }
+}
+
+/// PURE. The input hook sees the port after the redirect, so rules about the public port no longer apply.
+fn bypass(ruleset: &[Value], permit: Permit) -> Option<String> {
+    let accepting =
+        rules_for_everybody(ruleset).filter(|rule| statements(rule).any(|it| it.get("accept").is_some()));
+    let accepting: Vec<&Value> = accepting.collect();
+    let having = |test: &dyn Fn(&Value) -> bool| accepting.iter().find(|rule| conditions(rule).any(test));
+    let is_public = having(&|condition| is_about_port(condition, permit.address.port())).is_some();
+    if is_public || permit.address.ip().is_loopback() {
+        return None;
+    }
+    let rule = accepting.iter().find(|rule| {
+        let mut ports = conditions(rule).filter(|condition| is_port(condition)).peekable();
+        match ports.peek() {
+            Some(_) => ports.all(|condition| permit.ports.iter().any(|port| is_about_port(condition, *port))),
+            None => conditions(rule)
+                .any(|it| it["left"]["ct"]["key"] == "status" && contains(&it["right"], &"dnat".into())),
+        }
+    })?;
+    Some(["family", "table", "chain"].map(|key| rule[key].as_str().unwrap_or_default()).join(" "))
+}
+
+/// The rules that a new TCP connection from any source can reach from an input hook, and match.
+fn rules_for_everybody(ruleset: &[Value]) -> impl Iterator<Item = &Value> {
+    let chain_of = |item: &Value, name: &Value| [item["family"].clone(), item["table"].clone(), name.clone()];
+    let hooked = ruleset.iter().map(|item| &item["chain"]).filter(|chain| chain["hook"] == "input");
+    let mut chains: Vec<_> = hooked.map(|chain| chain_of(chain, &chain["name"])).collect();
+    let (mut found, mut next) = (Vec::new(), 0);
+    while let Some(chain) = chains.get(next).cloned() {
+        next += 1;
+        let rules =
+            ruleset.iter().map(|item| &item["rule"]).filter(|rule| chain_of(rule, &rule["chain"]) == chain);
+        for rule in rules.filter(|rule| conditions(rule).all(ignores_source)) {
+            let targets = statements(rule).filter_map(|it| it.get("jump").or_else(|| it.get("goto")));
+            let targets: Vec<_> =
+                targets.map(|to| chain_of(rule, &to["target"])).filter(|to| !chains.contains(to)).collect();
+            chains.extend(targets);
+            found.push(rule);
+        }
+    }
+    found.into_iter()
+}
+
+fn statements(rule: &Value) -> impl Iterator<Item = &Value> {
+    rule["expr"].as_array().into_iter().flatten()
+}
+
+fn conditions(rule: &Value) -> impl Iterator<Item = &Value> {
+    statements(rule).filter_map(|statement| statement.get("match"))
+}
+
+fn ignores_source(condition: &Value) -> bool {
+    let (left, right) = (&condition["left"], &condition["right"]);
+    is_port(condition)
+        || left["ct"]["key"] == "status"
+        || left["meta"]["key"] == "nfproto"
+        || (left["ct"]["key"] == "state" && contains(right, &"new".into()))
+        || (left["meta"]["key"] == "l4proto" && contains(right, &"tcp".into()))
+}
+
+fn is_port(condition: &Value) -> bool {
+    let left = &condition["left"];
+    (left["payload"]["field"] == "dport" && left["payload"]["protocol"] != "udp")
+        || left["ct"]["key"] == "proto-dst"
+}
+
+fn is_about_port(condition: &Value, port: u16) -> bool {
+    is_port(condition) && contains(&condition["right"], &port.into()) == (condition["op"] != "!=")
+}
+
+/// Whether a value, list, set or range of nftables contains `wanted`.
+fn contains(values: &Value, wanted: &Value) -> bool {
+    match (values.as_array().or_else(|| values["set"].as_array()), values["range"].as_array()) {
+        (Some(values), _) => values.iter().any(|value| contains(value, wanted)),
+        (None, Some(ends)) => {
+            matches!(&ends[..], [low, high] if (low.as_u64()..=high.as_u64()).contains(&wanted.as_u64()))
+        }
+        (None, None) => values == wanted,
+    }
+}
+
+/// These need nftables, so `make test` skips them where it skips the tests on hosts.
+#[cfg(test)]
+mod needs_hosts {
+    use super::*;
+
+    /// Loads the rules into a network namespace of its own, so that the JSON is that of the installed nftables.
+    fn bypass_of(address: &str, input: &str, more: &str) -> Option<String> {
+        let rules = format!(
+            "table inet f {{\n{more}\nchain in {{ type filter hook input priority 0; policy drop\n{input}\n}}\n}}"
+        );
+        let script = format!("echo \"$0\" | {NFT} -f - && {NFT} --json --terse list ruleset");
+        let listed = Command::new("unshare")
+            .args(["--map-root-user", "--net", "sh", "-c", &script, &rules])
+            .output()
+            .unwrap();
+        assert!(listed.status.success(), "{}", String::from_utf8_lossy(&listed.stderr));
+        let ruleset: Value = serde_json::from_slice(&listed.stdout).unwrap();
+        bypass(
+            ruleset["nftables"].as_array().unwrap(),
+            Permit { address: address.parse().unwrap(), ports: [8081, 8082] },
+        )
+    }
+
+    #[test]
+    fn a_rule_that_lets_everybody_past_a_restricted_port_is_found() {
+        for rule in [
+            "ct status dnat accept",
+            "tcp dport { 8081, 8082 } counter accept",
+            "ct state new tcp dport 8000-9000 accept",
+        ] {
+            let input = format!("ip saddr 10.0.0.9 tcp dport 80 accept\n{rule}");
+            assert_eq!(bypass_of("0.0.0.0:80", &input, "").as_deref(), Some("inet f in"), "{rule}");
+            assert_eq!(bypass_of("127.0.0.1:80", &input, ""), None, "{rule}");
+        }
+        assert_eq!(
+            bypass_of("0.0.0.0:80", "jump web", "chain web { ct status dnat accept; }").as_deref(),
+            Some("inet f web")
+        );
+    }
+
+    #[test]
+    fn restricted_rules_and_public_ports_are_no_finding() {
+        for (input, more) in [
+            ("ip saddr 10.0.0.9 meta l4proto tcp ct original proto-dst 80 accept", ""),
+            ("meta l4proto tcp ct original proto-dst 80 accept", ""),
+            ("tcp dport { 80, 443 } accept\nct status dnat accept", ""),
+            ("ct state established,related accept\niif lo accept\ntcp dport 22 accept", ""),
+            ("ip saddr 10.0.0.9 jump web", "chain web { ct status dnat accept; }"),
+            ("", "chain out { type filter hook forward priority 0; ct status dnat accept; }"),
+        ] {
+            assert_eq!(bypass_of("0.0.0.0:80", input, more), None, "{input} {more}");
+        }
+    }
+}

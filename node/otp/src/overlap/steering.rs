@@ -1,0 +1,204 @@
+//! Has the kernel give new connections to the life that serves. relupd itself is never in their way.
+//!
+//! By socket: each life has a listening socket of its own on the same address (`SO_REUSEPORT`), and a one-line BPF program
+//! says which of them gets a connection (socket(7)). A life that is judged gets none, and one that drains keeps its queue.
+//! By redirect: root's step replaces a rule of nftables.
+
+use super::redirect;
+use super::redirect::permit::Permit;
+use crate::driver::{ErlangDriver, from_link};
+use crate::link::LinkError;
+use crate::vm::VmClient;
+use nix::libc;
+use nix::sys::socket::{setsockopt, sockopt::AttachReusePortCbpf};
+use relupd_core::chain;
+use relupd_core::driver::DriverError;
+use relupd_core::slots::Slot;
+use relupd_core::spec::{ListenBy, Listening};
+use relupd_host::files::{AtPath as _, blocking};
+use relupd_host::service::ServiceState;
+use relupd_sys::durable;
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use std::fs::{self, Permissions};
+use std::io::{self, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+use std::time::Duration;
+use tokio::net::TcpStream;
+
+const WHAT: &str = "steer connections";
+
+/// For a connection within this host.
+const KNOCK: Duration = Duration::from_secs(1);
+
+impl ErlangDriver {
+    pub(super) fn vm_of(&self, slot: Slot) -> VmClient {
+        VmClient::new(self.link.of(slot))
+    }
+
+    /// Does nothing if this daemon has steered to that life last.
+    pub(super) async fn steer(&self) -> Result<(), DriverError> {
+        let mut steered = self.steered.lock().await;
+        let slot = self.slots().await?.serving();
+        if *steered == Some(slot) {
+            return Ok(());
+        }
+        *steered = None;
+        let (vm, asked) = (self.vm_of(slot), |error| from_link(WHAT, error));
+        match vm.listening().await.map_err(asked)? {
+            Some(Listening { by: ListenBy::Socket, address, .. }) => {
+                self.redirect_to(None).await?;
+                self.prefer_socket(&vm, slot, address).await?;
+            }
+            Some(listening @ Listening { by: ListenBy::Redirect, .. }) => {
+                let redirected = self.redirect_to(Some((Permit::from(&listening), slot))).await;
+                self.redirect_failure.send_replace(redirected.as_ref().err().map(|error| chain(error)));
+                redirected?;
+                vm.serve(None).await.map_err(asked)?;
+            }
+            None => self.redirect_to(None).await?,
+        }
+        *steered = Some(slot);
+        Ok(())
+    }
+
+    /// Whatever was steered before: the VM, or the kernel's rules, may be others by now.
+    pub async fn steer_anew(&self) -> Result<(), DriverError> {
+        *self.steered.lock().await = None;
+        self.steer().await
+    }
+
+    /// Whether root has set a redirect up for the app, or the app has had one.
+    #[must_use]
+    pub fn has_redirect(&self) -> bool {
+        let app = &self.settings.app;
+        redirect::is_wished(app) || !Permit::all(app).is_ok_and(|allowed| allowed.is_empty())
+    }
+
+    /// Whether the last try has failed, or the serving life takes connections on its own port while the app's address
+    /// refuses them. Reloading a firewall usually removes all rules.
+    pub async fn has_lost_redirect(&self) -> bool {
+        let Some(slot) = *self.steered.lock().await else { return true };
+        let Ok(Some(Listening { by: ListenBy::Redirect, address, ports, .. })) =
+            self.vm_of(slot).listening().await
+        else {
+            return false;
+        };
+        let ip = match address.ip() {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+            ip => ip,
+        };
+        let opens = async |port| {
+            tokio::time::timeout(KNOCK, TcpStream::connect((ip, port))).await.is_ok_and(|made| made.is_ok())
+        };
+        !opens(address.port()).await && opens(*slot.of(&ports)).await
+    }
+
+    pub(crate) async fn redirect_to(&self, to: Option<(Permit, Slot)>) -> Result<(), DriverError> {
+        if to.is_none() && !self.has_redirect() {
+            return Ok(());
+        }
+        let app = &self.settings.app;
+        if let Some((permit @ Permit { address, ports: [a, b] }, _)) = to
+            && Permit::all(app).is_ok_and(|allowed| !allowed.contains(&permit))
+        {
+            let remedy = format!(
+                "as root, add `--listen {address} --redirect-to {a},{b}` to `relupctl app setup {app}`"
+            );
+            return Err(DriverError::Refused {
+                what: WHAT,
+                reason: "root has not allowed it".to_owned(),
+                remedy,
+            });
+        }
+        for (path, wish) in redirect::wish(app, to) {
+            // A full disk must not keep a hand-over from writing what lies in memory.
+            let write = move || match fs::read(&path) {
+                Ok(found) if found == wish.as_bytes() => Ok(()),
+                Ok(_) | Err(_) => durable::replace(&path, wish.as_bytes(), 0o644).at(&path),
+            };
+            blocking(WHAT, write).await?;
+        }
+        Ok(self.both.redirect(self.instance()).await?)
+    }
+
+    /// The kernel numbers the sockets of an address from 0, in the order in which they began to listen.
+    async fn prefer_socket(&self, vm: &VmClient, slot: Slot, address: SocketAddr) -> Result<(), DriverError> {
+        let is_younger = match (self.state_of(slot).await?, self.state_of(slot.other()).await?) {
+            (
+                ServiceState::Running { start_time: own, .. },
+                ServiceState::Running { start_time: other, .. },
+            ) => own > other,
+            (ServiceState::Stopped, _) | (_, ServiceState::Stopped) => false,
+        };
+        let path = self.layout.lending();
+        let io = |source| DriverError::Io { what: WHAT, path: path.clone(), source };
+        let inbox = open_inbox(&path).map_err(io)?;
+        vm.serve(Some(&path)).await.map_err(|error: LinkError| from_link(WHAT, error))?;
+        // The daemon's copy closes here. So the socket lives exactly as long as its VM.
+        prefer(&receive(&inbox, address).map_err(io)?, is_younger.into()).map_err(io)
+    }
+}
+
+/// Only the app's group can enter the directory.
+fn open_inbox(path: &Path) -> io::Result<UnixDatagram> {
+    let _earlier = fs::remove_file(path);
+    let inbox = UnixDatagram::bind(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o666))?;
+    Ok(inbox)
+}
+
+/// The VM has sent its socket before it answered.
+fn receive(inbox: &UnixDatagram, address: SocketAddr) -> io::Result<TcpListener> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(
+        inbox,
+        &mut [IoSliceMut::new(&mut [0])],
+        &mut control,
+        RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC,
+    )?;
+    let sent: Option<OwnedFd> = control.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
+        _ => None,
+    });
+    let socket =
+        sent.map(TcpListener::from).filter(|socket| socket.local_addr().is_ok_and(|own| own == address));
+    socket.ok_or_else(|| io::Error::other(format!("the app has closed its socket for {address}")))
+}
+
+/// The program belongs to all sockets of the address. If there is none with this number, the kernel picks any.
+fn prefer(socket: &TcpListener, number: u32) -> io::Result<()> {
+    const RETURN_CONSTANT: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
+    let mut program = [libc::sock_filter { code: RETURN_CONSTANT, jt: 0, jf: 0, k: number }];
+    Ok(setsockopt(socket, AttachReusePortCbpf, &libc::sock_fprog { len: 1, filter: program.as_mut_ptr() })?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::launcher::slot::listen;
+
+    #[test]
+    fn only_the_preferred_socket_gets_connections_and_the_other_keeps_its_queue() {
+        let old = TcpListener::from(listen((Ipv4Addr::LOCALHOST, 0).into(), true).unwrap());
+        let address = old.local_addr().unwrap();
+        prefer(&old, 0).unwrap();
+        let new = TcpListener::from(listen(address, true).unwrap());
+        let connect = || [(); 20].map(|()| std::net::TcpStream::connect(address).unwrap());
+        let before = connect();
+        prefer(&new, 1).unwrap();
+        for (socket, clients) in [(&old, before), (&new, connect())] {
+            for client in &clients {
+                assert_eq!(socket.accept().unwrap().1, client.local_addr().unwrap());
+            }
+        }
+        drop((old, new));
+        assert!(std::net::TcpStream::connect(address).is_err(), "clients are refused, and not left hanging");
+    }
+}

@@ -1,0 +1,139 @@
+//! The roster: all that a VM needs to take part in its app's Erlang cluster. It lies below the release root, so that a boot
+//! without the daemon has it. `vm/relupd_cluster.erl` follows its changes.
+
+use crate::driver::ErlangDriver;
+use crate::vm::member;
+use backon::{ConstantBuilder, Retryable as _};
+use relupd_core::driver::{Check, CheckResult, DriverError};
+use relupd_core::slots::Slot;
+use relupd_core::state::app_cluster::AppCredentials;
+use relupd_host::driver::checks::{check, failed};
+use relupd_host::files::{AtPath as _, blocking, read_optional};
+use relupd_release::terms::{Term, external};
+use relupd_sys::durable;
+use std::io;
+use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AppPeerList {
+    pub name: String,
+    /// Where the VM listens.
+    pub address: IpAddr,
+    /// DER.
+    pub authority: Vec<u8>,
+    pub credentials: AppCredentials,
+    /// With this node itself.
+    pub peers: Vec<PeerListEntry>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerListEntry {
+    pub name: String,
+    pub address: IpAddr,
+    pub port: u16,
+    /// How the serial numbers of its certificates end.
+    pub identity: u64,
+    /// Whether to keep dialling it.
+    pub is_expected: bool,
+}
+
+impl AppPeerList {
+    /// The file's content.
+    #[must_use]
+    pub fn encode(&self, key: Vec<u8>, cookie: &str) -> Vec<u8> {
+        let peer = |peer: &PeerListEntry| {
+            let facts = map([
+                ("address", address_term(peer.address)),
+                ("port", Term::Integer(peer.port.into())),
+                ("seat", Term::Integer(peer.identity.into())),
+                ("is_expected", Term::atom(&peer.is_expected.to_string())),
+            ]);
+            (Term::atom(&peer.name), facts)
+        };
+        external::encode(&map([
+            ("name", Term::atom(&self.name)),
+            ("address", address_term(self.address)),
+            ("cookie", Term::atom(cookie)),
+            ("authority", Term::Binary(self.authority.clone())),
+            ("certificate", Term::Binary(self.credentials.certificate.clone())),
+            ("until", Term::Integer(self.credentials.until.as_second().into())),
+            ("key", Term::Binary(key)),
+            ("peers", Term::Map(self.peers.iter().map(peer).collect())),
+        ]))
+    }
+}
+
+fn map<const N: usize>(members: [(&str, Term); N]) -> Term {
+    Term::Map(members.into_iter().map(|(key, value)| (Term::atom(key), value)).collect())
+}
+
+fn address_term(address: IpAddr) -> Term {
+    Term::Tuple(match address {
+        IpAddr::V4(address) => address.octets().map(|part| Term::Integer(part.into())).into(),
+        IpAddr::V6(address) => address.segments().map(|part| Term::Integer(part.into())).into(),
+    })
+}
+
+fn address_of(term: &Term) -> Option<IpAddr> {
+    let parts: Vec<u16> =
+        term.as_tuple()?.iter().map(|part| part.as_u64()?.try_into().ok()).collect::<Option<_>>()?;
+    let four = <[u16; 4]>::try_from(&parts[..]).map(|parts| IpAddr::from(parts.map(|part| part as u8)));
+    four.or_else(|_| <[u16; 8]>::try_from(&parts[..]).map(IpAddr::from)).ok()
+}
+
+/// What the arguments of a VM need of its roster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct OwnAppIdentity {
+    pub(super) name: String,
+    pub(super) address: IpAddr,
+    pub(super) port: u16,
+}
+
+impl OwnAppIdentity {
+    pub(super) fn read(path: &Path, slot: Slot) -> io::Result<Self> {
+        let peer_list = external::decode(&std::fs::read(path)?).ok();
+        let identity = peer_list.and_then(|peer_list| {
+            let name = slot.node_name(member(&peer_list, "name")?.as_atom()?);
+            let Term::Map(peers) = member(&peer_list, "peers")? else { return None };
+            let (_, own) = peers.iter().find(|(node, _)| node.as_atom() == Some(&name))?;
+            let port = member(own, "port")?.as_u64()?.try_into().ok()?;
+            Some(Self { name, address: address_of(member(&peer_list, "address")?)?, port })
+        });
+        identity.ok_or_else(|| io::Error::other("it is damaged; relupd writes it anew within a minute"))
+    }
+}
+
+impl ErlangDriver {
+    /// Fails if a VM with TLS could not start. The roster may be on its way to the disk just now.
+    pub(crate) async fn check_peer_list(&self) -> Check {
+        let path = self.layout.peer_list();
+        let read = (|| async { OwnAppIdentity::read(&path, Slot::A) }).retry(ConstantBuilder::new()).await;
+        let remedy = "the log of this node's daemon says why it cannot write the file";
+        let result = read.map_or_else(
+            |error| failed(format!("{}: {error}", path.display()), remedy),
+            |_| CheckResult::Passed,
+        );
+        check("P21 the VM has its certificate", result)
+    }
+
+    /// Only relupd and the app's group can read it.
+    pub async fn keep_peer_list(&self, content: Vec<u8>) -> Result<(), DriverError> {
+        let (layout, placement) = (self.layout.clone(), self.whole_placement());
+        let group = self.settings.user.as_ref().map(|user| user.gid);
+        blocking("write the roster of the app's nodes", move || {
+            let path = layout.peer_list();
+            placement.make_directories(&layout)?;
+            let inherited = layout.versions().metadata().at(&path)?.gid();
+            let mode = if group == Some(inherited) { 0o640 } else { 0o600 };
+            let is_guarded =
+                path.metadata().is_ok_and(|found| (found.gid(), found.mode() & 0o777) == (inherited, mode));
+            if is_guarded && read_optional(&path).at(&path)?.as_ref() == Some(&content) {
+                return Ok(());
+            }
+            durable::replace(&path, &content, mode).at(&path)
+        })
+        .await
+    }
+}

@@ -1,0 +1,241 @@
+//! The checks of a transition that is planned but not prepared. Checks of this host run as usual. Checks of the
+//! target need its description or stay unknown, which is neither good nor bad.
+
+use super::{CheckedFor, WHAT, check_position, registered_releases};
+use crate::disk::{RegisteredRelease, RegisteredReleases};
+use crate::driver::ErlangDriver;
+use crate::host_checks;
+use crate::observe::{Sources, VmState, classify};
+use crate::relup_checks::{self, ReleasePair, UnplacedRelease};
+use relupd_core::driver::{
+    Check, CheckResult, Condition, DriverError, Method, Outlook, PlannedCheck, Transition,
+};
+use relupd_core::ids::ReleaseVersion;
+use relupd_host::driver::backend::{Description, PlannedTransition};
+use relupd_host::driver::checks::{self, check};
+use relupd_host::files::{AtPath as _, blocking, exists};
+use relupd_host::service::ServiceState;
+use relupd_release::rel::Rel;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// For all requests of one observation together, so that a VM that hangs only costs its own answers.
+const VM_ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+
+const RECONNECTS_WITHIN: Duration = Duration::from_secs(2);
+
+const LEFT_FOR_LATER: &str = "left to the rollout: it depends on a check that fails now, or would carry out a part of the \
+                              relup";
+
+const NOT_HERE: &str = "not known yet: the release is not on this node";
+
+impl ErlangDriver {
+    pub(crate) async fn planned_checks(
+        &self,
+        planned: &PlannedTransition,
+    ) -> Result<Vec<PlannedCheck>, DriverError> {
+        let transition = &planned.transition;
+        // A new spec opens a new link, which the VM needs a moment to find.
+        if self.service.state(self.instance()).await? != ServiceState::Stopped {
+            let _or_unknown = self.link.connected(None, RECONNECTS_WITHIN).await;
+        }
+        let sources = self.sources_within(VM_ANSWERS_WITHIN).await?;
+        let is_known = !matches!(sources.process, VmState::Answers(_))
+            || self.handler_knows(&transition.to.version).await?;
+        if is_known && self.placed(&transition.to.version, &planned.manifest).await? {
+            return self.dry_run_placed(&sources, transition).await;
+        }
+        let registered = registered_releases(&sources);
+        let mut found = vec![unknown(checks::PLACED)];
+        if let Some(from) = transition.old_version() {
+            found.push(self.check_boot(from).await?.into());
+        }
+        found.push(unknown(&checks::boot_files_name(&transition.to.version)));
+        found.extend(dry_run_position(&sources, transition));
+        found.push(unknown(checks::LIBRARIES));
+        found.push(self.dry_run_permissions(planned, &registered).await?);
+        if !self.settings.required_hardening.is_empty() {
+            found.push(unknown(checks::HARDENED));
+        }
+        found.push(unknown(checks::SMOKE_BOOT));
+        found.extend(self.check_new_vm_name(transition.old_version()).await?.map(PlannedCheck::from));
+        if let (Method::Hot, Some(from)) = (transition.method, transition.old_version()) {
+            let described = planned.description.as_deref();
+            let pair = described
+                .and_then(|described| self.pair(&registered, from, &transition.to.version, described));
+            found.extend(match pair.zip(registered.entry(from)) {
+                Some((pair, from)) => self.dry_run_hot_by_description(&sources, pair, from).await?,
+                None => self.dry_run_hot_without_description(&sources).await?,
+            });
+        }
+        Ok(found)
+    }
+
+    /// Runs all checks except those that would carry out something in the VM, or that depend on a check that fails.
+    /// The rollout's preparation runs them.
+    async fn dry_run_placed(
+        &self,
+        sources: &Sources,
+        transition: &Transition,
+    ) -> Result<Vec<PlannedCheck>, DriverError> {
+        let checks = self.checks_of(sources, transition, CheckedFor::Plan).await?;
+        let position = dry_run_position(sources, transition);
+        let is_of_these = |check: &Check| position.iter().any(|found| found.name == check.name);
+        let others: Vec<_> = checks.into_iter().filter(|check| !is_of_these(check)).collect();
+        let mut found: Vec<PlannedCheck> =
+            others.into_iter().map(PlannedCheck::from).chain(position).collect();
+        if transition.method == Method::Hot && transition.from.is_some() {
+            for name in checks::HOT {
+                if !found.iter().any(|known| known.name == name) {
+                    found.push(unknown_because(name, LEFT_FOR_LATER));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Both releases. The target is only known by its description.
+    fn pair(
+        &self,
+        registered: &RegisteredReleases,
+        from: &ReleaseVersion,
+        to: &ReleaseVersion,
+        described: &Description,
+    ) -> Option<ReleasePair> {
+        let rel = Rel::parse(&described.rel).ok()?;
+        let is_it = rel.name == self.settings.release && rel.version == *to;
+        is_it.then(|| ReleasePair {
+            unplaced: Some(UnplacedRelease { relup: described.relup.clone() }),
+            ..ReleasePair::placed(registered.with(to, RegisteredRelease::unpacked(&rel)), from, to)
+        })
+    }
+
+    /// The checks that need the relup and the running VM, but not the target's code.
+    async fn dry_run_hot_by_description(
+        &self,
+        sources: &Sources,
+        pair: ReleasePair,
+        from: &RegisteredRelease,
+    ) -> Result<Vec<PlannedCheck>, DriverError> {
+        let mut found: Vec<PlannedCheck> = vec![check(checks::SAME_ERTS, pair.same_erts()).into()];
+        let from_version = pair.from.clone();
+        let layout = self.layout.clone();
+        let read = blocking(WHAT, move || relup_checks::read(&layout, &pair)).await?;
+        let [there, back] = relup_checks::relup_results(&read);
+        found.push(match there {
+            // Only the release's files show whether every module that it loads exists.
+            CheckResult::Passed => unknown(checks::RELUP_THERE),
+            fault => check(checks::RELUP_THERE, fault).into(),
+        });
+        if read.is_ok() {
+            found.push(check(checks::RELUP_BACK, back).into());
+        }
+        found.push(unknown(checks::NATIVE));
+        found.push(unknown(checks::RELUP_COVERS));
+        found.push(check(checks::HANDLER, self.release_handler(sources).await?).into());
+        found.push(unknown(checks::WOULD_INSTALL));
+        match (&read, &sources.process) {
+            (Ok(relup), VmState::Answers(_)) => {
+                // Other modules have no processes and no old code here. They are left out, because the VM keeps every
+                // atom that it is asked about.
+                let known = self.modules_of(from, &from_version).await?;
+                let known = |names: BTreeSet<String>| names.intersection(&known).cloned().collect();
+                found.push(self.check_processes_answer(&known(relup.suspended())).await?.into());
+                found.push(self.check_old_code(&known(relup.replaced())).await?.into());
+            }
+            (Err(_), _) | (Ok(_), VmState::None | VmState::Silent { .. } | VmState::Foreign { .. }) => {
+                found.extend([checks::PROCESSES_ANSWER, checks::OLD_CODE].map(unknown));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The modules of a placed release.
+    async fn modules_of(
+        &self,
+        release: &RegisteredRelease,
+        version: &ReleaseVersion,
+    ) -> Result<BTreeSet<String>, DriverError> {
+        let libraries = self.layout.tree(version).libraries();
+        let directories: Vec<_> =
+            release.directories().map(|name| libraries.join(name).join("ebin")).collect();
+        blocking(WHAT, move || {
+            let mut modules = BTreeSet::new();
+            for directory in directories.iter().filter(|directory| directory.is_dir()) {
+                for file in std::fs::read_dir(directory).at(directory)? {
+                    let file = PathBuf::from(file.at(directory)?.file_name());
+                    if file.extension().is_some_and(|extension| extension == "beam") {
+                        modules.extend(file.file_stem().map(|name| name.to_string_lossy().into_owned()));
+                    }
+                }
+            }
+            Ok(modules)
+        })
+        .await
+    }
+
+    async fn dry_run_hot_without_description(
+        &self,
+        sources: &Sources,
+    ) -> Result<Vec<PlannedCheck>, DriverError> {
+        let of_both = [
+            checks::SAME_ERTS,
+            checks::RELUP_THERE,
+            checks::RELUP_BACK,
+            checks::NATIVE,
+            checks::RELUP_COVERS,
+        ];
+        let handler = check(checks::HANDLER, self.release_handler(sources).await?).into();
+        let of_relup = [checks::WOULD_INSTALL, checks::PROCESSES_ANSWER, checks::OLD_CODE];
+        Ok(of_both.map(unknown).into_iter().chain([handler]).chain(of_relup.map(unknown)).collect())
+    }
+
+    /// `P8`, for what is placed and for the space that the target needs.
+    async fn dry_run_permissions(
+        &self,
+        planned: &PlannedTransition,
+        registered: &RegisteredReleases,
+    ) -> Result<PlannedCheck, DriverError> {
+        let (layout, user, coming) = (self.layout.clone(), self.settings.user.clone(), planned.size);
+        let from = planned
+            .transition
+            .old_version()
+            .cloned()
+            .and_then(|from| Some((registered.entry(&from)?.clone(), from)));
+        let result = blocking(WHAT, move || {
+            if !exists(layout.root())? {
+                return Ok(None);
+            }
+            let placed = from.as_ref().map(|(entry, version)| (entry, version));
+            host_checks::permissions_and_space(&layout, placed, user.as_ref(), coming).map(Some)
+        })
+        .await?;
+        Ok(match result {
+            Some(result) => Check { name: checks::PERMISSIONS.to_owned(), result }.into(),
+            None => {
+                let root = self.layout.root().display();
+                let reason = format!("{root} does not exist yet; the preparation of a rollout creates it");
+                PlannedCheck { name: checks::PERMISSIONS.to_owned(), outlook: Outlook::Unknown { reason } }
+            }
+        })
+    }
+}
+
+/// `P6` and `P13`. They are unknown if it is unknown what runs: a rollout would look again.
+fn dry_run_position(sources: &Sources, transition: &Transition) -> Vec<PlannedCheck> {
+    match classify(sources).condition {
+        Condition::Unknown { reason } => {
+            [checks::POINTERS_AGREE, checks::NOT_HALF].map(|name| unknown_because(name, &reason)).into()
+        }
+        _ => check_position(sources, transition).into_iter().map(PlannedCheck::from).collect(),
+    }
+}
+
+fn unknown(name: &str) -> PlannedCheck {
+    unknown_because(name, NOT_HERE)
+}
+
+fn unknown_because(name: &str, reason: &str) -> PlannedCheck {
+    PlannedCheck { name: name.to_owned(), outlook: Outlook::Unknown { reason: reason.to_owned() } }
+}

@@ -1,0 +1,61 @@
+//! `P16`: who can reach the VM.
+
+use super::WHAT;
+use crate::audit::{CLOSE_DISTRIBUTION, Opening, open_epmd};
+use crate::driver::ErlangDriver;
+use crate::peer_list::OwnAppIdentity;
+use crate::start_files;
+use relupd_core::chain;
+use relupd_core::driver::{Check, CheckResult, DriverError, Transition};
+use relupd_host::driver::checks::{self, check, failed};
+use relupd_host::files::blocking;
+
+impl ErlangDriver {
+    /// Judges the VM that runs, and what the files of the target say about the next one.
+    pub(super) async fn exposure_checks(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
+        let (layout, to, environment) =
+            (self.layout.clone(), transition.to.version.clone(), self.settings.environment.clone());
+        let from = transition.old_version().cloned();
+        let (opened, opens, identity) = blocking(WHAT, move || {
+            let opens = |version| start_files::opens_distribution(&layout, version, &environment);
+            Ok((
+                from.as_ref().is_some_and(opens),
+                opens(&to),
+                OwnAppIdentity::read(&layout.peer_list(), layout.slots().current()).ok(),
+            ))
+        })
+        .await?;
+        let unknown = |why: &str| CheckResult::Warning { reason: format!("not known: {why}") };
+        let (closed, private) = match self.app_vm().facts().await {
+            Ok(Some(facts)) => {
+                let mut open = facts.open_distribution();
+                let uses_epmd =
+                    facts.distribution.as_ref().map_or(facts.process.is_named, |told| !told.plain.is_empty());
+                open.extend(open_epmd(&facts.process.epmd).filter(|_| uses_epmd));
+                let untold =
+                    facts.distribution.as_ref().err().filter(|_| open.is_empty() && facts.process.is_named);
+                (
+                    untold.map_or_else(|| result_of(&open), |why| unknown(why)),
+                    Some(result_of(&facts.open_files())),
+                )
+            }
+            Ok(None) => (CheckResult::Passed, None),
+            Err(error) => (unknown(&chain(&error)), None),
+        };
+        let closed = match closed {
+            // If a closed VM runs from files that say the same, the host's own variables overrule them.
+            CheckResult::Passed if opens && (private.is_none() || !opened || identity.is_some()) => failed(
+                format!("{} starts distribution on all addresses, without TLS", transition.to.version),
+                CLOSE_DISTRIBUTION,
+            ),
+            result => result,
+        };
+        let private = private.map(|result| check(checks::PRIVATE, result));
+        Ok([check(Check::CLOSED, closed)].into_iter().chain(private).collect())
+    }
+}
+
+fn result_of(open: &[Opening]) -> CheckResult {
+    let texts: Vec<&str> = open.iter().map(|opening| opening.text.as_str()).collect();
+    open.first().map_or(CheckResult::Passed, |first| failed(texts.join("; "), &first.remedy))
+}

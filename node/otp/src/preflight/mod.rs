@@ -1,0 +1,428 @@
+//! Everything that can be known before a transition, in the order in which an operator should read it: first what is
+//! on disk, then what only the running VM knows.
+
+mod data;
+mod dry_run;
+mod exposure;
+
+use crate::configuration::{StartAttempt, StartOutcome, check_boot_files, check_vm_args};
+use crate::disk::{RegisteredRelease, RegisteredReleases, ReleasesFile};
+use crate::driver::{ErlangDriver, from_link};
+use crate::gather::changed_protocols;
+use crate::helper::Helper;
+use crate::observe::{Sources, VmState, classify};
+use crate::relup_checks::{self, ReleasePair};
+use crate::{host_checks, start_files};
+use relupd_core::driver::{Check, CheckResult, Condition, DriverError, Method, Observation, Transition};
+use relupd_core::ids::ReleaseVersion;
+use relupd_host::driver::checks::{self, check, failed, not_hot, stands_on_from};
+use relupd_host::files::blocking;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::time::Duration;
+
+const WHAT: &str = "preflight";
+
+const LINK_TOO_OLD: &str = "an older relupd has started the app, and its VM cannot be asked without harm: restart the app to check this";
+
+/// The purpose of the checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CheckedFor {
+    /// A rollout prepares this node.
+    Rollout,
+    /// Somebody plans an upgrade. The checks must not change anything.
+    Plan,
+}
+
+impl ErlangDriver {
+    pub(super) async fn preflight_checks(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
+        let sources = self.sources().await?;
+        self.checks_of(&sources, transition, CheckedFor::Rollout).await
+    }
+
+    async fn checks_of(
+        &self,
+        sources: &Sources,
+        transition: &Transition,
+        purpose: CheckedFor,
+    ) -> Result<Vec<Check>, DriverError> {
+        let registered = registered_releases(sources);
+        if transition.from.is_none()
+            && matches!(sources.process, VmState::None)
+            && sources.disk.permanent.target().is_none()
+        {
+            let (layout, placement) = (self.layout.clone(), self.whole_placement());
+            blocking(WHAT, move || placement.change_user(&layout)).await?;
+        }
+        let mut checks = vec![self.check_placed(&registered, &transition.to.version).await?];
+        if checks.iter().any(|check| check.result != CheckResult::Passed) {
+            // With a torn RELEASES no release is registered. These checks report the real cause.
+            checks.extend(check_position(sources, transition));
+            return Ok(checks);
+        }
+        for version in transition.old_version().into_iter().chain([&transition.to.version]) {
+            checks.push(self.check_boot(version).await?);
+        }
+        let (layout, target) = (self.layout.clone(), transition.to.version.clone());
+        let arguments =
+            blocking(WHAT, move || match start_files::completes_configuration(&layout, &target) {
+                true => Ok(CheckResult::Passed),
+                false => check_vm_args(&layout.release(&target)),
+            });
+        let arguments = arguments.await?;
+        checks.push(check(checks::ARGUMENTS, arguments));
+        checks.extend(check_position(sources, transition));
+        if let Some(entry) = registered.entry(&transition.to.version) {
+            let runs = transition.old_version().and_then(|from| Some((registered.entry(from)?, from)));
+            checks.extend(self.host_checks((entry, &transition.to.version), runs).await?);
+        }
+        let attempt = self.start_attempt(sources, transition, purpose).await?;
+        checks.extend(self.check_start(&attempt, transition).await);
+        checks.extend(self.exposure_checks(transition).await?);
+        checks.extend(self.check_new_vm_name(transition.old_version()).await?);
+        if let (Method::Hot, Some(from)) = (transition.method, transition.old_version()) {
+            checks.extend(
+                self.hot_checks(sources, &registered, [from, &transition.to.version], purpose).await?,
+            );
+            // P9 says so if there is no VM to take the environment from.
+            if matches!(sources.process, VmState::Answers(_)) {
+                checks.extend(
+                    self.check_completed_configuration([from, &transition.to.version], attempt).await?,
+                );
+                checks.push(check(checks::ONE_CONFIGURATION, self.check_one_configuration().await?));
+            }
+        }
+        Ok(checks)
+    }
+
+    /// Tries to start the target, if an app runs that could be upgraded. A release's scripts may do more than start a
+    /// VM, so a plan runs them only if a hot upgrade cannot be judged otherwise.
+    async fn start_attempt(
+        &self,
+        sources: &Sources,
+        transition: &Transition,
+        purpose: CheckedFor,
+    ) -> Result<StartAttempt, DriverError> {
+        let is_needed = purpose == CheckedFor::Rollout
+            || (transition.method == Method::Hot
+                && self.is_completed_at_boot(WHAT, &transition.to.version).await?);
+        Ok(match sources.process {
+            VmState::Answers(_) | VmState::Silent { .. } if is_needed => {
+                self.try_start(&transition.to.version).await
+            }
+            _ => StartAttempt::unknown("it was not tried".to_owned()),
+        })
+    }
+
+    /// `P14`: the target's own script starts its VM. If the running version does not start either, the attempt proves
+    /// nothing about the target.
+    async fn check_start(&self, attempt: &StartAttempt, transition: &Transition) -> Option<Check> {
+        let StartOutcome::Fails(reason) = &attempt.starts else { return None };
+        let reason = format!("{} would not start: {reason}", transition.to.version);
+        let control = match transition.old_version() {
+            Some(from) => self.try_start(from).await.starts,
+            None => StartOutcome::Unknown,
+        };
+        let result = match control {
+            StartOutcome::Starts => failed(
+                reason,
+                "correct the release, and push it as a new version, or with --replace as long as nobody has run it",
+            ),
+            StartOutcome::Fails(_) | StartOutcome::Unknown => CheckResult::Warning { reason },
+        };
+        Some(check(checks::STARTS, result))
+    }
+
+    /// `P5`: a file can hold the configurations that these versions complete at boot.
+    async fn check_completed_configuration(
+        &self,
+        [from, to]: [&ReleaseVersion; 2],
+        of_target: StartAttempt,
+    ) -> Result<Vec<Check>, DriverError> {
+        let mut checks = Vec::new();
+        for (version, known) in [(from, None), (to, Some(of_target))] {
+            if !self.is_completed_at_boot(WHAT, version).await? {
+                continue;
+            }
+            let attempt = match known {
+                Some(attempt) => attempt,
+                None => self.try_start(version).await,
+            };
+            let result = match attempt.incomplete {
+                None => CheckResult::Passed,
+                Some(reason) => not_hot(
+                    format!("the configuration of {version} cannot be completed: {reason}"),
+                    "correct config/runtime.exs or the app's environment",
+                ),
+            };
+            checks.push(check(&checks::completed_name(version), result));
+        }
+        Ok(checks)
+    }
+
+    /// `P17`: warns if the VM gets a name with the first release that its own script starts.
+    async fn check_new_vm_name(&self, from: Option<&ReleaseVersion>) -> Result<Option<Check>, DriverError> {
+        let Some(from) = from.cloned() else { return Ok(None) };
+        let (layout, name) = (self.layout.clone(), self.settings.release.clone());
+        let gets_name = blocking(WHAT, move || start_files::gets_new_name(&layout, &name, &from)).await?;
+        let reason = "the VM has no name so far, and gets one from its release at the next start. It can then be reached \
+                      from this host only, unless the release or [environment] names an address";
+        Ok(gets_name.then(|| check(checks::NEW_VM_NAME, CheckResult::Warning { reason: reason.to_owned() })))
+    }
+
+    /// `P5`: the version has its boot files and a readable configuration.
+    async fn check_boot(&self, version: &ReleaseVersion) -> Result<Check, DriverError> {
+        let (layout, of) = (self.layout.clone(), version.clone());
+        let result = blocking(WHAT, move || check_boot_files(&layout, &of)).await?;
+        Ok(check(&checks::boot_files_name(version), result))
+    }
+
+    /// Checks the target against this host. `runs` is the version that runs here now.
+    async fn host_checks(
+        &self,
+        (entry, version): (&RegisteredRelease, &ReleaseVersion),
+        runs: Option<(&RegisteredRelease, &ReleaseVersion)>,
+    ) -> Result<Vec<Check>, DriverError> {
+        let (layout, owned, user) = (self.layout.clone(), entry.clone(), self.settings.user.clone());
+        let (placed, required) = (version.clone(), self.settings.required_hardening.clone());
+        let search = self.settings.environment.get("LD_LIBRARY_PATH").cloned().unwrap_or_default();
+        let mut checks = blocking(WHAT, move || {
+            let tree = layout.tree(&placed);
+            let native = host_checks::native_code(&tree, &owned)?;
+            let permissions =
+                host_checks::permissions_and_space(&layout, Some((&owned, &placed)), user.as_ref(), 0)?;
+            let mut checks = vec![
+                check(checks::LIBRARIES, host_checks::libraries(tree.root(), &native, &search)),
+                check(checks::PERMISSIONS, permissions),
+            ];
+            if !required.is_empty() {
+                let result = host_checks::hardening(tree.root(), &native, &required);
+                checks.push(check(checks::HARDENED, result));
+            }
+            Ok(checks)
+        })
+        .await?;
+        // A runtime system that lacks a library would only fail again, with the loader's message.
+        let loads = |check: &Check| !matches!(check.result, CheckResult::Failed { .. });
+        if checks.iter().all(|check| check.key() != "P7" || loads(check)) {
+            checks.push(check(checks::SMOKE_BOOT, self.smoke_boot((entry, version), runs).await));
+        }
+        Ok(checks)
+    }
+
+    /// `P14`: without root the attempt runs in relupd's own sandbox instead of as the app. A failure then counts only
+    /// if the running version's runtime system starts there.
+    async fn smoke_boot(
+        &self,
+        (entry, version): (&RegisteredRelease, &ReleaseVersion),
+        runs: Option<(&RegisteredRelease, &ReleaseVersion)>,
+    ) -> CheckResult {
+        let booted = self.smoke_boot_of(entry, version).await;
+        let CheckResult::Failed { reason, remedy } = booted else { return booted };
+        if self.settings.user.is_none() || is_root() {
+            return CheckResult::Failed { reason, remedy };
+        }
+        if let Some((entry, version)) = runs {
+            let control = self.smoke_boot_of(entry, version).await;
+            if control == CheckResult::Passed {
+                return CheckResult::Failed { reason, remedy };
+            }
+        }
+        CheckResult::Warning { reason: format!("cannot be checked in relupd's own sandbox: {reason}") }
+    }
+
+    async fn smoke_boot_of(&self, entry: &RegisteredRelease, version: &ReleaseVersion) -> CheckResult {
+        let release = self.layout.release(version);
+        host_checks::smoke_boot(&*self.service, &self.helper(entry, version), &release).await
+    }
+
+    /// The user that errands run as, if it is not the daemon's own.
+    pub(super) fn jobs_user(&self) -> Option<(u32, u32)> {
+        self.settings.user.as_ref().filter(|_| is_root()).map(|user| (user.uid, user.gid))
+    }
+
+    /// A helper VM with the runtime system of a placed release.
+    pub(super) fn helper(&self, entry: &RegisteredRelease, version: &ReleaseVersion) -> Helper {
+        Helper {
+            root: self.layout.tree(version).root().to_owned(),
+            erts: entry.erts.to_string(),
+            boot: None,
+            user: self.jobs_user(),
+            environment: os_strings(&self.settings.environment),
+        }
+    }
+
+    async fn check_placed(
+        &self,
+        registered: &RegisteredReleases,
+        version: &ReleaseVersion,
+    ) -> Result<Check, DriverError> {
+        let remedy = "plan again: the preparation of a rollout places what is missing";
+        let Some(entry) = registered.entry(version).cloned() else {
+            return Ok(check(
+                checks::PLACED,
+                failed(format!("{version} is not registered in RELEASES"), remedy),
+            ));
+        };
+        let (layout, version) = (self.layout.clone(), version.clone());
+        let missing = blocking(WHAT, move || crate::place::missing(&layout, &version, &entry)).await?;
+        Ok(match missing {
+            None => check(checks::PLACED, CheckResult::Passed),
+            Some(path) => check(checks::PLACED, failed(format!("{} is missing", path.display()), remedy)),
+        })
+    }
+
+    async fn hot_checks(
+        &self,
+        sources: &Sources,
+        registered: &RegisteredReleases,
+        [from, to]: [&ReleaseVersion; 2],
+        purpose: CheckedFor,
+    ) -> Result<Vec<Check>, DriverError> {
+        let pair = ReleasePair::placed(registered.clone(), from, to);
+        let layout = self.layout.clone();
+        let mut checks = vec![check(checks::SAME_ERTS, pair.same_erts())];
+        let releases = [from, to].map(|version| self.layout.release(version));
+        let protocols = blocking(WHAT, move || changed_protocols(&releases)).await?;
+        let (read, native) = blocking(WHAT, move || {
+            let read = relup_checks::read(&layout, &pair)?;
+            let native = match (&read, pair.entries()) {
+                (Ok(relup), Some((from, to))) => {
+                    let releases = [(layout.tree(&pair.from), from), (layout.tree(&pair.to), to)];
+                    Some(relup_checks::check_native_modules(&releases, &relup.replaced())?)
+                }
+                (Err(_), _) | (_, None) => None,
+            };
+            Ok((read, native))
+        })
+        .await?;
+        let [there, back] = relup_checks::relup_results(&read);
+        checks.push(check(checks::RELUP_THERE, there));
+        checks.extend(native.map(|native| check(checks::NATIVE, native)));
+        checks.push(check(checks::RELUP_BACK, back));
+        let handler = self.release_handler(sources).await?;
+        let Ok(relup) = read else {
+            checks.push(check(checks::HANDLER, handler));
+            return Ok(checks);
+        };
+        if !protocols.is_empty() {
+            let reason =
+                format!("consolidated protocols change, and no relup loads them: {}", protocols.join(", "));
+            let remedy = "upgrade by restart, or leave the protocols' implementations as they are";
+            checks.push(check(checks::PROTOCOLS, not_hot(reason, remedy)));
+        }
+        // Only the VM can compare modules. Without it, P9 already rules out a hot upgrade.
+        if matches!(sources.process, VmState::Answers(_)) {
+            let changed = self.changed_modules(WHAT, from, to).await?;
+            checks.push(check(checks::RELUP_COVERS, relup.covers(&changed)));
+        }
+        let has_handler = handler == CheckResult::Passed;
+        checks.push(check(checks::HANDLER, handler));
+        if !has_handler {
+            return Ok(checks);
+        }
+        if purpose == CheckedFor::Rollout || !relup.acts_when_checked() {
+            let agrees = match self.expect_relup(WHAT, from, to).await {
+                Ok(()) => CheckResult::Passed,
+                Err(DriverError::Refused { reason, remedy, .. }) => not_hot(reason, &remedy),
+                Err(error) => return Err(error),
+            };
+            checks.push(check(checks::WOULD_INSTALL, agrees));
+        }
+        checks.push(self.check_processes_answer(&relup.suspended()).await?);
+        checks.push(self.check_old_code(&relup.replaced()).await?);
+        Ok(checks)
+    }
+
+    /// `P9`: the running VM has a release handler.
+    async fn release_handler(&self, sources: &Sources) -> Result<CheckResult, DriverError> {
+        let facts = match &sources.process {
+            VmState::Answers(_) => self.vm.facts().await.map_err(|error| from_link(WHAT, error))?,
+            VmState::None | VmState::Silent { .. } | VmState::Foreign { .. } => {
+                let reason = "the app does not run, or does not answer";
+                return Ok(not_hot(reason, "see why with `relupctl app show APP`"));
+            }
+        };
+        if facts.handler {
+            return Ok(CheckResult::Passed);
+        }
+        let reason = "the VM has no release handler: sasl is not part of the release";
+        Ok(not_hot(reason, "add sasl to the release's applications, or upgrade by restart"))
+    }
+
+    /// `P11`: the processes that OTP will suspend answer.
+    async fn check_processes_answer(&self, suspended: &BTreeSet<String>) -> Result<Check, DriverError> {
+        let limit = self.settings.timeouts.answer;
+        let unfit = self.vm.unsuspendable(suspended.iter().map(String::as_str), limit).await;
+        let result = match unfit.map_err(|error| from_link(WHAT, error))? {
+            Some(unfit) if unfit.is_empty() => CheckResult::Passed,
+            Some(unfit) => {
+                let unfit: Vec<String> = unfit.iter().map(ToString::to_string).collect();
+                let reason = format!("OTP cannot suspend the app's processes: {}", unfit.join("; "));
+                not_hot(reason, "find out what these processes wait for, or upgrade by restart")
+            }
+            None => CheckResult::Warning { reason: LINK_TOO_OLD.to_owned() },
+        };
+        Ok(check(checks::PROCESSES_ANSWER, result))
+    }
+
+    /// `P12`: no process runs code that the installation would purge.
+    async fn check_old_code(&self, replaced: &BTreeSet<String>) -> Result<Check, DriverError> {
+        let lingering = self.wait_for_old_code(replaced, Duration::ZERO).await?.processes;
+        if lingering.is_empty() {
+            return Ok(check(checks::OLD_CODE, CheckResult::Passed));
+        }
+        let remedy = "wait until they have ended or moved on, or end them, then plan again";
+        let reason = format!("these processes run old code and would be killed: {}", lingering.join("; "));
+        Ok(check(checks::OLD_CODE, not_hot(reason, remedy)))
+    }
+}
+
+fn os_strings(environment: &BTreeMap<String, String>) -> BTreeMap<OsString, OsString> {
+    environment.iter().map(|(name, value)| (name.into(), value.into())).collect()
+}
+
+fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+fn registered_releases(sources: &Sources) -> RegisteredReleases {
+    match &sources.disk.registered {
+        ReleasesFile::Read(registered) => registered.clone(),
+        ReleasesFile::Absent | ReleasesFile::Torn { .. } => RegisteredReleases::default(),
+    }
+}
+
+/// `P6` and `P13`: the node runs the version that the transition starts from, in a clean condition.
+fn check_position(sources: &Sources, transition: &Transition) -> Vec<Check> {
+    if let VmState::Foreign { found, told } = &sources.process
+        && !found.may_be_ended
+    {
+        return vec![check(checks::POINTERS_AGREE, failed(told.clone(), "then plan again"))];
+    }
+    let observed = classify(sources);
+    let half = half_installed(&observed);
+    let agree = (half == CheckResult::Passed)
+        .then(|| check(checks::POINTERS_AGREE, stands_on_from(&observed, transition)));
+    agree.into_iter().chain([check(checks::NOT_HALF, half)]).collect()
+}
+
+/// `P13`: no earlier step has left a trial or a half-finished installation.
+fn half_installed(observed: &Observation) -> CheckResult {
+    match &observed.condition {
+        Condition::Trial => failed(
+            format!("{} runs on trial", observed.version().map_or("a version", ReleaseVersion::as_str)),
+            "end the rollout that it belongs to, or run `relupctl node repair NODE --app APP`",
+        ),
+        Condition::HalfEnvironment { detail } | Condition::MixedCode { detail } => {
+            failed(detail.clone(), "run `relupctl node repair NODE --app APP`, then plan again")
+        }
+        Condition::Absent
+        | Condition::Clean
+        | Condition::Stopped
+        | Condition::TornPointers { .. }
+        | Condition::HandlerLies { .. }
+        | Condition::Debris { .. }
+        | Condition::Unknown { .. } => CheckResult::Passed,
+    }
+}

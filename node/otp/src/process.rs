@@ -1,0 +1,105 @@
+//! Starts and ends the process of the app's VM, through the service manager.
+
+use crate::driver::{ErlangDriver, from_link};
+use crate::observe::VmState;
+use relupd_core::driver::DriverError;
+use relupd_core::ids::{BootNonce, ReleaseVersion};
+use relupd_host::driver::start::{Direction, clear_stopped, foreign_vm, prepare_run_directory};
+use relupd_host::service::{Launch, PreviousLaunch, ServiceState, foreign};
+use relupd_host::settings::start::SETTINGS;
+use relupd_host::variables::START_VARIABLES;
+use std::time::Duration;
+
+impl ErlangDriver {
+    /// Starts the app's process and waits for its VM to connect.
+    pub(super) async fn boot(
+        &self,
+        what: &'static str,
+        version: Option<&ReleaseVersion>,
+        direction: Direction,
+    ) -> Result<BootNonce, DriverError> {
+        let state = self.service.state(self.instance()).await?;
+        if let Some(found) = foreign_vm(self.layout.root(), &state).await? {
+            let remedy =
+                format!("{}. If it has come back, disable what starts it", found.remedy(self.instance()));
+            return Err(DriverError::Refused { what, reason: found.reason(self.layout.root()), remedy });
+        }
+        if !self.start_settings.listens().await {
+            self.return_to_slot_a().await?;
+        }
+        let mut launch = self.start_settings.launch(version, direction).await?;
+        if self.start_settings.are_numbered().await && !launch.environment.contains_key(SETTINGS) {
+            // What a VM really had contains variables that its start script has set, for that version.
+            launch.environment.retain(|name, _| {
+                let is_own = self.settings.environment.contains_key(name);
+                is_own || !START_VARIABLES.contains(&name.as_str())
+            });
+        }
+        let planned = self.settings.user.as_ref();
+        self.link.admit(prepare_run_directory(self.layout.run(), planned, launch.user.as_deref())?);
+        clear_stopped(self.layout.root(), &self.settings.app).await?;
+        if let Some(hooks) = &self.settings.hooks {
+            hooks.runs(version);
+            hooks.owe().await?;
+        }
+        self.service.start(&launch).await?;
+        self.wait_until_connected(what).await
+    }
+
+    /// Waits for a VM that boots, or that restarts within its process.
+    pub(super) async fn wait_until_connected(&self, what: &'static str) -> Result<BootNonce, DriverError> {
+        let limit = self.settings.timeouts.start;
+        let waiting = self.link.connected(None, limit);
+        tokio::pin!(waiting);
+        // A VM that dies while it boots is reported at once, not after the timeout.
+        let mut look = tokio::time::interval(Duration::from_millis(100));
+        loop {
+            tokio::select! {
+                connected = &mut waiting => return connected.map_err(|error| from_link(what, error)),
+                _ = look.tick() => {
+                    if self.service.state(self.instance()).await? == ServiceState::Stopped {
+                        let words = self.service.last_output(self.instance()).await;
+                        let reason = format!("the VM ended while it booted; its own output says why: {words}");
+                        return Err(DriverError::Failed { what, reason });
+                    }
+                }
+            }
+        }
+    }
+
+    /// Ends a VM that relupd has not started, and keeps its environment for the way back.
+    pub(super) async fn end_foreign(&self, what: &'static str) -> Result<(), DriverError> {
+        if self.link.boot_nonce().is_some() {
+            return Ok(());
+        }
+        let sources = self.sources().await?;
+        let VmState::Foreign { found, .. } = sources.process else { return Ok(()) };
+        if let (Some(pointer), Ok(mut environment)) = (sources.disk.permanent.target(), found.environment()) {
+            environment.retain(|name, _| !START_VARIABLES.contains(&name.as_str()));
+            let (version, instead_of) = (pointer.release.clone(), self.start_settings.planned.clone());
+            let launch = Launch { environment, ..instead_of.clone() };
+            self.service.save_found(PreviousLaunch { version, launch, instead_of, addresses: None }).await?;
+        }
+        if self.service.state(self.instance()).await? != ServiceState::Stopped {
+            // It is an adopted unit, which `halt` ends.
+            return Ok(());
+        }
+        let stopped = foreign::stop(&found, self.settings.stop_grace).await;
+        stopped.map_err(|error| DriverError::Refused {
+            what,
+            reason: relupd_core::chain(&error),
+            remedy: found.remedy(self.instance()),
+        })
+    }
+
+    /// Stops the app and waits until the link has noticed.
+    pub(super) async fn halt(&self) -> Result<(), DriverError> {
+        if let Some(hooks) = &self.settings.hooks {
+            hooks.before_stop(&*self.service, self.instance()).await?;
+        }
+        self.service.stop(self.instance(), self.settings.stop_grace).await?;
+        self.link.no_process();
+        self.link.disconnected().await;
+        Ok(())
+    }
+}

@@ -1,0 +1,105 @@
+//! What the driver of one app is told when it is opened.
+
+use relupd_core::ids::{AppName, ReleaseName};
+use relupd_host::driver::hooks::AppHooks;
+use relupd_host::driver::start::AppUser;
+use relupd_host::service::Launch;
+use relupd_host::settings::host_variables::HostVariables;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The settings of the driver of one app.
+#[derive(Clone, Debug)]
+pub struct ErlangSettings {
+    pub app: AppName,
+    /// The name in the `.rel` files of its releases.
+    pub release: ReleaseName,
+    /// The release root, absolute.
+    pub root: PathBuf,
+    /// The absolute directory below which the app gets its own one, for the link's socket and the trial file.
+    pub run_directory: PathBuf,
+    /// The program that has the command `launch`: relupd itself.
+    pub relupd: PathBuf,
+    pub environment: BTreeMap<String, String>,
+    /// The user that the app runs as, if it is not the daemon's own.
+    pub user: Option<AppUser>,
+    /// How long the app may take to stop before it is killed.
+    pub stop_grace: Duration,
+    pub timeouts: Timeouts,
+    /// The app's working directory, the same for all its versions.
+    pub home: PathBuf,
+    /// The paths that the app writes within its release (`[paths] writable`).
+    pub writable: BTreeSet<String>,
+    /// The hardening that programs and NIFs must have (`upgrade.require_hardening`).
+    pub required_hardening: BTreeSet<String>,
+    /// Whether a hot upgrade may leave new children to the next restart (`P4c = "warn"`).
+    pub may_leave_children: bool,
+    /// The host's own variables for the app; `None` if systemd adds them.
+    pub variables: Option<HostVariables>,
+    pub hooks: Option<Arc<AppHooks>>,
+}
+
+impl ErlangSettings {
+    pub fn launch(&self) -> Launch {
+        let text = |path: &Path| path.to_string_lossy().into_owned();
+        Launch {
+            instance: self.app.as_str().to_owned(),
+            program: self.relupd.clone(),
+            arguments: vec![
+                "launch".to_owned(),
+                self.app.as_str().to_owned(),
+                "--root".to_owned(),
+                text(&self.root),
+                "--run-directory".to_owned(),
+                text(&self.run_directory),
+            ],
+            environment: self.environment.clone(),
+            directory: self.root.clone(),
+            user: self.user.as_ref().map(|user| user.name.clone()),
+        }
+    }
+}
+
+/// How long the driver waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timeouts {
+    /// For a started VM to boot and connect to the link.
+    pub start: Duration,
+    /// For each process to suspend, and for each to migrate its state. If a migration takes longer, OTP restarts the
+    /// VM.
+    pub code_change: Duration,
+    /// For each process to answer before an installation begins, if `max_suspend` is set.
+    pub suspend: Option<Duration>,
+    /// For a suspended process to be resumed, if `max_suspend` is set. After that relupd kills the VM.
+    pub abandon: Option<Duration>,
+    /// For a whole installation.
+    pub install: Duration,
+    /// For the last process to leave old code, in one attempt to drain.
+    pub drain: Duration,
+    /// For the last process to leave old code before a relup down, which kills the others.
+    pub rollback: Duration,
+    /// For a supervised process to answer a system message.
+    pub answer: Duration,
+    /// For all requests of one observation together, so that a VM that hangs is noticed in time. The release handler
+    /// does not answer while it installs.
+    pub observe: Duration,
+}
+
+impl Default for Timeouts {
+    fn default() -> Self {
+        Self {
+            start: Duration::from_secs(60),
+            code_change: Duration::from_secs(30),
+            suspend: None,
+            abandon: None,
+            install: Duration::from_secs(300),
+            drain: Duration::from_secs(1),
+            rollback: Duration::from_secs(30),
+            answer: Duration::from_secs(5),
+            observe: Duration::from_secs(20),
+        }
+    }
+}

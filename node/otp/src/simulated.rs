@@ -1,0 +1,115 @@
+//! For the simulator: reads the files of a simulated host with the driver's own parsers, and judges them with its own
+//! `classify`. So the simulator tests the driver's judgement instead of a copy.
+
+use crate::disk::{DiskState, RegisteredReleases, ReleasesFile, ScriptFile};
+use crate::layout::PointerFile;
+use crate::observe::{self, Sources, VmState, VmView};
+use relupd_core::driver::{CheckResult, Observation, Transition};
+use relupd_core::ids::{BootNonce, ReleaseName, ReleaseVersion};
+use relupd_host::driver::checks;
+use relupd_release::pointer::{self, StartErl};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The files under the release root and in `/run`; `None` if a file does not exist.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Files {
+    /// `releases/RELEASES`.
+    pub releases: Option<Vec<u8>>,
+    /// `releases/start_erl.data`.
+    pub permanent: Option<Vec<u8>>,
+    /// `bin/REL`.
+    pub script: Option<Vec<u8>>,
+    /// The trial file.
+    pub trial: Option<Vec<u8>>,
+    /// Directories of no registered release.
+    pub unregistered: Vec<String>,
+}
+
+/// The app's process.
+#[derive(Clone, Debug)]
+pub enum Process {
+    None,
+    Silent { reason: String },
+    Answers(Vm),
+}
+
+/// The answers of a VM. The fields mean the same as in `observe::VmView`.
+#[derive(Clone, Debug)]
+pub struct Vm {
+    pub boot_nonce: BootNonce,
+    pub booted: ReleaseVersion,
+    pub handler_permanent: Option<ReleaseVersion>,
+    pub handler_current: Option<ReleaseVersion>,
+    /// The version of all loaded modules; `None` if they belong to several.
+    pub code: Option<ReleaseVersion>,
+    pub applications: BTreeMap<String, String>,
+}
+
+/// Judges the condition of the host.
+#[must_use]
+pub fn classify(name: &ReleaseName, files: &Files, process: Process) -> Observation {
+    let disk = DiskState {
+        permanent: pointer_file(files.permanent.as_deref()),
+        trial: pointer_file(files.trial.as_deref()),
+        registered: read_releases_file(name, files.releases.as_deref()),
+        script: script_file(files.script.as_deref()),
+        unregistered: files.unregistered.clone(),
+    };
+    let process = match process {
+        Process::None => VmState::None,
+        Process::Silent { reason } => VmState::Silent { reason },
+        Process::Answers(vm) => VmState::Answers(Box::new(view(&disk, vm))),
+    };
+    observe::classify(&Sources { disk, process })
+}
+
+/// The driver compares modules only with those of registered releases.
+fn view(disk: &DiskState, vm: Vm) -> VmView {
+    let is_registered = |version: &ReleaseVersion| match &disk.registered {
+        ReleasesFile::Read(registered) => registered.entry(version).is_some(),
+        ReleasesFile::Absent | ReleasesFile::Torn { .. } => false,
+    };
+    let code: BTreeSet<ReleaseVersion> = vm.code.into_iter().filter(is_registered).collect();
+    let code_detail = if code.is_empty() { "modules of no registered release" } else { "" };
+    VmView {
+        boot_nonce: vm.boot_nonce,
+        booted: vm.booted.to_string(),
+        has_sasl: true,
+        handler_permanent: vm.handler_permanent.map(String::from),
+        handler_current: vm.handler_current.map(String::from),
+        code,
+        code_detail: code_detail.to_owned(),
+        applications: vm.applications,
+        environment: Vec::new(),
+    }
+}
+
+fn pointer_file(bytes: Option<&[u8]>) -> PointerFile {
+    match bytes.map(StartErl::parse) {
+        None => PointerFile::Absent,
+        Some(Ok(target)) => PointerFile::Points(target),
+        Some(Err(error)) => PointerFile::Torn { reason: error.to_string() },
+    }
+}
+
+fn read_releases_file(name: &ReleaseName, bytes: Option<&[u8]>) -> ReleasesFile {
+    match bytes.map(|bytes| RegisteredReleases::parse(bytes, name)) {
+        None => ReleasesFile::Absent,
+        Some(Ok(registered)) => ReleasesFile::Read(registered),
+        Some(Err(error)) => ReleasesFile::Torn { reason: error.to_string() },
+    }
+}
+
+fn script_file(bytes: Option<&[u8]>) -> ScriptFile {
+    match bytes.map(pointer::script_version) {
+        None | Some(Ok(None)) => ScriptFile::Follows,
+        Some(Ok(Some(version))) => ScriptFile::Names(version),
+        Some(Err(error)) => ScriptFile::Torn { reason: error.to_string() },
+    }
+}
+
+/// The preflight check that the node runs the version that the transition starts from.
+#[must_use]
+pub fn stands_on_from(observed: &Observation, transition: &Transition) -> CheckResult {
+    checks::stands_on_from(observed, transition)
+}

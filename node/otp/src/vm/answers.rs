@@ -1,0 +1,274 @@
+//! The VM's answers, typed, and the terms that they consist of.
+
+use relupd_core::driver::Measured;
+use relupd_core::ids::BootNonce;
+use relupd_release::terms::Term;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+pub(crate) type Md5 = [u8; 16];
+
+/// The VM's description of itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Facts {
+    pub boot_nonce: BootNonce,
+    pub(crate) os_pid: u32,
+    /// The version of the boot script that the VM was booted with.
+    pub booted: String,
+    pub erts: String,
+    /// Whether there is a release handler.
+    pub handler: bool,
+    /// Loaded applications and the versions that they claim. A failed installation may have changed these.
+    pub applications: BTreeMap<String, String>,
+    pub running: Vec<String>,
+    /// Whether the VM is stopping, or restarting by `init:restart`.
+    pub(crate) stopping: bool,
+    /// The target of the last installation since the VM booted, if that did not succeed.
+    pub(crate) unfinished: Option<String>,
+    /// The revision of the link in the VM. A VM keeps the link that it was launched with.
+    pub link: LinkVersion,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LinkVersion(u64);
+
+impl LinkVersion {
+    /// The first revision that can ask processes without harm. Older links treat an application's top process as a
+    /// supervisor, and the VM ends if it is none.
+    pub(super) const HARMLESS: Self = Self(2);
+
+    /// The first revision that reports a suspension as soon as it exceeds a limit.
+    pub(super) const LIMITS: Self = Self(3);
+}
+
+impl Facts {
+    pub(crate) fn parse(term: &Term) -> Option<Self> {
+        let booted = match member(term, "script")?.as_tuple()? {
+            [_name, version] => as_text(version)?,
+            _ => return None,
+        };
+        let applications =
+            member(term, "loaded")?.as_list()?.iter().map(|revision| match revision.as_tuple()? {
+                [name, version] => Some((name.as_atom()?.to_owned(), as_text(version)?)),
+                _ => None,
+            });
+        let running =
+            member(term, "running")?.as_list()?.iter().map(|name| name.as_atom().map(str::to_owned));
+        Some(Self {
+            boot_nonce: BootNonce(as_text(member(term, "boot")?)?),
+            os_pid: u32::try_from(member(term, "os_pid")?.as_u64()?).ok()?,
+            booted,
+            erts: as_text(member(term, "erts")?)?,
+            handler: as_bool(member(term, "handler")?)?,
+            applications: applications.collect::<Option<_>>()?,
+            running: running.collect::<Option<_>>()?,
+            stopping: member(term, "phase")?.as_atom()? == "stopping",
+            // An older link does not say.
+            unfinished: member(term, "unfinished").and_then(as_text),
+            link: LinkVersion(member(term, "revision").and_then(Term::as_u64).unwrap_or(1)),
+        })
+    }
+}
+
+/// Describes a parameter that differs from the configuration.
+pub(super) fn environment_fault(term: &Term) -> Option<String> {
+    let [application, key, kind] = term.as_tuple()? else { return None };
+    let what = match kind.as_atom()? {
+        "absent" => "is not set",
+        "old" => "has the value of the other version",
+        // An application's own default may be the same.
+        "left" => "is set as in the other version alone",
+        _ => return None,
+    };
+    Some(format!("{} {} {what}", as_text(application)?, as_text(key)?))
+}
+
+/// A release as the release handler knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct HandlerRelease {
+    pub version: String,
+    pub status: HandlerStatus,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HandlerStatus {
+    Permanent,
+    Current,
+    /// `unpacked`, `old` or `tmp_current`: it neither runs nor boots.
+    Other,
+}
+
+/// A module as the VM has it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LoadedModule {
+    pub name: String,
+    /// `None` if it is not loaded.
+    pub(crate) md5: Option<Md5>,
+}
+
+/// The link's measurements of one installation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct InstallRecord {
+    pub(crate) measured: Measured,
+    /// Processes that OTP did not suspend because they did not answer in time.
+    pub(crate) passed_over: Vec<String>,
+    /// Applications that ran before and do not run any more.
+    pub(crate) lost: Vec<String>,
+    /// New children of supervisors that do not run.
+    pub(crate) not_started: Vec<String>,
+}
+
+impl InstallRecord {
+    pub(super) fn parse(term: &Term) -> Option<Self> {
+        let number = |key| member(term, key)?.as_u64();
+        let count = |key| number(key).map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+        let time = |key| number(key).map(Duration::from_micros);
+        let measured = Measured {
+            took: time("took")?,
+            suspended: count("processes")?,
+            longest_suspend: time("longest_suspend")?,
+            code_changes: count("code_changes")?,
+            code_change_time: time("code_change_time")?,
+            longest_code_change: time("longest_code_change")?,
+            longest_queue: count("longest_queue")?,
+        };
+        let lost =
+            member(term, "lost").and_then(|lost| parse_list(lost, |name| name.as_atom().map(str::to_owned)));
+        let passed_over = parse_list(member(term, "passed_over")?, as_text)?;
+        // The link of a VM that an older relupd started does not say.
+        let not_started =
+            member(term, "not_started").and_then(|list| parse_list(list, as_text)).unwrap_or_default();
+        Some(Self { measured, passed_over, lost: lost.unwrap_or_default(), not_started })
+    }
+}
+
+/// A process that OTP could not suspend.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Unsuspendable {
+    pub process: String,
+    pub(crate) why: String,
+}
+
+impl Unsuspendable {
+    /// Whether it stays suspended until somebody resumes it. Other reasons may pass.
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.why == "is suspended"
+    }
+}
+
+impl fmt::Display for Unsuspendable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.process, self.why)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ProcessesInOldCode {
+    /// Some of them by name, and how many more there are.
+    pub(crate) processes: Vec<String>,
+    /// The modules whose old code they run.
+    pub modules: BTreeSet<String>,
+}
+
+pub(super) fn parse_list<T>(term: &Term, parse: impl Fn(&Term) -> Option<T>) -> Option<Vec<T>> {
+    term.as_list()?.iter().map(parse).collect()
+}
+
+pub(super) fn handler_release(term: &Term) -> Option<HandlerRelease> {
+    let [_name, version, _libraries, status] = term.as_tuple()? else { return None };
+    let status = match status.as_atom()? {
+        "permanent" => HandlerStatus::Permanent,
+        "current" => HandlerStatus::Current,
+        _ => HandlerStatus::Other,
+    };
+    Some(HandlerRelease { version: as_text(version)?, status })
+}
+
+pub(super) fn loaded_module(term: &Term) -> Option<LoadedModule> {
+    let [name, md5, _has_old_code] = term.as_tuple()? else { return None };
+    let md5 = match md5.as_bytes() {
+        Some(bytes) => Some(bytes.try_into().ok()?),
+        None => None,
+    };
+    Some(LoadedModule { name: name.as_atom()?.to_owned(), md5 })
+}
+
+pub(super) fn atoms<'a>(names: impl IntoIterator<Item = &'a str>) -> Term {
+    Term::List(names.into_iter().map(Term::atom).collect())
+}
+
+fn as_bool(term: &Term) -> Option<bool> {
+    match term.as_atom()? {
+        "true" => Some(true),
+        "false" => Some(false),
+        _ => None,
+    }
+}
+
+/// Text in any form that Erlang uses: binary, string or list of code points.
+pub(crate) fn as_text(term: &Term) -> Option<String> {
+    match term {
+        Term::Binary(bytes) => String::from_utf8(bytes.clone()).ok(),
+        _ => term.as_text().map(String::from),
+    }
+}
+
+/// The value of `{Tag, Value}` with this tag.
+pub(crate) fn tagged<'a>(term: &'a Term, tag: &str) -> Option<&'a Term> {
+    match term.as_tuple()? {
+        [first, value] if first.as_atom() == Some(tag) => Some(value),
+        _ => None,
+    }
+}
+
+/// The value of an atom key in a map.
+pub(crate) fn member<'a>(term: &'a Term, key: &str) -> Option<&'a Term> {
+    let Term::Map(revisions) = term else { return None };
+    revisions.iter().find(|(name, _)| name.as_atom() == Some(key)).map(|(_, value)| value)
+}
+
+/// How many characters of a term are shown. The rest is a stack trace, which the app's own log has, too.
+const ENOUGH: usize = 160;
+
+/// Puts an answer of the release handler into a sentence.
+pub(crate) fn explain(answer: &str) -> String {
+    code_change_failed(answer).unwrap_or_else(|| shorten(answer))
+}
+
+/// `{error,{code_change_failed,Pid,Module,OldVersion,Reason}}` (release_handler(3), `install_release`).
+fn code_change_failed(answer: &str) -> Option<String> {
+    let rest = answer.strip_prefix("{error,{code_change_failed,")?;
+    let mut parts = rest.splitn(4, ',');
+    let (_pid, module, old, reason) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+    let reason = reason.strip_suffix("}}").unwrap_or(reason);
+    Some(format!("code_change of {module} (from version {old}) failed with {}", shorten(reason)))
+}
+
+fn shorten(text: &str) -> String {
+    match text.char_indices().nth(ENOUGH) {
+        None => text.to_owned(),
+        Some((end, _)) => format!("{}... (the rest is in the app's log)", &text[..end]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crash_in_code_change_names_the_module() {
+        let answer = "{error,{code_change_failed,<0.270.0>,shop_counter,\"2\",{'EXIT',{cannot_migrate,[]}}}}";
+        assert_eq!(
+            explain(answer),
+            "code_change of shop_counter (from version \"2\") failed with {'EXIT',{cannot_migrate,[]}}"
+        );
+    }
+
+    #[test]
+    fn whatever_else_it_says_is_kept_short() {
+        assert_eq!(explain("{error,enoent}"), "{error,enoent}");
+        let long = format!("{{error,{}}}", "é".repeat(500));
+        assert!(explain(&long).chars().count() < ENOUGH + 50);
+    }
+}

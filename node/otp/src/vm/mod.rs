@@ -1,0 +1,335 @@
+//! The requests that the driver sends to a VM, typed. Queries change nothing. Operations have an id, and the VM runs
+//! each of them once, however often it is requested.
+
+pub(crate) mod answers;
+
+pub(super) use answers::{
+    Facts, HandlerStatus, LoadedModule, Md5, ProcessesInOldCode, as_text, explain, member,
+};
+
+use crate::link::{Link, LinkError};
+use crate::settings::Timeouts;
+use answers::{
+    HandlerRelease, InstallRecord, LinkVersion, Unsuspendable, atoms, environment_fault, handler_release,
+    loaded_module, parse_list,
+};
+use relupd_core::spec::{LISTEN_VARIABLE, Listening, SOCKET_DESCRIPTOR};
+use relupd_release::terms::Term;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How long a query may take. The release handler does not answer while it installs.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How many modules one request asks about. With ten thousand processes that takes a second.
+const MODULES_AT_ONCE: usize = 20;
+
+/// How many processes are named: a server may handle thousands of requests.
+const NAMED: usize = 10;
+
+/// Sends requests to one VM through the link.
+#[derive(Clone, Debug)]
+pub(crate) struct VmClient {
+    link: Link,
+}
+
+impl VmClient {
+    pub(super) const fn new(link: Link) -> Self {
+        Self { link }
+    }
+
+    pub(super) async fn facts(&self) -> Result<Facts, LinkError> {
+        let answer = self.query(Term::atom("facts")).await?;
+        Facts::parse(&answer).ok_or_else(|| malformed("facts", &answer))
+    }
+
+    pub(super) async fn releases(&self) -> Result<Vec<HandlerRelease>, LinkError> {
+        let answer = self.query(Term::atom("releases")).await?;
+        parse_list(&answer, handler_release).ok_or_else(|| malformed("releases", &answer))
+    }
+
+    /// Asks the release handler whether it could install `to`, and returns the version that it would come from. That
+    /// is `to` itself if the relup is missing, and for every downgrade. OTP carries out the instructions before the
+    /// relup's point of no return to find out whether they work.
+    pub(super) async fn check_install(&self, to: &str) -> Result<String, LinkError> {
+        let answer = self.query(Term::Tuple(vec![Term::atom("check_install"), Term::string(to)])).await?;
+        as_text(&answer).ok_or_else(|| malformed("check_install", &answer))
+    }
+
+    pub(super) async fn loaded<'a>(
+        &self,
+        modules: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Vec<LoadedModule>, LinkError> {
+        let answer = self.query(Term::Tuple(vec![Term::atom("loaded"), atoms(modules)])).await?;
+        parse_list(&answer, loaded_module).ok_or_else(|| malformed("loaded", &answer))
+    }
+
+    /// The digests of the modules in an `ebin` directory, computed as OTP does for loaded code.
+    pub(super) async fn beams(&self, ebin: &Path) -> Result<BTreeMap<String, Md5>, LinkError> {
+        let answer =
+            self.query(Term::Tuple(vec![Term::atom("beams"), Term::string(&ebin.to_string_lossy())])).await?;
+        let beams = answer.as_list().ok_or_else(|| malformed("beams", &answer))?;
+        beams
+            .iter()
+            .map(|beam| match beam.as_tuple() {
+                Some([module, md5]) => Some((module.as_atom()?.to_owned(), md5.as_bytes()?.try_into().ok()?)),
+                _ => None,
+            })
+            .collect::<Option<_>>()
+            .ok_or_else(|| {
+                LinkError::Failed(format!("a module in {} cannot be read: {answer}", ebin.display()))
+            })
+    }
+
+    /// Processes of these modules that OTP could not suspend, with the reason. `None` if this VM's link is too old to
+    /// ask without harm. Asks no process if there are no modules.
+    pub(super) async fn unsuspendable<'a>(
+        &self,
+        modules: impl IntoIterator<Item = &'a str>,
+        limit: Duration,
+    ) -> Result<Option<Vec<Unsuspendable>>, LinkError> {
+        let mut modules = modules.into_iter().peekable();
+        if modules.peek().is_none() {
+            return Ok(Some(Vec::new()));
+        }
+        if self.facts().await?.link < LinkVersion::HARMLESS {
+            return Ok(None);
+        }
+        let millis = Term::Integer(i32::try_from(limit.as_millis()).unwrap_or(i32::MAX).into());
+        let request = Term::Tuple(vec![Term::atom("unanswering"), atoms(modules), millis]);
+        let answer = self.link.request(request, 3 * limit + QUERY_TIMEOUT).await?;
+        let parsed = match answer.as_tuple() {
+            Some([_asked, unsuspendable]) => {
+                parse_list(unsuspendable, |revision| match revision.as_tuple()? {
+                    [process, why] => Some(Unsuspendable { process: as_text(process)?, why: as_text(why)? }),
+                    _ => None,
+                })
+            }
+            _ => None,
+        };
+        parsed.map(Some).ok_or_else(|| malformed("unanswering", &answer))
+    }
+
+    /// The directories of its runtime system and of its code path.
+    pub(super) async fn paths(&self) -> Result<Vec<PathBuf>, LinkError> {
+        let answer = self.query(Term::atom("paths")).await?;
+        let path = |path: &Term| Some(OsString::from_vec(path.as_bytes()?.to_owned()).into());
+        parse_list(&answer, path).ok_or_else(|| malformed("paths", &answer))
+    }
+
+    /// The environment of the VM's process. It may hold secrets, and other encodings than UTF-8.
+    pub(super) async fn process_environment(&self) -> Result<BTreeMap<OsString, OsString>, LinkError> {
+        let answer = self.query(Term::atom("process_environment")).await?;
+        let variable = |variable: &Term| {
+            let bytes = variable.as_bytes()?;
+            let equals = bytes.iter().skip(1).position(|byte| *byte == b'=')? + 1;
+            let text = |bytes: &[u8]| OsString::from_vec(bytes.to_owned());
+            Some((text(&bytes[..equals]), text(&bytes[equals + 1..])))
+        };
+        let variables = answer.as_list().ok_or(LinkError::Malformed {
+            request: "process_environment",
+            answer: "(not shown: it may hold secrets)".to_owned(),
+        })?;
+        let variables: BTreeMap<_, _> = variables.iter().filter_map(variable).collect();
+        // Under systemd the daemon learns the host's own variables only here, before the VM can quote one in an error.
+        let text = |text: &OsString| text.to_string_lossy().into_owned();
+        let texts: BTreeMap<_, _> = variables.iter().map(|(name, value)| (text(name), text(value))).collect();
+        self.link.redactor.add_variables(&texts);
+        Ok(variables)
+    }
+
+    /// Processes that run old code of these modules. The next load would kill them. The VM checks every process for
+    /// every module, so it is asked about a few modules at a time.
+    pub(super) async fn lingering(
+        &self,
+        modules: &BTreeSet<String>,
+    ) -> Result<ProcessesInOldCode, LinkError> {
+        let harmless = self.facts().await?.link >= LinkVersion::HARMLESS;
+        let question = if harmless { "lingering" } else { "in_old_code" };
+        let (mut found, mut count) = (ProcessesInOldCode::default(), 0);
+        let modules: Vec<&str> = modules.iter().map(String::as_str).collect();
+        for part in modules.chunks(MODULES_AT_ONCE) {
+            let answer =
+                self.query(Term::Tuple(vec![Term::atom(question), atoms(part.iter().copied())])).await?;
+            let revisions = |revisions: &Term| {
+                parse_list(revisions, |revision| match revision.as_tuple()? {
+                    [process, module] => Some((as_text(process)?, as_text(module)?)),
+                    _ => None,
+                })
+            };
+            let parsed = match answer.as_tuple() {
+                Some([count, named, modules]) => Some((
+                    usize::try_from(count.as_u64().unwrap_or_default()).unwrap_or(usize::MAX),
+                    revisions(named).ok_or_else(|| malformed(question, &answer))?,
+                    parse_list(modules, |module| module.as_atom().map(str::to_owned)).unwrap_or_default(),
+                )),
+                // An older link names all of them.
+                _ => revisions(&answer).map(|revisions| {
+                    let modules = revisions.iter().map(|(_, module)| module.clone()).collect();
+                    (revisions.len(), revisions, modules)
+                }),
+            };
+            let (more, named, modules) = parsed.ok_or_else(|| malformed(question, &answer))?;
+            count += more;
+            found.modules.extend(modules);
+            found
+                .processes
+                .extend(named.into_iter().map(|(process, module)| format!("{process} in {module}")));
+        }
+        found.processes.truncate(NAMED);
+        if count > found.processes.len() {
+            found.processes.push(format!("and {} more", count - found.processes.len()));
+        }
+        Ok(found)
+    }
+
+    /// Parameters of the application environment that are missing compared with the file `config`, or that have the
+    /// value of the file `other`. Only asked after an unfinished installation. An older link, which does not know
+    /// this request, never reports one.
+    pub(super) async fn foreign_parameters(
+        &self,
+        config: &Path,
+        other: Option<&Path>,
+    ) -> Result<Vec<String>, LinkError> {
+        const QUESTION: &str = "foreign_parameters";
+        let path = |path: &Path| Term::string(&path.to_string_lossy());
+        let other = other.map_or_else(|| Term::atom("none"), path);
+        let answer = self.query(Term::Tuple(vec![Term::atom(QUESTION), path(config), other])).await?;
+        parse_list(&answer, environment_fault).ok_or_else(|| malformed(QUESTION, &answer))
+    }
+
+    /// Whether the VM has begun the operation since it booted. It may have ended already.
+    pub(super) async fn has_begun(&self, operation: &str) -> Result<bool, LinkError> {
+        let request = Term::Tuple(vec![Term::atom("result"), Term::Binary(operation.into())]);
+        let answer = self.query(request).await?;
+        match answer.as_atom() {
+            Some("unknown") => Ok(false),
+            Some("running" | "done") => Ok(true),
+            Some(_) | None => Err(malformed("result", &answer)),
+        }
+    }
+
+    /// Installs `to`, which replaces these modules, and returns the version that it came from.
+    pub(super) async fn install(
+        &self,
+        operation: &str,
+        to: &str,
+        replaced: &BTreeSet<String>,
+        timeouts: &Timeouts,
+    ) -> Result<String, LinkError> {
+        let millis =
+            |time: Duration| Term::Integer(i32::try_from(time.as_millis()).unwrap_or(i32::MAX).into());
+        let link = self.facts().await?.link;
+        // An older link cannot watch the suspensions, so OTP's own limit has to do.
+        let code_change =
+            timeouts.abandon.filter(|_| link < LinkVersion::LIMITS).unwrap_or(timeouts.code_change);
+        let option = |name, value| Term::Tuple(vec![Term::atom(name), value]);
+        // OTP silently skips a process that does not suspend in time. The process would meet the new code with its
+        // old state, so it gets a long time.
+        let options = Term::List(vec![
+            option("update_paths", Term::atom("true")),
+            option("suspend_timeout", millis(timeouts.code_change)),
+            option("code_change_timeout", millis(code_change)),
+            option("error_action", Term::atom("restart")),
+        ]);
+        let mut work = vec![Term::atom("install"), Term::string(to), options];
+        if link >= LinkVersion::HARMLESS {
+            work.push(atoms(replaced.iter().map(String::as_str)));
+        }
+        work.extend(timeouts.abandon.filter(|_| link >= LinkVersion::LIMITS).map(millis));
+        let work = Term::Tuple(work);
+        let answer = self.run(operation, work, timeouts.install).await?;
+        as_text(&answer).ok_or_else(|| malformed("install", &answer))
+    }
+
+    /// Purges old code of these modules and kills the processes that run it. Returns the modules that had any.
+    pub(super) async fn purge_brutally<'a>(
+        &self,
+        modules: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Vec<String>, LinkError> {
+        let answer = self.query(Term::Tuple(vec![Term::atom("purge_brutally"), atoms(modules)])).await?;
+        parse_list(&answer, |module| module.as_atom().map(str::to_owned))
+            .ok_or_else(|| malformed("purge_brutally", &answer))
+    }
+
+    /// The effects of an installation on processes; `None` if they were not measured.
+    pub(super) async fn measured(&self, operation: &str) -> Result<Option<InstallRecord>, LinkError> {
+        let request = Term::Tuple(vec![Term::atom("measured"), Term::Binary(operation.into())]);
+        match self.query(request).await {
+            Ok(answer) if matches!(answer.as_atom(), Some("unknown" | "unmeasured")) => Ok(None),
+            Ok(answer) => {
+                InstallRecord::parse(&answer).map(Some).ok_or_else(|| malformed("measured", &answer))
+            }
+            // The link of a VM that an older relupd started does not know this request.
+            Err(LinkError::Failed(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Sets what `init:restart` boots.
+    pub(super) async fn make_permanent(&self, boot: &Path, config: &Path) -> Result<(), LinkError> {
+        let paths = [boot, config].map(|path| Term::string(&path.to_string_lossy()));
+        let [boot, config] = paths;
+        let answer = self.query(Term::Tuple(vec![Term::atom("make_permanent"), boot, config])).await?;
+        expect_ok("make_permanent", &answer)
+    }
+
+    /// Makes the release handler read RELEASES again. The handler forgets its `current` release by that.
+    pub(super) async fn reload_handler(&self) -> Result<(), LinkError> {
+        let answer = self.query(Term::atom("reload_handler")).await?;
+        expect_ok("reload_handler", &answer)
+    }
+
+    /// The `[listen]` that the VM was started with.
+    pub(super) async fn listening(&self) -> Result<Option<Listening>, LinkError> {
+        let environment = match self.process_environment().await {
+            // The link of a VM that an older relupd started may not know this request.
+            Err(LinkError::Failed(_)) => return Ok(None),
+            answer => answer?,
+        };
+        Ok(environment.get(OsStr::new(LISTEN_VARIABLE)).and_then(|text| Listening::parse(text.to_str()?)))
+    }
+
+    /// Whether something in the VM listens on this port.
+    pub(super) async fn listens(&self, port: u16) -> Result<bool, LinkError> {
+        Ok(self.clients("listens", Term::Integer(port.into())).await?.as_atom() == Some("true"))
+    }
+
+    /// Tells the VM that it gets the new connections. It sends its listening socket to `inbox`, if there is one.
+    pub(super) async fn serve(&self, inbox: Option<&Path>) -> Result<(), LinkError> {
+        let by = inbox.map_or(Term::atom("redirect"), |inbox| {
+            let inbox = Term::Binary(inbox.as_os_str().as_encoded_bytes().to_vec());
+            Term::Tuple(vec![Term::atom("socket"), Term::Integer(SOCKET_DESCRIPTOR.into()), inbox])
+        });
+        expect_ok("serve", &self.clients("serve", by).await?)
+    }
+
+    /// Tells the VM that it gets no new connections. Returns whether it still has some on this port.
+    pub(super) async fn drain(&self, port: u16) -> Result<bool, LinkError> {
+        Ok(self.clients("drain", Term::Integer(port.into())).await?.as_atom() != Some("false"))
+    }
+
+    async fn clients(&self, function: &str, argument: Term) -> Result<Term, LinkError> {
+        self.query(Term::Tuple(vec![Term::atom("clients"), Term::atom(function), argument])).await
+    }
+
+    async fn query(&self, request: Term) -> Result<Term, LinkError> {
+        self.link.request(request, QUERY_TIMEOUT).await
+    }
+
+    async fn run(&self, operation: &str, work: Term, limit: Duration) -> Result<Term, LinkError> {
+        let request = Term::Tuple(vec![Term::atom("run"), Term::Binary(operation.into()), work]);
+        self.link.request(request, limit).await
+    }
+}
+
+fn malformed(request: &'static str, answer: &Term) -> LinkError {
+    LinkError::Malformed { request, answer: answer.to_string().chars().take(200).collect() }
+}
+
+fn expect_ok(request: &'static str, answer: &Term) -> Result<(), LinkError> {
+    if answer.as_atom() == Some("ok") { Ok(()) } else { Err(malformed(request, answer)) }
+}

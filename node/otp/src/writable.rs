@@ -1,0 +1,294 @@
+//! `[paths] writable`: what an app writes within its release. All versions share it in the app's own directory, and
+//! each release has links to it. The shipped content is kept in the release. When a version starts, the app's user
+//! merges it into the shared files.
+
+use crate::layout::{Layout, ReleaseTree};
+use relupd_core::ids::ReleaseVersion;
+use relupd_host::driver::removal::SHIPPED;
+use relupd_host::files::{AtPath, PathError, ensure_directory, exists, read_optional};
+use relupd_sys::durable;
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// In the release handler's directory for a release: the paths that are links, one per line.
+pub(super) const LIST: &str = "writable";
+/// In the app's own directory.
+const SHARED: &str = "shared";
+
+/// The links in a placed tree whose list is lost.
+pub(super) fn find_links(tree: &Path, patterns: &BTreeSet<String>) -> Result<Vec<PathBuf>, PathError> {
+    Ok(all_matches(tree, patterns)?.into_iter().filter(|path| tree.join(path).is_symlink()).collect())
+}
+
+fn all_matches(tree: &Path, patterns: &BTreeSet<String>) -> Result<BTreeSet<PathBuf>, PathError> {
+    let mut paths = BTreeSet::new();
+    for pattern in patterns {
+        paths.extend(find_matches(tree, pattern)?);
+    }
+    Ok(paths)
+}
+
+/// Replaces these paths by links, in a tree that is about to be placed. Returns the paths.
+pub(super) fn link_to_shared(
+    tree: &Path,
+    patterns: &BTreeSet<String>,
+    home: &Path,
+) -> Result<Vec<PathBuf>, PathError> {
+    let paths = all_matches(tree, patterns)?;
+    for path in &paths {
+        let (here, kept) = (tree.join(path), tree.join(SHIPPED).join(unversioned(path)));
+        // Each directory gets its mode on its own, so that the app can read it whatever the daemon's umask.
+        for directory in unversioned(path).ancestors().skip(1).collect::<Vec<_>>().into_iter().rev() {
+            let directory = tree.join(SHIPPED).join(directory);
+            ensure_directory(&directory, 0o755).at(&directory)?;
+        }
+        if fs::symlink_metadata(&here).is_ok() {
+            fs::rename(&here, &kept).at(&here)?;
+        }
+        symlink(home.join(SHARED).join(unversioned(path)), &here).at(&here)?;
+    }
+    Ok(paths.into_iter().collect())
+}
+
+/// Deletes the links that [`link_to_shared`] has made in a tree. The app's data stays.
+pub(super) fn unlink_from_shared(tree: &Path, release: &Path) -> Result<(), PathError> {
+    let links = linked_paths(release)?.into_iter().map(|path| tree.join(path));
+    links.filter(|link| link.is_symlink()).try_for_each(|link| fs::remove_file(&link).at(&link))
+}
+
+/// Returns the place of a path's shipped content. If the path is a link, it leads to a directory that only the app may
+/// read.
+pub(super) fn shipped_path(tree: &Path, path: &Path) -> PathBuf {
+    let here = tree.join(path);
+    if here.is_symlink() { tree.join(SHIPPED).join(unversioned(path)) } else { here }
+}
+
+pub(super) fn write_list(release: &Path, paths: &[PathBuf]) -> Result<(), PathError> {
+    let text: String = paths.iter().map(|path| format!("{}\n", path.display())).collect();
+    let list = release.join(LIST);
+    if text.is_empty() { Ok(()) } else { durable::replace(&list, text.as_bytes(), 0o644).at(&list) }
+}
+
+/// The paths of a placed release that are links.
+pub(super) fn linked_paths(release: &Path) -> Result<Vec<PathBuf>, PathError> {
+    let list = release.join(LIST);
+    let text = read_optional(&list).at(&list)?.unwrap_or_default();
+    Ok(String::from_utf8_lossy(&text).lines().map(PathBuf::from).collect())
+}
+
+/// Paths below a tree, where `*` matches any part of a name. The last part need not exist: the app creates it.
+fn find_matches(tree: &Path, pattern: &str) -> Result<Vec<PathBuf>, PathError> {
+    let mut found = vec![PathBuf::new()];
+    let mut parts = pattern.split('/').peekable();
+    while let Some(part) = parts.next() {
+        let is_last = parts.peek().is_none();
+        let mut next = Vec::new();
+        for path in found {
+            if !part.contains('*') {
+                let path = path.join(part);
+                if is_last || exists(&tree.join(&path))? {
+                    next.push(path);
+                }
+                continue;
+            }
+            let directory = tree.join(&path);
+            for entry in fs::read_dir(&directory).at(&directory)? {
+                let name = entry.at(&directory)?.file_name();
+                if matches_pattern(&name.to_string_lossy(), part) {
+                    next.push(path.join(name));
+                }
+            }
+        }
+        found = next;
+    }
+    Ok(found)
+}
+
+fn matches_pattern(name: &str, pattern: &str) -> bool {
+    match pattern.split_once('*') {
+        None => name == pattern,
+        Some((begin, rest)) => name.strip_prefix(begin).is_some_and(|name| {
+            name.char_indices()
+                .map(|(at, _)| at)
+                .chain([name.len()])
+                .any(|at| matches_pattern(&name[at..], rest))
+        }),
+    }
+}
+
+/// The same path for all versions of an application: `lib/tzdata-1.1.1/priv` becomes `lib/tzdata/priv`.
+fn unversioned(path: &Path) -> PathBuf {
+    let mut parts: Vec<OsString> = path.iter().map(OsString::from).collect();
+    if let [lib, application, ..] = parts.as_mut_slice()
+        && lib == "lib"
+        && let Some((name, _)) = application.to_string_lossy().split_once('-')
+    {
+        *application = name.into();
+    }
+    parts.iter().collect()
+}
+
+/// Merges the shipped content of a version into the shared files. Files that the app has changed stay, the others
+/// follow the release. Runs as the app's own user.
+pub(super) fn update_shared(layout: &Layout, version: &ReleaseVersion, home: &Path) -> Result<(), PathError> {
+    let tree = layout.tree(version);
+    for path in linked_paths(&layout.release(version))? {
+        let unversioned = unversioned(&path);
+        let (shipped, target) =
+            (tree.root().join(SHIPPED).join(&unversioned), home.join(SHARED).join(&unversioned));
+        let parent = target.parent().unwrap_or(home);
+        fs::create_dir_all(parent).at(parent)?;
+        if !exists(&target)?
+            && let Some(written) = written_in_tree(layout, &path)?
+        {
+            merge(&written, &target, &[])?;
+        }
+        let others = other_shipped(layout, tree.root(), &unversioned)?;
+        match exists(&shipped)? {
+            true => merge(&shipped, &target, &others)?,
+            false => fs::create_dir_all(&target).at(&target)?,
+        }
+    }
+    Ok(())
+}
+
+/// Finds the files that the permanent version has written in its own tree, before the path was writable.
+fn written_in_tree(layout: &Layout, path: &Path) -> Result<Option<PathBuf>, PathError> {
+    let permanent = layout.read_permanent().at(&layout.current())?;
+    let Some(pointer) = permanent.target() else { return Ok(None) };
+    let tree: ReleaseTree = layout.tree(&pointer.release);
+    let mut parts: Vec<String> = path.iter().map(|part| part.to_string_lossy().into_owned()).collect();
+    if let [lib, application, ..] = parts.as_mut_slice()
+        && lib == "lib"
+        && let Some((name, _)) = application.split_once('-')
+    {
+        *application = format!("{name}-*");
+    }
+    let found = find_matches(tree.root(), &parts.join("/"))?.into_iter().map(|path| tree.root().join(path));
+    Ok(found.into_iter().find(|path| fs::symlink_metadata(path).is_ok_and(|found| !found.is_symlink())))
+}
+
+/// The content that other versions were shipped with at this path.
+fn other_shipped(layout: &Layout, tree: &Path, unversioned: &Path) -> Result<Vec<PathBuf>, PathError> {
+    let versions = layout.versions();
+    let entries = match fs::read_dir(&versions) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.at(&versions)?,
+    };
+    let trees = entries.flatten().map(|entry| entry.path()).filter(|path| path != tree);
+    Ok(trees.map(|tree| tree.join(SHIPPED).join(unversioned)).filter(|path| path.exists()).collect())
+}
+
+fn merge(shipped: &Path, target: &Path, others: &[PathBuf]) -> Result<(), PathError> {
+    if !shipped.is_dir() {
+        let there = read_optional(target).at(target)?;
+        let is_unchanged =
+            |there: &Vec<u8>| others.iter().any(|other| fs::read(other).is_ok_and(|other| other == *there));
+        if there.as_ref().is_none_or(is_unchanged) {
+            let mode = fs::metadata(shipped).at(shipped)?.permissions().mode();
+            durable::replace(target, &fs::read(shipped).at(shipped)?, mode & 0o777 | 0o600).at(target)?;
+        }
+        return Ok(());
+    }
+    fs::create_dir_all(target).at(target)?;
+    for entry in fs::read_dir(shipped).at(shipped)? {
+        let name = entry.at(shipped)?.file_name();
+        let others: Vec<PathBuf> = others.iter().map(|other| other.join(&name)).collect();
+        merge(&shipped.join(&name), &target.join(&name), &others)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    struct Host(tempfile::TempDir, Layout);
+
+    impl Host {
+        fn new() -> Self {
+            let directory = tempfile::tempdir().unwrap();
+            let layout = Layout::new(directory.path(), directory.path(), &"shop".parse().unwrap());
+            Self(directory, layout)
+        }
+
+        /// Places a version whose library has these files, and starts it.
+        fn start(&self, version: &str, files: &[(&str, &str)]) {
+            let tree = self.0.path().join("versions").join(version);
+            for (name, content) in files {
+                let path = tree.join(format!("lib/tz-{version}/priv")).join(name);
+                fs::create_dir_all(path.parent().unwrap()).unwrap();
+                fs::write(path, content).unwrap();
+            }
+            let patterns = BTreeSet::from(["lib/tz-*/priv".to_owned(), "data".to_owned()]);
+            let paths = link_to_shared(&tree, &patterns, self.0.path()).unwrap();
+            let release = self.0.path().join("releases").join(version);
+            fs::create_dir_all(&release).unwrap();
+            write_list(&release, &paths).unwrap();
+            self.update_shared(version);
+        }
+
+        fn update_shared(&self, version: &str) {
+            update_shared(&self.1, &version.parse().unwrap(), self.0.path()).unwrap();
+        }
+
+        /// The files as a version sees them.
+        fn seen(&self, version: &str) -> BTreeMap<String, String> {
+            let path = self.0.path().join(format!("versions/{version}/lib/tz-{version}/priv"));
+            let entries = fs::read_dir(path).unwrap().map(|entry| entry.unwrap());
+            let pair = |entry: fs::DirEntry| {
+                (entry.file_name().into_string().unwrap(), fs::read_to_string(entry.path()).unwrap())
+            };
+            entries.map(pair).collect()
+        }
+    }
+
+    fn files(files: &[(&str, &str)]) -> BTreeMap<String, String> {
+        files.iter().map(|(name, content)| ((*name).to_owned(), (*content).to_owned())).collect()
+    }
+
+    #[test]
+    fn versions_share_what_the_app_writes_and_the_rest_follows_the_release() {
+        let host = Host::new();
+        host.start("1", &[("table", "2024a"), ("poll", "never")]);
+        fs::write(host.0.path().join("versions/1/lib/tz-1/priv/poll"), "today").unwrap();
+        fs::write(host.0.path().join("versions/1/data/row"), "1").unwrap();
+        let kept = shipped_path(&host.0.path().join("versions/1"), Path::new("lib/tz-1/priv"));
+        assert_eq!(fs::read_to_string(kept.join("poll")).unwrap(), "never");
+        host.start("2", &[("table", "2025b"), ("poll", "never"), ("new", "x")]);
+        assert_eq!(host.seen("2"), files(&[("table", "2025b"), ("poll", "today"), ("new", "x")]));
+        assert_eq!(fs::read_to_string(host.0.path().join("versions/2/data/row")).unwrap(), "1");
+        host.update_shared("1");
+        assert_eq!(host.seen("1"), files(&[("table", "2024a"), ("poll", "today"), ("new", "x")]));
+    }
+
+    #[test]
+    fn what_was_written_before_the_path_was_writable_is_carried_over() {
+        let host = Host::new();
+        let before = host.0.path().join("lib/tz-1/priv");
+        fs::create_dir_all(&before).unwrap();
+        fs::write(before.join("poll"), "today").unwrap();
+        fs::create_dir_all(host.0.path().join("releases")).unwrap();
+        fs::write(host.0.path().join("releases/start_erl.data"), "13.1 1").unwrap();
+        host.start("2", &[("poll", "never")]);
+        assert_eq!(host.seen("2"), files(&[("poll", "today")]));
+    }
+
+    #[test]
+    fn a_star_stands_for_any_part_of_a_name() {
+        for (name, pattern, like) in [
+            ("tzdata-1.1.1", "tzdata-*", true),
+            ("tzdata", "tzdata-*", false),
+            ("a.db", "*.db", true),
+            ("a.dbx", "*.db", false),
+            ("abcabc", "a*c", true),
+            ("\u{fc}b", "*b", true),
+        ] {
+            assert_eq!(matches_pattern(name, pattern), like, "{name} {pattern}");
+        }
+    }
+}

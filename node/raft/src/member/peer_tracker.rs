@@ -1,0 +1,77 @@
+//! What the leader knows about each peer.
+
+use crate::status::PeerStatus;
+use raft::{Progress, ProgressState};
+use relupd_core::ids::RaftId;
+use relupd_sys::clock::Monotonic;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A peer that is at most this many entries behind can vote without delaying commits, because they fit in one message.
+const CAUGHT_UP_LAG: u64 = 64;
+
+/// The leader's view of its peers. Reset whenever this member becomes leader.
+#[derive(Default)]
+pub(super) struct PeerTracker {
+    leading_since: Monotonic,
+    contact: BTreeMap<u64, Monotonic>,
+    snapshot_since: BTreeMap<u64, Monotonic>,
+}
+
+impl PeerTracker {
+    pub(super) fn became_leader(&mut self, now: Monotonic) {
+        *self = Self { leading_since: now, ..Self::default() };
+    }
+
+    pub(super) fn heard_from(&mut self, id: RaftId, now: Monotonic) {
+        self.contact.insert(id.0, now);
+    }
+
+    pub(super) fn last_contact(&self, id: u64) -> Monotonic {
+        self.contact.get(&id).copied().unwrap_or(self.leading_since)
+    }
+
+    pub(super) fn status<'a>(
+        &self,
+        this: u64,
+        commit: u64,
+        progress: impl Iterator<Item = (&'a u64, &'a Progress)>,
+    ) -> BTreeMap<RaftId, PeerStatus> {
+        progress
+            .filter(|(id, _)| **id != this)
+            .map(|(id, progress)| {
+                // `state` is no use here: after a snapshot, an idle peer stays in `Probe`.
+                let caught_up = progress.matched + CAUGHT_UP_LAG >= commit;
+                let last_contact = self.last_contact(*id);
+                (
+                    RaftId(*id),
+                    PeerStatus {
+                        last_contact,
+                        heard: self.contact.contains_key(id),
+                        matched: progress.matched,
+                        caught_up,
+                    },
+                )
+            })
+            .collect()
+    }
+
+    /// Returns the peers whose snapshot has timed out. Raft sends them nothing else until the failure is reported.
+    pub(super) fn lost_snapshots<'a>(
+        &mut self,
+        now: Monotonic,
+        retry: Duration,
+        progress: impl Iterator<Item = (&'a u64, &'a Progress)>,
+    ) -> Vec<u64> {
+        let mut lost = Vec::new();
+        for (id, progress) in progress {
+            if progress.state != ProgressState::Snapshot {
+                self.snapshot_since.remove(id);
+            } else if now.since(*self.snapshot_since.entry(*id).or_insert(now)) >= retry {
+                self.snapshot_since.remove(id);
+                lost.push(*id);
+            }
+        }
+        lost
+    }
+}

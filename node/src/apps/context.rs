@@ -1,0 +1,269 @@
+//! What the agent needs of the daemon: the cluster, the releases, and the drivers for this host's apps.
+
+use super::drivers::{Drivers, OpenedDriver};
+use super::incidents::IncidentReporter;
+use super::open::{OpenApp, OpenDrivers};
+use super::peer_lists::keep_peer_list;
+use super::problems::{self, Troubles};
+use super::settings::{LocalSettings, NodeSettings, VariablesWatch, follow_checks};
+use super::variables::{until_reported, watch_variables};
+use crate::agent::{AgentContext, ContextError, OpenedApp, Trouble};
+use crate::cluster::{Cluster, QuorumContact};
+use crate::config::Settings;
+use crate::health::{RunningHealth, after_start};
+use crate::releases::NodeReleases;
+use relupd_core::driver::Check;
+use relupd_host::driver::backend::{SettingsSource, StagedRelease};
+use relupd_host::tasks::TaskHost;
+use relupd_otp::app_vm::AppVm;
+use relupd_otp::overlap::keeper::keep_redirect;
+use relupd_sys::clock::{Monotonic, monotonic};
+
+use crate::telemetry::Metrics;
+use async_trait::async_trait;
+use relupd_core::chain;
+use relupd_core::format::Change;
+use relupd_core::ids::{AppName, NodeId, SettingsId};
+use relupd_core::spec::{AppSpec, DriverKind, ResolvedSpec, Task};
+use relupd_core::state::app::Order;
+use relupd_core::state::command::{Actor, Command};
+use relupd_core::state::release::ReleaseId;
+use relupd_core::state::{ClusterState, Outcome};
+use relupd_host::service::process;
+use relupd_host::service::systemd::SystemBus;
+use relupd_release::manifest::Manifest;
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+const REPORTED_WITHIN: Duration = Duration::from_secs(3);
+
+pub(crate) struct HostContext {
+    settings: Arc<Settings>,
+    cluster: Cluster,
+    node: NodeSettings,
+    releases: Arc<NodeReleases>,
+    contact: QuorumContact,
+    metrics: Metrics,
+    drivers: Drivers,
+    open: OpenDrivers,
+    /// The settings of open apps.
+    local: watch::Sender<BTreeMap<AppName, Weak<LocalSettings>>>,
+    troubles: watch::Sender<Troubles>,
+}
+
+impl HostContext {
+    pub(crate) fn new(
+        node: NodeSettings,
+        releases: Arc<NodeReleases>,
+        bus: SystemBus,
+        contact: QuorumContact,
+        metrics: Metrics,
+        open: OpenDrivers,
+        troubles: watch::Sender<Troubles>,
+    ) -> Self {
+        let (settings, cluster) = (Arc::clone(&node.node), node.cluster.clone());
+        let drivers = Drivers::new(Arc::clone(&settings), bus);
+        let local = watch::Sender::new(BTreeMap::new());
+        Self { settings, cluster, node, releases, contact, metrics, drivers, open, local, troubles }
+    }
+
+    fn try_open(&self, spec: &AppSpec) -> Result<OpenedApp, Box<dyn Error + Send + Sync>> {
+        let app = self.node.resolve(spec)?;
+        if !self.settings.allows_root(&app.root) {
+            let root = app.root.display();
+            let reason = format!(
+                "release root {root} is not below one of `releases.roots` in this node's relupd.toml; add it there, or choose another root"
+            );
+            return Err(reason.into());
+        }
+        // Earlier formats have no `may_leave_children`, so there it is always allowed.
+        let may_leave_children =
+            app.may_leave_children || !self.cluster.state().format.has(Change::WholeUpgrades);
+        let app = ResolvedSpec { may_leave_children, ..app };
+        self.node.prepare_redactor(spec);
+        let OpenedDriver { backend, erlang, runner, hooks } = self.drivers.open(&app)?;
+        let local = Arc::new(LocalSettings {
+            node: self.node.clone(),
+            runner,
+            spec: spec.clone(),
+            has_numbers: self.cluster.state().format.has(Change::Revisions),
+            liveness: backend.liveness(),
+            vm: erlang.as_ref().map(|erlang| Arc::new(erlang.app_vm())),
+            metrics: self.metrics.clone(),
+            health: RunningHealth::default(),
+            variables: VariablesWatch::default(),
+        });
+        self.local.send_modify(|open| {
+            open.insert(app.name.clone(), Arc::downgrade(&local));
+        });
+        // Until something is observed, the app is judged as what should run here.
+        local.runs_with(self.expected_settings(&app.name));
+        let health = match hooks {
+            Some(hooks) => after_start(hooks, local.health.health()),
+            None => local.health.health(),
+        };
+        let reporter = IncidentReporter {
+            cluster: self.cluster.clone(),
+            spec: spec.clone(),
+            host: (app.driver != DriverKind::Fake).then(|| self.drivers.tasks(&app)).transpose()?,
+            told: self.settings.state_dir.join("apps").join(format!("{}.last-dump", app.name)),
+            troubles: self.troubles.clone(),
+        };
+        let open = CancellationToken::new();
+        tokio::spawn(open.clone().run_until_cancelled_owned(reporter.run()));
+        let erlang = erlang.as_ref().map(Arc::downgrade);
+        if let Some(erlang) = &erlang {
+            let redirect = keep_redirect(app.name.clone(), erlang.clone(), backend.liveness());
+            tokio::spawn(open.clone().run_until_cancelled_owned(redirect));
+            let peer_list = keep_peer_list(self.node.clone(), app.name.clone(), erlang.clone());
+            tokio::spawn(open.clone().run_until_cancelled_owned(peer_list));
+        }
+        let driver = Arc::new(backend.into_driver(local.clone()).with_workers(open.drop_guard()));
+        self.open.insert(app.name, OpenApp { driver: Arc::downgrade(&driver), erlang });
+        // What was reported holds until the next look. Any change of it makes the app's plans stale.
+        let state = self.cluster.state();
+        let instance = state.apps.get(&spec.name).and_then(|app| app.instances.get(&self.cluster.me()));
+        let (changed, differs) =
+            watch::channel(instance.map(|instance| instance.differs.clone()).unwrap_or_default());
+        if local.has_numbers {
+            tokio::spawn(follow_checks(Arc::clone(&local)));
+            tokio::spawn(watch_variables(local, Arc::downgrade(&driver), changed, self.troubles.clone()));
+        }
+        Ok(OpenedApp { driver, health, differs })
+    }
+
+    /// What runs the tasks of a rollout with this spec.
+    pub(super) fn tasks(
+        &self,
+        spec: &AppSpec,
+    ) -> Result<(TaskHost, Vec<Task>), Box<dyn Error + Send + Sync>> {
+        let app = self.node.resolve(spec)?;
+        Ok((self.drivers.tasks(&app)?, app.programs.tasks))
+    }
+
+    /// What runs errands as the user that the app has on this host.
+    pub(super) fn job_host(&self, app: &AppName) -> Result<TaskHost, Box<dyn Error + Send + Sync>> {
+        let spec = self.cluster.state().app(app)?.spec_with(self.expected_settings(app));
+        self.drivers.tasks(&self.node.resolve(&spec)?)
+    }
+
+    /// Writes the app's redirect again, if it has one: only that step can inspect the firewall.
+    pub(super) async fn inspect_firewall(
+        &self,
+        app: &AppName,
+    ) -> Result<(), relupd_core::driver::DriverError> {
+        match self.open.erlang(app) {
+            Some(erlang) if erlang.has_redirect() => erlang.steer_anew().await,
+            _ => Ok(()),
+        }
+    }
+
+    /// The app's VM, to ask it things.
+    pub(super) fn vm(&self, app: &AppName) -> Result<AppVm, Box<dyn Error + Send + Sync>> {
+        self.open.get(app).ok_or("this node cannot manage the app; hint: see its daemon's log")?;
+        Ok(self
+            .open
+            .erlang(app)
+            .ok_or("the app does not use `driver = \"erlang\"`, so it has no VM to query")?
+            .app_vm())
+    }
+
+    /// Returns when the cluster knows which of the app's variables have changed on this host, or after a moment.
+    pub(super) async fn report_variables(&self, app: &AppName) {
+        let settings = self.local.borrow().get(app).and_then(Weak::upgrade);
+        if let Some(settings) = settings {
+            let _late = tokio::time::timeout(REPORTED_WITHIN, until_reported(&settings)).await;
+        }
+    }
+
+    pub(super) const fn node_settings(&self) -> &NodeSettings {
+        &self.node
+    }
+
+    fn expected_settings(&self, app: &AppName) -> SettingsId {
+        let state = self.cluster.state();
+        let instance = state.apps.get(app).and_then(|app| app.instances.get(&self.cluster.me()));
+        let order = instance.and_then(|instance| instance.assignment.as_ref());
+        let forward = order.filter(|order| !matches!(order.order, Order::Prepare | Order::Revert));
+        let revision = forward.map(|order| &order.to).or_else(|| instance?.settled.as_ref());
+        revision.map_or(SettingsId::FOUND, |revision| revision.settings)
+    }
+}
+
+#[async_trait]
+impl AgentContext for HostContext {
+    fn node(&self) -> NodeId {
+        self.cluster.me()
+    }
+
+    fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
+        self.cluster.states()
+    }
+
+    async fn propose(&self, command: Command) -> Result<Outcome, ContextError> {
+        let proposed = self.cluster.propose(Actor::Agent(self.cluster.me()), command).await;
+        proposed.map_err(|error| ContextError::NoQuorum { reason: error.to_string() })
+    }
+
+    async fn read_barrier(&self) -> Result<(), ContextError> {
+        let asked = monotonic();
+        let read = self.cluster.read_barrier().await;
+        read.map_err(|error| ContextError::NoQuorum { reason: error.to_string() })?;
+        self.contact.proved(asked);
+        Ok(())
+    }
+
+    async fn fetch(
+        &self,
+        release: &ReleaseId,
+        directory: Option<PathBuf>,
+    ) -> Result<StagedRelease, ContextError> {
+        let fetched = self.releases.stage(release, directory).await;
+        fetched.map_err(|error| ContextError::Fetch { release: release.clone(), reason: chain(&error) })
+    }
+
+    async fn manifest(&self, release: &ReleaseId) -> Option<Arc<Manifest>> {
+        self.releases.store().manifest(release.manifest).await.ok().map(Arc::new)
+    }
+
+    async fn compared(&self, from: &ReleaseId, to: &ReleaseId) -> Vec<Check> {
+        Box::pin(self.releases.compared(from, to)).await
+    }
+
+    fn contact_age(&self, now: Monotonic) -> Duration {
+        self.contact.age(now)
+    }
+
+    fn open(&self, spec: &AppSpec) -> Result<OpenedApp, ContextError> {
+        self.try_open(spec)
+            .map_err(|error| ContextError::Open { app: spec.name.clone(), reason: chain(&*error) })
+    }
+
+    fn prompt_health(&self, app: &AppName) {
+        let settings = self.local.borrow().get(app).and_then(Weak::upgrade);
+        if let Some(settings) = settings {
+            settings.health.prompt();
+        }
+    }
+
+    fn tell_trouble(&self, app: &AppName, trouble: Trouble) {
+        problems::note(&self.troubles, app, trouble);
+    }
+
+    fn metrics(&self) -> Metrics {
+        self.metrics.clone()
+    }
+
+    fn host_boot(&self) -> String {
+        process::boot_id().unwrap_or_else(|_| "unknown".to_owned())
+    }
+
+    fn state_directory(&self) -> PathBuf {
+        self.settings.state_dir.clone()
+    }
+}

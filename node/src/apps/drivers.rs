@@ -1,0 +1,200 @@
+//! Makes an app's driver and service manager from its spec.
+
+use relupd_sys::program::{self, is_unit};
+
+use crate::config::Settings;
+use relupd_core::spec::{DriverKind, Hooks, HotPolicy, ResolvedSpec, ServiceKind};
+use relupd_host::driver::Backend;
+use relupd_host::driver::hooks::AppHooks;
+use relupd_host::driver::start::AppUser;
+use relupd_host::restart::{RestartDriver, RestartSettings};
+use relupd_host::service::child::ChildService;
+use relupd_host::service::programs::{AppProgramRunner, ProgramRunner, Surroundings};
+use relupd_host::service::slots::{CurrentSlot, SlotsFile};
+use relupd_host::service::systemd::{SystemBus, SystemdService};
+use relupd_host::service::user::UserError;
+use relupd_host::service::{Service, home};
+use relupd_host::settings::host_variables::HostVariables;
+use relupd_host::tasks::TaskHost;
+use relupd_otp::driver::ErlangDriver;
+use relupd_otp::settings::{ErlangSettings, Timeouts};
+use std::error::Error;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A process that answers within this time is not stuck: the machine may be busy.
+const SHORTEST_SUSPEND: Duration = Duration::from_secs(1);
+
+/// An installation that ends this soon after `max_suspend` is rolled back by its relup, which keeps the app's state.
+const SUSPEND_GRACE: Duration = Duration::from_secs(1);
+
+/// Time from a start to a running program. A unit may have to wait for other units.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+type OpenResult<T> = Result<Arc<T>, Box<dyn Error + Send + Sync>>;
+
+pub(super) struct OpenedDriver {
+    pub(super) backend: Arc<dyn Backend>,
+    /// The same backend, if it runs an Erlang VM.
+    pub(super) erlang: Option<Arc<ErlangDriver>>,
+    pub(super) runner: Arc<dyn ProgramRunner>,
+    pub(super) hooks: Option<Arc<AppHooks>>,
+}
+
+/// Opens the driver that an app's spec names, with the service manager that it names.
+pub(super) struct Drivers {
+    settings: Arc<Settings>,
+    /// It connects when the first app needs it.
+    bus: SystemBus,
+    /// Whether systemd runs the daemon.
+    is_unit: bool,
+}
+
+impl Drivers {
+    pub(super) fn new(settings: Arc<Settings>, bus: SystemBus) -> Self {
+        Self { settings, bus, is_unit: is_unit() }
+    }
+
+    pub(super) fn open(&self, app: &ResolvedSpec) -> Result<OpenedDriver, Box<dyn Error + Send + Sync>> {
+        if app.driver == DriverKind::Fake {
+            let ResolvedSpec { environment, root: directory, user, .. } = app.clone();
+            let runner = Arc::new(Surroundings { environment, directory, user });
+            return Ok(OpenedDriver { backend: self.fake(app)?, erlang: None, runner, hooks: None });
+        }
+        let service = self.service(app)?;
+        let runner =
+            AppProgramRunner { service: self.current_slot(app, &service), app: app.name.to_string() };
+        let runner: Arc<dyn ProgramRunner> = Arc::new(runner);
+        let hooks = app.programs.hooks.clone();
+        let hooks = (hooks != Hooks::default()).then(|| {
+            let owed = self.settings.state_dir.join("apps").join(format!("{}.after-start", app.name));
+            Arc::new(AppHooks::new(hooks, Arc::clone(&runner), app.root.clone(), owed))
+        });
+        if let DriverKind::Restart { command } = &app.driver {
+            let backend = self.restart(app, command, service, hooks.clone())?;
+            return Ok(OpenedDriver { backend, erlang: None, runner, hooks });
+        }
+        let erlang = self.erlang(app, service, hooks.clone())?;
+        Ok(OpenedDriver { backend: erlang.clone(), erlang: Some(erlang), runner, hooks })
+    }
+
+    /// Where the tasks of this app run.
+    pub(super) fn tasks(&self, app: &ResolvedSpec) -> Result<TaskHost, Box<dyn Error + Send + Sync>> {
+        Ok(TaskHost {
+            service: self.current_slot(app, &self.service(app)?),
+            app: app.name.clone(),
+            root: app.root.clone(),
+            run_directory: self.settings.run_dir.clone(),
+            home: home(&app.service, &app.name, &app.root),
+            relupd: program::path().to_owned(),
+            user: app_user(app)?,
+            variables: self.variables(app),
+        })
+    }
+
+    fn erlang(
+        &self,
+        app: &ResolvedSpec,
+        service: Arc<dyn Service>,
+        hooks: Option<Arc<AppHooks>>,
+    ) -> OpenResult<ErlangDriver> {
+        let settings = ErlangSettings {
+            app: app.name.clone(),
+            release: app.release.clone(),
+            root: app.root.clone(),
+            run_directory: self.settings.run_dir.clone(),
+            relupd: program::path().to_owned(),
+            environment: app.network.encode_into(app.environment.clone()),
+            user: app_user(app)?,
+            stop_grace: app.stop_grace,
+            timeouts: timeouts(&app.hot),
+            home: home(&app.service, &app.name, &app.root),
+            writable: app.writable.clone(),
+            required_hardening: app.required_hardening.clone(),
+            may_leave_children: app.may_leave_children,
+            variables: self.variables(app),
+            hooks,
+        };
+        Ok(Arc::new(ErlangDriver::open(settings, service)?))
+    }
+
+    fn restart(
+        &self,
+        app: &ResolvedSpec,
+        command: &Path,
+        service: Arc<dyn Service>,
+        hooks: Option<Arc<AppHooks>>,
+    ) -> OpenResult<dyn Backend> {
+        let settings = RestartSettings {
+            app: app.name.clone(),
+            root: app.root.clone(),
+            run_directory: self.settings.run_dir.clone(),
+            relupd: program::path().to_owned(),
+            command: command.to_owned(),
+            arguments: app.arguments.clone(),
+            environment: app.network.encode_into(app.environment.clone()),
+            user: app_user(app)?,
+            stop_grace: app.stop_grace,
+            start_timeout: START_TIMEOUT,
+            variables: self.variables(app),
+            hooks,
+        };
+        Ok(Arc::new(RestartDriver::open(settings, service)?))
+    }
+
+    /// Each app has its own fake host. Its file in the state directory survives the daemon.
+    #[cfg(feature = "testing")]
+    fn fake(&self, app: &ResolvedSpec) -> OpenResult<dyn Backend> {
+        let path = self.settings.state_dir.join(format!("fake-{}.json", app.name));
+        Ok(relupd_host::driver::fake::FakeHost::at(&path)?.driver())
+    }
+
+    #[cfg(not(feature = "testing"))]
+    fn fake(&self, app: &ResolvedSpec) -> OpenResult<dyn Backend> {
+        let app = &app.name;
+        Err(format!("app {app} uses the fake driver, which this relupd was built without: choose another driver in its spec").into())
+    }
+
+    /// systemd adds them to its own apps.
+    fn variables(&self, app: &ResolvedSpec) -> Option<HostVariables> {
+        (app.service == ServiceKind::Child).then(|| HostVariables {
+            file: self.settings.app_variables.join(format!("{}.env", app.name)),
+            kept: self.settings.state_dir.join("apps").join(format!("{}.variables", app.name)),
+        })
+    }
+
+    fn current_slot(&self, app: &ResolvedSpec, both: &Arc<dyn Service>) -> Arc<dyn Service> {
+        CurrentSlot::of(Arc::clone(both), SlotsFile::new(&self.settings.run_dir, &app.name), &app.name)
+    }
+
+    fn service(&self, app: &ResolvedSpec) -> OpenResult<dyn Service> {
+        match &app.service {
+            // As child processes, apps would share the daemon's control group, sandbox, limits and user.
+            ServiceKind::Child if self.is_unit => Err(format!(
+                "relupd runs as a systemd unit on this node, so it cannot start app {app} as a child process: set `service.kind = \"systemd\"` in its spec, and run `relupctl app setup {app}` as root on this node",
+                app = app.name
+            )
+            .into()),
+            ServiceKind::Child => {
+                Ok(Arc::new(ChildService::open(&self.settings.state_dir)?.at(self.settings.listen.ip())))
+            }
+            ServiceKind::Systemd { unit } => {
+                let (bus, run) = (self.bus.clone(), &self.settings.run_dir);
+                Ok(Arc::new(SystemdService::new(bus, unit.clone(), app.name.clone(), run)))
+            }
+        }
+    }
+}
+
+fn timeouts(policy: &HotPolicy) -> Timeouts {
+    let suspend = policy.max_suspend.map(|limit| limit.max(SHORTEST_SUSPEND));
+    let abandon = policy.max_suspend.map(|limit| limit + SUSPEND_GRACE);
+    Timeouts { rollback: policy.old_code_wait, suspend, abandon, ..Timeouts::default() }
+}
+
+/// The app's user; `None` if it is the daemon's own.
+fn app_user(app: &ResolvedSpec) -> Result<Option<AppUser>, UserError> {
+    let user = app.user.as_deref().map(AppUser::lookup).transpose()?;
+    Ok(user.filter(|user| user.uid != rustix::process::geteuid().as_raw()))
+}

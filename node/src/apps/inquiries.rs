@@ -1,0 +1,103 @@
+//! Answers what operators ask about an app on this host.
+
+use super::context::HostContext;
+use crate::inquiry::{AppHost, HostError, Inquiry};
+use async_trait::async_trait;
+use futures::future::join_all;
+use relupd_core::chain;
+use relupd_core::ids::AppName;
+use relupd_core::spec::DriverKind;
+use relupd_core::state::app::App;
+use relupd_host::launcher::dumps::CrashDump;
+use relupd_host::service::logs;
+use relupd_otp::app_vm::Connections;
+use relupd_otp::audit;
+use relupd_proto::api::v1;
+use relupd_proto::peer::v1::AppAnswer;
+use std::net::SocketAddr;
+use std::time::SystemTime;
+use tokio::task::spawn_blocking;
+
+#[async_trait]
+impl AppHost for HostContext {
+    async fn answer(&self, app: &AppName, inquiry: Inquiry) -> Result<AppAnswer, HostError> {
+        let node = self.node_settings();
+        let state = node.cluster.state();
+        let spec = &state.app(app)?.spec;
+        let mut answer = AppAnswer::default();
+        match inquiry {
+            Inquiry::Log(asked) => {
+                answer.log = Some(logs::read(&node.node.state_dir, spec, asked.lines, &asked.after).await?);
+            }
+            Inquiry::Peers(_) => {
+                let (vm, cluster) = (self.vm(app)?, state.app(app)?.cluster.as_ref());
+                let port = cluster.map(|cluster| cluster.port + vm.slot().of(&[0, 1]));
+                answer.peer = Some(peer(
+                    vm.connections().await?,
+                    vm.tls_address().await?.zip(port).map(SocketAddr::from),
+                ));
+            }
+            Inquiry::Audit(_) => return self.audit(Some(app)).await,
+            Inquiry::Variables(_) => self.report_variables(app).await,
+            Inquiry::Uid(_) => answer.uid = Some(self.vm(app)?.uid()),
+            Inquiry::Console(asked) => {
+                let step = asked.step.ok_or("this daemon does not know what it is asked; upgrade it")?;
+                answer.console = Some(self.vm(app)?.console(asked.handle, step).await?);
+            }
+            Inquiry::Dumps(_) => {
+                let dump =
+                    |CrashDump { name, size, slogan }| v1::Dump { name, size, slogan, ..Default::default() };
+                answer.dumps = self.job_host(app)?.dumps().await?.into_iter().map(dump).collect();
+            }
+            Inquiry::Dump(asked) => {
+                answer.data = self.job_host(app)?.part_of_dump(&asked.name, asked.from).await?
+            }
+        }
+        Ok(answer)
+    }
+
+    async fn audit(&self, only: Option<&AppName>) -> Result<AppAnswer, HostError> {
+        let node = self.node_settings();
+        let state = node.cluster.state();
+        let own = state.present(node.cluster.me())?;
+        let has_vm =
+            |app: &&App| app.instances.contains_key(&own.id) && app.spec.driver == DriverKind::Erlang;
+        let apps = state
+            .apps
+            .values()
+            .filter(has_vm)
+            .map(App::name)
+            .filter(|app| only.is_none_or(|only| only == *app));
+        let look = |app: AppName| async move {
+            let facts = async {
+                let facts = self.vm(&app)?.facts().await?.ok_or("it does not run")?;
+                self.inspect_firewall(&app).await?;
+                Ok::<_, HostError>(facts)
+            }
+            .await;
+            (app, facts.map_err(|error| chain(&*error)))
+        };
+        let apps: Vec<AppName> = apps.cloned().collect();
+        let vms = join_all(apps.into_iter().map(look)).await;
+        let address = own.address.ip();
+        let audit = spawn_blocking(move || audit::report::of_host(address, &vms)).await??;
+        Ok(AppAnswer { audit: Some(audit), ..AppAnswer::default() })
+    }
+}
+
+fn peer(
+    Connections { name, peers, reconnects, until }: Connections,
+    address: Option<SocketAddr>,
+) -> v1::AppPeer {
+    let seen =
+        |by_tls| peers.iter().filter(|(_, is_tls)| *is_tls == by_tls).map(|(name, _)| name.clone()).collect();
+    v1::AppPeer {
+        name: name.unwrap_or_default(),
+        address: address.map(|address| address.to_string()).unwrap_or_default(),
+        certificate_until: until.map(|until| SystemTime::from(until).into()),
+        sees_by_tls: seen(true),
+        reconnects: reconnects.into_iter().collect(),
+        sees_without_tls: seen(false),
+        ..Default::default()
+    }
+}

@@ -1,0 +1,16 @@
+//! The work that this node does for each of its apps, apart from the rollout steps in [`crate::agent`].
+
+pub(crate) mod address_change;
+pub(crate) mod cleanup;
+pub(crate) mod context;
+pub(crate) mod drivers;
+pub(crate) mod incidents;
+pub(crate) mod inquiries;
+pub(crate) mod open;
+pub(crate) mod peer_lists;
+pub(crate) mod plan_placement;
+pub(crate) mod preflight;
+pub(crate) mod problems;
+pub(crate) mod settings;
+pub(crate) mod tasks;
+pub(crate) mod variables;

@@ -1,0 +1,41 @@
+//! The apps that are open on this node.
+
+use relupd_core::ids::AppName;
+use relupd_host::driver::Driver;
+use relupd_otp::driver::ErlangDriver;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use tokio::sync::watch;
+
+/// Weak references, because a worker must drop its driver before it opens the next one. Hold them only briefly.
+#[derive(Clone)]
+pub(crate) struct OpenApp {
+    pub(super) driver: Weak<Driver>,
+    pub(super) erlang: Option<Weak<ErlangDriver>>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct OpenDrivers(watch::Sender<BTreeMap<AppName, OpenApp>>);
+
+impl OpenDrivers {
+    pub(super) fn insert(&self, name: AppName, app: OpenApp) {
+        self.0.send_modify(|open| drop(open.insert(name, app)));
+    }
+
+    pub(super) fn get(&self, app: &AppName) -> Option<Arc<Driver>> {
+        self.0.borrow().get(app)?.driver.upgrade()
+    }
+
+    pub(super) fn erlang(&self, app: &AppName) -> Option<Arc<ErlangDriver>> {
+        self.0.borrow().get(app)?.erlang.as_ref()?.upgrade()
+    }
+
+    pub(super) fn names(&self) -> Vec<AppName> {
+        self.0.borrow().keys().cloned().collect()
+    }
+
+    /// Notifies whenever a driver is opened.
+    pub(super) fn changes(&self) -> watch::Receiver<BTreeMap<AppName, OpenApp>> {
+        self.0.subscribe()
+    }
+}

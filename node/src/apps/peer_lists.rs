@@ -1,0 +1,87 @@
+//! Keeps the roster of an app's Erlang cluster on this host as the state has it.
+
+use super::settings::NodeSettings;
+use relupd_core::chain;
+use relupd_core::ids::AppName;
+use relupd_core::slots::Slot;
+use relupd_core::state::ClusterState;
+use relupd_net::identity::identity_number;
+use relupd_otp::driver::ErlangDriver;
+use relupd_otp::peer_list::{AppPeerList, PeerListEntry};
+use std::error::Error;
+use std::sync::Weak;
+use std::time::Duration;
+
+/// Somebody may have deleted the file.
+const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Also the least time between two rosters: a rollout changes the state many times a second.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Runs for as long as the app is open. A node that has lost its seat keeps its last roster, and nobody lets it in.
+pub(super) async fn keep_peer_list(node: NodeSettings, app: AppName, driver: Weak<ErlangDriver>) {
+    let (mut states, mut written, mut logged) = (node.cluster.states(), None, None);
+    loop {
+        let peer_list = peer_list_of(&node, &states.borrow_and_update().clone(), &app);
+        if let Some(peer_list) = peer_list.filter(|peer_list| Some(peer_list) != written.as_ref()) {
+            let failure = write(&node, &peer_list, &driver).await.err().map(|error| chain(&*error));
+            if failure.is_some() && failure != logged {
+                tracing::warn!(%app, error = failure, "cannot tell the app's VM about its peers; trying again");
+            }
+            (written, logged) = (failure.is_none().then_some(peer_list), failure);
+        }
+        let pause = if logged.is_some() { 10 * PAUSE } else { LOOK_INTERVAL };
+        match tokio::time::timeout(pause, states.changed()).await {
+            Ok(Ok(())) if written.is_some() => tokio::time::sleep(PAUSE).await,
+            Ok(Ok(())) => {}
+            Ok(Err(_)) => return,
+            Err(_) => written = None,
+        }
+    }
+}
+
+async fn write(
+    node: &NodeSettings,
+    peer_list: &AppPeerList,
+    driver: &Weak<ErlangDriver>,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let secrets = node.secrets.open_credentials(&peer_list.credentials)?;
+    if let Some(erlang) = driver.upgrade() {
+        erlang.keep_peer_list(peer_list.encode(secrets.key(), &secrets.cookie())).await?;
+    }
+    Ok(())
+}
+
+fn peer_list_of(node: &NodeSettings, state: &ClusterState, app: &AppName) -> Option<AppPeerList> {
+    let me = node.cluster.me();
+    let app = state.apps.get(app).filter(|app| !app.ends_on(me) && !state.leaves_root_alone(app, me))?;
+    let cluster = app.cluster.as_ref()?;
+    let (_, _, own) = state.app_peers(app).find(|(node, ..)| *node == me)?;
+    let has_two_instances = app.settings.values().any(|settings| settings.listen.is_some());
+    let peers = state.app_peers(app).flat_map(|(node, address, identity)| {
+        let first = PeerListEntry {
+            name: identity.name.clone(),
+            address,
+            port: cluster.port,
+            identity: identity_number(node),
+            is_expected: true,
+        };
+        [
+            PeerListEntry {
+                name: Slot::B.node_name(&identity.name),
+                port: cluster.port + 1,
+                is_expected: has_two_instances,
+                ..first.clone()
+            },
+            first,
+        ]
+    });
+    Some(AppPeerList {
+        name: own.name.clone(),
+        // After a move the state has the new address only once there is a quorum again.
+        address: node.node.listen.ip(),
+        authority: cluster.authority.clone(),
+        credentials: own.credentials.clone()?,
+        peers: peers.collect(),
+    })
+}

@@ -1,0 +1,171 @@
+//! Places a release on this node for a plan, before any rollout, and removes it again if no rollout follows.
+
+use super::open::OpenDrivers;
+use crate::cluster::Cluster;
+use crate::releases::{NodeReleases, StageError};
+use jiff::SignedDuration;
+use relupd_core::chain;
+use relupd_core::driver::{CheckResult, DriverError, Outlook};
+use relupd_core::ids::{AppName, ReleaseVersion};
+use relupd_core::state::ClusterState;
+use relupd_core::state::release::ReleaseId;
+use relupd_host::driver::backend::Wanted;
+use relupd_sys::clock::wall;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, Notify, watch};
+use tokio::time::timeout;
+
+/// A plan that is not started within this time no longer keeps its release here.
+const PLAN_LIFETIME: SignedDuration = SignedDuration::from_hours(1);
+
+const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Changes of the state rarely come alone. The clean-up waits for the next ones.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+
+/// The result of placing a release: `None` while it is under way.
+type Placing = watch::Receiver<Option<Result<(), Outlook>>>;
+
+/// Releases that are placed on this node for plans, before any rollout. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct PlanPlacement {
+    cluster: Cluster,
+    releases: Arc<NodeReleases>,
+    open: OpenDrivers,
+    coming: Arc<Mutex<BTreeMap<AppName, (ReleaseId, Placing)>>>,
+    placed: Arc<Notify>,
+}
+
+impl PlanPlacement {
+    pub(crate) fn new(cluster: Cluster, releases: Arc<NodeReleases>, open: OpenDrivers) -> Self {
+        Self { cluster, releases, open, coming: Arc::default(), placed: Arc::default() }
+    }
+
+    /// Places a release, and waits for it for at most `patience`. If it takes longer, placing goes on. The
+    /// error is what is known about the release until then.
+    pub(super) async fn place(
+        &self,
+        app: &AppName,
+        release: &ReleaseId,
+        patience: Duration,
+    ) -> Result<(), Outlook> {
+        let mut placing = self.placing(app, release).await;
+        match timeout(patience, placing.wait_for(Option::is_some)).await {
+            Err(_) => Err(Outlook::Coming),
+            Ok(Ok(ended)) => ended.clone().unwrap_or(Ok(())),
+            Ok(Err(_)) => Err(unknown("placing the release ended in a panic; see the daemon's log")),
+        }
+    }
+
+    /// Returns the placement that is under way, or begins a new one: what made the last one fail may be
+    /// repaired.
+    async fn placing(&self, app: &AppName, release: &ReleaseId) -> Placing {
+        let mut coming = self.coming.lock().await;
+        if let Some((one, placing)) = coming.get(app)
+            && one == release
+            && placing.borrow().is_none()
+            && placing.has_changed().is_ok()
+        {
+            return placing.clone();
+        }
+        let (tell, placing) = watch::channel(None);
+        let work = self.clone().fetch_and_place(app.clone(), release.clone());
+        tokio::spawn(async move { tell.send_replace(Some(work.await)) });
+        coming.insert(app.clone(), (release.clone(), placing.clone()));
+        placing
+    }
+
+    async fn is_under_way(&self, app: &AppName) -> bool {
+        let coming = self.coming.lock().await;
+        coming
+            .get(app)
+            .is_some_and(|(_, placing)| placing.borrow().is_none() && placing.has_changed().is_ok())
+    }
+
+    async fn fetch_and_place(self, app: AppName, release: ReleaseId) -> Result<(), Outlook> {
+        let driver = || self.open.get(&app).ok_or_else(|| unknown("the app was closed meanwhile"));
+        let cannot_fetch =
+            |error: StageError| unknown(&format!("cannot fetch the release: {}", chain(&error)));
+        let directory = driver()?.files.staging_directory().await.map_err(not_placed)?;
+        self.releases.expect_room(&release, directory.as_deref()).await.map_err(cannot_fetch)?;
+        let staged = self.releases.stage(&release, directory).await.map_err(cannot_fetch)?;
+        let placed = driver()?.store().await.place_for_plan(&staged).await;
+        self.placed.notify_one();
+        // The driver has moved most of the tree away.
+        let _left = tokio::fs::remove_dir_all(&staged.tree).await;
+        placed.map_err(not_placed)
+    }
+
+    /// Removes releases that no plan or rollout needs any more. Runs until the member has stopped.
+    pub(crate) async fn clean_up(self) {
+        let (mut states, mut opened) = (self.cluster.states(), self.open.changes());
+        let mut is_left = false;
+        loop {
+            tokio::select! {
+                () = self.placed.notified() => {}
+                // An earlier run of the daemon may have placed something for this app.
+                Ok(()) = opened.changed() => {}
+                () = tokio::time::sleep(CLEAN_UP_INTERVAL), if is_left => {}
+                changed = states.changed(), if is_left => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    tokio::time::sleep(SETTLE_TIME).await;
+                }
+            }
+            is_left = self.remove_unwanted().await;
+        }
+    }
+
+    /// Removes what is not wanted. Returns whether something is left that a plan may still need.
+    async fn remove_unwanted(&self) -> bool {
+        let mut is_left = false;
+        for app in self.open.names() {
+            // The driver is held only briefly: a worker opens the app's next driver once this one is
+            // dropped.
+            let Some(driver) = self.open.get(&app) else { continue };
+            let is_under_way = self.is_under_way(&app).await;
+            let Some(store) = driver.try_store().filter(|_| !is_under_way) else {
+                is_left = true;
+                continue;
+            };
+            let (cluster, of) = (self.cluster.clone(), app.clone());
+            let is_wanted: Wanted = Arc::new(move |version| is_wanted(&cluster.state(), &of, version));
+            is_left |= store.remove_unplanned(&is_wanted).await.unwrap_or_else(|error| {
+                tracing::debug!(%app, error = chain(&error), "a release that was placed for a plan stays for now");
+                true
+            });
+        }
+        is_left
+    }
+}
+
+fn unknown(reason: &str) -> Outlook {
+    Outlook::Unknown { reason: reason.to_owned() }
+}
+
+/// Reports problems that a rollout would meet, too, as failed checks.
+fn not_placed(error: DriverError) -> Outlook {
+    match error {
+        DriverError::Refused { reason, remedy, .. } => Outlook::Known(CheckResult::Failed { reason, remedy }),
+        DriverError::Io { .. } => {
+            let remedy = "repair that on this node, then plan again".to_owned();
+            Outlook::Known(CheckResult::Failed { reason: chain(&error), remedy })
+        }
+        temporary => unknown(&chain(&temporary)),
+    }
+}
+
+/// Whether the app has a running rollout, or a plan for this version that can still be started.
+fn is_wanted(state: &ClusterState, app: &AppName, version: &ReleaseVersion) -> bool {
+    let Some(known) = state.apps.get(app) else { return false };
+    let startable = state.plans.values().any(|plan| {
+        plan.app == *app
+            && plan.basis == known.basis
+            && plan.to.version == *version
+            && wall().duration_since(plan.made_at) < PLAN_LIFETIME
+    });
+    known.rollout.is_some() || startable
+}

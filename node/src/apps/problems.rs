@@ -1,0 +1,142 @@
+//! Why apps on this host are ill. Gossip carries it to all hosts, for whoever looks at an app there.
+
+use jiff::Timestamp;
+use relupd_core::agent::Trouble;
+use relupd_core::ids::AppName;
+use relupd_sys::clock::wall;
+use std::collections::BTreeMap;
+use tokio::sync::watch;
+
+/// What is quoted of an answer, an error or the app's output, in bytes.
+const LONGEST: usize = 400;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct AppTroubles {
+    /// The health check that has failed.
+    health: Option<String>,
+    /// The last step that has failed, and how often in a row.
+    step: Option<(String, u32)>,
+    /// When the app last went down by itself, and how often.
+    crashes: Option<(Timestamp, u32)>,
+    /// What it had printed then.
+    pub(super) last_lines: Option<String>,
+    retry: Option<Timestamp>,
+    /// What is wrong in the host's own variables for it.
+    pub(super) variables: Vec<String>,
+}
+
+/// The troubles of this host, by app.
+pub(crate) type Troubles = BTreeMap<AppName, AppTroubles>;
+
+/// Takes in what an agent says.
+pub(super) fn note(troubles: &watch::Sender<Troubles>, app: &AppName, trouble: Trouble) {
+    change(troubles, app, |own| own.take(trouble, wall()));
+}
+
+pub(super) fn change(
+    troubles: &watch::Sender<Troubles>,
+    app: &AppName,
+    change: impl FnOnce(&mut AppTroubles),
+) {
+    troubles.send_if_modified(|all| {
+        let before = all.remove(app).unwrap_or_default();
+        let mut now = before.clone();
+        change(&mut now);
+        if !now.is_unhealthy() {
+            return before.is_unhealthy();
+        }
+        let is_news = now != before;
+        all.insert(app.clone(), now);
+        is_news
+    });
+}
+
+impl AppTroubles {
+    fn take(&mut self, trouble: Trouble, now: Timestamp) {
+        let (crashes, failures) = self.counts();
+        match trouble {
+            Trouble::Health(health) => self.health = health,
+            Trouble::Step(failure) => {
+                self.step = failure.map(|failure| (failure, failures.saturating_add(1)));
+                self.retry = None;
+            }
+            Trouble::Crashed => self.crashes = Some((now, crashes.saturating_add(1))),
+            Trouble::Retry(after) => {
+                let at = after.and_then(|after| now.checked_add(after).ok());
+                self.retry = at.and_then(|at| at.round(jiff::Unit::Second).ok());
+            }
+        }
+    }
+
+    const fn is_unhealthy(&self) -> bool {
+        self.health.is_some() || self.step.is_some() || self.crashes.is_some() || !self.variables.is_empty()
+    }
+
+    /// Falls, and failed steps in a row.
+    pub(super) fn counts(&self) -> (u32, u32) {
+        (self.crashes.map_or(0, |(_, times)| times), self.step.as_ref().map_or(0, |(_, times)| *times))
+    }
+
+    /// Whether something has gone wrong since then.
+    pub(super) fn is_worse_than(&self, earlier: &Self) -> bool {
+        (self.health.is_some() && earlier.health.is_none())
+            || (self.step.is_some() && self.step != earlier.step)
+            || self.crashes > earlier.crashes
+    }
+
+    pub(super) fn forget_crashes(&mut self) {
+        (self.crashes, self.last_lines) = (None, None);
+    }
+
+    /// `None` if all is well.
+    pub(crate) fn text(&self) -> Option<String> {
+        let head = |text: &String| text[..text.floor_char_boundary(LONGEST)].to_owned();
+        let time = |at: Timestamp| at.strftime("%H:%M:%S UTC").to_string();
+        let step = self.step.as_ref().map(|(failure, times)| match times {
+            1 => head(failure),
+            times => format!("{} ({times} times)", head(failure)),
+        });
+        let crashes = self.crashes.map(|(at, times)| match times {
+            1 => format!("went down at {}", time(at)),
+            times => format!("went down {times} times, last at {}", time(at)),
+        });
+        let retry = self.retry.map(|at| format!("next try at {}", time(at)));
+        let output = self.last_lines.as_ref().map(|lines| format!("last output: {lines}"));
+        let parts = [self.health.as_ref().map(head), crashes, step, retry, output];
+        parts
+            .into_iter()
+            .flatten()
+            .chain(self.variables.clone())
+            .reduce(|text, part| format!("{text}; {part}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn an_app_that_does_not_come_up_is_told_with_counts_and_times() {
+        let mut troubles = AppTroubles::default();
+        let failed = Trouble::Step(Some("start: port taken".to_owned()));
+        let retry = Trouble::Retry(Some(Duration::from_secs(8)));
+        for trouble in [Trouble::Crashed, Trouble::Crashed, failed.clone(), failed, retry] {
+            troubles.take(trouble, Timestamp::UNIX_EPOCH);
+        }
+        assert_eq!(
+            troubles.text().unwrap(),
+            "went down 2 times, last at 00:00:00 UTC; start: port taken (2 times); next try at 00:00:08 UTC"
+        );
+    }
+
+    #[test]
+    fn nothing_is_left_of_a_trouble_that_is_over() {
+        let (troubles, app) = (watch::Sender::default(), "shop".parse().unwrap());
+        note(&troubles, &app, Trouble::Health(Some("500".to_owned())));
+        note(&troubles, &app, Trouble::Retry(Some(Duration::ZERO)));
+        assert!(troubles.borrow()[&app].is_worse_than(&AppTroubles::default()));
+        note(&troubles, &app, Trouble::Health(None));
+        assert!(troubles.borrow().is_empty());
+    }
+}

@@ -1,0 +1,196 @@
+//! The settings of one app, with this node's values: what it is started with, and how its health is judged.
+
+use crate::cluster::{Cluster, SecretKeeper, node_variables};
+use crate::config::Settings;
+use crate::health::{Judged, Listener, Monitor, RunningHealth};
+use crate::telemetry::Metrics;
+use jiff::Timestamp;
+use relupd_core::chain;
+use relupd_core::driver::{DriverError, Liveness, Observation, Running};
+use relupd_core::format::Change;
+use relupd_core::ids::SettingsId;
+use relupd_core::slots::{Role, Slot};
+use relupd_core::spec::{AppSpec, HealthPolicy, ResolveError, ResolvedSpec, resolve_for, secret_variables};
+use relupd_core::state::rejection::Rejection;
+use relupd_host::driver::backend::SettingsSource;
+use relupd_host::redact::Redactor;
+use relupd_host::service::programs::ProgramRunner;
+use relupd_host::settings::start::{StartSettings, Taken};
+use relupd_otp::app_vm::AppVm;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::SystemTime;
+use tokio::sync::Notify;
+use tokio::sync::watch;
+
+/// The settings of apps, filled in with the values and secrets of this node.
+#[derive(Clone)]
+pub(crate) struct NodeSettings {
+    pub(crate) node: Arc<Settings>,
+    pub(crate) cluster: Cluster,
+    pub(crate) secrets: SecretKeeper,
+}
+
+impl NodeSettings {
+    pub(super) fn resolve(&self, spec: &AppSpec) -> Result<ResolvedSpec, ResolveError> {
+        self.resolve_for(Slot::A, spec)
+    }
+
+    fn resolve_for(&self, slot: Slot, spec: &AppSpec) -> Result<ResolvedSpec, ResolveError> {
+        resolve_for(slot, spec, &node_variables(&self.node, &self.cluster.state(), self.cluster.me()))
+    }
+
+    /// Tells the app's redactor about all of its settings: a VM or a crash dump may be older than this daemon.
+    pub(super) fn prepare_redactor(&self, spec: &AppSpec) {
+        let state = self.cluster.state();
+        let earlier = state
+            .apps
+            .get(&spec.name)
+            .into_iter()
+            .flat_map(|app| app.settings.keys().map(|id| (app.spec_with(*id), *id)));
+        for (spec, settings) in earlier.chain([(spec.clone(), SettingsId::FOUND)]) {
+            // Secrets that this node cannot open have not reached its apps either.
+            let _unopened = self.start_settings(&spec, settings);
+        }
+    }
+
+    /// What a VM of this app is started with.
+    pub(super) fn start_settings(
+        &self,
+        spec: &AppSpec,
+        settings: SettingsId,
+    ) -> Result<StartSettings, DriverError> {
+        let failed = |reason| DriverError::Failed { what: "fill in the app's settings", reason };
+        let app = self.resolve(spec).map_err(|error| failed(chain(&error)))?;
+        let ResolvedSpec { mut environment, network, arguments, user, .. } = app;
+        let state = self.cluster.state();
+        let unset = spec.used_secrets().into_iter().find(|(_, version)| version.is_none());
+        if let Some((name, _)) = unset.filter(|_| state.format.has(Change::Secrets)) {
+            let (app, names) = (spec.name.clone(), vec![name.to_owned()]);
+            return Err(failed(Rejection::SecretsNotSet { app, names }.to_string()));
+        }
+        let known = state.apps.get(&spec.name);
+        let values = known.map(|app| self.secrets.open_all(app, settings)).transpose();
+        let values = values.map_err(|error| failed(chain(&error)))?.unwrap_or_default();
+        let node = node_variables(&self.node, &state, self.cluster.me());
+        let secrets = secret_variables(spec, &node, &values).map_err(|error| failed(chain(&error)))?;
+        let redactor = Redactor::of(spec.name.as_str());
+        redactor.add_secrets(values);
+        redactor.declare(network.encode_into(environment.clone()).iter().chain(&secrets));
+        redactor.declare(network.listening.iter().flat_map(|listening| &listening.of_b));
+        environment.retain(|name, _| !secrets.contains_key(name));
+        let host = match known.and_then(|app| app.variables.get(&settings)) {
+            Some(known) => Taken { since: known.since, is_first: known.by == settings },
+            // An earlier app of this name may have left settings that this one does not know.
+            None => Taken { since: Timestamp::UNIX_EPOCH, is_first: true },
+        };
+        Ok(StartSettings { id: settings, environment, secrets, arguments, user, host, network })
+    }
+}
+
+pub(super) struct LocalSettings {
+    pub(super) node: NodeSettings,
+    /// Runs the health checks that are programs.
+    pub(super) runner: Arc<dyn ProgramRunner>,
+    /// As it was when the app was opened.
+    pub(super) spec: AppSpec,
+    /// Whether settings had numbers then. A rollout ends in the format in which it began.
+    pub(super) has_numbers: bool,
+    pub(super) liveness: watch::Receiver<Liveness>,
+    /// `None` if the driver has no link to a VM.
+    pub(super) vm: Option<Arc<AppVm>>,
+    pub(super) metrics: Metrics,
+    pub(super) health: RunningHealth,
+    pub(super) variables: VariablesWatch,
+}
+
+impl LocalSettings {
+    fn slot(&self) -> Slot {
+        self.vm.as_ref().map(|vm| vm.slot()).unwrap_or_default()
+    }
+
+    /// The app's spec with these settings; `None` in clusters where settings have no numbers.
+    fn numbered(&self, settings: SettingsId) -> Option<AppSpec> {
+        let state = self.node.cluster.state();
+        let app = state.apps.get(&self.spec.name).filter(|_| self.has_numbers);
+        app.map(|app| app.spec_with(settings))
+    }
+
+    /// Has the running app judged by the spec's health checks, if it passes them. `offered` remembers those.
+    fn offer_new_checks(&self, offered: &mut Option<((SettingsId, Slot), HealthPolicy)>) {
+        let state = self.node.cluster.state();
+        // A rollout brings its own checks. On the way back they do not count.
+        let Some(app) = state.apps.get(&self.spec.name).filter(|app| app.rollout.is_none()) else {
+            // A node that comes back is judged anew.
+            *offered = None;
+            return;
+        };
+        let Some(judged @ (settings, _)) = self.health.judged() else { return };
+        let now = Some((judged, app.spec.health.clone()));
+        if *offered != now {
+            let own = app.spec_with(settings);
+            let is_changed = offered.is_some() || own.health != app.spec.health;
+            let monitor =
+                if own.starts_like(&app.spec) && is_changed { self.monitor(&app.spec) } else { None };
+            self.health.offer(monitor);
+            *offered = now;
+        }
+    }
+
+    fn monitor(&self, spec: &AppSpec) -> Option<Monitor> {
+        let slot = self.slot();
+        let started = self.node.resolve_for(slot, spec).map_err(|error| chain(&error)).and_then(|app| {
+            let listener = app.network.listening.zip(self.vm.clone());
+            let listener = listener.map(|(listening, vm)| Listener { slot, listening, vm });
+            let (liveness, metrics) = (self.liveness.clone(), self.metrics.clone());
+            Monitor::start(Judged { app: app.name, listener }, app.health, &self.runner, liveness, metrics)
+                .map_err(|error| chain(&error))
+        });
+        started
+            .inspect_err(|error| tracing::error!(app = %spec.name, error, "cannot check the app's health"))
+            .ok()
+    }
+}
+
+impl SettingsSource for LocalSettings {
+    fn start_settings(&self, settings: SettingsId) -> Result<Option<StartSettings>, DriverError> {
+        let spec = self.numbered(settings);
+        spec.map(|spec| self.node.start_settings(&spec, settings)).transpose()
+    }
+
+    fn runs_with(&self, settings: SettingsId) {
+        self.health.judge_by((settings, self.slot()), || {
+            self.monitor(&self.numbered(settings).unwrap_or_else(|| self.spec.clone()))
+        });
+    }
+
+    fn observed(&self, seen: &Observation) {
+        let current = (seen.running != Running::Down)
+            .then_some(seen.old_instance.as_ref().is_none_or(|other| other.role != Role::Serving));
+        let other = seen.old_instance.as_ref().map(|other| other.role == Role::Serving);
+        self.metrics.slot_serves(&self.spec.name, self.slot(), current);
+        self.metrics.slot_serves(&self.spec.name, self.slot().other(), other);
+    }
+}
+
+/// Follows changes of the app's health checks, until nobody reads the verdict any more.
+pub(super) async fn follow_checks(settings: Arc<LocalSettings>) {
+    let (mut states, mut offered) = (settings.node.cluster.states(), None);
+    loop {
+        settings.offer_new_checks(&mut offered);
+        tokio::select! {
+            changed = states.changed() => if changed.is_err() { return },
+            () = settings.health.closed() => return,
+        }
+    }
+}
+
+/// When the file was written, and its length. `None` if there is no file, or if the daemon may not see it.
+pub(crate) type Stamp = Option<(SystemTime, u64)>;
+
+#[derive(Default)]
+pub(super) struct VariablesWatch {
+    pub(crate) prompt: Notify,
+    /// The file that was compared last, and the names that differed.
+    pub(crate) compared: watch::Sender<Option<(Stamp, BTreeSet<String>)>>,
+}

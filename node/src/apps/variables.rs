@@ -1,0 +1,87 @@
+//! Notices when an operator edits the host's own variables for an app.
+
+use super::problems::{Troubles, change};
+use super::settings::{LocalSettings, Stamp};
+use relupd_core::chain;
+use relupd_core::driver::Liveness;
+use relupd_host::driver::Driver;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+
+const LOOK_INTERVAL: Duration = Duration::from_secs(30);
+
+fn stamp(settings: &LocalSettings) -> Stamp {
+    let found =
+        settings.node.node.app_variables.join(format!("{}.env", settings.spec.name)).metadata().ok()?;
+    Some((found.modified().ok()?, found.len()))
+}
+
+/// Keeps the names of variables that have changed since the app started, and the problems of their file. Ends when nobody
+/// reads the names any more.
+pub(super) async fn watch_variables(
+    settings: Arc<LocalSettings>,
+    driver: Weak<Driver>,
+    changed: watch::Sender<BTreeSet<String>>,
+    troubles: watch::Sender<Troubles>,
+) {
+    let mut liveness = settings.liveness.clone();
+    let mut looked_at = None;
+    loop {
+        let now = (liveness.borrow_and_update().clone(), stamp(&settings));
+        if matches!(now.0, Liveness::Up { .. }) && looked_at.as_ref() != Some(&now) {
+            // The driver is held only briefly: a worker opens the next one once this one is dropped.
+            let Some(driver) = driver.upgrade() else { return };
+            let looking = async { tokio::try_join!(driver.changed_variables(), driver.variable_problems()) };
+            let looked = tokio::select! {
+                looked = looking => looked,
+                () = changed.closed() => return,
+            };
+            match looked {
+                Ok((names, problems)) => {
+                    changed.send_if_modified(|known| std::mem::replace(known, names.clone()) != names);
+                    change(&troubles, &settings.spec.name, |own| own.variables = problems);
+                    settings.variables.compared.send_replace(Some((now.1, names)));
+                    looked_at = Some(now);
+                }
+                Err(error) => {
+                    tracing::debug!(app = %settings.spec.name, error = chain(&error), "cannot compare variables")
+                }
+            }
+        }
+        tokio::select! {
+            changed = liveness.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(LOOK_INTERVAL) => {}
+            () = settings.variables.prompt.notified() => {}
+            () = changed.closed() => return,
+        }
+    }
+}
+
+/// Returns when the cluster knows how the file of this moment differs from what runs. It may take for ever.
+pub(super) async fn until_reported(settings: &LocalSettings) {
+    let (now, mut compared) = (stamp(settings), settings.variables.compared.subscribe());
+    let has_no_file = now.is_none() && compared.borrow().is_none();
+    if has_no_file || !settings.has_numbers || *settings.liveness.borrow() == Liveness::Down {
+        return;
+    }
+    settings.variables.prompt.notify_one();
+    let Ok(Some((_, names))) = compared
+        .wait_for(|last| last.as_ref().is_some_and(|(of, _)| *of == now))
+        .await
+        .map(|last| last.clone())
+    else {
+        return;
+    };
+    let (cluster, app) = (&settings.node.cluster, &settings.spec.name);
+    let mut states = cluster.states();
+    let is_known = states.wait_for(|state| {
+        state
+            .apps
+            .get(app)
+            .and_then(|app| app.instances.get(&cluster.me()))
+            .is_none_or(|own| own.differs == names)
+    });
+    let _stopped = is_known.await;
+}

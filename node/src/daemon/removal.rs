@@ -1,0 +1,46 @@
+//! Detects that this node was removed from the cluster.
+
+use crate::cluster::Cluster;
+use relupd_net::transport::Transport;
+use relupd_sys::clock::monotonic;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// Time in which this node still answers others that depend on it.
+const FAREWELL_TIME: Duration = Duration::from_secs(5);
+
+const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Notices that this node was removed from the cluster, cancels `removed`, and closes the connections to the
+/// others. Apps are kept running.
+pub(super) async fn watch_removal(cluster: Cluster, transport: Transport, removed: CancellationToken) {
+    let mut dismissed = transport.removed_by();
+    let mut since = None;
+    loop {
+        if dismissed.wait_for(|by| !by.is_empty()).await.is_err() {
+            return;
+        }
+        let state = cluster.state();
+        let has_quorum = matches!(timeout(REMOVAL_INTERVAL, cluster.read_barrier()).await, Ok(Ok(())));
+        if has_quorum && state.present(cluster.me()).is_ok() {
+            // The others were wrong. That must not count in the next outage.
+            since = None;
+            transport.forget_removals();
+        } else {
+            let others = state.present_nodes().filter(|node| node.id != cluster.me()).count();
+            // A single node may be wrong: a host that was restored from a backup knows no other node.
+            let are_enough = dismissed.borrow().len() >= others.min(2);
+            let since = *since.get_or_insert_with(monotonic);
+            if are_enough && monotonic().since(since) >= FAREWELL_TIME {
+                break;
+            }
+        }
+        sleep(REMOVAL_INTERVAL).await;
+    }
+    tracing::warn!(
+        "this node was removed from the cluster; apps run on, and `relupctl status` says how to join again"
+    );
+    removed.cancel();
+    transport.shutdown().await;
+}

@@ -1,0 +1,345 @@
+//! Runs single health checks. The reason of a failure is short and exact: what was asked, what came, and what
+//! was expected.
+
+use regex::Regex;
+use relupd_core::driver::DriverError;
+use relupd_core::slots::Slot;
+use relupd_core::spec::{HealthCheck, ListenBy, Listening, Probe, SOCKET_VARIABLE, is_https};
+use relupd_host::service::job::JobError;
+use relupd_host::service::programs::ProgramRunner;
+use relupd_otp::app_vm::AppVm;
+use relupd_release::saved::misleading;
+use reqwest::header::{HeaderMap, HeaderName, LOCATION};
+use reqwest::{Client, StatusCode};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+use tokio::net::TcpStream;
+
+/// A health check that is ready to run, any number of times.
+#[derive(Debug)]
+pub struct PreparedCheck {
+    name: String,
+    timeout: Duration,
+    kind: Kind,
+}
+
+#[derive(Debug)]
+enum Kind {
+    Http {
+        client: reqwest::Client,
+        url: String,
+        status: u16,
+        body: Option<Regex>,
+        runner: Arc<dyn ProgramRunner>,
+    },
+    Tcp {
+        address: String,
+    },
+    Exec {
+        command: Vec<String>,
+        runner: Arc<dyn ProgramRunner>,
+    },
+    Listens(Listener),
+}
+
+/// relupd's own check of an app with `[listen]`: the VM takes what clients are sent to. A life that answers on its own
+/// port alone would pass all others, and leave its clients hanging.
+pub struct Listener {
+    pub slot: Slot,
+    pub listening: Listening,
+    pub vm: Arc<AppVm>,
+}
+
+impl Listener {
+    pub(super) fn as_check(&self) -> HealthCheck {
+        let probe = Probe::Tcp { address: self.listening.address.to_string() };
+        HealthCheck { name: "[listen]".to_owned(), timeout: Duration::from_secs(5), probe }
+    }
+
+    async fn ask(&self) -> Result<(), Mismatch> {
+        match (self.vm.listens(self.listening.port_of_clients(self.slot)).await?, self.listening.by) {
+            (true, ListenBy::Socket) => Ok(()),
+            (true, ListenBy::Redirect) => {
+                self.vm.redirect_failure().map(Mismatch::NotRedirected).map_or(Ok(()), Err)
+            }
+            (false, ListenBy::Socket) => Err(Mismatch::SocketNotTaken),
+            (false, ListenBy::Redirect) => Err(Mismatch::PortNotTaken),
+        }
+    }
+}
+
+impl fmt::Debug for Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.listening.address.fmt(f)
+    }
+}
+
+impl From<Listener> for PreparedCheck {
+    fn from(listener: Listener) -> Self {
+        let HealthCheck { name, timeout, .. } = listener.as_check();
+        Self { name, timeout, kind: Kind::Listens(listener) }
+    }
+}
+
+/// The check cannot run at all.
+#[derive(Debug, thiserror::Error)]
+pub enum PrepareCheckError {
+    #[error("health check {check}: `body` is not a regular expression")]
+    Body {
+        check: String,
+        #[source]
+        source: regex::Error,
+    },
+    #[error("health check {check}: no HTTP client")]
+    Client {
+        check: String,
+        #[source]
+        source: Box<dyn Error + Send + Sync>,
+    },
+}
+
+/// Why a check has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{asked}: {came}")]
+pub struct FailedCheck {
+    asked: String,
+    came: Mismatch,
+}
+
+/// What came instead of the expected answer.
+#[derive(Debug, thiserror::Error)]
+enum Mismatch {
+    #[error("no answer within {}", humantime::format_duration(*.0))]
+    NoAnswer(Duration),
+    #[error("{0}")]
+    NoConnection(io::Error),
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    #[error(transparent)]
+    Exit(#[from] ExecError),
+    #[error(transparent)]
+    Vm(#[from] DriverError),
+    #[error(
+        "the app does not accept on the socket in {SOCKET_VARIABLE}; give it to its server as the option `fd`"
+    )]
+    SocketNotTaken,
+    #[error("the app does not listen on its own port; give it {{{{app.port}}}} in [environment]")]
+    PortNotTaken,
+    #[error("its address is not redirected: {0}")]
+    NotRedirected(String),
+}
+
+impl PreparedCheck {
+    pub fn new(check: &HealthCheck, runner: &Arc<dyn ProgramRunner>) -> Result<Self, PrepareCheckError> {
+        let kind = match &check.probe {
+            Probe::Http { url, status, body, headers } => {
+                let body = body.as_deref().map(Regex::new).transpose();
+                Kind::Http {
+                    client: http_client(headers)
+                        .map_err(|source| PrepareCheckError::Client { check: check.name.clone(), source })?,
+                    url: url.clone(),
+                    runner: Arc::clone(runner),
+                    status: *status,
+                    body: body
+                        .map_err(|source| PrepareCheckError::Body { check: check.name.clone(), source })?,
+                }
+            }
+            Probe::Tcp { address } => Kind::Tcp { address: address.clone() },
+            Probe::Exec { command } => Kind::Exec { command: command.clone(), runner: Arc::clone(runner) },
+        };
+        Ok(Self { name: check.name.clone(), timeout: check.timeout, kind })
+    }
+
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Runs the check once. If the future is dropped, everything that it started ends.
+    pub async fn ask(&self) -> Result<(), FailedCheck> {
+        let answer = async {
+            match &self.kind {
+                Kind::Http { client, url, status, body, .. } => {
+                    Ok(get(client, url, *status, body.as_ref()).await?)
+                }
+                Kind::Tcp { address } => {
+                    TcpStream::connect(address).await.map(drop).map_err(Mismatch::NoConnection)
+                }
+                Kind::Listens(listener) => listener.ask().await,
+                // The limit below ends it first.
+                Kind::Exec { command, runner } => {
+                    Ok(run_program(&**runner, command, 2 * self.timeout).await?)
+                }
+            }
+        };
+        let answer = tokio::time::timeout(self.timeout, answer).await;
+        let mut answer = answer.unwrap_or(Err(Mismatch::NoAnswer(self.timeout)));
+        if let (Err(Mismatch::Http(HttpError::Body { shown, .. })), Kind::Http { runner, .. }) =
+            (&mut answer, &self.kind)
+        {
+            *shown = runner
+                .mask(shown)
+                .await
+                .map_or_else(|| "...".to_owned(), |masked| excerpt(masked.as_bytes()));
+        }
+        answer.map_err(|came| FailedCheck { asked: self.subject(), came })
+    }
+
+    fn subject(&self) -> String {
+        match &self.kind {
+            Kind::Http { url, .. } => format!("GET {url}"),
+            Kind::Tcp { address } => format!("connect to {address}"),
+            Kind::Listens(listener) => format!("clients of {}", listener.listening.address),
+            // A script may have several lines.
+            Kind::Exec { command, .. } => excerpt(command.join(" ").as_bytes()),
+        }
+    }
+}
+
+/// The beginning of an answer on one line, for a reason.
+fn excerpt(bytes: &[u8]) -> String {
+    const MAX_CHARS: usize = 120;
+    let text = String::from_utf8_lossy(bytes);
+    // Removes whole escape sequences, not only their first character.
+    let text = anstream::adapter::strip_str(&text).to_string();
+    let mut words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    words.retain(|c| !c.is_control());
+    match words.char_indices().nth(MAX_CHARS) {
+        Some((end, _)) => format!("{}...", &words[..end]),
+        None => words,
+    }
+}
+
+/// How much of a body is read, in bytes.
+const MAX_BODY: usize = 64 * 1024;
+
+/// How much of a body is masked, of which an excerpt is shown.
+const MAX_MASKED: usize = 4096;
+
+/// No redirects, since a check names its exact address. No proxy, whatever the daemon's environment says. A new
+/// connection each time, since accepting one belongs to the answer. As in Kubernetes, a certificate is not verified:
+/// it names the public service, and the check connects to one instance.
+fn http_client(headers: &BTreeMap<String, String>) -> Result<Client, Box<dyn Error + Send + Sync>> {
+    let mut sent = HeaderMap::new();
+    for (name, value) in headers {
+        sent.insert(name.parse::<HeaderName>()?, value.parse()?);
+    }
+    let client = Client::builder()
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .pool_max_idle_per_host(0)
+        .user_agent(concat!("relupd/", env!("CARGO_PKG_VERSION")))
+        .default_headers(sent)
+        .danger_accept_invalid_certs(true);
+    Ok(client.build()?)
+}
+
+#[derive(Debug, thiserror::Error)]
+enum HttpError {
+    #[error("{}", innermost(.0))]
+    NoAnswer(#[from] reqwest::Error),
+    #[error("{}, expected {expected}", describe(*.came))]
+    Status { came: StatusCode, expected: u16 },
+    #[error(
+        "{} to https, expected {expected}; if the app forces TLS, add `headers = {{ x-forwarded-proto = \"https\" }}` to the check",
+        describe(*.came)
+    )]
+    ToHttps { came: StatusCode, expected: u16 },
+    #[error("body {shown:?} does not match {pattern:?}{unseen}")]
+    Body { shown: String, pattern: String, unseen: String },
+}
+
+async fn get(client: &Client, url: &str, status: u16, pattern: Option<&Regex>) -> Result<(), HttpError> {
+    let mut response = client.get(url).send().await?;
+    if response.status() != status {
+        let (came, expected) = (response.status(), status);
+        let location = response.headers().get(LOCATION).and_then(|to| to.to_str().ok());
+        return Err(match came.is_redirection() && location.is_some_and(is_https) {
+            true => HttpError::ToHttps { came, expected },
+            false => HttpError::Status { came, expected },
+        });
+    }
+    let Some(pattern) = pattern else { return Ok(()) };
+    let mut body = Vec::new();
+    // A server may end a body by closing the connection, which TLS reports as an error.
+    let is_open_ended = response.content_length().is_none()
+        && !response.headers().contains_key(reqwest::header::TRANSFER_ENCODING);
+    while let Some(chunk) = response
+        .chunk()
+        .await
+        .or_else(|error| if is_open_ended && !error.is_timeout() { Ok(None) } else { Err(error) })?
+    {
+        body.extend_from_slice(&chunk[..chunk.len().min(MAX_BODY - body.len())]);
+        if body.len() == MAX_BODY {
+            break;
+        }
+    }
+    let body = text(&body);
+    // Most servers end a body with a newline, which nobody sees in a message.
+    let shown = body.trim_start_matches('\u{feff}').trim();
+    if pattern.is_match(&body) || pattern.is_match(shown) {
+        Ok(())
+    } else {
+        let unseen = misleading(shown).map(|what| format!(" ({what})")).unwrap_or_default();
+        let (shown, pattern) =
+            (shown[..shown.floor_char_boundary(MAX_MASKED)].to_owned(), pattern.as_str().to_owned());
+        Err(HttpError::Body { shown, pattern, unseen })
+    }
+}
+
+/// Text that is not UTF-8 is usually Latin-1. The end may have been cut off within a character.
+fn text(body: &[u8]) -> Cow<'_, str> {
+    match std::str::from_utf8(body) {
+        Err(error) if error.error_len().is_some() => body.iter().copied().map(char::from).collect(),
+        Ok(_) | Err(_) => String::from_utf8_lossy(body),
+    }
+}
+
+fn describe(status: StatusCode) -> String {
+    match status.canonical_reason() {
+        Some(reason) => format!("{} {reason}", status.as_u16()),
+        None => status.as_u16().to_string(),
+    }
+}
+
+/// The HTTP client wraps its errors several times. The innermost one says what has happened.
+fn innermost(error: &dyn Error) -> String {
+    let mut cause = error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    cause.to_string()
+}
+
+/// Runs a program, and judges it by its exit.
+async fn run_program(
+    runner: &dyn ProgramRunner,
+    command: &[String],
+    patience: Duration,
+) -> Result<(), ExecError> {
+    match runner.run(command, patience).await {
+        Ok(_) => Ok(()),
+        Err(JobError::Ended { status, output }) => match excerpt(output.as_bytes()) {
+            said if said.is_empty() => Err(ExecError::Silent(status)),
+            said => Err(ExecError::Ended { status, said }),
+        },
+        Err(error) => Err(ExecError::NotRun(error)),
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ExecError {
+    #[error("{0}, expected exit 0")]
+    Silent(String),
+    #[error("{status}, expected exit 0: {said}")]
+    Ended { status: String, said: String },
+    #[error(transparent)]
+    NotRun(JobError),
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,148 @@
+//! The subcommands that run as an app's user. This file only dispatches: the code is in the `launcher` folders of
+//! `relupd-host` and `relupd-otp`. Units and scripts on hosts call these commands, so they never change.
+
+use relupd_core::ids::AppName;
+use relupd_host::driver::start::is_marked_stopped;
+use relupd_host::launcher::error::{LaunchError, io_error};
+use relupd_host::launcher::exec::print;
+use relupd_host::launcher::{dumps, environment, jobs, leftovers, program, task};
+use relupd_host::restart::layout::RestartLayout;
+use relupd_host::service::foreign;
+use relupd_host::service::systemd::TEXT_VARIABLE;
+use relupd_otp::launcher::{ask, boot, erlexec, evaluate, identity, inspect, render};
+use relupd_otp::layout::Layout;
+use std::convert::Infallible;
+use std::error::Error;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// Start an app in the foreground. The app's unit runs this
+    Launch(LaunchArgs),
+    /// Run the daemon's jobs. relupd-run@.service runs this
+    #[command(hide = true, name = "run-errand")]
+    RunJobs {
+        app: AppName,
+        #[arg(long, value_name = "DIR", default_value = "/run/relupd")]
+        run_directory: PathBuf,
+    },
+    /// Kill the processes that an app left behind, except epmd. relupd-app@.service runs this after the app
+    #[command(hide = true)]
+    EndLeftovers,
+    /// Start the VM that a release's start script has prepared
+    #[command(hide = true)]
+    Erlexec {
+        #[arg(last = true)]
+        arguments: Vec<OsString>,
+    },
+    /// Generate a release's runtime configuration
+    #[command(hide = true)]
+    Render(render::RenderArgs),
+    /// Run a command of the release's own script, such as `rpc`. ROOT/bin/NAME runs this
+    #[command(hide = true)]
+    Ask(ask::AskArgs),
+    /// Evaluate Erlang in a new VM of a release. Tasks run this
+    #[command(hide = true)]
+    Evaluate(evaluate::EvaluateArgs),
+    /// Print the node name that a release would start with
+    #[command(hide = true)]
+    Identify(identity::IdentifyArgs),
+    /// List the sockets and files that an app's VM has open
+    #[command(hide = true)]
+    Inspect(inspect::InspectArgs),
+    /// List or read an app's crash dumps
+    #[command(hide = true)]
+    Postmortem(dumps::PostmortemArgs),
+    /// List the host variables that have changed since an app started
+    #[command(hide = true)]
+    ChangedVariables(environment::ChangedArgs),
+    /// List the invalid lines in an app's host variables
+    #[command(hide = true)]
+    CheckVariables { app: AppName },
+    /// Mask the values of an app's host variables in a text
+    #[command(hide = true)]
+    Mask { app: AppName },
+    /// Store secrets for an app's next boot
+    #[command(hide = true)]
+    KeepSecrets(environment::KeepSecretsArgs),
+    /// Run a rollout's task and store its result
+    #[command(hide = true)]
+    RunTask(task::RunTaskArgs),
+    /// Print a task's state and output
+    #[command(hide = true)]
+    LookAtTask(task::LookArgs),
+    /// Stop a task
+    #[command(hide = true)]
+    EndTask(task::TaskArgs),
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct LaunchArgs {
+    /// App to launch
+    app: AppName,
+    /// Its release root [default: /opt/APP]
+    #[arg(long, value_name = "DIR")]
+    root: Option<PathBuf>,
+    /// Directory for files that must not survive a reboot
+    #[arg(long, value_name = "DIR", default_value = "/run/relupd")]
+    run_directory: PathBuf,
+    /// With `driver = "restart"`: the program, relative to the version's directory
+    #[arg(long, value_name = "PATH")]
+    program: Option<PathBuf>,
+    /// Arguments for the program
+    #[arg(last = true, requires = "program")]
+    arguments: Vec<String>,
+}
+
+impl Command {
+    pub fn run(self) -> Result<(), Box<dyn Error>> {
+        match self {
+            Self::Launch(args) => match launch(&args)? {},
+            Self::RunJobs { app, run_directory } => jobs::run_jobs(&app, &run_directory)?,
+            Self::EndLeftovers => leftovers::end_leftovers()?,
+            Self::Erlexec { arguments } => erlexec::erlexec(arguments)?,
+            Self::Render(args) => render::render(&args)?,
+            Self::Ask(args) => ask::ask(&args)?,
+            Self::Evaluate(args) => evaluate::evaluate(&args)?,
+            Self::Identify(args) => identity::identify(&args)?,
+            Self::Inspect(args) => inspect::inspect(&args)?,
+            Self::Postmortem(args) => dumps::postmortem(&args)?,
+            Self::ChangedVariables(args) => {
+                print(&Vec::from_iter(environment::changed_variables(&args)?).join("\n"))?
+            }
+            Self::CheckVariables { app } => print(&environment::variable_problems(&app)?.join("\n"))?,
+            Self::Mask { app } => {
+                print(
+                    &environment::redactor_of_host(&app)
+                        .mask(&std::env::var(TEXT_VARIABLE).unwrap_or_default()),
+                )?;
+            }
+            Self::KeepSecrets(args) => environment::keep_secrets(&args)?,
+            Self::RunTask(args) => task::run(&args)?,
+            Self::LookAtTask(args) => task::look(&args)?,
+            Self::EndTask(args) => task::end(&args)?,
+        }
+        Ok(())
+    }
+}
+
+/// Becomes the trial version, or else the permanent one. Needs neither the daemon nor a quorum.
+fn launch(
+    LaunchArgs { app, root, run_directory, program, arguments }: &LaunchArgs,
+) -> Result<Infallible, LaunchError> {
+    let absolute = |path: &Path| std::path::absolute(path).map_err(|source| io_error("find", path, source));
+    let root = absolute(&root.clone().unwrap_or_else(|| Path::new("/opt").join(app.as_str())))?;
+    let run = absolute(run_directory)?;
+    if is_marked_stopped(&root, app) {
+        return Err(LaunchError::Stopped { app: app.clone() });
+    }
+    if let Some(program) = program {
+        return program::launch(&RestartLayout::new(&root, &run, app), app, program, arguments);
+    }
+    if let Ok(Some(found)) = foreign::find(&root, None) {
+        let reason = format!("{}; hint: {}", found.reason(&root), found.remedy(app.as_str()));
+        return Err(LaunchError::RunsAlready { reason });
+    }
+    boot::launch(&Layout::new(&root, &run, app), app)
+}

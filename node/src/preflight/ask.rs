@@ -1,0 +1,119 @@
+//! Asks nodes for their preflight checks, within a time budget.
+
+use async_trait::async_trait;
+use relupd_core::driver::{Method, PlannedCheck};
+use relupd_core::ids::{AppName, NodeId, ReleaseVersion, SettingsId};
+use relupd_core::state::release::ReleaseId;
+use relupd_host::driver::backend::Description;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// How long one node may take. A test boot and completing two configurations take a second or two, and ten
+/// times as long on a busy host. A node stops working on its answer after this time.
+pub const PATIENCE: Duration = Duration::from_secs(18);
+
+/// The planned upgrade of one node, to be checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PreflightQuestion {
+    pub app: AppName,
+    /// Release to upgrade to.
+    pub to: ReleaseId,
+    /// Installed version; `None` if nothing is installed.
+    pub from: Option<ReleaseVersion>,
+    pub method: Method,
+    /// The settings that the node comes from, and those that it gets. `None` if relupd 0.2.0 asks.
+    pub settings: Option<[SettingsId; 2]>,
+    /// The `.rel` file and the relup of `to`, if the asking node has them.
+    pub description: Option<Arc<Description>>,
+}
+
+/// Why a node gave no checks, in words: the text comes from another node, which may run another version.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct NoAnswer(pub String);
+
+impl From<String> for NoAnswer {
+    fn from(reason: String) -> Self {
+        Self(reason)
+    }
+}
+
+/// The checks of one node.
+pub type PreflightAnswer = Result<Vec<PlannedCheck>, NoAnswer>;
+
+/// Runs the checks on this node.
+#[async_trait]
+pub trait Responder: Send + Sync + 'static {
+    /// Changes nothing that runs.
+    async fn answer(&self, question: &PreflightQuestion) -> PreflightAnswer;
+}
+
+/// Sends questions to nodes.
+#[async_trait]
+pub trait PreflightPeers: Send + Sync + 'static {
+    /// `node` may be this one.
+    async fn ask(&self, node: NodeId, question: &PreflightQuestion) -> PreflightAnswer;
+}
+
+/// Limits for asking many nodes.
+#[derive(Clone, Copy, Debug)]
+pub struct Budget {
+    /// Nodes that are asked at the same time.
+    pub at_once: usize,
+    /// Time for each node.
+    pub each: Duration,
+    /// Time for all nodes together.
+    pub all: Duration,
+}
+
+impl Default for Budget {
+    /// Fits into the time that an operator waits for a plan.
+    fn default() -> Self {
+        Self { at_once: 64, each: PATIENCE + Duration::from_secs(2), all: Duration::from_secs(22) }
+    }
+}
+
+/// Asks each node its question. Returns an answer for every one of them.
+pub async fn ask_all(
+    peers: Arc<dyn PreflightPeers>,
+    questions: Vec<(NodeId, PreflightQuestion)>,
+    budget: Budget,
+) -> BTreeMap<NodeId, PreflightAnswer> {
+    let out_of_time =
+        |what: &str| Err(NoAnswer(format!("{what}: all nodes together had {}", text(budget.all))));
+    let mut questions = questions.into_iter();
+    let mut answers = BTreeMap::new();
+    let mut asked = JoinSet::new();
+    let collect = async {
+        loop {
+            for (node, question) in questions.by_ref().take(budget.at_once - asked.len()) {
+                // Default answer for nodes that time out.
+                answers.insert(node, out_of_time("did not answer"));
+                let peers = Arc::clone(&peers);
+                asked.spawn(async move {
+                    let late = |_| Err(NoAnswer(format!("did not answer within {}", text(budget.each))));
+                    (node, timeout(budget.each, peers.ask(node, &question)).await.unwrap_or_else(late))
+                });
+            }
+            match asked.join_next().await {
+                None => return,
+                Some(Ok((node, answer))) => {
+                    answers.insert(node, answer);
+                }
+                Some(Err(error)) => {
+                    tracing::error!(%error, "asking a node for its preflight ended in a panic")
+                }
+            }
+        }
+    };
+    let _ = timeout(budget.all, collect).await;
+    answers.extend(questions.map(|(node, _)| (node, out_of_time("was not asked any more"))));
+    answers
+}
+
+fn text(duration: Duration) -> impl std::fmt::Display {
+    humantime::format_duration(duration)
+}

@@ -1,0 +1,6 @@
+//! Durable files, the clock, fail points and facts about this program.
+
+pub mod clock;
+pub mod durable;
+pub mod fail_point;
+pub mod program;

@@ -1,0 +1,430 @@
+//! The preflight checks of real releases, sound and sabotaged, and those of a plan whose target is not prepared.
+
+mod on_this_host;
+
+use crate::support::{Host, transition};
+use relupd_core::driver::{Check, CheckResult, Liveness, Method, Outlook, PlannedCheck};
+use relupd_core::ids::Digest;
+use relupd_host::driver::backend::{
+    Description, Installer as _, PlannedTransition, Preflight as _, Process as _, ReleaseStore as _,
+};
+use rustix::process::Signal;
+use std::fs;
+use std::process::Command;
+use std::sync::Arc;
+
+/// The first check that did not pass, and whether an upgrade by restart is still possible.
+fn verdict(checks: &[Check]) -> Option<(&str, bool)> {
+    let number = |check: &'_ Check| check.name.find(' ').unwrap_or(check.name.len());
+    checks.iter().find_map(|check| match &check.result {
+        CheckResult::Passed | CheckResult::Warning { .. } => None,
+        CheckResult::NotHot { .. } => Some((&check.name[..number(check)], true)),
+        CheckResult::Failed { .. } => Some((&check.name[..number(check)], false)),
+    })
+}
+
+/// Makes the relup's way back lead to another version.
+fn without_rollback(relup: &str) -> String {
+    let (there, back) = relup.rsplit_once("{\"0.1.0\"").unwrap();
+    format!("{there}{{\"0.0.9\"{back}")
+}
+
+/// Whether every check that fails has a remedy.
+fn has_remedy(checks: &[Check]) -> bool {
+    checks.iter().all(|check| match &check.result {
+        CheckResult::Passed | CheckResult::Warning { .. } => true,
+        CheckResult::NotHot { remedy, .. } | CheckResult::Failed { remedy, .. } => !remedy.is_empty(),
+    })
+}
+
+fn reason_of<'c>(checks: &'c [Check], key: &str) -> &'c str {
+    let reason = checks.iter().filter(|check| check.key() == key).find_map(|check| match &check.result {
+        CheckResult::NotHot { reason, .. } | CheckResult::Failed { reason, .. } => Some(reason.as_str()),
+        CheckResult::Passed | CheckResult::Warning { .. } => None,
+    });
+    reason.unwrap_or_else(|| panic!("{key} holds: {checks:#?}"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sound_release_passes_every_check_and_nothing_changes() {
+    let host = Host::running("0.1.0").await;
+    let before = (host.info(), host.driver.observe().await.unwrap());
+    host.place("0.2.0").await;
+    let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
+    assert_eq!(verdict(&checks), None, "{checks:#?}");
+    for check in [
+        "P1 ", "P2 ", "P3 ", "P3b ", "P4 ", "P5 ", "P6 ", "P7 ", "P8 ", "P9 ", "P10 ", "P11 ", "P12 ",
+        "P13 ", "P14 ",
+    ] {
+        assert!(checks.iter().any(|found| found.name.starts_with(check)), "{check} in {checks:#?}");
+    }
+    assert_eq!((host.info(), host.driver.observe().await.unwrap()), before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_without_relup_may_go_by_restart_only() {
+    let host = Host::running("0.2.0").await;
+    host.place("0.4.0").await;
+    let hot = host.driver.preflight(&transition("0.2.0", "0.4.0", Method::Hot)).await.unwrap();
+    assert_eq!(verdict(&hot), Some(("P3", true)), "{hot:#?}");
+    let restart = host.driver.preflight(&transition("0.2.0", "0.4.0", Method::Restart)).await.unwrap();
+    assert_eq!(verdict(&restart), None, "{restart:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sabotage_is_named_by_the_check_that_is_for_it() {
+    let host = Host::running("0.1.0").await;
+    host.place("0.2.0").await;
+    let up = transition("0.1.0", "0.2.0", Method::Hot);
+    let relup = "releases/0.2.0/relup";
+    let without = |from: &'static str, to: &'static str| move |text: String| text.replace(from, to);
+    type Edit = Box<dyn Fn(String) -> String>;
+    let cases: Vec<(&str, Edit, (&str, bool))> = vec![
+        (relup, Box::new(|_| String::new()), ("P3", true)),
+        (relup, Box::new(without("point_of_no_return", "restart_new_emulator")), ("P3", true)),
+        (relup, Box::new(without("{resume,[shop_counter]}", "{undress,shop_counter}")), ("P3", true)),
+        (relup, Box::new(without("{load,{shop_routes,brutal_purge,brutal_purge}},", "")), ("P4", true)),
+        (relup, Box::new(|text: String| text.replacen("\"0.1.0\"", "\"0.0.9\"", 1)), ("P3", true)),
+        (relup, Box::new(|text: String| without_rollback(&text)), ("P3b", false)),
+        ("versions/0.2.0/lib/shop-0.2.0/ebin/shop_counter.beam", Box::new(|_| String::new()), ("P3", true)),
+        ("releases/0.2.0/sys.config", Box::new(|_| "[{shop, [}]".to_owned()), ("P5", false)),
+        ("releases/0.1.0/sys.config", Box::new(|_| "[{shop, [}]".to_owned()), ("P5", false)),
+        ("releases/0.1.0/start_erl.data", Box::new(|_| String::new()), ("P6", false)),
+        ("releases/0.1.0/start_erl.data", Box::new(without("0.1.0", "0.2.0")), ("P6", false)),
+        ("releases/RELEASES", Box::new(without("permanent", "unpacked")), ("P6", false)),
+        ("bin/shop", Box::new(|_| "REL_VSN=\"0.2.0\"\n".to_owned()), ("P6", false)),
+    ];
+    for (file, edit, expected) in cases {
+        let path = host.root().join(file);
+        let sound = fs::read(&path).unwrap();
+        let edited = edit(String::from_utf8_lossy(&sound).into_owned());
+        assert_ne!(edited.as_bytes(), sound, "{file} was not edited");
+        fs::write(&path, edited).unwrap();
+        let checks = host.driver.preflight(&up).await.unwrap();
+        fs::write(&path, sound).unwrap();
+        assert_eq!(verdict(&checks), Some(expected), "{file}: {checks:#?}");
+        assert!(has_remedy(&checks), "{checks:#?}");
+    }
+    assert_eq!(verdict(&host.driver.preflight(&up).await.unwrap()), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_torn_book_is_no_place_to_go_from() {
+    let host = Host::running("0.1.0").await;
+    host.place("0.2.0").await;
+    let reason = edited(&host, "releases/RELEASES", |text| text[..text.len() / 2].to_owned(), "P6").await;
+    assert!(reason.contains("RELEASES"), "{reason}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn processes_that_do_not_answer_or_linger_in_old_code_are_listed() {
+    let host = Host::running("0.1.0").await;
+    host.get("/linger").unwrap();
+    host.place("0.2.0").await;
+    let up = transition("0.1.0", "0.2.0", Method::Hot);
+
+    host.get("/freeze").unwrap();
+    let checks = host.driver.preflight(&up).await.unwrap();
+    assert_eq!(verdict(&checks), Some(("P11", true)), "{checks:#?}");
+    assert!(reason_of(&checks, "P11").contains("shop_counter is suspended"), "{checks:#?}");
+    host.get("/thaw").unwrap();
+
+    host.place("0.3.0").await;
+    host.driver.install(&up).await.unwrap();
+    let next = transition("0.2.0", "0.3.0", Method::Hot);
+    let checks = host.driver.preflight(&next).await.unwrap();
+    assert_eq!(verdict(&checks), Some(("P13", false)), "{checks:#?}");
+    assert!(reason_of(&checks, "P13").contains("0.2.0 runs on trial"), "{checks:#?}");
+
+    // Old code was not drained, so the next load would kill the process.
+    host.driver.commit(&up).await.unwrap();
+    let checks = host.driver.preflight(&next).await.unwrap();
+    assert_eq!(verdict(&checks), Some(("P12", true)), "{checks:#?}");
+    assert!(reason_of(&checks, "P12").contains("shop_lingering"), "{checks:#?}");
+    assert!(has_remedy(&checks));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_that_could_not_be_booted_as_it_is_configured_is_refused() {
+    // Releases of format 1 do not use their start script, which would complete the configuration.
+    let host = Host::running_shared("0.1.0").await;
+    host.place("0.2.0").await;
+    let up = transition("0.1.0", "0.2.0", Method::Restart);
+    let release = host.root().join("releases/0.2.0");
+    for (from, to, expected) in [
+        ("sys.config", "sys.config.src", "sys.config.src only"),
+        ("sys.config", "aside", "sys.config is missing"),
+        ("vm.args", "vm.args.src", "vm.args.src only"),
+        ("start.boot", "aside", "has no start.boot"),
+    ] {
+        fs::rename(release.join(from), release.join(to)).unwrap();
+        let checks = host.driver.preflight(&up).await.unwrap();
+        fs::rename(release.join(to), release.join(from)).unwrap();
+        assert_eq!(verdict(&checks), Some(("P5", false)), "{checks:#?}");
+        assert!(reason_of(&checks, "P5").contains(expected), "{checks:#?}");
+        assert!(has_remedy(&checks));
+    }
+    // In this layout the configuration is as open as in the archive.
+    let mut checks = host.driver.preflight(&up).await.unwrap();
+    checks.retain(|check| check.key() != "P16");
+    assert_eq!(verdict(&checks), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_version_whose_next_start_would_fail_is_refused_before_anything_changes() {
+    let host = Host::running("0.1.0").await;
+    host.place("0.2.0").await;
+    for (file, from, to, expected) in [
+        ("versions/0.2.0/releases/0.2.0/vm.args", "+sbwt none", "+zzz 3", "bad -z option"),
+        ("versions/0.2.0/releases/0.2.0/sys.config", "[{shop,", "[\"other\",{shop,", "other.config"),
+        ("releases/0.2.0/stand/bin/shop", "\n", "\nexit 3\n", "its script ends with exit status: 3"),
+    ] {
+        let said = edited(&host, file, |text| text.replacen(from, to, 1), "P14").await;
+        assert!(said.contains(expected), "{said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relup_that_replaces_native_code_is_no_hot_upgrade() {
+    let host = Host::running("0.1.0").await;
+    host.place("0.2.0").await;
+    let up = transition("0.1.0", "0.2.0", Method::Hot);
+    let source = host.directory.path().join("shop_routes.erl");
+    let native = "-module(shop_routes).\n-export([load/0]).\nload() -> erlang:load_nif(\"priv/x\", 0).\n";
+    fs::write(&source, native).unwrap();
+    let ebin = host.tree("0.2.0").join("lib/shop-0.2.0/ebin");
+    let sound = fs::read(ebin.join("shop_routes.beam")).unwrap();
+    let compiled = Command::new("erlc").arg("-o").arg(&ebin).arg(&source).status().unwrap();
+    assert!(compiled.success());
+    let checks = host.driver.preflight(&up).await.unwrap();
+    fs::write(ebin.join("shop_routes.beam"), sound).unwrap();
+    assert_eq!(verdict(&checks), Some(("P7b", true)), "{checks:#?}");
+    assert!(reason_of(&checks, "P7b").contains("shop_routes"), "{checks:#?}");
+    assert!(has_remedy(&checks));
+    assert_eq!(verdict(&host.driver.preflight(&up).await.unwrap()), None);
+}
+
+/// The reason that the check gives with the edited file. Without the edit every check must pass.
+async fn edited(host: &Host, file: &str, edit: impl FnOnce(String) -> String, key: &str) -> String {
+    let up = transition("0.1.0", "0.2.0", Method::Hot);
+    let path = host.root().join(file);
+    let sound = fs::read_to_string(&path).unwrap();
+    let sabotaged = edit(sound.clone());
+    assert_ne!(sabotaged, sound, "{file} was not edited");
+    fs::write(&path, sabotaged).unwrap();
+    let checks = host.driver.preflight(&up).await.unwrap();
+    fs::write(&path, sound).unwrap();
+    assert!(has_remedy(&checks), "{checks:#?}");
+    assert_eq!(verdict(&host.driver.preflight(&up).await.unwrap()), None);
+    reason_of(&checks, key).to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_that_is_not_there_or_not_whole_is_refused() {
+    let host = Host::running("0.1.0").await;
+    let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
+    assert_eq!(verdict(&checks), Some(("P1", false)), "{checks:#?}");
+    assert!(reason_of(&checks, "P1").contains("0.2.0 is not registered"), "{checks:#?}");
+    host.place("0.2.0").await;
+    for missing in ["versions/0.2.0/lib/shop-0.2.0", "releases/0.2.0"] {
+        let (path, aside) = (host.root().join(missing), host.directory.path().join("aside"));
+        fs::rename(&path, &aside).unwrap();
+        for method in [Method::Hot, Method::Restart] {
+            let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", method)).await.unwrap();
+            assert_eq!(verdict(&checks), Some(("P1", false)), "{checks:#?}");
+            assert!(reason_of(&checks, "P1").contains(missing), "{checks:#?}");
+            assert!(has_remedy(&checks));
+        }
+        fs::rename(&aside, &path).unwrap();
+    }
+    let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
+    assert_eq!(verdict(&checks), None, "{checks:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_runtime_system_is_no_hot_upgrade() {
+    let host = Host::running("0.1.0").await;
+    host.place("0.2.0").await;
+    let tree = host.tree("0.2.0");
+    let erts = fs::read_dir(&tree).unwrap().map(|entry| entry.unwrap().file_name());
+    let erts = erts.map(|name| name.into_string().unwrap()).find(|name| name.starts_with("erts-")).unwrap();
+    let version = erts.strip_prefix("erts-").unwrap().to_owned();
+    std::os::unix::fs::symlink(tree.join(&erts), tree.join("erts-99.0")).unwrap();
+    let newer = |releases_file: String| {
+        let (before, after) = releases_file.split_once("\"0.2.0\"").unwrap();
+        format!("{before}\"0.2.0\"{}", after.replacen(&version, "99.0", 1))
+    };
+    let reason = edited(&host, "releases/RELEASES", newer, "P2").await;
+    assert!(reason.contains("99.0") && reason.contains(&version), "{reason}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_an_app_or_its_release_handler_there_is_no_hot_upgrade() {
+    let host = Host::running("0.1.0").await;
+    host.place("0.2.0").await;
+    let up = transition("0.1.0", "0.2.0", Method::Hot);
+    host.get("/unhand").unwrap();
+    let checks = host.driver.preflight(&up).await.unwrap();
+    assert!(reason_of(&checks, "P9").contains("no release handler"), "{checks:#?}");
+    assert!(has_remedy(&checks));
+    host.driver.stop().await.unwrap();
+    let checks = host.driver.preflight(&up).await.unwrap();
+    assert!(reason_of(&checks, "P9").contains("does not run"), "{checks:#?}");
+    assert!(has_remedy(&checks));
+    let restart = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Restart)).await.unwrap();
+    assert_eq!(verdict(&restart), None, "{restart:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_the_release_handler_itself_refuses_is_said_in_its_words() {
+    let host = Host::running("0.1.0").await;
+    host.place("0.2.0").await;
+    // OTP carries out the instructions before the point of no return to find out whether they work.
+    let fails = |relup: String| {
+        relup.replacen("point_of_no_return", "{apply,{erlang,error,[sabotage]}},point_of_no_return", 1)
+    };
+    let reason = edited(&host, "releases/0.2.0/relup", fails, "P10").await;
+    assert!(reason.contains("sabotage"), "{reason}");
+    // With a soft purge, OTP refuses to continue while a process runs old code.
+    let soft = |relup: String| relup.replace("brutal_purge,brutal_purge", "soft_purge,brutal_purge");
+    host.get("/linger").unwrap();
+    host.get("/reload").unwrap();
+    let path = host.root().join("releases/0.2.0/relup");
+    let sound = fs::read_to_string(&path).unwrap();
+    fs::write(&path, soft(sound)).unwrap();
+    let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
+    assert_eq!(verdict(&checks), Some(("P10", true)), "{checks:#?}");
+    assert!(reason_of(&checks, "P10").contains("shop_routes"), "{checks:#?}");
+    assert!(has_remedy(&checks));
+}
+
+/// A planned upgrade from 0.1.0 to the 0.2.0 with this manifest.
+fn up(manifest: &str, description: Option<Description>) -> PlannedTransition {
+    let transition = transition("0.1.0", "0.2.0", Method::Hot);
+    let manifest = Digest::of(manifest.as_bytes());
+    PlannedTransition { transition, manifest, description: description.map(Arc::new), size: 0 }
+}
+
+/// Repeats the request until the VM answers in time, which may take several attempts on a busy machine.
+async fn planned_checks(host: &Host, planned: &PlannedTransition) -> Vec<PlannedCheck> {
+    loop {
+        let found = host.driver.dry_run(planned).await.unwrap();
+        if !found.iter().any(|found| format!("{:?}", found.outlook).contains("did not answer within 5s")) {
+            return found;
+        }
+    }
+}
+
+fn keys(planned_checks: &[PlannedCheck], which: impl Fn(&Outlook) -> bool) -> Vec<&str> {
+    let found = planned_checks.iter().filter(|found| which(&found.outlook));
+    found.map(|found| found.name.split(' ').next().unwrap()).collect()
+}
+
+fn unknown(planned_checks: &[PlannedCheck]) -> Vec<&str> {
+    keys(planned_checks, |outlook| matches!(outlook, Outlook::Unknown { .. }))
+}
+
+fn unmet(planned_checks: &[PlannedCheck]) -> Vec<&str> {
+    keys(planned_checks, |outlook| {
+        !matches!(outlook, Outlook::Unknown { .. } | Outlook::Known(CheckResult::Passed))
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_not_placed_yet_is_foreseen_as_far_as_it_can_be_told() {
+    let host = Host::running("0.1.0").await;
+    let nothing_here = ["P1", "P5", "P7", "P14", "P2", "P3", "P3b", "P7b", "P4", "P10", "P11", "P12"];
+    let before = planned_checks(&host, &up("0.2.0", None)).await;
+    assert_eq!((unknown(&before), unmet(&before)), (nothing_here.to_vec(), vec![]));
+    host.place("0.2.0").await;
+    let placed = planned_checks(&host, &up("0.2.0", None)).await;
+    assert_eq!((unknown(&placed), unmet(&placed)), (vec![], vec![]));
+    // The same version with another manifest is another release.
+    assert_eq!(unknown(&planned_checks(&host, &up("another", None)).await), nothing_here);
+
+    host.driver.stop().await.unwrap();
+    let down = planned_checks(&host, &up("another", None)).await;
+    assert!(unmet(&down).contains(&"P9"), "{down:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_its_description_a_release_that_is_not_placed_is_held_against_the_living_vm() {
+    let host = Host::running("0.1.0").await;
+    let release = host.stage("0.2.0").tree.join("releases/0.2.0");
+    let rel = fs::read(release.join("shop.rel")).unwrap();
+    let relup = fs::read_to_string(release.join("relup")).unwrap();
+    let described = |relup: Option<&str>| {
+        let relup = relup.map(|relup| relup.as_bytes().to_vec());
+        up("0.2.0", Some(Description { rel: rel.clone(), relup }))
+    };
+    let of_its_code = ["P1", "P5", "P7", "P14", "P3", "P7b", "P4", "P10"];
+    let sound = planned_checks(&host, &described(Some(&relup))).await;
+    assert_eq!((unknown(&sound), unmet(&sound)), (of_its_code.to_vec(), vec![]));
+
+    for (edited, expected) in [
+        (None, "P3"),
+        (Some(relup.replace("point_of_no_return", "restart_new_emulator")), "P3"),
+        (Some(without_rollback(&relup)), "P3b"),
+    ] {
+        let found = planned_checks(&host, &described(edited.as_deref())).await;
+        assert_eq!(unmet(&found), [expected], "{found:#?}");
+    }
+    // Such processes are found before the release is fetched.
+    host.get("/freeze").unwrap();
+    assert_eq!(unmet(&planned_checks(&host, &described(Some(&relup))).await), ["P11"]);
+    host.get("/thaw").unwrap();
+    for page in ["/linger", "/reload"] {
+        host.get(page).unwrap();
+    }
+    let lingers = planned_checks(&host, &described(Some(&relup))).await;
+    assert_eq!(unmet(&lingers), ["P12"], "{lingers:#?}");
+    assert!(!host.root().join("releases/0.2.0").exists());
+
+    // The description of another release is ignored.
+    let other =
+        Description { rel: b"{release, {\"shop\",\"0.9.0\"}, {erts,\"13\"}, []}.".to_vec(), relup: None };
+    assert!(unknown(&planned_checks(&host, &up("0.2.0", Some(other))).await).contains(&"P12"));
+}
+
+/// OTP's own check carries out the instructions before the relup's point of no return. This one works only once.
+#[tokio::test(flavor = "multi_thread")]
+async fn planning_carries_out_no_part_of_a_relup() {
+    let host = Host::running("0.1.0").await;
+    host.place("0.2.0").await;
+    let relup = host.root().join("releases/0.2.0/relup");
+    let acts = "{apply,{ets,new,[works_once,[named_table]]}},\n    point_of_no_return";
+    fs::write(&relup, fs::read_to_string(&relup).unwrap().replace("point_of_no_return", acts)).unwrap();
+    let up = up("0.2.0", None);
+    for _ in 0..2 {
+        let found = planned_checks(&host, &up).await;
+        assert_eq!((unknown(&found), unmet(&found)), (vec!["P10"], vec![]));
+    }
+    let prepared = host.driver.preflight(&up.transition).await.unwrap();
+    assert_eq!(verdict(&prepared), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_vm_that_hangs_costs_its_own_answers_alone() {
+    let host = Host::running("0.1.0").await;
+    host.place("0.2.0").await;
+    host.signal(Signal::STOP).await;
+    let found = host.driver.dry_run(&up("0.2.0", None)).await.unwrap();
+    host.signal(Signal::CONT).await;
+    assert_eq!(unmet(&found), ["P9"], "{found:#?}");
+    assert_eq!(unknown(&found), ["P6", "P13", "P4", "P10", "P11", "P12"], "{found:#?}");
+}
+
+/// The VM keeps every atom that it is asked about, and cannot decode such a long one.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_vm_is_asked_about_its_own_modules_only() {
+    let host = Host::running("0.1.0").await;
+    let release = host.stage("0.2.0").tree.join("releases/0.2.0");
+    let rel = fs::read(release.join("shop.rel")).unwrap();
+    let relup = fs::read_to_string(release.join("relup")).unwrap();
+    let long = format!("point_of_no_return,\n    {{suspend,[{}]}}", "a".repeat(300));
+    let relup = Some(relup.replace("point_of_no_return", &long).into_bytes());
+    let found = planned_checks(&host, &up("0.2.0", Some(Description { rel, relup }))).await;
+    assert_eq!(unmet(&found), Vec::<&str>::new(), "{found:#?}");
+    let slot = host.driver.liveness().borrow().clone();
+    assert!(matches!(slot, Liveness::Up { .. }), "{slot:?}");
+}
