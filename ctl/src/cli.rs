@@ -1,4 +1,4 @@
-//! The command line as a whole: global options, the commands, and how their help looks.
+//! Defines the global options, the top-level commands and the layout of their help.
 
 use crate::commands::{app, cluster, node, operator, plan, release, rollback, rollout, status, upgrade};
 use crate::connection::{Session, TargetArgs};
@@ -15,31 +15,31 @@ Example: upgrade an app
   relupctl rollout start p2 --watch
 
 Exit codes:
-  0  done
-  1  an error, or the rollout was refused: no node has changed
-  2  wrong usage
-  3  the rollout, or the upgrade of relupd, was held or reverted; or an audit found something open
-  4  the rollout, or a host, needs an operator
-  5  relupctl stopped waiting and the rollout goes on, or not every host is upgraded yet";
+  0  success
+  1  error, or the rollout was refused before any node changed
+  2  invalid usage
+  3  the rollout or relupd upgrade was held or rolled back, or an audit has open findings
+  4  the rollout or a host needs an operator
+  5  relupctl stopped waiting while the rollout continues, or some hosts are not upgraded yet";
 
-/// As clap's own, with one line in place of the global options.
+/// clap's default template, with one line in place of the global options.
 const SUBCOMMAND_HELP: &str = "\
 {before-help}{about-with-newline}
 {usage-heading} {usage}
 
 {all-args}
 
-`relupctl --help` has the options that every command takes, such as --output{after-help}";
+See `relupctl --help` for global options, such as --output{after-help}";
 
-/// Roll out Erlang and Elixir releases on your own hosts, hot
+/// Deploy and hot-upgrade Erlang and Elixir releases on your servers
 ///
-/// relupctl talks to the relupd daemon of this host. On any other computer, say who you are with --identity, or name a
-/// cluster with --context.
+/// By default, relupctl connects to the relupd daemon on this host. From another machine, authenticate with --identity,
+/// or select a cluster with --context.
 #[derive(Debug, Parser)]
 #[command(
     name = "relupctl",
     version,
-    after_help = "`relupctl COMMAND --help` says when to use a command, and shows an example",
+    after_help = "See `relupctl COMMAND --help` for details and an example",
     after_long_help = EXAMPLE_AND_EXIT_CODES
 )]
 pub(crate) struct Cli {
@@ -53,13 +53,13 @@ pub(crate) struct Cli {
 pub(crate) struct Global {
     #[command(flatten)]
     pub(crate) target: TargetArgs,
-    /// Print text for people, or JSON for programs
+    /// Output format
     #[arg(long, short, global = true, value_enum, default_value_t = OutputFormat::Table)]
     pub(crate) output: OutputFormat,
-    /// Print more: every check, ids, and whole digests
+    /// Show all checks, IDs and full digests
     #[arg(long, short, global = true)]
     pub(crate) verbose: bool,
-    /// Stop waiting after this time, e.g. 30s or 10m [default: 30s; no limit while watching]
+    /// How long to wait, e.g. 30s or 10m [default: 30s; no limit while watching]
     #[arg(long, global = true, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Option<Duration>,
 }
@@ -72,117 +72,118 @@ impl Global {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show the cluster, its apps and their rollouts
+    /// Show the status of the cluster, its apps and their rollouts
     ///
-    /// Start here when something seems wrong: the notes name what is wrong, what may be lost, and what to do. Every node
-    /// answers, also without a quorum.
+    /// Start here when troubleshooting: the notes list current problems, how many nodes the cluster can lose, and what
+    /// to do. Works on any node, even without a quorum.
     #[command(after_long_help = "Example:\n  relupctl status")]
     Status,
-    /// Make a cluster of hosts, and maintain it
+    /// Create and maintain a cluster
     ///
-    /// One host begins the cluster, and every further host joins it with a token. Later you remove lost hosts here, upgrade
-    /// relupd, and recover from a lost quorum.
+    /// Create the cluster on one host, then join the other hosts with tokens. These commands also remove lost nodes,
+    /// upgrade relupd and recover from a loss of quorum.
     #[command(subcommand, after_long_help = "Example:\n  relupctl cluster status")]
     Cluster(cluster::Command),
-    /// Manage who may use relupctl from other computers
+    /// Manage operators and their remote access
     ///
-    /// root on a host may do everything there. Anybody else needs an identity, which has one of three roles and is valid
-    /// for a year.
+    /// On a host, root has full access. Everyone else needs an identity, which has one of three roles and is valid for
+    /// a year.
     #[command(subcommand, after_long_help = "Example:\n  relupctl operator list")]
     Operator(operator::Command),
-    /// Show, rename and repair the hosts of the cluster
+    /// Inspect, drain, rename and repair nodes
     ///
-    /// Use it when an app is not as it should be on a single host.
+    /// Use these commands for maintenance, or when an app has a problem on a single node.
     #[command(subcommand, after_long_help = "Example:\n  relupctl node show web-1")]
     Node(node::Command),
-    /// Push releases to the cluster, and look into them
+    /// Push, inspect and remove releases
     ///
-    /// A release has to be in the cluster before an app can be upgraded to it. Pushing changes nothing that runs.
+    /// Push a release to the cluster before you upgrade an app to it. Pushing does not affect running apps.
     #[command(subcommand, after_long_help = "Example:\n  relupctl release push shop-0.2.0.tar.gz")]
     Release(release::Command),
-    /// Describe apps to the cluster, start, stop and remove them
+    /// Configure, inspect, start and stop apps
     ///
-    /// An app is what the nodes run; its spec says on which nodes, what counts as healthy, and how it is upgraded.
+    /// An app is a service that relupd deploys. Its spec defines which nodes run it, its health checks and how it is
+    /// upgraded.
     #[command(subcommand, after_long_help = "Example:\n  relupctl app apply app.toml")]
     App(app::Command),
-    /// Plan an upgrade of an app, without changing anything that runs
+    /// Plan a rollout without changing the running app
     ///
-    /// Use it before each rollout. It shows which nodes are upgraded, hot or by restart, and how they would revert. Every
-    /// node checks itself for that, and what speaks against the upgrade is named with its remedy. Without a version, it
-    /// plans what has changed in the app's spec.
+    /// The plan shows which nodes will be upgraded, whether hot or by restart, and how each would roll back. Every node
+    /// runs its preflight checks, and failed checks are listed with a suggested fix. Without a version, the plan
+    /// deploys the pending changes to the app's spec.
     #[command(after_long_help = "Example:\n  relupctl plan shop 0.2.0")]
     Plan(plan::PlanArgs),
-    /// Start rollouts, watch and control them
+    /// Start, watch and control rollouts
     ///
-    /// A rollout carries out a plan, node by node. It halts and reverts by itself when a node fails. Name it by its id or by
-    /// its app; without a name, the rollout that is under way is meant.
+    /// A rollout carries out a plan node by node. If a node fails, it halts and rolls back automatically. Select a
+    /// rollout by its ID or by app name; the default is the rollout in progress.
     #[command(subcommand, after_long_help = "Example:\n  relupctl rollout start p2 --watch")]
     Rollout(rollout::Command),
-    /// Return an app to the version and settings that it had before
+    /// Roll an app back to its previous version and settings
     ///
-    /// Use it when a rollout has completed, and its version or settings turn out to be bad. Run again, it goes one further
-    /// back. It passes over releases that are quarantined. A rollout that is under way ends with `relupctl rollout abort`.
+    /// Use this to undo a completed rollout. Each run goes back one more revision, skipping quarantined releases. To
+    /// stop a rollout that is still in progress, use `relupctl rollout abort`.
     #[command(after_long_help = "Example:\n  relupctl rollback shop --watch")]
     Rollback(rollback::RollbackArgs),
-    /// Show releases that have failed, and allow them again
+    /// Manage quarantined releases
     ///
-    /// A release that fails on a node is quarantined: every further plan and rollout with it is refused.
+    /// A release that fails on a node is quarantined. Plans and rollouts for it are refused until you lift the
+    /// quarantine.
     #[command(subcommand, after_long_help = "Example:\n  relupctl quarantine list")]
     Quarantine(release::QuarantineCommand),
-    /// Manage the keys that sign packages of relupd
+    /// Manage the keys that sign relupd packages
     ///
-    /// `relupctl cluster upgrade` installs a package only on hosts that trust the key that has signed it. Set that up once,
-    /// before the first upgrade of relupd.
+    /// `relupctl cluster upgrade` installs a package only on hosts that trust its signing key. Set up the keys once,
+    /// before you first upgrade relupd.
     #[command(subcommand, after_long_help = "Example:\n  relupctl upgrade key > ada.pem")]
     Upgrade(upgrade::Command),
-    /// Show what has happened, oldest first
+    /// Show cluster events, oldest first
     ///
-    /// Use it to find out who did what, and when. Each node keeps some 10,000 steps of rollouts, and as many other events.
+    /// Events record who did what, and when. Each node keeps about 10,000 rollout events and 10,000 other events.
     #[command(after_long_help = "Example:\n  relupctl events --follow")]
     Events(status::EventsArgs),
-    /// Show what listens on the hosts, and what is open to strangers
+    /// List listening sockets and check the hosts for security risks
     ///
-    /// Use it before an app goes live, and regularly afterwards. It asks the kernels and the VMs, changes nothing, and exits
-    /// with 3 if something is open.
+    /// Run this before an app goes live, and regularly afterwards. It queries each host's kernel and VMs and changes
+    /// nothing. Exits with 3 if there are open findings.
     #[command(after_long_help = "Example:\n  relupctl audit shop")]
     Audit {
         /// Name of the app [default: all]
         app: Option<String>,
     },
-    /// Print completions for a shell
+    /// Generate shell completions
     ///
-    /// The Debian package has installed them already.
+    /// The Debian package installs these for you.
     #[command(after_long_help = "Example:\n  relupctl completion bash > /etc/bash_completion.d/relupctl")]
     Completion {
-        /// The shell to complete for
+        /// Shell to generate completions for
         shell: Shell,
     },
-    /// Write manual pages, for packages
+    /// Generate man pages for packaging
     #[command(hide = true)]
     Manual {
-        /// Directory to write them to
+        /// Output directory
         directory: PathBuf,
     },
 }
 
 impl Command {
-    /// How long the command may take unless `--timeout` says otherwise. `None`: it keeps the time itself, because to stop
-    /// waiting is no error there.
+    /// The default for `--timeout`. `None` if the command handles the timeout itself, e.g. because it is not an error.
     pub(crate) const fn time_limit(&self) -> Option<Duration> {
         match self {
             Self::Rollout(command) if command.is_watching() => None,
             Self::App(app::Command::Daemon(command)) if command.is_watching() => None,
             Self::Rollback(args) if args.keeps_time() => None,
-            // The apps take the time that they need to stop.
+            // Apps can take arbitrarily long to stop.
             Self::Node(node::Command::Drain(_)) => None,
-            // A large release over a slow line takes its time.
+            // Sending a large release over a slow link takes a long time.
             Self::Events(_)
             | Self::Release(release::Command::Push(_))
             | Self::Plan(_)
             | Self::Cluster(cluster::Command::Upgrade(_)) => None,
-            // Somebody may have to look for the password first.
+            // The user may have to look up the password first.
             Self::App(app::Command::Daemon(app::DaemonCommand::Secret(_))) => None,
-            // The cluster's state has to arrive, too.
+            // Joining includes the transfer of the cluster state.
             Self::Cluster(cluster::Command::Join { .. }) => Some(Duration::from_secs(120)),
             Self::Status
             | Self::Audit { .. }
@@ -202,7 +203,7 @@ impl Command {
 }
 
 impl Cli {
-    /// Reads the command line. Ends the program if it asks for help, or is wrong.
+    /// Parses the command line. Exits on `--help` or a usage error.
     pub(crate) fn from_command_line() -> Self {
         let mut definition = definition();
         let matches = definition.get_matches_mut();
@@ -210,8 +211,8 @@ impl Cli {
     }
 }
 
-/// The command line, with the global options explained by `relupctl --help` alone: subcommands take them, and hide them in
-/// their own help. (Completions and manual pages are made from `Cli::command()`, which hides nothing.)
+/// The command definition. Subcommands accept the global options, but only `relupctl --help` lists them. Completions
+/// and man pages use `Cli::command()`, which hides nothing.
 fn definition() -> clap::Command {
     let command = Cli::command();
     let global = command.get_arguments().filter(|argument| argument.is_global_set());
@@ -231,7 +232,7 @@ mod tests {
         Cli::from_arg_matches(&definition().try_get_matches_from(line.split_whitespace())?)
     }
 
-    /// The words that call each command that people see, with its definition.
+    /// The full name and the definition of every visible command.
     fn commands(words: &str, command: &clap::Command) -> Vec<(String, clap::Command)> {
         // clap adds the command `help` itself.
         let seen = command
@@ -265,7 +266,7 @@ mod tests {
         for (words, command) in commands("relupctl", &definition()) {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
             assert!((1..=66).contains(&about.len()), "{words}: {about:?}");
-            assert!(command.get_long_about().is_some(), "{words} does not say when to use it");
+            assert!(command.get_long_about().is_some(), "{words} has no long help");
             let help = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();
             let examples: Vec<&str> =
                 help.lines().map(str::trim).filter(|line| line.starts_with("relupctl ")).collect();
@@ -363,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_keeps_its_own_time() {
+    fn a_watch_has_no_default_timeout() {
         let limit = |line| parse(line).unwrap().command.time_limit();
         assert_eq!(limit("relupctl rollout watch"), None);
         assert_eq!(limit("relupctl rollout start p1 --watch"), None);

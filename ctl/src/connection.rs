@@ -1,4 +1,4 @@
-//! Which daemon relupctl talks to, and the connection to it: the socket of this host, or TLS to any node of a cluster.
+//! Selects a daemon and connects to it, over the local socket or over TLS to any node of a cluster.
 
 use crate::exit::ServerError;
 use crate::files::{self, Credentials};
@@ -24,16 +24,16 @@ const DEFAULT_SOCKET: &str = "/run/relupd/relupd.sock";
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A host that is off does not answer at all. After this time the next one is asked, too.
+/// A host that is down never responds, so the next address is tried in parallel after this delay.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// A watch notices within this time, and `CONNECT_TIMEOUT`, that its node is gone.
+/// A watch detects a dead node within this interval plus `CONNECT_TIMEOUT`.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
-/// The daemon to ask.
+/// The daemon to connect to.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Target {
-    /// The daemon of this host.
+    /// The local daemon.
     Socket(PathBuf),
     /// Any node of a cluster.
     Remote(Remote),
@@ -41,14 +41,14 @@ pub(crate) enum Target {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Remote {
-    /// The operator's directory.
+    /// The operator's identity directory.
     pub(crate) identity: PathBuf,
     pub(crate) addresses: Vec<String>,
 }
 
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct TargetArgs {
-    /// Talk to the daemon of this host by its socket [default: /run/relupd/relupd.sock]
+    /// Socket of the local daemon [default: /run/relupd/relupd.sock]
     #[arg(
         long,
         global = true,
@@ -58,7 +58,7 @@ pub(crate) struct TargetArgs {
         help_heading = "Connection"
     )]
     socket: Option<PathBuf>,
-    /// Talk to a cluster that ~/.config/relupctl/contexts.toml names
+    /// Use this context from ~/.config/relupctl/contexts.toml
     #[arg(
         long,
         global = true,
@@ -68,10 +68,10 @@ pub(crate) struct TargetArgs {
         help_heading = "Connection"
     )]
     context: Option<String>,
-    /// Ask this node, instead of those in the identity's operator.toml; needs --identity
+    /// Connect to this node instead of those in the identity's operator.toml; requires --identity
     #[arg(long, global = true, value_name = "HOST:PORT", help_heading = "Connection")]
     address: Option<String>,
-    /// Use the identity that `relupctl operator add` has made
+    /// Identity directory, as created by `relupctl operator add`
     #[arg(
         long,
         global = true,
@@ -84,8 +84,7 @@ pub(crate) struct TargetArgs {
 }
 
 impl TargetArgs {
-    /// Takes the most specific option: identity, context, socket. Without any it is the default context, if there is one,
-    /// else the packaged daemon's socket.
+    /// In order of precedence: `--identity`, `--context`, `--socket`, the default context, the default socket.
     pub(crate) fn resolve(self) -> anyhow::Result<Target> {
         if let Some(identity) = self.identity {
             let addresses = match self.address {
@@ -95,7 +94,7 @@ impl TargetArgs {
             return Ok(Target::Remote(Remote { identity, addresses }));
         }
         if self.address.is_some() {
-            bail!("--address needs --identity DIR: a remote node answers operators only");
+            bail!("a remote node only accepts operators; hint: use --address with --identity DIR");
         }
         if self.context.is_none()
             && let Some(socket) = self.socket
@@ -119,9 +118,9 @@ struct Contexts {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ContextEntry {
-    /// The operator's directory.
+    /// The operator's identity directory.
     identity: PathBuf,
-    /// IP:PORT; if there are none, those in the operator's directory.
+    /// IP:PORT. Defaults to the addresses in the identity directory.
     #[serde(default)]
     addresses: Vec<String>,
 }
@@ -130,7 +129,7 @@ struct ContextEntry {
 fn find_context(name: Option<&str>) -> anyhow::Result<Option<Remote>> {
     let path = contexts_path();
     let contexts = match read_contexts(&path) {
-        // Under `sudo -u` the home may still be another user's: then the socket is meant.
+        // Under `sudo -u`, HOME may still belong to another user. Fall back to the socket.
         Err(error) if name.is_none() && files::is_kind(&error, ErrorKind::PermissionDenied) => {
             return Ok(None);
         }
@@ -140,7 +139,7 @@ fn find_context(name: Option<&str>) -> anyhow::Result<Option<Remote>> {
     let Some(entry) = contexts.contexts.get(name) else {
         let known: Vec<&str> = contexts.contexts.keys().map(String::as_str).collect();
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-        bail!("there is no context {name:?} in {}; contexts there: {known}", path.display());
+        bail!("context {name:?} not found in {} (available: {known})", path.display());
     };
     let identity = locate(&entry.identity, path.parent().unwrap_or(Path::new("/")));
     let addresses = if entry.addresses.is_empty() {
@@ -163,7 +162,7 @@ fn read_contexts(path: &Path) -> anyhow::Result<Contexts> {
     let Some(text) = files::read_optional_text(path)? else { return Ok(Contexts::default()) };
     toml::from_str(&text)
         .map_err(|error| files::explain_toml(&error, &text))
-        .with_context(|| format!("cannot use {}", path.display()))
+        .with_context(|| format!("cannot parse {}", path.display()))
 }
 
 fn contexts_path() -> PathBuf {
@@ -171,7 +170,7 @@ fn contexts_path() -> PathBuf {
         Some(config) => PathBuf::from(config),
         None => match env::var_os("HOME") {
             Some(home) => Path::new(&home).join(".config"),
-            // Without a home there are no contexts, and the socket needs none.
+            // Without a home directory there are no contexts, but the socket still works.
             None => PathBuf::from("/nonexistent"),
         },
     };
@@ -188,16 +187,16 @@ impl Target {
 }
 
 async fn connect_socket(path: &Path) -> anyhow::Result<Channel> {
-    // Tried by hand first, because the error of a channel does not say what is wrong.
+    // Connect directly first, because a channel's error does not include the cause.
     if let Err(error) = UnixStream::connect(path).await {
         let remedy = match error.kind() {
-            ErrorKind::PermissionDenied => "Run relupctl as root or as the daemon's user",
+            ErrorKind::PermissionDenied => "run relupctl as root or as the daemon's user",
             ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
-                "Is relupd running? Start it, or name its socket with --socket"
+                "start relupd, or specify its socket with --socket"
             }
-            _ => "Name another socket with --socket",
+            _ => "specify another socket with --socket",
         };
-        bail!("cannot reach relupd at {}: {error}. {remedy}", path.display());
+        bail!("cannot connect to relupd at {}: {error}; hint: {remedy}", path.display());
     }
     let path = path.to_owned();
     let connector = service_fn(move |_: Uri| {
@@ -216,11 +215,11 @@ async fn connect_remote(remote: &Remote) -> anyhow::Result<Channel> {
     loop {
         let next = later.next();
         attempts.extend(next.map(async |address| (address, connect_address(address, &credentials).await)));
-        let ended = match next {
+        let finished = match next {
             Some(_) => tokio::time::timeout(HEAD_START, attempts.next()).await.ok(),
             None => Some(attempts.next().await),
         };
-        match ended {
+        match finished {
             None => {}
             Some(None) => break,
             Some(Some((_, Ok(channel)))) => return Ok(channel),
@@ -230,9 +229,9 @@ async fn connect_remote(remote: &Remote) -> anyhow::Result<Channel> {
         }
     }
     if failures.is_empty() {
-        bail!("no node's address is known. Name one with --address HOST:PORT");
+        bail!("no node addresses are configured; hint: specify one with --address HOST:PORT");
     }
-    bail!("no node answers ({}). Name another one with --address HOST:PORT", failures.join("; "))
+    bail!("cannot connect to any node ({}); hint: try another --address HOST:PORT", failures.join("; "))
 }
 
 async fn connect_address(address: &str, credentials: &Credentials) -> anyhow::Result<Channel> {
@@ -243,16 +242,16 @@ async fn connect_address(address: &str, credentials: &Credentials) -> anyhow::Re
     let endpoint = Endpoint::from_shared(format!("https://{address}"))
         .ok()
         .filter(|endpoint| endpoint.uri().port().is_some())
-        .context("not an address: expected HOST:PORT")?
+        .context("invalid address: expected HOST:PORT")?
         .tls_config(tls)
-        .context("the identity's files do not make a certificate")?
+        .context("the identity has an invalid certificate or key")?
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(CONNECT_TIMEOUT);
     Ok(endpoint.connect().await?)
 }
 
-/// A connection, and how to print what comes over it.
+/// A connection to a daemon, and the output options.
 pub(crate) struct Session {
     target: Target,
     channel: Channel,
@@ -277,7 +276,7 @@ impl Session {
         &self.target
     }
 
-    /// Connects again, perhaps to another node.
+    /// Reconnects, possibly to another node.
     pub(crate) async fn reconnect(&mut self) -> anyhow::Result<()> {
         self.channel = self.target.connect().await?;
         Ok(())
@@ -309,12 +308,12 @@ clients! {
     audits: audit_service_client::AuditServiceClient,
 }
 
-/// The answer itself, or the daemon's error.
+/// Unwraps a response, or converts the daemon's error.
 pub(crate) fn answer<T>(result: Result<Response<T>, Status>) -> Result<T, ServerError> {
     Ok(result.map_err(ServerError::from)?.into_inner())
 }
 
-/// A part of an answer that every daemon sends.
+/// Unwraps a response field that every daemon sets.
 pub(crate) fn present<T>(part: Option<T>) -> anyhow::Result<T> {
-    part.context("the daemon's answer is incomplete. Are relupctl and relupd of the same version?")
+    part.context("incomplete response from the daemon; hint: check that relupctl and relupd versions match")
 }

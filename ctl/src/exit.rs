@@ -1,4 +1,4 @@
-//! How relupctl ends: its exit codes, and what it prints about an error.
+//! Exit codes and error formatting.
 
 use relupd_proto::api::v1::Phase;
 use serde::Serialize;
@@ -7,25 +7,25 @@ use std::iter::successors;
 use std::process::ExitCode;
 use tonic::Status;
 
-/// The exit code of a command that has not failed itself. Errors exit with 1 (`main`), wrong usage with 2 (clap).
+/// The exit code of a command that returned no error. Errors exit with 1 (`main`), usage errors with 2 (clap).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
     Done,
-    /// The rollout was refused, or no relup was made: nothing has changed.
+    /// The rollout was refused, or no relup was generated. Nothing changed.
     Refused,
-    /// The rollout, or the upgrade of relupd, was held or reverted.
+    /// The rollout or the relupd upgrade was held or rolled back.
     Halted,
-    /// An audit has found something open.
+    /// An audit has open findings.
     Open,
-    /// Some node has failed, or has not answered. The output says which.
+    /// At least one node failed or did not respond.
     Incomplete,
     NeedsOperator,
-    /// relupctl stopped waiting, and the rollout goes on; or not every host is upgraded yet.
+    /// relupctl stopped waiting while the rollout continues, or some hosts are not upgraded yet.
     GoesOn,
 }
 
 impl Exit {
-    /// The exit code for a rollout's final phase; `None` while the rollout is under way.
+    /// The exit code for a rollout's final phase; `None` while the rollout is in progress.
     pub(crate) const fn of_phase(phase: Phase) -> Option<Self> {
         match phase {
             Phase::Unspecified
@@ -61,23 +61,23 @@ impl From<Exit> for ExitCode {
 /// The metadata key under which a daemon sends the code of an error.
 const CODE_KEY: &str = "relupd-code";
 
-/// The error code for a certificate that the daemon's TLS has refused.
+/// The error code for a certificate that the daemon rejected in the TLS handshake.
 const CERTIFICATE_REFUSED: &str = "certificate-refused";
 
 /// rustls writes this before the name of a TLS alert.
 const ALERT: &str = "received fatal alert: ";
 
-/// An error that a daemon has answered, or a broken connection to it.
+/// An error returned by a daemon, or a broken connection to it.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct ServerError {
-    /// `None` if no daemon has answered.
+    /// `None` if no daemon responded.
     code: Option<String>,
     message: String,
 }
 
 impl ServerError {
-    /// Whether the connection broke: the request may have been carried out all the same.
+    /// Whether the connection broke. The request may still have taken effect.
     pub(crate) const fn is_lost(&self) -> bool {
         self.code.is_none()
     }
@@ -86,7 +86,7 @@ impl ServerError {
         self.code.as_deref() == Some(code)
     }
 
-    /// Whether the same request may succeed later, or at another daemon.
+    /// Whether the same request may succeed later, or on another daemon.
     pub(crate) fn is_transient(status: &Status) -> bool {
         matches!(status.code(), tonic::Code::Unavailable | tonic::Code::Unknown | tonic::Code::Cancelled)
             && alert(status).is_none()
@@ -103,21 +103,21 @@ impl From<Status> for ServerError {
             return Self { code: Some(CERTIFICATE_REFUSED.to_owned()), message: refusal(&alert) };
         }
         let message = match status.code() {
-            // With TLS 1.3 a client hears only after its handshake that its certificate was refused.
-            tonic::Code::Cancelled => "the daemon closed the connection: it is stopping, or this certificate is \
-                                       revoked or has expired. An admin can check with `relupctl operator list`"
+            // With TLS 1.3, a client only learns after the handshake that its certificate was rejected.
+            tonic::Code::Cancelled => "the daemon closed the connection: it is stopping, or your certificate is \
+                                       revoked or expired; hint: ask an admin to check `relupctl operator list`"
                 .to_owned(),
             tonic::Code::Unimplemented => {
-                "this daemon does not know the command; upgrade relupd on its host, or ask another one".to_owned()
+                "the daemon does not support this command; hint: upgrade relupd, or use another node".to_owned()
             }
             // The connection broke, or something that is not relupd answered.
-            code => format!("no answer from the daemon ({code}): {}", status.message()),
+            code => format!("no response from the daemon ({code}): {}", status.message()),
         };
         Self { code, message }
     }
 }
 
-/// The TLS alert with which the daemon has ended the connection, if it has sent one. HTTP/2 passes it on as text only.
+/// The TLS alert with which the daemon closed the connection, if any. HTTP/2 only exposes it as text.
 fn alert(status: &Status) -> Option<String> {
     let chain = successors(status.source(), |&error| error.source());
     chain.map(ToString::to_string).find_map(|text| Some(text.split_once(ALERT)?.1.trim().to_owned()))
@@ -125,22 +125,20 @@ fn alert(status: &Status) -> Option<String> {
 
 fn refusal(alert: &str) -> String {
     let why = match alert {
-        "CertificateRevoked" => {
-            "it is revoked. An admin can add another operator with `relupctl operator add`"
-        }
+        "CertificateRevoked" => "it is revoked; hint: ask an admin to run `relupctl operator add`",
         "CertificateExpired" => {
-            "it is not valid now, by the daemon's clock. If it has expired, an admin replaces it with \
+            "it is expired or not yet valid by the daemon's clock; hint: an admin can replace it with \
              `relupctl operator revoke` and `relupctl operator add`"
         }
         "UnknownCA" | "HandshakeFailure" | "BadCertificate" | "DecryptError" => {
-            "it is not from this cluster. Choose another one with --identity or --context"
+            "it was not issued by this cluster; hint: select another with --identity or --context"
         }
-        other => return format!("the daemon ended the TLS handshake: {other}"),
+        other => return format!("the daemon aborted the TLS handshake: {other}"),
     };
-    format!("the daemon refuses this certificate: {why}")
+    format!("the daemon rejected your certificate: {why}")
 }
 
-/// An error for people: outermost first, and every cause once.
+/// Formats an error as text: the outermost message first, then each cause once.
 pub(crate) fn text(error: &anyhow::Error) -> String {
     let mut links: Vec<String> = Vec::new();
     for link in error.chain().map(ToString::to_string) {
@@ -152,7 +150,7 @@ pub(crate) fn text(error: &anyhow::Error) -> String {
     links.join(": ")
 }
 
-/// The same error for programs.
+/// Formats an error as JSON.
 pub(crate) fn json(error: &anyhow::Error) -> String {
     #[derive(Serialize)]
     struct Printed<'a> {
@@ -181,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_halted_rollout_is_still_under_way() {
+    fn a_halted_rollout_is_still_in_progress() {
         assert_eq!(Exit::of_phase(Phase::Halted), None);
         assert_eq!(Exit::of_phase(Phase::Reverting), None);
         assert_eq!(Exit::of_phase(Phase::Reverted), Some(Exit::Halted));
@@ -194,14 +192,14 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_tls_refuses_is_no_lost_answer() {
+    fn a_rejected_certificate_is_not_a_lost_connection() {
         let broken =
             |alert: &str| Status::from_error(Box::new(std::io::Error::other(format!("{ALERT}{alert}"))));
         for (alert, remedy) in [
             ("CertificateRevoked", "operator add"),
             ("CertificateExpired", "operator revoke"),
             ("HandshakeFailure", "--identity"),
-            ("InternalError", "ended the TLS handshake"),
+            ("InternalError", "aborted the TLS handshake"),
         ] {
             assert!(!ServerError::is_transient(&broken(alert)), "{alert}");
             let error = ServerError::from(broken(alert));

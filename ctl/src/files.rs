@@ -1,6 +1,5 @@
-//! Files that people write or copy, in whatever encoding and with whatever line ends their editor saves; and the operator's
-//! directory: private key, certificate, the cluster's CA, and where the nodes listen. Only its owner can read that
-//! directory, and the key never leaves it.
+//! Reads user-written files, whatever their encoding and line endings, and manages the operator's identity directory:
+//! private key, certificate, cluster CA and node addresses. Only its owner can read it, and the key never leaves it.
 
 use anyhow::{Context as _, bail};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ED25519};
@@ -12,14 +11,14 @@ use std::io::{self, ErrorKind, Read, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-/// The limit for everything that people write: specs, appups, tokens, keys and expressions.
+/// The size limit for user-written input: specs, appups, tokens, keys and expressions.
 pub(crate) const MAX_TEXT_MIB: u64 = 1;
 
-/// Reads `source` to its end, but no further than the limit: it may be a device or a pipe without an end.
+/// Reads all of `source`, up to a limit: it may be an endless device or pipe.
 pub(crate) fn read_at_most(source: impl Read, mebibytes: u64) -> io::Result<Vec<u8>> {
     let (limit, mut bytes) = (mebibytes << 20, Vec::new());
     if source.take(limit + 1).read_to_end(&mut bytes)? as u64 > limit {
-        let why = format!("it is larger than the limit of {mebibytes} MiB");
+        let why = format!("size exceeds the limit of {mebibytes} MiB");
         return Err(io::Error::new(ErrorKind::FileTooLarge, why));
     }
     Ok(bytes)
@@ -32,10 +31,10 @@ pub(crate) fn read(path: &Path, mebibytes: u64) -> anyhow::Result<Vec<u8>> {
 }
 
 pub(crate) fn read_text(path: &Path) -> anyhow::Result<String> {
-    saved::text(&read(path, MAX_TEXT_MIB)?).with_context(|| format!("cannot use {}", path.display()))
+    saved::text(&read(path, MAX_TEXT_MIB)?).with_context(|| format!("cannot decode {}", path.display()))
 }
 
-/// As [`read_text`]; `None` if there is no such file.
+/// Like [`read_text`], but returns `None` if the file does not exist.
 pub(crate) fn read_optional_text(path: &Path) -> anyhow::Result<Option<String>> {
     match read_text(path) {
         Ok(text) => Ok(Some(text)),
@@ -44,22 +43,20 @@ pub(crate) fn read_optional_text(path: &Path) -> anyhow::Result<Option<String>> 
     }
 }
 
-/// Reads stdin to its end.
 pub(crate) fn read_stdin() -> anyhow::Result<String> {
     let bytes = read_at_most(io::stdin(), MAX_TEXT_MIB).context("cannot read stdin")?;
-    saved::text(&bytes).context("cannot use the text from stdin")
+    saved::text(&bytes).context("cannot decode stdin")
 }
 
-/// Whether an error of this kind kept a file from being read.
 pub(crate) fn is_kind(error: &anyhow::Error, kind: ErrorKind) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == kind)
 }
 
-/// The error of a TOML text. Names the character that misleads there, if there is one, such as a typographic quote.
+/// Formats a TOML error, pointing out any look-alike character at its position, such as a typographic quote.
 pub(crate) fn explain_toml(error: &toml::de::Error, text: &str) -> anyhow::Error {
     let at = error.span().and_then(|span| text.get(span.start..)).and_then(|rest| rest.lines().next());
-    let misleads = at.and_then(saved::misleading).map(|what| format!("{what}\n")).unwrap_or_default();
-    anyhow::anyhow!("{error}{misleads}")
+    let note = at.and_then(saved::misleading).map(|what| format!("{what}\n")).unwrap_or_default();
+    anyhow::anyhow!("{error}{note}")
 }
 
 const KEY: &str = "key.pem";
@@ -73,11 +70,11 @@ pub(crate) struct Profile {
     pub(crate) name: String,
     /// The DNS name in every node's certificate.
     pub(crate) server_name: String,
-    /// Where nodes listen: IP:PORT.
+    /// Node addresses, as IP:PORT.
     pub(crate) addresses: Vec<String>,
 }
 
-/// An operator's directory, read: what the client shows and checks in a TLS handshake.
+/// The contents of an identity directory, as needed for a TLS handshake.
 pub(crate) struct Credentials {
     pub(crate) key: String,
     pub(crate) certificate: String,
@@ -85,22 +82,21 @@ pub(crate) struct Credentials {
     pub(crate) profile: Profile,
 }
 
-/// A new key, and the request to sign it, in DER.
+/// Generates a key and a DER-encoded signing request for it.
 pub(crate) fn new_key() -> anyhow::Result<(KeyPair, Vec<u8>)> {
-    let key = KeyPair::generate_for(&PKCS_ED25519).context("cannot make a key")?;
+    let key = KeyPair::generate_for(&PKCS_ED25519).context("cannot generate a key")?;
     let mut params = CertificateParams::default();
-    // The CA decides the names.
+    // The CA sets the names.
     params.distinguished_name = DistinguishedName::new();
-    let request = params.serialize_request(&key).context("cannot make a signing request")?;
+    let request = params.serialize_request(&key).context("cannot create a signing request")?;
     Ok((key, request.der().to_vec()))
 }
 
-/// Makes the operator's directory before anything is signed, so that it is known to be writable.
+/// Creates the identity directory. Call this before anything is signed, to be sure that it is writable.
 pub(crate) fn create_identity(directory: &Path) -> anyhow::Result<()> {
-    DirBuilder::new()
-        .mode(0o700)
-        .create(directory)
-        .with_context(|| format!("cannot make directory {}; name another with --out", directory.display()))
+    DirBuilder::new().mode(0o700).create(directory).with_context(|| {
+        format!("cannot create {}; hint: choose another path with --out", directory.display())
+    })
 }
 
 pub(crate) fn write_identity(
@@ -143,20 +139,20 @@ pub(crate) fn read_credentials(directory: &Path) -> anyhow::Result<Credentials> 
 pub(crate) fn read_profile(directory: &Path) -> anyhow::Result<Profile> {
     let text = read_part(directory, PROFILE)?;
     let path = directory.join(PROFILE);
-    let profile: Profile = toml::from_str(&text).with_context(|| format!("cannot use {}", path.display()))?;
+    let profile: Profile = toml::from_str(&text).with_context(|| format!("invalid {}", path.display()))?;
     Ok(Profile { addresses: check_addresses(&profile.addresses, &path)?, ..profile })
 }
 
-/// Trims addresses that people have written into a file, and requires a port.
+/// Trims user-written addresses and checks that each has a port.
 pub(crate) fn check_addresses(addresses: &[String], file: &Path) -> anyhow::Result<Vec<String>> {
     let addresses: Vec<String> = addresses.iter().map(|address| address.trim().to_owned()).collect();
     if let Some(address) = addresses.iter().find(|address| !address.contains(':')) {
-        bail!("{address:?} in {} has no port: write e.g. \"{address}:7400\"", file.display());
+        bail!("{address:?} in {} has no port; hint: add one, e.g. \"{address}:7400\"", file.display());
     }
     Ok(addresses)
 }
 
-/// Reads keys or certificates, also where they were copied indented or as one line.
+/// Reads PEM keys or certificates, even if they were pasted indented or on a single line.
 fn read_pem(directory: &Path, name: &str, kind: &str) -> anyhow::Result<String> {
     let text = read_part(directory, name)?;
     let (begin, end) = (format!("-----BEGIN {kind}-----"), format!("-----END {kind}-----"));
@@ -169,7 +165,7 @@ fn read_pem(directory: &Path, name: &str, kind: &str) -> anyhow::Result<String> 
     blocks.filter(|blocks| !blocks.is_empty()).with_context(|| {
         let path = directory.join(name);
         format!(
-            "{} is not complete. Copy it again, or make a new identity with `relupctl operator add`",
+            "{} is incomplete; hint: copy it again, or create a new identity with `relupctl operator add`",
             path.display()
         )
     })
@@ -177,7 +173,7 @@ fn read_pem(directory: &Path, name: &str, kind: &str) -> anyhow::Result<String> 
 
 fn read_part(directory: &Path, name: &str) -> anyhow::Result<String> {
     read_text(&directory.join(name)).with_context(|| {
-        format!("cannot use identity {} (`relupctl operator add` makes one)", directory.display())
+        format!("cannot load identity {}; hint: create one with `relupctl operator add`", directory.display())
     })
 }
 
@@ -187,7 +183,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn a_key_is_read_as_people_copy_it_and_a_piece_of_one_is_named() {
+    fn a_pasted_key_is_accepted_and_a_truncated_one_is_reported() {
         let directory = tempfile::tempdir().unwrap();
         let read = |text: &str| {
             fs::write(directory.path().join(KEY), text).unwrap();
@@ -201,7 +197,7 @@ mod tests {
         for damaged in ["", &clean[..50], &clean.replace("PRIVATE", "PUBLIC"), &clean.replace("MC4C", "M…C")]
         {
             let error = format!("{:#}", read(damaged).unwrap_err());
-            assert!(error.contains("key.pem is not complete"), "{error}");
+            assert!(error.contains("key.pem is incomplete"), "{error}");
         }
     }
 
@@ -209,6 +205,6 @@ mod tests {
     fn input_is_read_up_to_the_limit_and_endless_input_is_refused() {
         assert_eq!(read_at_most(io::repeat(b'x').take(1 << 20), 1).unwrap().len(), 1 << 20);
         let refusal = format!("{:#}", read_text(Path::new("/dev/zero")).unwrap_err());
-        assert_eq!(refusal, "cannot read /dev/zero: it is larger than the limit of 1 MiB");
+        assert_eq!(refusal, "cannot read /dev/zero: size exceeds the limit of 1 MiB");
     }
 }

@@ -1,4 +1,4 @@
-//! Values as people read them.
+//! Formats values for display.
 
 use jiff::Timestamp;
 use prost_types::Timestamp as WireTime;
@@ -18,7 +18,7 @@ pub(crate) fn or_dash(text: &str) -> String {
     if text.is_empty() { NOTHING.to_owned() } else { text.to_owned() }
 }
 
-/// `2 h ago`, or `in 30 days` for a time to come.
+/// `2 h ago`, or `in 30 days` for a time in the future.
 pub(crate) fn ago(at: Option<&WireTime>, now: Timestamp) -> String {
     let Some(seconds) = at.map(|at| now.as_second() - at.seconds) else { return NOTHING.to_owned() };
     if seconds < 0 {
@@ -28,7 +28,7 @@ pub(crate) fn ago(at: Option<&WireTime>, now: Timestamp) -> String {
     }
 }
 
-/// ` for 2 h`, to follow a state; empty if it is not known since when.
+/// ` for 2 h`, to append to a state; empty if the start time is unknown.
 pub(crate) fn lasting(since: Option<&WireTime>, now: Timestamp) -> String {
     let seconds = since.map(|since| now.as_second().saturating_sub(since.seconds));
     seconds.map(|seconds| format!(" for {}", rough(seconds.max(0).unsigned_abs()))).unwrap_or_default()
@@ -43,27 +43,26 @@ fn rough(seconds: u64) -> String {
     }
 }
 
-/// A point in time to the second, UTC.
+/// A UTC timestamp, to the second.
 pub(crate) fn clock_time(at: Option<&WireTime>) -> String {
     let point = at.and_then(|at| Timestamp::from_second(at.seconds).ok());
     point.map_or_else(|| NOTHING.to_owned(), |point| point.strftime("%F %TZ").to_string())
 }
 
-/// The time from `from` to `until`, or to now if that has not come yet.
+/// The time from `from` to `until`, or to now if `until` is `None`.
 pub(crate) fn took(from: Option<&WireTime>, until: Option<&WireTime>, now: Timestamp) -> String {
     let Some(from) = from else { return NOTHING.to_owned() };
     let until = until.map_or(now.as_second(), |until| until.seconds);
     span(Duration::from_secs(until.saturating_sub(from.seconds).unsigned_abs()))
 }
 
-/// `2m 5s`, and from an hour on without seconds: `2h 5m`.
+/// `2m 5s`; seconds are dropped from one hour up: `2h 5m`.
 pub(crate) fn span(duration: Duration) -> String {
     let seconds = duration.as_secs();
     let shown = if seconds < 3_600 { seconds } else { seconds - seconds % 60 };
     humantime::format_duration(Duration::from_secs(shown)).to_string()
 }
 
-/// A short duration, given in microseconds.
 pub(crate) fn micros(micros: u64) -> String {
     match micros {
         0..1_000 => format!("{micros} us"),
@@ -72,7 +71,7 @@ pub(crate) fn micros(micros: u64) -> String {
     }
 }
 
-/// Bytes in a unit that leaves about three digits.
+/// A byte count, scaled to about three digits.
 pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["kB", "MB", "GB", "TB"];
     if bytes < 1_000 {
@@ -93,12 +92,12 @@ pub(crate) fn count(number: usize, one: &str) -> String {
     format!("{number} {one}{}", if number == 1 { "" } else { "s" })
 }
 
-/// The first 12 digits of a digest, which commands accept for the whole; all of it with `--verbose`.
+/// The first 12 digits of a digest, which commands accept as a prefix; the full digest with `--verbose`.
 pub(crate) fn digest(digest: &str, verbose: bool) -> String {
     if verbose { digest.to_owned() } else { digest.chars().take(12).collect() }
 }
 
-/// An enum's value by the name it has in JSON, with spaces.
+/// The JSON name of an enum value, with spaces for underscores.
 pub(crate) fn label<T: Serialize>(value: T) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(name)) => name.replace('_', " "),
@@ -112,7 +111,7 @@ mod tests {
     use relupd_proto::api::v1::Phase;
 
     #[test]
-    fn times_are_rough_and_right() {
+    fn times_are_rounded() {
         let now = Timestamp::from_second(1_000_000).unwrap();
         let at = |seconds| WireTime { seconds, nanos: 0 };
         assert_eq!(ago(Some(&at(999_990)), now), "10 s ago");

@@ -1,4 +1,4 @@
-//! relupctl, the operator's command line for relupd.
+//! relupctl, the command-line client for relupd.
 
 mod cli;
 mod commands;
@@ -30,8 +30,8 @@ fn main() -> ExitCode {
 
 fn run(cli: Cli) -> anyhow::Result<exit::Exit> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let ended = runtime.block_on(commands::run(cli));
+    let result = runtime.block_on(commands::run(cli));
     // A blocked read of a terminal or a pipe must not keep the process alive.
     runtime.shutdown_background();
-    ended
+    result
 }

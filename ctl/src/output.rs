@@ -1,4 +1,4 @@
-//! What goes to stdout: text for people, or JSON for programs, of the same answer. Everything else goes to stderr.
+//! Prints results to stdout, as text or JSON. Everything else goes to stderr.
 
 use comfy_table::{Cell, ColumnConstraint, ContentArrangement, LineStyle, TableStyle, Width};
 use relupd_proto::api::v1;
@@ -7,14 +7,14 @@ use std::io::{self, ErrorKind, Write};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum OutputFormat {
-    /// Text and tables, for people
+    /// Human-readable text and tables
     Table,
-    /// JSON, for programs: one value, or one a line where answers go on
+    /// JSON: a single value, or one value per line for streams
     Json,
 }
 
 impl OutputFormat {
-    /// Prints an answer; `render` makes the text for people.
+    /// Prints a result; `render` produces the human-readable form.
     pub(crate) fn print<T: Serialize>(
         self,
         answer: &T,
@@ -26,7 +26,7 @@ impl OutputFormat {
         }
     }
 
-    /// Prints one answer of many. In JSON each has a line of its own.
+    /// Prints one item of a stream. In JSON, each item takes one line.
     pub(crate) fn print_next<T: Serialize>(
         self,
         answer: &T,
@@ -41,10 +41,10 @@ impl OutputFormat {
     pub(crate) fn hint_unanswered(self, nodes: &[v1::Unanswered]) {
         nodes
             .iter()
-            .for_each(|node| self.hint(&format!("no answer from {}: {}", node.node_name, node.reason)));
+            .for_each(|node| self.hint(&format!("no response from {}: {}", node.node_name, node.reason)));
     }
 
-    /// Tells people on stderr what to know or to do beside the answer.
+    /// Prints a note or a next step to stderr, unless the output is JSON.
     pub(crate) fn hint(self, text: &str) {
         match self {
             Self::Table => eprintln!("{}", printable(text)),
@@ -53,8 +53,8 @@ impl OutputFormat {
     }
 }
 
-/// Escapes control characters. Texts come from whoever may write a spec, a label or an archive, and a terminal would carry
-/// out what is in them.
+/// Escapes control characters. Text from specs, labels and archives is untrusted, and a terminal would interpret any
+/// escape sequences in it.
 pub(crate) fn printable(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     for c in text.chars() {
@@ -67,12 +67,11 @@ pub(crate) fn printable(text: &str) -> String {
     plain
 }
 
-/// As [`printable`], with newlines escaped, too.
+/// Like [`printable`], but also escapes newlines.
 pub(crate) fn one_line(text: &str) -> String {
     printable(text).trim_end().replace('\n', "\\n")
 }
 
-/// Writes a line to stdout and flushes it.
 pub(crate) fn line(text: &str) -> anyhow::Result<()> {
     let mut stdout = io::stdout().lock();
     writeln!(stdout, "{text}")?;
@@ -80,14 +79,14 @@ pub(crate) fn line(text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether the reader of stdout has gone; then there is nobody to tell.
+/// Whether the reader closed stdout, in which case there is no point in reporting an error.
 pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
 }
 
 const STYLE: TableStyle = TableStyle::new().header_separator(LineStyle::none().fill('─').junction('─'));
 
-/// A table whose cells stay on one line each. Commands to type do not belong into it: a narrow terminal would break them.
+/// A table with newlines escaped in its cells. Keep commands out of tables: a narrow terminal would wrap them.
 pub(crate) struct Table(comfy_table::Table);
 
 pub(crate) fn table(header: &[&str]) -> Table {
@@ -102,7 +101,7 @@ impl Table {
         self.0.add_row(cells.into_iter().map(|cell| one_line(&cell)));
     }
 
-    /// A narrow terminal wraps cells between words only, so that names and ids can be copied.
+    /// Cells wrap only between words, so that names and IDs can be copied from a narrow terminal.
     pub(crate) fn text(&self) -> String {
         let mut table = self.0.clone();
         for (index, column) in table.column_iter_mut().enumerate() {
@@ -118,14 +117,14 @@ impl Table {
     }
 }
 
-/// Names and values, one pair a line.
+/// Aligned names and values, one pair per line.
 pub(crate) fn fields(fields: &[(&str, String)]) -> String {
     let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
     let lines: Vec<String> = fields.iter().map(|(name, value)| format!("{name:<width$}  {value}")).collect();
     lines.join("\n")
 }
 
-/// As [`printable`], for what a shell prints: tabs and colours stay.
+/// Like [`printable`], but keeps tabs and colours, for shell output.
 pub(crate) fn with_colours(text: &str) -> String {
     let is_colour = |rest: &str| {
         rest.strip_prefix("\x1b[").is_some_and(|rest| {

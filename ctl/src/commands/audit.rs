@@ -16,9 +16,9 @@ pub(super) async fn run(app: String, session: &Session) -> anyhow::Result<Exit> 
     let hosts = human::count(audit.hosts.len(), "host");
     let (exit, verdict) =
         match (count(FindingKind::Open), count(FindingKind::Unknown) + audit.unanswered.len()) {
-            (0, 0) => (Exit::Done, format!("{hosts} audited: nothing is open")),
-            (0, _) => (Exit::Incomplete, format!("{hosts} audited: not everything could be looked at")),
-            (open, _) => (Exit::Open, format!("{hosts} audited: {}", human::count(open, "opening"))),
+            (0, 0) => (Exit::Done, format!("{hosts} audited: no open findings")),
+            (0, _) => (Exit::Incomplete, format!("{hosts} audited: some checks could not run")),
+            (open, _) => (Exit::Open, format!("{hosts} audited: {}", human::count(open, "open finding"))),
         };
     session.format.print(&audit, |audit| {
         format!("{}\n\n{}{verdict}", sockets_text(&audit.hosts), findings_text(&audit.hosts))
@@ -28,7 +28,7 @@ pub(super) async fn run(app: String, session: &Session) -> anyhow::Result<Exit> 
 }
 
 fn sockets_text(hosts: &[v1::HostAudit]) -> String {
-    let mut table = table(&["node", "listens on", "for", "user", "app"]);
+    let mut table = table(&["node", "address", "scope", "user", "app"]);
     for host in hosts {
         for socket in &host.sockets {
             let address = format!("{} {}", socket.protocol, socket.address);
@@ -44,7 +44,7 @@ fn sockets_text(hosts: &[v1::HostAudit]) -> String {
     table.text()
 }
 
-/// What several hosts have in common stands once, and so does each remedy.
+/// Prints each remedy once, and each finding once for all hosts that share it.
 fn findings_text(hosts: &[v1::HostAudit]) -> String {
     let mut remedies = BTreeMap::<_, BTreeMap<_, Vec<&str>>>::new();
     for host in hosts {
@@ -63,7 +63,7 @@ fn findings_text(hosts: &[v1::HostAudit]) -> String {
             let place = format!("{app} on {}", nodes.join(", "));
             text += &format!("{}: {}: {}\n", human::label(kind), place.trim_start(), one_line(what));
         }
-        text += &format!("  remedy: {}\n\n", one_line(remedy));
+        text += &format!("  hint: {}\n\n", one_line(remedy));
     }
     text
 }

@@ -27,15 +27,15 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<Exit> {
     let work = dispatch(command, global);
     let Some(limit) = limit else { return work.await };
     match tokio::time::timeout(limit, work).await {
-        Ok(ended) => ended,
+        Ok(result) => result,
         Err(_) => bail!(
-            "no answer within {}. The request may still be carried out: look with `relupctl status`, or wait longer with --timeout",
+            "timed out after {}, but the request may still succeed; hint: check `relupctl status`, or raise --timeout",
             human::span(limit)
         ),
     }
 }
 
-/// Runs a command. Those that need no daemon do not connect to one.
+/// Runs a command, connecting to a daemon only if the command needs one.
 async fn dispatch(command: Command, global: Global) -> anyhow::Result<Exit> {
     match command {
         Command::Status => status::run(&global.connect().await?).await,
@@ -64,9 +64,8 @@ fn completion(shell: clap_complete::Shell) -> anyhow::Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Writes a manual page for each command.
 fn manual(directory: &Path) -> anyhow::Result<Exit> {
     clap_mangen::generate_to(Cli::command().disable_help_subcommand(true), directory)
-        .with_context(|| format!("cannot write manual pages to {}", directory.display()))?;
+        .with_context(|| format!("cannot write man pages to {}", directory.display()))?;
     Ok(Exit::Done)
 }

@@ -13,40 +13,41 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make an identity with which somebody can use relupctl from afar
+    /// Add an operator and create an identity for remote access
     ///
-    /// It makes a directory with a private key and a certificate, which is valid for a year. Move the directory to that
-    /// person's computer, and use it there with --identity.
+    /// Creates a directory with a private key and a certificate that is valid for a year. Move the directory to the
+    /// operator's machine and pass it with --identity.
     #[command(after_long_help = "Example:\n  relupctl operator add ada --role operator --out /root/ada")]
     Add {
-        /// Name of the operator: a letter, then a-z 0-9 . _ -
+        /// Name of the operator: a letter, followed by a-z 0-9 . _ -
         name: String,
-        /// What the operator may do
+        /// Role of the operator
         #[arg(long, value_enum)]
         role: RoleArg,
-        /// The directory to make [default: ./NAME]
+        /// Identity directory to create [default: ./NAME]
         #[arg(long, value_name = "DIR")]
         out: Option<PathBuf>,
     },
-    /// List the operators, and how long their certificates are valid
+    /// List operators and when their certificates expire
     ///
-    /// Look now and then: certificates of operators are not renewed.
+    /// Check this regularly: operator certificates are not renewed automatically.
     #[command(after_long_help = "Example:\n  relupctl operator list")]
     List,
-    /// Give an operator a right that no role includes
+    /// Grant an operator a right that no role includes
     ///
-    /// Use it for those who may open consoles. They can then do whatever an app can, and read its secrets.
+    /// The console right lets an operator open consoles, and so do anything an app can do, including reading its
+    /// secrets.
     #[command(after_long_help = "Example:\n  relupctl operator allow ada console")]
     Allow(RightArgs),
-    /// Take a right from an operator
+    /// Withdraw a right from an operator
     ///
-    /// Use it when the work is done. The operator's open consoles end.
+    /// Withdrawing the console right also closes the operator's open consoles.
     #[command(after_long_help = "Example:\n  relupctl operator deny ada console")]
     Deny(RightArgs),
-    /// Revoke the certificate of an operator
+    /// Revoke an operator's certificate
     ///
-    /// Use it when somebody leaves, or when a key is lost. The certificate is refused from now on, and its open connections
-    /// end.
+    /// Use this when an operator leaves or loses their key. The certificate is rejected immediately, and its open
+    /// connections are closed.
     #[command(after_long_help = "Example:\n  relupctl operator revoke ada")]
     Revoke {
         /// Name of the operator
@@ -56,11 +57,11 @@ pub(crate) enum Command {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RoleArg {
-    /// Look at everything
+    /// Read-only access
     Viewer,
-    /// Also push, plan, and control rollouts and apps
+    /// Viewer access, plus push releases, plan, and control rollouts and apps
     Operator,
-    /// Everything, nodes and operators too
+    /// Full access, including managing nodes and operators
     Admin,
 }
 
@@ -68,7 +69,7 @@ pub(crate) enum RoleArg {
 pub(crate) struct RightArgs {
     /// Name of the operator
     name: String,
-    /// The right
+    /// Name of the right
     #[arg(value_parser = ["console"])]
     right: String,
 }
@@ -97,7 +98,7 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
         Command::Revoke { name } => {
             let request = v1::RevokeOperatorRequest { name: name.clone() };
             let revoked = answer(session.operators().revoke_operator(request).await)?;
-            session.format.print(&revoked, |_| format!("operator {name} is revoked"))?;
+            session.format.print(&revoked, |_| format!("operator {name} revoked"))?;
         }
     }
     Ok(Exit::Done)
@@ -110,9 +111,9 @@ async fn set_right(
 ) -> anyhow::Result<()> {
     let request = v1::SetConsoleRightRequest { name: name.clone(), console };
     let set = answer(session.operators().set_console_right(request).await)?;
-    session
-        .format
-        .print(&set, |_| format!("operator {name} has {} {right} right", if console { "the" } else { "no" }))
+    session.format.print(&set, |_| {
+        format!("{right} right {} {name}", if console { "granted to" } else { "withdrawn from" })
+    })
 }
 
 async fn add(session: &Session, name: String, role: RoleArg, out: Option<PathBuf>) -> anyhow::Result<()> {
@@ -120,16 +121,16 @@ async fn add(session: &Session, name: String, role: RoleArg, out: Option<PathBuf
     files::create_identity(&directory)?;
     let written = add_into(session, name, role, &directory).await;
     if written.is_err() {
-        // Without a certificate the directory is of no use, and its key has signed nothing.
+        // The directory is useless without a certificate, and its key has not been used.
         let _ = fs::remove_dir_all(&directory);
     }
     let operator = written?;
     session.format.print(&operator, |operator| {
         let role = human::label(operator.role());
-        format!("operator {} is added as {role}; the identity is in {}", operator.name, directory.display())
+        format!("operator {} added as {role}; identity saved in {}", operator.name, directory.display())
     })?;
     session.format.hint(&format!(
-        "it holds a private key: keep it secret, and use it with `relupctl --identity {} status`",
+        "the directory contains a private key, so keep it secret; try it with `relupctl --identity {} status`",
         directory.display()
     ));
     Ok(())
@@ -150,7 +151,7 @@ async fn add_into(
 
 fn operators_table(operators: &[v1::Operator], now: Timestamp, verbose: bool) -> String {
     if operators.is_empty() {
-        return "no operator yet: add one with `relupctl operator add NAME --role ROLE`".to_owned();
+        return "no operators yet; add one with `relupctl operator add NAME --role ROLE`".to_owned();
     }
     let mut header = vec!["operator", "role", "added", "expires"];
     if verbose {

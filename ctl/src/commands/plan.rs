@@ -1,4 +1,4 @@
-//! `relupctl plan`, and how the checks of nodes are shown.
+//! `relupctl plan`, and the formatting of preflight checks.
 
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
@@ -12,17 +12,16 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How long a plan may take: enough for nodes to fetch a release of some hundred megabytes.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Long enough for nodes to fetch a release of several hundred megabytes.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The time between two questions to nodes that fetch the release.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
     /// Name of the app
     app: String,
-    /// Version to upgrade to [default: the present one, with the settings of the spec]
+    /// Version to upgrade to [default: the current version, with the settings from the spec]
     #[arg(id = "to", value_name = "VERSION")]
     version: Option<String>,
 }
@@ -38,38 +37,38 @@ pub(crate) async fn run(args: PlanArgs, session: &Session) -> anyhow::Result<Exi
     show(request, &command, session).await
 }
 
-/// Makes a plan, and shows it with the checks of its nodes. `command` does the same again.
+/// Creates a plan and prints it with its preflight checks. `command` is the command line that repeats this.
 pub(super) async fn show(
     request: v1::CreatePlanRequest,
     command: &str,
     session: &Session,
 ) -> anyhow::Result<Exit> {
-    let patience = session.timeout.unwrap_or(PATIENCE);
-    let mut time_is_up = pin!(sleep(patience));
-    let making = async { anyhow::Ok(present(answer(session.plans().create_plan(request).await)?.plan)?) };
+    let timeout = session.timeout.unwrap_or(DEFAULT_TIMEOUT);
+    let mut time_is_up = pin!(sleep(timeout));
+    let creating = async { anyhow::Ok(present(answer(session.plans().create_plan(request).await)?.plan)?) };
     let mut plan = tokio::select! {
-        made = making => made?,
+        created = creating => created?,
         () = &mut time_is_up => bail!(
-            "no plan within {}. Look with `relupctl status`, or wait longer with --timeout",
-            human::span(patience)
+            "planning timed out after {}; hint: check `relupctl status`, or raise --timeout",
+            human::span(timeout)
         ),
     };
-    // The plan exists from here on, and is shown whatever becomes of its checks.
+    // The plan exists at this point, so print it even if its checks do not complete.
     let hint = tokio::select! {
         completed = complete(session, &mut plan) => match completed {
             Ok(()) => next_command(&plan, command),
-            Err(error) => format!("some checks are unknown: {error:#}"),
+            Err(error) => format!("some checks did not complete: {error:#}"),
         },
-        () = time_is_up => "some checks are still unknown: run the same command again for them".to_owned(),
+        () = time_is_up => "some checks did not complete in time\nhint: run the same command again".to_owned(),
     };
     session.format.print(&plan, |plan| plan_text(plan, session.verbose))?;
     session.format.hint(&hint);
     Ok(Exit::Done)
 }
 
-/// Asks nodes that are fetching the release again, until they have it and can answer every check.
+/// Polls the nodes that are still fetching the release, until they have it and can run every check.
 async fn complete(session: &Session, plan: &mut v1::Plan) -> anyhow::Result<()> {
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     loop {
         let is_fetching = |step: &&v1::PlanStep| step.preflight.as_ref().is_some_and(|found| found.coming);
         let (ids, names): (Vec<_>, Vec<_>) = plan
@@ -81,19 +80,17 @@ async fn complete(session: &Session, plan: &mut v1::Plan) -> anyhow::Result<()> 
         if ids.is_empty() {
             return Ok(());
         }
-        if names != told {
-            told = names;
-            let nodes = told.join(", ");
-            session
-                .format
-                .hint(&format!("waiting until {nodes} has fetched {} {}", plan.release, plan.version));
+        if names != reported {
+            reported = names;
+            let nodes = reported.join(", ");
+            session.format.hint(&format!("waiting for {nodes} to fetch {} {}", plan.release, plan.version));
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
         let request = v1::GetPlanRequest { id: plan.id.clone(), ask: ids.clone() };
-        let asked = present(answer(session.plans().get_plan(request).await)?.plan)?;
-        for (step, now) in plan.steps.iter_mut().zip(asked.steps) {
+        let polled = present(answer(session.plans().get_plan(request).await)?.plan)?;
+        for (step, now) in plan.steps.iter_mut().zip(polled.steps) {
             if ids.contains(&step.node_id) {
-                ensure!(now.preflight.is_some(), "the app has changed meanwhile. Plan again");
+                ensure!(now.preflight.is_some(), "the app changed during planning; hint: plan again");
                 *step = now;
             }
         }
@@ -102,13 +99,13 @@ async fn complete(session: &Session, plan: &mut v1::Plan) -> anyhow::Result<()> 
 
 fn next_command(plan: &v1::Plan, command: &str) -> String {
     if plan.steps.iter().any(|step| has(step, v1::CheckResult::Failed)) {
-        format!("nothing has changed; correct what has failed, and run `{command}` again")
+        format!("no changes made\nhint: fix the failed checks, then run `{command}` again")
     } else {
-        format!("nothing has changed yet; start it with `relupctl rollout start {} --watch`", plan.id)
+        format!("no changes made yet; start the rollout with `relupctl rollout start {} --watch`", plan.id)
     }
 }
 
-/// The answer first, then each node, then what speaks against the plan.
+/// The summary, then each node, then the check results.
 fn plan_text(plan: &v1::Plan, verbose: bool) -> String {
     let mut parts = vec![headline(plan)];
     if !plan.steps.is_empty() {
@@ -116,50 +113,48 @@ fn plan_text(plan: &v1::Plan, verbose: bool) -> String {
         parts.extend(reasons_text(&plan.steps, verbose));
         if !plan.tasks.is_empty() {
             let tasks = human::count(plan.tasks.len(), "task");
-            parts.push(format!(
-                "before any node changes, one of them runs {tasks}: {}",
-                plan.tasks.join(", ")
-            ));
+            parts.push(format!("{tasks} will run on one node before any upgrade: {}", plan.tasks.join(", ")));
         }
         if !plan.leaving.is_empty() {
             parts.push(format!("after the rollout, {}", ending(&plan.app, &plan.leaving)));
         }
     }
     if !plan.drained.is_empty() {
-        parts.push(format!("left out, because drained: {}", plan.drained.join(", ")));
+        parts.push(format!("skipping drained nodes: {}", plan.drained.join(", ")));
     }
     parts.extend(passed_over(plan));
-    let checked = plan.steps.iter().map(|step| (step.node_name.as_str(), checks_now(step)));
+    let checked = plan.steps.iter().map(|step| (step.node_name.as_str(), current_checks(step)));
     if let Some(text) = checks_text(checked, verbose) {
         parts.push(format!("checks:\n{text}"));
     }
-    let silent: Vec<&v1::PlanStep> = plan.steps.iter().filter(|step| checks_now(step).is_empty()).collect();
+    let silent: Vec<&v1::PlanStep> =
+        plan.steps.iter().filter(|step| current_checks(step).is_empty()).collect();
     let unchecked: Vec<String> = silent.iter().filter_map(|step| no_answer(step)).collect();
     if !unchecked.is_empty() {
-        parts.push(format!("not checked now:\n{}", unchecked.join("\n")));
+        parts.push(format!("not checked:\n{}", unchecked.join("\n")));
     }
     let before = silent.iter().map(|step| (step.node_name.as_str(), step.checks.as_slice()));
     if let Some(text) = checks_text(before, verbose) {
-        parts.push(format!("their checks in the last rollout to this version:\n{text}"));
+        parts.push(format!("their results from the last rollout of this version:\n{text}"));
     }
     parts.join("\n\n")
 }
 
-/// `shop ends on web-3, which its spec no longer matches`
+/// `shop is removed from web-3, which its spec no longer matches`
 pub(super) fn ending(app: &str, leaving: &[String]) -> String {
-    format!("{app} ends on {}, which its spec no longer matches", leaving.join(", "))
+    format!("{app} is removed from {}, which its spec no longer matches", leaving.join(", "))
 }
 
-/// `0.2.0 with settings s12`, and why no rollback leads there.
+/// `0.2.0 with settings s12`, followed by the reason if it cannot be a rollback target.
 pub(super) fn past_pair(past: &v1::PastPair) -> String {
     let reason = if past.unusable.is_empty() { String::new() } else { format!(": {}", past.unusable) };
     format!("{} with settings {}{reason}", past.version, past.settings)
 }
 
-/// The pairs that a rollback does not lead to, one a line.
+/// The revisions that a rollback skips, one per line.
 pub(super) fn passed_over(plan: &v1::Plan) -> Option<String> {
     let passed: Vec<String> = plan.passed_over.iter().map(|past| format!("- {}", past_pair(past))).collect();
-    (!passed.is_empty()).then(|| format!("passed over:\n{}", passed.join("\n")))
+    (!passed.is_empty()).then(|| format!("skipped revisions:\n{}", passed.join("\n")))
 }
 
 /// What a plan or a rollout is for, e.g. `shop to 0.2.0`.
@@ -169,16 +164,16 @@ pub(super) fn purpose(goal: v1::PlanGoal, app: &str, version: &str) -> String {
         v1::PlanGoal::Settings => format!("new settings for {app} {version}"),
         v1::PlanGoal::Restart => format!("restart of {app} {version}"),
         v1::PlanGoal::Earlier => format!("{app} back to {version}"),
-        v1::PlanGoal::Adopt => format!("{app} {version} taken over by relupd"),
+        v1::PlanGoal::Adopt => format!("adoption of {app} {version}"),
     }
 }
 
-/// Where a rollback leads.
+/// The target of a rollback.
 pub(super) fn destination(plan: &v1::Plan) -> String {
     format!("{} with settings {}", purpose(plan.goal(), &plan.app, &plan.version), plan.settings)
 }
 
-/// `plan p2: shop to 0.2.0 on 3 nodes, hot, one after the other, in at least 30s; nothing speaks against it`
+/// `plan p2: shop to 0.2.0 on 3 nodes, hot, one at a time, at least 30s; all checks passed`
 fn headline(plan: &v1::Plan) -> String {
     let v1::Plan { id, app, version, .. } = plan;
     if plan.steps.is_empty() {
@@ -189,7 +184,7 @@ fn headline(plan: &v1::Plan) -> String {
         goal => purpose(goal, app, version),
     };
     let nodes = human::count(plan.steps.len(), "node");
-    // A restart has said so already.
+    // For a plain restart, the purpose already states the method.
     let overlaps = plan.steps.iter().any(|step| step.method() == v1::Method::Overlap);
     let methods =
         if plan.goal() == v1::PlanGoal::Restart && !overlaps { String::new() } else { methods(plan) };
@@ -204,7 +199,7 @@ fn methods(plan: &v1::Plan) -> String {
             v1::Method::Unspecified => continue,
             v1::Method::Hot => "hot",
             v1::Method::Restart => "by restart",
-            v1::Method::Overlap => "by restart, overlapping",
+            v1::Method::Overlap => "by overlap",
             v1::Method::First => "installed for the first time",
         };
         match methods.iter_mut().find(|(known, _)| *known == method) {
@@ -218,7 +213,7 @@ fn methods(plan: &v1::Plan) -> String {
     }
 }
 
-/// How many nodes work at a time, and how long the rollout bakes in all. What else it takes is not known before.
+/// The concurrency and the total bake time. The duration of the other steps is not known in advance.
 fn pace(plan: &v1::Plan) -> String {
     let at_a_time = usize::try_from(plan.max_in_flight).unwrap_or(usize::MAX);
     if at_a_time == 0 {
@@ -229,65 +224,66 @@ fn pace(plan: &v1::Plan) -> String {
     let rounds = canaries.div_ceil(at_a_time) + others.div_ceil(at_a_time);
     let order = match at_a_time {
         _ if plan.steps.len() == 1 => String::new(),
-        1 => ", one after the other".to_owned(),
+        1 => ", one at a time".to_owned(),
         several => format!(", up to {several} at a time"),
     };
     let bake = plan.bake.and_then(|bake| Duration::try_from(bake).ok()).unwrap_or_default();
     let least = bake * u32::try_from(rounds).unwrap_or(u32::MAX);
-    let least = if least.is_zero() { String::new() } else { format!(", in at least {}", human::span(least)) };
+    let least = if least.is_zero() { String::new() } else { format!(", at least {}", human::span(least)) };
     order + &least
 }
 
-/// What the checks say to the plan as a whole; nothing if no node was asked.
+/// The overall result of the checks; empty if none were run.
 fn verdict(plan: &v1::Plan) -> String {
     if plan.steps.iter().all(|step| step.preflight.is_none()) {
         return String::new();
     }
-    let names = |is_meant: &dyn Fn(&v1::PlanStep) -> bool| {
-        let meant = plan.steps.iter().filter(|step| is_meant(step));
-        meant.map(|step| step.node_name.as_str()).collect::<Vec<_>>()
+    let names = |matches: &dyn Fn(&v1::PlanStep) -> bool| {
+        let matching = plan.steps.iter().filter(|step| matches(step));
+        matching.map(|step| step.node_name.as_str()).collect::<Vec<_>>()
     };
     let failed = names(&|step| has(step, v1::CheckResult::Failed));
     if !failed.is_empty() {
-        return format!("; it would be refused now, because of {}", failed.join(", "));
+        return format!("; would be refused: checks failed on {}", failed.join(", "));
     }
     let not_hot = names(&|step| step.method() == v1::Method::Hot && has(step, v1::CheckResult::NotHot));
     if !not_hot.is_empty() {
         return format!(
-            "; it would be refused now: {} cannot be upgraded hot, and the spec allows no restart",
+            "; would be refused: {} cannot be hot-upgraded, and the spec does not allow a restart",
             not_hot.join(", ")
         );
     }
-    let is_unknown = |step: &v1::PlanStep| checks_now(step).is_empty() || has(step, v1::CheckResult::Unknown);
+    let is_unknown =
+        |step: &v1::PlanStep| current_checks(step).is_empty() || has(step, v1::CheckResult::Unknown);
     if plan.steps.iter().any(is_unknown) {
-        "; some checks are unknown".to_owned()
+        "; some check results are unknown".to_owned()
     } else if plan.steps.iter().any(|step| has(step, v1::CheckResult::Warning)) {
-        "; nothing but warnings speaks against it".to_owned()
+        "; checks passed with warnings".to_owned()
     } else {
-        "; nothing speaks against it".to_owned()
+        "; all checks passed".to_owned()
     }
 }
 
-/// Whether a check of the node has this result now.
+/// Whether any of the node's current checks has this result.
 fn has(step: &v1::PlanStep, result: v1::CheckResult) -> bool {
-    checks_now(step).iter().any(|check| check.result() == result)
+    current_checks(step).iter().any(|check| check.result() == result)
 }
 
 fn steps_table(steps: &[v1::PlanStep]) -> String {
-    let mut table = table(&["node", "from", "method", "reverts by"]);
+    let mut table = table(&["node", "from", "method", "rollback"]);
     for step in steps {
-        let reverts_by: Vec<&str> = step.way_back().map(way_back).collect();
+        let strategies: Vec<&str> = step.way_back().map(strategy_name).collect();
         table.add_row([
             node_name(&step.node_name, step.canary),
             human::or_dash(&step.from),
             human::label(step.method()),
-            human::or_dash(&reverts_by.join(", else ")),
+            human::or_dash(&strategies.join(", else ")),
         ]);
     }
     table.text()
 }
 
-const fn way_back(strategy: v1::Rung) -> &'static str {
+const fn strategy_name(strategy: v1::Rung) -> &'static str {
     match strategy {
         v1::Rung::Unspecified => "unknown",
         v1::Rung::RelupDown => "relup down",
@@ -301,7 +297,7 @@ pub(super) fn node_name(name: &str, is_canary: bool) -> String {
     if is_canary { format!("{name} (canary)") } else { name.to_owned() }
 }
 
-/// Why nodes are upgraded by restart; with `--verbose`, why each goes as it does.
+/// Why nodes need a restart; with `--verbose`, the reason for every node's method.
 fn reasons_text(steps: &[v1::PlanStep], verbose: bool) -> Option<String> {
     let restarts = |step: &v1::PlanStep| matches!(step.method(), v1::Method::Restart | v1::Method::Overlap);
     let mut reasons = Grouped::default();
@@ -310,28 +306,28 @@ fn reasons_text(steps: &[v1::PlanStep], verbose: bool) -> Option<String> {
         reasons.add(format!("{}: {}", human::label(method), step.because), &step.node_name);
     }
     for step in steps.iter().filter(|step| step.method() == v1::Method::Overlap) {
-        let passed = checks_now(step).iter().filter(|check| check.result() == v1::CheckResult::Passed);
+        let passed = current_checks(step).iter().filter(|check| check.result() == v1::CheckResult::Passed);
         let figures =
             passed.filter(|check| !check.reason.is_empty()).map(|check| format!("; {}", check.reason));
-        reasons.add(format!("restart, overlapping{}", figures.collect::<String>()), &step.node_name);
+        reasons.add(format!("overlap{}", figures.collect::<String>()), &step.node_name);
     }
     reasons.text()
 }
 
-/// What the node has found when it was asked for this plan.
-fn checks_now(step: &v1::PlanStep) -> &[v1::Check] {
+/// The checks that the node ran for this plan, as opposed to those of an earlier rollout.
+fn current_checks(step: &v1::PlanStep) -> &[v1::Check] {
     step.preflight.as_ref().map(|found| found.checks.as_slice()).unwrap_or_default()
 }
 
 fn no_answer(step: &v1::PlanStep) -> Option<String> {
     let reason = match step.preflight.as_ref()?.no_answer.as_str() {
-        "" => "its driver has no checks before a rollout",
+        "" => "its driver has no preflight checks",
         reason => reason,
     };
     Some(format!("- {}: {reason}", step.node_name))
 }
 
-/// The worst findings first, and equal ones once for all their nodes. Checks that passed are shown with `--verbose` only.
+/// Lists the worst results first, grouping nodes with the same result. Passed checks appear only with `--verbose`.
 pub(super) fn checks_text<'a>(
     nodes: impl Iterator<Item = (&'a str, &'a [v1::Check])>,
     verbose: bool,
@@ -343,8 +339,9 @@ pub(super) fn checks_text<'a>(
         for (node, checks) in &nodes {
             for check in checks.iter().filter(|check| check.result() == result) {
                 let mut text = format!("{}: {}", check.name, human::label(result));
-                for more in [&check.reason, &check.remedy].into_iter().filter(|more| !more.is_empty()) {
-                    text += &format!("\n  {more}");
+                let details = [("", &check.reason), ("hint: ", &check.remedy)];
+                for (label, detail) in details.into_iter().filter(|(_, detail)| !detail.is_empty()) {
+                    text += &format!("\n  {label}{detail}");
                 }
                 found.add(text, node);
             }
@@ -367,7 +364,7 @@ pub(super) fn checks_text<'a>(
     found.text()
 }
 
-/// The keys (`P3`) of checks that have the same reason.
+/// Groups check keys (`P3`) by reason.
 fn keys_by_reason<'a>(checks: impl Iterator<Item = &'a v1::Check>) -> BTreeMap<&'a str, Vec<&'a str>> {
     let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for check in checks {
@@ -380,7 +377,7 @@ fn keys_by_reason<'a>(checks: impl Iterator<Item = &'a v1::Check>) -> BTreeMap<&
     reasons
 }
 
-/// Texts in the order in which they came, each with all the nodes that it is about.
+/// Messages in insertion order, each with the nodes it applies to.
 #[derive(Default)]
 pub(super) struct Grouped(Vec<(String, Vec<String>)>);
 
@@ -392,7 +389,7 @@ impl Grouped {
         }
     }
 
-    /// `- web-1, web-2: TEXT`, one a line; `None` if there is no text.
+    /// `- web-1, web-2: TEXT`, one per line; `None` if there is no text.
     pub(super) fn text(&self) -> Option<String> {
         let lines: Vec<String> =
             self.0.iter().map(|(text, nodes)| format!("- {}: {text}", nodes.join(", "))).collect();

@@ -1,4 +1,4 @@
-//! `relupctl rollback`, and rollouts that need no plan to be looked at first.
+//! `relupctl rollback`, and the helper for other rollouts that start without a review of their plan.
 
 use super::{plan, rollout};
 use crate::connection::{Session, answer, present};
@@ -10,16 +10,16 @@ use relupd_proto::api::v1;
 pub(crate) struct RollbackArgs {
     /// Name of the app
     app: String,
-    /// Watch the rollout until it ends
+    /// Watch the rollout until it finishes
     #[arg(long, short)]
     watch: bool,
-    /// Show the plan, and start nothing
+    /// Show the plan without starting it
     #[arg(long, conflicts_with = "watch")]
     dry_run: bool,
 }
 
 impl RollbackArgs {
-    /// Whether the command itself limits its time.
+    /// Whether the command handles `--timeout` itself.
     pub(crate) const fn keeps_time(&self) -> bool {
         self.watch || self.dry_run
     }
@@ -35,7 +35,7 @@ pub(crate) async fn run(args: RollbackArgs, session: Session) -> anyhow::Result<
     plan_and_start(request, session, watch).await
 }
 
-/// Makes a plan and starts it. The rollout has the nodes check themselves, so the plan does without.
+/// Creates a plan and starts it. The plan skips the preflight checks, because the rollout runs them.
 pub(super) async fn plan_and_start(
     request: v1::CreatePlanRequest,
     session: Session,

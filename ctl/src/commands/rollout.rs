@@ -12,94 +12,96 @@ use relupd_proto::api::v1;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Carry out a plan
+    /// Start a rollout from a plan
     ///
-    /// Use it after `relupctl plan`, with the id that it has printed. A plan is refused if something that it rests on has
-    /// changed since. The rollout goes on by itself, also when you stop watching.
+    /// Pass the ID that `relupctl plan` printed. The plan is refused if anything it depends on has changed since it was
+    /// created. The rollout continues even if you stop watching.
     #[command(after_long_help = "Example:\n  relupctl rollout start p2 --watch")]
     Start {
-        /// Id of the plan
+        /// ID of the plan
         plan: String,
-        /// Watch the rollout until it ends
+        /// Watch the rollout until it finishes
         #[arg(long, short)]
         watch: bool,
     },
-    /// Watch a rollout until it ends
+    /// Watch a rollout until it finishes
     ///
-    /// The exit code tells how it has ended: see `relupctl --help`. Ctrl-C ends the watching, not the rollout.
+    /// The exit code reports the outcome; see `relupctl --help`. Ctrl-C stops watching but does not stop the rollout.
     #[command(after_long_help = "Example:\n  relupctl rollout watch r7 --timeout 10m")]
     Watch(Selector),
-    /// Tell what a rollout waits for
+    /// Explain what a rollout is waiting for
     ///
-    /// Use it when nothing seems to happen: each line names a node, for how long it was waited for, and until when at most.
+    /// Use this when a rollout seems stuck. Each line shows a node, how long the wait has lasted and when it times out.
     #[command(after_long_help = "Example:\n  relupctl rollout why")]
     Why(Selector),
-    /// Let no further node begin
+    /// Pause a rollout after the nodes in progress
     ///
-    /// Use it to look around before the rollout goes on. Nodes that are at work finish, and a failure still reverts.
+    /// Nodes in progress finish their upgrade, but no others start. A failure still triggers a rollback.
     #[command(after_long_help = "Example:\n  relupctl rollout pause shop")]
     Pause(Selector),
-    /// Let a paused rollout go on
+    /// Resume a paused rollout
     ///
-    /// Use it after `relupctl rollout pause`.
+    /// The rollout continues where `relupctl rollout pause` stopped it.
     #[command(after_long_help = "Example:\n  relupctl rollout resume shop")]
     Resume(Selector),
-    /// Accept the canary, so that the other nodes follow
+    /// Promote the canary and continue with the other nodes
     ///
-    /// Needed only with `promote = "manual"` in the app's spec. Given early, it counts once the canary is healthy.
+    /// Only needed if the app's spec sets `promote = "manual"`. If you promote early, the promotion takes effect once
+    /// the canary is healthy.
     #[command(after_long_help = "Example:\n  relupctl rollout promote shop")]
     Promote(Selector),
-    /// Say what has become of a task whose end nobody knows
+    /// Mark an interrupted task as done, or run it again
     ///
-    /// Use it when `relupctl rollout why` asks for it, because the task's node lost power for example. Look first at what the
-    /// task works on, such as the database.
+    /// Use this when `relupctl rollout why` reports that a task's outcome is unknown, for example because its node lost
+    /// power. Before you decide, check what the task changed, such as the database.
     #[command(after_long_help = "Example:\n  relupctl rollout task r7 again")]
     Task {
-        /// Id of the rollout, or name of its app
+        /// ID of the rollout, or name of its app
         rollout: String,
-        /// What follows
+        /// What to do with the task
         decision: TaskDecision,
     },
-    /// End a rollout, and revert the nodes that it has touched
+    /// Abort a rollout and roll back the nodes it changed
     ///
-    /// Use it when the new version is not what you want, in whatever phase the rollout is.
+    /// You can abort a rollout in any phase.
     #[command(after_long_help = "Example:\n  relupctl rollout abort shop")]
     Abort {
         #[command(flatten)]
         selector: Selector,
-        /// Leave every node as it is
+        /// Leave the nodes as they are instead of rolling back
         #[arg(long, conflicts_with = "revert")]
         hold: bool,
-        /// Revert the touched nodes (the default)
+        /// Roll back the changed nodes (default)
         #[arg(long)]
         revert: bool,
     },
     /// List rollouts, newest first
     ///
-    /// Use it to find a rollout's id, or to see how the last ones have ended. The cluster keeps the last 64.
+    /// Shows the ID and outcome of each rollout. The cluster keeps the last 64.
     #[command(after_long_help = "Example:\n  relupctl rollout list shop")]
     List {
-        /// List rollouts of this app only
+        /// List only the rollouts of this app
         app: Option<String>,
     },
-    /// Show a rollout, node by node
+    /// Show the details of a rollout
     ///
-    /// Use it to see why a rollout has ended as it has, and what to do now. It also tells what a hot upgrade has cost.
+    /// Shows each node's progress, the reason for any failure and what to do next. For hot upgrades it also shows
+    /// timings, such as how long processes were suspended.
     #[command(after_long_help = "Example:\n  relupctl rollout show r7")]
     Show(Selector),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum TaskDecision {
-    /// It has done its work, and the rollout goes on
+    /// Mark the task as done and continue the rollout
     Done,
-    /// It runs once more
+    /// Run the task again
     Again,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Selector {
-    /// Id of the rollout (r7), or name of its app [default: the rollout that is under way]
+    /// ID of the rollout (e.g. r7), or name of its app [default: the rollout in progress]
     rollout: Option<String>,
 }
 
@@ -135,22 +137,18 @@ pub(crate) async fn run(command: Command, session: Session) -> anyhow::Result<Ex
         Command::Pause(Selector { rollout }) => {
             let request = v1::PauseRolloutRequest { rollout: rollout.unwrap_or_default() };
             let paused = answer(client.pause_rollout(request).await)?.rollout;
-            let id = print_change(&session, paused, "is paused: nodes at work finish, and no other begins")?;
-            session.format.hint(&format!("let it go on with `relupctl rollout resume {id}`"));
+            let id = print_change(&session, paused, "is paused: nodes in progress will still finish")?;
+            session.format.hint(&format!("resume it with `relupctl rollout resume {id}`"));
         }
         Command::Resume(Selector { rollout }) => {
             let request = v1::ResumeRolloutRequest { rollout: rollout.unwrap_or_default() };
             let resumed = answer(client.resume_rollout(request).await)?.rollout;
-            print_change(&session, resumed, "goes on")?;
+            print_change(&session, resumed, "resumed")?;
         }
         Command::Promote(Selector { rollout }) => {
             let request = v1::PromoteRolloutRequest { rollout: rollout.unwrap_or_default() };
             let promoted = answer(client.promote_rollout(request).await)?.rollout;
-            print_change(
-                &session,
-                promoted,
-                "is promoted: the other nodes follow once the canary is healthy",
-            )?;
+            print_change(&session, promoted, "promoted: it continues once the canary is healthy")?;
         }
         Command::Task { rollout, decision } => {
             let again = decision == TaskDecision::Again;
@@ -158,7 +156,7 @@ pub(crate) async fn run(command: Command, session: Session) -> anyhow::Result<Ex
             print_change(
                 &session,
                 settled,
-                if again { "runs the task again" } else { "goes on: the task counts as done" },
+                if again { "will rerun the task" } else { "continues: task marked as done" },
             )?;
         }
         Command::Abort { selector: Selector { rollout }, hold, revert: _ } => {
@@ -166,12 +164,12 @@ pub(crate) async fn run(command: Command, session: Session) -> anyhow::Result<Ex
             let request = v1::AbortRolloutRequest { rollout: rollout.unwrap_or_default(), mode: mode.into() };
             let aborted = answer(client.abort_rollout(request).await)?.rollout;
             let what = if hold {
-                "is aborted, and every node stays as it is"
+                "aborted: nodes are left as they are"
             } else {
-                "is aborted, and touched nodes revert"
+                "aborted: changed nodes will roll back"
             };
             let id = print_change(&session, aborted, what)?;
-            session.format.hint(&format!("see where each node is with `relupctl rollout show {id}`"));
+            session.format.hint(&format!("check the nodes with `relupctl rollout show {id}`"));
         }
         Command::List { app } => {
             let request = v1::ListRolloutsRequest { app: app.unwrap_or_default() };
@@ -187,7 +185,7 @@ pub(crate) async fn run(command: Command, session: Session) -> anyhow::Result<Ex
     Ok(Exit::Done)
 }
 
-/// Starts a plan, and with `watch` waits until the rollout has ended.
+/// Starts a rollout and, with `watch`, waits until it finishes.
 pub(super) async fn start(session: Session, plan_id: String, watch: bool) -> anyhow::Result<Exit> {
     let request = v1::StartRolloutRequest { plan_id };
     let started = present(answer(session.rollouts().start_rollout(request).await)?.rollout)?;
@@ -195,17 +193,16 @@ pub(super) async fn start(session: Session, plan_id: String, watch: bool) -> any
     if watch {
         return watch::run(session, id).await;
     }
-    session.format.print(&started, |_| format!("rollout {id} has started"))?;
+    session.format.print(&started, |_| format!("rollout {id} started"))?;
     session.format.hint(&format!("watch it with `relupctl rollout watch {id}`"));
     Ok(Exit::Done)
 }
 
-/// The summary, which every answer has.
 pub(super) fn summary(rollout: &v1::Rollout) -> anyhow::Result<&v1::RolloutSummary> {
     present(rollout.summary.as_ref())
 }
 
-/// Prints what has become of the rollout, and returns its id.
+/// Confirms a change to the rollout and returns its ID.
 fn print_change(session: &Session, rollout: Option<v1::Rollout>, what: &str) -> anyhow::Result<String> {
     let rollout = present(rollout)?;
     let id = summary(&rollout)?.id.clone();
@@ -213,12 +210,12 @@ fn print_change(session: &Session, rollout: Option<v1::Rollout>, what: &str) -> 
     Ok(id)
 }
 
-/// A table of rollouts, and below it why those ended that have not completed.
+/// A table of rollouts, followed by the reasons for those that did not complete.
 pub(super) fn rollouts_text(rollouts: &[v1::RolloutSummary], now: Timestamp) -> String {
     if rollouts.is_empty() {
-        return "no rollout yet: make a plan with `relupctl plan APP VERSION`".to_owned();
+        return "no rollouts yet; create a plan with `relupctl plan APP VERSION`".to_owned();
     }
-    let mut table = table(&["rollout", "app", "to", "phase", "nodes", "started", "took"]);
+    let mut table = table(&["rollout", "app", "version", "phase", "nodes", "started", "duration"]);
     for rollout in rollouts {
         let paused = if rollout.paused_by.is_empty() { "" } else { ", paused" };
         table.add_row([
@@ -264,18 +261,18 @@ fn headline(rollout: &v1::RolloutSummary, now: Timestamp) -> String {
     format!("{}: {purpose}{progress}", phase_text(rollout))
 }
 
-/// The reason of the phase with its name, if there is one.
+/// The reason for the current phase, if any, with its label.
 fn reason(rollout: &v1::RolloutSummary) -> Option<(&'static str, String)> {
-    let name = if rollout.phase() == v1::Phase::Committing { "state" } else { "why" };
+    let name = if rollout.phase() == v1::Phase::Committing { "state" } else { "reason" };
     (!rollout.reason.is_empty()).then(|| (name, rollout.reason.clone()))
 }
 
-/// The answer first, then each node, then what to do.
+/// The summary, then each node, then the next steps.
 pub(super) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool) -> String {
     let mut parts = Vec::new();
-    // The remedies of a refused rollout name each check that has failed, with its reason: once is enough.
+    // The remedies of a refused rollout already list each failed check and its reason.
     let is_refused = rollout.summary.as_ref().is_some_and(|summary| summary.phase() == v1::Phase::Refused);
-    let remedies_tell_all = is_refused && !rollout.remedies.is_empty() && !verbose;
+    let only_remedies = is_refused && !rollout.remedies.is_empty() && !verbose;
     if let Some(summary) = &rollout.summary {
         let started = format!(
             "{} by {}, from plan {}",
@@ -283,7 +280,7 @@ pub(super) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool)
             summary.started_by,
             rollout.plan_id
         );
-        let reason = reason(summary).filter(|_| !remedies_tell_all);
+        let reason = reason(summary).filter(|_| !only_remedies);
         let facts: Vec<_> = reason.into_iter().chain([("started", started)]).collect();
         parts.push(format!("{}\n{}", headline(summary, now), fields(&facts)));
     }
@@ -294,7 +291,7 @@ pub(super) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool)
     parts.extend(rollout.summary.as_ref().and_then(|summary| leaving_text(summary, &rollout.leaving)));
     parts.extend(cost_table(&rollout.nodes));
     let checks = rollout.nodes.iter().map(|node| (node.node_name.as_str(), node.checks.as_slice()));
-    if let Some(text) = checks_text(checks, verbose).filter(|_| !remedies_tell_all) {
+    if let Some(text) = checks_text(checks, verbose).filter(|_| !only_remedies) {
         parts.push(format!("checks:\n{text}"));
     }
     if !rollout.remedies.is_empty() {
@@ -303,7 +300,7 @@ pub(super) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool)
     parts.join("\n\n")
 }
 
-/// How a task has ended. If that was not well, also what it has printed.
+/// The state of a task, with its output unless it succeeded.
 fn task_text(task: &v1::TaskRun, verbose: bool) -> String {
     if task.state() == v1::TaskState::Done && !verbose {
         return task_state(task);
@@ -311,7 +308,7 @@ fn task_text(task: &v1::TaskRun, verbose: bool) -> String {
     let lines: String = task.output.lines().map(|line| format!("\n  {line}")).collect();
     let before = match task.output_dropped {
         0 => String::new(),
-        dropped => format!("\n  ({dropped} bytes before this are in {} on {})", task.log, task.node_name),
+        dropped => format!("\n  ({dropped} earlier bytes are in {} on {})", task.log, task.node_name),
     };
     format!("{}{before}{lines}", task_state(task))
 }
@@ -323,7 +320,7 @@ pub(super) fn task_state(task: &v1::TaskRun) -> String {
     format!("task {} on {}: {state}{reason}", task.name, task.node_name)
 }
 
-/// Where the rollout takes the app away. Only one that completes does so.
+/// The nodes from which the rollout removes the app. That only happens if it completes.
 fn leaving_text(rollout: &v1::RolloutSummary, leaving: &[String]) -> Option<String> {
     let ending = ending(&rollout.app, leaving);
     match Exit::of_phase(rollout.phase()) {
@@ -346,7 +343,7 @@ fn progress_text(nodes: &[v1::NodeProgress]) -> String {
                 step = format!("{step} {}", node.detail).trim_end().to_owned();
                 ""
             }
-            // It is made of the checks, which are shown by themselves.
+            // The detail only repeats the checks, which are shown separately.
             v1::NodeStep::Prepared | v1::NodeStep::PrepareFailed if !node.checks.is_empty() => "",
             _ => node.detail.as_str(),
         };
@@ -366,7 +363,7 @@ fn progress_text(nodes: &[v1::NodeProgress]) -> String {
     }
 }
 
-/// What hot upgrades have cost, on the nodes where that was measured.
+/// Hot upgrade timings, for the nodes that measured them.
 fn cost_table(nodes: &[v1::NodeProgress]) -> Option<String> {
     let measured: Vec<(&str, &v1::Measured)> =
         nodes.iter().filter_map(|node| Some((node.node_name.as_str(), node.measured.as_ref()?))).collect();
@@ -374,7 +371,7 @@ fn cost_table(nodes: &[v1::NodeProgress]) -> Option<String> {
         return None;
     }
     let mut table =
-        table(&["node", "upgraded in", "suspended", "longest", "code_change", "longest", "queue"]);
+        table(&["node", "duration", "suspended", "longest", "code_change", "longest", "max queue"]);
     for (node, measured) in measured {
         let processes = if measured.suspended == 1 { "process" } else { "processes" };
         table.add_row([
@@ -393,10 +390,10 @@ fn cost_table(nodes: &[v1::NodeProgress]) -> Option<String> {
 fn remedies_text(remedies: &[v1::Remedy]) -> String {
     let line = |remedy: &v1::Remedy| {
         let at = if remedy.node_name.is_empty() { String::new() } else { format!("{}: ", remedy.node_name) };
-        format!("- {at}{}\n  {}", remedy.reason, remedy.remedy)
+        format!("- {at}{}\n  hint: {}", remedy.reason, remedy.remedy)
     };
     let lines: Vec<String> = remedies.iter().map(line).collect();
-    format!("what to do:\n{}", lines.join("\n"))
+    format!("problems:\n{}", lines.join("\n"))
 }
 
 fn why_text(explained: &v1::ExplainRolloutResponse, now: Timestamp) -> String {
@@ -407,18 +404,15 @@ fn why_text(explained: &v1::ExplainRolloutResponse, now: Timestamp) -> String {
     if explained.waiting_for.is_empty() {
         lines.push(match summary.filter(|summary| Exit::of_phase(summary.phase()).is_some()) {
             Some(summary) => {
-                format!(
-                    "it has ended, and waits for nothing; see each node with `relupctl rollout show {}`",
-                    summary.id
-                )
+                format!("the rollout has finished; see `relupctl rollout show {}`", summary.id)
             }
-            None => "it waits for nothing".to_owned(),
+            None => "not waiting for anything".to_owned(),
         });
     } else {
-        lines.push("it waits for:".to_owned());
+        lines.push("waiting for:".to_owned());
         lines.extend(explained.waiting_for.iter().map(|condition| format!("- {}", condition.text)));
     }
-    lines.extend(explained.troubles.iter().map(|met| format!("{} last met: {}", met.node_name, met.text)));
+    lines.extend(explained.troubles.iter().map(|e| format!("last error on {}: {}", e.node_name, e.text)));
     let remedies = rollout.map(|rollout| rollout.remedies.as_slice()).unwrap_or_default();
     if !remedies.is_empty() {
         lines.push(remedies_text(remedies));

@@ -1,4 +1,4 @@
-//! `relupctl status` and `relupctl events`: the cluster now, and what has happened.
+//! `relupctl status` and `relupctl events`.
 
 use super::app::apps_table;
 use super::cluster::cluster_text;
@@ -15,19 +15,19 @@ use std::time::{Duration, SystemTime};
 
 #[derive(Debug, Args)]
 pub(crate) struct EventsArgs {
-    /// Go on with new events until you press Ctrl-C
+    /// Stream new events until you press Ctrl-C
     #[arg(long, short)]
     follow: bool,
-    /// Show so many past events, or 0 for all that the cluster keeps
+    /// Number of past events to show, or 0 for all
     #[arg(long, value_name = "NUMBER", default_value_t = 50)]
     last: u32,
-    /// Show only what has happened in this time, e.g. 2h or 3days
+    /// Show only events newer than this, e.g. 2h or 3days
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     since: Option<Duration>,
-    /// Show only events of this app
+    /// Show only events for this app
     #[arg(long, value_name = "NAME")]
     app: Option<String>,
-    /// Show only events of this node
+    /// Show only events for this node
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
 }
@@ -57,7 +57,7 @@ pub(crate) async fn run_events(args: EventsArgs, session: &Session) -> anyhow::R
     let printing = print_events(args, session);
     match session.timeout {
         None => printing.await?,
-        // To stop following is what --timeout asks for.
+        // Here --timeout only limits how long to follow, so it is not an error.
         Some(limit) => tokio::time::timeout(limit, printing).await.unwrap_or(Ok(()))?,
     }
     Ok(Exit::Done)

@@ -1,5 +1,5 @@
-//! `relupctl upgrade`: the keys that sign packages for `relupctl cluster upgrade`. Only root on a host decides whose packages
-//! that host installs, never the cluster.
+//! `relupctl upgrade`: manages the keys that sign packages for `relupctl cluster upgrade`. Only root on a host decides
+//! which keys that host trusts; the cluster cannot.
 
 use crate::connection::Target;
 use crate::exit::Exit;
@@ -15,38 +15,39 @@ use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-/// Where the daemon and root's installer look for trusted keys, unless relupd.toml says otherwise.
+/// The default directory in which the daemon and the installer look for trusted keys.
 const KEYS: &str = "/etc/relupd/upgrade-keys";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Print the public key that your packages are signed with
+    /// Print the public key of your package signing key
     ///
-    /// Copy it to each host, and trust it there. Without --key it is the key of your operator's directory.
+    /// Copy it to each host and run `relupctl upgrade trust` there. Without --key, this prints the public key of your
+    /// operator identity.
     #[command(after_long_help = "Example:\n  relupctl upgrade key > ada.pem")]
     Key {
         #[command(flatten)]
         signer: SignerArgs,
     },
-    /// Make a key to sign packages with
+    /// Generate a package signing key
     ///
-    /// Use it if you have no operator's directory, or want to keep the key off line.
+    /// Use this if you have no operator identity, or want to keep the signing key offline.
     #[command(after_long_help = "Example:\n  relupctl upgrade new-key upgrade-key.pem")]
     NewKey {
-        /// The file to write; it must not exist yet. Keep it secret
+        /// File to write the private key to; must not exist. Keep it secret
         file: PathBuf,
     },
-    /// Let this host install packages of relupd that a key has signed
+    /// Trust a package signing key on this host
     ///
-    /// Run it as root on each host, once for each key. It asks no daemon.
+    /// Run this as root on each host, once per key. It does not need a running daemon.
     #[command(after_long_help = "Example:\n  relupctl upgrade trust ada.pem")]
     Trust {
-        /// The public key that `relupctl upgrade key` has printed
+        /// File with the public key, as printed by `relupctl upgrade key`
         file: PathBuf,
-        /// Name of the key on this host [default: the file's name]
+        /// Name of the key on this host [default: the file name]
         #[arg(long)]
         name: Option<String>,
-        /// Directory of the trusted keys, as `upgrade.keys` in relupd.toml
+        /// Directory of trusted keys; must match `upgrade.keys` in relupd.toml
         #[arg(long, value_name = "DIR", default_value = KEYS)]
         keys: PathBuf,
     },
@@ -54,34 +55,33 @@ pub(crate) enum Command {
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct SignerArgs {
-    /// Sign with this Ed25519 key, PEM [default: the key of your operator's directory]
+    /// Ed25519 signing key in PEM format [default: the key of your operator identity]
     #[arg(long, value_name = "FILE", env = "RELUPCTL_UPGRADE_KEY", hide_env_values = true)]
     key: Option<PathBuf>,
 }
 
-/// A key that signs packages.
 pub(crate) struct Signer(KeyPair);
 
 impl Signer {
-    /// Takes the key that --key names, else the operator's own.
+    /// Loads the key given with --key, or else the operator's own key.
     pub(crate) fn open(args: &SignerArgs, target: &Target) -> anyhow::Result<Self> {
         let pem = match (&args.key, target) {
             (Some(path), _) => files::read_text(path)?,
             (None, Target::Remote(remote)) => files::read_credentials(&remote.identity)?.key,
             (None, Target::Socket(_)) => bail!(
-                "a package needs a signature: name a key with --key FILE (`relupctl upgrade new-key` makes one), or your operator's directory with --identity DIR"
+                "no signing key; hint: pass --identity DIR, or --key FILE (see `relupctl upgrade new-key`)"
             ),
         };
-        let key = KeyPair::from_pem(&pem).context("cannot use the key to sign with")?;
-        ensure!(key.is_compatible(&PKCS_ED25519), "the key to sign with is not an Ed25519 key");
+        let key = KeyPair::from_pem(&pem).context("cannot load the signing key")?;
+        ensure!(key.is_compatible(&PKCS_ED25519), "the signing key is not an Ed25519 key");
         Ok(Self(key))
     }
 
     pub(crate) fn sign(&self, text: &str) -> anyhow::Result<Vec<u8>> {
-        self.0.sign(text.as_bytes()).context("cannot sign")
+        self.0.sign(text.as_bytes()).context("cannot sign the package")
     }
 
-    /// The digest by which hosts know the key.
+    /// The digest by which hosts identify the key.
     pub(crate) fn fingerprint(&self) -> String {
         Digest::of(self.0.der_bytes()).to_string()
     }
@@ -95,19 +95,19 @@ pub(crate) fn run(
 ) -> anyhow::Result<Exit> {
     match command {
         Command::Key { signer } => {
-            // With --key no operator's directory is needed, so an error about it does not matter.
+            // With --key the identity is not needed, so errors in loading it are ignored.
             let target = if signer.key.is_some() { Target::Socket(PathBuf::new()) } else { target? };
             output::line(Signer::open(&signer, &target)?.0.public_key_pem().trim_end())?;
         }
         Command::NewKey { file } => {
-            let key = KeyPair::generate_for(&PKCS_ED25519).context("cannot make a key")?;
+            let key = KeyPair::generate_for(&PKCS_ED25519).context("cannot generate a key")?;
             let mut options = File::options();
             let opened = options.write(true).create_new(true).mode(0o600).open(&file);
-            let mut opened = opened.with_context(|| format!("cannot make {}", file.display()))?;
+            let mut opened = opened.with_context(|| format!("cannot create {}", file.display()))?;
             opened.write_all(key.serialize_pem().as_bytes())?;
             opened.sync_all()?;
             format.hint(&format!(
-                "keep {0} secret; print its public half with `relupctl upgrade key --key {0}`",
+                "keep {0} secret; print its public key with `relupctl upgrade key --key {0}`",
                 file.display()
             ));
         }
@@ -125,25 +125,22 @@ struct TrustedKey {
 const PEM_BEGIN: &str = "-----BEGIN PUBLIC KEY-----";
 const PEM_END: &str = "-----END PUBLIC KEY-----";
 
-/// The PEM text of an Ed25519 key is one line: the same 12 bytes for every key, then its own 32.
+/// An Ed25519 public key is one line of PEM: a fixed 12-byte prefix, then the 32-byte key.
 fn is_ed25519(line: &str) -> bool {
     let is_base64 = |b: u8| b.is_ascii_alphanumeric() || b"+/=".contains(&b);
     line.len() == 60 && line.starts_with("MCowBQYDK2VwAyEA") && line.bytes().all(is_base64)
 }
 
 fn trust(file: &Path, name: Option<String>, keys: &Path, format: OutputFormat) -> anyhow::Result<()> {
-    // This entry of /proc belongs to the effective user.
+    // /proc/self is owned by the effective user.
     let own = fs::metadata("/proc/self").context("cannot read /proc")?;
-    ensure!(
-        own.uid() == 0,
-        "only root decides whose packages this host installs: run this command as root on the host"
-    );
+    ensure!(own.uid() == 0, "only root can trust a signing key; hint: run this command as root on the host");
     let text = files::read_text(file)?;
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let pem = format!("{}\n", lines.join("\n"));
     ensure!(
         matches!(lines[..], [PEM_BEGIN, key, PEM_END] if is_ed25519(key)),
-        "{} is not a public key as `relupctl upgrade key` prints it",
+        "{} is not an Ed25519 public key; hint: use the output of `relupctl upgrade key`",
         file.display()
     );
     let stem = || file.file_stem().map(|stem| stem.to_string_lossy().into_owned());
@@ -151,14 +148,14 @@ fn trust(file: &Path, name: Option<String>, keys: &Path, format: OutputFormat) -
     let is_plain = |b: u8| b.is_ascii_alphanumeric() || b"-_".contains(&b);
     ensure!(
         !name.is_empty() && name.len() <= 64 && name.bytes().all(is_plain),
-        "{name:?} cannot be a key's name. Choose one of letters, digits, - and _ with --name"
+        "invalid key name {name:?}; hint: pass a --name of up to 64 letters, digits, - and _"
     );
     let mut builder = DirBuilder::new();
     builder
         .recursive(true)
         .mode(0o755)
         .create(keys)
-        .with_context(|| format!("cannot make {}", keys.display()))?;
+        .with_context(|| format!("cannot create {}", keys.display()))?;
     fs::set_permissions(keys, Permissions::from_mode(0o755))?;
     let path = keys.join(format!("{name}.pem"));
     let changed = match fs::read_to_string(&path) {
@@ -167,12 +164,12 @@ fn trust(file: &Path, name: Option<String>, keys: &Path, format: OutputFormat) -
         Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
     };
     if changed {
-        let beside = keys.join(format!(".{name}.new"));
-        let mut made = File::options().write(true).create(true).truncate(true).mode(0o644).open(&beside)?;
-        made.set_permissions(Permissions::from_mode(0o644))?;
-        made.write_all(pem.as_bytes())?;
-        made.sync_all()?;
-        fs::rename(&beside, &path)?;
+        let temporary = keys.join(format!(".{name}.new"));
+        let mut out = File::options().write(true).create(true).truncate(true).mode(0o644).open(&temporary)?;
+        out.set_permissions(Permissions::from_mode(0o644))?;
+        out.write_all(pem.as_bytes())?;
+        out.sync_all()?;
+        fs::rename(&temporary, &path)?;
         File::open(keys)?.sync_all()?;
     }
     format.print(&TrustedKey { file: path, changed }, trusted_text)
@@ -180,7 +177,7 @@ fn trust(file: &Path, name: Option<String>, keys: &Path, format: OutputFormat) -
 
 fn trusted_text(key: &TrustedKey) -> String {
     let already = if key.changed { "" } else { " already" };
-    format!("this host{already} trusts packages of relupd signed with {}", key.file.display())
+    format!("this host{already} trusts relupd packages signed with {}", key.file.display())
 }
 
 #[cfg(test)]
@@ -188,12 +185,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_says_whose_packages_it_trusts() {
+    fn the_output_names_the_trusted_key() {
         let trusted = |changed| trusted_text(&TrustedKey { file: "/etc/relupd/ada.pem".into(), changed });
-        assert_eq!(trusted(true), "this host trusts packages of relupd signed with /etc/relupd/ada.pem");
+        assert_eq!(trusted(true), "this host trusts relupd packages signed with /etc/relupd/ada.pem");
         assert_eq!(
             trusted(false),
-            "this host already trusts packages of relupd signed with /etc/relupd/ada.pem"
+            "this host already trusts relupd packages signed with /etc/relupd/ada.pem"
         );
     }
 }

@@ -14,13 +14,13 @@ use tempfile::NamedTempFile;
 pub(crate) struct Arguments {
     /// Name of the app
     app: String,
-    /// Look only at this node
+    /// Show only the dumps on this node
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Fetch the dump of this name; needs the role admin
+    /// Download this dump; requires the admin role
     #[arg(long, value_name = "DUMP")]
     pub(super) fetch: Option<String>,
-    /// Write it to this new file [default: APP-NODE-DUMP.dump]
+    /// File to write the dump to; must not exist [default: APP-NODE-DUMP.dump]
     #[arg(long, value_name = "FILE", requires = "fetch")]
     to: Option<PathBuf>,
 }
@@ -33,18 +33,18 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
     let Some(name) = fetch else { return session.format.print(&list, |list| dumps_text(&app, list)) };
     let dump = match list.dumps.iter().filter(|dump| dump.name == name).collect::<Vec<_>>()[..] {
         [dump] => dump,
-        [] => bail!("found no dump {name:?}; `relupctl app dumps {app}` lists those that are kept"),
-        _ => bail!("several nodes have a dump {name}; choose one with --node"),
+        [] => bail!("dump {name:?} not found; hint: list the dumps with `relupctl app dumps {app}`"),
+        _ => bail!("several nodes have a dump named {name}; hint: choose one with --node"),
     };
     let to = to.unwrap_or_else(|| format!("{app}-{}-{name}.dump", dump.node_name).replace('/', "_").into());
     if to.exists() {
-        bail!("{} exists; name another file with --to", to.display());
+        bail!("{} already exists; hint: choose another file with --to", to.display());
     }
     download(session, app, dump, &to).await?;
     session.format.print(dump, |dump| format!("wrote {} ({})", to.display(), human::size(dump.size)))
 }
 
-/// The file appears when it is complete, and only its owner can read it.
+/// The file only appears once it is complete, and is readable only by its owner.
 async fn download(session: &Session, app: String, dump: &v1::Dump, to: &Path) -> anyhow::Result<()> {
     let unwritten = || format!("cannot write {}", to.display());
     let mut file =
@@ -63,8 +63,8 @@ async fn download(session: &Session, app: String, dump: &v1::Dump, to: &Path) ->
 
 fn dumps_text(app: &str, list: &v1::ListDumpsResponse) -> String {
     let Some(newest) = list.dumps.last() else {
-        let of = if list.unanswered.is_empty() { "" } else { " on the nodes that answered" };
-        return format!("{app} has no crash dump{of}");
+        let of = if list.unanswered.is_empty() { "" } else { " on the nodes that responded" };
+        return format!("{app} has no crash dumps{of}");
     };
     let mut table = table(&["dump", "node", "size", "slogan"]);
     for dump in &list.dumps {
@@ -75,5 +75,5 @@ fn dumps_text(app: &str, list: &v1::ListDumpsResponse) -> String {
             dump.slogan.clone(),
         ]);
     }
-    format!("{}\n\nto fetch the newest: relupctl app dumps {app} --fetch {}", table.text(), newest.name)
+    format!("{}\n\nto download the latest: relupctl app dumps {app} --fetch {}", table.text(), newest.name)
 }

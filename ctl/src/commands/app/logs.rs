@@ -11,13 +11,13 @@ use relupd_proto::api::v1;
 pub(crate) struct Arguments {
     /// Name of the app
     app: String,
-    /// Show only this node
+    /// Show only the logs from this node
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Show so many of the newest lines of each node
+    /// Number of recent lines to show per node
     #[arg(long, value_name = "NUMBER", default_value_t = 100)]
     lines: u32,
-    /// Go on with new lines until you press Ctrl-C
+    /// Stream new lines until you press Ctrl-C
     #[arg(long, short)]
     follow: bool,
 }
@@ -27,14 +27,14 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
     let names_nodes = node.is_none();
     let request = v1::FollowLogsRequest { app, node: node.unwrap_or_default(), lines, follow };
     let mut parts = answer(session.apps().follow_logs(request).await)?;
-    let (mut troubles, mut has_lines) = (Vec::new(), false);
-    while let Some(part) = parts.message().await.map_err(ServerError::from).context("the logs ended early")? {
+    let (mut errors, mut has_lines) = (Vec::new(), false);
+    while let Some(part) = parts.message().await.map_err(ServerError::from).context("log stream failed")? {
         if !part.notice.is_empty() {
             session.format.hint(&format!("{}: {}", part.node_name, part.notice));
         }
         if !part.trouble.is_empty() {
             session.format.hint(&format!("{}: {}", part.node_name, part.trouble));
-            troubles.push(format!("{}: {}", part.node_name, part.trouble));
+            errors.push(format!("{}: {}", part.node_name, part.trouble));
             continue;
         }
         has_lines = true;
@@ -47,8 +47,8 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
             line(&format!("{node}{}", printable(text)))?;
         }
     }
-    if !has_lines && !troubles.is_empty() {
-        bail!("no node has answered: {}", troubles.join("; "));
+    if !has_lines && !errors.is_empty() {
+        bail!("no node returned logs: {}", errors.join("; "));
     }
     Ok(())
 }

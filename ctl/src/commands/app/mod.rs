@@ -28,141 +28,142 @@ use std::path::{Path, PathBuf};
 pub(crate) enum Command {
     #[command(flatten)]
     Daemon(DaemonCommand),
-    /// Prepare this host for an app, as root
+    /// Prepare this host to run an app (requires root)
     ///
-    /// Run it on each host of the app, before the first rollout there. It makes the app's user, its release root and its
-    /// systemd unit, and asks no daemon. Run again, it changes only what is not as it should be.
+    /// Run this on each of the app's hosts before the first rollout there. It creates the app's user, release root and
+    /// systemd unit, and does not need a running daemon. It is safe to run again: only what differs is changed.
     #[command(after_long_help = "Example:\n  relupctl app setup shop")]
     Setup(setup::SetupArgs),
 }
 
-// The commands that ask a daemon.
+// The commands that need a daemon.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DaemonCommand {
-    /// Create an app from its spec, or change its spec
+    /// Create or update an app from a spec file
     ///
-    /// Use it before the first rollout of an app, and after each change of the file. It restarts nothing, and says from when
-    /// on each change counts.
+    /// Run this before an app's first rollout and after every change to its spec. It restarts nothing, and reports when
+    /// each change will take effect.
     #[command(after_long_help = "Example:\n  relupctl app apply app.toml")]
     Apply {
-        /// The spec, a TOML file
+        /// Spec file, in TOML
         file: PathBuf,
     },
-    /// List the apps, with the versions that run
+    /// List apps and their running versions
     ///
-    /// Use it to see whether every app is healthy, and which one has a rollout under way.
+    /// Shows how many instances of each app are healthy, and any rollout in progress.
     #[command(after_long_help = "Example:\n  relupctl app list")]
     List,
-    /// Show an app: what runs on each node, and its spec
+    /// Show an app's instances and its spec
     ///
-    /// Use it when an app is not as it should be on every node, or to see the defaults of its spec.
+    /// Shows the version and health of the app on each node, and its spec with the defaults filled in.
     #[command(after_long_help = "Example:\n  relupctl app show shop")]
     Show {
         /// Name of the app
         app: String,
-        /// Show the versions and settings that a rollback can lead to instead, newest first
+        /// Show the revision history (the rollback targets) instead, newest first
         #[arg(long)]
         history: bool,
     },
-    /// Compare what an app runs with to its spec
+    /// Show spec changes that are not deployed yet
     ///
-    /// Use it after `relupctl app apply`, to see what the next rollout brings. Of variables that are set on a host itself it
-    /// shows the names only.
+    /// Run this after `relupctl app apply` to see what the next rollout will change. For variables that are set on a
+    /// host, only the names are shown.
     #[command(after_long_help = "Example:\n  relupctl app diff shop")]
     Diff {
         /// Name of the app
         app: String,
     },
-    /// Show what an app prints
+    /// Show an app's logs
     ///
-    /// Use it to find out why an app is ill. With systemd the lines come from the journals of its hosts.
+    /// Use this to find out why an app is unhealthy. Under systemd, the logs come from each host's journal.
     #[command(after_long_help = "Example:\n  relupctl app logs shop --follow")]
     Logs(logs::Arguments),
-    /// List the crash dumps of an app, or fetch one
+    /// List or download an app's crash dumps
     ///
-    /// Use it when `relupctl events` names a dump. Each host keeps the last few.
+    /// Use this when `relupctl events` reports a crash dump. Each host keeps the last few.
     #[command(after_long_help = "Example:\n  relupctl app dumps shop")]
     Dumps(dumps::Arguments),
-    /// Show which VMs of an app see each other, and how
+    /// Show the connections between an app's VMs
     ///
-    /// Use it to check the app's own Erlang cluster, and until when its certificates are valid. Each VM is asked.
+    /// Queries each VM for its peers in the app's Erlang cluster, and shows when its certificate expires.
     #[command(after_long_help = "Example:\n  relupctl app peers shop")]
     Peers {
         /// Name of the app
         app: String,
     },
-    /// Open a shell in the running VM of an app
+    /// Open a shell in an app's running VM
     ///
-    /// Use it to look into a node: IEx if Elixir runs there, else Erlang's shell. It needs neither distribution nor ssh, but
-    /// the console right. Ctrl-C ends an evaluation, and Ctrl-D leaves.
+    /// Starts IEx if the VM runs Elixir, and the Erlang shell otherwise. Requires the console right, but not Erlang
+    /// distribution or SSH. Ctrl-C interrupts an evaluation; Ctrl-D exits.
     #[command(after_long_help = "Example:\n  relupctl app console shop --node web-2")]
     Console(console::Arguments),
-    /// Evaluate an expression in the running VM of an app
+    /// Evaluate an expression in an app's running VM
     ///
-    /// Use it in scripts, or to ask all nodes the same. It needs the console right, and is ended after --timeout.
+    /// Use this in scripts, or to run the same expression on all nodes. Requires the console right. The evaluation is
+    /// stopped after --timeout.
     #[command(after_long_help = "Example:\n  relupctl app rpc shop 'erlang:memory(total)' --all")]
     Rpc(rpc::Arguments),
-    /// Manage the secrets of an app, such as passwords
+    /// Manage an app's secrets, such as passwords
     ///
-    /// The environment of the app's spec names them as {{secret.NAME}}. The cluster keeps them sealed, and shows their values
-    /// to nobody.
+    /// Refer to a secret as {{secret.NAME}} in the spec's environment. The cluster stores secrets encrypted and never
+    /// displays their values.
     #[command(subcommand, after_long_help = "Example:\n  relupctl app secret set shop DB_PASSWORD -")]
     Secret(secret::Command),
     /// Start an app on all of its nodes
     ///
-    /// Use it after `relupctl app stop`. An app that has fallen is started again without it.
+    /// Use this after `relupctl app stop`. Crashed apps restart automatically.
     #[command(after_long_help = "Example:\n  relupctl app start shop")]
     Start {
         /// Name of the app
         app: String,
     },
-    /// Restart an app, one node after the other
+    /// Perform a rolling restart of an app
     ///
-    /// Use it when the app needs a fresh start, such as after a change of the host. It is a rollout like any other: a node
-    /// that does not get healthy halts it.
+    /// Use this when the app needs a fresh start, for example after a change on the host. The restart is an ordinary
+    /// rollout: it halts if a node does not become healthy.
     #[command(after_long_help = "Example:\n  relupctl app restart shop --node web-2")]
     Restart {
         /// Name of the app
         app: String,
-        /// Restart it on this node only, given by name or id
+        /// Restart only on this node (name or ID)
         #[arg(long)]
         node: Option<String>,
-        /// Watch the rollout until it ends
+        /// Watch the rollout until it finishes
         #[arg(long, short)]
         watch: bool,
     },
-    /// Take over an app that runs without relupd
+    /// Take over an app that was started outside relupd
     ///
-    /// Use it where `relupctl status` names such an app. It is a rollout that restarts the same version, one node after the
-    /// other; its way back has the environment that the app ran with.
+    /// Use this when `relupctl status` reports such an app. It starts a rollout that restarts the same version node by
+    /// node. If that fails, the rollback restores the environment the app was running with.
     #[command(after_long_help = "Example:\n  relupctl app adopt shop --watch")]
     Adopt {
         /// Name of the app
         app: String,
-        /// Watch the rollout until it ends
+        /// Watch the rollout until it finishes
         #[arg(long, short)]
         watch: bool,
-        /// Show the node names and variables that would change, and start nothing
+        /// Show the node names and variables that would change, without starting a rollout
         #[arg(long, conflicts_with = "watch")]
         dry_run: bool,
     },
     /// Stop an app on all of its nodes
     ///
-    /// It stays stopped, also when its hosts boot, until `relupctl app start`.
+    /// The app stays stopped, even across reboots, until you run `relupctl app start`.
     #[command(after_long_help = "Example:\n  relupctl app stop shop")]
     Stop {
         /// Name of the app
         app: String,
     },
-    /// Remove an app from the cluster for good
+    /// Permanently remove an app from the cluster
     ///
-    /// Use it for an app that is no longer needed, or that has a new name. It stops on every node; a node that is away
-    /// follows when it returns. Its files stay on the hosts.
+    /// Use this for an app that is no longer needed or has been renamed. The app stops on every node; unreachable nodes
+    /// stop it when they return. Its files stay on the hosts.
     #[command(after_long_help = "Example:\n  relupctl app remove shop")]
     Remove {
         /// Name of the app
         app: String,
-        /// Also delete everything in its release roots; needs the role admin
+        /// Also delete everything in its release roots; requires the admin role
         #[arg(long)]
         purge: bool,
         /// Do not ask for confirmation
@@ -218,7 +219,7 @@ pub(crate) async fn run(command: DaemonCommand, session: Session) -> anyhow::Res
         DaemonCommand::Secret(command) => secret::run(command, &session).await?,
         DaemonCommand::Start { app } => {
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;
-            print_order(&session, &present(started.app)?, "start")?;
+            print_request(&session, &present(started.app)?, "start")?;
         }
         DaemonCommand::Restart { app, node, watch } => {
             let (goal, node) = (v1::PlanGoal::Restart.into(), node.unwrap_or_default());
@@ -236,14 +237,14 @@ pub(crate) async fn run(command: DaemonCommand, session: Session) -> anyhow::Res
         }
         DaemonCommand::Stop { app } => {
             let stopped = answer(apps.stop_app(v1::StopAppRequest { name: app }).await)?;
-            print_order(&session, &present(stopped.app)?, "stop")?;
+            print_request(&session, &present(stopped.app)?, "stop")?;
         }
         DaemonCommand::Remove { app, purge, yes } => remove(&session, app, purge, yes).await?,
     }
     Ok(Exit::Done)
 }
 
-/// The app as it is now, and what its new spec changes.
+/// The updated app, and the changes in its new spec.
 #[derive(Serialize)]
 struct AppliedSpec {
     #[serde(flatten)]
@@ -262,57 +263,56 @@ async fn apply(session: &Session, file: &Path) -> anyhow::Result<()> {
         let nodes = human::count(app.instances.len(), "node");
         let changes: String =
             changes.iter().map(|change| format!("\n{}", change_text(change, &app.name))).collect();
-        format!("the spec of app {} is applied, for {nodes}{changes}", app.name)
+        format!("spec applied to app {} ({nodes}){changes}", app.name)
     })?;
     unheeded.iter().for_each(|note| session.format.hint(&format!("note: {note}")));
     let AppliedSpec { app, .. } = applied;
     if app.current.is_empty() {
         session
             .format
-            .hint(&format!("once its release is pushed, install it: `relupctl plan {} VERSION`", app.name));
+            .hint(&format!("push a release, then deploy it with `relupctl plan {} VERSION`", app.name));
     }
     Ok(())
 }
 
 async fn remove(session: &Session, app: String, purge: bool, yes: bool) -> anyhow::Result<()> {
-    let files = if purge { "everything in its release roots is deleted" } else { "its files stay" };
-    if !yes && !confirmed(&format!("Remove app {app} for good? It stops on every node, and {files}. [y/N] "))?
-    {
-        bail!("nothing was removed");
+    let files = if purge { "Its release roots will be emptied" } else { "Its files will be kept" };
+    if !yes && !confirmed(&format!("Permanently stop and remove app {app}? {files}. [y/N] "))? {
+        bail!("cancelled; nothing was removed");
     }
     let request = v1::RemoveAppRequest { name: app.clone(), purge };
     let removed = answer(session.apps().remove_app(request).await)?;
     session.format.print(&removed, |removed| match removed.remaining.as_slice() {
-        [] => format!("app {app} is removed"),
-        nodes => format!("app {app} is being removed, and has not ended yet on {}", nodes.join(", ")),
+        [] => format!("app {app} removed"),
+        nodes => format!("app {app} is being removed; still waiting for {}", nodes.join(", ")),
     })?;
     if !removed.remaining.is_empty() {
-        session.format.hint(&format!("see where it is left with `relupctl app show {app}`"));
+        session.format.hint(&format!("check the progress with `relupctl app show {app}`"));
     }
     Ok(())
 }
 
-fn print_order(session: &Session, app: &v1::App, order: &str) -> anyhow::Result<()> {
+fn print_request(session: &Session, app: &v1::App, action: &str) -> anyhow::Result<()> {
     session.format.print(app, |app| {
-        format!("told {} to {order} app {}", human::count(app.instances.len(), "node"), app.name)
+        format!("{action} of app {} requested on {}", app.name, human::count(app.instances.len(), "node"))
     })?;
-    session.format.hint(&format!("see what has come of it with `relupctl app show {}`", app.name));
+    session.format.hint(&format!("check the result with `relupctl app show {}`", app.name));
     Ok(())
 }
 
 pub(super) fn apps_table(apps: &[v1::App]) -> String {
     if apps.is_empty() {
-        return "no app yet: create one with `relupctl app apply FILE`".to_owned();
+        return "no apps yet; create one with `relupctl app apply FILE`".to_owned();
     }
-    let mut table = table(&["app", "version", "wanted", "runs", "healthy", "rollout"]);
+    let mut table = table(&["app", "version", "desired", "running", "healthy", "rollout"]);
     for app in apps {
-        // Those of drained nodes are stopped on purpose.
+        // Instances on drained nodes are stopped on purpose.
         let due: Vec<_> = app.instances.iter().filter(|instance| !instance.drained).collect();
         let healthy = due.iter().filter(|instance| instance.health() == v1::Health::Healthy).count();
         table.add_row([
             app.name.clone(),
             human::or_dash(&app.current),
-            wanted(app).to_owned(),
+            desired(app).to_owned(),
             versions(&app.instances),
             format!("{healthy} of {}", due.len()),
             human::or_dash(&app.rollout),
@@ -321,7 +321,7 @@ pub(super) fn apps_table(apps: &[v1::App]) -> String {
     table.text()
 }
 
-const fn wanted(app: &v1::App) -> &'static str {
+const fn desired(app: &v1::App) -> &'static str {
     match app {
         v1::App { being_removed: true, .. } => "removed",
         v1::App { running: true, .. } => "running",
@@ -329,7 +329,7 @@ const fn wanted(app: &v1::App) -> &'static str {
     }
 }
 
-/// On how many nodes each version runs, e.g. `0.1.0 on 2, unknown on 1`.
+/// The number of nodes per version, e.g. `0.1.0 on 2, unknown on 1`.
 fn versions(instances: &[v1::Instance]) -> String {
     let mut counts: Vec<(String, usize)> = Vec::new();
     for instance in instances {
@@ -348,11 +348,11 @@ fn app_text(app: &v1::App, verbose: bool) -> String {
         ("app", app.name.clone()),
         ("release", app.release.clone()),
         ("version", human::or_dash(&app.current)),
-        ("wanted", wanted(app).to_owned()),
+        ("desired", desired(app).to_owned()),
         ("rollout", human::or_dash(&app.rollout)),
     ]);
     let nodes = if app.instances.is_empty() {
-        "no node carries the labels of this app".to_owned()
+        "no nodes match this app's labels".to_owned()
     } else {
         instances_text("node", |instance| instance.node_name.as_str(), &app.instances, verbose)
     };

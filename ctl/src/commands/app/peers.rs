@@ -5,8 +5,8 @@ use crate::human;
 use crate::output::table;
 use relupd_proto::api::v1;
 
-/// More names than these are counted.
-const NAMED: usize = 4;
+/// Longer lists of names are shown as a count.
+const MAX_NAMES: usize = 4;
 
 pub(super) async fn run(app: String, session: &Session) -> anyhow::Result<()> {
     let list = answer(session.apps().list_peers(v1::ListPeersRequest { app: app.clone() }).await)?;
@@ -18,13 +18,13 @@ pub(super) async fn run(app: String, session: &Session) -> anyhow::Result<()> {
 fn peers_text(app: &str, list: &v1::ListPeersResponse) -> String {
     let named = list.peers.iter().filter(|peer| !peer.name.is_empty()).count();
     if list.peers.is_empty() {
-        return format!("no VM of {app} has answered");
+        return format!("no VM of {app} responded");
     } else if named == 0 {
         return format!("{app} runs without distribution");
     }
-    let mut table = table(&["node", "name", "listens on", "sees", "certificate until"]);
+    let mut table = table(&["node", "name", "address", "connected to", "certificate expires"]);
     for peer in &list.peers {
-        let ways = [(&peer.sees_by_tls, "by TLS"), (&peer.sees_without_tls, "without TLS")];
+        let ways = [(&peer.sees_by_tls, "over TLS"), (&peer.sees_without_tls, "without TLS")];
         let sees = ways
             .iter()
             .filter(|(seen, _)| !seen.is_empty())
@@ -39,25 +39,25 @@ fn peers_text(app: &str, list: &v1::ListPeersResponse) -> String {
     }
     let apart = list.peers.iter().filter(|peer| !peer.misses.is_empty());
     let mut apart: Vec<String> =
-        apart.map(|peer| format!("{} does not see {}", peer.name, names(&peer.misses))).collect();
+        apart.map(|peer| format!("{} is not connected to {}", peer.name, names(&peer.misses))).collect();
     apart.extend(flapping(&list.peers));
     let all = human::count(list.peers.len() + list.unanswered.len(), "node");
-    // Nodes with the same name miss nobody, and see nobody.
+    // VMs that share a name report no missing peers, although they are not connected.
     let sees_all = |peer: &&v1::AppPeer| {
         !peer.name.is_empty()
             && peer.misses.is_empty()
             && peer.sees_by_tls.len() + peer.sees_without_tls.len() + 1 >= named
     };
     let whole = list.peers.iter().filter(sees_all).count();
-    format!("{app}: {whole} of {all} see all others that run\n\n{}\n\n{}", table.text(), apart.join("\n"))
+    format!("{app}: {whole} of {all} fully connected\n\n{}\n\n{}", table.text(), apart.join("\n"))
 }
 
-/// Connections that came back look fine in the table, but Mnesia does not merge a partition by itself.
+/// Restored connections look fine in the table, but Mnesia does not heal a partition automatically.
 fn flapping(peers: &[v1::AppPeer]) -> Vec<String> {
     let of = |peer: &v1::AppPeer| {
         let lines = peer.reconnects.iter().map(|(other, times)| {
             format!(
-                "{} lost and regained its connection to {other} {} in the last hour",
+                "{} reconnected to {other} {} in the last hour",
                 peer.name,
                 human::count(*times as usize, "time")
             )
@@ -67,7 +67,7 @@ fn flapping(peers: &[v1::AppPeer]) -> Vec<String> {
     let mut lines: Vec<String> = peers.iter().flat_map(of).collect();
     if !lines.is_empty() {
         lines.push(
-            "if the app uses Mnesia, check whether it is partitioned: `mnesia:system_info(running_db_nodes)`"
+            "hint: if the app uses Mnesia, check for a partition with `mnesia:system_info(running_db_nodes)`"
                 .to_owned(),
         );
     }
@@ -75,5 +75,5 @@ fn flapping(peers: &[v1::AppPeer]) -> Vec<String> {
 }
 
 fn names(names: &[String]) -> String {
-    if names.len() > NAMED { human::count(names.len(), "node") } else { names.join(", ") }
+    if names.len() > MAX_NAMES { human::count(names.len(), "node") } else { names.join(", ") }
 }

@@ -11,12 +11,12 @@ use std::io::{self, IsTerminal as _, Write as _};
 pub(crate) struct Arguments {
     #[command(flatten)]
     place: Place,
-    /// In Elixir if that runs in the VM, else in Erlang; - reads it from standard input
+    /// Expression to evaluate: Elixir if the VM runs Elixir, otherwise Erlang; `-` reads it from stdin
     expression: String,
-    /// Ask all nodes of the app
+    /// Evaluate on all of the app's nodes
     #[arg(long, conflicts_with = "node")]
     all: bool,
-    /// Print only what the expression prints, not its value; into a pipe, unchanged
+    /// Print only the expression's output, not its value; piped output is passed through unchanged
     #[arg(long, short)]
     quiet: bool,
 }
@@ -28,14 +28,14 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
     }
     let limit = session.timeout.map(TryInto::try_into).transpose()?;
     let request = v1::EvaluateRequest { app, node: node.unwrap_or_default(), all, erlang, expression, limit };
-    let heard = answer(session.consoles().max_decoding_message_size(usize::MAX).evaluate(request).await)?;
+    let reply = answer(session.consoles().max_decoding_message_size(usize::MAX).evaluate(request).await)?;
     match session.format {
-        OutputFormat::Json => output::line(&serde_json::to_string_pretty(&heard)?)?,
-        OutputFormat::Table => heard.answers.iter().try_for_each(|answer| print(answer, all, quiet))?,
+        OutputFormat::Json => output::line(&serde_json::to_string_pretty(&reply)?)?,
+        OutputFormat::Table => reply.answers.iter().try_for_each(|answer| print(answer, all, quiet))?,
     }
-    session.format.hint_unanswered(&heard.unanswered);
-    let is_whole = heard.unanswered.is_empty() && heard.answers.iter().all(|answer| !answer.failed);
-    Ok(if is_whole { Exit::Done } else { Exit::Incomplete })
+    session.format.hint_unanswered(&reply.unanswered);
+    let all_ok = reply.unanswered.is_empty() && reply.answers.iter().all(|answer| !answer.failed);
+    Ok(if all_ok { Exit::Done } else { Exit::Incomplete })
 }
 
 fn print(answer: &v1::Evaluation, is_named: bool, is_quiet: bool) -> anyhow::Result<()> {

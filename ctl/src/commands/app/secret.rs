@@ -16,31 +16,31 @@ use tokio::sync::oneshot;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Give a secret a value
+    /// Set the value of a secret
     ///
-    /// The next rollout brings it, by restart. A rollback restores the previous value. The value comes from stdin, because
-    /// everybody on this host can read a command line.
+    /// The value takes effect with the next rollout, which restarts the app. A rollback restores the previous value.
+    /// The value is read from stdin, because command lines are visible to every user on the host.
     #[command(after_long_help = "Example:\n  relupctl app secret set shop DB_PASSWORD -")]
     Set {
         /// Name of the app
         app: String,
         /// Name of the secret
         name: String,
-        /// Always `-`: the value is read from stdin. A single line loses its final newline
+        /// Must be `-`, to read the value from stdin. The trailing newline of a single-line value is removed
         #[arg(value_name = "-")]
         from: String,
     },
-    /// List the secrets of an app, without their values
+    /// List an app's secrets, without their values
     ///
-    /// Use it to see which secrets the spec names and nobody has set, and which wait for the next rollout.
+    /// Also shows which secrets the spec refers to but are not set, and which are waiting for the next rollout.
     #[command(after_long_help = "Example:\n  relupctl app secret list shop")]
     List {
         /// Name of the app
         app: String,
     },
-    /// Remove a secret that the spec does not name any more
+    /// Remove a secret that the spec no longer uses
     ///
-    /// Values that a rollback may need stay until it cannot need them any more.
+    /// Old values are kept for as long as a rollback could need them.
     #[command(after_long_help = "Example:\n  relupctl app secret remove shop DB_PASSWORD")]
     Remove {
         /// Name of the app
@@ -56,20 +56,20 @@ pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<(
         Command::Set { app, name, from } => {
             if from != "-" {
                 bail!(
-                    "nothing was set: everybody on this host can read a command line, so write `-` and give the value on stdin. \
-                     If the value was in that command, change it where it is used, too"
+                    "secret not set: command lines are visible to every user on this host; hint: pass `-` and \
+                     provide the value on stdin, and rotate the secret if you just typed its real value"
                 );
             }
             let value = value().await?;
             if value.ends_with(b" ") || value.ends_with(b"\t") {
-                session.format.hint("note: the value ends with white space, which is kept");
+                session.format.hint("note: the value ends with whitespace, which is kept");
             }
             let request = v1::SetSecretRequest { app: app.clone(), name, value };
             let v1::SetSecretResponse { secret, unchanged } = answer(apps.set_secret(request).await)?;
             let set = SetSecret { secret: present(secret)?, unchanged };
             session.format.print(&set, |SetSecret { secret, unchanged }| {
-                let how = if *unchanged { "has this value already" } else { "is set" };
-                format!("secret {} of app {app} {how}", secret.name)
+                let how = if *unchanged { "unchanged" } else { "set" };
+                format!("secret {} {how} for app {app}", secret.name)
             })?;
             session.format.hint(&hint(&set.secret));
         }
@@ -80,8 +80,8 @@ pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<(
         Command::Remove { app, name } => {
             let request = v1::RemoveSecretRequest { app: app.clone(), name: name.clone() };
             let removed = answer(apps.remove_secret(request).await)?;
-            session.format.print(&removed, |_| format!("secret {name} of app {app} is removed"))?;
-            session.format.hint("an instance that has the value keeps it until the next rollout, and a rollback can bring it back");
+            session.format.print(&removed, |_| format!("secret {name} removed from app {app}"))?;
+            session.format.hint("instances keep the value until the next rollout; a rollback can restore it");
         }
     }
     Ok(())
@@ -103,15 +103,15 @@ async fn value() -> anyhow::Result<Vec<u8>> {
     Ok(piped_value(&read).to_vec())
 }
 
-/// The newline after `echo` and an editor's byte order mark belong to no password. A value of several lines is a file,
-/// such as a key, whose parser may need the final newline.
+/// Strips the newline that `echo` adds and an editor's byte order mark. A multi-line value is a file, such as a key,
+/// whose parser may need the final newline.
 fn piped_value(read: &[u8]) -> &[u8] {
     let value = read.strip_prefix("\u{feff}".as_bytes()).unwrap_or(read);
     let line = value.strip_suffix(b"\r\n").or_else(|| value.strip_suffix(b"\n"));
     line.filter(|line| !line.contains(&b'\n')).unwrap_or(value)
 }
 
-/// A terminal hands over no longer line.
+/// The longest line that a terminal delivers.
 const LONGEST_LINE: usize = 4095;
 
 /// The rest of a paste arrives within this time.
@@ -119,16 +119,16 @@ const REST_OF_PASTE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
 async fn typed_value() -> anyhow::Result<Vec<u8>> {
     if !io::stderr().is_terminal() {
-        bail!("nothing was set: stderr is no terminal to ask on. Pipe the value into the command");
+        bail!("cannot prompt for the value: stderr is not a terminal; hint: pipe the value into the command");
     }
     let stdin = io::stdin();
     let usual = tcgetattr(&stdin)?;
     let mut silent = usual.clone();
     silent.local_modes.remove(LocalModes::ECHO);
-    eprint!("Value (one line, not shown): ");
+    eprint!("Value (one line, hidden): ");
     let mut interrupts = signal(SignalKind::interrupt())?;
     tcsetattr(&stdin, OptionalActions::Now, &silent)?;
-    // The runtime would wait for a task of its own before the program can end.
+    // Use a plain thread: the runtime would wait for a blocking task before exiting.
     let (typed, line) = oneshot::channel();
     std::thread::spawn(|| typed.send(io::stdin().lines().next().transpose()));
     let read = tokio::select! {
@@ -138,16 +138,14 @@ async fn typed_value() -> anyhow::Result<Vec<u8>> {
     let has_more =
         poll(&mut [PollFd::new(&stdin, PollFlags::IN)], Some(&REST_OF_PASTE)).unwrap_or_default() > 0;
     if has_more {
-        // The shell would run what is left.
+        // Otherwise the shell would run the remaining input.
         tcflush(&stdin, QueueSelector::IFlush)?;
     }
     tcsetattr(&stdin, OptionalActions::Now, &usual)?;
     eprintln!();
-    let line = read.context("nothing was set")?.unwrap_or_default();
+    let line = read.context("secret not set")?.unwrap_or_default();
     if has_more || line.len() + 1 >= LONGEST_LINE {
-        bail!(
-            "nothing was set: the value has more than a line can hold. Put it into a file, and add `< FILE` to the command"
-        );
+        bail!("secret not set: the value does not fit on one line; hint: read it from a file with `< FILE`");
     }
     Ok(line.trim_end_matches(['\r', '\n']).into())
 }
@@ -155,29 +153,27 @@ async fn typed_value() -> anyhow::Result<Vec<u8>> {
 fn hint(secret: &v1::Secret) -> String {
     let name = &secret.name;
     if secret.variables.is_empty() {
-        format!(
-            "no variable holds it yet: write `{{{{secret.{name}}}}}` into [environment] of the spec, and apply that"
-        )
+        format!("not used yet; add `{{{{secret.{name}}}}}` to [environment] in the spec and apply it")
     } else if secret.runs == secret.version {
-        "the app runs with it".to_owned()
+        "the app already uses this value".to_owned()
     } else {
-        "it counts with the next rollout".to_owned()
+        "it takes effect with the next rollout".to_owned()
     }
 }
 
 fn secrets_text(app: &str, secrets: &[v1::Secret], now: Timestamp) -> String {
     if secrets.is_empty() {
-        return format!("app {app} has no secrets: set one with `relupctl app secret set {app} NAME -`");
+        return format!("app {app} has no secrets; set one with `relupctl app secret set {app} NAME -`");
     }
     let mut table = table(&["secret", "set", "variables", "state"]);
     for secret in secrets {
         let state = match secret {
-            v1::Secret { version: 0, runs: 1.., .. } => "removed; runs until the next rollout",
+            v1::Secret { version: 0, runs: 1.., .. } => "removed; in use until the next rollout",
             v1::Secret { version: 0, .. } => "not set",
             v1::Secret { variables, runs: 0, .. } if variables.is_empty() => "not used",
-            v1::Secret { variables, .. } if variables.is_empty() => "runs, until the next rollout",
-            v1::Secret { version, runs, .. } if version == runs => "runs",
-            v1::Secret { .. } => "with the next rollout",
+            v1::Secret { variables, .. } if variables.is_empty() => "in use until the next rollout",
+            v1::Secret { version, runs, .. } if version == runs => "in use",
+            v1::Secret { .. } => "pending rollout",
         };
         let set =
             if secret.version == 0 { human::or_dash("") } else { human::ago(secret.set_at.as_ref(), now) };

@@ -1,4 +1,4 @@
-//! How the settings of an app are shown: what a spec changes, how it differs from what runs, and what was before.
+//! Formats an app's settings: the changes in a spec, the diff against what is running, and the history.
 
 use crate::commands::plan::past_pair;
 use crate::human;
@@ -6,20 +6,20 @@ use crate::output::{one_line, table};
 use jiff::Timestamp;
 use relupd_proto::api::v1;
 
-const ONCE_PASSED: &str = "as soon as the running version passes the checks, else with the next rollout";
+const ONCE_PASSED: &str = "once the running version passes the checks, otherwise with the next rollout";
 
 /// ``PORT, LANG: with the next rollout, by restart: `relupctl plan shop` ``
 pub(super) fn change_text(change: &v1::SpecChange, app: &str) -> String {
     let when = match change.effect() {
-        v1::Effect::Unspecified => "this relupctl is too old to know from when on".to_owned(),
+        v1::Effect::Unspecified => "unknown; this relupctl is too old".to_owned(),
         v1::Effect::Restart => format!("with the next rollout, by restart: `relupctl plan {app}`"),
         v1::Effect::OncePassed => ONCE_PASSED.to_owned(),
         v1::Effect::Leave => {
             let nodes = change.leaving.join(", ");
-            format!("with the next rollout, the app ends on {nodes}: `relupctl plan {app}`")
+            format!("with the next rollout, the app is removed from {nodes}: `relupctl plan {app}`")
         }
-        v1::Effect::AtOnce => "at once".to_owned(),
-        v1::Effect::Setup => format!("when you give them to `relupctl app setup {app}` on each host"),
+        v1::Effect::AtOnce => "immediately".to_owned(),
+        v1::Effect::Setup => format!("when you pass them to `relupctl app setup {app}` on each host"),
     };
     one_line(&format!("{}: {when}", change.names.join(", ")))
 }
@@ -29,32 +29,32 @@ pub(super) fn diff_text(diff: &v1::DiffAppResponse) -> String {
     let revision = format!("{app} {version} runs with settings {settings}");
     let mut parts = Vec::new();
     if changes.is_empty() {
-        parts.push(format!("{revision}, which are those of its spec"));
+        parts.push(format!("{revision}, which match its spec"));
     } else {
-        let mut table = table(&["setting", "runs", "spec"]);
+        let mut table = table(&["setting", "running", "spec"]);
         for change in changes {
             table.add_row([change.key.clone(), human::or_dash(&change.runs), human::or_dash(&change.spec)]);
         }
-        parts.push(format!("{revision}, and its spec has others"));
+        parts.push(format!("{revision}, which differ from its spec"));
         parts.push(table.text());
     }
     if !hosts.is_empty() {
         let hosts = hosts.iter().map(|host| format!("- {}: {}", host.node_name, host.names.join(", ")));
         let hosts: Vec<String> = hosts.collect();
-        parts.push(format!("started with other values than these hosts have now:\n{}", hosts.join("\n")));
+        parts.push(format!("host variables changed since the app started:\n{}", hosts.join("\n")));
     }
     parts.join("\n\n")
 }
 
-/// How the differences come to an end.
+/// How to deploy the differences.
 pub(super) fn diff_hints(diff: &v1::DiffAppResponse) -> Vec<String> {
     let is_health = |change: &v1::SettingDiff| change.key.starts_with("health.");
     let mut hints = Vec::new();
     if diff.changes.iter().any(is_health) {
-        hints.push(format!("health checks count {ONCE_PASSED}"));
+        hints.push(format!("health checks take effect {ONCE_PASSED}"));
     }
     if !diff.hosts.is_empty() || !diff.changes.iter().all(is_health) {
-        hints.push(format!("roll out the present values with `relupctl plan {}`", diff.app));
+        hints.push(format!("deploy these changes with `relupctl plan {}`", diff.app));
     }
     hints
 }
@@ -63,8 +63,7 @@ pub(super) fn history_text(app: &v1::App, revisions: &[v1::PastPair], now: Times
     if revisions.is_empty() && app.current.is_empty() {
         return format!("no rollout of {} has completed yet", app.name);
     } else if revisions.is_empty() {
-        return "the cluster keeps no history yet: to begin one, run `relupctl cluster raise-format`"
-            .to_owned();
+        return "history is not enabled\nhint: run `relupctl cluster raise-format`".to_owned();
     }
     let mut table = table(&["version", "settings", "since", "by", "changed"]);
     for revision in revisions {
@@ -86,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_change_says_from_when_on_it_counts() {
+    fn each_change_states_when_it_takes_effect() {
         let change = |effect: v1::Effect, names: &str| v1::SpecChange {
             names: names.split(' ').map(str::to_owned).collect(),
             effect: effect.into(),
@@ -101,9 +100,9 @@ mod tests {
             (
                 v1::Effect::Leave,
                 "nodes.labels",
-                "nodes.labels: with the next rollout, the app ends on web-3: `relupctl plan shop`",
+                "nodes.labels: with the next rollout, the app is removed from web-3: `relupctl plan shop`",
             ),
-            (v1::Effect::AtOnce, "upgrade.canary", "upgrade.canary: at once"),
+            (v1::Effect::AtOnce, "upgrade.canary", "upgrade.canary: immediately"),
         ] {
             assert_eq!(change_text(&change(effect, names), "shop"), text);
         }

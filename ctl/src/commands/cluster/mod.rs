@@ -22,116 +22,118 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-/// Lines that are pasted together follow each other within this time.
+/// Lines of the same paste arrive within this interval.
 const PASTED_WITHIN: Duration = Duration::from_millis(100);
 
-/// The limit for a backup. The state of a thousand nodes takes 2 MB.
+/// The size limit for a backup. The state of a thousand nodes takes 2 MB.
 const MAX_BACKUP: usize = 64 << 20;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Begin a cluster on this host
+    /// Create a cluster on this host
     ///
-    /// Run it once, on the first host. Every further host joins with a token.
+    /// Run this once, on the first host. All other hosts join with a token.
     #[command(after_long_help = "Example:\n  relupctl cluster init")]
     Init,
-    /// Make a token that lets one host join
+    /// Create a single-use token for joining the cluster
     ///
-    /// Run it on a host of the cluster, once for each host that is to join. Keep the token secret until it is used: whoever
-    /// holds it can bring in a host.
+    /// Run this on any node, once for each new host. Keep the token secret until it is used: anyone who has it can add
+    /// a host to the cluster.
     #[command(after_long_help = "Example:\n  relupctl cluster token --ttl 10m")]
     Token {
         /// How long the token is valid, at most 7 days
         #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
         ttl: Duration,
     },
-    /// Bring this host into a cluster
+    /// Join this host to a cluster
     ///
-    /// Run it on the new host, with a token that `relupctl cluster token` has printed on another one.
+    /// Run this on the new host, with a token from `relupctl cluster token` on an existing node.
     #[command(after_long_help = "Example:\n  relupctl cluster join TOKEN")]
     Join {
-        /// The token; `-` reads it from stdin, which keeps it out of the process list
+        /// Join token; `-` reads it from stdin, which keeps it out of the process list
         token: String,
     },
-    /// Tell this host the new address of another node
+    /// Give this host the new address of another node
     ///
-    /// Needed only after hosts have moved to networks that share no link, so that no known address answers any more. The
-    /// address of one node is enough to find the others.
+    /// Only needed if hosts have moved to separate networks and none of their known addresses is reachable. One node's
+    /// address is enough to discover the others.
     #[command(after_long_help = "Example:\n  relupctl cluster find 10.1.0.8:7400")]
     Find {
-        /// Address of any other node, with its port
-        // As `address` clap would take it for the global option --address.
+        /// Address of any other node, including the port
+        // With the id `address`, clap would confuse it with the global --address option.
         #[arg(id = "node-address", value_name = "ADDRESS")]
         address: String,
     },
-    /// Show the nodes, who leads, and which of them may be lost
+    /// Show the nodes, the leader and the cluster's fault tolerance
     ///
-    /// Use it to see whether the cluster can decide anything, and before you stop or remove a host.
+    /// Use this to check that the cluster has a quorum, and before you stop or remove a host.
     #[command(after_long_help = "Example:\n  relupctl cluster status")]
     Status {
-        /// Show a digest of the state, too: hosts with the same last command must have the same digest
+        /// Also show a digest of the state; nodes with the same last command must have the same digest
         #[arg(long)]
         digest: bool,
     },
-    /// Go on with this host as the only voter, after the quorum is lost
+    /// Recover from a lost quorum with this host as the only voter
     ///
-    /// Use it only when most voters are gone for good. Choose the host with the highest index in `relupctl cluster status`,
-    /// and name every node that never comes back: they are removed, and must not return.
+    /// Use this only if a majority of the voters is permanently lost. Run it on the host with the highest index in
+    /// `relupctl cluster status`, and list every lost node. Those nodes are removed and must never come back.
     #[command(after_long_help = "Example:\n  relupctl cluster recover --lost web-2 --lost web-3")]
     Recover {
-        /// Name or id of a node that never comes back; repeat it for each
+        /// Name or ID of a permanently lost node; repeat for each one
         #[arg(long, value_name = "NODE")]
         lost: Vec<String>,
         /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
     },
-    /// Write this node and the cluster's state to a file
+    /// Back up this node and the cluster state to a file
     ///
-    /// Make a backup after each change of nodes, operators, apps or secrets, for the case that every host is lost. Keep the
-    /// file secret: whoever reads it can act as the cluster. It does not hold the releases.
+    /// A backup lets you restore the cluster if every host is lost. Take one after each change to nodes, operators,
+    /// apps or secrets. Keep the file secret: anyone who can read it can impersonate the cluster. It does not include
+    /// releases.
     #[command(after_long_help = "Example:\n  relupctl cluster backup relupd.backup")]
     Backup {
-        /// The file to write; it must not exist yet
+        /// File to write; must not exist
         file: PathBuf,
     },
-    /// Begin the cluster again from a backup, after every host is lost
+    /// Restore the cluster from a backup after losing every host
     ///
-    /// Run it on a fresh host whose `node.name` is that of the node in the backup. Never do so while nodes of the cluster
-    /// are alive: use `relupctl cluster recover` on one of them.
+    /// Run this on a fresh host whose `node.name` matches the node in the backup. Never restore while any node of the
+    /// cluster is still alive; run `relupctl cluster recover` on that node instead.
     #[command(after_long_help = "Example:\n  relupctl cluster restore relupd.backup")]
     Restore {
-        /// The file that `relupctl cluster backup` has written
+        /// File written by `relupctl cluster backup`
         file: PathBuf,
     },
-    /// Upgrade relupd on every host, the leader last
+    /// Upgrade relupd on every host, leader last
     ///
-    /// A host that is not well with the new relupd goes back to the previous one by itself, and the upgrade ends there. Apps
-    /// run on. Run the same command again to go on after an interruption. The hosts have to trust your key first: see
-    /// `relupctl upgrade`.
+    /// If a host is unhealthy with the new relupd, it rolls back automatically and the upgrade stops. Apps keep running
+    /// throughout. To resume an interrupted upgrade, run the same command again. The hosts must trust your signing key;
+    /// see `relupctl upgrade`.
     #[command(after_long_help = "Example:\n  relupctl cluster upgrade relupd_0.2.0-1_amd64.deb --dry-run")]
     Upgrade(upgrade::UpgradeArgs),
-    /// Use what is new in relupd; older versions cannot come back then
+    /// Finalize a relupd upgrade; you cannot downgrade afterwards
     ///
-    /// Run it after relupd was upgraded on every host, once you are sure that you do not want the previous version back.
+    /// Enables the features that need the new state format. Run this once relupd is upgraded on every host and you are
+    /// sure that you will not need the previous version.
     #[command(after_long_help = "Example:\n  relupctl cluster raise-format")]
     RaiseFormat {
         /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
     },
-    /// Remove a host from the cluster for good
+    /// Permanently remove a node from the cluster
     ///
-    /// Use it for a host that is lost or no longer needed. Its certificates are revoked, and its id never comes back; the
-    /// same machine can join again as a new node. Its apps run on there, and are no longer upgraded.
+    /// Use this for a host that is lost or no longer needed. Its certificates are revoked and its ID is never reused,
+    /// but the machine can rejoin as a new node. Its apps keep running and are no longer upgraded.
     #[command(after_long_help = "Example:\n  relupctl cluster remove web-2")]
     Remove {
-        /// Name or id of the node
+        /// Name or ID of the node
         node: String,
         /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
-        /// Remove it although too few voters remain to change anything
+        /// Remove the node even if the cluster would lose its quorum
         #[arg(long)]
         force: bool,
     },
@@ -159,23 +161,23 @@ pub(crate) async fn run(command: Command, session: Session) -> anyhow::Result<Ex
 }
 
 async fn init(session: &Session) -> anyhow::Result<()> {
-    let made = answer(session.cluster().init_cluster(v1::InitClusterRequest {}).await)?;
-    session.format.print(&made, |made| {
-        format!("cluster {} begins with this host as node {}", made.cluster_id, made.node_id)
+    let created = answer(session.cluster().init_cluster(v1::InitClusterRequest {}).await)?;
+    session.format.print(&created, |created| {
+        format!("created cluster {} with this host as node {}", created.cluster_id, created.node_id)
     })?;
-    session.format.hint(
-        "for each further host, run `relupctl cluster token` here and `relupctl cluster join TOKEN` there",
-    );
+    session
+        .format
+        .hint("to add a host, run `relupctl cluster token` here, then `relupctl cluster join TOKEN` on it");
     Ok(())
 }
 
 async fn token(session: &Session, ttl: Duration) -> anyhow::Result<()> {
     let ttl = prost_types::Duration::try_from(ttl)?;
-    let made = answer(session.cluster().create_token(v1::CreateTokenRequest { ttl: Some(ttl) }).await)?;
-    // Nothing but the token on stdout: scripts pass it on.
-    session.format.print(&made, |made| made.token.clone())?;
-    let expires = human::ago(made.expires_at.as_ref(), human::now());
-    session.format.hint(&format!("this token lets one host join; it expires {expires}"));
+    let created = answer(session.cluster().create_token(v1::CreateTokenRequest { ttl: Some(ttl) }).await)?;
+    // Print only the token on stdout, so that scripts can capture it.
+    session.format.print(&created, |created| created.token.clone())?;
+    let expires = human::ago(created.expires_at.as_ref(), human::now());
+    session.format.hint(&format!("this token is valid for one host and expires {expires}"));
     Ok(())
 }
 
@@ -183,7 +185,7 @@ async fn join(session: &Session, token: String) -> anyhow::Result<()> {
     let token = if token == "-" { read_token()? } else { token };
     let joined = answer(session.cluster().join_cluster(v1::JoinClusterRequest { token }).await)?;
     session.format.print(&joined, |joined| {
-        format!("this host has joined cluster {} as node {}", joined.cluster_id, joined.node_id)
+        format!("this host joined cluster {} as node {}", joined.cluster_id, joined.node_id)
     })
 }
 
@@ -193,17 +195,17 @@ async fn status(session: &Session, with_state_digest: bool) -> anyhow::Result<()
     let has_digest = status.cluster.as_ref().is_some_and(|cluster| !cluster.state_digest.is_empty());
     ensure!(
         has_digest || !with_state_digest,
-        "this node gives no digest: it is in no cluster, or its relupd is older than this relupctl"
+        "the node returned no digest: it is not in a cluster, or its relupd is older than this relupctl"
     );
     session
         .format
         .print(&present(status.cluster)?, |cluster| cluster_text(cluster, human::now(), session.verbose))
 }
 
-/// The daemon's code for what would leave too few voters.
+/// The daemon's error code for a change that would leave too few voters.
 const COSTS_QUORUM: &str = "costs-quorum";
 
-/// Asks a person before too few voters remain to change anything. `call` gets whether to do it all the same.
+/// Calls `call(false)`. If that would cost the quorum, asks for confirmation and forces it with `call(true)`.
 pub(super) async fn unless_it_costs_quorum<T>(
     may_ask: bool,
     what: &str,
@@ -213,7 +215,7 @@ pub(super) async fn unless_it_costs_quorum<T>(
         Err(error)
             if may_ask
                 && error.has_code(COSTS_QUORUM)
-                && confirmed(&format!("{error}.\n{what} all the same? [y/N] "))? =>
+                && confirmed(&format!("{error}.\n{what} anyway? [y/N] "))? =>
         {
             Ok(call(true).await?)
         }
@@ -222,8 +224,8 @@ pub(super) async fn unless_it_costs_quorum<T>(
 }
 
 async fn remove(session: &Session, node: String, yes: bool, force: bool) -> anyhow::Result<()> {
-    if !yes && !confirmed(&format!("Remove node {node} for good? Its id never comes back. [y/N] "))? {
-        bail!("nothing was removed");
+    if !yes && !confirmed(&format!("Permanently remove node {node}? This cannot be undone. [y/N] "))? {
+        bail!("cancelled; nothing was removed");
     }
     let removed = unless_it_costs_quorum(!yes, &format!("Remove {node}"), async |agreed| {
         let request = v1::RemoveNodeRequest { node: node.clone(), force: force || agreed };
@@ -231,26 +233,26 @@ async fn remove(session: &Session, node: String, yes: bool, force: bool) -> anyh
     })
     .await?;
     session.format.print(&removed, |removed| {
-        format!("{} ({}) is removed, and its certificates are revoked", removed.name, removed.node_id)
+        format!("{} ({}) removed and its certificates revoked", removed.name, removed.node_id)
     })
 }
 
 async fn recover(session: &Session, lost: Vec<String>, yes: bool) -> anyhow::Result<()> {
     let question =
-        "Go on without the lost nodes? They must never come back, and what only they knew is lost. [y/N] ";
+        "Recover without the lost nodes? They must never return, and data only they had is lost. [y/N] ";
     if !yes && !confirmed(question)? {
-        bail!("nothing was recovered");
+        bail!("cancelled; nothing was changed");
     }
     let recovered = answer(session.cluster().recover_cluster(v1::RecoverClusterRequest { lost }).await)?;
     session.format.print(&recovered, |recovered| match recovered.removed.as_slice() {
-        [] => "this node goes on as the only voter".to_owned(),
-        removed => format!("this node goes on as the only voter, without {}", removed.join(", ")),
+        [] => "this node is now the only voter".to_owned(),
+        removed => format!("this node is now the only voter; removed {}", removed.join(", ")),
     })?;
     session.format.hint(DAEMON_RESTARTS);
     Ok(())
 }
 
-const DAEMON_RESTARTS: &str = "the daemon starts again for this; check with `relupctl cluster status`";
+const DAEMON_RESTARTS: &str = "the daemon is restarting; check it with `relupctl cluster status`";
 
 #[derive(Serialize)]
 struct WrittenBackup<'a> {
@@ -259,9 +261,9 @@ struct WrittenBackup<'a> {
 }
 
 async fn backup(session: &Session, path: &Path) -> anyhow::Result<()> {
-    // Made first, so that a path that cannot be written is reported before a secret is asked for.
+    // Create the file first, so that an unwritable path fails before any secrets are fetched.
     let file = File::options().write(true).create_new(true).mode(0o600).open(path);
-    let mut file = file.with_context(|| format!("cannot make {}", path.display()))?;
+    let mut file = file.with_context(|| format!("cannot create {}", path.display()))?;
     let written = async {
         let mut client = session.cluster().max_decoding_message_size(MAX_BACKUP);
         let answered = answer(client.backup_cluster(v1::BackupClusterRequest {}).await)?;
@@ -274,37 +276,37 @@ async fn backup(session: &Session, path: &Path) -> anyhow::Result<()> {
             let written = WrittenBackup { file: path, bytes };
             session.format.print(&written, |written| {
                 let size = human::size(written.bytes as u64);
-                format!("backup written to {} ({size}). Keep it secret", written.file.display())
+                format!("backup written to {} ({size}); keep it secret", written.file.display())
             })
         }
         Err(error) => {
-            // Half a backup is none.
+            // Do not leave a partial backup behind.
             std::fs::remove_file(path).with_context(|| format!("cannot remove {}", path.display()))?;
             Err(error)
         }
     }
 }
 
-/// The daemon accepts no larger message.
+/// The daemon's message size limit.
 const MAX_BACKUP_MIB: u64 = 64;
 
 async fn restore(session: &Session, path: &Path) -> anyhow::Result<()> {
     let backup = files::read(path, MAX_BACKUP_MIB)?;
     let restored = answer(session.cluster().restore_cluster(v1::RestoreClusterRequest { backup }).await)?;
     session.format.print(&restored, |restored| {
-        format!("cluster {} begins again, with this host as its only node", restored.cluster_id)
+        format!("restored cluster {} with this host as its only node", restored.cluster_id)
     })?;
     session.format.hint(DAEMON_RESTARTS);
     Ok(())
 }
 
 async fn raise_format(session: &Session, yes: bool) -> anyhow::Result<()> {
-    let question = "Raise the format? The previous relupd cannot come back after that. [y/N] ";
+    let question = "Raise the format? You cannot downgrade relupd afterwards. [y/N] ";
     if !yes && !confirmed(question)? {
-        bail!("nothing was raised");
+        bail!("cancelled; the format is unchanged");
     }
     let raised = answer(session.cluster().raise_format(v1::RaiseFormatRequest {}).await)?;
-    session.format.print(&raised, |raised| format!("the cluster now writes format {}", raised.format))
+    session.format.print(&raised, |raised| format!("the cluster now uses format {}", raised.format))
 }
 
 pub(super) fn cluster_text(cluster: &v1::ClusterStatus, now: Timestamp, verbose: bool) -> String {
@@ -319,7 +321,7 @@ pub(super) fn cluster_text(cluster: &v1::ClusterStatus, now: Timestamp, verbose:
     let mut rows = vec![
         ("cluster", cluster.cluster_id.clone()),
         ("leader", format!("{} (term {})", name(&cluster.leader), cluster.term)),
-        ("answered by", name(&cluster.this_node)),
+        ("reported by", name(&cluster.this_node)),
         ("index", cluster.as_of_index.to_string()),
     ];
     if !cluster.state_digest.is_empty() {
@@ -334,8 +336,8 @@ pub(super) fn cluster_text(cluster: &v1::ClusterStatus, now: Timestamp, verbose:
     parts.join("\n\n")
 }
 
-/// Reads a token from stdin. From a terminal it ends where no more lines are pasted, because mails and chats wrap tokens and
-/// nobody types Ctrl-D after one.
+/// Reads a token from stdin. On a terminal, reads until the paste ends: email and chat clients wrap long tokens, and
+/// users do not expect to press Ctrl-D.
 fn read_token() -> anyhow::Result<String> {
     if !io::stdin().is_terminal() {
         return files::read_stdin();
@@ -350,10 +352,9 @@ fn read_token() -> anyhow::Result<String> {
     Ok(token)
 }
 
-/// Asks on the terminal.
 pub(super) fn confirmed(question: &str) -> anyhow::Result<bool> {
     if !io::stdin().is_terminal() {
-        bail!("cannot ask for confirmation: stdin is not a terminal. Pass --yes to proceed");
+        bail!("cannot ask for confirmation: stdin is not a terminal; hint: pass --yes to proceed");
     }
     eprint!("{question}");
     io::stderr().flush()?;

@@ -1,30 +1,30 @@
-//! What to do next in an upgrade of relupd over the cluster, and why. PURE: it makes one step of what the nodes say now, and
-//! remembers nothing, so that an upgrade that was interrupted goes on when the command is run again.
+//! Chooses the next step of a cluster-wide relupd upgrade. It is stateless and uses only what the nodes currently
+//! report, so running the command again resumes an interrupted upgrade.
 //!
-//! Learners come first, then voters, and the leader last, after it has handed over. No node is stopped without which the
-//! other voters would be too few to decide.
+//! Learners go first, then voters, then the leader, after it has transferred leadership. A node is never stopped if the
+//! remaining voters would not form a quorum.
 
 use crate::human::or_dash;
 use relupd_proto::quorum::spare_voters;
 
-/// The package that is to run everywhere.
+/// The package to install on every host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NewRelupd {
     pub(super) version: String,
     pub(super) architecture: String,
     /// The newest format that its daemon reads.
     pub(super) format: u16,
-    /// The digest of the key that has signed it.
+    /// The digest of the key that signed it.
     pub(super) key: String,
 }
 
-/// A node, with its own answer or the reason why there is none.
+/// A node, with its response or the reason why it did not respond.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AskedNode {
     pub(super) name: String,
     pub(super) votes: bool,
     pub(super) leads: bool,
-    /// It does not keep leadership.
+    /// A drained node does not keep leadership.
     pub(super) drained: bool,
     pub(super) daemon: Result<InstalledRelupd, String>,
 }
@@ -35,11 +35,11 @@ pub(super) struct InstalledRelupd {
     pub(super) version: String,
     /// Empty if it was not installed from a package.
     pub(super) architecture: String,
-    /// Whether a quorum has just confirmed that the node has the newest state.
+    /// Whether a quorum has just confirmed that the node has the latest state.
     pub(super) confirmed: bool,
-    /// The keys whose packages its host installs.
+    /// The signing keys that its host trusts.
     pub(super) trusted: Vec<String>,
-    /// Whether its host's installer is at work.
+    /// Whether its host's installer is running.
     pub(super) busy: bool,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct InstalledRelupd {
 pub(super) struct ClusterView {
     /// The format that the cluster writes.
     pub(super) format: u16,
-    /// Rollouts that are under way.
+    /// Rollouts in progress.
     pub(super) rollouts: Vec<String>,
     pub(super) nodes: Vec<AskedNode>,
 }
@@ -57,13 +57,13 @@ pub(super) struct ClusterView {
 pub(super) enum UpgradeStep {
     /// Install the package on this node.
     Upgrade { node: String, because: String },
-    /// Let another voter lead.
+    /// Transfer leadership to another voter.
     HandOver { from: String, to: String },
-    /// Wait for something that passes by itself.
+    /// Wait for a temporary condition to clear.
     Wait { reason: String },
     /// Give up: waiting would not help.
     Refuse { reason: String },
-    /// Every node that answers runs the new version. `silent` nodes have not answered.
+    /// Every reachable node runs the new version. `silent` lists the nodes that did not respond.
     Done { silent: Vec<String> },
 }
 
@@ -74,7 +74,7 @@ pub(super) fn next_step(view: &ClusterView, new: &NewRelupd) -> UpgradeStep {
     if let [rollout, ..] = view.rollouts.as_slice() {
         return UpgradeStep::Refuse {
             reason: format!(
-                "rollout {rollout} is under way. Upgrade relupd when it has ended; `relupctl rollout why` says what it waits for"
+                "rollout {rollout} is in progress; hint: wait for it to finish, or see `relupctl rollout why`"
             ),
         };
     }
@@ -102,7 +102,7 @@ fn runs_other(node: &AskedNode, new: &NewRelupd) -> bool {
 fn reason_to_refuse(view: &ClusterView, new: &NewRelupd) -> Option<String> {
     if new.format < view.format {
         return Some(format!(
-            "relupd {} reads format {}, and the cluster writes {}: this version is too old to come back",
+            "relupd {} is too old: it reads format {}, but the cluster uses format {}",
             new.version, new.format, view.format
         ));
     }
@@ -110,19 +110,20 @@ fn reason_to_refuse(view: &ClusterView, new: &NewRelupd) -> Option<String> {
         let Ok(daemon) = &node.daemon else { continue };
         if daemon.architecture.is_empty() {
             return Some(format!(
-                "relupd {} on {} was not installed from a package. Upgrade it by hand",
+                "relupd {} on {} was not installed from a package; hint: upgrade it manually",
                 daemon.version, node.name
             ));
         }
         if daemon.architecture != new.architecture {
             return Some(format!(
-                "the package is for {}, and {} is {}",
+                "the package is for {}, but {} is {}",
                 new.architecture, node.name, daemon.architecture
             ));
         }
         if !daemon.trusted.contains(&new.key) {
             return Some(format!(
-                "{} does not take packages signed by this key. Print the key with `relupctl upgrade key`, and run `relupctl upgrade trust KEY.pem` there as root",
+                "{} does not trust the signing key; hint: export it with `relupctl upgrade key`, then run \
+                 `relupctl upgrade trust KEY.pem` on that host as root",
                 node.name
             ));
         }
@@ -130,7 +131,7 @@ fn reason_to_refuse(view: &ClusterView, new: &NewRelupd) -> Option<String> {
     None
 }
 
-/// An election, a daemon that catches up, an installer at work.
+/// Temporary conditions: an election, a daemon that is catching up, or a running installer.
 fn reason_to_wait(view: &ClusterView) -> Option<String> {
     if !view.nodes.iter().any(|node| node.leads) {
         return Some("nobody leads yet".to_owned());
@@ -165,7 +166,7 @@ fn upgrade_voter(view: &ClusterView, new: &NewRelupd, next: &AskedNode) -> Upgra
             .collect();
         return UpgradeStep::Refuse {
             reason: format!(
-                "without {} only {} of {all} voters would answer, and {needed} are needed; silent: {}",
+                "upgrading {} would leave {} of {all} voters, but a quorum needs {needed}; unreachable: {}",
                 next.name,
                 answering - 1,
                 or_dash(&silent.join(", "))
@@ -173,7 +174,7 @@ fn upgrade_voter(view: &ClusterView, new: &NewRelupd, next: &AskedNode) -> Upgra
         };
     }
     let successor = voters.iter().filter(|node| !node.leads && !node.drained && node.daemon.is_ok());
-    // By preference one that is upgraded already, which will not have to hand over again.
+    // Prefer an upgraded node, so that leadership is transferred only once.
     let successor = successor.min_by_key(|node| (runs_other(node, new), &node.name));
     match successor {
         Some(to) if next.leads => UpgradeStep::HandOver { from: next.name.clone(), to: to.name.clone() },
@@ -189,7 +190,7 @@ fn done(view: &ClusterView) -> UpgradeStep {
     UpgradeStep::Done { silent: silent.map(|node| node.name.clone()).collect() }
 }
 
-/// All steps, as they would be if each went well: for `--dry-run`.
+/// All steps, assuming that each succeeds. Used by `--dry-run`.
 pub(super) fn all_steps(mut view: ClusterView, new: &NewRelupd) -> Vec<UpgradeStep> {
     let mut steps = Vec::new();
     loop {
@@ -303,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_upgrade_goes_on_where_it_was() {
+    fn an_interrupted_upgrade_resumes() {
         let whole = order(five());
         let mut view = five();
         for done in ["n4", "n5", "n2"] {
@@ -325,25 +326,25 @@ mod tests {
     fn no_node_is_stopped_whose_absence_would_cost_the_quorum() {
         let mut view = five();
         silence(&mut view, "n3");
-        // Learners cost nothing.
+        // Learners do not affect the quorum.
         assert_eq!(order(view.clone())[..2], ["n4", "n5"]);
         for done in ["n4", "n5"] {
             at(&mut view, done).version = NEW.to_owned();
         }
         let reason = refusal(&view);
-        assert!(reason.contains("without n2 only 1 of 3 voters would answer, and 2 are needed"), "{reason}");
+        assert!(reason.contains("upgrading n2 would leave 1 of 3 voters, but a quorum needs 2"), "{reason}");
         assert!(reason.contains("n3 (no answer within 5s)"), "{reason}");
     }
 
     #[test]
-    fn a_silent_learner_holds_nothing_up_and_is_named_at_the_end() {
+    fn an_unreachable_learner_is_skipped_and_reported_at_the_end() {
         let mut view = five();
         silence(&mut view, "n4");
         assert_eq!(order(view), ["n5", "n2", "n3", "n1>n2", "n1", "done n4"]);
     }
 
     #[test]
-    fn an_only_voter_is_upgraded_last_and_says_what_that_costs() {
+    fn a_single_voter_is_upgraded_last_with_a_warning() {
         let mut view = five();
         view.nodes.retain(|node| ["n1", "n5"].contains(&node.name.as_str()));
         assert_eq!(order(view.clone()), ["n5", "n1", "done"]);
@@ -355,29 +356,29 @@ mod tests {
     }
 
     #[test]
-    fn a_rollout_under_way_refuses() {
+    fn a_rollout_in_progress_blocks_the_upgrade() {
         let view = ClusterView { rollouts: vec!["r7".to_owned()], ..five() };
-        assert!(refusal(&view).contains("rollout r7 is under way"));
+        assert!(refusal(&view).contains("rollout r7 is in progress"));
     }
 
     #[test]
-    fn a_package_that_cannot_read_what_is_written_refuses() {
+    fn a_package_with_an_older_format_is_refused() {
         let view = ClusterView { format: 3, ..five() };
-        assert!(refusal(&view).contains("reads format 2, and the cluster writes 3"));
+        assert!(refusal(&view).contains("reads format 2, but the cluster uses format 3"));
     }
 
     #[test]
-    fn another_processor_and_a_host_that_does_not_trust_refuse_before_anything_is_changed() {
+    fn a_wrong_architecture_or_untrusted_key_is_refused_before_any_change() {
         let mut view = five();
         at(&mut view, "n3").architecture = "arm64".to_owned();
-        assert!(refusal(&view).contains("the package is for amd64, and n3 is arm64"));
+        assert!(refusal(&view).contains("the package is for amd64, but n3 is arm64"));
         let mut view = five();
         at(&mut view, "n2").trusted = vec!["bob".to_owned()];
-        assert!(refusal(&view).contains("n2 does not take packages signed by this key"));
+        assert!(refusal(&view).contains("n2 does not trust the signing key"));
         let mut view = five();
         at(&mut view, "n1").architecture.clear();
         assert!(refusal(&view).contains("was not installed from a package"));
-        // Nodes that are upgraded already need nothing.
+        // Nodes that are already upgraded are not checked.
         let mut view = five();
         at(&mut view, "n2").version = NEW.to_owned();
         at(&mut view, "n2").trusted.clear();

@@ -1,5 +1,5 @@
-//! `relupctl cluster upgrade`: a thin loop around the planner. It asks the nodes, takes one step, and waits until that has
-//! succeeded, until no step is left. It stores nothing: after an interruption the same command goes on.
+//! `relupctl cluster upgrade`: a thin loop around the planner that polls the nodes, takes one step and waits for it to
+//! succeed. It stores nothing, so running the command again resumes an interrupted upgrade.
 
 use super::planner::{self, AskedNode, ClusterView, InstalledRelupd, NewRelupd, UpgradeStep};
 use crate::commands::upgrade::{Signer, SignerArgs};
@@ -17,31 +17,29 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Bytes of the package in one message.
 const CHUNK: usize = 256 << 10;
 
-/// Messages that are prepared while earlier ones are sent.
+/// The number of messages buffered during an upload.
 const AHEAD: usize = 8;
 
-/// The time between two looks at something that is waited for.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The limit for each wait. dpkg, the checks of a new daemon, and going back to the previous one take less.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// The limit for each wait. It covers dpkg, the new daemon's health checks and a rollback.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A signature is valid for this upgrade, and for going on with it the next day.
+/// How long a signature is valid: long enough to resume the upgrade the next day.
 const VALIDITY: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Args)]
 pub(crate) struct UpgradeArgs {
-    /// The Debian package to install, as `make deb` makes it
+    /// Debian package to install, as built by `make deb`
     package: PathBuf,
     #[command(flatten)]
     signer: SignerArgs,
-    /// Print the steps and their order, and change nothing
+    /// Print the steps in order without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Stop after so many hosts; run the same command again to go on
+    /// Stop after this many hosts; run the same command again to continue
     #[arg(long, value_name = "HOSTS")]
     limit: Option<usize>,
 }
@@ -58,7 +56,7 @@ struct Progress<'a> {
 struct SignedPackage {
     content: Vec<u8>,
     digest: Digest,
-    /// What is signed: version, digest and for how long that is valid.
+    /// The signed text: version, digest and validity period.
     statement: String,
     signature: Vec<u8>,
     new: NewRelupd,
@@ -68,7 +66,7 @@ pub(super) async fn run(args: UpgradeArgs, mut session: Session) -> anyhow::Resu
     let signer = Signer::open(&args.signer, session.target())?;
     let package = SignedPackage::read(&args, &signer)?;
     if args.dry_run {
-        let steps = planner::all_steps(look(&session).await?, &package.new);
+        let steps = planner::all_steps(poll(&session).await?, &package.new);
         for step in &steps {
             report(&session, step)?;
         }
@@ -77,12 +75,12 @@ pub(super) async fn run(args: UpgradeArgs, mut session: Session) -> anyhow::Resu
             Some(_) | None => Ok(Exit::Done),
         };
     }
-    let patience = session.timeout.unwrap_or(PATIENCE);
-    let mut upgrade = ClusterUpgrade { package, patience, uploaded: false, limit: args.limit };
+    let timeout = session.timeout.unwrap_or(DEFAULT_TIMEOUT);
+    let mut upgrade = ClusterUpgrade { package, timeout, uploaded: false, limit: args.limit };
     upgrade.run(&mut session).await
 }
 
-/// A package is uploaded like a file of a release.
+/// A package is uploaded like a release file, so the same limit applies.
 const MAX_PACKAGE_MIB: u64 = relupd_release::manifest::MAX_PUSHED_FILE >> 20;
 
 impl SignedPackage {
@@ -90,9 +88,9 @@ impl SignedPackage {
         let path = &args.package;
         let content = crate::files::read(path, MAX_PACKAGE_MIB)?;
         let read = package::read(content.as_slice());
-        let facts = read.with_context(|| format!("cannot use {}", path.display()))?;
+        let facts = read.with_context(|| format!("invalid package {}", path.display()))?;
         let PackageFacts { name, version, architecture, format } = facts;
-        ensure!(name == package::NAME, "{} is a package of {name:?}, not of relupd", path.display());
+        ensure!(name == package::NAME, "{} contains package {name:?}, not relupd", path.display());
         let digest = Digest::of(&content);
         let signed_at = human::now().as_second();
         let statement = Statement {
@@ -112,8 +110,8 @@ impl SignedPackage {
 
 struct ClusterUpgrade {
     package: SignedPackage,
-    patience: Duration,
-    /// Whether the node that relupctl talks to has the package.
+    timeout: Duration,
+    /// Whether the connected node has the package.
     uploaded: bool,
     limit: Option<usize>,
 }
@@ -123,11 +121,11 @@ impl ClusterUpgrade {
         let mut upgraded = 0;
         let mut wait = Wait::default();
         loop {
-            let view = match look(session).await {
+            let view = match poll(session).await {
                 Ok(view) => view,
                 Err(error) => {
-                    wait.pause(&format!("{error:#}"), self.patience).await?;
-                    // Perhaps to another node: the one that was asked may be restarting.
+                    wait.pause(&format!("{error:#}"), self.timeout).await?;
+                    // The connected node may be restarting, so this may pick another one.
                     let _again = session.reconnect().await;
                     continue;
                 }
@@ -135,13 +133,13 @@ impl ClusterUpgrade {
             let step = planner::next_step(&view, &self.package.new);
             match &step {
                 UpgradeStep::Wait { reason } => {
-                    wait.pause(reason, self.patience).await?;
+                    wait.pause(reason, self.timeout).await?;
                     continue;
                 }
                 UpgradeStep::Upgrade { .. } if self.limit.is_some_and(|limit| upgraded >= limit) => {
                     let text =
                         "the same command goes on with the rest; until then two versions run side by side";
-                    tell(session, "stopped", "", text.to_owned())?;
+                    emit(session, "stopped", "", text.to_owned())?;
                     return Ok(Exit::GoesOn);
                 }
                 UpgradeStep::Upgrade { node, .. } => {
@@ -154,9 +152,9 @@ impl ClusterUpgrade {
                 UpgradeStep::HandOver { to, .. } => {
                     report(session, &step)?;
                     let request = v1::HandOverRequest { node: to.clone() };
-                    // If it came too late, the next look decides whether it is still needed.
+                    // If the request came too late, the next poll decides whether it is still needed.
                     if let Err(error) = answer(session.upgrades().hand_over(request).await) {
-                        wait.pause(&error.to_string(), self.patience).await?;
+                        wait.pause(&error.to_string(), self.timeout).await?;
                         continue;
                     }
                 }
@@ -170,15 +168,15 @@ impl ClusterUpgrade {
         }
     }
 
-    /// Upgrades one host. Returns an exit code if the whole upgrade ends with it.
+    /// Upgrades one host. Returns an exit code if the whole upgrade must stop.
     async fn upgrade(&mut self, session: &mut Session, node: &str) -> anyhow::Result<Option<Exit>> {
         if !self.uploaded {
             self.upload(session).await?;
             self.uploaded = true;
         }
-        let begun = human::now();
-        // Unique: no earlier order for this package and node was given in the same millisecond.
-        let order = format!("{}-{node}-{}", self.package.digest.short(), begun.as_millisecond());
+        let started = human::now();
+        // Unique, because no two orders for the same package and node are issued in the same millisecond.
+        let order = format!("{}-{node}-{}", self.package.digest.short(), started.as_millisecond());
         let request = v1::UpgradeNodeRequest {
             node: node.to_owned(),
             order: order.clone(),
@@ -186,17 +184,17 @@ impl ClusterUpgrade {
             signature: self.package.signature.clone(),
         };
         if let Err(error) = answer(session.upgrades().upgrade_node(request).await) {
-            // The daemon that was asked may be the one that is upgraded: then its answer is lost, and the order is not.
+            // If the connected daemon is the one being upgraded, its response may be lost although the order arrived.
             if !error.is_lost() {
                 return Err(error.into());
             }
         }
         let ended = self.wait_for(session, node, &order).await?;
-        let took = human::span(Duration::from_secs((human::now() - begun).get_seconds().unsigned_abs()));
+        let took = human::span(Duration::from_secs((human::now() - started).get_seconds().unsigned_abs()));
         match ended.phase() {
             v1::HostUpgradePhase::Installed => {
                 let text = format!("{node}: {} -> {} in {took}, well", ended.from, ended.to);
-                tell(session, "upgraded", node, text)?;
+                emit(session, "upgraded", node, text)?;
                 Ok(None)
             }
             v1::HostUpgradePhase::Reverted => {
@@ -204,27 +202,27 @@ impl ClusterUpgrade {
                     "{node}: back on {} by itself, because {}; nobody else is touched",
                     ended.from, ended.reason
                 );
-                tell(session, "reverted", node, text)?;
+                emit(session, "reverted", node, text)?;
                 Ok(Some(Exit::Halted))
             }
             v1::HostUpgradePhase::Refused => {
-                bail!("{node} has refused the package, and changed nothing: {}", ended.reason)
+                bail!("{node} refused the package and is unchanged: {}", ended.reason)
             }
             v1::HostUpgradePhase::Failed => {
                 let text = format!("{node} needs somebody: {}", ended.reason);
-                tell(session, "failed", node, text)?;
+                emit(session, "failed", node, text)?;
                 Ok(Some(Exit::NeedsOperator))
             }
             v1::HostUpgradePhase::Unspecified
             | v1::HostUpgradePhase::Installing
             | v1::HostUpgradePhase::Checking
             | v1::HostUpgradePhase::Reverting => {
-                bail!("the upgrade of {node} has not ended: it is {}", human::label(ended.phase()))
+                bail!("the upgrade of {node} has not finished: it is {}", human::label(ended.phase()))
             }
         }
     }
 
-    /// Waits until the host's installer has ended with this order. Its daemon, and the one that is asked, may be down
+    /// Waits until the host's installer has finished this order. Its daemon and the connected one may be down
     /// meanwhile.
     async fn wait_for(
         &self,
@@ -249,15 +247,15 @@ impl ClusterUpgrade {
                         format!("its installer is {}", human::label(upgrade.phase()))
                     }
                     Some(_) | None => {
-                        "its installer has not begun; see `systemctl status relupd-upgrade` there".to_owned()
+                        "its installer has not started (see `systemctl status relupd-upgrade`)".to_owned()
                     }
                 },
             };
-            wait.pause(&format!("{node}: {reason}"), self.patience).await?;
+            wait.pause(&format!("{node}: {reason}"), self.timeout).await?;
         }
     }
 
-    /// Sends the package to the node that is asked, from which the others fetch it.
+    /// Uploads the package to the connected node, from which the others fetch it.
     async fn upload(&self, session: &Session) -> anyhow::Result<()> {
         let (parts, receiver) = mpsc::channel(AHEAD);
         let digest = self.package.digest.to_string();
@@ -276,7 +274,7 @@ impl ClusterUpgrade {
         let (uploaded, ()) = tokio::join!(client.upload_files(ReceiverStream::new(receiver)), sending);
         answer(uploaded)?;
         let size = human::size(self.package.content.len() as u64);
-        tell(session, "uploaded", "", format!("relupd {}, {size}, sent", self.package.new.version))
+        emit(session, "uploaded", "", format!("relupd {}, {size}, sent", self.package.new.version))
     }
 }
 
@@ -293,27 +291,26 @@ const fn is_end(phase: v1::HostUpgradePhase) -> bool {
     }
 }
 
-/// A wait for one thing, with a limit.
+/// Tracks how long one condition has been waited for.
 #[derive(Default)]
 struct Wait {
     since: Option<jiff::Timestamp>,
 }
 
 impl Wait {
-    /// Pauses until it is time for the next look; fails once the limit is reached.
-    async fn pause(&mut self, reason: &str, patience: Duration) -> anyhow::Result<()> {
+    /// Sleeps until the next poll; fails once the timeout is reached.
+    async fn pause(&mut self, reason: &str, timeout: Duration) -> anyhow::Result<()> {
         let now = human::now();
         let since = *self.since.get_or_insert(now);
-        if (now - since).get_seconds().unsigned_abs() >= patience.as_secs() {
-            bail!("gave up after {}: {reason}. Run the same command again to go on", human::span(patience));
+        if (now - since).get_seconds().unsigned_abs() >= timeout.as_secs() {
+            bail!("timed out after {}: {reason}; hint: rerun the command to resume", human::span(timeout));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         Ok(())
     }
 }
 
-/// Asks every node.
-async fn look(session: &Session) -> anyhow::Result<ClusterView> {
+async fn poll(session: &Session) -> anyhow::Result<ClusterView> {
     let got = answer(session.upgrades().get_upgrade(v1::GetUpgradeRequest::default()).await)?;
     Ok(ClusterView {
         format: u16::try_from(got.format)?,
@@ -345,27 +342,27 @@ fn node(found: v1::NodeUpgrade) -> AskedNode {
 fn report(session: &Session, step: &UpgradeStep) -> anyhow::Result<()> {
     match step {
         UpgradeStep::Upgrade { node, because } => {
-            tell(session, "upgrade", node, format!("{node}: {because}"))
+            emit(session, "upgrade", node, format!("{node}: {because}"))
         }
         UpgradeStep::HandOver { from, to } => {
-            tell(session, "hand-over", from, format!("{from} leads: it hands over to {to} first"))
+            emit(session, "hand-over", from, format!("{from} leads: it hands over to {to} first"))
         }
-        UpgradeStep::Wait { reason } => tell(session, "wait", "", format!("waits: {reason}")),
+        UpgradeStep::Wait { reason } => emit(session, "wait", "", format!("waits: {reason}")),
         // The caller fails with the reason.
         UpgradeStep::Refuse { .. } => Ok(()),
         UpgradeStep::Done { silent } if silent.is_empty() => {
-            tell(session, "done", "", "every node runs this version".to_owned())
+            emit(session, "done", "", "every node runs this version".to_owned())
         }
         UpgradeStep::Done { silent } => {
             let text = format!(
                 "every node that answers runs this version; {} did not: the same command again when they are back",
                 silent.join(", ")
             );
-            tell(session, "done", "", text)
+            emit(session, "done", "", text)
         }
     }
 }
 
-fn tell(session: &Session, event: &str, node: &str, text: String) -> anyhow::Result<()> {
+fn emit(session: &Session, event: &str, node: &str, text: String) -> anyhow::Result<()> {
     session.format.print_next(&Progress { event, node, text }, |progress| progress.text.clone())
 }

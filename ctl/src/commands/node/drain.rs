@@ -11,20 +11,19 @@ use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-/// Between two looks at the node.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
-    /// Name or id of the node
+    /// Name or ID of the node
     node: String,
-    /// End the drain after this time, e.g. 2h [default: until `relupctl node undrain`]
+    /// Undrain automatically after this long, e.g. 2h [default: wait for `relupctl node undrain`]
     #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
     lasts: Option<Duration>,
-    /// Leave the apps running, and let them start with the host
+    /// Keep the apps running, and start them when the host boots
     #[arg(long)]
     keep_apps: bool,
-    /// Drain it although too few voters may remain to change anything
+    /// Drain the node even if the cluster could lose its quorum
     #[arg(long)]
     force: bool,
 }
@@ -38,9 +37,9 @@ pub(super) async fn drain(args: DrainArgs, session: &Session) -> anyhow::Result<
         answer(session.nodes().drain_node(request).await)
     })
     .await?;
-    let node = until_it_may_go(present(drained.node)?, session).await?;
+    let node = wait_until_drained(present(drained.node)?, session).await?;
     session.format.print(&node, drained_text)?;
-    session.format.hint(&format!("bring it back with `relupctl node undrain {}`", node.name));
+    session.format.hint(&format!("return it to service with `relupctl node undrain {}`", node.name));
     Ok(if node.drain.is_some_and(|drain| !drain.failed_hooks.is_empty()) {
         Exit::Incomplete
     } else {
@@ -48,24 +47,24 @@ pub(super) async fn drain(args: DrainArgs, session: &Session) -> anyhow::Result<
     })
 }
 
-/// Waits until others do the node's work, and its apps have stopped.
-async fn until_it_may_go(mut node: v1::Node, session: &Session) -> anyhow::Result<v1::Node> {
-    let (since, mut told) = (human::now(), Vec::new());
+/// Waits until other nodes have taken over the node's raft role and its apps have stopped.
+async fn wait_until_drained(mut node: v1::Node, session: &Session) -> anyhow::Result<v1::Node> {
+    let (since, mut reported) = (human::now(), Vec::new());
     while let Some(drain) = node.drain.as_ref().filter(|drain| !drain.waits_for.is_empty()) {
         let waits = drain.waits_for.join(", ");
-        if drain.waits_for != told {
+        if drain.waits_for != reported {
             session.format.hint(&format!("waiting until {waits}"));
-            told.clone_from(&drain.waits_for);
+            reported.clone_from(&drain.waits_for);
         }
         let waited = (human::now() - since).get_seconds().unsigned_abs();
         if session.timeout.is_some_and(|limit| waited >= limit.as_secs()) {
             bail!(
-                "{} must not be switched off yet: it waits until {waits}. The drain goes on; see `relupctl node show {}`",
+                "timed out while still draining: do not shut down {} until {waits}; hint: see `relupctl node show {}`",
                 node.name,
                 node.name
             );
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let request = v1::GetNodeRequest { node: node.id.clone() };
         node = present(answer(session.nodes().get_node(request).await)?.node)?;
     }
@@ -76,7 +75,7 @@ fn drained_text(node: &v1::Node) -> String {
     match &node.drain {
         None => format!("{} is no longer drained", node.name),
         Some(_) if node.liveness() == v1::Liveness::Dead => {
-            format!("{} is drained. It does not answer: if it comes back, its apps stop", node.name)
+            format!("{} is drained but unreachable; its apps will stop if it returns", node.name)
         }
         Some(drain) if !drain.failed_hooks.is_empty() => {
             format!(
@@ -86,22 +85,22 @@ fn drained_text(node: &v1::Node) -> String {
             )
         }
         Some(drain) if drain.keeps_apps => {
-            format!("{} is drained, and its apps go on: the host may be switched off", node.name)
+            format!("{} is drained, with its apps still running; safe to shut down", node.name)
         }
-        Some(_) => format!("{} is drained: the host may be switched off", node.name),
+        Some(_) => format!("{} is drained; safe to shut down", node.name),
     }
 }
 
-/// `ends in 2 h; do not switch the host off until shop stops`
+/// `ends in 2 h; do not shut down until shop stops`
 pub(super) fn drain_text(drain: &v1::Drain, now: Timestamp) -> String {
     let until = match &drain.until {
         Some(until) => format!("ends {}", human::ago(Some(until), now)),
-        None => "until an operator ends it".to_owned(),
+        None => "until undrained".to_owned(),
     };
-    let apps = if drain.keeps_apps { ", its apps go on" } else { "" };
+    let apps = if drain.keeps_apps { ", apps keep running" } else { "" };
     let state = match drain.waits_for.as_slice() {
-        [] => "the host may be switched off".to_owned(),
-        waits => format!("do not switch the host off until {}", waits.join(", ")),
+        [] => "safe to shut down".to_owned(),
+        waits => format!("do not shut down until {}", waits.join(", ")),
     };
     let failures: String = drain.failed_hooks.iter().flat_map(|failure| ["; ", failure]).collect();
     format!("{until}{apps}; {state}{failures}")
@@ -110,7 +109,7 @@ pub(super) fn drain_text(drain: &v1::Drain, now: Timestamp) -> String {
 pub(super) async fn undrain(node: String, session: &Session) -> anyhow::Result<()> {
     let back = answer(session.nodes().undrain_node(v1::UndrainNodeRequest { node }).await)?;
     let node = present(back.node)?;
-    session.format.print(&node, |node| format!("{} takes part again", node.name))?;
-    session.format.hint(&format!("see how it catches up with `relupctl node show {}`", node.name));
+    session.format.print(&node, |node| format!("{} is back in service", node.name))?;
+    session.format.hint(&format!("check its progress with `relupctl node show {}`", node.name));
     Ok(())
 }

@@ -12,53 +12,53 @@ use relupd_proto::api::v1;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the hosts: address, part in raft, and whether they answer
+    /// List nodes with their address, raft role and state
     ///
-    /// Use it to see which hosts are in the cluster, and which of them are lost.
+    /// Shows which nodes are in the cluster, and which of them are unreachable.
     #[command(after_long_help = "Example:\n  relupctl node list")]
     List,
-    /// Show one host and the apps on it
+    /// Show a node and the apps on it
     ///
-    /// Use it when a host is not as the others: it shows what runs there, in which condition each app is, how long the
-    /// certificate is valid, and what has become of the last upgrade of relupd.
+    /// Shows the version, health and condition of each app on the node, when the node's certificate expires, and the
+    /// result of its last relupd upgrade.
     #[command(after_long_help = "Example:\n  relupctl node show web-1")]
     Show {
-        /// Name or id of the node
+        /// Name or ID of the node
         node: String,
     },
-    /// Give a node another name
+    /// Rename a node
     ///
-    /// Use it after a host was renamed. The node keeps its id, its apps and its place in the cluster.
+    /// Use this after renaming a host. The node keeps its ID, its apps and its role in the cluster.
     #[command(after_long_help = "Example:\n  relupctl node rename web-1 shop-1")]
     Rename {
-        /// Name or id of the node
+        /// Name or ID of the node
         node: String,
-        /// The new name
+        /// New name
         name: String,
     },
-    /// Get a host ready to be serviced or switched off
+    /// Prepare a node for maintenance or shutdown
     ///
-    /// Others take over leadership and votes, the apps of the node stop, and rollouts leave it out. It stays so when the host
-    /// boots, until `relupctl node undrain`. The command returns when the host may be switched off.
+    /// Other nodes take over its leadership and vote, its apps stop, and rollouts skip it. The node stays drained
+    /// across reboots until you run `relupctl node undrain`. The command returns once the host is safe to shut down.
     #[command(after_long_help = "Example:\n  relupctl node drain web-2 --for 2h")]
     Drain(drain::DrainArgs),
-    /// Bring a drained node back
+    /// Return a drained node to service
     ///
-    /// Its apps start, and it catches up with rollouts that it has missed.
+    /// The node starts its apps and catches up on any rollouts it missed.
     #[command(after_long_help = "Example:\n  relupctl node undrain web-2")]
     Undrain {
-        /// Name or id of the node
+        /// Name or ID of the node
         node: String,
     },
     /// Repair the apps on a node
     ///
-    /// Use it when a rollout has left a node on trial or needs an operator, or when an interrupted step has left something
-    /// behind. It returns the node to the version that the cluster has decided, and tries a failed catch-up again.
+    /// Use this when a rollout has left a node on trial or needs an operator, or to clean up after an interrupted step.
+    /// It returns the node to the version the cluster committed, and retries a failed catch-up.
     #[command(after_long_help = "Example:\n  relupctl node repair web-1 --app shop")]
     Repair {
-        /// Name or id of the node
+        /// Name or ID of the node
         node: String,
-        /// Repair this app only
+        /// Repair only this app
         #[arg(long)]
         app: Option<String>,
     },
@@ -79,21 +79,15 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
         Command::Rename { node, name } => {
             let request = v1::RenameNodeRequest { node: node.clone(), name };
             let renamed = answer(session.nodes().rename_node(request).await)?;
-            session
-                .format
-                .print(&present(renamed.node)?, |now| format!("{node} is now called {}", now.name))?;
+            session.format.print(&present(renamed.node)?, |now| format!("{node} renamed to {}", now.name))?;
         }
         Command::Drain(args) => return drain::drain(args, session).await,
         Command::Undrain { node } => drain::undrain(node, session).await?,
         Command::Repair { node, app } => {
             let request = v1::RepairNodeRequest { node, app: app.unwrap_or_default() };
             let repaired = present(answer(session.nodes().repair_node(request).await)?.node)?;
-            session
-                .format
-                .print(&repaired, |node| format!("{} was told to repair what is wrong there", node.name))?;
-            session
-                .format
-                .hint(&format!("see what has come of it with `relupctl node show {}`", repaired.name));
+            session.format.print(&repaired, |node| format!("repair requested on {}", node.name))?;
+            session.format.hint(&format!("check the result with `relupctl node show {}`", repaired.name));
         }
     }
     Ok(Exit::Done)
@@ -157,14 +151,14 @@ fn node_text(node: &v1::Node, now: Timestamp, verbose: bool) -> String {
     rows.extend(node.drain.as_ref().map(|drain| ("drained", drain::drain_text(drain, now))));
     let head = fields(&rows);
     let apps = if node.instances.is_empty() {
-        "no app runs here".to_owned()
+        "no apps on this node".to_owned()
     } else {
         instances_text("app", |instance| instance.app.as_str(), &node.instances, verbose)
     };
     format!("{head}\n\n{apps}")
 }
 
-/// The newest upgrade of relupd on a host.
+/// The latest relupd upgrade on a host.
 fn upgrade_text(upgrade: &v1::HostUpgrade) -> String {
     let v1::HostUpgrade { from, to, reason, .. } = upgrade;
     let head =
@@ -172,14 +166,14 @@ fn upgrade_text(upgrade: &v1::HostUpgrade) -> String {
     if reason.is_empty() { head } else { format!("{head} ({reason})") }
 }
 
-/// One app on several nodes, or several apps on one node: `name_of` tells them apart, and `header` says what that is.
+/// A table of one app on several nodes, or several apps on one node. `header` and `name_of` define the first column.
 pub(super) fn instances_text(
     header: &str,
     name_of: fn(&v1::Instance) -> &str,
     instances: &[v1::Instance],
     verbose: bool,
 ) -> String {
-    let mut table = table(&[header, "runs", "permanent", "health", "condition"]);
+    let mut table = table(&[header, "running", "permanent", "health", "condition"]);
     for instance in instances {
         table.add_row([
             name_of(instance).to_owned(),
@@ -196,11 +190,11 @@ pub(super) fn instances_text(
             format!("{}: {}: {}", name_of(instance), instance.condition, instance.condition_detail)
         })
         .collect();
-    let troubles = instances.iter().filter(|instance| !instance.trouble.is_empty());
-    let troubles = troubles.map(|instance| format!("{}: {}", name_of(instance), instance.trouble));
+    let errors = instances.iter().filter(|instance| !instance.trouble.is_empty());
+    let errors = errors.map(|instance| format!("{}: {}", name_of(instance), instance.trouble));
     let overlapping = instances.iter().filter(|instance| !instance.beside.is_empty());
     let overlapping = overlapping.map(|instance| format!("{}: {}", name_of(instance), instance.beside));
-    let details: Vec<String> = details.into_iter().chain(overlapping).chain(troubles).collect();
+    let details: Vec<String> = details.into_iter().chain(overlapping).chain(errors).collect();
     if !details.is_empty() {
         parts.push(details.join("\n"));
     }
@@ -209,13 +203,13 @@ pub(super) fn instances_text(
         let orders: Vec<String> =
             orders.map(|instance| format!("- {}: {}", name_of(instance), instance.assignment)).collect();
         if !orders.is_empty() {
-            parts.push(format!("newest orders:\n{}", orders.join("\n")));
+            parts.push(format!("latest assignments:\n{}", orders.join("\n")));
         }
     }
     parts.join("\n\n")
 }
 
-/// The version that runs, or why there is none to name.
+/// The running version, or the instance's state if it is not running.
 pub(super) fn running(instance: &v1::Instance) -> String {
     match instance.run_state() {
         v1::RunState::Up => instance.running.clone(),

@@ -1,4 +1,4 @@
-//! `relupctl release` and `relupctl quarantine`: releases in the cluster, and those that have failed.
+//! `relupctl release` and `relupctl quarantine`.
 
 mod push;
 mod relup;
@@ -16,24 +16,23 @@ use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Send a release to the cluster
+    /// Upload a release to the cluster
     ///
-    /// Use it for each new build, before you plan. Only files that the cluster lacks are sent, so a push that was interrupted
-    /// goes on when you run it again. A release that could start on no host is refused with the reason.
+    /// Push each new build before you plan its rollout. Only files that the cluster does not have are sent, so running
+    /// the command again resumes an interrupted push. A release that cannot start on any host is refused.
     #[command(after_long_help = "Example:\n  relupctl release push shop-0.2.0.tar.gz")]
     Push(PushArgs),
-    /// List the releases that the cluster has
+    /// List the releases in the cluster
     ///
-    /// Use it to see which versions you can plan, and between which of them a hot upgrade is possible.
+    /// Shows the versions you can deploy, and the versions from which each can be hot-upgraded.
     #[command(after_long_help = "Example:\n  relupctl release list")]
     List {
-        /// List releases of this name only
+        /// List only releases with this name
         name: Option<String>,
     },
-    /// Show what is in a release
+    /// Show the details of a release
     ///
-    /// Use it before an upgrade: it shows what the relup does, instruction by instruction, who completes the configuration at
-    /// boot, and how native code was hardened.
+    /// Shows the instructions in the relup, the config providers that run at boot, and the hardening of native code.
     #[command(after_long_help = "Example:\n  relupctl release show 0.2.0")]
     Show {
         /// Version of the release
@@ -44,8 +43,8 @@ pub(crate) enum Command {
     },
     /// Remove a release from the cluster and from its hosts
     ///
-    /// Use it to make room; `keep` in an app's spec does so by itself. A release that runs, or that a rollback or a plan leads
-    /// to, is refused. A host keeps the files for as long as its VM uses them.
+    /// Use this to free disk space; `keep` in an app's spec does so automatically. You cannot remove a release that is
+    /// running, or is the target of a rollback or plan. Each host keeps the files for as long as a VM uses them.
     #[command(visible_alias = "remove", after_long_help = "Example:\n  relupctl release rm 0.1.0")]
     Rm {
         /// Version of the release
@@ -53,25 +52,25 @@ pub(crate) enum Command {
         /// Name of the release, if several have this version
         #[arg(long)]
         name: Option<String>,
-        /// Also if saved plans lead to it, which then cannot be started
+        /// Remove the release even if saved plans use it; those plans can then no longer be started
         #[arg(long)]
         drop_plans: bool,
     },
-    /// Make the relup between two releases that the cluster has
+    /// Generate a relup between two pushed releases
     ///
-    /// Use it if a release was built without a relup. It takes the appups from the releases and from the project in the working
-    /// directory. If one is missing, it prints a template to start from.
+    /// Use this if a release was built without a relup. Appups are taken from the releases and from the project in the
+    /// current directory. If one is missing, a template is printed for you to fill in.
     #[command(after_long_help = "Example:\n  relupctl release relup --from 0.1.0 --to 0.2.0")]
     Relup(relup::RelupArgs),
-    /// Compare two releases, and name what a hot upgrade leaves out
+    /// Compare two releases and show what a hot upgrade would miss
     ///
-    /// Use it while you write an appup: it lists the modules, applications, parameters and supervisors that differ, and what
-    /// the relup does about each module.
+    /// Use this when writing an appup. It lists the modules, applications, parameters and supervisors that differ, and
+    /// how the relup handles each module.
     #[command(after_long_help = "Example:\n  relupctl release diff 0.1.0 0.2.0")]
     Diff {
-        /// The old version
+        /// Old version
         from: String,
-        /// The new version
+        /// New version
         to: String,
         /// Name of the releases, if several have these versions
         #[arg(long)]
@@ -81,26 +80,26 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct PushArgs {
-    /// Archive of the release (.tar.gz), as `rebar3 tar` or `mix release` makes it, or its directory
+    /// Release archive (.tar.gz) from `rebar3 tar` or `mix release`, or a release directory
     file: PathBuf,
-    /// Replace a release of the same version, as long as no node has run it
+    /// Replace an existing release with the same version, if no node has run it
     #[arg(long)]
     replace: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuarantineCommand {
-    /// List the releases that are refused, with the reasons
+    /// List quarantined releases and why they failed
     ///
-    /// Use it when a plan is refused because of a quarantine.
+    /// Use this when a plan is refused because of a quarantine.
     #[command(after_long_help = "Example:\n  relupctl quarantine list")]
     List,
-    /// Allow a release again
+    /// Lift a quarantine so that the release can be deployed again
     ///
-    /// Use it when the failure was not the release's fault.
+    /// Use this if the failure was not caused by the release.
     #[command(after_long_help = "Example:\n  relupctl quarantine lift 348ac3e73c72")]
     Lift {
-        /// Digest of the release, or its first digits
+        /// Digest of the release, or a prefix of it
         digest: String,
     },
 }
@@ -118,7 +117,7 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
             let removed = answer(session.releases().remove_release(request).await)?;
             session.format.print(&present(removed.release)?, |release| {
                 format!(
-                    "{} {} is removed; each host deletes its files unless a VM still uses them",
+                    "{} {} removed; hosts delete its files once no VM uses them",
                     release.name, release.version
                 )
             })?;
@@ -142,7 +141,7 @@ pub(crate) async fn run_quarantine(command: QuarantineCommand, session: &Session
         QuarantineCommand::Lift { digest } => {
             let lifted = answer(client.lift_quarantine(v1::LiftQuarantineRequest { digest }).await)?;
             session.format.print(&present(lifted.lifted)?, |lifted| {
-                format!("{} {} is allowed again", lifted.name, lifted.version)
+                format!("quarantine lifted for {} {}", lifted.name, lifted.version)
             })?;
         }
     }
@@ -154,12 +153,12 @@ async fn push(session: &Session, args: PushArgs) -> anyhow::Result<()> {
     let pushed = match session.timeout {
         None => pushing.await?,
         Some(limit) => tokio::time::timeout(limit, pushing).await.with_context(|| {
-            format!("not pushed within {}. Run the same command again to go on", human::span(limit))
+            format!("push timed out after {}; hint: rerun the command to resume", human::span(limit))
         })??,
     };
     session.format.print(&pushed.release, |release| {
         let digest = human::digest(&release.manifest, session.verbose);
-        format!("{} {} is in the cluster ({digest})", release.name, release.version)
+        format!("pushed {} {} ({digest})", release.name, release.version)
     })?;
     session.format.hint(&pushed.sent);
     Ok(())
@@ -167,7 +166,7 @@ async fn push(session: &Session, args: PushArgs) -> anyhow::Result<()> {
 
 fn releases_text(releases: &[v1::Release], now: Timestamp, verbose: bool) -> String {
     if releases.is_empty() {
-        return "no release yet: push one with `relupctl release push FILE`".to_owned();
+        return "no releases yet; push one with `relupctl release push FILE`".to_owned();
     }
     let mut table = table(&["release", "version", "hot from", "size", "pushed", "digest"]);
     for release in releases {
@@ -189,14 +188,13 @@ fn releases_text(releases: &[v1::Release], now: Timestamp, verbose: bool) -> Str
     format!("{}\n\nquarantined: {} (see `relupctl quarantine list`)", table.text(), refused.join(", "))
 }
 
-/// Each quarantined release with the reason, and the command that lifts the quarantine.
 pub(super) fn quarantines_text(quarantines: &[v1::Quarantine], now: Timestamp, verbose: bool) -> String {
     if quarantines.is_empty() {
-        return "no release is quarantined".to_owned();
+        return "no releases are quarantined".to_owned();
     }
     let text = |quarantine: &v1::Quarantine| {
         format!(
-            "{} {} is quarantined since rollout {}, {}: {}\n  to allow it again: relupctl quarantine lift {}",
+            "{} {} was quarantined by rollout {}, {}: {}\n  hint: to allow it again, run `relupctl quarantine lift {}`",
             quarantine.name,
             quarantine.version,
             quarantine.rollout,

@@ -1,5 +1,5 @@
-//! `relupctl release push`. The archive, or the directory that is packed for it, is read twice: first for its manifest, then for
-//! the files that the daemon lacks. Every call may be repeated; only the last one registers the release.
+//! `relupctl release push`. A directory is packed first. The archive is read twice: once for its manifest, and once for
+//! the files that the daemon is missing. Every call is idempotent; only the last one registers the release.
 
 use crate::connection::{Session, answer, present};
 use crate::human;
@@ -23,18 +23,18 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Bytes of a file in one message: far below gRPC's limit of 4 MiB, far above its overhead.
+/// File bytes per message: far below gRPC's limit of 4 MiB, far above its overhead.
 const CHUNK: usize = 256 << 10;
 
-/// Messages that are prepared while earlier ones are sent.
+/// The number of messages buffered during an upload.
 const AHEAD: usize = 8;
 
-/// The limit for an answer that names each missing file by 64 letters.
+/// The size limit for a response, which lists each missing file by its 64-character digest.
 const MAX_ANSWER: usize = 64 << 20;
 
 pub(super) struct Pushed {
     pub(super) release: v1::Release,
-    /// How much had to be sent, and what was left out, for people.
+    /// A human-readable summary of what was sent and what was skipped.
     pub(super) sent: String,
 }
 
@@ -55,12 +55,12 @@ pub(super) async fn push(session: &Session, file: PathBuf, replace: bool) -> any
         human::size(manifest.size())
     );
     if let Some(version) = source.chosen() {
-        let _ = write!(sent, "; {} holds several versions: took {version}, built last", source.name());
+        let _ = write!(sent, "; {} has several versions, using last build {version}", source.name());
     }
     if !source.left_out().is_empty() {
         let _ = write!(
             sent,
-            "; left out what a running release writes: {} (an archive is sent as it is)",
+            "; skipped generated files: {} (push an archive to include them)",
             source.left_out().join(", ")
         );
     }
@@ -71,12 +71,12 @@ pub(super) async fn push(session: &Session, file: PathBuf, replace: bool) -> any
     Ok(Pushed { release: present(answer(committed)?.release)?, sent })
 }
 
-/// Reads the whole archive. Nothing in it counts before its end was reached.
+/// Reads the whole archive: none of it can be trusted until the end is reached.
 async fn manifest_of(source: ReleaseSource) -> anyhow::Result<Manifest> {
     spawn_blocking(move || {
         let limits = Limits { member_size: MAX_PUSHED_FILE, ..Limits::default() };
         let archive: Archive = archive::read(source.open()?, limits, &mut Discard)
-            .with_context(|| format!("{} cannot be pushed", source.name()))?;
+            .with_context(|| format!("cannot push {}", source.name()))?;
         Ok(archive.manifest)
     })
     .await?
@@ -87,25 +87,26 @@ async fn upload(session: &Session, source: ReleaseSource, outgoing: Outgoing) ->
     let reading = spawn_blocking(move || {
         let read = source.open()?;
         let mut sender = Sender { outgoing, parts };
-        let ended = archive::read(read, Limits::default(), &mut sender).map(drop);
+        let result = archive::read(read, Limits::default(), &mut sender).map(drop);
         sender.outgoing.progress.finish_and_clear();
-        anyhow::Ok(ended)
+        anyhow::Ok(result)
     });
     let mut client = session.releases();
     let (uploaded, read) = tokio::join!(client.upload_files(ReceiverStream::new(receiver)), reading);
     match read?? {
-        // The daemon has stopped reading, and its answer says why.
+        // The daemon stopped reading; its response has the reason.
         Ok(()) | Err(ArchiveError::Sink { .. }) => answer(uploaded).map(drop)?,
-        Err(error) => return Err(error).context("the archive has changed while it was sent. Push it again"),
+        Err(error) => {
+            return Err(error).context("the archive changed during upload; hint: push again");
+        }
     }
     Ok(())
 }
 
 fn parse_digests(texts: &[String]) -> anyhow::Result<BTreeSet<Digest>> {
-    texts.iter().map(|text| text.parse().context("the daemon asks for something that is no digest")).collect()
+    texts.iter().map(|text| text.parse().context("the daemon requested an invalid digest")).collect()
 }
 
-/// The files that are still to be sent.
 struct Outgoing {
     digests: BTreeMap<MemberPath, Digest>,
     missing: BTreeSet<Digest>,
@@ -122,7 +123,7 @@ impl Outgoing {
                 EntryKind::Directory | EntryKind::Symlink { .. } => None,
             })
             .collect();
-        // It is drawn on a terminal only.
+        // The bar is only drawn on a terminal.
         let progress = ProgressBar::new(total);
         if let Ok(style) =
             ProgressStyle::with_template("{bar:30} {decimal_bytes}/{decimal_total_bytes} {eta}")
@@ -132,7 +133,7 @@ impl Outgoing {
         Self { digests, missing, progress }
     }
 
-    /// The file's digest, if it is still to be sent. Files of the same content are sent once.
+    /// The file's digest, if it is still to be sent. Identical files are sent once.
     fn take(&mut self, path: &MemberPath) -> Option<Digest> {
         let digest = *self.digests.get(path)?;
         self.missing.remove(&digest).then_some(digest)
@@ -170,14 +171,14 @@ impl Sink for Sender {
 #[derive(Clone, Debug)]
 struct ReleaseSource {
     given: PathBuf,
-    /// The archive of a directory; it has no name, so nothing is left behind after Ctrl-C.
+    /// The archive built from a directory. The file is unnamed, so Ctrl-C leaves nothing behind.
     packed: Option<Arc<File>>,
     left_out: Vec<String>,
     chosen: Option<String>,
 }
 
 impl ReleaseSource {
-    /// Packs a directory; blocks.
+    /// Packs `given` if it is a directory. Blocking.
     fn of(given: PathBuf) -> anyhow::Result<Self> {
         if !given.is_dir() {
             return Ok(Self { given, packed: None, left_out: Vec::new(), chosen: None });
@@ -192,12 +193,12 @@ impl ReleaseSource {
         self.given.display()
     }
 
-    /// The files of a directory that are not pushed.
+    /// The files that were skipped when packing a directory.
     fn left_out(&self) -> &[String] {
         &self.left_out
     }
 
-    /// The version that was taken, if the directory holds several.
+    /// The selected version, if the directory contains several.
     fn chosen(&self) -> Option<&str> {
         self.chosen.as_deref()
     }
@@ -212,14 +213,14 @@ impl ReleaseSource {
     }
 }
 
-/// A running release writes these at its root: mix, relx and Distillery each have some of them. `tmp` holds completed
-/// configurations, with secrets in them.
+/// What a running mix, relx or Distillery release writes in its root. `tmp` holds generated configuration, which
+/// includes secrets.
 const WRITTEN: [&str; 4] = ["erl_crash.dump", "log", "tmp", "var"];
 
-/// relx's start script writes these beside their templates (`NAME.src`), with the variables of that host.
-const COMPLETED: [&str; 2] = ["sys.config", "vm.args"];
+/// relx's start script generates these next to their templates (`NAME.src`), from that host's variables.
+const GENERATED: [&str; 2] = ["sys.config", "vm.args"];
 
-/// The version that was built last, of several in one directory, as `rebar3 relup` leaves them.
+/// The most recently built version in a directory that contains several, as after `rebar3 relup`.
 struct Newest {
     version: String,
     /// The directories of its runtime system and applications.
@@ -260,7 +261,6 @@ impl Newest {
     }
 }
 
-/// Packs a directory.
 struct Packer {
     archive: tar::Builder<GzEncoder<BufWriter<File>>>,
     newest: Option<Newest>,
@@ -273,9 +273,9 @@ fn pack(directory: &Path, newest: Option<Newest>) -> anyhow::Result<(File, Vec<S
         let file = tempfile::tempfile()?;
         let packed = GzEncoder::new(BufWriter::new(file.try_clone()?), Compression::fast());
         let mut archive = tar::Builder::new(packed);
-        // Links stay links, as in the archives that release tools make.
+        // Keep symlinks, as the release tools do in their archives.
         archive.follow_symlinks(false);
-        // Releases cannot contain the sparse members that a file with holes would become.
+        // A file with holes would become a sparse member, which releases cannot contain.
         archive.sparse(false);
         let mut packer = Packer { archive, newest, left_out: Vec::new() };
         packer.append_directory(directory, Path::new(""))?;
@@ -306,15 +306,15 @@ impl Packer {
             self.archive.append_dir(name, &path)?;
             return self.append_directory(&path, name);
         }
-        // Opening a pipe would wait for its other end.
+        // Opening a named pipe would block.
         if !kind.is_file() && !kind.is_symlink() {
-            let what = "is neither a file nor a directory nor a link, and a release holds nothing else";
-            return Err(io::Error::other(format!("{} {what}: remove it", path.display())));
+            let what = "is not a regular file, directory or symlink";
+            return Err(io::Error::other(format!("{} {what}; hint: remove it", path.display())));
         }
         if entry.metadata()?.len() > MAX_PUSHED_FILE {
             let limit = MAX_PUSHED_FILE >> 20;
             return Err(io::Error::other(format!(
-                "{} is larger than the limit of {limit} MiB for one file",
+                "{} exceeds the limit of {limit} MiB per file",
                 path.display()
             )));
         }
@@ -322,13 +322,13 @@ impl Packer {
     }
 }
 
-/// Whether a file was made from the release, or by it while it ran; `name` is its path within the release.
+/// Whether a file was generated from the release or by running it; `name` is its path within the release.
 fn is_written(path: &Path, name: &Path) -> bool {
     let parts: Vec<_> = name.components().map(|part| part.as_os_str().to_string_lossy()).collect();
     match parts.iter().map(AsRef::as_ref).collect::<Vec<&str>>().as_slice() {
-        // `rebar3 tar` puts its archives beside what is in them.
+        // `rebar3 tar` writes its archives into the release directory.
         [root] => WRITTEN.contains(root) || root.ends_with(".tar.gz"),
-        ["releases", _version, file] => COMPLETED.contains(file) && path.with_added_extension("src").exists(),
+        ["releases", _version, file] => GENERATED.contains(file) && path.with_added_extension("src").exists(),
         _ => false,
     }
 }
@@ -404,11 +404,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_file_is_refused_by_name() {
+    fn a_special_file_is_refused_by_name() {
         let directory = release();
         let _listening = UnixListener::bind(directory.path().join("bin/socket")).unwrap();
         let error = ReleaseSource::of(directory.path().to_owned()).unwrap_err();
-        assert!(format!("{error:#}").contains("bin/socket is neither a file nor"), "{error:#}");
+        assert!(format!("{error:#}").contains("bin/socket is not a regular file"), "{error:#}");
     }
 
     #[test]
@@ -424,9 +424,6 @@ mod tests {
 
         file.set_len(MAX_PUSHED_FILE + 1).unwrap();
         let refusal = format!("{:#}", ReleaseSource::of(directory.path().to_owned()).unwrap_err());
-        assert!(
-            refusal.ends_with("table.dets is larger than the limit of 256 MiB for one file"),
-            "{refusal}"
-        );
+        assert!(refusal.ends_with("table.dets exceeds the limit of 256 MiB per file"), "{refusal}");
     }
 }

@@ -1,6 +1,6 @@
-//! `relupctl release relup`: the cluster makes the relup between releases that it has. It needs the appups of the applications
-//! that change. rebar3 and mix leave those out of a release that they do not know, so relupctl looks for them in the project in
-//! the working directory.
+//! `relupctl release relup`: has the cluster generate a relup between pushed releases. That needs the appups of the
+//! changed applications. rebar3 and mix omit appups they do not know about, so relupctl also searches the current
+//! project.
 
 use crate::connection::{Session, answer};
 use crate::exit::Exit;
@@ -15,18 +15,18 @@ use relupd_release::appup::{self, AppupError};
 use relupd_release::saved;
 use std::path::{Path, PathBuf};
 
-/// The directories of a project that hold applications, its own first.
-const HOLDERS: [&str; 6] = ["apps", "lib", "_checkouts", "deps", "_build/prod/lib", "_build/default/lib"];
+/// The project directories that contain applications; the project's own come first.
+const APP_DIRS: [&str; 6] = ["apps", "lib", "_checkouts", "deps", "_build/prod/lib", "_build/default/lib"];
 
 #[derive(Debug, Args)]
 pub(crate) struct RelupArgs {
-    /// Old version, from which the relup leads up and to which it leads back; may be repeated
+    /// Old version to upgrade from and downgrade to; can be repeated
     #[arg(long, value_name = "VERSION", required = true)]
     from: Vec<String>,
-    /// New version, which gets the relup; no app may use it yet
+    /// New version to add the relup to; must not be in use by any app yet
     #[arg(long, value_name = "VERSION")]
     to: String,
-    /// Appup that is neither in the release nor in this project, named APPLICATION.appup or APPLICATION.appup.src
+    /// Appup from outside the release and this project, named APPLICATION.appup or APPLICATION.appup.src
     #[arg(long, value_name = "FILE")]
     appup: Vec<PathBuf>,
     /// Name of the releases, if several have these versions
@@ -46,19 +46,20 @@ pub(super) async fn make_relup(session: &Session, args: RelupArgs) -> anyhow::Re
     session.format.print(&made, |made| made_text(made, &args.from, session.verbose))?;
     if made.missing.is_empty() {
         session.format.hint(&format!(
-            "see what it does with `relupctl release show {}`, and what it leaves out with `relupctl release diff {} {0}`",
+            "review it with `relupctl release show {}` and `relupctl release diff {} {0}`",
             args.to,
             args.from.first().map_or("OLD", String::as_str)
         ));
         return Ok(Exit::Done);
     }
     session.format.hint(
-        "no relup was made. Save each template as APPLICATION.appup in this directory (with rebar3, as src/APPLICATION.appup.src), correct it, and run the command again; or name the files with --appup",
+        "no relup was generated\nhint: save each template here as APPLICATION.appup (rebar3: \
+         src/APPLICATION.appup.src), edit it and rerun the command, or pass the files with --appup",
     );
     Ok(Exit::Refused)
 }
 
-/// Asks again with the appups of this project, if the releases lack some that it has.
+/// Requests the relup, and retries with the project's appups if the releases are missing any of them.
 async fn make(session: &Session, mut request: v1::MakeRelupRequest) -> anyhow::Result<v1::MakeRelupResponse> {
     let made = answer(session.releases().make_relup(request.clone()).await)?;
     let found = find_appups(Path::new(""), &made.missing, session.format);
@@ -66,21 +67,21 @@ async fn make(session: &Session, mut request: v1::MakeRelupRequest) -> anyhow::R
         return Ok(made);
     }
     for found in found {
-        session.format.hint(&format!("taken from this project: {}", found.path.display()));
+        session.format.hint(&format!("using {} from this project", found.path.display()));
         request.appups.push(found.appup);
     }
     Ok(answer(session.releases().make_relup(request).await)?)
 }
 
-/// Reads an appup. As with OTP, the file's name is that of the application.
+/// Reads an appup. As in OTP, the file is named after its application.
 fn read_appup(path: &Path) -> anyhow::Result<v1::Appup> {
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let application = name.strip_suffix(".appup").or_else(|| name.strip_suffix(".appup.src"));
     let Some(application) = application else {
-        bail!("{}: name the file after its application: APPLICATION.appup", path.display());
+        bail!("invalid appup file name {}; hint: name it APPLICATION.appup", path.display());
     };
     let content = files::read(path, MAX_TEXT_MIB)?;
-    // In whatever encoding the editor has saved it. The daemon reads files that declare Latin-1.
+    // Accept any encoding that an editor may use. Files that declare Latin-1 are decoded by the daemon.
     let content = saved::text(&content).map_or(content, String::into_bytes);
     if let Some(why) = syntax_error(&content) {
         bail!("{}: {why}", path.display());
@@ -91,7 +92,7 @@ fn read_appup(path: &Path) -> anyhow::Result<v1::Appup> {
 fn made_text(made: &v1::MakeRelupResponse, from: &[String], verbose: bool) -> String {
     match &made.release {
         Some(release) => format!(
-            "the relup of {} {} leads up from {} and back, hot (digest {}, before {})",
+            "generated a relup for {} {}: hot upgrade from {} and back (digest {}, was {})",
             release.name,
             release.version,
             from.join(", "),
@@ -105,7 +106,7 @@ fn made_text(made: &v1::MakeRelupResponse, from: &[String], verbose: bool) -> St
 fn missing_text(appup: &MissingAppup) -> String {
     let MissingAppup { application, from, to, template } = appup;
     format!(
-        "application {application} ({from} -> {to}) has no appup; {application}.appup to start from:\n\n{template}"
+        "application {application} ({from} -> {to}) has no appup; template for {application}.appup:\n\n{template}"
     )
 }
 
@@ -115,7 +116,7 @@ struct FoundAppup {
     appup: Appup,
 }
 
-/// Why a text is no appup; `None` if it is one, of whatever version.
+/// Why `content` is not a valid appup; `None` if it is one, for any version.
 fn syntax_error(content: &[u8]) -> Option<String> {
     match appup::check(content, &"0".parse().ok()?) {
         Err(AppupError::Format(FormatError::Syntax { source, .. })) => Some(source.to_string()),
@@ -127,7 +128,7 @@ fn syntax_error(content: &[u8]) -> Option<String> {
     }
 }
 
-/// Looks where rebar3 and mix have applications, for appups of the right version.
+/// Searches the application directories of rebar3 and mix for appups of the right version.
 fn find_appups(project: &Path, missing: &[MissingAppup], format: OutputFormat) -> Vec<FoundAppup> {
     missing.iter().filter_map(|missing| find_appup(project, missing, format)).collect()
 }
@@ -138,8 +139,8 @@ fn find_appup(
     format: OutputFormat,
 ) -> Option<FoundAppup> {
     let version = to.parse().ok()?;
-    let held = HOLDERS.iter().map(|holder| project.join(holder).join(application));
-    let directories = std::iter::once(project.to_owned()).chain(held);
+    let nested = APP_DIRS.iter().map(|dir| project.join(dir).join(application));
+    let directories = std::iter::once(project.to_owned()).chain(nested);
     let files = directories.flat_map(|directory| {
         let names = [format!("{application}.appup"), format!("{application}.appup.src")];
         ["ebin", "src", ""]
@@ -150,7 +151,7 @@ fn find_appup(
         let content = files::read(&path, MAX_TEXT_MIB).ok()?;
         let content = saved::text(&content).map_or(content, String::into_bytes);
         if let Some(why) = syntax_error(&content) {
-            format.hint(&format!("{} is ignored: {why}", path.display()));
+            format.hint(&format!("ignoring {}: {why}", path.display()));
         }
         appup::check(&content, &version).ok()?;
         Some(FoundAppup { path, appup: Appup { application: application.clone(), content } })
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_of_the_project_itself_count_too() {
+    fn the_projects_own_sources_are_searched() {
         let project = tempfile::tempdir().expect("a directory");
         write(&project.path().join("src/shop.appup.src"), "{\"1.1.0\", [], []}.");
         assert_eq!(find_appups(project.path(), &[missing("shop", "1.1.0")], OutputFormat::Json).len(), 1);

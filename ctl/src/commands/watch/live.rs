@@ -1,4 +1,4 @@
-//! The view on a terminal: a line for the rollout, one for each node, and what the rollout waits for, redrawn with each change.
+//! The live terminal view: a line for the rollout, one per node, and what the rollout is waiting for.
 
 use super::{Tasks, phase_line, step_text};
 use crate::output::{one_line, printable};
@@ -17,7 +17,7 @@ pub(super) struct Live {
     tasks: Tasks,
 }
 
-/// The line of a node. Its clock counts from when this watch has first seen the step.
+/// A node's line. Its timer starts when this watch first sees the step.
 struct NodeLine {
     bar: ProgressBar,
     text: String,
@@ -34,7 +34,7 @@ impl Live {
 
     pub(super) fn show(&mut self, change: &v1::WatchRolloutResponse) {
         let Some(rollout) = &change.rollout else { return };
-        for line in self.tasks.news(rollout) {
+        for line in self.tasks.updates(rollout) {
             self.note(&one_line(&line));
         }
         if let Some(summary) = &rollout.summary {
@@ -47,7 +47,7 @@ impl Live {
         let waiting: Vec<String> = change
             .waiting_for
             .iter()
-            .map(|condition| format!("  waits for: {}", one_line(&condition.text)))
+            .map(|condition| format!("  waiting for: {}", one_line(&condition.text)))
             .collect();
         self.waiting.set_message(waiting.join("\n"));
     }
@@ -75,7 +75,7 @@ impl Live {
     }
 
     pub(super) fn note(&self, text: &str) {
-        // If the terminal does not take this line, it will not take an error about it either.
+        // If this write fails, reporting the error would fail too.
         let _ = self.lines.println(printable(text));
     }
 
@@ -85,7 +85,7 @@ impl Live {
 }
 
 fn style(template: &str) -> ProgressStyle {
-    // The tests hold that every template parses; if one did not, a plain bar is better than a panic.
+    // A test checks that every template parses. If one does not, a plain spinner is better than a panic.
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_spinner())
 }
 

@@ -1,5 +1,5 @@
-//! Watching a rollout until it ends. The rollout does not depend on it: after a lost connection the watch connects again, and
-//! Ctrl-C ends only the watch.
+//! Watches a rollout until it finishes. The rollout runs independently: the watch reconnects after a lost connection,
+//! and Ctrl-C stops only the watch.
 
 mod live;
 
@@ -15,10 +15,10 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-/// The time between two attempts to connect again.
+/// The delay between reconnection attempts.
 const RETRY_EVERY: Duration = Duration::from_millis(500);
 
-/// Attempts in a row, which take a minute. A daemon that restarts is back sooner.
+/// The limit on consecutive attempts. They take a minute, which is longer than a daemon restart.
 const RETRIES: u32 = 120;
 
 enum Ended {
@@ -27,7 +27,7 @@ enum Ended {
     TimedOut(Duration),
 }
 
-/// Watches a rollout, given by its id, its app or not at all.
+/// `rollout` is a rollout ID, an app name, or empty for the rollout in progress.
 pub(super) async fn run(mut session: Session, rollout: String) -> anyhow::Result<Exit> {
     let limit = session.timeout;
     let format = session.format;
@@ -45,7 +45,7 @@ pub(super) async fn run(mut session: Session, rollout: String) -> anyhow::Result
     };
     let id = watch.rollout;
     format.hint(&format!(
-        "{why}; the rollout goes on. Watch it again with `relupctl rollout watch {id}`, or end it with `relupctl rollout abort {id}`"
+        "{why}; the rollout continues\nhint: run `relupctl rollout watch {id}` or `relupctl rollout abort {id}`"
     ));
     Ok(Exit::GoesOn)
 }
@@ -62,7 +62,7 @@ async fn time_is_up(limit: Option<Duration>) -> Duration {
 
 struct Watch {
     view: View,
-    /// As the user has named it; after the first answer its id, so that the watch stays with this rollout.
+    /// The user's selector, replaced by the ID after the first response so that the watch stays on the same rollout.
     rollout: String,
 }
 
@@ -79,10 +79,10 @@ impl Watch {
                 return Err(ServerError::from(status).into());
             }
             if failures == 1 {
-                self.view.note("the connection is lost and the rollout goes on; connecting again");
+                self.view.note("connection lost, reconnecting; the rollout continues");
             }
             tokio::time::sleep(RETRY_EVERY).await;
-            // If this fails, the next attempt on the old connection will say so.
+            // If this fails, the next attempt on the old connection reports the error.
             let _ = session.reconnect().await;
         }
     }
@@ -101,7 +101,7 @@ impl Watch {
         loop {
             let change = match changes.message().await {
                 Ok(Some(change)) => change,
-                Ok(None) => return Ok(Err(tonic::Status::unavailable("the daemon ended the stream"))),
+                Ok(None) => return Ok(Err(tonic::Status::unavailable("the daemon closed the stream"))),
                 Err(status) => return Ok(Err(status)),
             };
             *failures = 0;
@@ -116,13 +116,12 @@ impl Watch {
     }
 }
 
-/// How changes are shown.
 enum View {
     /// On a terminal: one line for each node, redrawn.
     Live(Live),
     /// In a pipe or a log: one line for each change.
     Lines(Lines),
-    /// For programs: every change whole.
+    /// For scripts: every change as a complete JSON value.
     Json,
 }
 
@@ -163,10 +162,10 @@ impl View {
         }
     }
 
-    /// Shows the rollout as it has ended.
+    /// Shows the final state of the rollout.
     fn end(&self, rollout: &v1::Rollout, session: &Session) -> anyhow::Result<()> {
         self.clear();
-        // The output of its tasks was shown as it came.
+        // Task output has already been streamed.
         let mut ended = rollout.clone();
         ended.tasks.iter_mut().for_each(|task| (task.output, task.output_dropped) = (String::new(), 0));
         let text = rollout_text(&ended, human::now(), session.verbose);
@@ -183,18 +182,18 @@ impl View {
 struct Lines {
     phase: String,
     reason: String,
-    /// The step of each node, by its id.
+    /// The step of each node, by node ID.
     nodes: BTreeMap<String, String>,
     tasks: Tasks,
 }
 
-/// What was shown of each task, by its id: its state, and how much of its output.
+/// The last state shown and the number of output bytes shown, by task ID.
 #[derive(Default)]
 struct Tasks(BTreeMap<String, (String, u64)>);
 
 impl Tasks {
-    /// New states, and new lines of output.
-    fn news(&mut self, rollout: &v1::Rollout) -> Vec<String> {
+    /// Returns the state changes and output lines that have not been shown yet.
+    fn updates(&mut self, rollout: &v1::Rollout) -> Vec<String> {
         let mut lines = Vec::new();
         for task in &rollout.tasks {
             let (state, shown) = self.0.entry(task.id.clone()).or_default();
@@ -203,12 +202,12 @@ impl Tasks {
             if is_new && state.is_empty() {
                 lines.push(now.clone());
             }
-            let begins = usize::try_from(shown.saturating_sub(task.output_dropped)).unwrap_or(usize::MAX);
-            let new = task.output.get(begins..).unwrap_or_default();
+            let start = usize::try_from(shown.saturating_sub(task.output_dropped)).unwrap_or(usize::MAX);
+            let new = task.output.get(start..).unwrap_or_default();
             if task.output_dropped > *shown {
                 let missed = task.output_dropped - *shown;
                 lines.push(format!(
-                    "{}: ({missed} bytes are only in {} on {})",
+                    "{}: ({missed} bytes omitted; see {} on {})",
                     task.name, task.log, task.node_name
                 ));
             }
@@ -233,10 +232,10 @@ impl Lines {
 
     fn changes(&mut self, change: &v1::WatchRolloutResponse) -> Vec<String> {
         let Some(rollout) = &change.rollout else { return Vec::new() };
-        let mut lines = self.tasks.news(rollout);
+        let mut lines = self.tasks.updates(rollout);
         for node in &rollout.nodes {
             let now = step_text(node);
-            // That a node is planned is no news.
+            // Every node starts as planned, so that step is not printed.
             let before =
                 self.nodes.entry(node.node_id.clone()).or_insert_with(|| human::label(v1::NodeStep::Planned));
             if *before != now {
@@ -247,7 +246,7 @@ impl Lines {
         if let Some(summary) = &rollout.summary {
             let now = phase_line(summary);
             if self.phase != now {
-                // The phases that follow from a failure have the same reason: it is printed once.
+                // The phases after a failure share its reason; print it only once.
                 let is_known = self.reason == summary.reason;
                 lines.push(if is_known { phase_text(summary) } else { now.clone() });
                 self.phase = now;
@@ -304,7 +303,7 @@ mod tests {
     #[test]
     fn the_output_of_a_task_is_printed_line_by_line_as_it_comes() {
         let mut tasks = Tasks::default();
-        let mut news = |state: v1::TaskState, output: &str, output_dropped| {
+        let mut updates = |state: v1::TaskState, output: &str, output_dropped| {
             let task = v1::TaskRun {
                 name: "migrate".to_owned(),
                 node_name: "web-1".to_owned(),
@@ -313,16 +312,16 @@ mod tests {
                 output_dropped,
                 ..Default::default()
             };
-            tasks.news(&v1::Rollout { tasks: vec![task], ..Default::default() })
+            tasks.updates(&v1::Rollout { tasks: vec![task], ..Default::default() })
         };
         assert_eq!(
-            news(v1::TaskState::Running, "one\n", 0),
+            updates(v1::TaskState::Running, "one\n", 0),
             ["task migrate on web-1: running", "migrate: one"]
         );
-        assert!(news(v1::TaskState::Running, "one\n", 0).is_empty());
-        assert_eq!(news(v1::TaskState::Running, "two\n", 4), ["migrate: two"]);
+        assert!(updates(v1::TaskState::Running, "one\n", 0).is_empty());
+        assert_eq!(updates(v1::TaskState::Running, "two\n", 4), ["migrate: two"]);
         assert_eq!(
-            news(v1::TaskState::Done, "two\nthree\n", 4),
+            updates(v1::TaskState::Done, "two\nthree\n", 4),
             ["migrate: three", "task migrate on web-1: done"]
         );
     }
@@ -332,12 +331,12 @@ mod tests {
         let because = |phase| {
             let mut change = change(phase, &[]);
             if let Some(summary) = change.rollout.as_mut().and_then(|rollout| rollout.summary.as_mut()) {
-                summary.reason = "beam1: sick".to_owned();
+                summary.reason = "beam1: unhealthy".to_owned();
             }
             change
         };
         let mut lines = Lines::default();
-        assert_eq!(lines.changes(&because(v1::Phase::Halted)), ["rollout r1 is halted: beam1: sick"]);
+        assert_eq!(lines.changes(&because(v1::Phase::Halted)), ["rollout r1 is halted: beam1: unhealthy"]);
         assert_eq!(lines.changes(&because(v1::Phase::Reverting)), ["rollout r1 is reverting"]);
     }
 }

@@ -1,4 +1,4 @@
-//! `relupctl app console`. Lines are edited here and sent whole, so typing does not wait for the network.
+//! `relupctl app console`. Lines are edited locally and sent whole, so typing does not wait for the network.
 
 mod terminal;
 
@@ -15,17 +15,17 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
 
-/// Of one line or paste. The daemons take a little more.
+/// The size limit for one line or paste. The daemon's limit is slightly higher.
 const LONGEST_INPUT: usize = 2_000_000;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Place {
     /// Name of the app
     pub(super) app: String,
-    /// The node, by name or id [default: the one that relupctl talks to if it has the app, else the first]
+    /// Name or ID of the node [default: the connected node if it has the app, otherwise the first that does]
     #[arg(long)]
     pub(super) node: Option<String>,
-    /// Speak Erlang, even if Elixir runs in the VM
+    /// Use Erlang even if the VM runs Elixir
     #[arg(long)]
     pub(super) erlang: bool,
 }
@@ -34,19 +34,19 @@ pub(super) struct Place {
 pub(crate) struct Arguments {
     #[command(flatten)]
     place: Place,
-    /// Edit lines with the keys of vi instead of Emacs
+    /// Use vi key bindings instead of Emacs
     #[arg(long)]
     vi: bool,
-    /// End when a prompt has waited this long, at most 12h
+    /// Close the console after it has been idle this long, at most 12h
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = humantime::parse_duration)]
     idle: Duration,
 }
 
 pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Result<()> {
-    ensure!(session.format == OutputFormat::Table, "a console prints no JSON; `relupctl app rpc` does");
+    ensure!(session.format == OutputFormat::Table, "JSON is not supported; hint: use `relupctl app rpc`");
     let Arguments { place: Place { app, node, erlang }, vi, idle } = arguments;
     let (requests, sent) = mpsc::unbounded_channel();
-    // The answers tell why the stream has ended.
+    // Send errors are ignored: the response stream reports why the console closed.
     let send = |action| drop(requests.send(v1::ConsoleRequest { action: Some(action) }));
     send(Action::Open(v1::OpenConsole {
         app: app.clone(),
@@ -56,11 +56,11 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
     }));
     let mut answers = answer(session.consoles().console(UnboundedReceiverStream::new(sent)).await)?;
     let node = answers.message().await.map_err(ServerError::from)?.unwrap_or_default().node_name;
-    session.format.hint(&format!("{app} on {node}. Ctrl-D leaves; q() and halt() would stop the app"));
-    converse(Terminal::open(vi).context("cannot use the terminal")?, answers, send).await
+    session.format.hint(&format!("{app} on {node}: exit with Ctrl-D; q() and halt() stop the app"));
+    interact(Terminal::open(vi).context("cannot open the terminal")?, answers, send).await
 }
 
-async fn converse(
+async fn interact(
     mut terminal: Terminal,
     mut answers: Streaming<v1::ConsoleResponse>,
     send: impl Fn(Action),
@@ -82,7 +82,7 @@ async fn converse(
         };
         match typed {
             Typed::Line(line) if line.len() > LONGEST_INPUT => {
-                terminal.print("more than 2 MB at once: nothing of it was sent\n".to_owned())?;
+                terminal.print("input exceeds 2 MB and was not sent\n".to_owned())?;
                 send(Action::Interrupt(true));
             }
             Typed::Line(line) => {

@@ -1,4 +1,4 @@
-//! The terminal of a console. The line editor blocks, so it has a thread. Its history is never written to a file.
+//! The console's terminal. The line editor blocks, so it runs on its own thread. History is never written to disk.
 
 use crate::output::one_line;
 use relupd_proto::api::v1;
@@ -16,12 +16,12 @@ use std::thread;
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-const COMPLETION_PATIENCE: Duration = Duration::from_secs(3);
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Parts of output that may wait while a line is edited. More are dropped, so that a flood leaves the keys usable.
-const WAITING: usize = 64;
+/// Output chunks queued while a line is being edited. Further ones are dropped, so that a flood cannot block typing.
+const MAX_QUEUED: usize = 64;
 
-/// Ends colours and bracketed paste.
+/// Resets colours and turns off bracketed paste.
 const RESET: &str = "\x1b[0m\x1b[?2004l";
 
 pub(super) enum Typed {
@@ -36,13 +36,13 @@ pub(super) struct Terminal {
     prompts: Sender<String>,
     typed: UnboundedReceiver<rustyline::Result<Typed>>,
     completions: Sender<v1::Completion>,
-    /// Prints above the line that is edited.
+    /// Prints above the line being edited.
     above: Option<SyncSender<String>>,
     /// `None` if the input is a pipe or a file.
     modes_before: Option<Termios>,
     is_editing: bool,
     is_mid_line: bool,
-    /// Until the user leaves.
+    /// True unless the user has exited the console.
     is_cut_off: bool,
     width: u32,
 }
@@ -58,16 +58,16 @@ impl Terminal {
             (channel::<String>(), channel(), unbounded_channel());
         editor.set_helper(Some(RemoteCompleter { keys: keys.clone(), answers }));
         let above = editor.create_external_printer().ok().map(|mut printer| {
-            let (above, texts) = sync_channel(WAITING);
+            let (above, texts) = sync_channel(MAX_QUEUED);
             thread::spawn(move || texts.iter().try_for_each(|text| printer.print(text)));
             above
         });
         thread::spawn(move || {
-            asked.iter().all(|prompt| keys.send(meaning(editor.readline(&prompt))).is_ok())
+            asked.iter().all(|prompt| keys.send(to_typed(editor.readline(&prompt))).is_ok())
         });
         let modes_before = tcgetattr(stdin()).ok();
         if let Some(mut modes) = modes_before.clone().filter(|_| above.is_some()) {
-            // Between two prompts the kernel would cut pasted lines at 4096 bytes, and show them twice.
+            // Between prompts, the kernel would truncate pasted lines at 4096 bytes and echo them twice.
             modes.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
             tcsetattr(stdin(), OptionalActions::Now, &modes)?;
         }
@@ -88,12 +88,12 @@ impl Terminal {
         self.modes_before.is_some()
     }
 
-    /// Asks for a line, which comes from [`Self::typed`].
+    /// Prompts for a line, which [`Self::typed`] returns.
     pub(super) fn read(&mut self, prompt: String) -> anyhow::Result<()> {
         if self.is_editing {
             return Ok(());
         }
-        // The editor clears the line that it begins in.
+        // The editor clears the line it starts on.
         if self.is_mid_line {
             self.print("\n".to_owned())?;
         }
@@ -131,8 +131,8 @@ impl Terminal {
     }
 }
 
-/// The connection may break while the editor has the terminal in raw mode. Keys that were meant for the console are dropped,
-/// or the user's own shell would run them.
+/// The connection may break while the editor has the terminal in raw mode. Pending console input is discarded, or the
+/// user's own shell would run it.
 impl Drop for Terminal {
     fn drop(&mut self) {
         if let Some(modes) = &self.modes_before {
@@ -148,7 +148,7 @@ impl Drop for Terminal {
     }
 }
 
-/// Until the rest of a paste has arrived. It does not read, because the editor may be reading, too.
+/// Discards input until the rest of a paste has arrived. Does not read, because the editor may be reading too.
 fn discard_input() {
     let (input, quiet) = (stdin(), Timespec { tv_sec: 0, tv_nsec: 300_000_000 });
     while poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&quiet)) == Ok(1)
@@ -156,7 +156,7 @@ fn discard_input() {
     {}
 }
 
-fn meaning(read: rustyline::Result<String>) -> rustyline::Result<Typed> {
+fn to_typed(read: rustyline::Result<String>) -> rustyline::Result<Typed> {
     match read {
         Err(ReadlineError::Interrupted) => Ok(Typed::Interrupt),
         Err(ReadlineError::Eof) => Ok(Typed::End),
@@ -176,7 +176,7 @@ impl Completer for RemoteCompleter {
         let _too_late = self.answers.try_iter().count();
         let _or_ended = self.keys.send(Ok(Typed::Tab(line[..at].to_owned())));
         let v1::Completion { added, mut choices } =
-            self.answers.recv_timeout(COMPLETION_PATIENCE).unwrap_or_default();
+            self.answers.recv_timeout(COMPLETION_TIMEOUT).unwrap_or_default();
         if !added.is_empty() {
             choices = vec![added.clone()];
         }

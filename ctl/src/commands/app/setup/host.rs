@@ -1,5 +1,5 @@
-//! An app on its host: the files that it needs, and the steps that make the host as it should be. Each step looks first, and
-//! tells whether it has changed anything.
+//! The files that an app needs on its host, and the steps that set the host up. Each step checks the current state
+//! first and returns whether it changed anything.
 
 use super::{DAEMON_USER, Setup};
 use anyhow::{Context as _, bail, ensure};
@@ -9,14 +9,14 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A file as it should be.
+/// The desired state of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HostFile {
     pub(super) path: PathBuf,
     pub(super) content: String,
     pub(super) mode: u32,
-    /// Made once, and never written again: the operator edits it.
-    pub(super) is_the_operators: bool,
+    /// Created once and never overwritten, because the operator edits it.
+    pub(super) is_user_edited: bool,
 }
 
 impl HostFile {
@@ -42,7 +42,7 @@ impl HostFile {
                     app = setup.app
                 ),
                 mode: 0o640,
-                is_the_operators: true,
+                is_user_edited: true,
             },
         ];
         if !setup.is_template() {
@@ -58,11 +58,11 @@ impl HostFile {
     }
 
     pub(super) fn ours(path: PathBuf, content: String) -> Self {
-        Self { path, content, mode: 0o644, is_the_operators: false }
+        Self { path, content, mode: 0o644, is_user_edited: false }
     }
 }
 
-/// Reads how an app was set up from the files that this has written.
+/// Reconstructs an app's setup from the files that `app setup` wrote.
 pub(super) fn recover(app: &str) -> anyhow::Result<Setup> {
     let read = |path: &Path| match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
@@ -84,13 +84,13 @@ pub(super) fn recover(app: &str) -> anyhow::Result<Setup> {
             let rule = read(&polkit(&setup))?.unwrap_or_default();
             let unit =
                 rule.split("action.lookup(\"unit\") === \"").nth(1).and_then(|rest| rest.split('"').next());
-            setup.unit = unit.with_context(|| format!("{app} was not set up on this host"))?.to_owned();
+            setup.unit = unit.with_context(|| format!("{app} is not set up on this host"))?.to_owned();
             read(&drop_in(&setup))?.with_context(|| format!("{} is missing", drop_in(&setup).display()))?
         }
     };
     let value = |key: &str| text.lines().filter_map(|line| line.strip_prefix(key)).next_back();
     setup.user =
-        value("User=").with_context(|| format!("{} names no user", drop_in(&setup).display()))?.to_owned();
+        value("User=").with_context(|| format!("{} sets no user", drop_in(&setup).display()))?.to_owned();
     let mut words = value("ExecStart=").unwrap_or_default().split(' ').map(str::to_owned);
     while let Some(word) = words.next() {
         match word.as_str() {
@@ -114,9 +114,9 @@ fn drop_in_text(setup: &Setup) -> String {
         return text;
     }
     if !setup.is_template() {
-        // systemd has to watch the VM itself. The other settings of the unit stay.
+        // systemd must supervise the VM directly. The unit's other settings are kept.
         text += "Type=exec\nSuccessExitStatus=78 143\nRestartPreventExitStatus=78\n";
-        // As in relupd-app@.service, which says why.
+        // See relupd-app@.service for the reasons.
         text += &format!(
             "EnvironmentFile=-{path}\nLoadCredential=environment:{path}\nSetCredential=environment:none\n",
             path = environment(setup).display()
@@ -135,16 +135,16 @@ fn drop_in_text(setup: &Setup) -> String {
     text + &format!("ExecStart=\nExecStart={launch}\n")
 }
 
-/// systemd-tmpfiles makes the run directory by it at each boot.
+/// The file from which systemd-tmpfiles creates the run directory at each boot.
 pub(super) fn tmpfiles(setup: &Setup) -> PathBuf {
     PathBuf::from(format!("/etc/tmpfiles.d/relupd-app-{}.conf", setup.app))
 }
 
-/// In the run directory the app finds its link and its trial file; only relupd writes there. The group is the one that the unit
-/// runs with, by number: a user that was there before may be in a group of any name, or of none.
+/// The run directory holds the app's link and trial file; only relupd writes there. The unit's group is given by
+/// number, because an existing user's group may have any name, or none.
 fn tmpfiles_text(setup: &Setup, group: u32) -> String {
     let run = format!("d {} 0710 {DAEMON_USER} {group} -\n", run_directory(setup).display());
-    // The template unit makes its state directory itself.
+    // The template unit creates its state directory itself.
     let own = format!("d /var/lib/relupd-app/{} 0700 {} {group} -\n", setup.app, setup.user);
     if setup.is_template() { run } else { run + &own }
 }
@@ -177,16 +177,16 @@ fn polkit_text(setup: &Setup) -> String {
 }
 
 pub(super) fn ensure_root() -> anyhow::Result<()> {
-    // This entry of /proc belongs to the effective user.
+    // /proc/self is owned by the effective user.
     let own = fs::metadata("/proc/self").context("cannot read /proc")?;
-    ensure!(own.uid() == 0, "this command makes users and units: run it as root on the app's host");
+    ensure!(own.uid() == 0, "cannot create users and units; hint: run this as root on the app's host");
     Ok(())
 }
 
 /// The user that a unit runs as; `None` is root.
 pub(super) fn user_of_unit(unit: &str) -> anyhow::Result<Option<String>> {
     let loaded = output("systemctl", &["show", "--property=LoadState", "--value", unit])?;
-    ensure!(loaded.trim() == "loaded", "there is no unit {unit} on this host (it is {})", loaded.trim());
+    ensure!(loaded.trim() == "loaded", "unit {unit} is not loaded on this host (state: {})", loaded.trim());
     let user = output("systemctl", &["show", "--property=User", "--value", unit])?;
     Ok(Some(user.trim().to_owned()).filter(|user| !user.is_empty() && user != "root"))
 }
@@ -194,7 +194,7 @@ pub(super) fn user_of_unit(unit: &str) -> anyhow::Result<Option<String>> {
 pub(super) fn ensure_user(setup: &Setup) -> anyhow::Result<bool> {
     ensure!(
         uid_of(DAEMON_USER)?.is_some(),
-        "there is no user {DAEMON_USER} on this host. Install the package relupd first"
+        "user {DAEMON_USER} does not exist; hint: install the relupd package"
     );
     if let Some(uid) = uid_of(&setup.user)? {
         ensure!(uid != 0, "user {} is root", setup.user);
@@ -210,7 +210,6 @@ fn uid_of(user: &str) -> anyhow::Result<Option<u32>> {
     Ok(ids_of(user)?.map(|(uid, _)| uid))
 }
 
-/// The primary group of a user.
 pub(super) fn group_of(user: &str) -> anyhow::Result<u32> {
     let ids = ids_of(user)?.with_context(|| format!("user {user} is not in /etc/passwd"))?;
     Ok(ids.1)
@@ -224,17 +223,17 @@ fn ids_of(user: &str) -> anyhow::Result<Option<(u32, u32)>> {
     let mut fields = line.split(|byte| *byte == b':').skip(2);
     let mut id = || {
         let field = str::from_utf8(fields.next().unwrap_or_default());
-        field.ok().and_then(|field| field.parse().ok()).context("/etc/passwd is broken")
+        field.ok().and_then(|field| field.parse().ok()).context("/etc/passwd is malformed")
     };
     Ok(Some((id()?, id()?)))
 }
 
-/// relupd owns the code; everybody else reads it.
+/// relupd owns the code; other users can only read it.
 pub(super) fn ensure_release_root(root: &Path) -> anyhow::Result<bool> {
-    let daemon = uid_of(DAEMON_USER)?.context("the daemon's user was just there")?;
-    let cannot = || format!("cannot make release root {}", root.display());
+    let daemon = uid_of(DAEMON_USER)?.context("the daemon's user no longer exists")?;
+    let cannot = || format!("cannot create release root {}", root.display());
     match fs::symlink_metadata(root) {
-        Ok(found) if !found.is_dir() => bail!("{} is there and is no directory", root.display()),
+        Ok(found) if !found.is_dir() => bail!("{} exists but is not a directory", root.display()),
         Ok(found) if found.uid() == daemon && found.mode() & 0o7777 == 0o755 => return Ok(false),
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -243,7 +242,7 @@ pub(super) fn ensure_release_root(root: &Path) -> anyhow::Result<bool> {
         Err(error) => return Err(error).with_context(cannot),
     }
     let path = root.to_str().with_context(cannot)?;
-    // chown(1) walks by file descriptors, so nobody can redirect it by a link meanwhile.
+    // chown(1) walks the tree by file descriptor, so a symlink swapped in meanwhile cannot redirect it.
     let is_ours = fs::metadata(root).is_ok_and(|found| found.uid() == daemon);
     if !is_ours {
         output("chown", &["-R", "-h", "-P", &format!("{DAEMON_USER}:{DAEMON_USER}"), path])?;
@@ -252,16 +251,16 @@ pub(super) fn ensure_release_root(root: &Path) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// The directory of the releases. Everything in it gets the group of the app's user, who reads what nobody else may (setgid).
+/// Creates the releases directory. It is setgid, so its contents get the app's group and can be private to the app.
 pub(super) fn ensure_versions(root: &Path, group: u32) -> anyhow::Result<bool> {
-    let daemon = uid_of(DAEMON_USER)?.context("the daemon's user was just there")?;
+    let daemon = uid_of(DAEMON_USER)?.context("the daemon's user no longer exists")?;
     let path = root.join("versions");
-    let cannot = || format!("cannot make {}", path.display());
+    let cannot = || format!("cannot create {}", path.display());
     match fs::symlink_metadata(&path) {
         Ok(found) if (found.uid(), found.gid(), found.mode() & 0o7777) == (daemon, group, 0o2755) => {
             return Ok(false);
         }
-        Ok(found) => ensure!(found.is_dir(), "{} is there and is no directory", path.display()),
+        Ok(found) => ensure!(found.is_dir(), "{} exists but is not a directory", path.display()),
         Err(_) => fs::create_dir(&path).with_context(cannot)?,
     }
     std::os::unix::fs::lchown(&path, Some(daemon), Some(group)).with_context(cannot)?;
@@ -292,7 +291,7 @@ pub(super) fn apps() -> anyhow::Result<Vec<String>> {
 pub(super) fn ensure_file(wanted: &HostFile) -> anyhow::Result<bool> {
     let cannot = || format!("cannot write {}", wanted.path.display());
     match fs::read(&wanted.path) {
-        Ok(found) if wanted.is_the_operators || found == wanted.content.as_bytes() => return Ok(false),
+        Ok(found) if wanted.is_user_edited || found == wanted.content.as_bytes() => return Ok(false),
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error).with_context(cannot),
@@ -300,20 +299,20 @@ pub(super) fn ensure_file(wanted: &HostFile) -> anyhow::Result<bool> {
     let directory = wanted.path.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(directory).with_context(cannot)?;
     let name = wanted.path.file_name().unwrap_or_default().to_string_lossy();
-    let beside = directory.join(format!(".{name}.new"));
+    let temporary = directory.join(format!(".{name}.new"));
     let written = || {
         let options = fs::File::options().write(true).create(true).truncate(true).mode(wanted.mode).clone();
-        let mut file = options.open(&beside)?;
+        let mut file = options.open(&temporary)?;
         file.set_permissions(Permissions::from_mode(wanted.mode))?;
         file.write_all(wanted.content.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&beside, &wanted.path)
+        fs::rename(&temporary, &wanted.path)
     };
     written().with_context(cannot)?;
     Ok(true)
 }
 
-/// Makes the run directory now, and not only at the next boot.
+/// Creates the run directory immediately instead of at the next boot.
 pub(super) fn ensure_run_directory(run: &Path, tmpfiles: &Path) -> anyhow::Result<bool> {
     let facts = || fs::metadata(run).ok().map(|found| (found.uid(), found.gid(), found.mode()));
     let before = facts();
@@ -329,10 +328,9 @@ pub(super) fn reload_units() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether the unit runs now.
 pub(super) fn is_active(unit: &str) -> anyhow::Result<bool> {
-    let looked = Command::new("systemctl").args(["is-active", "--quiet", unit]).status();
-    Ok(looked.context("cannot run systemctl")?.success())
+    let status = Command::new("systemctl").args(["is-active", "--quiet", unit]).status();
+    Ok(status.context("cannot run systemctl")?.success())
 }
 
 pub(super) fn ensure_enabled(unit: &str) -> anyhow::Result<bool> {
@@ -348,13 +346,13 @@ pub(super) fn ensure_enabled(unit: &str) -> anyhow::Result<bool> {
 
 /// Runs a program that must succeed.
 pub(super) fn output(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
-    let ended = Command::new(program).args(arguments).output();
-    let ended = ended.with_context(|| format!("cannot run {program}"))?;
-    if !ended.status.success() {
-        let said = String::from_utf8_lossy(&ended.stderr);
-        bail!("{program} {} failed: {}", arguments.join(" "), said.trim());
+    let result = Command::new(program).args(arguments).output();
+    let result = result.with_context(|| format!("cannot run {program}"))?;
+    if !result.status.success() {
+        let stderr = String::from_utf8_lossy(&result.stderr);
+        bail!("{program} {} failed: {}", arguments.join(" "), stderr.trim());
     }
-    Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
+    Ok(String::from_utf8_lossy(&result.stdout).into_owned())
 }
 
 #[cfg(test)]
@@ -424,9 +422,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_environment_is_the_operators() {
+    fn only_the_environment_file_is_user_edited() {
         let kept: Vec<_> =
-            HostFile::all_of(&shop(), 990).into_iter().filter(|file| file.is_the_operators).collect();
+            HostFile::all_of(&shop(), 990).into_iter().filter(|file| file.is_user_edited).collect();
         assert_eq!(kept.len(), 1);
         assert_eq!((kept[0].path.to_str(), kept[0].mode), (Some("/etc/relupd/apps/shop.env"), 0o640));
     }

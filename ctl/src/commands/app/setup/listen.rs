@@ -1,4 +1,4 @@
-//! What an app with `[listen]` needs of root: a unit for its second life, and a low port or a redirect.
+//! The root-only setup for an app with `[listen]`: a unit for slot b, and a privileged port or a redirect.
 
 use super::host::{self, HostFile};
 use super::{Setup, Step};
@@ -18,10 +18,10 @@ const LOW_PORTS: &str =
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(super) struct ListenArgs {
-    /// `address` in the spec's [listen], if its port is below 1024 or is redirected; adds to what was allowed before
+    /// Allow the spec's `listen.address`, if its port is below 1024 or redirected; adds to earlier addresses
     #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["all", "unit", "program"])]
     listen: Option<SocketAddr>,
-    /// With by = "redirect": the spec's `ports`, the only ones that relupd may redirect the address to
+    /// With by = "redirect": the spec's `listen.ports`, the only ports that relupd may redirect the address to
     #[arg(long, value_name = "PORT,PORT", requires = "listen", value_parser = two_ports)]
     redirect_to: Option<[u16; 2]>,
 }
@@ -29,7 +29,7 @@ pub(super) struct ListenArgs {
 fn two_ports(text: &str) -> Result<[u16; 2], &'static str> {
     let port = |text: &str| text.trim().parse().ok().filter(|port| *port >= 1024);
     let ports = text.split_once(',').and_then(|(a, b)| Some([port(a)?, port(b)?]));
-    ports.filter(|[a, b]| a != b).ok_or("write two different ports above 1023, e.g. 4001,4002")
+    ports.filter(|[a, b]| a != b).ok_or("expected two different ports above 1023, e.g. 4001,4002")
 }
 
 impl ListenArgs {
@@ -37,15 +37,16 @@ impl ListenArgs {
         let Some((address, ports)) = self.listen.zip(self.redirect_to) else { return Ok(()) };
         ensure!(
             !ports.contains(&address.port()),
-            "{address} cannot be redirected to its own port; choose two others"
+            "{address} cannot be redirected to its own port; hint: choose two other ports"
         );
         ensure!(
             Path::new("/usr/sbin/nft").exists(),
-            "a redirect needs nftables: run `apt-get install nftables` first"
+            "a redirect requires nftables; hint: run `apt-get install nftables`"
         );
         if !address.ip().is_loopback() && Path::new("/run/firewalld").exists() {
             eprintln!(
-                "warning: firewalld accepts redirected connections from every source, whatever its zones say about port {}. To restrict it, use `by = \"socket\"`",
+                "warning: firewalld accepts redirected connections from any source, regardless of its zone rules \
+                 for port {}\nhint: to restrict access, use `by = \"socket\"`",
                 address.port()
             );
         }
@@ -53,8 +54,9 @@ impl ListenArgs {
     }
 }
 
-/// It only adds to what was allowed before, because a revert brings the earlier `[listen]` back. No redirect begins here:
-/// the app that runs may listen on the address itself. The daemon begins it, with the first VM that expects it.
+/// Only adds to what is already allowed, because a rollback restores the earlier `[listen]`. Does not activate a
+/// redirect, since the running app may listen on the address itself: the daemon does so with the first VM that expects
+/// it.
 pub(super) fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
     let mut steps = Vec::new();
     let written = format!("# Written by `relupctl app setup {} --listen`.\n", setup.app);
@@ -76,7 +78,7 @@ pub(super) fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
             steps.extend(include_in_firewall(Path::new("/etc/nftables.conf"))?);
         }
         (Some(address), None) if address.port() < 1024 => {
-            // The kernel shows the app's open files only to a process that has all of its capabilities.
+            // A process can only see the app's open files if it has all of the app's capabilities.
             for unit in [setup.unit.clone(), format!("relupd-run@{}.service", setup.app)] {
                 let path = Path::new(UNITS).join(format!("{unit}.d/20-listen.conf"));
                 steps.push(ensure(path, format!("{written}{LOW_PORTS}"))?);
@@ -90,8 +92,8 @@ pub(super) fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
     Ok(steps)
 }
 
-/// A reload of nftables flushes all rules, and with them the translation of open connections, unless the same transaction
-/// puts the redirects back.
+/// Reloading nftables flushes all rules, which breaks the translation of open connections unless the same transaction
+/// restores the redirects.
 fn include_in_firewall(path: &Path) -> anyhow::Result<Option<Step>> {
     const INCLUDE: &str = r#"include "/run/relupd-redirect/*.nft""#;
     let Some(text) = crate::files::read_optional_text(path)? else { return Ok(None) };
@@ -112,8 +114,8 @@ fn with_line(text: &str, line: &str) -> String {
     text.lines().chain(is_new.then_some(line)).flat_map(|line| [line, "\n"]).collect()
 }
 
-/// The drop-ins of an app count for both of its lives, also the one that `systemctl edit` has yet to write. Each has a link of
-/// its own, because systemd 252 ignores a linked directory.
+/// An app's drop-ins apply to both slots, including the one that `systemctl edit` may create later. Each is linked
+/// separately, because systemd 252 ignores a linked directory.
 fn share_drop_ins(setup: &Setup) -> anyhow::Result<Step> {
     let of_a = Path::new(UNITS).join(format!("{}.d", setup.unit));
     let of_b = Path::new(UNITS).join(format!("relupd-app-b@{}.service.d", setup.app));
@@ -147,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redirect_leads_to_two_ports_that_the_apps_user_may_open() {
+    fn a_redirect_needs_two_distinct_unprivileged_ports() {
         assert_eq!(two_ports("4001, 4002"), Ok([4001, 4002]));
         for text in ["4001", "4001,4001", "22,4002", "4001,4002,4003", "4001,http", ""] {
             assert!(two_ports(text).is_err(), "{text}");

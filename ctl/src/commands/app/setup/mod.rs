@@ -1,5 +1,4 @@
-//! `relupctl app setup`: the part of an app that needs root on its host. It asks no daemon, and run twice it changes nothing
-//! the second time.
+//! `relupctl app setup`: the steps that need root on an app's host. It is idempotent and does not need a daemon.
 
 mod host;
 mod listen;
@@ -21,29 +20,29 @@ pub(crate) struct SetupArgs {
     /// Name of the app, as in its spec
     #[arg(required_unless_present = "all", conflicts_with = "all")]
     app: Option<String>,
-    /// Set up every app of this host again, as this version of relupd does it
+    /// Redo the setup of every app on this host for this version of relupd
     #[arg(long, conflicts_with_all = ["user", "root", "unit", "program"])]
     all: bool,
-    /// User that the app runs as; made if missing [default: the app's name; with --unit the unit's]
+    /// User to run the app as; created if missing [default: the app's name, or the unit's user with --unit]
     #[arg(long)]
     user: Option<String>,
-    /// Release root, which will belong to relupd and be read-only for the app [default: /opt/APP]
+    /// Release root; owned by relupd and read-only for the app [default: /opt/APP]
     #[arg(long, value_name = "DIR")]
     root: Option<PathBuf>,
-    /// Adopt this unit instead of relupd-app@APP.service: it keeps its settings, but runs `relupd launch`
+    /// Use this existing unit instead of relupd-app@APP.service; it keeps its settings but runs `relupd launch`
     #[arg(long, value_name = "UNIT")]
     unit: Option<String>,
-    /// With driver = "restart": the program, as `restart.command` in the spec
+    /// Program to run if the spec has driver = "restart"; must match `restart.command`
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
     #[command(flatten)]
     listen: ListenArgs,
-    /// Arguments of the program
+    /// Arguments to pass to the program
     #[arg(last = true, requires = "program")]
     arguments: Vec<String>,
 }
 
-/// What is to be set up, checked.
+/// The validated arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Setup {
     app: String,
@@ -56,7 +55,7 @@ pub(super) struct Setup {
 }
 
 impl Setup {
-    /// `user_of` tells which user a unit runs as; `None` is root.
+    /// `user_of` returns the user that a unit runs as; `None` is root.
     fn check(
         args: SetupArgs,
         user_of: impl FnOnce(&str) -> anyhow::Result<Option<String>>,
@@ -66,23 +65,23 @@ impl Setup {
         let app = app.unwrap_or_default();
         ensure!(
             is_app_name(&app),
-            "{app:?} cannot be an app's name: it takes a letter, then up to 39 of a-z 0-9 - _"
+            "invalid app name {app:?}: expected a letter, followed by up to 39 of a-z 0-9 - _"
         );
         let user = match (user, &unit) {
             (Some(user), _) => user,
             (None, None) => app.clone(),
             (None, Some(unit)) => user_of(unit)?.with_context(|| {
-                format!("{unit} runs as root. Give the app a user of its own with --user")
+                format!("{unit} runs as root; hint: give the app its own user with --user")
             })?,
         };
         if user == "root" || user == DAEMON_USER {
-            bail!("{app} needs a user of its own: {user} can change what apps may only read");
+            bail!("{app} needs its own user: {user} can modify releases; hint: pass another --user");
         }
-        ensure!(is_user_name(&user), "{user:?} cannot be the name of a system user");
+        ensure!(is_user_name(&user), "invalid user name {user:?}");
         let root = root.unwrap_or_else(|| Path::new("/opt").join(&app));
         let is_deep = root.is_absolute() && root.components().count() >= 3;
         let is_plain = root.components().all(|part| !matches!(part, std::path::Component::ParentDir));
-        // The root and everything in it will belong to relupd, so no directory of the system may be one.
+        // relupd will own the root and everything in it, so it must not be a system directory.
         let system = [
             "/usr", "/etc", "/boot", "/bin", "/sbin", "/lib", "/lib64", "/home", "/root", "/var/lib",
             "/var/log",
@@ -90,7 +89,7 @@ impl Setup {
         let is_of_system = system.iter().any(|system| root.starts_with(system));
         ensure!(
             is_deep && is_plain && !is_of_system && root.to_str().is_some_and(is_word),
-            "{} cannot be a release root. Choose a directory of its own, such as /opt/{app}",
+            "{} cannot be a release root; hint: choose a dedicated directory, such as /opt/{app}",
             root.display()
         );
         if let Some(unit) = &unit {
@@ -104,7 +103,7 @@ impl Setup {
         for word in words {
             ensure!(
                 is_word(word),
-                "{word:?} would have to be quoted in a unit. Put it into a file of the release"
+                "{word:?} would need quoting in a unit; hint: move it into a file in the release"
             );
         }
         let unit = unit.unwrap_or_else(|| format!("relupd-app@{app}.service"));
@@ -130,7 +129,7 @@ fn is_user_name(text: &str) -> bool {
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }
 
-/// Whether a text needs no quotes in a unit, a polkit rule and a tmpfiles line: none of them is written with quotes.
+/// Whether `text` is safe unquoted in a unit, a polkit rule and a tmpfiles line. None of them is written with quoting.
 fn is_word(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_./:=,@+".contains(&b))
 }
@@ -158,11 +157,11 @@ pub(crate) fn run(args: SetupArgs, format: OutputFormat) -> anyhow::Result<Exit>
             failed.push(format!("{app}: {error:#}"));
         }
     }
-    ensure!(failed.is_empty(), "some apps were not set up: {}", failed.join("; "));
+    ensure!(failed.is_empty(), "setup failed for some apps: {}", failed.join("; "));
     Ok(Exit::Done)
 }
 
-/// Leaves it to the operator whether the unit starts at boot.
+/// Does not enable the unit: the operator may have disabled it on purpose.
 fn set_up_again(setup: &Setup, format: OutputFormat) -> anyhow::Result<Exit> {
     let steps = make(setup)?;
     report(setup, steps, format)
@@ -176,7 +175,7 @@ fn set_up(setup: &Setup, format: OutputFormat) -> anyhow::Result<Exit> {
     report(setup, steps, format)
 }
 
-/// Only one app's user can read the releases. Another app that runs from them could not start again.
+/// Only one app's user can read the releases, so another app running from the same root could not restart.
 fn refuse_root_in_use(setup: &Setup) -> anyhow::Result<()> {
     for app in host::apps()?.iter().filter(|app| **app != setup.app) {
         let Ok(other) = host::recover(app) else { continue };
@@ -185,7 +184,7 @@ fn refuse_root_in_use(setup: &Setup) -> anyhow::Result<()> {
             && (host::is_active(&other.unit)? || host::is_active(&format!("relupd-app-b@{app}.service"))?)
         {
             bail!(
-                "app {app} runs from {} on this host, as user {}. Stop it first with `relupctl app stop {app}`, or choose another --root",
+                "app {app} runs from {} as user {}; hint: run `relupctl app stop {app}`, or use another --root",
                 setup.root.display(),
                 other.user
             );
@@ -194,7 +193,7 @@ fn refuse_root_in_use(setup: &Setup) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes user, directories and files as they should be.
+/// Creates or corrects the user, directories and files.
 fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
     let mut steps = Vec::new();
     let mut step = |what: String, changed: bool| steps.push(Step { what, changed });
@@ -219,14 +218,12 @@ fn report(setup: &Setup, steps: Vec<Step>, format: OutputFormat) -> anyhow::Resu
     let report = Report { changed: steps.iter().any(|step| step.changed), steps };
     format.print(&report, |report| report_text(&setup.app, report))?;
     if !setup.root.starts_with("/opt") && report.changed {
-        format.hint(
-            "relupd may write there once `releases.roots` in relupd.toml allows it and it was restarted: `systemctl restart relupd`",
-        );
+        format.hint("add the root to `releases.roots` in relupd.toml and run `systemctl restart relupd`");
     }
     let unit = if setup.is_template() { String::new() } else { format!(", unit = {:?}", setup.unit) };
     format.hint(&format!(
-        "its spec needs:\n  user = {:?}\n  service = {{ kind = \"systemd\"{unit} }}\n\
-         put its variables into `[environment]` there, but secrets and those of this host alone into {}",
+        "add this to the app's spec:\n  user = {:?}\n  service = {{ kind = \"systemd\"{unit} }}\n\
+         set variables in its `[environment]`; put secrets and host-specific variables in {}",
         setup.user,
         host::environment(setup).display()
     ));
@@ -235,11 +232,11 @@ fn report(setup: &Setup, steps: Vec<Step>, format: OutputFormat) -> anyhow::Resu
 
 fn report_text(app: &str, report: &Report) -> String {
     if !report.changed {
-        return format!("app {app} was set up on this host already");
+        return format!("app {app} is already set up on this host");
     }
     let changed = report.steps.iter().filter(|step| step.changed);
     let lines: Vec<String> = changed.map(|step| format!("- {}", step.what)).collect();
-    format!("app {app} is set up on this host; new or changed:\n{}", lines.join("\n"))
+    format!("app {app} is set up on this host; created or changed:\n{}", lines.join("\n"))
 }
 
 #[cfg(test)]
@@ -260,7 +257,7 @@ mod tests {
     }
 
     fn no_unit(_: &str) -> anyhow::Result<Option<String>> {
-        bail!("nobody should ask")
+        bail!("unexpected unit lookup")
     }
 
     #[test]
@@ -284,7 +281,7 @@ mod tests {
     fn an_app_is_never_root_nor_the_daemon() {
         for user in ["root", "relupd"] {
             let error = Setup::check(SetupArgs { user: Some(user.to_owned()), ..args("shop") }, no_unit);
-            assert!(error.unwrap_err().to_string().contains("a user of its own"));
+            assert!(error.unwrap_err().to_string().contains("its own user"));
         }
         let adopted = SetupArgs { unit: Some("web.service".to_owned()), ..args("shop") };
         let error = Setup::check(adopted, |_| Ok(None)).unwrap_err().to_string();
@@ -313,8 +310,8 @@ mod tests {
         let step = |what: &str, changed| Step { what: what.to_owned(), changed };
         let first = Report { changed: true, steps: vec![step("user shop", true), step("/opt/shop", false)] };
         let text = report_text("shop", &first);
-        assert_eq!(text, "app shop is set up on this host; new or changed:\n- user shop");
+        assert_eq!(text, "app shop is set up on this host; created or changed:\n- user shop");
         let second = Report { changed: false, steps: vec![step("user shop", false)] };
-        assert_eq!(report_text("shop", &second), "app shop was set up on this host already");
+        assert_eq!(report_text("shop", &second), "app shop is already set up on this host");
     }
 }
