@@ -173,7 +173,7 @@ impl Command {
         match self {
             Self::Rollout(command) if command.is_watching() => None,
             Self::App(app::Command::Daemon(command)) if command.is_watching() => None,
-            Self::Rollback(args) if args.keeps_time() => None,
+            Self::Rollback(args) if args.handles_timeout() => None,
             // Apps can take arbitrarily long to stop.
             Self::Node(node::Command::Drain(_)) => None,
             // Sending a large release over a slow link takes a long time.

@@ -1,10 +1,10 @@
 //! Stores events on each node for longer than the replicated state keeps them. Rollout steps, incidents and VM sessions
 //! have their own files, so that they cannot evict the record of who joined, left or changed a spec.
 
-use relupd_core::format::Told;
+use relupd_core::format::FactOrText;
 use relupd_core::state::ClusterState;
-use relupd_core::state::command::Actor;
-use relupd_core::state::event::{Event, Happened};
+use relupd_core::state::actor::Actor;
+use relupd_core::state::event::{Event, EventDetail};
 use relupd_sys::durable::blocking;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -32,11 +32,11 @@ pub struct EventHistory {
 
 const fn file_of(event: &Event) -> &'static str {
     match event.what {
-        Told::Fact(Happened::Incident(_)) => "mishaps",
-        Told::Fact(Happened::Visit(_)) if matches!(event.actor, Actor::Local { uid: 1.., .. }) => {
+        FactOrText::Fact(EventDetail::Incident(_)) => "mishaps",
+        FactOrText::Fact(EventDetail::Visit(_)) if matches!(event.actor, Actor::Local { uid: 1.., .. }) => {
             "local-visits"
         }
-        Told::Fact(Happened::Visit(_)) => "visits",
+        FactOrText::Fact(EventDetail::Visit(_)) => "visits",
         _ if event.rollout.is_some() && event.node.is_some() => "steps",
         _ => "others",
     }
@@ -125,11 +125,11 @@ fn read_file(path: &Path) -> Vec<Event> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use relupd_core::format::Told;
+    use relupd_core::format::FactOrText;
     use relupd_core::ids::RolloutId;
     use relupd_core::samples::node;
-    use relupd_core::state::command::Actor;
-    use relupd_core::state::event::Happened;
+    use relupd_core::state::actor::Actor;
+    use relupd_core::state::event::EventDetail;
 
     fn event(number: u64, is_step: bool) -> Arc<Event> {
         Arc::new(Event {
@@ -139,7 +139,7 @@ mod tests {
             app: None,
             node: is_step.then(|| node(1)),
             rollout: is_step.then_some(RolloutId(1)),
-            what: Told::Fact(Happened::SpecChanged),
+            what: FactOrText::Fact(EventDetail::SpecChanged),
         })
     }
 

@@ -3,7 +3,8 @@
 use crate::cluster::Cluster;
 use relupd_core::ids::NodeId;
 use relupd_core::rollout::reconciler::{Next, Reconciler, Waits};
-use relupd_core::state::command::{Actor, Command};
+use relupd_core::state::actor::Actor;
+use relupd_core::state::command::Command;
 use relupd_core::state::{ClusterState, Outcome};
 use relupd_sys::clock::monotonic;
 use tokio::sync::watch;

@@ -220,7 +220,8 @@ impl ReleaseArchives {
             }
         });
         let found = verify_tree(if is_whole { &whole } else { root }, entries, &[])?;
-        let found = found.into_iter().filter(|found| !matches!(found.what, DifferenceKind::OtherMode { .. }));
+        let found =
+            found.into_iter().filter(|found| !matches!(found.what, DifferenceKind::ModeMismatch { .. }));
         let found: Vec<String> = found.map(|found| found.to_string()).collect();
         Ok((!found.is_empty()).then(|| found.join(", ")))
     }

@@ -3,20 +3,21 @@
 pub(crate) mod app;
 mod audit;
 pub(crate) mod cluster;
+mod confirm;
 pub(crate) mod node;
 pub(crate) mod operator;
 pub(crate) mod plan;
 pub(crate) mod release;
 pub(crate) mod rollback;
 pub(crate) mod rollout;
+mod rollout_text;
 pub(crate) mod status;
 pub(crate) mod upgrade;
 mod watch;
 
 use crate::cli::{Cli, Command, Global};
 use crate::exit::Exit;
-use crate::human;
-use crate::output;
+use crate::{human, output};
 use anyhow::{Context as _, bail};
 use clap::CommandFactory as _;
 use std::path::Path;

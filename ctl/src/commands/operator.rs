@@ -2,9 +2,8 @@
 
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
-use crate::files;
-use crate::human;
 use crate::output::table;
+use crate::{files, human};
 use clap::{Subcommand, ValueEnum};
 use jiff::Timestamp;
 use relupd_proto::api::v1;

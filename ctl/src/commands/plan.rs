@@ -146,14 +146,15 @@ pub(super) fn ending(app: &str, leaving: &[String]) -> String {
 }
 
 /// `0.2.0 with settings s12`, followed by the reason if it cannot be a rollback target.
-pub(super) fn past_pair(past: &v1::PastPair) -> String {
+pub(super) fn revision_text(past: &v1::PastPair) -> String {
     let reason = if past.unusable.is_empty() { String::new() } else { format!(": {}", past.unusable) };
     format!("{} with settings {}{reason}", past.version, past.settings)
 }
 
 /// The revisions that a rollback skips, one per line.
 pub(super) fn passed_over(plan: &v1::Plan) -> Option<String> {
-    let passed: Vec<String> = plan.passed_over.iter().map(|past| format!("- {}", past_pair(past))).collect();
+    let passed: Vec<String> =
+        plan.passed_over.iter().map(|past| format!("- {}", revision_text(past))).collect();
     (!passed.is_empty()).then(|| format!("skipped revisions:\n{}", passed.join("\n")))
 }
 

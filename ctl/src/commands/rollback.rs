@@ -20,7 +20,7 @@ pub(crate) struct RollbackArgs {
 
 impl RollbackArgs {
     /// Whether the command handles `--timeout` itself.
-    pub(crate) const fn keeps_time(&self) -> bool {
+    pub(crate) const fn handles_timeout(&self) -> bool {
         self.watch || self.dry_run
     }
 }

@@ -3,7 +3,7 @@
 use super::app::apps_table;
 use super::cluster::cluster_text;
 use super::release::quarantines_text;
-use super::rollout::rollouts_text;
+use super::rollout_text::rollouts_text;
 use crate::connection::{Session, answer, present};
 use crate::exit::{Exit, ServerError};
 use crate::human;

@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, and so do its helpers")]
 
 use crate::driver::Method;
-use crate::format::{Format, Told};
+use crate::format::{FactOrText, Format};
 use crate::ids::{
     AppName, BootNonce, ClusterId, Digest, Generation, NodeId, PlanId, RaftId, ReleaseVersion, RolloutId,
     SettingsId, TokenId,
@@ -15,10 +15,11 @@ use crate::spec::{
 use crate::state::app::{App, Assignment, Order};
 use crate::state::command::Admission;
 use crate::state::node::{Certificate, TokenRecord};
+use crate::state::purpose::Purpose;
 use crate::state::release::{ReleaseId, ReleaseRecord, RevisionId};
 use crate::state::rollout::{
-    AbortMode, Elapsed, Failure, HaltReason, NodeProgress, Notes, Phase, Plan, PlanStep, Purpose, Rollout,
-    Stage, Step, Turn,
+    AbortMode, Elapsed, Failure, HaltReason, NodeProgress, Notes, Phase, Plan, PlanStep, Rollout, Stage,
+    Step, Turn,
 };
 use crate::state::{ClusterState, Genesis};
 use jiff::Timestamp;
@@ -31,8 +32,8 @@ pub fn node(number: u64) -> NodeId {
 }
 
 /// Text, as format 1 stores it.
-pub fn told<F>(text: &str) -> Told<F> {
-    Told::Text(text.to_owned())
+pub fn told<F>(text: &str) -> FactOrText<F> {
+    FactOrText::Text(text.to_owned())
 }
 
 pub fn app() -> AppName {
@@ -156,7 +157,7 @@ pub fn spec() -> AppSpec {
 }
 
 pub fn aborted() -> HaltReason {
-    HaltReason::Aborted { by: Told::Text("ann".to_owned()), how: AbortMode::Revert }
+    HaltReason::Aborted { by: FactOrText::Text("ann".to_owned()), how: AbortMode::Revert }
 }
 
 /// Every phase, before and after the commit decision.
@@ -185,9 +186,9 @@ pub fn steps() -> Vec<Step> {
         Step::Preparing { generation, cannot_fetch: None },
         Step::Prepared { checks: vec![] },
         Step::PrepareFailed { checks: vec![] },
-        Step::Skipped { reason: Told::Text(String::new()) },
+        Step::Skipped { reason: FactOrText::Text(String::new()) },
         Step::Healthy { boot_nonce: boot("a") },
-        Step::Failed { failure: Failure::Install { reason: Told::Text(String::new()) } },
+        Step::Failed { failure: Failure::Install { reason: FactOrText::Text(String::new()) } },
         Step::Draining { generation, boot_nonce: boot("a") },
         Step::ReadyToCommit { boot_nonce: boot("a") },
         Step::Committed,
@@ -212,7 +213,7 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
         node: *node,
         from: Some(revision("1.0.0")),
         method: Method::Hot,
-        because: Told::Text(String::new()),
+        because: FactOrText::Text(String::new()),
         rollback: vec![],
         canary: false,
     };
@@ -223,7 +224,7 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
         to: revision("2.0.0"),
         steps: numbered.keys().map(plan_step).collect(),
         purpose: Purpose::Roll,
-        made_by: Told::Text(String::new()),
+        made_by: FactOrText::Text(String::new()),
         made_at: Timestamp::UNIX_EPOCH,
         leaving: vec![],
         runs_tasks: false,
@@ -252,7 +253,7 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
         promoted: true,
         nodes: (0..).zip(numbered).map(progress).collect(),
         elapsed: Elapsed::default(),
-        started_by: Told::Text(String::new()),
+        started_by: FactOrText::Text(String::new()),
         started_at: Timestamp::UNIX_EPOCH,
         ended_at: None,
         tasks: vec![],

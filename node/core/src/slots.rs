@@ -1,7 +1,7 @@
 //! During an overlap an app has two instances on a host, each in a slot with its own port, node name, link and log. The
 //! rest of relupd sees only the current slot; the other instance is tracked here until it exits.
 
-use crate::driver::Revision;
+use crate::driver::revision::Revision;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

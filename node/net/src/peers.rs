@@ -1,6 +1,6 @@
 //! Requests between daemons. Each request and its reply use their own stream.
 
-use crate::membership::PeerList;
+use crate::membership::NodeAddresses;
 use crate::transport::{ConnectError, Connection, Exchange, Protocol, StreamError, Transport};
 use bytes::Bytes;
 use relupd_core::ids::NodeId;
@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 pub enum PeerError {
     /// The node never joined the cluster, or was removed.
     #[error("it is not a node of this cluster")]
-    Stranger,
+    UnknownNode,
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(transparent)]
@@ -25,19 +25,19 @@ pub enum PeerError {
 #[derive(Clone)]
 pub struct Peers {
     transport: Transport,
-    peer_list: watch::Receiver<Arc<PeerList>>,
+    peer_list: watch::Receiver<Arc<NodeAddresses>>,
 }
 
 impl Peers {
     /// Connects through `transport` to the addresses in `peer_list`.
     #[must_use]
-    pub const fn new(transport: Transport, peer_list: watch::Receiver<Arc<PeerList>>) -> Self {
+    pub const fn new(transport: Transport, peer_list: watch::Receiver<Arc<NodeAddresses>>) -> Self {
         Self { transport, peer_list }
     }
 
     /// Connects to a node at its current address. Fails if the node is unknown, or the host cannot authenticate as it.
     pub async fn connect(&self, node: NodeId, protocol: Protocol) -> Result<Connection, PeerError> {
-        let address = self.peer_list.borrow().get(&node).copied().ok_or(PeerError::Stranger)?;
+        let address = self.peer_list.borrow().get(&node).copied().ok_or(PeerError::UnknownNode)?;
         Ok(self.transport.connect(node, address, protocol).await?)
     }
 

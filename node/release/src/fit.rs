@@ -14,7 +14,7 @@ const PROGRAMS: [&str; 3] = ["erlexec", "beam.smp", "erl_child_setup"];
 
 /// Why a release cannot start on any host. Callers add the hint.
 #[derive(Debug, thiserror::Error)]
-pub enum UnfitRelease {
+pub enum UnbootableRelease {
     #[error("it was built without include_erts, and relupd does not use the host's ERTS")]
     NoRuntimeSystem,
     #[error("it was built for OTP {otp} (ERTS {erts}), but relupd requires OTP {OLDEST_OTP} or newer")]
@@ -31,7 +31,7 @@ pub enum UnfitRelease {
 }
 
 /// Checks that the release contains a runtime system that can start.
-pub fn check_runtime_system(manifest: &Manifest) -> Result<(), UnfitRelease> {
+pub fn check_runtime_system(manifest: &Manifest) -> Result<(), UnbootableRelease> {
     let mut bundled = None;
     for entry in manifest.entries() {
         let path: Vec<&str> = entry.path.components().collect();
@@ -40,16 +40,16 @@ pub fn check_runtime_system(manifest: &Manifest) -> Result<(), UnfitRelease> {
             continue;
         };
         if matches!(entry.kind, EntryKind::File { mode, .. } if !mode.is_executable()) {
-            return Err(UnfitRelease::NotExecutable { path: entry.path.to_string() });
+            return Err(UnbootableRelease::NotExecutable { path: entry.path.to_string() });
         }
         bundled = Some(erts);
     }
     let erts: ErtsVersion =
-        bundled.and_then(|erts| erts.parse().ok()).ok_or(UnfitRelease::NoRuntimeSystem)?;
+        bundled.and_then(|erts| erts.parse().ok()).ok_or(UnbootableRelease::NoRuntimeSystem)?;
     match erts.otp() {
         Some(otp) if otp >= OLDEST_OTP => Ok(()),
-        Some(otp) => Err(UnfitRelease::TooOld { otp: otp.to_string(), erts }),
-        None => Err(UnfitRelease::TooOld { otp: "22 or older".to_owned(), erts }),
+        Some(otp) => Err(UnbootableRelease::TooOld { otp: otp.to_string(), erts }),
+        None => Err(UnbootableRelease::TooOld { otp: "22 or older".to_owned(), erts }),
     }
 }
 
@@ -67,14 +67,14 @@ pub fn has_variables(configuration: &[u8]) -> bool {
 }
 
 /// Checks that OTP can read this configuration.
-pub fn check_configuration(path: &str, content: &[u8]) -> Result<(), UnfitRelease> {
+pub fn check_configuration(path: &str, content: &[u8]) -> Result<(), UnbootableRelease> {
     let path = path.to_owned();
     match consult_one(content) {
         Ok(term) if is_configuration(&term) => Ok(()),
-        Ok(_) => Err(UnfitRelease::NoConfiguration { path }),
+        Ok(_) => Err(UnbootableRelease::NoConfiguration { path }),
         Err(TermError { line, column, problem }) => {
             let why = problem.without_values().map(|what| format!(": {what}")).unwrap_or_default();
-            Err(UnfitRelease::Unreadable { path, line, column, why })
+            Err(UnbootableRelease::Unreadable { path, line, column, why })
         }
     }
 }
@@ -86,8 +86,8 @@ pub fn arguments_path(manifest: &Manifest) -> String {
 
 /// Rejects a `vm.args` in which an argument starts with an invisible or lookalike character. The VM reads raw bytes,
 /// so a byte-order mark left by an editor changes the first argument.
-pub fn check_arguments(path: &str, content: &[u8]) -> Result<(), UnfitRelease> {
-    let unfit = |line, why| Err(UnfitRelease::Arguments { path: path.to_owned(), line, why });
+pub fn check_arguments(path: &str, content: &[u8]) -> Result<(), UnbootableRelease> {
+    let unfit = |line, why| Err(UnbootableRelease::Arguments { path: path.to_owned(), line, why });
     if content.contains(&0) {
         return unfit(1, "the file is UTF-16: save it as UTF-8 without a byte-order mark".to_owned());
     }

@@ -22,7 +22,7 @@ const FORMAT: &str = "relupd-format (= ";
 
 /// The relevant fields of a package's control file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PackageFacts {
+pub struct PackageInfo {
     pub name: String,
     /// Includes the Debian revision.
     pub version: String,
@@ -38,7 +38,7 @@ pub enum PackageError {
     #[error("cannot read the package")]
     Read(#[from] io::Error),
     #[error("not a Debian package: {0}")]
-    NoPackage(&'static str),
+    NotAPackage(&'static str),
     /// Compressed differently from relupd's own packages.
     #[error(
         "the package's control archive is {0:?}, not control.tar.gz; hint: build the package with deploy/debian/build.sh"
@@ -49,33 +49,33 @@ pub enum PackageError {
 }
 
 /// Reads the control file of a package. Continues to the end of the package to detect an incomplete download.
-pub fn read(mut file: impl Read) -> Result<PackageFacts, PackageError> {
+pub fn read(mut file: impl Read) -> Result<PackageInfo, PackageError> {
     let mut magic = [0; MAGIC.len()];
     file.read_exact(&mut magic).map_err(|error| on_eof(error, TRUNCATED))?;
     if &magic != MAGIC {
-        return Err(PackageError::NoPackage("it is not an ar archive"));
+        return Err(PackageError::NotAPackage("it is not an ar archive"));
     }
     let (mut found, mut has_data) = (None, false);
     while let Some((name, size)) = member(&mut file)? {
         let mut content = file.by_ref().take(size);
         if name.starts_with("control.tar") {
             if size > MAX_CONTROL {
-                return Err(PackageError::NoPackage("its control archive is too large"));
+                return Err(PackageError::NotAPackage("its control archive is too large"));
             }
             found = Some(facts(&name, &mut content)?);
         }
         has_data |= name.starts_with("data.tar");
         io::copy(&mut content, &mut io::sink())?;
         if content.limit() > 0 {
-            return Err(PackageError::NoPackage(TRUNCATED));
+            return Err(PackageError::NotAPackage(TRUNCATED));
         }
         // Members start at even offsets.
         io::copy(&mut file.by_ref().take(size % 2), &mut io::sink())?;
     }
     match found {
         Some(found) if has_data => Ok(found),
-        Some(_) => Err(PackageError::NoPackage(TRUNCATED)),
-        None => Err(PackageError::NoPackage("it has no control archive")),
+        Some(_) => Err(PackageError::NotAPackage(TRUNCATED)),
+        None => Err(PackageError::NotAPackage("it has no control archive")),
     }
 }
 
@@ -89,23 +89,23 @@ fn member(file: &mut impl Read) -> Result<Option<(String, u64)>, PackageError> {
         return Ok(None);
     }
     let text =
-        std::str::from_utf8(&header).map_err(|_| PackageError::NoPackage("an ar header is corrupt"))?;
+        std::str::from_utf8(&header).map_err(|_| PackageError::NotAPackage("an ar header is corrupt"))?;
     let (Some(name), Some(size)) = (text.get(..16), text.get(48..58).filter(|_| header.len() == HEADER))
     else {
-        return Err(PackageError::NoPackage(TRUNCATED));
+        return Err(PackageError::NotAPackage(TRUNCATED));
     };
-    let size = size.trim_end().parse().map_err(|_| PackageError::NoPackage("an ar header is corrupt"))?;
+    let size = size.trim_end().parse().map_err(|_| PackageError::NotAPackage("an ar header is corrupt"))?;
     Ok(Some((name.trim_end().trim_end_matches('/').to_owned(), size)))
 }
 
 fn on_eof(error: io::Error, what: &'static str) -> PackageError {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => PackageError::NoPackage(what),
+        io::ErrorKind::UnexpectedEof => PackageError::NotAPackage(what),
         _ => PackageError::Read(error),
     }
 }
 
-fn facts(name: &str, archive: impl Read) -> Result<PackageFacts, PackageError> {
+fn facts(name: &str, archive: impl Read) -> Result<PackageInfo, PackageError> {
     let control = match name {
         "control.tar" => control_file(archive)?,
         // Limits the unpacked size. A larger archive is truncated, which then shows up as missing content.
@@ -116,7 +116,7 @@ fn facts(name: &str, archive: impl Read) -> Result<PackageFacts, PackageError> {
     let field = |name: &'static str| fields.get(name).copied().ok_or(PackageError::Field(name));
     let provides = field("Provides")?;
     let format = provides.split(',').find_map(|word| word.trim().strip_prefix(FORMAT)?.strip_suffix(')'));
-    Ok(PackageFacts {
+    Ok(PackageInfo {
         name: field("Package")?.to_owned(),
         version: field("Version")?.to_owned(),
         architecture: field("Architecture")?.to_owned(),
@@ -133,12 +133,12 @@ fn control_file(archive: impl Read) -> Result<String, PackageError> {
             let mut text = String::new();
             entry.read_to_string(&mut text)?;
             if (text.len() as u64) < entry.size() {
-                return Err(PackageError::NoPackage("its control file is truncated"));
+                return Err(PackageError::NotAPackage("its control file is truncated"));
             }
             return Ok(text);
         }
     }
-    Err(PackageError::NoPackage("it has no control file"))
+    Err(PackageError::NotAPackage("it has no control file"))
 }
 
 /// Reads single-line fields. Continuation lines, as in a description, are skipped.
@@ -251,7 +251,7 @@ mod tests {
     fn reads_the_control_fields() {
         for member in ["control.tar", "control.tar.gz"] {
             let facts = read(package(CONTROL, member).as_slice()).unwrap();
-            let expected = PackageFacts {
+            let expected = PackageInfo {
                 name: "relupd".to_owned(),
                 version: "0.2.0-1".to_owned(),
                 architecture: "amd64".to_owned(),

@@ -20,11 +20,11 @@ pub struct Difference {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DifferenceKind {
     Missing,
-    OtherKind { expected: &'static str },
-    OtherMode { expected: Mode, found: u32 },
-    OtherSize { expected: u64, found: u64 },
-    OtherContent,
-    OtherTarget { found: PathBuf },
+    KindMismatch { expected: &'static str },
+    ModeMismatch { expected: Mode, found: u32 },
+    SizeMismatch { expected: u64, found: u64 },
+    ContentMismatch,
+    TargetMismatch { found: PathBuf },
     Unlisted,
 }
 
@@ -33,15 +33,15 @@ impl fmt::Display for Difference {
         let path = self.path.display();
         match &self.what {
             DifferenceKind::Missing => write!(f, "{path} is missing"),
-            DifferenceKind::OtherKind { expected } => write!(f, "{path} is not {expected}"),
-            DifferenceKind::OtherMode { expected, found } => {
+            DifferenceKind::KindMismatch { expected } => write!(f, "{path} is not {expected}"),
+            DifferenceKind::ModeMismatch { expected, found } => {
                 write!(f, "{path} has permissions {found:o} instead of {:o}", expected.bits())
             }
-            DifferenceKind::OtherSize { expected, found } => {
+            DifferenceKind::SizeMismatch { expected, found } => {
                 write!(f, "{path} is {found} bytes instead of {expected}")
             }
-            DifferenceKind::OtherContent => write!(f, "{path} has different content"),
-            DifferenceKind::OtherTarget { found } => {
+            DifferenceKind::ContentMismatch => write!(f, "{path} has different content"),
+            DifferenceKind::TargetMismatch { found } => {
                 write!(f, "{path} points to {} instead", found.display())
             }
             DifferenceKind::Unlisted => write!(f, "{path} does not belong to the release"),
@@ -104,7 +104,7 @@ impl Tree<'_> {
                 return Ok(());
             }
             if self.metadata(ancestor)?.is_some_and(|found| !found.is_dir()) {
-                self.differ(ancestor, DifferenceKind::OtherKind { expected: "a directory" });
+                self.differ(ancestor, DifferenceKind::KindMismatch { expected: "a directory" });
             }
         }
         Ok(())
@@ -118,19 +118,23 @@ impl Tree<'_> {
         };
         match &entry.kind {
             EntryKind::Directory if found.is_dir() => {}
-            EntryKind::Directory => self.differ(path, DifferenceKind::OtherKind { expected: "a directory" }),
+            EntryKind::Directory => {
+                self.differ(path, DifferenceKind::KindMismatch { expected: "a directory" })
+            }
             EntryKind::Symlink { target } if found.is_symlink() => {
                 let place = entry.path.below(self.root);
                 let points_to = fs::read_link(&place).map_err(|source| failed(&place, source))?;
                 if points_to != Path::new(target.as_str()) {
-                    self.differ(path, DifferenceKind::OtherTarget { found: points_to });
+                    self.differ(path, DifferenceKind::TargetMismatch { found: points_to });
                 }
             }
-            EntryKind::Symlink { .. } => self.differ(path, DifferenceKind::OtherKind { expected: "a link" }),
+            EntryKind::Symlink { .. } => {
+                self.differ(path, DifferenceKind::KindMismatch { expected: "a link" })
+            }
             EntryKind::File { mode, size, digest } if found.is_file() => {
                 self.file(path, &found, (*mode, *size, *digest))?;
             }
-            EntryKind::File { .. } => self.differ(path, DifferenceKind::OtherKind { expected: "a file" }),
+            EntryKind::File { .. } => self.differ(path, DifferenceKind::KindMismatch { expected: "a file" }),
         }
         Ok(())
     }
@@ -143,12 +147,12 @@ impl Tree<'_> {
     ) -> Result<(), VerifyError> {
         let permissions = found.permissions().mode() & 0o7777;
         if permissions != mode.bits() {
-            self.differ(path, DifferenceKind::OtherMode { expected: mode, found: permissions });
+            self.differ(path, DifferenceKind::ModeMismatch { expected: mode, found: permissions });
         }
         if found.len() != size {
-            self.differ(path, DifferenceKind::OtherSize { expected: size, found: found.len() });
+            self.differ(path, DifferenceKind::SizeMismatch { expected: size, found: found.len() });
         } else if digest_of(&self.root.join(path))? != digest {
-            self.differ(path, DifferenceKind::OtherContent);
+            self.differ(path, DifferenceKind::ContentMismatch);
         }
         Ok(())
     }

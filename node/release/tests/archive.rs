@@ -8,7 +8,7 @@ mod tarball;
 use proptest::prelude::*;
 use relupd_release::Digest;
 use relupd_release::archive::{Archive, ArchiveError, Discard, Limits, Sink, UnpackInto, read};
-use relupd_release::fit::{UnfitRelease, check_runtime_system};
+use relupd_release::fit::{UnbootableRelease, check_runtime_system};
 use relupd_release::info::{Configuration, ReleaseError};
 use relupd_release::manifest::{EntryKind, MemberPath, Mode};
 use std::io::{self, Read};
@@ -95,9 +95,9 @@ fn an_invalid_configuration_is_refused_unless_it_has_variables() {
         Tarball::release("0.2.0").without(config).and_file(config, text).packed()
     };
     let error = refuse(&configured(b"[{shop, [{port, 80}]}"));
-    assert!(matches!(&error, ArchiveError::Unfit(UnfitRelease::Unreadable { .. })), "{error:?}");
+    assert!(matches!(&error, ArchiveError::Unfit(UnbootableRelease::Unreadable { .. })), "{error:?}");
     let error = refuse(&configured(b"{shop, []}."));
-    assert!(matches!(&error, ArchiveError::Unfit(UnfitRelease::NoConfiguration { .. })), "{error:?}");
+    assert!(matches!(&error, ArchiveError::Unfit(UnbootableRelease::NoConfiguration { .. })), "{error:?}");
     let ArchiveError::Unfit(typo) = refuse(&configured(b"[{shop, [{password, \"secret\"},]}].")) else {
         panic!()
     };
@@ -132,11 +132,11 @@ fn a_release_must_include_a_runtime_system_that_can_start() {
     let fit = |tarball: &Tarball| check_runtime_system(&accept(&tarball.packed()).manifest);
     fit(&Tarball::release("0.2.0")).unwrap();
     let without = || Tarball::release("0.2.0").without("erts-13.1.5/bin/erlexec");
-    assert!(matches!(fit(&without()), Err(UnfitRelease::NoRuntimeSystem)));
+    assert!(matches!(fit(&without()), Err(UnbootableRelease::NoRuntimeSystem)));
     for erts in ["12.3.2.17", "10.7"] {
         let mut old = without();
         old.file(&format!("erts-{erts}/bin/erlexec"), 0o755, b"");
-        assert!(matches!(fit(&old), Err(UnfitRelease::TooOld { .. })), "{erts}");
+        assert!(matches!(fit(&old), Err(UnbootableRelease::TooOld { .. })), "{erts}");
     }
     let error = fit(&without().and_file("erts-13.1.5/bin/erlexec", b"")).unwrap_err();
     assert!(error.to_string().starts_with("erts-13.1.5/bin/erlexec is not executable"), "{error}");
@@ -260,7 +260,7 @@ fn refuses_invalid_archives() {
     assert!(refuse(b"PK\x03\x04 a zip file").to_string().starts_with("zip files"));
     assert!(matches!(refuse(&gzip(&vec![b'x'; 4096])), ArchiveError::Damaged { .. }));
     assert!(matches!(refuse(&gzip(&[0; 1024])), ArchiveError::NotARelease));
-    assert!(matches!(refuse(&gzip(&Tarball::release("0.2.0").packed())), ArchiveError::PackedTwice));
+    assert!(matches!(refuse(&gzip(&Tarball::release("0.2.0").packed())), ArchiveError::CompressedTwice));
     let mut trailing = Tarball::release("0.2.0").packed();
     trailing.extend_from_slice(b"something else");
     assert!(matches!(refuse(&trailing), ArchiveError::Damaged { .. }));

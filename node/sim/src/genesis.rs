@@ -14,8 +14,9 @@ use relupd_core::ids::{
     AppName, ClusterId, CommandId, Digest, NodeId, RaftId, ReleaseName, ReleaseVersion, SettingsId, TokenId,
 };
 use relupd_core::spec::*;
-use relupd_core::state::app::{Instance, Past};
-use relupd_core::state::command::{Actor, Admission, Command, Entry};
+use relupd_core::state::actor::Actor;
+use relupd_core::state::app::{HistoryEntry, Instance};
+use relupd_core::state::command::{Admission, Command, Entry};
 use relupd_core::state::node::{Certificate, TokenRecord};
 use relupd_core::state::release::{ReleaseId, ReleaseRecord};
 use relupd_core::state::{ClusterState, Genesis};
@@ -350,8 +351,12 @@ fn settle(state: &mut ClusterState, spec: &AppSpec, hosts: usize) {
     if knows_revisions {
         // As if the format had been raised since.
         app.settings.insert(SettingsId::FOUND, Arc::new(spec.clone()));
-        app.history =
-            vec![Past { revision: first.clone(), rollout: None, by: None, at: Timestamp::UNIX_EPOCH }];
+        app.history = vec![HistoryEntry {
+            revision: first.clone(),
+            rollout: None,
+            by: None,
+            at: Timestamp::UNIX_EPOCH,
+        }];
     }
     for place in 0..hosts {
         let instance = Instance {

@@ -8,8 +8,8 @@
 use super::executor::{ActionExecutor, DamageResult};
 use relupd_core::chain;
 use relupd_core::driver::{Check, CheckResult, DriverError, Method, Transition};
+use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::ReleaseId;
-use relupd_core::state::rollout::Purpose;
 use relupd_release::diff::{Rebuilt, ReleaseDiff};
 use relupd_release::verify::{Difference, DifferenceKind};
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
 use relupd_core::spec::BEFORE_STOP_FAILED;
 use relupd_core::state::command::{Command, Report};
-use relupd_core::state::event::Incident;
+use relupd_core::state::incident::Incident;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout::Stage;
@@ -237,7 +237,7 @@ pub(super) fn count(metrics: &Metrics, app: &AppName, action: &Action, ended: &E
             if let Action::Attempt(Attempt::Report { report, .. }) = action
                 && let (Ok(Ok(_)), Some(healthy)) = (answer, verdict(report))
             {
-                metrics.verdict_said(app, healthy);
+                metrics.verdict_reported(app, healthy);
             }
             return;
         }

@@ -27,7 +27,7 @@ pub async fn run(context: Arc<dyn AgentContext>) {
     let mut workers: BTreeMap<AppName, AbortHandle> = BTreeMap::new();
     loop {
         let here: Vec<AppName> = {
-            let state = state.borrow_and_update().as_kept_by(context.node());
+            let state = state.borrow_and_update().as_seen_by(context.node());
             let placed = state.apps.values().filter(|app| app.instances.contains_key(&context.node()));
             placed.map(|app| app.name().clone()).collect()
         };

@@ -84,7 +84,7 @@ impl Worker {
         app: &AppName,
     ) -> Result<Option<Self>, Box<dyn std::error::Error + Send + Sync>> {
         let state = context.state();
-        let seen = state.borrow().as_kept_by(context.node());
+        let seen = state.borrow().as_seen_by(context.node());
         let found = seen.apps.get(app).and_then(|app| {
             let newest = app.instances.get(&context.node())?.assignment.as_ref();
             Some((app.spec.clone(), newest.map(|assignment| assignment.generation)))
@@ -189,7 +189,7 @@ impl Worker {
     fn snapshot(&mut self) -> Snapshot {
         let now = monotonic();
         let snapshot = Snapshot {
-            state: self.state.borrow_and_update().as_kept_by(self.context.node()),
+            state: self.state.borrow_and_update().as_seen_by(self.context.node()),
             health: self.health.borrow_and_update().clone(),
             liveness: self.liveness.borrow_and_update().clone(),
             contact_age: self.context.contact_age(now),

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use relupd_core::ids::{ClusterId, NodeId};
 use relupd_core::rollout::reconciler::Waits;
-use relupd_core::state::command::Actor;
+use relupd_core::state::actor::Actor;
 use relupd_core::state::rejection::Rejection;
 use relupd_net::membership::GossipView;
 use std::collections::BTreeSet;

@@ -122,7 +122,7 @@ impl From<RequestError> for ControlError {
                 error @ (StoreError::Mismatch { .. } | StoreError::InvalidManifest { .. }),
             ) => Self::Invalid(chain(&error)),
             RequestError::Store(
-                error @ (StoreError::Missing(_) | StoreError::Rotted { .. } | StoreError::Io { .. }),
+                error @ (StoreError::Missing(_) | StoreError::Corrupted { .. } | StoreError::Io { .. }),
             ) => Self::internal("use the release store", error),
             RequestError::Internal { what, source } => Self::Internal { what, source },
         }

@@ -89,7 +89,7 @@ impl PlanPlacement {
         let cannot_fetch =
             |error: StageError| unknown(&format!("cannot fetch the release: {}", chain(&error)));
         let directory = driver()?.files.staging_directory().await.map_err(not_placed)?;
-        self.releases.expect_room(&release, directory.as_deref()).await.map_err(cannot_fetch)?;
+        self.releases.require_free_space(&release, directory.as_deref()).await.map_err(cannot_fetch)?;
         let staged = self.releases.stage(&release, directory).await.map_err(cannot_fetch)?;
         let placed = driver()?.store().await.place_for_plan(&staged).await;
         self.placed.notify_one();

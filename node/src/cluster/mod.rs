@@ -15,7 +15,8 @@ use bytes::Bytes;
 use relupd_core::format::{Change, Format};
 use relupd_core::ids::{CommandId, NodeId, RaftId};
 use relupd_core::spec::NodeVariables;
-use relupd_core::state::command::{Actor, Command, Entry};
+use relupd_core::state::actor::Actor;
+use relupd_core::state::command::{Command, Entry};
 use relupd_core::state::{ClusterState, Outcome};
 use relupd_net::identity::random;
 use relupd_raft::{

@@ -5,9 +5,10 @@ use super::Cluster;
 use async_trait::async_trait;
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::state::ClusterState;
+use relupd_core::state::actor::Actor;
 use relupd_core::state::app::App;
 use relupd_core::state::app_cluster::AppCredentials;
-use relupd_core::state::command::{Actor, Admission as NewNode, Applied, Command};
+use relupd_core::state::command::{Admission as NewNode, Applied, Command};
 use relupd_core::state::node::Certificate;
 use relupd_net::identity::{
     AppAuthority, AuthorityError, CertificateAuthority, InvalidPeer, OperatorName, PeerIdentity, Role,

@@ -7,7 +7,7 @@
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::node::NodeRecord;
-use relupd_net::membership::PeerList;
+use relupd_net::membership::NodeAddresses;
 use relupd_net::transport::join::KnownPeer;
 use relupd_raft::quic::{AddressBook, PeerAddress};
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub struct PeerAddresses {
     /// The addresses that a joining node was told.
     told: Arc<[PeerAddress]>,
     book: Arc<AddressBook>,
-    peer_list: watch::Sender<Arc<PeerList>>,
+    peer_list: watch::Sender<Arc<NodeAddresses>>,
     moved: watch::Sender<BTreeMap<NodeId, NewAddress>>,
 }
 
@@ -40,7 +40,7 @@ impl PeerAddresses {
         let told: Arc<[PeerAddress]> = peers.iter().map(told).collect();
         let book = Arc::new(AddressBook::default());
         book.replace(told.iter().copied(), []);
-        let peer_list: PeerList = peers.iter().map(|peer| (peer.node, peer.address)).collect();
+        let peer_list: NodeAddresses = peers.iter().map(|peer| (peer.node, peer.address)).collect();
         Self {
             told,
             book,
@@ -73,7 +73,7 @@ impl PeerAddresses {
         }
         let removed = state.nodes.values().filter(|node| !node.is_present());
         self.book.replace(peers.values().copied(), removed.map(|node| (node.raft_id, node.id)));
-        let peer_list: PeerList = peers.values().map(|peer| (peer.node, peer.address)).collect();
+        let peer_list: NodeAddresses = peers.values().map(|peer| (peer.node, peer.address)).collect();
         self.peer_list.send_if_modified(|known| {
             let changed = **known != peer_list;
             if changed {
@@ -100,7 +100,7 @@ impl PeerAddresses {
         Arc::clone(&self.book)
     }
 
-    pub(crate) fn peer_list(&self) -> watch::Receiver<Arc<PeerList>> {
+    pub(crate) fn peer_list(&self) -> watch::Receiver<Arc<NodeAddresses>> {
         self.peer_list.subscribe()
     }
 }

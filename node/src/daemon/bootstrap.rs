@@ -8,7 +8,8 @@ use crate::cluster::signer::{IssueError, issued};
 use crate::cluster::unix_ms;
 use relupd_core::format::Format;
 use relupd_core::ids::{ClusterId, Digest, NodeId, RaftId};
-use relupd_core::state::command::{Actor, Admission};
+use relupd_core::state::actor::Actor;
+use relupd_core::state::command::Admission;
 use relupd_core::state::{ClusterState, Genesis};
 use relupd_net::identity::{
     Candidate, CertificateAuthority, DirectoryError, JoinToken, NodeIdentity, Serial, Stored, pem, random,

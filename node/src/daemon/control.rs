@@ -12,7 +12,7 @@ use backon::{BackoffBuilder as _, ExponentialBuilder};
 use bytes::Bytes;
 use relupd_core::chain;
 use relupd_core::ids::{ClusterId, NodeId};
-use relupd_core::state::command::Actor;
+use relupd_core::state::actor::Actor;
 use relupd_net::identity::{JoinToken, Stored};
 use relupd_net::membership::PeerLiveness;
 use relupd_sys::clock::wall;

@@ -8,7 +8,7 @@
 use super::addresses::PeerAddresses;
 use crate::cluster::Cluster;
 use relupd_core::ids::{ClusterId, NodeId};
-use relupd_net::membership::{Gossip, PeerList, PeerLiveness};
+use relupd_net::membership::{Gossip, NodeAddresses, PeerLiveness};
 use relupd_net::transport::{Binding, MulticastGroup, Protocol, Transport};
 use relupd_raft::quic::AddressBook;
 use relupd_sys::clock::{Monotonic, monotonic};
@@ -49,7 +49,8 @@ pub(super) async fn search(
     let (mut places, mut tries) = (Places::default(), JoinSet::new());
     loop {
         let now = monotonic();
-        let stated: PeerList = cluster.state().present_nodes().map(|node| (node.id, node.address)).collect();
+        let stated: NodeAddresses =
+            cluster.state().present_nodes().map(|node| (node.id, node.address)).collect();
         let called = callers.borrow_and_update().clone();
         let lasting = stated.iter().chain(&called).map(|(node, address)| (*node, *address));
         places.update(&known.borrow_and_update(), lasting.collect(), now);
@@ -106,7 +107,7 @@ impl NextTry {
 
 impl Places {
     /// Tries `lasting` places for as long as the node is not reached there, and hinted ones for a while.
-    fn update(&mut self, known: &PeerList, lasting: BTreeSet<Place>, now: Monotonic) {
+    fn update(&mut self, known: &NodeAddresses, lasting: BTreeSet<Place>, now: Monotonic) {
         let is_elsewhere = |(node, address): &Place| known.get(node).is_some_and(|known| known != address);
         self.0.retain(|place, next| {
             is_elsewhere(place) && (next.pause < LONGEST_PAUSE || lasting.contains(place))
@@ -332,19 +333,19 @@ mod tests {
 
     #[test]
     fn a_caller_is_searched_for_until_it_is_reached_there() {
-        let (mut places, known) = (Places::default(), PeerList::from([(NODE, at(1))]));
+        let (mut places, known) = (Places::default(), NodeAddresses::from([(NODE, at(1))]));
         let called = |places: &mut Places, now| places.update(&known, [(NODE, at(2))].into(), now);
         assert!((10..20).contains(&tries(&mut places, called)));
         places.mark_translated((NODE, at(2)));
         assert!(tries(&mut places, called) <= 1, "it answers at its stated address");
-        let found = PeerList::from([(NODE, at(2))]);
+        let found = NodeAddresses::from([(NODE, at(2))]);
         assert_eq!(tries(&mut places, |places, now| places.update(&found, [(NODE, at(2))].into(), now)), 0);
         assert_eq!(places.next_try(), None);
     }
 
     #[test]
     fn a_hint_that_is_not_repeated_is_forgotten() {
-        let (mut places, known) = (Places::default(), PeerList::from([(NODE, at(1))]));
+        let (mut places, known) = (Places::default(), NodeAddresses::from([(NODE, at(1))]));
         places.hint((NODE, at(3)), monotonic());
         assert!((2..6).contains(&tries(&mut places, |places, now| places.update(&known, [].into(), now))));
         assert_eq!(places.next_try(), None);

@@ -8,7 +8,7 @@ use crate::releases::NodeReleases;
 use relupd_core::agent::decide::apply_check_policy;
 use relupd_core::chain;
 use relupd_core::driver::{Check, CheckResult, Method, Outlook, PlannedCheck, Running};
-use relupd_core::format::Told;
+use relupd_core::format::FactOrText;
 use relupd_core::ids::{NodeId, ReleaseVersion, SettingsId};
 use relupd_core::rollout::method::restart_method;
 use relupd_core::spec::{AppSpec, MethodPolicy};
@@ -113,7 +113,7 @@ pub(crate) fn expected_method(app: &App, plan: &Plan, step: &PlanStep, checks: &
 /// hot ones.
 pub(crate) async fn emulator_restarts(releases: &NodeReleases, plan: &Plan) -> BTreeSet<ReleaseVersion> {
     let without =
-        plan.steps.iter().filter(|step| matches!(step.because, Told::Fact(Because::NoRelup { .. })));
+        plan.steps.iter().filter(|step| matches!(step.because, FactOrText::Fact(Because::NoRelup { .. })));
     let sources: BTreeSet<ReleaseId> =
         without.filter_map(|step| Some(step.from.as_ref()?.release())).collect();
     let relup = async |release: &ReleaseId| Relup::parse(&describe(releases, release).await?.relup?).ok();

@@ -37,7 +37,7 @@ impl PreflightPeers for QuicPeers {
         let (question, patience) = (wire::request(question), Budget::default().each);
         let asked = self.peers.ask(node, Protocol::Preflight, &question, wire::LONGEST_REPLY, patience).await;
         let silent = |error: PeerError| match error {
-            PeerError::Stranger => NoAnswer(error.to_string()),
+            PeerError::UnknownNode => NoAnswer(error.to_string()),
             error => NoAnswer(format!("did not answer: {}", chain(&error))),
         };
         wire::answer(&asked.map_err(silent)?)
@@ -110,12 +110,9 @@ impl Handler for PreflightServer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::preflight::ask_all;
-    use relupd_core::driver::Method;
-    use relupd_core::driver::PlannedCheck;
-    use relupd_core::driver::{CheckResult, Outlook};
-    use relupd_core::ids::Digest;
-    use relupd_core::ids::SettingsId;
+    use crate::preflight::ask::ask_all;
+    use relupd_core::driver::{CheckResult, Method, Outlook, PlannedCheck};
+    use relupd_core::ids::{Digest, SettingsId};
     use relupd_core::state::release::ReleaseId;
     use relupd_host::driver::backend::Description;
     use std::collections::BTreeMap;

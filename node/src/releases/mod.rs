@@ -7,9 +7,7 @@ pub(crate) mod relup;
 use crate::agent::checks;
 use crate::cluster::Cluster;
 use crate::config::Settings;
-use crate::store::fetch::FetchError;
-use crate::store::fetch::fetch;
-use crate::store::fetch::{fetch_file, fetch_some};
+use crate::store::fetch::{FetchError, fetch, fetch_file, fetch_some};
 use crate::store::{Store, StoreError, StorePeers};
 use bytes::Bytes;
 use relupd_core::chain;
@@ -262,7 +260,7 @@ impl NodeReleases {
 
     /// Checks that a release fits on the disk before it is fetched for a plan, leaving a reserve for the daemon.
     /// `directory` is where its tree will be staged.
-    pub(crate) async fn expect_room(
+    pub(crate) async fn require_free_space(
         &self,
         release: &ReleaseId,
         directory: Option<&Path>,
@@ -274,7 +272,7 @@ impl NodeReleases {
         let disk = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
         let shares_disk = directory.is_none_or(|directory| disk(directory) == disk(&self.settings.state_dir));
         let tree = if shares_disk { manifest.size() } else { 0 };
-        Ok(self.store.expect_room(coming + tree + LEFT_FREE).await?)
+        Ok(self.store.require_free_space(coming + tree + LEFT_FREE).await?)
     }
 
     /// Stages a verified tree of the release, under `directory` if given. Missing files are fetched from other nodes.

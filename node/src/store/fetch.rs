@@ -100,7 +100,7 @@ impl From<StoreError> for RequestFailure {
             StoreError::Mismatch { found, wanted: _ } => Self::Peer(PeerFailure::Corrupt(found)),
             error @ (StoreError::NoSpace { .. }
             | StoreError::Missing(_)
-            | StoreError::Rotted { .. }
+            | StoreError::Corrupted { .. }
             | StoreError::InvalidManifest { .. }
             | StoreError::Io { .. }) => Self::Store(error),
         }
@@ -111,7 +111,7 @@ impl Fetch<'_> {
     async fn manifest(&self) -> Result<Manifest, FetchError> {
         match self.store.manifest(self.manifest).await {
             Ok(manifest) => return Ok(manifest),
-            Err(StoreError::Missing(_) | StoreError::Rotted { .. }) => {}
+            Err(StoreError::Missing(_) | StoreError::Corrupted { .. }) => {}
             Err(error) => return Err(error.into()),
         }
         self.try_peers(StoreKey::Manifest(self.manifest), 0..=MANIFEST_LIMIT, 0).await?;

@@ -86,7 +86,7 @@ impl Files {
         }
     }
 
-    pub(super) fn expect_room(&self, needed: u64) -> Result<(), StoreError> {
+    pub(super) fn require_free_space(&self, needed: u64) -> Result<(), StoreError> {
         require_space(&self.root, needed)
     }
 
@@ -134,7 +134,7 @@ impl Files {
     pub(super) fn discard(&self, wanted: StoreKey) -> StoreError {
         let path = self.path(wanted);
         match fs::remove_file(&path) {
-            Ok(()) => StoreError::Rotted { wanted, path },
+            Ok(()) => StoreError::Corrupted { wanted, path },
             Err(error) => StoreError::io("remove the corrupt file", &path, 0)(error),
         }
     }

@@ -45,7 +45,7 @@ pub enum StoreError {
     Missing(StoreKey),
     /// The file on disk has changed since it was written. It was removed.
     #[error("{wanted} at {path} was corrupt and has been removed; hint: fetch it again, and check the disk")]
-    Rotted { wanted: StoreKey, path: PathBuf },
+    Corrupted { wanted: StoreKey, path: PathBuf },
     /// The content has the right digest, but is not a manifest.
     #[error("{wanted} is not valid")]
     InvalidManifest {

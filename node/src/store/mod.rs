@@ -65,9 +65,9 @@ impl Store {
     }
 
     /// Checks that `needed` bytes are free.
-    pub async fn expect_room(&self, needed: u64) -> Result<(), StoreError> {
+    pub async fn require_free_space(&self, needed: u64) -> Result<(), StoreError> {
         let files = Arc::clone(&self.files);
-        blocking(move || files.expect_room(needed)).await
+        blocking(move || files.require_free_space(needed)).await
     }
 
     /// Reads and verifies a blob.

@@ -2,7 +2,6 @@
 //! with its length as four big-endian bytes. The file's content follows the reply.
 
 use super::key::StoreKey;
-use crate::store::server::StoreServeError;
 use async_trait::async_trait;
 use prost::Message;
 use relupd_core::ids::{Digest, NodeId};
@@ -14,8 +13,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, ReadBuf};
-use tokio::time::timeout;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 
 /// The stream to a peer.
 pub type RequestStream = Box<dyn AsyncWrite + Send + Unpin>;
@@ -57,28 +55,8 @@ impl AsyncRead for HeldReply {
 /// The number of requests served concurrently, across all peers. Each holds a file and a buffer: 8 * 64 KiB is half a
 /// megabyte, and eight readers saturate any disk.
 pub(crate) const CONCURRENCY: usize = 8;
-const BUFFER: usize = 64 * 1024;
 /// A request is a few dozen bytes. A peer that takes longer to send it delays the others.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// A peer that reads nothing for this long is considered gone.
-const STALL: Duration = Duration::from_secs(30);
-
-pub(crate) async fn copy(
-    file: tokio::fs::File,
-    reply: &mut (impl AsyncWrite + Unpin),
-) -> Result<(), StoreServeError> {
-    use tokio::io::AsyncBufReadExt as _;
-    let mut file = BufReader::with_capacity(BUFFER, file);
-    loop {
-        let chunk = file.fill_buf().await?;
-        if chunk.is_empty() {
-            return Ok(());
-        }
-        let length = chunk.len();
-        timeout(STALL, reply.write_all(chunk)).await.map_err(|_| StoreServeError::Stalled(STALL))??;
-        file.consume(length);
-    }
-}
 
 /// The maximum message size in bytes. A request holds one digest, and a reply one number.
 const MESSAGE_LIMIT: u32 = 256;

@@ -2,8 +2,9 @@
 
 use super::Store;
 use super::key::{StoreError, StoreKey};
-use super::protocol::{CONCURRENCY, REQUEST_TIMEOUT, copy, read_request, write_reply};
+use super::protocol::{CONCURRENCY, REQUEST_TIMEOUT, read_request, write_reply};
 use async_trait::async_trait;
+use prost::Message;
 use relupd_core::chain;
 use relupd_core::ids::NodeId;
 use relupd_net::peers::answer_each;
@@ -12,7 +13,11 @@ use relupd_proto::peer::v1::store_reply::Outcome;
 use relupd_proto::peer::v1::{Absent, Found};
 use std::io;
 use std::sync::Arc;
+use std::task::Context;
 use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
+use tokio::io::AsyncWriteExt as _;
+use tokio::io::BufReader;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -85,5 +90,26 @@ impl StoreServer {
         write_reply(reply, Outcome::Found(Found { size })).await?;
         copy(file, reply).await?;
         Ok(reply.shutdown().await?)
+    }
+}
+
+const BUFFER: usize = 64 * 1024;
+/// A peer that reads nothing for this long is considered gone.
+const STALL: Duration = Duration::from_secs(30);
+
+pub(crate) async fn copy(
+    file: tokio::fs::File,
+    reply: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), StoreServeError> {
+    use tokio::io::AsyncBufReadExt as _;
+    let mut file = BufReader::with_capacity(BUFFER, file);
+    loop {
+        let chunk = file.fill_buf().await?;
+        if chunk.is_empty() {
+            return Ok(());
+        }
+        let length = chunk.len();
+        timeout(STALL, reply.write_all(chunk)).await.map_err(|_| StoreServeError::Stalled(STALL))??;
+        file.consume(length);
     }
 }

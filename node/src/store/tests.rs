@@ -1,10 +1,8 @@
 //! Tests the store on a real disk, and fetching from misbehaving peers over in-memory streams.
 
+use super::fetch::{FetchError, fetch, fetch_some};
+use super::server::StoreServer;
 use super::*;
-use crate::store::fetch::FetchError;
-use crate::store::fetch::fetch;
-use crate::store::fetch::fetch_some;
-use crate::store::server::StoreServer;
 use async_trait::async_trait;
 use relupd_core::ids::NodeId;
 use relupd_net::peers::PeerError;
@@ -133,7 +131,7 @@ async fn a_corrupt_blob_is_never_used_and_is_missing_afterwards() {
     let (digest, content) = blob("rots");
     store.put(digest, content).await.unwrap();
     corrupt(&store, StoreKey::Blob(digest));
-    assert!(matches!(store.read(digest).await, Err(StoreError::Rotted { .. })));
+    assert!(matches!(store.read(digest).await, Err(StoreError::Corrupted { .. })));
     assert!(matches!(store.read(digest).await, Err(StoreError::Missing(_))));
 }
 
@@ -211,7 +209,7 @@ async fn a_tree_with_a_corrupt_file_is_not_laid_out() {
     corrupt(&store, corrupted);
     let tree = folder.path().join("staging/shop");
     let error = store.materialize(Arc::clone(&manifest), tree.clone()).await.unwrap_err();
-    assert!(matches!(error, StoreError::Rotted { wanted, .. } if wanted == corrupted), "{error}");
+    assert!(matches!(error, StoreError::Corrupted { wanted, .. } if wanted == corrupted), "{error}");
     assert_eq!(fs::read_dir(folder.path().join("staging")).unwrap().count(), 0);
     assert_eq!(store.missing_of(&manifest).await.unwrap(), [corrupted.digest()]);
 }
@@ -241,7 +239,7 @@ impl StorePeers for Peers {
         self.opened.fetch_add(1, Ordering::Relaxed);
         let peer = self.peers[&peer].clone();
         if matches!(peer, Peer::Unreachable) {
-            return Err(PeerError::Stranger);
+            return Err(PeerError::UnknownNode);
         }
         let (near, far) = tokio::io::duplex(1 << 20);
         tokio::spawn(answer(peer, far));
@@ -365,7 +363,7 @@ async fn an_unavailable_release_is_reported_with_each_peers_failure() {
     let (other, _other) = store().await;
     let (peers, ids) = peers([Peer::Unreachable, Peer::Honest(other)]);
     let error = fetch(&empty, &peers, &ids, Digest::of(b"x")).await.unwrap_err().to_string();
-    let unknown: &str = &format!("unreachable: {}", PeerError::Stranger);
+    let unknown: &str = &format!("unreachable: {}", PeerError::UnknownNode);
     for part in [&node(1).to_string(), unknown, &node(2).to_string(), "does not have it"] {
         assert!(error.contains(part), "{error}");
     }

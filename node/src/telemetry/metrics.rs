@@ -133,7 +133,7 @@ impl Metrics {
     }
 
     /// Records that this node has reported a trial's health result.
-    pub fn verdict_said(&self, app: &AppName, healthy: bool) {
+    pub fn verdict_reported(&self, app: &AppName, healthy: bool) {
         let verdict = if healthy { "healthy" } else { "failed" };
         self.verdicts.get_or_create(&VerdictLabels { app: app.as_str().to_owned(), verdict }).inc();
     }

@@ -20,7 +20,7 @@ const QUIET: &str = "raft=warn";
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
     #[error(
-        "{LEVEL_VARIABLE}={level:?} is not a log level; hint: use e.g. \"debug\" or \"info,relupd::agent=debug\""
+        "{LEVEL_VARIABLE}={level:?} is not a log level; hint: use e.g. \"debug\" or \"info,crate::agent=debug\""
     )]
     Level {
         level: String,

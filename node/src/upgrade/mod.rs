@@ -16,8 +16,7 @@ pub use trust::{TrustedKeys, Untrusted};
 
 use crate::cluster::Cluster;
 use crate::config::{Installer, UpgradeSettings};
-use crate::store::fetch::FetchError;
-use crate::store::fetch::fetch_file;
+use crate::store::fetch::{FetchError, fetch_file};
 use crate::store::{Store, StoreError, StorePeers};
 use relupd_core::format::Format;
 use relupd_core::ids::NodeId;

@@ -25,7 +25,7 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Why a daemon did not reply, or rejected an order.
 #[derive(Debug, thiserror::Error)]
-pub enum AskError {
+pub enum UpgradeClientError {
     #[error(transparent)]
     Peer(#[from] PeerError),
     #[error("no response within {}", humantime::format_duration(*.0))]
@@ -51,31 +51,36 @@ impl UpgradeClient {
         Self(peers)
     }
 
-    pub async fn report(&self, node: NodeId) -> Result<DaemonReport, AskError> {
+    pub async fn report(&self, node: NodeId) -> Result<DaemonReport, UpgradeClientError> {
         let asked = Asked::Report(v1::ReportWanted {});
         let answered = tokio::time::timeout(REPORT_TIMEOUT, self.ask(node, asked, REPORT_TIMEOUT));
-        match answered.await.map_err(|_| AskError::Timeout(REPORT_TIMEOUT))?? {
+        match answered.await.map_err(|_| UpgradeClientError::Timeout(REPORT_TIMEOUT))?? {
             Outcome::Report(report) => Ok(from_wire(report)),
-            Outcome::Taken(_) | Outcome::Refused(_) => Err(AskError::Unexpected),
+            Outcome::Taken(_) | Outcome::Refused(_) => Err(UpgradeClientError::Unexpected),
         }
     }
 
     /// Sends an order to a node, and fails unless the node accepts it.
-    pub async fn order(&self, node: NodeId, order: PackageOrder) -> Result<(), AskError> {
+    pub async fn order(&self, node: NodeId, order: PackageOrder) -> Result<(), UpgradeClientError> {
         let PackageOrder { order, statement, signature } = order;
         let asked = Asked::Order(v1::UpgradeOrder { order, statement, signature });
         match self.ask(node, asked, ORDER_TIMEOUT).await? {
             Outcome::Taken(_) => Ok(()),
-            Outcome::Refused(reason) => Err(AskError::Refused(reason)),
-            Outcome::Report(_) => Err(AskError::Unexpected),
+            Outcome::Refused(reason) => Err(UpgradeClientError::Refused(reason)),
+            Outcome::Report(_) => Err(UpgradeClientError::Unexpected),
         }
     }
 
-    async fn ask(&self, node: NodeId, asked: Asked, timeout: Duration) -> Result<Outcome, AskError> {
+    async fn ask(
+        &self,
+        node: NodeId,
+        asked: Asked,
+        timeout: Duration,
+    ) -> Result<Outcome, UpgradeClientError> {
         let question = v1::UpgradeQuestion { asked: Some(asked) }.encode_to_vec();
         let answer = self.0.ask(node, Protocol::Upgrade, &question, MESSAGE_LIMIT, timeout).await?;
-        let answer = v1::UpgradeAnswer::decode(answer).map_err(AskError::Unreadable)?;
-        answer.outcome.ok_or(AskError::Empty)
+        let answer = v1::UpgradeAnswer::decode(answer).map_err(UpgradeClientError::Unreadable)?;
+        answer.outcome.ok_or(UpgradeClientError::Empty)
     }
 }
 

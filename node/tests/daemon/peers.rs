@@ -8,7 +8,7 @@ use relupd_net::identity::{
     Candidate, CertificateAuthority, NodeIdentity, PrivateKey, Revocations, SealingSecret, Serial, random,
 };
 use relupd_net::membership::{
-    Gossip, GossipSettings, GossipView, NodeFacts, PeerList, PeerLiveness, quic_link,
+    Gossip, GossipSettings, GossipView, NodeAddresses, NodeFacts, PeerLiveness, quic_link,
 };
 use relupd_net::peers::Peers;
 use relupd_net::transport::{Binding, Credentials, Protocol, Transport};
@@ -26,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 struct Cluster {
     id: ClusterId,
     nodes: Vec<(NodeIdentity, Transport)>,
-    peer_list: watch::Sender<Arc<PeerList>>,
+    peer_list: watch::Sender<Arc<NodeAddresses>>,
 }
 
 impl Cluster {
@@ -128,9 +128,9 @@ async fn an_answer_goes_the_way_its_question_came() {
     let mut asks = quic_link(asking_transport.clone(), cluster.peer_list.subscribe());
     // The asked node has a wrong address for the asking one, so it could not connect to it.
     let nowhere = SocketAddr::from(([127, 0, 0, 1], 9));
-    let moved = PeerList::clone(&cluster.peer_list.borrow()).into_iter();
+    let moved = NodeAddresses::clone(&cluster.peer_list.borrow()).into_iter();
     let moved = moved.map(|(node, address)| (node, if node == asking.node { nowhere } else { address }));
-    let moved = watch::Sender::new(Arc::new(moved.collect::<PeerList>()));
+    let moved = watch::Sender::new(Arc::new(moved.collect::<NodeAddresses>()));
     let mut asked = quic_link(asked_transport.clone(), moved.subscribe());
 
     let answers = async {

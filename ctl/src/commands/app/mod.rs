@@ -9,14 +9,13 @@ mod secret;
 mod settings;
 pub(crate) mod setup;
 
-use super::cluster::confirmed;
+use super::confirm::confirmed;
 use super::node::{instances_text, running};
 use super::rollback::plan_and_start;
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
-use crate::files;
-use crate::human;
 use crate::output::{fields, table};
+use crate::{files, human};
 use anyhow::{Context as _, bail};
 use clap::Subcommand;
 use relupd_proto::api::v1;

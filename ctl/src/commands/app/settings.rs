@@ -1,6 +1,6 @@
 //! Formats an app's settings: the changes in a spec, the diff against what is running, and the history.
 
-use crate::commands::plan::past_pair;
+use crate::commands::plan::revision_text;
 use crate::human;
 use crate::output::{one_line, table};
 use jiff::Timestamp;
@@ -76,7 +76,7 @@ pub(super) fn history_text(app: &v1::App, revisions: &[v1::PastPair], now: Times
         ]);
     }
     let unusable = revisions.iter().filter(|revision| !revision.unusable.is_empty());
-    let unusable: Vec<String> = unusable.map(|revision| format!("- {}", past_pair(revision))).collect();
+    let unusable: Vec<String> = unusable.map(|revision| format!("- {}", revision_text(revision))).collect();
     if unusable.is_empty() { table.text() } else { format!("{}\n\n{}", table.text(), unusable.join("\n")) }
 }
 

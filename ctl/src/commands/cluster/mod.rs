@@ -3,12 +3,12 @@
 mod planner;
 mod upgrade;
 
+use super::confirm::{confirm_quorum_loss, confirmed};
 use super::node::nodes_table;
 use crate::connection::{Session, answer, present};
-use crate::exit::{Exit, ServerError};
-use crate::files;
-use crate::human;
+use crate::exit::Exit;
 use crate::output::fields;
+use crate::{files, human};
 use anyhow::{Context as _, bail, ensure};
 use clap::Subcommand;
 use jiff::Timestamp;
@@ -202,32 +202,11 @@ async fn status(session: &Session, with_state_digest: bool) -> anyhow::Result<()
         .print(&present(status.cluster)?, |cluster| cluster_text(cluster, human::now(), session.verbose))
 }
 
-/// The daemon's error code for a change that would leave too few voters.
-const COSTS_QUORUM: &str = "costs-quorum";
-
-/// Calls `call(false)`. If that would cost the quorum, asks for confirmation and forces it with `call(true)`.
-pub(super) async fn unless_it_costs_quorum<T>(
-    may_ask: bool,
-    what: &str,
-    call: impl AsyncFn(bool) -> Result<T, ServerError>,
-) -> anyhow::Result<T> {
-    match call(false).await {
-        Err(error)
-            if may_ask
-                && error.has_code(COSTS_QUORUM)
-                && confirmed(&format!("{error}.\n{what} anyway? [y/N] "))? =>
-        {
-            Ok(call(true).await?)
-        }
-        done => Ok(done?),
-    }
-}
-
 async fn remove(session: &Session, node: String, yes: bool, force: bool) -> anyhow::Result<()> {
     if !yes && !confirmed(&format!("Permanently remove node {node}? This cannot be undone. [y/N] "))? {
         bail!("cancelled; nothing was removed");
     }
-    let removed = unless_it_costs_quorum(!yes, &format!("Remove {node}"), async |agreed| {
+    let removed = confirm_quorum_loss(!yes, &format!("Remove {node}"), async |agreed| {
         let request = v1::RemoveNodeRequest { node: node.clone(), force: force || agreed };
         answer(session.cluster().remove_node(request).await)
     })
@@ -350,15 +329,4 @@ fn read_token() -> anyhow::Result<String> {
         token.push_str(&line);
     }
     Ok(token)
-}
-
-pub(super) fn confirmed(question: &str) -> anyhow::Result<bool> {
-    if !io::stdin().is_terminal() {
-        bail!("cannot ask for confirmation: stdin is not a terminal; hint: pass --yes to proceed");
-    }
-    eprint!("{question}");
-    io::stderr().flush()?;
-    let mut line = String::new();
-    io::stdin().lock().read_line(&mut line)?;
-    Ok(matches!(line.trim(), "y" | "Y" | "yes"))
 }

@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use relupd_proto::api::v1;
 use relupd_release::Digest;
-use relupd_release::package::{self, PackageFacts, Statement};
+use relupd_release::package::{self, PackageInfo, Statement};
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -89,7 +89,7 @@ impl SignedPackage {
         let content = crate::files::read(path, MAX_PACKAGE_MIB)?;
         let read = package::read(content.as_slice());
         let facts = read.with_context(|| format!("invalid package {}", path.display()))?;
-        let PackageFacts { name, version, architecture, format } = facts;
+        let PackageInfo { name, version, architecture, format } = facts;
         ensure!(name == package::NAME, "{} contains package {name:?}, not relupd", path.display());
         let digest = Digest::of(&content);
         let signed_at = human::now().as_second();

@@ -1,6 +1,6 @@
 //! `relupctl node drain` and `relupctl node undrain`.
 
-use crate::commands::cluster::unless_it_costs_quorum;
+use crate::commands::confirm::confirm_quorum_loss;
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use crate::human;
@@ -32,7 +32,7 @@ pub(super) async fn drain(args: DrainArgs, session: &Session) -> anyhow::Result<
     let DrainArgs { node, lasts, keep_apps, force } = args;
     let lasts: Option<prost_types::Duration> = lasts.map(TryInto::try_into).transpose()?;
     let may_ask = !force && io::stdin().is_terminal();
-    let drained = unless_it_costs_quorum(may_ask, &format!("Drain {node}"), async |agreed| {
+    let drained = confirm_quorum_loss(may_ask, &format!("Drain {node}"), async |agreed| {
         let request = v1::DrainNodeRequest { node: node.clone(), lasts, keep_apps, force: force || agreed };
         answer(session.nodes().drain_node(request).await)
     })

@@ -10,9 +10,8 @@ use crate::output::OutputFormat;
 use anyhow::bail;
 use clap::Args;
 use relupd_proto::api::v1::{self, Appup, MissingAppup};
-use relupd_release::FormatError;
 use relupd_release::appup::{self, AppupError};
-use relupd_release::saved;
+use relupd_release::{FormatError, saved};
 use std::path::{Path, PathBuf};
 
 /// The project directories that contain applications; the project's own come first.

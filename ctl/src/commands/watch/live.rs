@@ -1,6 +1,6 @@
 //! The live terminal view: a line for the rollout, one per node, and what the rollout is waiting for.
 
-use super::{Tasks, phase_line, step_text};
+use super::lines::{Tasks, phase_line, step_text};
 use crate::output::{one_line, printable};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use relupd_proto::api::v1;

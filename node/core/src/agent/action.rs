@@ -1,10 +1,10 @@
 //! The actions that an agent can take, grouped by their effect on the host.
 
-use super::ledger::{RollbackProgress, Trial};
+use super::ledger::{LedgerEntry, OrphanRevert, Rollback, RollbackProgress, Trial};
 use crate::clock::Monotonic;
 use crate::driver::{Observation, Purge, Revision, RollbackStrategy, Transition};
 use crate::ids::{BootNonce, Generation, RolloutId};
-use crate::state::command::{Noted, OrphanOutcome, Report};
+use crate::state::command::{OrphanOutcome, Report, RolloutNotes};
 use crate::state::release::ReleaseId;
 use std::collections::BTreeSet;
 
@@ -57,7 +57,7 @@ pub enum Attempt {
     Announce {
         observation: Observation,
         healthy: Option<bool>,
-        noted: Option<Box<Noted>>,
+        noted: Option<Box<RolloutNotes>>,
         differs: BTreeSet<String>,
     },
     /// Report that the app has been removed from this node, as ordered.
@@ -242,6 +242,37 @@ impl Effect {
             Self::Stop => "stop",
             Self::Retire { .. } => "retire",
         }
+    }
+}
+
+impl LedgerEntry {
+    /// The ledger as it must be on disk before this effect.
+    #[must_use]
+    pub fn before(&self, effect: &Effect) -> Self {
+        let mut entry = self.clone();
+        match effect {
+            Effect::Install { trial, .. } => {
+                entry.trial = Some(trial.clone());
+                // A node that moves forward stops being an orphan, and must not resume that rollback later.
+                entry.orphan = None;
+            }
+            Effect::Commit { .. } => entry.orphan = None,
+            Effect::RollBack { fallback, by, .. } => match by {
+                Authority::Order(generation) => {
+                    entry.rollback = Some(Rollback { generation: *generation, fallback: fallback.clone() });
+                }
+                Authority::Orphan(rollout) => {
+                    entry.orphan = Some(OrphanRevert { rollout: *rollout, fallback: fallback.clone() });
+                }
+            },
+            Effect::Repair { ordered: Some(count), .. } => entry.repaired = *count,
+            // An app with this name may be created again.
+            Effect::Retire { .. } => return Self { lost_up_to: entry.lost_up_to, ..Self::default() },
+            // The host keeps its own record of which instance is serving. A reboot clears it along with the instances.
+            Effect::HandOver { .. } | Effect::SwapSlots | Effect::EndOld => {}
+            Effect::Repair { ordered: None, .. } | Effect::Start | Effect::Stop => {}
+        }
+        entry
     }
 }
 

@@ -1,7 +1,6 @@
 //! The ledger records what this node is about to do, and for which order. It is written to disk before each effect.
 //! After a crash it shows what may have started; the result is always observed, never assumed.
 
-use super::action::{Authority, Effect};
 use crate::driver::{Measured, Method, RollbackStrategy};
 use crate::ids::{BootNonce, Generation, RolloutId};
 use crate::state::rollout::{Accident, TriedStrategy};
@@ -55,37 +54,6 @@ impl LedgerEntry {
     #[must_use]
     pub fn lost(&self, generation: Generation) -> bool {
         self.lost_up_to.is_some_and(|lost| generation <= lost)
-    }
-}
-
-impl LedgerEntry {
-    /// The ledger as it must be on disk before this effect.
-    #[must_use]
-    pub fn before(&self, effect: &Effect) -> Self {
-        let mut entry = self.clone();
-        match effect {
-            Effect::Install { trial, .. } => {
-                entry.trial = Some(trial.clone());
-                // A node that moves forward stops being an orphan, and must not resume that rollback later.
-                entry.orphan = None;
-            }
-            Effect::Commit { .. } => entry.orphan = None,
-            Effect::RollBack { fallback, by, .. } => match by {
-                Authority::Order(generation) => {
-                    entry.rollback = Some(Rollback { generation: *generation, fallback: fallback.clone() });
-                }
-                Authority::Orphan(rollout) => {
-                    entry.orphan = Some(OrphanRevert { rollout: *rollout, fallback: fallback.clone() });
-                }
-            },
-            Effect::Repair { ordered: Some(count), .. } => entry.repaired = *count,
-            // An app with this name may be created again.
-            Effect::Retire { .. } => return Self { lost_up_to: entry.lost_up_to, ..Self::default() },
-            // The host keeps its own record of which instance is serving. A reboot clears it along with the instances.
-            Effect::HandOver { .. } | Effect::SwapSlots | Effect::EndOld => {}
-            Effect::Repair { ordered: None, .. } | Effect::Start | Effect::Stop => {}
-        }
-        entry
     }
 }
 
@@ -166,7 +134,7 @@ impl RollbackProgress {
 
     /// Whether this strategy has used up its attempts.
     #[must_use]
-    pub fn is_spent(&self, strategy: RollbackStrategy) -> bool {
+    pub fn is_exhausted(&self, strategy: RollbackStrategy) -> bool {
         self.tried.iter().filter(|tried| tried.strategy == strategy).count() >= strategy.tries()
     }
 }

@@ -5,7 +5,7 @@ use super::action::{Action, Attempt, Effect};
 use crate::clock::Monotonic;
 use crate::driver::{Check, Observation, Revision};
 use crate::ids::{BootNonce, Generation, RolloutId};
-use crate::state::command::{Noted, Report};
+use crate::state::command::{Report, RolloutNotes};
 use crate::state::rollout::{Accident, Cause};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub struct Announcement {
     pub observation: Observation,
     pub healthy: Option<bool>,
     /// Notes on the rollout, if there were any.
-    pub noted: Option<Box<Noted>>,
+    pub noted: Option<Box<RolloutNotes>>,
     pub differs: BTreeSet<String>,
 }
 
@@ -36,7 +36,7 @@ pub struct Memory {
     generation: Option<Generation>,
     /// Health checks before this time do not count toward a bake. Set when the agent starts, and when a new version or
     /// VM boot is verified.
-    pub judge_from: Monotonic,
+    pub health_from: Monotonic,
     /// The driver's liveness has reported the verified VM boot, so liveness alone determines whether that VM is gone.
     pub boot_seen: bool,
     /// When traffic was last switched to the current instance.
@@ -94,7 +94,7 @@ impl Memory {
     pub const fn new(now: Monotonic) -> Self {
         Self {
             generation: None,
-            judge_from: now,
+            health_from: now,
             boot_seen: false,
             handed_over: now,
             old_is_idle: false,
@@ -125,11 +125,11 @@ impl Memory {
     }
 
     /// Forgets everything that belongs to another order.
-    pub fn turn_to(&mut self, generation: Option<Generation>) {
+    pub fn switch_order(&mut self, generation: Option<Generation>) {
         if self.generation == generation {
             return;
         }
-        let old = std::mem::replace(self, Self::new(self.judge_from));
+        let old = std::mem::replace(self, Self::new(self.health_from));
         self.generation = generation;
         self.boot_seen = old.boot_seen;
         self.handed_over = old.handed_over;
@@ -145,8 +145,8 @@ impl Memory {
     }
 
     /// Discards health results from before `now`, for a new version or VM boot.
-    pub const fn judge_afresh(&mut self, now: Monotonic) {
-        self.judge_from = now;
+    pub const fn discard_earlier_health(&mut self, now: Monotonic) {
+        self.health_from = now;
         self.boot_seen = false;
     }
 }

@@ -140,12 +140,12 @@ impl Core {
         let ran = seen.revision().cloned().and_then(|runs| self.memory.last_running.replace(runs));
         let changed = ran.is_some() && ran != self.memory.last_running;
         if changed {
-            self.memory.judge_afresh(now);
+            self.memory.discard_earlier_health(now);
         }
         // If the VM stopped or started during the observation, the result may be stale, and nothing else would trigger
         // another observation for a long time.
         self.observation = (began >= self.up_since).then_some((seen, began));
-        self.just_looked = true;
+        self.just_observed = true;
         FollowUp { store: false, prompt_health: changed }
     }
 
@@ -286,7 +286,7 @@ impl Core {
         match result {
             Ok(measured) => {
                 self.backoff.succeeded(Kind::Prove);
-                self.memory.judge_afresh(now);
+                self.memory.discard_earlier_health(now);
                 let progress = TrialProgress::Verified { boot_nonce: boot.clone() };
                 let measured = measured.map(Box::new);
                 self.entry.trial = Some(Trial { progress, measured, ..trial.clone() });
@@ -342,7 +342,7 @@ impl Core {
                 tracing::warn!(app = %self.app, rung = %strategy, reason, "rollback strategy failed");
                 fallback.begun = None;
                 fallback.tried.push(TriedStrategy { strategy, reason });
-                if !fallback.is_spent(strategy) {
+                if !fallback.is_exhausted(strategy) {
                     self.backoff.failed(Kind::Effect, now);
                 }
                 FollowUp::STORE
@@ -356,7 +356,7 @@ impl Core {
         match error {
             error if error.is_transient() => Some(Accident::Host),
             DriverError::Refused { .. } => Some(Accident::NotBegun),
-            error => Accident::from_message(&chain(error)).or(is_opaque.then_some(Accident::Untold)),
+            error => Accident::from_message(&chain(error)).or(is_opaque.then_some(Accident::Unexplained)),
         }
     }
 

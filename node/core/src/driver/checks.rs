@@ -2,7 +2,7 @@
 
 use crate::format::{Change, Format};
 use crate::spec::DATA_CHECKS;
-use crate::state::rollout::Purpose;
+use crate::state::purpose::Purpose;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,12 +2,14 @@
 
 mod checks;
 mod error;
+pub(crate) mod revision;
 
 pub use checks::{Check, CheckResult, Outlook, PlannedCheck};
 pub use error::{DriverError, ServiceError};
 
 use crate::ids::{BootNonce, ReleaseVersion, SettingsId};
 use crate::slots::OldInstance;
+pub use revision::{InvalidRevision, Revision};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
@@ -34,62 +36,6 @@ impl fmt::Display for Method {
             Self::First => "first",
             Self::Overlap => "overlap",
         })
-    }
-}
-
-/// A release version plus its settings. Stored as a string: just the version if the settings predate format 11.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(into = "String", try_from = "String")]
-pub struct Revision {
-    pub version: ReleaseVersion,
-    pub settings: SettingsId,
-}
-
-/// Separates the version from the settings. Cannot occur in a version.
-const BEFORE_SETTINGS: char = '@';
-
-impl From<ReleaseVersion> for Revision {
-    fn from(version: ReleaseVersion) -> Self {
-        Self { version, settings: SettingsId::FOUND }
-    }
-}
-
-impl From<Revision> for String {
-    fn from(revision: Revision) -> Self {
-        let Revision { version, settings } = revision;
-        if settings == SettingsId::FOUND {
-            version.into()
-        } else {
-            format!("{version}{BEFORE_SETTINGS}{settings}")
-        }
-    }
-}
-
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("invalid revision: {0:?}")]
-pub struct InvalidRevision(String);
-
-impl TryFrom<String> for Revision {
-    type Error = InvalidRevision;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        let (version, settings) = match text.split_once(BEFORE_SETTINGS) {
-            Some((version, settings)) => (version, settings.parse().ok()),
-            None => (text.as_str(), Some(SettingsId::FOUND)),
-        };
-        match (version.parse(), settings) {
-            (Ok(version), Some(settings)) => Ok(Self { version, settings }),
-            (Err(_), _) | (_, None) => Err(InvalidRevision(text)),
-        }
-    }
-}
-
-impl fmt::Display for Revision {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.settings {
-            SettingsId::FOUND => self.version.fmt(f),
-            settings => write!(f, "{} with settings {settings}", self.version),
-        }
     }
 }
 

@@ -3,19 +3,19 @@
 //! Rolling back, or reinstalling after the commit is decided, takes a running app down, so nodes take turns. At most
 //! `max_in_flight` nodes do so at once, regardless of when they reconnect, and even after the rollout has ended.
 
-use super::{Assessment, View, Waiting};
-use crate::format::Told;
+use super::assessment::{Assessment, View, Waiting};
+use crate::format::FactOrText;
 use crate::ids::NodeId;
 use crate::spec::OnFailure;
 use crate::state::app::Order;
-use crate::state::command::{Decision, Spent};
+use crate::state::command::{Decision, TurnLoss};
 use crate::state::rollout::{AbortMode, HaltReason, Phase, Step, Stranded, Stuck, Turn};
 use std::time::Duration;
 
 pub(super) fn after_halt(view: &View<'_>, reason: &HaltReason) -> Assessment {
     let hold = match reason {
         HaltReason::Aborted { how: AbortMode::Hold, .. } => true,
-        HaltReason::Aborted { how: AbortMode::Revert, .. } | HaltReason::NobodyLeft => false,
+        HaltReason::Aborted { how: AbortMode::Revert, .. } | HaltReason::NoNodesLeft => false,
         HaltReason::NodeFailed { .. }
         | HaltReason::NoProgress { .. }
         | HaltReason::Unreachable { .. }
@@ -88,7 +88,7 @@ fn order_reverts(view: &View<'_>, assessment: &mut Assessment) {
     }
     let away = not_rolled_back(view);
     for node in &away {
-        if view.out_of_reach(*node) || view.rollout.nodes[node].step.is_in_flight() {
+        if view.is_unreachable(*node) || view.rollout.nodes[node].step.is_in_flight() {
             assessment.wait(wait_of(view, *node));
         }
     }
@@ -97,10 +97,10 @@ fn order_reverts(view: &View<'_>, assessment: &mut Assessment) {
 
 fn wait_of(view: &View<'_>, node: NodeId) -> Waiting {
     let deadline = view.rollout.spec.upgrade.revert_deadline;
-    if view.out_of_reach(node) {
+    if view.is_unreachable(node) {
         Waiting::OutOfReach { node, silent_for: view.silent_for(node), deadline }
     } else {
-        Waiting::Reverting { node, for_so_long: view.stalled_for(node), deadline }
+        Waiting::Reverting { node, waited: view.stalled_for(node), deadline }
     }
 }
 
@@ -110,10 +110,10 @@ fn strand(view: &View<'_>, node: NodeId) -> Stranded {
         Step::RevertFailed { tried } => {
             Stuck::NoRollback { app: view.rollout.plan.app.clone(), tried: tried.clone() }
         }
-        _ if view.out_of_reach(node) => Stuck::OutOfReach { order },
+        _ if view.is_unreachable(node) => Stuck::OutOfReach { order },
         _ => Stuck::NoProgress { order },
     };
-    Stranded { node, reason: Told::Fact(stuck), remedy: String::new() }
+    Stranded { node, reason: FactOrText::Fact(stuck), remedy: String::new() }
 }
 
 /// Revokes unused turns, and grants the next ones in the order of `nodes`. The nodes in `coming` get a new order at the
@@ -136,7 +136,7 @@ pub(super) fn assign_turns(
     }
     for node in by_precedence(view, nodes) {
         let asks = coming.contains(&node) || turn_of(view, node) == Some(Turn::Asked);
-        if !asks || view.out_of_reach(node) {
+        if !asks || view.is_unreachable(node) {
             continue;
         }
         if u32::try_from(in_flight.len()).is_ok_and(|count| count >= limit) {
@@ -170,11 +170,11 @@ fn by_precedence(view: &View<'_>, nodes: &[NodeId]) -> Vec<NodeId> {
 
 /// A node that has been silent for `progress_deadline` has finished whatever it started, and checks with the cluster
 /// before it starts anything else. A reachable node can also lose its turn by making no progress.
-fn why_turn_is_lost(view: &View<'_>, node: NodeId) -> Option<Spent> {
+fn why_turn_is_lost(view: &View<'_>, node: NodeId) -> Option<TurnLoss> {
     if view.silent_for(node) >= view.rollout.spec.upgrade.progress_deadline {
-        Some(Spent::Silent)
+        Some(TurnLoss::Silent)
     } else if view.stalled_for(node) >= time_for_turn(view, node) {
-        Some(Spent::NoProgress)
+        Some(TurnLoss::NoProgress)
     } else {
         None
     }
@@ -193,7 +193,7 @@ fn time_for_turn(view: &View<'_>, node: NodeId) -> Duration {
 /// first turn has not run out of time, but one that has had a turn has. Otherwise turns could rotate forever among
 /// nodes that never finish (S11).
 pub(super) fn is_given_up(view: &View<'_>, node: NodeId) -> bool {
-    view.out_of_reach(node)
+    view.is_unreachable(node)
         || view.rollout.nodes.get(&node).is_some_and(|progress| progress.had_its_turn)
         || (turn_of(view, node) != Some(Turn::Asked) && view.stalled_for(node) >= time_for_turn(view, node))
 }

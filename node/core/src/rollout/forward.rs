@@ -1,7 +1,8 @@
 //! Moves a rollout forward: canary, batches, then the two-step commit.
 
-use super::{Assessment, View, Waiting, back, paused};
-use crate::format::Told;
+use super::assessment::{Assessment, View, Waiting, paused};
+use super::back;
+use crate::format::FactOrText;
 use crate::ids::NodeId;
 use crate::spec::{Permanent, Promote, Unreachable};
 use crate::state::app::Order;
@@ -21,7 +22,7 @@ pub(super) fn roll(view: &View<'_>) -> Assessment {
         return assessment;
     }
     if !view.rollout.has_participants() {
-        return Assessment::halt(HaltReason::NobodyLeft);
+        return Assessment::halt(HaltReason::NoNodesLeft);
     }
     make_permanent_one_by_one(view, &mut assessment);
     if all_nodes(view, |step| matches!(step, Step::Healthy { .. } | Step::Committed)) {
@@ -57,7 +58,7 @@ pub(super) fn drain(view: &View<'_>) -> Assessment {
         return assessment;
     }
     if !view.rollout.has_participants() {
-        return Assessment::halt(HaltReason::NobodyLeft);
+        return Assessment::halt(HaltReason::NoNodesLeft);
     }
     order_draining(view, &mut assessment);
     if all_nodes(view, |step| matches!(step, Step::ReadyToCommit { .. } | Step::Committed)) {
@@ -94,9 +95,9 @@ pub(super) fn commit(view: &View<'_>) -> Assessment {
     if overdue && committing.iter().all(|node| back::is_given_up(view, *node)) {
         let strand = |node: &NodeId| {
             let order = Order::Commit;
-            let away = view.out_of_reach(*node);
+            let away = view.is_unreachable(*node);
             let stuck = if away { Stuck::OutOfReach { order } } else { Stuck::NoProgress { order } };
-            Stranded { node: *node, reason: Told::Fact(stuck), remedy: String::new() }
+            Stranded { node: *node, reason: FactOrText::Fact(stuck), remedy: String::new() }
         };
         return Assessment::decide(Decision::CallOperator { nodes: committing.iter().map(strand).collect() });
     }
@@ -198,7 +199,7 @@ fn assign_next(view: &View<'_>, assessment: &mut Assessment, may: impl Fn(NodeId
             return;
         }
         let silent_for = view.silent_for(node);
-        if !view.out_of_reach(node) {
+        if !view.is_unreachable(node) {
             assessment.push(Decision::Assign { node, order: Order::Upgrade });
             in_flight.push(node);
         } else if silent_for < policy.progress_deadline {
@@ -207,7 +208,7 @@ fn assign_next(view: &View<'_>, assessment: &mut Assessment, may: impl Fn(NodeId
         } else {
             match policy.unreachable {
                 Unreachable::Skip => {
-                    let reason = Told::Fact(LeftOut::OutOfReach { silent_for });
+                    let reason = FactOrText::Fact(LeftOut::OutOfReach { silent_for });
                     assessment.push(Decision::Skip { node, reason });
                 }
                 Unreachable::Refuse => {
@@ -263,8 +264,8 @@ fn waits_of_nodes(view: &View<'_>) -> Vec<Waiting> {
 }
 
 fn wait_of(view: &View<'_>, node: NodeId, progress: &NodeProgress, bake: Duration) -> Option<Waiting> {
-    let for_so_long = view.stalled_for(node);
-    if view.out_of_reach(node) && progress.touched.is_some() && !matches!(progress.step, Step::Committed) {
+    let waited = view.stalled_for(node);
+    if view.is_unreachable(node) && progress.touched.is_some() && !matches!(progress.step, Step::Committed) {
         let (policy, silent_for) = (&view.rollout.spec.upgrade, view.silent_for(node));
         // Once the commit is decided, only the rollout deadline applies, so the node may stay silent until then.
         let deadline = match view.rollout.phase {
@@ -277,17 +278,17 @@ fn wait_of(view: &View<'_>, node: NodeId, progress: &NodeProgress, bake: Duratio
     }
     match (&progress.step, deadline_of(view, &progress.step)) {
         (Step::Upgrading { stage: Stage::Baking, .. }, Some(deadline)) => {
-            Some(Waiting::Baking { node, for_so_long, bake, deadline })
+            Some(Waiting::Baking { node, waited, bake, deadline })
         }
-        (Step::Upgrading { .. }, Some(deadline)) => Some(Waiting::Installing { node, for_so_long, deadline }),
+        (Step::Upgrading { .. }, Some(deadline)) => Some(Waiting::Installing { node, waited, deadline }),
         (Step::Draining { .. }, Some(deadline)) => {
             let processes = progress.notes.old_code.clone();
-            Some(Waiting::Draining { node, for_so_long, deadline, processes })
+            Some(Waiting::Draining { node, waited, deadline, processes })
         }
-        (Step::Committing { turn: Turn::Given, .. }, _) => Some(Waiting::Reinstalling { node, for_so_long }),
+        (Step::Committing { turn: Turn::Given, .. }, _) => Some(Waiting::Reinstalling { node, waited }),
         // `assign_turns` reports this wait.
         (Step::Committing { turn: Turn::Asked, .. }, _) => None,
-        (Step::Committing { turn: Turn::NotAsked, .. }, _) => Some(Waiting::Committing { node, for_so_long }),
+        (Step::Committing { turn: Turn::NotAsked, .. }, _) => Some(Waiting::Committing { node, waited }),
         (_, _) => None,
     }
 }

@@ -1,7 +1,7 @@
 //! Chooses a node's upgrade method (hot if there is a relup, otherwise restart) and its rollback strategies.
 
 use crate::driver::{Method, RollbackStrategy};
-use crate::format::Told;
+use crate::format::FactOrText;
 use crate::ids::SettingsId;
 use crate::spec::{AppSpec, DriverKind, MethodPolicy};
 use crate::state::ClusterState;
@@ -123,7 +123,7 @@ pub(super) fn refuse_against_tls(
         return Err(Rejection::NoSsl { version: to.id.version.clone() });
     }
     for step in steps {
-        if let Told::Fact(Because::Insists { against }) = &step.because
+        if let FactOrText::Fact(Because::Insists { against }) = &step.because
             && let Because::CarriesTls { library } = &**against
         {
             return Err(Rejection::TlsNeedsRestart { library: library.clone() });

@@ -1,18 +1,19 @@
 //! Builds plans: ordered lists of node steps, each with its method, the reason for it, and its rollback strategies.
 
-use super::OUT_OF_REACH;
+use super::assessment::UNREACHABLE_AFTER;
 use super::method::{choose_method, overlapping, refuse_against_tls, rollback};
 use crate::driver::{Condition, Method, Revision, Running};
-use crate::format::{Change, Told};
+use crate::format::{Change, FactOrText};
 use crate::ids::{AppName, NodeId, ReleaseVersion, SettingsId};
 use crate::spec::{AppSpec, MethodPolicy};
 use crate::state::ClusterState;
 use crate::state::app::{App, Instance};
 use crate::state::command::Command;
 use crate::state::node::NodeRecord;
+use crate::state::purpose::Purpose;
 use crate::state::rejection::Rejection;
 use crate::state::release::{ReleaseId, ReleaseRecord, RevisionId};
-use crate::state::rollout::{Because, PlanStep, Purpose};
+use crate::state::rollout::{Because, PlanStep};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -143,9 +144,8 @@ fn step_of(
     match goal {
         Goal::Restart { only } if only.is_some_and(|only| only != node) => None,
         Goal::Restart { .. } => restart_of(state, app, node, target),
-        Goal::Adopt => {
-            step_to(state, app, node, target).filter(|step| step.because == Told::Fact(Because::Adopted))
-        }
+        Goal::Adopt => step_to(state, app, node, target)
+            .filter(|step| step.because == FactOrText::Fact(Because::Adopted)),
         Goal::Version(_) | Goal::Settings | Goal::Earlier => step_to(state, app, node, target),
     }
 }
@@ -224,13 +224,13 @@ pub fn earlier_revision<'a>(state: &ClusterState, app: &'a App) -> Option<&'a Re
 fn refuse_settings_by_hot_upgrade(app: &App, goal: &Goal, steps: &[PlanStep]) -> Result<(), Rejection> {
     let Goal::Version(version) = goal else { return Ok(()) };
     let changed = steps.iter().find_map(|step| match &step.because {
-        Told::Fact(Because::Settings { names })
+        FactOrText::Fact(Because::Settings { names })
             if matches!(step.method, Method::Restart | Method::Overlap)
                 && step.from.as_ref().is_some_and(|from| from.version != *version) =>
         {
             Some(names.clone())
         }
-        Told::Fact(_) | Told::Text(_) => None,
+        FactOrText::Fact(_) | FactOrText::Text(_) => None,
     });
     match changed {
         Some(names) if app.spec.upgrade.method == MethodPolicy::Hot => {
@@ -291,7 +291,7 @@ fn step(app: &App, node: NodeId, from: Option<RevisionId>, method: Method, becau
         node,
         from,
         method,
-        because: Told::Fact(because),
+        because: FactOrText::Fact(because),
         rollback: rollback(app, method),
         canary: false,
     }
@@ -314,7 +314,7 @@ fn changes(
     };
     let of_host = match target.renews_settings {
         true => instance.differs.clone(),
-        false => app.taken_back(from.settings, target.settings),
+        false => app.variables_to_restore(from.settings, target.settings),
     };
     let names: BTreeSet<String> = target.spec.changed_settings(known).into_iter().chain(of_host).collect();
     if !names.is_empty() {
@@ -393,7 +393,7 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
     let release = state.release(&current.name, &current.version).ok()?;
     let settings = current.settings;
     let target = Target { release, settings, renews_settings: false, spec: app.spec_with(settings) };
-    let heard = |node: &NodeId| silence.get(node).is_some_and(|silent| *silent < OUT_OF_REACH);
+    let heard = |node: &NodeId| silence.get(node).is_some_and(|silent| *silent < UNREACHABLE_AFTER);
     app.instances.iter().find_map(|(node, instance)| {
         if !heard(node) || !observed_without_order(instance) || is_unhealthy(instance) {
             return None;

@@ -1,14 +1,16 @@
 //! The `Preparing` phase: every node fetches, places and checks the release. Any problem ends the rollout as `Refused`,
 //! with nothing changed.
 
-use super::{Assessment, View, Waiting, paused, tasks};
+use super::assessment::{Assessment, View, Waiting, no_nodes_left, paused, refusal};
+use super::tasks;
 use crate::driver::{CheckResult, Running};
-use crate::format::{Change, Told};
+use crate::format::{Change, FactOrText};
 use crate::ids::NodeId;
 use crate::spec::{AlreadyUnhealthy, Unreachable};
 use crate::state::app::Order;
 use crate::state::command::Decision;
-use crate::state::rollout::{Because, LeftOut, NodeProgress, Purpose, Refusal, Step, Unready};
+use crate::state::purpose::Purpose;
+use crate::state::rollout::{Because, LeftOut, NodeProgress, NotReady, Refusal, Step};
 
 enum Readiness {
     Ready,
@@ -24,11 +26,11 @@ pub(super) fn step(view: &View<'_>) -> Assessment {
     let mut assessment = Assessment::default();
     let mut reasons = Vec::new();
     if view.elapsed.rollout >= view.rollout.spec.upgrade.rollout_deadline {
-        reasons.push(refusal(None, "rollout_deadline", Unready::RolloutDeadline));
+        reasons.push(refusal(None, "rollout_deadline", NotReady::RolloutDeadline));
         reasons.extend(view.in_order().into_iter().filter_map(|(node, progress)| match &progress.step {
             Step::Preparing { cannot_fetch: Some(reason), .. } => {
                 let reason = reason.clone();
-                Some(refusal(Some(node), "fetch", Unready::CannotFetch { reason }))
+                Some(refusal(Some(node), "fetch", NotReady::CannotFetch { reason }))
             }
             _ => None,
         }));
@@ -52,7 +54,7 @@ pub(super) fn step(view: &View<'_>) -> Assessment {
     }
     if assessment.decisions.is_empty() && assessment.waiting.is_empty() {
         if all_skipped(view) {
-            assessment.push(nobody_left());
+            assessment.push(no_nodes_left());
         } else {
             return tasks::step(view);
         }
@@ -74,13 +76,13 @@ fn readiness(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Readines
                 .filter_map(|check| match &check.result {
                     CheckResult::Passed | CheckResult::Warning { .. } => None,
                     CheckResult::NotHot { reason, remedy } => {
-                        let not_hot = Unready::NotHot { reason: reason.clone(), remedy: remedy.clone() };
+                        let not_hot = NotReady::NotHot { reason: reason.clone(), remedy: remedy.clone() };
                         Some(refusal(Some(node), &check.name, not_hot))
                     }
                     CheckResult::Failed { reason, remedy } => Some(Refusal {
                         node: Some(node),
                         check: check.name.clone(),
-                        reason: Told::Text(reason.clone()),
+                        reason: FactOrText::Text(reason.clone()),
                         remedy: remedy.clone(),
                     }),
                 })
@@ -89,11 +91,11 @@ fn readiness(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Readines
         Step::Prepared { .. } => match health_before(view, node) {
             HealthBefore::Good => Readiness::Ready,
             HealthBefore::Unknown if view.stalled_for(node) < deadline => {
-                let for_so_long = view.stalled_for(node);
-                Readiness::Wait(Waiting::FirstHealth { node, for_so_long, deadline })
+                let waited = view.stalled_for(node);
+                Readiness::Wait(Waiting::FirstHealth { node, waited, deadline })
             }
-            HealthBefore::Unknown => unhealthy(view, node, Unready::HealthUnknown, LeftOut::HealthUnknown),
-            HealthBefore::Unhealthy => unhealthy(view, node, Unready::Unhealthy, LeftOut::Unhealthy),
+            HealthBefore::Unknown => unhealthy(view, node, NotReady::HealthUnknown, LeftOut::HealthUnknown),
+            HealthBefore::Unhealthy => unhealthy(view, node, NotReady::Unhealthy, LeftOut::Unhealthy),
         },
         Step::Skipped { .. } => Readiness::Ready,
         // No node reaches these steps before Rolling.
@@ -114,26 +116,26 @@ fn preparing(view: &View<'_>, node: NodeId, cannot_fetch: Option<&str>) -> Readi
     let policy = &view.rollout.spec.upgrade;
     let (stalled, deadline) = (view.stalled_for(node), policy.progress_deadline);
     let silent_for = view.silent_for(node);
-    if let (Some(reason), false) = (cannot_fetch, view.out_of_reach(node)) {
+    if let (Some(reason), false) = (cannot_fetch, view.is_unreachable(node)) {
         // This is not the node's fault, so it retries until the rollout deadline.
         let reason = reason.to_owned();
-        return Readiness::Wait(Waiting::Fetching { node, for_so_long: stalled, reason });
+        return Readiness::Wait(Waiting::Fetching { node, waited: stalled, reason });
     }
-    match (view.out_of_reach(node), policy.unreachable) {
+    match (view.is_unreachable(node), policy.unreachable) {
         (true, _) if stalled < deadline => {
             Readiness::Wait(Waiting::OutOfReach { node, silent_for, deadline })
         }
         (true, Unreachable::Skip) => {
-            let reason = Told::Fact(LeftOut::OutOfReach { silent_for });
+            let reason = FactOrText::Fact(LeftOut::OutOfReach { silent_for });
             Readiness::Leave(Decision::Skip { node, reason })
         }
         (true, Unreachable::Refuse) => {
-            Readiness::Refuse(vec![refusal(Some(node), "reachability", Unready::OutOfReach)])
+            Readiness::Refuse(vec![refusal(Some(node), "reachability", NotReady::OutOfReach)])
         }
         (false, _) if stalled < deadline => {
-            Readiness::Wait(Waiting::Preparing { node, for_so_long: stalled, deadline })
+            Readiness::Wait(Waiting::Preparing { node, waited: stalled, deadline })
         }
-        (false, _) => Readiness::Refuse(vec![refusal(Some(node), "progress_deadline", Unready::Slow)]),
+        (false, _) => Readiness::Refuse(vec![refusal(Some(node), "progress_deadline", NotReady::Slow)]),
     }
 }
 
@@ -150,7 +152,8 @@ fn health_before(view: &View<'_>, node: NodeId) -> HealthBefore {
     }
     let plan = &view.rollout.plan;
     // Rollbacks and single-node restarts are meant for unhealthy nodes.
-    let restarts_one = matches!(&plan.steps[..], [step] if step.because == Told::Fact(Because::Ordered));
+    let restarts_one =
+        matches!(&plan.steps[..], [step] if step.because == FactOrText::Fact(Because::Ordered));
     if plan.purpose == Purpose::Return || restarts_one {
         return HealthBefore::Good;
     }
@@ -179,10 +182,12 @@ fn health_before(view: &View<'_>, node: NodeId) -> HealthBefore {
     }
 }
 
-fn unhealthy(view: &View<'_>, node: NodeId, unready: Unready, left_out: LeftOut) -> Readiness {
+fn unhealthy(view: &View<'_>, node: NodeId, unready: NotReady, left_out: LeftOut) -> Readiness {
     match view.rollout.spec.upgrade.already_unhealthy {
         AlreadyUnhealthy::Refuse => Readiness::Refuse(vec![refusal(Some(node), "health before", unready)]),
-        AlreadyUnhealthy::Skip => Readiness::Leave(Decision::Skip { node, reason: Told::Fact(left_out) }),
+        AlreadyUnhealthy::Skip => {
+            Readiness::Leave(Decision::Skip { node, reason: FactOrText::Fact(left_out) })
+        }
         AlreadyUnhealthy::Count => Readiness::Ready,
     }
 }
@@ -206,17 +211,9 @@ fn too_many_unhealthy(view: &View<'_>) -> Option<Refusal> {
         .count();
     let (unhealthy, limit) = (u32::try_from(unhealthy).unwrap_or(u32::MAX), policy.max_unavailable);
     (unhealthy > limit)
-        .then(|| refusal(None, "max_unavailable", Unready::TooManyUnhealthy { unhealthy, limit }))
+        .then(|| refusal(None, "max_unavailable", NotReady::TooManyUnhealthy { unhealthy, limit }))
 }
 
 fn all_skipped(view: &View<'_>) -> bool {
     view.rollout.nodes.values().all(|progress| matches!(progress.step, Step::Skipped { .. }))
-}
-
-pub(super) fn nobody_left() -> Decision {
-    Decision::Refuse { reasons: vec![refusal(None, "nodes", Unready::NobodyLeft)] }
-}
-
-pub(super) fn refusal(node: Option<NodeId>, check: &str, why: Unready) -> Refusal {
-    Refusal { node, check: check.to_owned(), reason: Told::Fact(why), remedy: String::new() }
 }

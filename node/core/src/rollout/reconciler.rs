@@ -1,9 +1,10 @@
 //! The leader's loop as a state machine without I/O. It reviews the state and proposes the commands that are due, one
 //! at a time. It holds nothing that a new leader needs in order to take over.
 
+use super::assessment::{Assessment, View, Waiting};
 use super::forward::awaits_promotion;
 use super::plan::{Draft, catch_up};
-use super::{Assessment, View, Waiting, step};
+use super::step;
 use crate::clock::Monotonic;
 use crate::ids::{NodeId, RolloutId};
 use crate::state::command::{Applied, Command, Decision};

@@ -1,11 +1,11 @@
 //! Runs each task on one node, after every node is prepared and before any node is changed.
 
-use super::prepare::{nobody_left, refusal};
-use super::{Assessment, OUT_OF_REACH, View, Waiting, forward, paused};
+use super::assessment::{Assessment, UNREACHABLE_AFTER, View, Waiting, no_nodes_left, paused, refusal};
+use super::forward;
 use crate::ids::NodeId;
 use crate::spec::{IfUnknown, Task};
 use crate::state::command::Decision;
-use crate::state::rollout::{Rollout, Step, Unready};
+use crate::state::rollout::{NotReady, Rollout, Step};
 use crate::state::task::{TaskEnd, TaskRun};
 
 impl Rollout {
@@ -33,13 +33,13 @@ pub(super) fn step(view: &View<'_>) -> Assessment {
     let next = rollout.next_task().map(|task| (task, rollout.run_of(task)));
     if view.elapsed.rollout >= rollout.spec.upgrade.rollout_deadline {
         let why = match next {
-            Some((task, Some(_))) => Unready::TaskTooLong { task: task.name.clone() },
-            Some((_, None)) | None => Unready::RolloutDeadline,
+            Some((task, Some(_))) => NotReady::TaskTooLong { task: task.name.clone() },
+            Some((_, None)) | None => NotReady::RolloutDeadline,
         };
         return refuse(None, "rollout_deadline", why);
     }
     if !rollout.has_participants() {
-        return Assessment::decide(nobody_left());
+        return Assessment::decide(no_nodes_left());
     }
     let mut assessment = Assessment::default();
     match next {
@@ -51,20 +51,21 @@ pub(super) fn step(view: &View<'_>) -> Assessment {
         Some((task, Some(TaskRun { node, end, .. }))) => match end {
             Some(TaskEnd::Failed { reason }) => {
                 let reason = reason.clone();
-                return refuse(Some(*node), &format!("task {}", task.name), Unready::TaskFailed { reason });
+                return refuse(Some(*node), &format!("task {}", task.name), NotReady::TaskFailed { reason });
             }
             Some(_) if rollout.has_open_task() => {
                 let (rollout, node, task) = (rollout.id, *node, task.name.clone());
                 assessment.wait(Waiting::TaskUnknown { rollout, node, task });
             }
             Some(_) => order(view, task, &mut assessment),
-            None if view.out_of_reach(*node) => {
-                assessment.wait(Waiting::TaskOutOfReach { node: *node, silent_for: view.silent_for(*node) });
+            None if view.is_unreachable(*node) => {
+                assessment
+                    .wait(Waiting::TaskNodeUnreachable { node: *node, silent_for: view.silent_for(*node) });
             }
             None => assessment.wait(Waiting::Task {
                 node: *node,
                 task: task.name.clone(),
-                for_so_long: view.elapsed.rollout,
+                waited: view.elapsed.rollout,
                 deadline: rollout.spec.upgrade.rollout_deadline,
             }),
         },
@@ -76,7 +77,7 @@ pub(super) fn step(view: &View<'_>) -> Assessment {
     assessment
 }
 
-fn refuse(node: Option<NodeId>, check: &str, why: Unready) -> Assessment {
+fn refuse(node: Option<NodeId>, check: &str, why: NotReady) -> Assessment {
     Assessment::decide(Decision::Refuse { reasons: vec![refusal(node, check, why)] })
 }
 
@@ -85,18 +86,18 @@ fn order(view: &View<'_>, task: &Task, assessment: &mut Assessment) {
     if let Some(earlier) = &view.app.task {
         // A task left over from a finished rollout has to be stopped first.
         let (node, silent_for) = (earlier.node, view.silent_for(earlier.node));
-        return assessment.wait(match view.out_of_reach(node) {
-            true => Waiting::TaskOutOfReach { node, silent_for },
+        return assessment.wait(match view.is_unreachable(node) {
+            true => Waiting::TaskNodeUnreachable { node, silent_for },
             false => Waiting::EarlierTask { node, rollout: earlier.rollout },
         });
     }
     let prepared = view.in_order().into_iter().filter(|(_, node)| matches!(node.step, Step::Prepared { .. }));
     // A new leader has not heard from any other node yet, and might choose a dead one.
     let mut candidates = prepared
-        .filter(|(node, _)| view.silent_for(*node).is_zero() || view.stalled_for(*node) >= OUT_OF_REACH);
-    match candidates.find(|(node, _)| !view.out_of_reach(*node)) {
+        .filter(|(node, _)| view.silent_for(*node).is_zero() || view.stalled_for(*node) >= UNREACHABLE_AFTER);
+    match candidates.find(|(node, _)| !view.is_unreachable(*node)) {
         Some((node, _)) => assessment.push(Decision::RunTask { task: task.name.clone(), node }),
-        None => assessment.wait(Waiting::NobodyForTask { task: task.name.clone() }),
+        None => assessment.wait(Waiting::NoNodeForTask { task: task.name.clone() }),
     }
 }
 
@@ -147,7 +148,7 @@ mod tests {
         let silence: BTreeMap<_, _> =
             away.iter().map(|away| (node(*away), Duration::from_secs(60))).collect();
         let mut timers = Timers::default();
-        for at in [Duration::ZERO, OUT_OF_REACH] {
+        for at in [Duration::ZERO, UNREACHABLE_AFTER] {
             timers.advance(&state, crate::clock::Monotonic::default() + at);
         }
         let review = Review::of(&state, &silence, &timers);
@@ -183,7 +184,7 @@ mod tests {
         assert_eq!(next(IfUnknown::Again, vec![], &[1]).0, ordered("a", 2));
         let (decisions, waits) = next(IfUnknown::Again, vec![run("a", None)], &[1]);
         assert!(decisions.is_empty(), "it may still be running: {decisions:?}");
-        assert!(matches!(waits[..], [Waiting::TaskOutOfReach { .. }]), "{waits:?}");
+        assert!(matches!(waits[..], [Waiting::TaskNodeUnreachable { .. }]), "{waits:?}");
     }
 
     #[test]

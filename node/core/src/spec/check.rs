@@ -1,6 +1,7 @@
 //! Validates the strings in a spec: with sample values when the spec is applied, and again on each node with that
 //! node's values.
 
+use super::check;
 use relupd_release::saved;
 use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};
@@ -187,7 +188,7 @@ pub(super) fn environment_name(name: &str) -> Result<(), Unfit> {
 
 /// Why a secret cannot be set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum UnfitSecret {
+pub enum InvalidSecret {
     #[error("{0:?} is not a valid secret name; hint: use only A-Z a-z 0-9 _, and no leading digit")]
     Name(String),
     #[error("the value is empty; hint: check that the command that produces it succeeded")]
@@ -204,16 +205,16 @@ pub enum UnfitSecret {
 const MAX_SECRET: usize = 64 << 10;
 
 /// Checks that a secret fits in an environment variable. The error never quotes the value.
-pub fn check_secret(name: &str, value: &[u8]) -> Result<(), UnfitSecret> {
+pub fn check_secret(name: &str, value: &[u8]) -> Result<(), InvalidSecret> {
     if environment_name(name).is_err() {
-        return Err(UnfitSecret::Name(name.to_owned()));
+        return Err(InvalidSecret::Name(name.to_owned()));
     }
     match std::str::from_utf8(value) {
-        _ if value.is_empty() => Err(UnfitSecret::Empty),
-        _ if value.contains(&0) => Err(UnfitSecret::Zero),
-        _ if value.len() > MAX_SECRET => Err(UnfitSecret::TooLong(value.len())),
+        _ if value.is_empty() => Err(InvalidSecret::Empty),
+        _ if value.contains(&0) => Err(InvalidSecret::Zero),
+        _ if value.len() > MAX_SECRET => Err(InvalidSecret::TooLong(value.len())),
         Ok(_) => Ok(()),
-        Err(_) => Err(UnfitSecret::NoText),
+        Err(_) => Err(InvalidSecret::NoText),
     }
 }
 
@@ -298,11 +299,11 @@ mod tests {
     #[test]
     fn a_secret_must_fit_in_an_environment_variable() {
         assert_eq!(check_secret("DB_PASSWORD", "a line\nand an \u{e4}".as_bytes()), Ok(()));
-        assert!(matches!(check_secret("DB-PASSWORD", b"x"), Err(UnfitSecret::Name(_))));
-        assert_eq!(check_secret("A", b""), Err(UnfitSecret::Empty));
-        assert_eq!(check_secret("A", b"a\0b"), Err(UnfitSecret::Zero));
-        assert_eq!(check_secret("A", b"\xff"), Err(UnfitSecret::NoText));
-        assert_eq!(check_secret("A", &[b'a'; MAX_SECRET + 1]), Err(UnfitSecret::TooLong(MAX_SECRET + 1)));
+        assert!(matches!(check_secret("DB-PASSWORD", b"x"), Err(InvalidSecret::Name(_))));
+        assert_eq!(check_secret("A", b""), Err(InvalidSecret::Empty));
+        assert_eq!(check_secret("A", b"a\0b"), Err(InvalidSecret::Zero));
+        assert_eq!(check_secret("A", b"\xff"), Err(InvalidSecret::NoText));
+        assert_eq!(check_secret("A", &[b'a'; MAX_SECRET + 1]), Err(InvalidSecret::TooLong(MAX_SECRET + 1)));
     }
 
     #[test]

@@ -1,8 +1,7 @@
 //! `[distribution]`: how the VMs of an app reach each other.
 
 use super::check::Unfit;
-use super::parse::check_text;
-use super::{AppSpec, DriverKind};
+use super::template::check_text;
 use crate::toml_reader::Section;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -77,23 +76,6 @@ impl Distribution {
     }
 }
 
-impl AppSpec {
-    /// The Erlang node name that the spec sets, in `[distribution]` or through the variables of OTP and mix.
-    pub(crate) fn node_name(&self) -> Option<&str> {
-        let flags = ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"]
-            .into_iter()
-            .filter_map(|name| self.environment.get(name));
-        let mut words = flags.flat_map(|flags| flags.split_whitespace());
-        let flagged = words.find(|word| ["-name", "-sname"].contains(word)).and_then(|_| words.next());
-        let flagged = flagged.map(|name| name.trim_matches(['"', '\'']));
-        self.distribution
-            .name
-            .as_deref()
-            .or(flagged)
-            .or(self.environment.get("RELEASE_NODE").map(String::as_str))
-    }
-}
-
 /// `NAME` or `NAME@HOST`, short enough for an atom with relupd's suffixes.
 pub(crate) fn is_node_name(text: &str) -> bool {
     let is_of = |part: &str, symbols: &str| {
@@ -103,10 +85,10 @@ pub(crate) fn is_node_name(text: &str) -> bool {
     text.len() <= 240 && !text.starts_with('-') && is_of(name, "-_") && is_of(host, "-_.:")
 }
 
-pub(super) fn distribution(root: &mut Section<'_, '_>, driver: Option<&DriverKind>) -> Distribution {
+pub(super) fn distribution(root: &mut Section<'_, '_>, has_vm: bool) -> Distribution {
     let (mut section, default) = (root.section("distribution"), Distribution::default());
     let mode = section.choice("mode", &MODES, default.mode);
-    if mode != default.mode && matches!(driver, Some(DriverKind::Restart { .. })) {
+    if mode != default.mode && !has_vm {
         section.reject("mode", "needs `driver = \"erlang\"`: other drivers do not configure distribution");
     }
     let name = section.string("name");

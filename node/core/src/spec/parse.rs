@@ -1,17 +1,21 @@
 //! Parses an app's spec and reports all errors at once. `docs/examples/app.toml` shows the layout.
 
-use super::check::{self, Unfit};
+use super::app::{
+    AppSpec, DEFAULT_STOP_GRACE, DriverKind, HealthCheck, HealthPolicy, Paths, Probe, ServiceKind,
+};
+use super::check;
 use super::distribution::distribution;
-use super::listen::{check_together, listen, names_port, overlap, with_port};
+use super::listen::{listen, names_port, overlap, with_port};
+use super::overlap::check_together;
 use super::programs::programs;
-use super::{
-    AlreadyUnhealthy, AppSpec, CheckPolicy, DEFAULT_STOP_GRACE, DriverKind, HealthCheck, HealthPolicy,
-    HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan, Paths, Permanent, PreflightPolicy, Probe, Promote,
-    SOFT_CHECKS, ServiceKind, Unreachable, UpgradePolicy, template,
+use super::template::{self, check_text};
+use super::upgrade::{
+    AlreadyUnhealthy, CheckPolicy, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan, Permanent,
+    PreflightPolicy, Promote, SOFT_CHECKS, Unreachable, UpgradePolicy,
 };
 use crate::ids::{AppName, ReleaseName};
 use crate::toml_reader::{self, NOT_NEGATIVE, POSITIVE, Problem, Section};
-use relupd_release::elf::QUESTIONS;
+use relupd_release::elf::HARDENING_CHECKS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
@@ -68,7 +72,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
     let upgrade = upgrade(root);
     let paths = Box::new(Paths { writable: writable(root) });
     let programs = Box::new(programs(root));
-    let distribution = Box::new(distribution(root, driver.as_ref()));
+    let distribution = Box::new(distribution(root, !matches!(driver, Some(DriverKind::Restart { .. }))));
     let spec = AppSpec {
         name: name?,
         release: release?,
@@ -409,8 +413,8 @@ fn check_policies(upgrade: &mut Section<'_, '_>) -> BTreeMap<String, CheckPolicy
 
 fn required_hardening(upgrade: &mut Section<'_, '_>) -> BTreeSet<String> {
     let wanted = upgrade.strings("require_hardening").unwrap_or_default();
-    for name in wanted.iter().filter(|name| !QUESTIONS.contains(&name.as_str())) {
-        let known = QUESTIONS.join(", ");
+    for name in wanted.iter().filter(|name| !HARDENING_CHECKS.contains(&name.as_str())) {
+        let known = HARDENING_CHECKS.join(", ");
         upgrade.reject("require_hardening", format_args!("{name:?} is not one of {known}"));
     }
     wanted.into_iter().collect()
@@ -431,22 +435,4 @@ fn orphan(upgrade: &mut Section<'_, '_>) -> Orphan {
 #[must_use]
 pub fn trimmed(labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
     labels.into_iter().map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned())).collect()
-}
-
-/// Validates a string with sample values for its variables. Secrets are rejected, because any user on a host can read a
-/// program's arguments.
-pub(super) fn check_text(
-    section: &Section<'_, '_>,
-    key: &str,
-    text: &str,
-    check: impl FnOnce(&str) -> Result<(), Unfit>,
-) {
-    if let Some(secret) = template::secrets_in(text).first() {
-        return section.reject(key, format_args!("only `[environment]` can hold the secret {secret}"));
-    }
-    match template::with_sample_values(text).map(|text| check(&text)) {
-        Ok(Ok(())) => {}
-        Ok(Err(unfit)) => section.reject(key, unfit),
-        Err(error) => section.reject(key, error),
-    }
 }

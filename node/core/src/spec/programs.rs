@@ -2,7 +2,7 @@
 //! stop and start.
 
 use super::check::{self, Unfit};
-use super::parse::check_text;
+use super::template::check_text;
 use crate::toml_reader::{POSITIVE, Section};
 use serde::{Deserialize, Serialize};
 use std::path::Path;

@@ -1,12 +1,13 @@
 //! Resolves an app's spec for one node by expanding its variables. With `[listen]`, `{{app.port}}` in the environment
 //! and in health checks expands to a slot's port.
 
+use super::app::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Probe, ServiceKind};
 use super::check::{self, Unfit};
 use super::distribution::{DistributionMode, MODE_VARIABLE};
 use super::listen::{Listening, names_port, with_port};
 use super::programs::{Hooks, Programs, Task};
 use super::template::{Addresses, NodeVariables, TemplateError, expand, expand_with, secrets_in};
-use super::{AppSpec, CheckPolicy, DriverKind, HealthCheck, HealthPolicy, HotPolicy, Probe, ServiceKind};
+use super::upgrade::{CheckPolicy, HotPolicy};
 use crate::ids::{AppName, ReleaseName};
 use crate::slots::Slot;
 use crate::state::node::NodeRecord;

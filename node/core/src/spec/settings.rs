@@ -1,9 +1,9 @@
 //! The settings in a spec: the values that a VM gets at startup, and its health checks. The rest of a spec is policy,
 //! which takes effect as soon as it is applied.
 
+use super::app::{AppSpec, ServiceKind};
 use super::distribution::Distribution;
 use super::template::secrets_in;
-use super::{AppSpec, ServiceKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl AppSpec {
@@ -87,7 +87,7 @@ impl AppSpec {
 #[cfg(test)]
 mod tests {
     use crate::samples::spec;
-    use crate::spec::ServiceKind;
+    use crate::spec::app::ServiceKind;
 
     #[test]
     fn changed_settings_are_named_without_their_values() {

@@ -5,8 +5,10 @@
 //! Double braces of other languages (Erlang, Go, Jinja) are left unchanged. To escape a variable, double its braces:
 //! `{{{{node.name}}}}`.
 
-use super::check;
+use super::check::{self, Unfit};
+use super::template;
 use crate::ids::NodeId;
+use crate::toml_reader::Section;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -205,6 +207,24 @@ fn variable_of(variable: &str) -> Result<Piece<'_>, TemplateError> {
             Some(label) if !label.is_empty() => Ok(Piece::Label(label)),
             Some(_) | None => Err(TemplateError::UnknownVariable { variable: other.to_owned() }),
         },
+    }
+}
+
+/// Validates a string with sample values for its variables. Secrets are rejected, because any user on a host can read a
+/// program's arguments.
+pub(super) fn check_text(
+    section: &Section<'_, '_>,
+    key: &str,
+    text: &str,
+    check: impl FnOnce(&str) -> Result<(), Unfit>,
+) {
+    if let Some(secret) = template::secrets_in(text).first() {
+        return section.reject(key, format_args!("only `[environment]` can hold the secret {secret}"));
+    }
+    match template::with_sample_values(text).map(|text| check(&text)) {
+        Ok(Ok(())) => {}
+        Ok(Err(unfit)) => section.reject(key, unfit),
+        Err(error) => section.reject(key, error),
     }
 }
 

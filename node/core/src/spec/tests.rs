@@ -1,6 +1,9 @@
 use super::*;
 use crate::ids::NodeId;
 use crate::toml_reader::Problem;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
 
 const EXAMPLE: &str = include_str!("../../../../docs/examples/app.toml");
 const SMALLEST: &str = "name = \"shop\"\nroot = \"/opt/shop\"\n";

@@ -1,9 +1,10 @@
 //! Writes a spec as TOML, with all defaults.
 
+use super::app::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Probe, ServiceKind};
 use super::distribution::Distribution;
 use super::listen::Listen;
 use super::programs::{Hooks, Task};
-use super::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Orphan, Probe, ServiceKind, UpgradePolicy};
+use super::upgrade::{Orphan, UpgradePolicy};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,12 +1,12 @@
 //! Apps and their instances.
 
+use super::actor::Actor;
 use super::app_cluster::AppCluster;
-use super::command::Actor;
 use super::release::RevisionId;
 use super::secret::Secrets;
 use super::task::TaskOrder;
 use crate::driver::{Method, Observation};
-use crate::format::Told;
+use crate::format::FactOrText;
 use crate::ids::{AppName, Generation, NodeId, ReleaseVersion, RolloutId, SettingsId};
 use crate::spec::AppSpec;
 use jiff::Timestamp;
@@ -37,7 +37,7 @@ pub struct App {
     pub variables: BTreeMap<SettingsId, HostVariables>,
     /// The revisions that `relupctl rollback` can return to, oldest first. The last is `current`. Since format 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub history: Vec<Past>,
+    pub history: Vec<HistoryEntry>,
     /// Set while the app is being removed from every node. Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removal: Option<Removal>,
@@ -77,12 +77,12 @@ pub struct HostVariables {
 
 /// A revision that the app was committed to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Past {
+pub struct HistoryEntry {
     #[serde(rename = "pair")]
     pub revision: RevisionId,
     /// `None` for the revision that was running when the history started.
     pub rollout: Option<RolloutId>,
-    pub by: Option<Told<Actor>>,
+    pub by: Option<FactOrText<Actor>>,
     pub at: Timestamp,
 }
 
@@ -131,7 +131,7 @@ impl App {
     /// The names of the host variables that change when rolling back from `from` to `to`. When moving forward, each
     /// host detects the changes itself.
     #[must_use]
-    pub fn taken_back(&self, from: SettingsId, to: SettingsId) -> BTreeSet<String> {
+    pub fn variables_to_restore(&self, from: SettingsId, to: SettingsId) -> BTreeSet<String> {
         let since = |settings| self.variables.get(&settings).map(|variables| variables.since);
         let (Some(from), Some(to)) = (since(from), since(to)) else { return BTreeSet::new() };
         let between =
@@ -153,7 +153,7 @@ impl App {
             settled == revision
                 || (settled.is_of(&revision.release())
                     && self.specs_start_alike(settled, revision)
-                    && self.taken_back(settled.settings, revision.settings).is_empty())
+                    && self.variables_to_restore(settled.settings, revision.settings).is_empty())
         })
     }
 }

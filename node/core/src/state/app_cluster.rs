@@ -1,12 +1,9 @@
 //! An app's Erlang cluster: its node identities, port and certificates.
 
-use super::ClusterState;
-use super::app::App;
-use crate::ids::{NodeId, SettingsId};
-use jiff::{SignedDuration, Timestamp};
+use crate::ids::NodeId;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 /// Created by the first spec that enables TLS, and kept afterwards for rollbacks.
@@ -40,36 +37,4 @@ pub struct AppCredentials {
     /// The private key and the cookie, sealed for the node.
     pub sealed: Vec<u8>,
     pub until: Timestamp,
-}
-
-impl App {
-    /// Whether the node has the certificate, if any, that a VM with these settings needs.
-    pub(crate) fn is_certified_on(&self, node: NodeId, settings: SettingsId) -> bool {
-        let spec = self.settings.get(&settings).map_or(&self.spec, Arc::as_ref);
-        let credentials =
-            self.cluster.as_ref().and_then(|cluster| cluster.identities.get(&node)?.credentials.as_ref());
-        !spec.distribution.mode.has_tls() || credentials.is_some()
-    }
-
-    /// Nodes whose certificate is missing, has less than half of its lifetime left, or is valid for far too long.
-    pub fn to_certify(&self, now: Timestamp) -> impl Iterator<Item = NodeId> {
-        let lifetime =
-            SignedDuration::try_from(self.spec.distribution.certificate_lifetime).unwrap_or_default();
-        let is_due = move |credentials: &AppCredentials| {
-            !(lifetime / 2..lifetime * 2).contains(&now.duration_until(credentials.until))
-        };
-        let identities = self.cluster.iter().flat_map(|cluster| &cluster.identities);
-        let due = identities.filter(move |(_, identity)| identity.credentials.as_ref().is_none_or(is_due));
-        due.map(|(node, _)| *node).filter(|node| self.instances.contains_key(node))
-    }
-}
-
-impl ClusterState {
-    /// The current members of the app's Erlang cluster. No other VM is admitted.
-    pub fn app_peers<'a>(&'a self, app: &'a App) -> impl Iterator<Item = (NodeId, IpAddr, &'a AppIdentity)> {
-        let identities = app.cluster.iter().flat_map(|cluster| &cluster.identities);
-        let identities = identities.filter(|(node, _)| app.instances.contains_key(node));
-        identities
-            .filter_map(|(node, identity)| Some((*node, self.present(*node).ok()?.address.ip(), &**identity)))
-    }
 }

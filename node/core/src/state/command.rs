@@ -1,19 +1,21 @@
 //! The commands that can be proposed. `ClusterState::apply` handles all of them and repeats every check made before the
 //! proposal, because only the check at apply time is authoritative.
 
+use super::actor::Actor;
 use super::app::{Order, Removal};
 use super::app_cluster::AppCredentials;
-use super::event::{Incident, Visit};
+use super::incident::{Incident, Visit};
 use super::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, TokenRecord};
+use super::purpose::Purpose;
 use super::release::{ReleaseId, ReleaseRecord, RevisionId};
 use super::rollout::{
-    AbortMode, Elapsed, Failure, HaltReason, LeftOut, Notes, PlanStep, Purpose, Refusal, Stage, Stranded,
+    AbortMode, Elapsed, Failure, HaltReason, LeftOut, Notes, PlanStep, Refusal, Stage, Stranded,
     TriedStrategy,
 };
 use super::secret::SealedFor;
 use super::task::TaskReport;
 use crate::driver::{Check, Method, Observation, Revision, RollbackStrategy};
-use crate::format::{Format, Told};
+use crate::format::{FactOrText, Format};
 use crate::ids::{
     AppName, BootNonce, CommandId, Digest, Generation, NodeId, PlanId, RaftId, RolloutId, TokenId,
 };
@@ -33,19 +35,6 @@ pub struct Entry {
     /// format 11 it also identifies snapshots of host variables.
     pub at: Timestamp,
     pub command: Command,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Actor {
-    /// A person with a client certificate.
-    Operator(String),
-    /// A person on a node's local socket.
-    Local {
-        node: NodeId,
-        uid: u32,
-    },
-    Agent(NodeId),
-    Reconciler(NodeId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -237,7 +226,7 @@ pub enum Command {
         observation: Observation,
         healthy: Option<bool>,
         #[serde(default)]
-        noted: Option<Box<Noted>>,
+        noted: Option<Box<RolloutNotes>>,
         /// Settings that have changed on the host since the VM started. Since format 11.
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         differs: BTreeSet<String>,
@@ -333,7 +322,7 @@ pub enum Decision {
     },
     Skip {
         node: NodeId,
-        reason: Told<LeftOut>,
+        reason: FactOrText<LeftOut>,
     },
     /// Orders a node to run a task.
     RunTask {
@@ -373,7 +362,7 @@ pub enum Decision {
     /// The node did not use its turn and must request another.
     TakeTurn {
         node: NodeId,
-        why: Spent,
+        why: TurnLoss,
     },
     /// -> NeedsOperator.
     CallOperator {
@@ -388,7 +377,7 @@ pub enum Decision {
 /// Why a node lost its turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Spent {
+pub enum TurnLoss {
     /// The node stopped responding.
     Silent,
     /// The node was reachable but made no progress.
@@ -442,7 +431,7 @@ pub enum Report {
 
 /// Notes on a node's part of a rollout, sent separately from its responses to orders.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Noted {
+pub struct RolloutNotes {
     pub rollout: RolloutId,
     pub notes: Notes,
 }

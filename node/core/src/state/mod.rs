@@ -1,21 +1,28 @@
 //! The replicated state. The same log must produce the same state on every node (S8), so this module may depend only on
 //! the state and the entry. `node/tests/daemon/purity.rs` checks that it has no side effects.
 
+pub mod actor;
 pub mod app;
 pub mod app_cluster;
 mod apply;
 pub mod command;
+mod credentials;
+mod encoding;
 pub mod event;
+pub mod failure;
+pub mod incident;
 pub mod invariants;
 mod legality;
 pub mod node;
+pub mod purpose;
 pub mod rejection;
 pub mod release;
 pub mod rollout;
 pub mod secret;
+mod secret_access;
 pub mod task;
 
-use crate::format::{Format, Told};
+use crate::format::{FactOrText, Format};
 use crate::ids::{
     AppName, ClusterId, CommandId, Digest, NodeId, PlanId, ReleaseName, ReleaseVersion, RolloutId, TokenId,
 };
@@ -85,7 +92,7 @@ pub struct Quarantine {
     pub version: ReleaseVersion,
     /// The rollout in which it failed.
     pub rollout: RolloutId,
-    pub reason: Told<Failure>,
+    pub reason: FactOrText<Failure>,
     pub since: Timestamp,
 }
 

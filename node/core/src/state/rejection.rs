@@ -1,10 +1,11 @@
 //! Reasons for rejecting a command, either when it is applied or before it enters the log.
 
+use super::actor::Actor;
 use super::app::Order;
-use super::command::{Actor, Command, Entry};
+use super::command::{Command, Entry};
 use super::release::Need;
 use super::rollout::{Failure, Phase};
-use crate::format::{Format, Told};
+use crate::format::{FactOrText, Format};
 use crate::ids::{
     AppName, Digest, Generation, NodeId, PlanId, ReleaseName, ReleaseVersion, RolloutId, TokenId,
 };
@@ -21,7 +22,7 @@ pub enum Rejection {
     LastNode(NodeId),
     Token {
         token: TokenId,
-        reason: Told<BadToken>,
+        reason: FactOrText<BadToken>,
     },
     OperatorExists(String),
     NoSuchOperator(String),
@@ -53,12 +54,13 @@ pub enum Rejection {
     Quarantined {
         version: ReleaseVersion,
         digest: Digest,
-        reason: Box<Told<Failure>>,
+        reason: Box<FactOrText<Failure>>,
     },
     NotQuarantined(Digest),
     NoSuchApp(AppName),
     /// No node has the labels that the spec requires.
-    NobodyMatches {
+    #[serde(rename = "NobodyMatches")]
+    NoMatchingNodes {
         app: AppName,
         labels: String,
     },
@@ -66,7 +68,7 @@ pub enum Rejection {
     SpecConflict {
         app: AppName,
         field: String,
-        when: Told<SpecLock>,
+        when: FactOrText<SpecLock>,
     },
     NoSuchPlan(PlanId),
     /// Something that the plan depends on has changed.
@@ -161,7 +163,8 @@ pub enum Rejection {
         need: Need,
     },
     /// The node still has to roll back the app, or make its release permanent.
-    OwesOrder {
+    #[serde(rename = "OwesOrder")]
+    PendingOrder {
         app: AppName,
         node: NodeId,
     },
@@ -198,7 +201,8 @@ pub enum Rejection {
         format: Format,
     },
     /// These nodes cannot read the new format.
-    NotEverybodyReads {
+    #[serde(rename = "NotEverybodyReads")]
+    FormatUnsupported {
         to: Format,
         nodes: Vec<NodeId>,
     },

@@ -1,13 +1,14 @@
 //! The data types of plans and rollouts. `crate::rollout` creates plans and decides a rollout's next step.
 
-pub use super::event::{Accident, Cause, Failure, Interruption};
+pub use super::failure::{Accident, Cause, Failure, Interruption};
 
+use super::actor::Actor;
 use super::app::Order;
-use super::command::Actor;
+use super::purpose::Purpose;
 use super::release::RevisionId;
 use super::task::TaskRun;
 use crate::driver::{Check, Measured, Method, RollbackStrategy};
-use crate::format::Told;
+use crate::format::FactOrText;
 use crate::ids::{AppName, BootNonce, Generation, NodeId, PlanId, ReleaseVersion, RolloutId};
 use crate::spec::AppSpec;
 use jiff::Timestamp;
@@ -28,7 +29,7 @@ pub struct Plan {
     /// In execution order.
     pub steps: Vec<PlanStep>,
     pub purpose: Purpose,
-    pub made_by: Told<Actor>,
+    pub made_by: FactOrText<Actor>,
     pub made_at: Timestamp,
     /// Nodes that the app is removed from when the rollout completes. Since format 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -45,7 +46,7 @@ pub struct PlanStep {
     /// `None` if nothing is installed.
     pub from: Option<RevisionId>,
     pub method: Method,
-    pub because: Told<Because>,
+    pub because: FactOrText<Because>,
     /// The applicable rollback strategies, in fallback order.
     #[serde(rename = "way_back")]
     pub rollback: Vec<RollbackStrategy>,
@@ -117,16 +118,6 @@ pub enum RelupBack {
     Missing,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Purpose {
-    /// An operator rolls out a release.
-    Roll,
-    /// The cluster moves one node to the app's committed release.
-    CatchUp,
-    /// An operator rolls back to an earlier revision, so unhealthy nodes are expected. Since format 11.
-    Return,
-}
-
 /// A plan that is being carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
@@ -145,7 +136,7 @@ pub struct Rollout {
     pub nodes: BTreeMap<NodeId, Arc<NodeProgress>>,
     /// Saved so that a new leader never shortens a deadline.
     pub elapsed: Elapsed,
-    pub started_by: Told<Actor>,
+    pub started_by: FactOrText<Actor>,
     pub started_at: Timestamp,
     /// When it reached a terminal phase.
     pub ended_at: Option<Timestamp>,
@@ -165,7 +156,7 @@ pub struct Elapsed {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Paused {
-    pub by: Told<Actor>,
+    pub by: FactOrText<Actor>,
     pub at: Timestamp,
 }
 
@@ -231,7 +222,7 @@ impl Phase {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stranded {
     pub node: NodeId,
-    pub reason: Told<Stuck>,
+    pub reason: FactOrText<Stuck>,
     /// Only in format 1; `words` derives the remedy from a fact.
     pub remedy: String,
 }
@@ -256,7 +247,7 @@ pub struct Refusal {
     pub node: Option<NodeId>,
     pub check: String,
     /// Results of a node's own checks are stored as text.
-    pub reason: Told<Unready>,
+    pub reason: FactOrText<NotReady>,
     /// From the node's own checks, or from format 1; `words` derives the remedy from a fact.
     pub remedy: String,
 }
@@ -264,7 +255,7 @@ pub struct Refusal {
 /// Why a node or the whole rollout is not ready.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Unready {
+pub enum NotReady {
     /// The rollout's deadline passed during preparation.
     RolloutDeadline,
     /// The node found no other node to fetch the release from.
@@ -291,7 +282,8 @@ pub enum Unready {
         unhealthy: u32,
         limit: u32,
     },
-    NobodyLeft,
+    #[serde(rename = "nobody-left")]
+    NoNodesLeft,
     /// The rollout's deadline passed while the task was running.
     TaskTooLong {
         task: String,
@@ -341,11 +333,12 @@ pub enum HaltReason {
         node: NodeId,
     },
     Aborted {
-        by: Told<Actor>,
+        by: FactOrText<Actor>,
         how: AbortMode,
     },
     /// Every node was skipped or removed. Format 1 stores this as an abort.
-    NobodyLeft,
+    #[serde(rename = "NobodyLeft")]
+    NoNodesLeft,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -401,7 +394,7 @@ pub enum Step {
     /// The node cannot be upgraded.
     PrepareFailed { checks: Vec<Check> },
     /// The node is not part of the rollout.
-    Skipped { reason: Told<LeftOut> },
+    Skipped { reason: FactOrText<LeftOut> },
     /// Ordered to upgrade.
     Upgrading { generation: Generation, stage: Stage },
     /// The node passed its bake.

@@ -1,14 +1,14 @@
 //! A strict reader for handwritten TOML that collects all errors, not just the first. The caller takes each key from
 //! its section by type. Any keys left over are reported as unknown, with the closest known key as a suggestion.
 
+pub(crate) mod problems;
 mod section;
 
 pub use section::Section;
 
+pub use problems::{Problem, Problems};
 use relupd_release::saved;
-use std::cell::RefCell;
-use std::fmt;
-use std::ops::{Range, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use toml::de::DeTable;
 
@@ -46,57 +46,6 @@ pub const POSITIVE: RangeInclusive<Duration> = Duration::from_millis(1)..=Durati
 
 /// Like [`POSITIVE`], but including zero.
 pub const NOT_NEGATIVE: RangeInclusive<Duration> = Duration::ZERO..=*POSITIVE.end();
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
-    /// Starts at 1; `None` if a key is missing.
-    pub line: Option<usize>,
-    /// The full path, e.g. `health.check[1].timeout`; empty for the whole document.
-    pub key: String,
-    /// What is wrong, and what is allowed.
-    pub message: String,
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(line) = self.line {
-            write!(f, "line {line}: ")?;
-        }
-        if !self.key.is_empty() {
-            write!(f, "{}: ", self.key)?;
-        }
-        f.write_str(&self.message)
-    }
-}
-
-/// Collects the errors from all sections of a document.
-#[derive(Debug)]
-pub struct Problems<'t> {
-    text: &'t str,
-    list: RefCell<Vec<Problem>>,
-}
-
-impl<'t> Problems<'t> {
-    pub(super) fn new(text: &'t str) -> Self {
-        Self { text, list: RefCell::default() }
-    }
-
-    pub(super) fn add(&self, span: Option<Range<usize>>, key: &str, message: String) {
-        let line = span.map(|span| line_of(self.text, span.start));
-        self.list.borrow_mut().push(Problem { line, key: key.to_owned(), message });
-    }
-
-    /// Missing keys have no line and come first.
-    pub(super) fn into_sorted(self) -> Vec<Problem> {
-        let mut list = self.list.into_inner();
-        list.sort_by_key(|problem| problem.line);
-        list
-    }
-}
-
-fn line_of(text: &str, offset: usize) -> usize {
-    text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
-}
 
 #[cfg(test)]
 mod tests {

@@ -1,7 +1,7 @@
 //! Reads one TOML table. An invalid value is reported and replaced with its default, so that parsing continues and
 //! finds the remaining errors.
 
-use super::Problems;
+use super::problems::Problems;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::{Range, RangeInclusive};

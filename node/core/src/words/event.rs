@@ -1,16 +1,15 @@
 //! Text for events, failures and observations.
 
+use super::failure::{failure, version};
+use super::names::{Names, whole_seconds};
 use super::rollout::{halt_reason, left_out};
-use super::{Names, whole_seconds};
-use crate::driver::{Condition, Observation, Revision, RollbackStrategy, Running};
-use crate::format::Told;
-use crate::slots::{OldInstance, Role};
+use crate::driver::RollbackStrategy;
 use crate::state::app::Order;
-use crate::state::command::{Actor, Spent};
-use crate::state::event::{Answer, Ending, Event, Happened, Incident, Visit};
-use crate::state::rollout::{AbortMode, Cause, Failure, Interruption, Stage};
+use crate::state::command::TurnLoss;
+use crate::state::event::{Answer, Ending, Event, EventDetail};
+use crate::state::incident::{Incident, Visit};
+use crate::state::rollout::{AbortMode, Stage};
 use crate::state::task::TaskEnd;
-use std::fmt::{self};
 
 /// The text of an event. Its app, node and rollout are displayed separately.
 #[must_use]
@@ -18,80 +17,82 @@ pub fn event(event: &Event, names: &dyn Names) -> String {
     event.what.words(|what| happened(event, what, names))
 }
 
-fn happened(event: &Event, what: &Happened, names: &dyn Names) -> String {
+fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
     let app = event.app.as_ref().map(ToString::to_string).unwrap_or_default();
     let rollout = event.rollout.map(|rollout| rollout.to_string()).unwrap_or_default();
     match what {
-        Happened::ReleasePushed { release } => format!("release {release} pushed"),
-        Happened::RelupMade { release } => format!("relup generated for release {release}"),
-        Happened::ReleaseRemoved { release, is_surplus: false } => format!("release {release} removed"),
-        Happened::ReleaseRemoved { release, is_surplus: true } => {
+        EventDetail::ReleasePushed { release } => format!("release {release} pushed"),
+        EventDetail::RelupMade { release } => format!("relup generated for release {release}"),
+        EventDetail::ReleaseRemoved { release, is_surplus: false } => format!("release {release} removed"),
+        EventDetail::ReleaseRemoved { release, is_surplus: true } => {
             format!("release {release} removed by the `keep` limit")
         }
-        Happened::Incident(Incident::Unhealthy { why }) => format!("app {app}: {why}"),
-        Happened::Incident(Incident::Dumped { name, slogan }) => {
+        EventDetail::Incident(Incident::Unhealthy { why }) => format!("app {app}: {why}"),
+        EventDetail::Incident(Incident::Dumped { name, slogan }) => {
             format!("app {app} wrote crash dump {name}: {slogan}")
         }
-        Happened::Visit(Visit { is_console, lasted }) => {
+        EventDetail::Visit(Visit { is_console, lasted }) => {
             let what = if *is_console { "console" } else { "rpc" };
             let all = if event.node.is_none() { " on all nodes" } else { "" };
             let how = lasted
                 .map_or_else(|| "started".to_owned(), |time| format!("ended after {}", whole_seconds(time)));
             format!("{what} in app {app}{all} {how}")
         }
-        Happened::ConsoleRight { name, console: true } => format!("operator {name} gained console access"),
-        Happened::ConsoleRight { name, console: false } => format!("operator {name} lost console access"),
-        Happened::AppCreated => format!("app {app} created"),
-        Happened::SpecChanged => format!("spec of app {app} changed"),
-        Happened::RemovalOrdered => format!("app {app}: removal requested"),
-        Happened::AppGone => format!("app {app} removed"),
-        Happened::RunningOrdered { running } => {
+        EventDetail::ConsoleRight { name, console: true } => format!("operator {name} gained console access"),
+        EventDetail::ConsoleRight { name, console: false } => format!("operator {name} lost console access"),
+        EventDetail::AppCreated => format!("app {app} created"),
+        EventDetail::SpecChanged => format!("spec of app {app} changed"),
+        EventDetail::RemovalOrdered => format!("app {app}: removal requested"),
+        EventDetail::AppGone => format!("app {app} removed"),
+        EventDetail::RunningOrdered { running } => {
             format!("app {app}: {} requested", if *running { "start" } else { "stop" })
         }
-        Happened::SecretSet { name } => format!("secret {name} of app {app} set"),
-        Happened::SecretRemoved { name } => format!("secret {name} of app {app} removed"),
-        Happened::TaskOrdered { name } => format!("ordered to run task {name}"),
-        Happened::TaskEnded { name, end } => format!("task {name}: {}", task_end(end)),
-        Happened::TaskSettled { name, again: true } => format!("task {name} marked to run again"),
-        Happened::TaskSettled { name, again: false } => format!("task {name} marked as done"),
-        Happened::QuarantineLifted { release } => format!("quarantine of {release} lifted"),
-        Happened::RepairOrdered => "repair requested".to_owned(),
-        Happened::TokenMade { token, expires_at } => {
+        EventDetail::SecretSet { name } => format!("secret {name} of app {app} set"),
+        EventDetail::SecretRemoved { name } => format!("secret {name} of app {app} removed"),
+        EventDetail::TaskOrdered { name } => format!("ordered to run task {name}"),
+        EventDetail::TaskEnded { name, end } => format!("task {name}: {}", task_end(end)),
+        EventDetail::TaskSettled { name, again: true } => format!("task {name} marked to run again"),
+        EventDetail::TaskSettled { name, again: false } => format!("task {name} marked as done"),
+        EventDetail::QuarantineLifted { release } => format!("quarantine of {release} lifted"),
+        EventDetail::RepairOrdered => "repair requested".to_owned(),
+        EventDetail::TokenMade { token, expires_at } => {
             format!("join token {token} created, valid until {expires_at}")
         }
-        Happened::NodeJoined { name, address } => format!("node {name} joined at {address}"),
-        Happened::CertificateRenewed { not_after } => format!("certificate renewed, valid until {not_after}"),
-        Happened::NodeRenamed { former, name } => format!("node {former} renamed to {name}"),
-        Happened::NodeRemoved { name } => format!("node {name} removed; its certificates are revoked"),
-        Happened::DrainOrdered { until, keeps_apps } => {
+        EventDetail::NodeJoined { name, address } => format!("node {name} joined at {address}"),
+        EventDetail::CertificateRenewed { not_after } => {
+            format!("certificate renewed, valid until {not_after}")
+        }
+        EventDetail::NodeRenamed { former, name } => format!("node {former} renamed to {name}"),
+        EventDetail::NodeRemoved { name } => format!("node {name} removed; its certificates are revoked"),
+        EventDetail::DrainOrdered { until, keeps_apps } => {
             let apps = if *keeps_apps { "; its apps keep running" } else { "" };
             match until {
                 Some(until) => format!("drained until {until}{apps}"),
                 None => format!("drained until further notice{apps}"),
             }
         }
-        Happened::DrainEnded => "drain ended".to_owned(),
-        Happened::OperatorAdded { name } => format!("operator {name} added"),
-        Happened::OperatorRevoked { name } => format!("operator {name} revoked"),
-        Happened::FormatRaised { from, to } => format!("format raised from {from} to {to}"),
-        Happened::RolloutStarted { version } => format!("rollout {rollout} of {app} to {version} started"),
-        Happened::Paused => "paused".to_owned(),
-        Happened::Resumed => "resumed".to_owned(),
-        Happened::Promoted => "promoted".to_owned(),
-        Happened::PromotedByPolicy => "canary healthy, promoted automatically".to_owned(),
-        Happened::Aborted { mode: AbortMode::Hold } => "aborted; nodes are left as they are".to_owned(),
-        Happened::Aborted { mode: AbortMode::Revert } => "aborted; rolling back changed nodes".to_owned(),
-        Happened::Halted { reason } => format!("halted: {}", halt_reason(reason, names)),
-        Happened::CommitDecided => "commit decided".to_owned(),
-        Happened::Ended { outcome } => format!("rollout {rollout} {}", ending(*outcome)),
-        Happened::LeftOut { reason } => format!("skipped: {}", reason.words(left_out)),
-        Happened::TurnGiven => "was given its turn".to_owned(),
-        Happened::TurnTaken { why: Spent::Silent } => "lost its turn: unreachable".to_owned(),
-        Happened::TurnTaken { why: Spent::NoProgress } => "lost its turn: no progress".to_owned(),
-        Happened::Ordered { order } => format!("ordered to {}", order.verb()),
-        Happened::Answered { answer: given } => answer(given),
-        Happened::Orphaned { back: true } => "lost contact with the leader and rolled back".to_owned(),
-        Happened::Orphaned { back: false } => "lost contact with the leader; rollback failed".to_owned(),
+        EventDetail::DrainEnded => "drain ended".to_owned(),
+        EventDetail::OperatorAdded { name } => format!("operator {name} added"),
+        EventDetail::OperatorRevoked { name } => format!("operator {name} revoked"),
+        EventDetail::FormatRaised { from, to } => format!("format raised from {from} to {to}"),
+        EventDetail::RolloutStarted { version } => format!("rollout {rollout} of {app} to {version} started"),
+        EventDetail::Paused => "paused".to_owned(),
+        EventDetail::Resumed => "resumed".to_owned(),
+        EventDetail::Promoted => "promoted".to_owned(),
+        EventDetail::PromotedByPolicy => "canary healthy, promoted automatically".to_owned(),
+        EventDetail::Aborted { mode: AbortMode::Hold } => "aborted; nodes are left as they are".to_owned(),
+        EventDetail::Aborted { mode: AbortMode::Revert } => "aborted; rolling back changed nodes".to_owned(),
+        EventDetail::Halted { reason } => format!("halted: {}", halt_reason(reason, names)),
+        EventDetail::CommitDecided => "commit decided".to_owned(),
+        EventDetail::Ended { outcome } => format!("rollout {rollout} {}", ending(*outcome)),
+        EventDetail::LeftOut { reason } => format!("skipped: {}", reason.words(left_out)),
+        EventDetail::TurnGiven => "was given its turn".to_owned(),
+        EventDetail::TurnTaken { why: TurnLoss::Silent } => "lost its turn: unreachable".to_owned(),
+        EventDetail::TurnTaken { why: TurnLoss::NoProgress } => "lost its turn: no progress".to_owned(),
+        EventDetail::Ordered { order } => format!("ordered to {}", order.verb()),
+        EventDetail::Answered { answer: given } => answer(given),
+        EventDetail::Orphaned { back: true } => "lost contact with the leader and rolled back".to_owned(),
+        EventDetail::Orphaned { back: false } => "lost contact with the leader; rollback failed".to_owned(),
     }
 }
 
@@ -138,22 +139,6 @@ const fn ending(outcome: Ending) -> &'static str {
     }
 }
 
-#[must_use]
-pub fn actor(actor: &Actor) -> String {
-    match actor {
-        Actor::Operator(name) => name.clone(),
-        Actor::Local { uid, .. } => format!("uid {uid} (local)"),
-        Actor::Agent(_) => "agent".to_owned(),
-        Actor::Reconciler(_) => "relupd".to_owned(),
-    }
-}
-
-impl fmt::Display for Actor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&actor(self))
-    }
-}
-
 impl Stage {
     #[must_use]
     pub const fn verb(self) -> &'static str {
@@ -176,120 +161,5 @@ impl Order {
             Self::Commit => "commit",
             Self::Revert => "roll back",
         }
-    }
-}
-
-#[must_use]
-pub fn failure(failure: &Failure) -> String {
-    let why = |reason: &Told<Cause>| reason.words(cause);
-    match failure {
-        Failure::Install { reason } => format!("installation failed: {}", why(reason)),
-        Failure::Verify { reason } => format!("verification failed: {}", why(reason)),
-        Failure::Health { check, reason } => format!("health check {check} failed: {reason}"),
-        Failure::VmDied { detail } => format!("the VM died: {}", why(detail)),
-        Failure::Commit { reason } => format!("could not make the release permanent: {}", why(reason)),
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&failure(self))
-    }
-}
-
-pub(super) fn cause(cause: &Cause) -> String {
-    match cause {
-        Cause::Quoted { words, accident: _ } => words.clone(),
-        Cause::LedgerLost => {
-            "the node's ledger was unreadable, so the installation may already have started".to_owned()
-        }
-        Cause::Elsewhere { from, seen: found } => {
-            format!("expected to upgrade from {}, but {}", version(from.as_ref()), seen(found))
-        }
-        Cause::CutOff { to, by, seen: found } => {
-            let what = match by {
-                Interruption::VmDied => "the VM died",
-                Interruption::VmRestarted => "the VM restarted",
-                Interruption::HostRebooted => "the host rebooted",
-            };
-            format!("{what} during the installation of {to}: {}", seen(found))
-        }
-        Cause::NotRunning { to, seemed_well: true, seen: found } => {
-            format!("the installation of {to} reported success, but {}", seen(found))
-        }
-        Cause::NotRunning { to, seemed_well: false, seen: found } => {
-            format!("{to} was installed, but {}", seen(found))
-        }
-        Cause::Mixed { to, condition } => {
-            format!("{to} was running, but has become inconsistent: {}", torn(condition).unwrap_or_default())
-        }
-        Cause::TrialGone { to, seen: found } => format!("the trial of {to} was lost: {}", seen(found)),
-        Cause::Suspended { longest: Some(longest), limit } => {
-            format!("a process was suspended for {longest:?}, longer than `max_suspend` ({limit:?})")
-        }
-        Cause::Suspended { longest: None, limit } => format!(
-            "`max_suspend` is {limit:?}, but suspensions could not be measured: another tracer is attached to \
-             the release handler, or an older relupd started the app"
-        ),
-        Cause::OldCode { after, processes } => {
-            format!("old code still in use after {} by {}", whole_seconds(*after), processes.join("; "))
-        }
-        Cause::VmEnded { boot, next, rebooted } => {
-            let what = match (rebooted, next) {
-                (true, _) => "the host rebooted",
-                (false, Some(_)) => "it restarted",
-                (false, None) => "it exited",
-            };
-            let next = next.as_ref().map(|next| format!(", then {next}")).unwrap_or_default();
-            format!("{what} (boot nonce {boot}{next})")
-        }
-        Cause::AnotherVm => "it restarted after passing its health checks".to_owned(),
-        Cause::Crashed { to, starts, accident: _ } => format!("{to} did not stay up after {starts} starts"),
-    }
-}
-
-/// Describes an observation. Agents also store this text in check results and in failed rollback attempts.
-#[must_use]
-pub fn seen(seen: &Observation) -> String {
-    let running = match &seen.running {
-        Running::Down => "nothing is running".to_owned(),
-        Running::Up { version, boot_nonce } => format!("{version} is running (boot nonce {boot_nonce})"),
-        Running::Unknown { reason } => format!("the running version is unknown: {reason}"),
-    };
-    let torn = torn(&seen.condition).map_or_else(String::new, |detail| format!(", {detail}"));
-    let old_instance =
-        seen.old_instance.as_deref().map_or_else(String::new, |other| format!(", {}", old_instance(other)));
-    format!("{running}, {} is permanent{torn}{old_instance}", version(seen.permanent.as_ref()))
-}
-
-/// Describes the instance in the other slot.
-#[must_use]
-pub fn old_instance(old_instance: &OldInstance) -> String {
-    let what = old_instance.revision.as_ref().map_or_else(|| "an instance".to_owned(), ToString::to_string);
-    match old_instance.role {
-        Role::Serving => format!("{what} is serving in the other slot"),
-        Role::Draining => format!("{what} is draining connections in the other slot"),
-        Role::Ending => format!("{what} is stopping in the other slot"),
-    }
-}
-
-fn version(version: Option<&Revision>) -> String {
-    version.map_or_else(|| "nothing".to_owned(), ToString::to_string)
-}
-
-/// Describes the inconsistency, if there is one. Agents also store this text in check results.
-#[must_use]
-pub fn torn(condition: &Condition) -> Option<String> {
-    match condition {
-        Condition::Absent
-        | Condition::Clean
-        | Condition::Trial
-        | Condition::Stopped
-        | Condition::Debris { .. } => None,
-        Condition::HalfEnvironment { detail } => Some(format!("mismatched app environment: {detail}")),
-        Condition::TornPointers { detail } => Some(format!("inconsistent version pointers: {detail}")),
-        Condition::HandlerLies { detail } => Some(format!("release handler mismatch: {detail}")),
-        Condition::MixedCode { detail } => Some(format!("mixed code: {detail}")),
-        Condition::Unknown { reason } => Some(format!("unknown: {reason}")),
     }
 }

@@ -2,54 +2,31 @@
 //! is safe to change. The caller provides the node names.
 
 mod event;
+mod failure;
+pub(crate) mod names;
 mod rejection;
 mod rollout;
 
-pub use event::{actor, event, failure, old_instance, seen, task_end, torn};
+pub use event::{event, task_end};
+pub use failure::{actor, failure, old_instance, seen, torn};
 pub use rejection::rejection;
 pub use rollout::{
     because, halt_reason, left_out, refusal, refusal_remedy, stranded, stranded_remedy, waiting,
 };
 
-use crate::format::{Change, Told};
+use crate::format::{Change, FactOrText};
 use crate::ids::NodeId;
 use crate::state::ClusterState;
 use crate::state::command::{Command, Decision, Report};
 use crate::state::rollout::{AbortMode, Failure, HaltReason, Refusal, Stranded};
-use event::cause;
+use failure::cause;
+pub use names::{Ids, Names, whole_seconds};
 use std::fmt::{self, Display};
-use std::time::Duration;
-
-/// Looks up node names.
-pub trait Names {
-    /// The node's name, or its id if it has none.
-    fn of(&self, node: NodeId) -> String;
-}
 
 impl Names for ClusterState {
     fn of(&self, node: NodeId) -> String {
         self.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.name.clone())
     }
-}
-
-/// Uses the id as each node's name. For logs, where the state is not available.
-#[derive(Clone, Copy, Debug)]
-pub struct Ids;
-
-impl Names for Ids {
-    fn of(&self, node: NodeId) -> String {
-        node.to_string()
-    }
-}
-
-fn list(names: &dyn Names, nodes: &[NodeId]) -> String {
-    nodes.iter().map(|node| names.of(*node)).collect::<Vec<_>>().join(", ")
-}
-
-/// Formats a duration, rounded down to whole seconds.
-#[must_use]
-pub fn whole_seconds(duration: Duration) -> impl Display {
-    humantime::format_duration(Duration::from_secs(duration.as_secs()))
 }
 
 /// Implements `Display` with a function from this module, using node ids instead of names.
@@ -91,8 +68,8 @@ impl Command {
 }
 
 /// Replaces a structured value with its text.
-fn to_text<F>(told: &mut Told<F>, words: impl FnOnce(&F) -> String) {
-    *told = Told::Text(told.words(words));
+fn to_text<F>(told: &mut FactOrText<F>, words: impl FnOnce(&F) -> String) {
+    *told = FactOrText::Text(told.words(words));
 }
 
 fn decision_to_text(decision: &mut Decision, names: &dyn Names) {
@@ -101,11 +78,11 @@ fn decision_to_text(decision: &mut Decision, names: &dyn Names) {
         Decision::Halt { reason } => halt_to_text(reason),
         Decision::Refuse { reasons } => reasons.iter_mut().for_each(|refused: &mut Refusal| {
             refused.remedy = refusal_remedy(refused);
-            refused.reason = Told::Text(refusal(refused));
+            refused.reason = FactOrText::Text(refusal(refused));
         }),
         Decision::CallOperator { nodes } => nodes.iter_mut().for_each(|node: &mut Stranded| {
             node.remedy = stranded_remedy(node, names);
-            node.reason = Told::Text(stranded(node));
+            node.reason = FactOrText::Text(stranded(node));
         }),
         Decision::Assign { .. }
         | Decision::RunTask { .. }
@@ -127,8 +104,8 @@ fn halt_to_text(reason: &mut HaltReason) {
     match reason {
         HaltReason::NodeFailed { failure, .. } => failure_to_text(failure),
         HaltReason::Aborted { by, .. } => to_text(by, actor),
-        HaltReason::NobodyLeft => {
-            let by = Told::Text("relupd: every node was left out or removed".to_owned());
+        HaltReason::NoNodesLeft => {
+            let by = FactOrText::Text("relupd: every node was left out or removed".to_owned());
             *reason = HaltReason::Aborted { by, how: AbortMode::Revert };
         }
         HaltReason::NoProgress { .. }

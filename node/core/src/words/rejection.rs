@@ -1,7 +1,7 @@
 //! Error messages for rejected commands, with their remedies.
 
-use super::event::failure;
-use super::{Ids, Names, list};
+use super::failure::failure;
+use super::names::{Ids, Names, list};
 use crate::state::rejection::{BadToken, Rejection, RolloutAction, SpecLock, Superseded};
 use crate::state::release::Need;
 use crate::state::rollout::Phase;
@@ -97,7 +97,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
         Rejection::NoSuchApp(app) => {
             format!("app {app} not found; hint: create it with `relupctl app apply FILE`")
         }
-        Rejection::NobodyMatches { app, labels } => format!(
+        Rejection::NoMatchingNodes { app, labels } => format!(
             "app {app}: no node has the labels {labels:?}; hint: fix `nodes.labels` in the spec, or the labels in a \
              node's relupd.toml"
         ),
@@ -160,7 +160,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
              (or `relupctl cluster remove NODE` if the node is permanently lost), then plan again",
             list(names, nodes)
         ),
-        Rejection::OwesOrder { app, node } => {
+        Rejection::PendingOrder { app, node } => {
             let node = name(*node);
             format!(
                 "app {app} on {node} has a pending commit or rollback; hint: run \
@@ -197,7 +197,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
             "this requires format {needs}, but the cluster uses format {format}; hint: upgrade relupd on every node, \
              then run `relupctl cluster raise-format`"
         ),
-        Rejection::NotEverybodyReads { to, nodes } => format!(
+        Rejection::FormatUnsupported { to, nodes } => format!(
             "node {} cannot read format {to}; hint: upgrade relupd on the node first, or remove the node",
             list(names, nodes)
         ),

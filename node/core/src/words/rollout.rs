@@ -1,12 +1,12 @@
 //! Text about rollouts: what they wait for, why they halt, are refused or need an operator, and the remedies.
 
-use super::event::{actor, failure};
-use super::{Names, list, whole_seconds};
-use crate::format::Told;
+use super::failure::{actor, failure};
+use super::names::{Names, list, whole_seconds};
+use crate::format::FactOrText;
 use crate::rollout::Waiting;
 use crate::state::app::Order;
 use crate::state::rollout::{
-    Because, HaltReason, LeftOut, Phase, Refusal, RelupBack, Stranded, Stuck, TriedStrategy, Unready,
+    Because, HaltReason, LeftOut, NotReady, Phase, Refusal, RelupBack, Stranded, Stuck, TriedStrategy,
 };
 use std::time::Duration;
 
@@ -25,22 +25,22 @@ pub fn waiting(waiting: &Waiting, names: &dyn Names) -> String {
             "the canary ({}) is healthy; to continue, run `relupctl rollout promote`",
             list(names, canary)
         ),
-        Waiting::Preparing { node, for_so_long, deadline } => {
-            format!("{} {}", progress(*node, "preparing", for_so_long), limit(deadline))
+        Waiting::Preparing { node, waited, deadline } => {
+            format!("{} {}", progress(*node, "preparing", waited), limit(deadline))
         }
-        Waiting::Fetching { node, for_so_long, reason } => {
-            format!("{}: {reason}", progress(*node, "trying to fetch the release", for_so_long))
+        Waiting::Fetching { node, waited, reason } => {
+            format!("{}: {reason}", progress(*node, "trying to fetch the release", waited))
         }
         Waiting::Secrets { node } => {
             format!("node {}: sealing the app's secrets for this node", names.of(*node))
         }
-        Waiting::Task { node, task, for_so_long, deadline } => format!(
+        Waiting::Task { node, task, waited, deadline } => format!(
             "node {}: running task {task}; the rollout has used {} of its {} deadline",
             names.of(*node),
-            whole_seconds(*for_so_long),
+            whole_seconds(*waited),
             whole_seconds(*deadline)
         ),
-        Waiting::TaskOutOfReach { node, silent_for } => format!(
+        Waiting::TaskNodeUnreachable { node, silent_for } => format!(
             "node {} has been unreachable for {}, so the state of its task is unknown; if the node is permanently \
              lost, run `relupctl cluster remove {0}`",
             names.of(*node),
@@ -54,17 +54,17 @@ pub fn waiting(waiting: &Waiting, names: &dyn Names) -> String {
         Waiting::EarlierTask { node, rollout } => {
             format!("node {}: a task from rollout {rollout} is still running", names.of(*node))
         }
-        Waiting::NobodyForTask { task } => format!("a reachable node to run task {task}"),
-        Waiting::FirstHealth { node, for_so_long, deadline } => {
-            format!("{} {}", progress(*node, "health unknown", for_so_long), limit(deadline))
+        Waiting::NoNodeForTask { task } => format!("a reachable node to run task {task}"),
+        Waiting::FirstHealth { node, waited, deadline } => {
+            format!("{} {}", progress(*node, "health unknown", waited), limit(deadline))
         }
-        Waiting::Installing { node, for_so_long, deadline } => {
-            format!("{} {}", progress(*node, "installing", for_so_long), limit(deadline))
+        Waiting::Installing { node, waited, deadline } => {
+            format!("{} {}", progress(*node, "installing", waited), limit(deadline))
         }
-        Waiting::Baking { node, for_so_long, bake, deadline } => format!(
+        Waiting::Baking { node, waited, bake, deadline } => format!(
             "node {}: baking, {} of {} {}",
             names.of(*node),
-            whole_seconds(*for_so_long),
+            whole_seconds(*waited),
             whole_seconds(*bake),
             limit(deadline)
         ),
@@ -74,19 +74,17 @@ pub fn waiting(waiting: &Waiting, names: &dyn Names) -> String {
         Waiting::OutOfReach { node, silent_for, deadline } => {
             format!("{} {}", progress(*node, "unreachable", silent_for), limit(deadline))
         }
-        Waiting::Draining { node, for_so_long, deadline, processes } => {
+        Waiting::Draining { node, waited, deadline, processes } => {
             let who =
                 if processes.is_empty() { String::new() } else { format!(": {}", processes.join("; ")) };
-            format!("{} {}{who}", progress(*node, "draining old code", for_so_long), limit(deadline))
+            format!("{} {}{who}", progress(*node, "draining old code", waited), limit(deadline))
         }
-        Waiting::Committing { node, for_so_long } => {
-            progress(*node, "making the release permanent", for_so_long)
+        Waiting::Committing { node, waited } => progress(*node, "making the release permanent", waited),
+        Waiting::Reverting { node, waited, deadline } => {
+            format!("{} {}", progress(*node, "rolling back", waited), limit(deadline))
         }
-        Waiting::Reverting { node, for_so_long, deadline } => {
-            format!("{} {}", progress(*node, "rolling back", for_so_long), limit(deadline))
-        }
-        Waiting::Reinstalling { node, for_so_long } => {
-            progress(*node, "reinstalling because the trial was lost", for_so_long)
+        Waiting::Reinstalling { node, waited } => {
+            progress(*node, "reinstalling because the trial was lost", waited)
         }
         Waiting::Turn { node, limit, after } => format!(
             "node {}: waiting for its turn after {} (`max_in_flight` is {limit})",
@@ -115,7 +113,7 @@ pub fn halt_reason(reason: &HaltReason, names: &dyn Names) -> String {
             format!("{} lost contact with the leader and rolled back automatically", names.of(*node))
         }
         HaltReason::Aborted { by, how: _ } => format!("aborted by {}", by.words(actor)),
-        HaltReason::NobodyLeft => "all nodes were skipped or removed".to_owned(),
+        HaltReason::NoNodesLeft => "all nodes were skipped or removed".to_owned(),
     }
 }
 
@@ -135,20 +133,20 @@ pub fn refusal(refusal: &Refusal) -> String {
     refusal.reason.words(unready)
 }
 
-fn unready(why: &Unready) -> String {
+fn unready(why: &NotReady) -> String {
     match why {
-        Unready::RolloutDeadline => "preparation timed out".to_owned(),
-        Unready::CannotFetch { reason } | Unready::NotHot { reason, .. } => reason.clone(),
-        Unready::OutOfReach => "the node is unreachable".to_owned(),
-        Unready::Slow => "the node did not finish preparing in time".to_owned(),
-        Unready::Unhealthy => "the app was unhealthy before the rollout".to_owned(),
-        Unready::HealthUnknown => "the app's health was unknown before the rollout".to_owned(),
-        Unready::TooManyUnhealthy { unhealthy, limit } => {
+        NotReady::RolloutDeadline => "preparation timed out".to_owned(),
+        NotReady::CannotFetch { reason } | NotReady::NotHot { reason, .. } => reason.clone(),
+        NotReady::OutOfReach => "the node is unreachable".to_owned(),
+        NotReady::Slow => "the node did not finish preparing in time".to_owned(),
+        NotReady::Unhealthy => "the app was unhealthy before the rollout".to_owned(),
+        NotReady::HealthUnknown => "the app's health was unknown before the rollout".to_owned(),
+        NotReady::TooManyUnhealthy { unhealthy, limit } => {
             format!("{unhealthy} nodes are not known to be healthy, but `max_unavailable` is {limit}")
         }
-        Unready::NobodyLeft => "all nodes were skipped".to_owned(),
-        Unready::TaskFailed { reason } => reason.clone(),
-        Unready::TaskTooLong { task } => {
+        NotReady::NoNodesLeft => "all nodes were skipped".to_owned(),
+        NotReady::TaskFailed { reason } => reason.clone(),
+        NotReady::TaskTooLong { task } => {
             format!("task {task} timed out and is being stopped")
         }
     }
@@ -157,27 +155,27 @@ fn unready(why: &Unready) -> String {
 /// The remedy for a refusal.
 #[must_use]
 pub fn refusal_remedy(refusal: &Refusal) -> String {
-    let Told::Fact(why) = &refusal.reason else { return refusal.remedy.clone() };
+    let FactOrText::Fact(why) = &refusal.reason else { return refusal.remedy.clone() };
     match why {
-        Unready::RolloutDeadline => "create a new plan and start it",
-        Unready::CannotFetch { .. } => {
+        NotReady::RolloutDeadline => "create a new plan and start it",
+        NotReady::CannotFetch { .. } => {
             "check that the node can reach another node that has the release, then plan again"
         }
-        Unready::NotHot { remedy, .. } if remedy.is_empty() => "set `method = \"auto\"`",
-        Unready::NotHot { remedy, .. } => return format!("{remedy}, or set `method = \"auto\"`"),
-        Unready::OutOfReach => {
+        NotReady::NotHot { remedy, .. } if remedy.is_empty() => "set `method = \"auto\"`",
+        NotReady::NotHot { remedy, .. } => return format!("{remedy}, or set `method = \"auto\"`"),
+        NotReady::OutOfReach => {
             "restore the node, remove it with `relupctl cluster remove NODE`, or set `unreachable = \"skip\"`"
         }
-        Unready::Slow => "check the daemon log on the node; if fetching is slow, raise `progress_deadline`",
-        Unready::Unhealthy | Unready::HealthUnknown => {
+        NotReady::Slow => "check the daemon log on the node; if fetching is slow, raise `progress_deadline`",
+        NotReady::Unhealthy | NotReady::HealthUnknown => {
             "repair the app first, or set `already_sick` to \"skip\" or \"count\""
         }
-        Unready::TooManyUnhealthy { .. } => "repair those nodes first",
-        Unready::NobodyLeft => "see `relupctl rollout show` for the reasons",
-        Unready::TaskFailed { .. } => {
+        NotReady::TooManyUnhealthy { .. } => "repair those nodes first",
+        NotReady::NoNodesLeft => "see `relupctl rollout show` for the reasons",
+        NotReady::TaskFailed { .. } => {
             "see the task's output in `relupctl rollout show`, fix the cause, then plan again"
         }
-        Unready::TaskTooLong { .. } => {
+        NotReady::TaskTooLong { .. } => {
             "check what the task changed, e.g. in the database, raise `rollout_deadline`, then plan again"
         }
     }
@@ -203,7 +201,7 @@ pub fn stranded(stranded: &Stranded) -> String {
 /// The remedy for a node that needs an operator.
 #[must_use]
 pub fn stranded_remedy(stranded: &Stranded, names: &dyn Names) -> String {
-    let Told::Fact(stuck) = &stranded.reason else { return stranded.remedy.clone() };
+    let FactOrText::Fact(stuck) = &stranded.reason else { return stranded.remedy.clone() };
     let node = names.of(stranded.node);
     match stuck {
         Stuck::OutOfReach { order } | Stuck::NoProgress { order } => {

@@ -67,7 +67,7 @@ fn a_release_is_in_use_while_any_node_runs_it_or_is_ordered_to() {
         used.inspect(|used| used(&mut world));
         world.state.apply(&relupd_core::state::command::Entry {
             id: relupd_core::ids::CommandId::from_parts(9, 9),
-            actor: relupd_core::state::command::Actor::Operator("ann".to_owned()),
+            actor: relupd_core::state::actor::Actor::Operator("ann".to_owned()),
             at: Timestamp::UNIX_EPOCH,
             command: with_relup("0.2.0"),
         })

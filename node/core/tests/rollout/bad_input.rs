@@ -5,8 +5,9 @@ use relupd_core::driver::{Condition, Observation, Running};
 use relupd_core::format::Format;
 use relupd_core::ids::BootNonce;
 use relupd_core::state::ClusterState;
+use relupd_core::state::actor::Actor;
 use relupd_core::state::app::Order;
-use relupd_core::state::command::{Actor, Command, Decision, Entry, Report};
+use relupd_core::state::command::{Command, Decision, Entry, Report};
 use relupd_core::state::node::{Certificate, OperatorRecord, Role};
 use relupd_core::state::rejection::{Rejection, RolloutAction, Superseded};
 use relupd_core::state::release::{MadeFrom, ReleaseRecord};
@@ -157,7 +158,7 @@ fn labels_that_nobody_carries_are_refused() {
     let mut spec = spec();
     spec.placement.insert("role".to_owned(), "web".to_owned());
     let mut world = World::settled(1, super::world::spec());
-    assert!(matches!(world.apply(Command::ApplyApp { spec }), Err(Rejection::NobodyMatches { .. })));
+    assert!(matches!(world.apply(Command::ApplyApp { spec }), Err(Rejection::NoMatchingNodes { .. })));
 }
 
 #[test]
@@ -257,7 +258,7 @@ fn a_format_is_raised_once_every_node_reads_it_and_keeps_older_daemons_out() {
     }
     assert_eq!(world.state.next_format(), None);
     let early = world.apply(Command::RaiseFormat { to: newer });
-    assert_eq!(early, Err(Rejection::NotEverybodyReads { to: newer, nodes: vec![node(3)] }));
+    assert_eq!(early, Err(Rejection::FormatUnsupported { to: newer, nodes: vec![node(3)] }));
     world.apply(describe(&world, 3, newer)).unwrap();
     assert_eq!(world.state.next_format(), Some(newer));
     world.apply(Command::RaiseFormat { to: newer }).unwrap();

@@ -3,7 +3,7 @@
 use super::world::{World, app, node, spec};
 use jiff::Timestamp;
 use relupd_core::state::command::Command;
-use relupd_core::state::event::{Incident, Visit};
+use relupd_core::state::incident::{Incident, Visit};
 use relupd_core::state::node::{Certificate, OperatorRecord, Role};
 use std::time::Duration;
 

@@ -76,7 +76,7 @@ fn a_node_is_not_drained_in_a_rollout_nor_while_it_owes_a_revert() {
     world.misbehave.insert((node(1), "commit"), Misbehaviour::Silent);
     world.run_without(rollout, 1);
     assert!(matches!(world.rollout(rollout).phase, Phase::NeedsOperator { .. }));
-    assert_eq!(drain(&mut world, 1, false), Err(Rejection::OwesOrder { app: app(), node: node(1) }));
+    assert_eq!(drain(&mut world, 1, false), Err(Rejection::PendingOrder { app: app(), node: node(1) }));
     drain(&mut world, 1, true).unwrap();
     drain(&mut world, 2, false).unwrap();
 }

@@ -3,9 +3,9 @@
 use super::world::{Misbehaviour, World, app, node, observation, revision, spec};
 use relupd_core::clock::Monotonic;
 use relupd_core::rollout::reconciler::{Review, Timers};
-use relupd_core::rollout::{OUT_OF_REACH, Waiting};
+use relupd_core::rollout::{UNREACHABLE_AFTER, Waiting};
 use relupd_core::spec::{AlreadyUnhealthy, Promote, Unreachable};
-use relupd_core::state::command::{Command, Decision, Spent};
+use relupd_core::state::command::{Command, Decision, TurnLoss};
 use relupd_core::state::rollout::{AbortMode, Elapsed, Phase, Step, Turn};
 use std::time::Duration;
 
@@ -114,8 +114,10 @@ fn a_lost_turn_goes_to_the_next_node_at_once() {
     world.run(rollout);
     assert_eq!(world.step_of(rollout, 2).turn(), Some(Turn::Given));
     world.silence.insert(node(2), deadline());
-    let given_on =
-        vec![Decision::TakeTurn { node: node(2), why: Spent::Silent }, Decision::GiveTurn { node: node(1) }];
+    let given_on = vec![
+        Decision::TakeTurn { node: node(2), why: TurnLoss::Silent },
+        Decision::GiveTurn { node: node(1) },
+    ];
     assert_eq!(world.look(rollout).decisions, given_on);
 }
 
@@ -126,9 +128,9 @@ fn no_catch_up_without_an_observation_or_contact_or_for_a_stopped_app() {
     let due = |world: &World| relupd_core::rollout::plan::catch_up(&world.state, &world.silence).is_some();
     assert!(!due(&world), "nobody has observed it");
     world.observe_all();
-    world.silence.insert(node(3), OUT_OF_REACH);
+    world.silence.insert(node(3), UNREACHABLE_AFTER);
     assert!(!due(&world));
-    world.silence.insert(node(3), OUT_OF_REACH - MOMENT);
+    world.silence.insert(node(3), UNREACHABLE_AFTER - MOMENT);
     assert!(due(&world));
     world.apply(Command::SetRunning { app: app(), running: false }).unwrap();
     assert!(!due(&world));

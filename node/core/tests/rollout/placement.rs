@@ -68,7 +68,7 @@ fn run(world: &mut World, name: &AppName, running: bool) -> Result<(), Rejection
 pub fn next(world: &World, name: &AppName, number: u64) -> Action {
     let (now, slots) = (Monotonic::default(), Liveness::Unknown);
     let snapshot = Snapshot {
-        state: Arc::new(world.state.clone()).as_kept_by(node(number)),
+        state: Arc::new(world.state.clone()).as_seen_by(node(number)),
         health: Health::UNKNOWN,
         liveness: slots.clone(),
         contact_age: Duration::ZERO,

@@ -5,8 +5,9 @@ use super::applying::{basis, instance, with_relup};
 use super::world::{World, app, node, revision, spec, version};
 use relupd_core::driver::Method;
 use relupd_core::ids::{CommandId, Generation, RolloutId};
+use relupd_core::state::actor::Actor;
 use relupd_core::state::app::{Assignment, Order};
-use relupd_core::state::command::{Actor, Command, Decision, Entry, OrphanOutcome, Report};
+use relupd_core::state::command::{Command, Decision, Entry, OrphanOutcome, Report};
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::rollout::{AbortMode, Phase, Step};
 

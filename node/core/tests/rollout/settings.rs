@@ -5,7 +5,7 @@ use super::world::{
     AppSpec, MethodPolicy, Misbehaviour, World, app, methods, node, observation, revision, spec, version,
 };
 use relupd_core::driver::Method;
-use relupd_core::format::{Format, Told};
+use relupd_core::format::{FactOrText, Format};
 use relupd_core::ids::{NodeId, RolloutId, SettingsId};
 use relupd_core::rollout::plan::{self, Draft, Goal};
 use relupd_core::state::app::Removal;
@@ -73,12 +73,12 @@ fn nothing_to_do(text: &str) -> Result<Draft, Rejection> {
     Err(Rejection::NothingToDo { app: app(), version: version(text) })
 }
 
-fn nodes_and_reasons(draft: &Draft) -> Vec<(NodeId, Method, Told<Because>)> {
+fn nodes_and_reasons(draft: &Draft) -> Vec<(NodeId, Method, FactOrText<Because>)> {
     draft.steps.iter().map(|step| (step.node, step.method, step.because.clone())).collect()
 }
 
-fn changed(name: &str) -> Told<Because> {
-    Told::Fact(Because::Settings { names: vec![name.to_owned()] })
+fn changed(name: &str) -> FactOrText<Because> {
+    FactOrText::Fact(Because::Settings { names: vec![name.to_owned()] })
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn a_restart_of_one_node_leaves_the_others_alone() {
     let before = settled_revisions(&world);
     let restart = Goal::Restart { only: Some(node(2)) };
     let planned = draft(&world, &restart).unwrap();
-    let ordered = Told::Fact(Because::Ordered);
+    let ordered = FactOrText::Fact(Because::Ordered);
     assert_eq!(nodes_and_reasons(&planned), [(node(2), Method::Restart, ordered)]);
     complete(&mut world, &restart);
     let after = settled_revisions(&world);

@@ -11,12 +11,13 @@ use relupd_core::format::{Change, Format};
 use relupd_core::ids::{
     BootNonce, CommandId, NodeId, PlanId, ReleaseVersion, RolloutId, SettingsId, TokenId,
 };
-use relupd_core::rollout::{Assessment, OUT_OF_REACH, View, plan, step};
+use relupd_core::rollout::{Assessment, UNREACHABLE_AFTER, View, plan, step};
 use relupd_core::samples;
 pub use relupd_core::samples::{admission, app, node, release, revision, version};
 pub use relupd_core::spec::*;
+use relupd_core::state::actor::Actor;
 use relupd_core::state::app::Order;
-use relupd_core::state::command::{Actor, Admission, Applied, Command, Decision, Entry, Report};
+use relupd_core::state::command::{Admission, Applied, Command, Decision, Entry, Report};
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Elapsed, Failure, Phase, Rollout, Stage, Step, Turn};
@@ -90,7 +91,7 @@ impl World {
         for number in 1..=nodes {
             world.silence.insert(node(number), Duration::ZERO);
             // The leader has listened for a while.
-            world.stalled.insert(node(number), OUT_OF_REACH);
+            world.stalled.insert(node(number), UNREACHABLE_AFTER);
         }
         world.push("0.1.0", &[]);
         world.push("0.2.0", &["0.1.0"]);

@@ -5,7 +5,8 @@ use super::backend::{
     Installer, PlannedTransition, Preflight, Process, ReleaseFiles, ReleaseStore, SettingsSource,
     SettingsStore, StagedRelease,
 };
-use super::{Backend, Driver, Steps};
+use super::steps::Steps;
+use super::{Backend, Driver};
 use crate::settings::pointers::Pointers;
 use crate::settings::start::StartSettings;
 use async_trait::async_trait;

@@ -113,8 +113,7 @@ fn told(ended: Result<String, &JobError>) -> Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::systemd::jobs::hand_over;
-    use crate::service::systemd::jobs::next;
+    use crate::service::systemd::jobs::{hand_over, next};
     use std::ffi::{OsStr, OsString};
     use std::os::unix::ffi::OsStrExt as _;
     use tokio::net::UnixListener;

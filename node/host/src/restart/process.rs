@@ -36,7 +36,7 @@ impl RestartDriver {
             blocking("look at the process", move || version_of(&layout, identity, &launcher)).await?;
         Ok(match version {
             Launched::As(version) => AppProcess::Runs { version, boot_nonce: self.watch(identity).await? },
-            Launched::Untold { reason } => AppProcess::UnknownVersion { reason },
+            Launched::Unexplained { reason } => AppProcess::UnknownVersion { reason },
         })
     }
 
@@ -147,7 +147,7 @@ fn record(layout: &RestartLayout, identity: Identity) -> Result<(), PathError> {
 
 enum Launched {
     As(ReleaseVersion),
-    Untold { reason: String },
+    Unexplained { reason: String },
 }
 
 fn version_of(layout: &RestartLayout, identity: Identity, launcher: &[u8]) -> Result<Launched, PathError> {
@@ -158,7 +158,7 @@ fn version_of(layout: &RestartLayout, identity: Identity, launcher: &[u8]) -> Re
     }
     let pid = identity.pid;
     if process::name(pid).at(Path::new("/proc"))?.is_some_and(|name| name == launcher) {
-        return Ok(Launched::Untold { reason: format!("process {pid} is still being launched") });
+        return Ok(Launched::Unexplained { reason: format!("process {pid} is still being launched") });
     }
     let reason = match process::variable(pid, VERSION) {
         Ok(Some(text)) => match text.parse() {
@@ -168,7 +168,7 @@ fn version_of(layout: &RestartLayout, identity: Identity, launcher: &[u8]) -> Re
         Ok(None) => format!("process {pid} does not say as which version it was launched"),
         Err(error) => format!("process {pid} cannot be asked as which version it was launched: {error}"),
     };
-    Ok(Launched::Untold { reason })
+    Ok(Launched::Unexplained { reason })
 }
 
 fn recorded_version(line: &[u8], identity: Identity) -> Option<ReleaseVersion> {

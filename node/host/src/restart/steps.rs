@@ -2,8 +2,7 @@
 
 use super::RestartDriver;
 use super::layout::{PointerFile, RestartLayout, debris, read_pointer};
-use crate::driver::backend::ReleaseFiles as _;
-use crate::driver::backend::{StagedRelease, Wanted};
+use crate::driver::backend::{ReleaseFiles as _, StagedRelease, Wanted};
 use crate::driver::checks::or_nothing;
 use crate::driver::removal::{MARKER, Remains, Removal, begin_overlap, marker};
 use crate::driver::start::Direction;

@@ -4,7 +4,7 @@
 //! Gossip is a hint, never authoritative. Mutual TLS proves which node sent a message, but not that its content is
 //! true: any member can claim anything about any other. So gossip is only used for display and for choosing which node
 //! to query first. Assignments, health checks and membership depend only on the replicated state. The state also
-//! supplies the list of nodes ([`PeerList`]); gossip about other nodes is ignored.
+//! supplies the list of nodes ([`NodeAddresses`]); gossip about other nodes is ignored.
 
 mod link;
 mod quic;
@@ -19,4 +19,4 @@ pub use link::{GossipLink, GossipSender};
 pub use quic::quic_link;
 pub use service::{Gossip, GossipError};
 pub use settings::{GenerationError, GossipSettings, raise_generation};
-pub use view::{AppGossip, GossipPeer, GossipView, NodeFacts, PeerList, PeerLiveness};
+pub use view::{AppGossip, GossipPeer, GossipView, NodeAddresses, NodeFacts, PeerLiveness};

@@ -1,10 +1,10 @@
 //! Gossip over the peer transport: one connection per peer, and one stream per message.
 //!
-//! chitchat identifies peers by address and the transport by node id; [`PeerList`] maps between the two. Each peer has
+//! chitchat identifies peers by address and the transport by node id; [`NodeAddresses`] maps between the two. Each peer has
 //! its own task, so that a dead one does not delay the others.
 
 use super::link::{GossipLink, GossipSender};
-use super::view::PeerList;
+use super::view::NodeAddresses;
 use crate::transport::{ConnectError, Connection, Handler, Protocol, Transport};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -32,7 +32,7 @@ type Message = (SocketAddr, Bytes);
 
 /// Serves gossip on `transport`, and sends it to the nodes in `peer_list`.
 #[must_use]
-pub fn quic_link(transport: Transport, peer_list: watch::Receiver<Arc<PeerList>>) -> GossipLink {
+pub fn quic_link(transport: Transport, peer_list: watch::Receiver<Arc<NodeAddresses>>) -> GossipLink {
     let (arrived, incoming) = mpsc::channel(INCOMING);
     let (outgoing, queue) = mpsc::channel(OUTGOING);
     let receiver = Arc::new(Receiver {
@@ -58,7 +58,7 @@ impl GossipSender for Sender {
 /// Collects the messages from all connections.
 struct Receiver {
     arrived: mpsc::Sender<Message>,
-    peer_list: watch::Receiver<Arc<PeerList>>,
+    peer_list: watch::Receiver<Arc<NodeAddresses>>,
     connections: GossipConnections,
 }
 
@@ -103,7 +103,7 @@ impl Receiver {
 async fn dispatch(
     transport: Transport,
     receiver: Arc<Receiver>,
-    peer_list: watch::Receiver<Arc<PeerList>>,
+    peer_list: watch::Receiver<Arc<NodeAddresses>>,
     mut queue: mpsc::Receiver<Message>,
 ) {
     let mut peers: HashMap<(NodeId, SocketAddr), mpsc::Sender<Bytes>> = HashMap::new();

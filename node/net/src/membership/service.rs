@@ -4,7 +4,7 @@
 use super::link::{Contacts, GossipLink, LinkTransport};
 use super::rounds::{self, Heartbeats, SHORTEST_ROUND};
 use super::settings::{GossipSettings, configuration};
-use super::view::{Announcement, GossipView, NodeFacts, PeerList, PeerLiveness};
+use super::view::{Announcement, GossipView, NodeAddresses, NodeFacts, PeerLiveness};
 use chitchat::{Chitchat, ChitchatHandle, ChitchatId, NodeState, spawn_chitchat};
 use rand::Rng as _;
 use relupd_core::ids::NodeId;
@@ -43,7 +43,7 @@ impl Gossip {
         settings: GossipSettings,
         link: GossipLink,
         facts: NodeFacts,
-        peer_list: watch::Receiver<Arc<PeerList>>,
+        peer_list: watch::Receiver<Arc<NodeAddresses>>,
     ) -> Result<Self, GossipError> {
         let contacts = watch::Sender::default();
         let transport = LinkTransport::new(link, contacts.clone());
@@ -100,7 +100,7 @@ struct Service {
     /// The number of nodes contacted in the last round, not counting a dead one.
     asked: usize,
     live: LiveNodes,
-    peer_list: watch::Receiver<Arc<PeerList>>,
+    peer_list: watch::Receiver<Arc<NodeAddresses>>,
     facts: watch::Receiver<NodeFacts>,
     views: watch::Sender<Arc<GossipView>>,
 }

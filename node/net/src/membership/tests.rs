@@ -63,7 +63,7 @@ fn address(number: u16) -> SocketAddr {
     ([127, 0, 0, 1], number).into()
 }
 
-fn peer_list(nodes: impl IntoIterator<Item = u16>) -> Arc<PeerList> {
+fn peer_list(nodes: impl IntoIterator<Item = u16>) -> Arc<NodeAddresses> {
     Arc::new(nodes.into_iter().map(|number| (node(number), address(number))).collect())
 }
 
@@ -75,7 +75,7 @@ async fn start(
     network: &Network,
     number: u16,
     generation: u64,
-    peer_list: &watch::Sender<Arc<PeerList>>,
+    peer_list: &watch::Sender<Arc<NodeAddresses>>,
 ) -> Gossip {
     let settings = GossipSettings {
         cluster: ClusterId::from_parts(1, 1),
@@ -87,7 +87,7 @@ async fn start(
     Gossip::start(settings, link, facts(&format!("0.1.{number}")), peer_list.subscribe()).await.unwrap()
 }
 
-async fn cluster(network: &Network, peer_list: &watch::Sender<Arc<PeerList>>) -> Vec<Gossip> {
+async fn cluster(network: &Network, peer_list: &watch::Sender<Arc<NodeAddresses>>) -> Vec<Gossip> {
     let mut handles = Vec::new();
     for number in 1..=3 {
         handles.push(start(network, number, 1, peer_list).await);

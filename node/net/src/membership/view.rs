@@ -62,9 +62,9 @@ impl NodeFacts {
 }
 
 /// The nodes of the cluster and where they listen, from the replicated state.
-pub type PeerList = BTreeMap<NodeId, SocketAddr>;
+pub type NodeAddresses = BTreeMap<NodeId, SocketAddr>;
 
-/// The gossip state of the nodes in the [`PeerList`], including this one. Only a hint.
+/// The gossip state of the nodes in the [`NodeAddresses`], including this one. Only a hint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GossipView {
     pub members: BTreeMap<NodeId, GossipPeer>,
@@ -72,7 +72,7 @@ pub struct GossipView {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipPeer {
-    /// While the node is alive, the address that it announces; otherwise the one in the [`PeerList`].
+    /// While the node is alive, the address that it announces; otherwise the one in the [`NodeAddresses`].
     pub address: SocketAddr,
     pub liveness: PeerLiveness,
     pub daemon_version: Option<String>,
@@ -116,7 +116,7 @@ impl GossipView {
     /// The next view, given that exactly the `live` nodes are alive. It contains only the nodes in `peer_list`.
     pub(super) fn next(
         &self,
-        peer_list: &PeerList,
+        peer_list: &NodeAddresses,
         live: &BTreeMap<NodeId, Announcement>,
         now: Monotonic,
     ) -> Self {
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_node_never_seen_is_unknown_and_not_dead() {
-        let peer_list = PeerList::from([(node(1), address(1))]);
+        let peer_list = NodeAddresses::from([(node(1), address(1))]);
         let view = GossipView::default().next(&peer_list, &BTreeMap::new(), at(1));
         let view = view.next(&peer_list, &BTreeMap::new(), at(100));
         assert_eq!(view.members[&node(1)].liveness, PeerLiveness::Unknown);
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn a_dead_node_keeps_its_time_of_death_and_last_facts_until_it_returns() {
-        let peer_list = PeerList::from([(node(1), address(1))]);
+        let peer_list = NodeAddresses::from([(node(1), address(1))]);
         let alive = GossipView::default().next(&peer_list, &announced(1, 7), at(1));
         let dead = alive.next(&peer_list, &BTreeMap::new(), at(2)).next(&peer_list, &BTreeMap::new(), at(3));
         let peer = &dead.members[&node(1)];
@@ -235,9 +235,9 @@ mod tests {
 
     #[test]
     fn only_listed_nodes_are_shown() {
-        let peer_list = PeerList::from([(node(1), address(1))]);
+        let peer_list = NodeAddresses::from([(node(1), address(1))]);
         let view = GossipView::default().next(&peer_list, &announced(2, 2), at(1));
         assert_eq!(view.members.keys().copied().collect::<Vec<_>>(), [node(1)]);
-        assert_eq!(view.next(&PeerList::new(), &announced(1, 1), at(2)), GossipView::default());
+        assert_eq!(view.next(&NodeAddresses::new(), &announced(1, 1), at(2)), GossipView::default());
     }
 }

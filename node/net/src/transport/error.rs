@@ -144,7 +144,7 @@ pub(super) fn ours_is_out_of_time(end: &ConnectionError) -> bool {
 }
 
 /// The peer refused our certificate because this node was removed.
-pub(super) fn says_removed(end: &ConnectionError) -> bool {
+pub(super) fn reports_removal(end: &ConnectionError) -> bool {
     match end {
         ConnectionError::ConnectionClosed(frame) => u64::from(frame.error_code) == REVOKED,
         ConnectionError::ApplicationClosed(frame) => frame.error_code == CloseCode::Revoked.code(),

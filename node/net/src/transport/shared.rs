@@ -3,7 +3,7 @@
 use super::connection::{Connection, read_message};
 use super::credentials::Credentials;
 use super::dial::{Outgoing, Target};
-use super::error::{CloseCode, ConnectError, says_removed};
+use super::error::{CloseCode, ConnectError, reports_removal};
 use super::handlers::Handlers;
 use super::protocol::Protocol;
 use super::tls::node_server_name;
@@ -91,7 +91,7 @@ impl TransportInner {
         self.tasks.spawn(connection.guard(validity));
         await_hello(&quic).await.map_err(|source| {
             // Trust this only from an authenticated node. Before the handshake, any host could claim it.
-            if says_removed(&source) {
+            if reports_removal(&source) {
                 self.removed_by.send_modify(|by| by.extend([node]));
             }
             target.failed(source)

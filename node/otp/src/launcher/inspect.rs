@@ -2,7 +2,7 @@
 
 use crate::audit::data_files::{self, DataFile};
 use crate::audit::sockets::{EPMD_PORT, ListeningSocket};
-use crate::launcher::inspect::data_files::data_files;
+use data_files::data_files;
 use relupd_core::ids::AppName;
 use relupd_host::service::process::variables_of;
 use serde::{Deserialize, Serialize};

@@ -312,7 +312,7 @@ async fn find_differences(
             let (path, source) = error.into_parts();
             PathError { path, source }
         })?;
-        found.retain(|difference| !matches!(difference.what, DifferenceKind::OtherMode { .. }));
+        found.retain(|difference| !matches!(difference.what, DifferenceKind::ModeMismatch { .. }));
         Ok(found)
     })
     .await

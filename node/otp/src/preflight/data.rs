@@ -6,7 +6,7 @@ use crate::driver::ErlangDriver;
 use crate::launcher::identity::{Identity, node_name};
 use crate::launcher::rehearsal::ScriptArgs;
 use crate::layout::Layout;
-use crate::preflight::data::data_files::data_files;
+use data_files::data_files;
 use relupd_core::chain;
 use relupd_core::driver::{Check, CheckResult, DriverError};
 use relupd_core::ids::ReleaseVersion;

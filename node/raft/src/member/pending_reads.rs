@@ -97,10 +97,7 @@ pub(super) fn restore_context(message: &mut Message) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::Reads;
-    use crate::member::pending_reads::make_context_unique;
-    use crate::member::pending_reads::request_of;
-    use crate::member::pending_reads::restore_context;
+    use super::{Reads, make_context_unique, request_of, restore_context};
     use raft::eraftpb::Entry;
     use relupd_core::ids::RaftId;
 

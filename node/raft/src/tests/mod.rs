@@ -5,13 +5,12 @@ mod faults;
 mod over_quic;
 mod promises;
 
-use super::*;
 use crate::logging::tracing_level;
+use crate::*;
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
-use relupd_core::ids::ClusterId;
-use relupd_core::ids::NodeId;
+use relupd_core::ids::{ClusterId, NodeId};
 use slog::Level;
 use std::collections::BTreeSet;
 use std::path::PathBuf;

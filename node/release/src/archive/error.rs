@@ -1,6 +1,6 @@
 //! Archive errors and size limits.
 
-use crate::fit::UnfitRelease;
+use crate::fit::UnbootableRelease;
 use crate::info::ReleaseError;
 use crate::manifest::{InvalidMemberPath, MAX_ENTRIES, MAX_TOTAL_SIZE, ManifestError};
 use std::io;
@@ -9,7 +9,7 @@ use std::io;
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     #[error("the archive is {found}; hint: run `{command}`")]
-    OtherPacking { found: &'static str, command: &'static str },
+    UnsupportedCompression { found: &'static str, command: &'static str },
     #[error("zip files do not preserve permissions; hint: archive the release with tar on the build host")]
     Zip,
     #[error("not a gzip file; hint: push the .tar.gz created by `rebar3 tar` or `mix release`")]
@@ -17,7 +17,7 @@ pub enum ArchiveError {
     #[error(
         "the archive was compressed twice, perhaps by a browser or web server; hint: run `zcat FILE >RELEASE.tar.gz`"
     )]
-    PackedTwice,
+    CompressedTwice,
     #[error("the archive is truncated; hint: copy it again or rebuild it")]
     Truncated,
     #[error("the archive is corrupt ({detail}); hint: copy it again or rebuild it")]
@@ -71,7 +71,7 @@ pub enum ArchiveError {
     #[error("the release in the archive is not usable")]
     Release(#[source] ReleaseError),
     #[error("the release in the archive cannot start on any host; hint: fix it and rebuild")]
-    Unfit(#[source] UnfitRelease),
+    Unfit(#[source] UnbootableRelease),
     #[error("the files in the archive are not a valid release")]
     Manifest(#[source] ManifestError),
     #[error("cannot store {member}; hint: free disk space or check permissions, then push again")]

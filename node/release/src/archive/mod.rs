@@ -14,11 +14,9 @@ use crate::ids::{Digest, ReleaseName, ReleaseVersion};
 use crate::info::{ReleaseError, ReleaseInfo};
 use crate::manifest::{EntryKind, Manifest, ManifestEntry, MemberPath, Mode};
 use crate::rel::Rel;
-use reader::{ArchiveMember, Extensions, MemberError, Stream};
+use reader::{ArchiveMember, Extensions, GZIP, MemberError, Stream};
 use std::collections::BTreeMap;
 use std::io::{self, Read};
-
-pub(crate) const GZIP: [u8; 2] = [0x1f, 0x8b];
 
 /// The total size limit for the files that describe the release, in bytes. They stay in memory until the end, and no
 /// real release exceeds it.
@@ -68,7 +66,7 @@ fn unsupported_format(head: &[u8]) -> ArchiveError {
         [] | [0x1f] => return ArchiveError::Truncated,
         _ => return ArchiveError::NotGzip,
     };
-    ArchiveError::OtherPacking { found, command }
+    ArchiveError::UnsupportedCompression { found, command }
 }
 
 /// Accumulates the members read so far.

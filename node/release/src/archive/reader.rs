@@ -1,7 +1,6 @@
 //! Decompresses an archive and validates its tar members. Extension headers (long names) are parsed here because the
 //! tar crate would read them into memory regardless of the length they claim.
 
-use super::GZIP;
 use super::error::{ArchiveError, Limits};
 use crate::manifest::{LinkTarget, MemberPath, Mode};
 use flate2::read::MultiGzDecoder;
@@ -62,7 +61,7 @@ impl<R: Read> Stream<R> {
 
     fn account(&mut self, bytes: &[u8]) -> Result<(), ArchiveError> {
         if self.length == 0 && bytes.starts_with(&GZIP) {
-            return Err(ArchiveError::PackedTwice);
+            return Err(ArchiveError::CompressedTwice);
         }
         let read = bytes.len() as u64;
         let zeros = bytes.iter().rev().take_while(|&&byte| byte == 0).count() as u64;
@@ -310,3 +309,5 @@ fn damaged(detail: &str) -> ArchiveError {
 fn special(name: &str, kind: &'static str) -> ArchiveError {
     ArchiveError::Special { member: name.to_owned(), kind }
 }
+
+pub(crate) const GZIP: [u8; 2] = [0x1f, 0x8b];

@@ -2,7 +2,7 @@
 //! releases are stripped of everything except the code. Two functions are equal if they, and all the functions they
 //! reach in their module, have the same instructions. Their position in the module is ignored.
 
-use super::Chunks;
+use super::chunks::{Chunks, table};
 use super::instructions::{BeamInstruction, Operand, read};
 use crate::ids::Digest;
 use crate::terms::{Term, external};
@@ -140,7 +140,7 @@ impl<'b> ModuleCode<'b> {
     }
 
     fn atom(&self, number: u64) -> Option<&str> {
-        super::atom(self.atoms, number.try_into().ok()?)
+        super::chunks::atom(self.atoms, number.try_into().ok()?)
     }
 }
 
@@ -226,13 +226,6 @@ impl<'c> Normalized<'c> {
         }
         self.append(&place);
     }
-}
-
-/// Parses a table: a count, then rows of words.
-pub(super) fn table<const WIDTH: usize>(content: Option<&&[u8]>) -> Vec<[u32; WIDTH]> {
-    let rows = content.and_then(|content| content.get(4..)).unwrap_or_default().chunks_exact(4 * WIDTH);
-    let word = |bytes: &[u8]| bytes.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
-    rows.map(|row| std::array::from_fn(|place| row.get(4 * place..).map_or(0, word))).collect()
 }
 
 /// Parses the literal table, in which each literal is prefixed with its length. Up to OTP 27 the table is compressed

@@ -1,7 +1,7 @@
 //! Finds the modules that differ, the relup instructions for each, and the libraries that were rebuilt without a
 //! version change.
 
-use super::{ChangeKind, Side, same_content};
+use super::side::{ChangeKind, Side, same_content};
 use crate::beam::Beam;
 use crate::ids::{ApplicationName, ApplicationVersion};
 use crate::info::ReleaseError;

@@ -3,9 +3,9 @@
 //! explicit instructions in the relup start and stop processes.
 
 use super::modules::ComparedModule;
-use super::{ApplicationChange, ChangeKind, ReleaseDiff};
+use super::side::{ApplicationChange, ChangeKind};
+use super::summary::{Children, ReleaseDiff, SupervisorChange};
 use crate::beam::{Beam, Function};
-use crate::ids::ApplicationName;
 use crate::relup::RelupScript;
 use crate::terms::Term;
 use std::collections::BTreeSet;
@@ -73,7 +73,7 @@ fn pending_children(of: &SupervisorChange) -> Option<PendingChange> {
         |why: &str| PendingChange { what: format!("{subject} may differ: {why}"), is_certain: false };
     Some(match &of.children {
         Children::SameInit => return None,
-        Children::CannotBeTold => perhaps("compiled by an unsupported OTP version"),
+        Children::Undetermined => perhaps("compiled by an unsupported OTP version"),
         Children::Change { added, removed } if added.is_empty() && removed.is_empty() => {
             perhaps(&format!("its {function} changed"))
         }
@@ -91,28 +91,6 @@ fn pending_children(of: &SupervisorChange) -> Option<PendingChange> {
 fn named(added: &BTreeSet<String>, removed: &BTreeSet<String>) -> String {
     let all = added.iter().map(|id| format!("+{id}")).chain(removed.iter().map(|id| format!("-{id}")));
     all.collect::<Vec<_>>().join(", ")
-}
-
-/// A changed supervisor or application callback module.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SupervisorChange {
-    pub application: ApplicationName,
-    pub module: String,
-    /// Whether it is an application callback module rather than a supervisor.
-    pub is_application: bool,
-    pub children: Children,
-}
-
-/// What is known about the processes that such a module starts.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Children {
-    /// The function that starts them has changed. The sets hold the ids or modules that appear in only one version.
-    /// If both are empty, something else in the function changed.
-    Change { added: BTreeSet<String>, removed: BTreeSet<String> },
-    /// The function that starts them is unchanged, though functions it calls in other modules may have changed.
-    SameInit,
-    /// The module was compiled by an unknown OTP version.
-    CannotBeTold,
 }
 
 /// Lists the changed supervisors. `can_be_child` returns whether a name is a module that a supervisor can start.
@@ -140,7 +118,7 @@ fn compare_children(from: &Beam, to: &Beam, can_be_child: &mut impl FnMut(&str) 
             added: new_children(from, to, can_be_child),
             removed: new_children(to, from, can_be_child),
         },
-        (Some(_) | None, _) => Children::CannotBeTold,
+        (Some(_) | None, _) => Children::Undetermined,
     }
 }
 

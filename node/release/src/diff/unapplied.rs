@@ -1,7 +1,9 @@
 //! Lists the changes that a hot upgrade does not apply. They are on disk afterwards and take effect at the next
 //! restart.
 
-use super::{ChangeKind, ReleaseDiff, Side, processes, same, same_content};
+use super::processes;
+use super::side::{ChangeKind, Side, same, same_content};
+use super::summary::ReleaseDiff;
 use crate::manifest::ManifestEntry;
 use std::collections::BTreeMap;
 use std::io;

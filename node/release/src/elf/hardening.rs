@@ -56,7 +56,7 @@ pub struct Hardening {
 }
 
 /// The names of the checks, in display order.
-pub const QUESTIONS: [&str; 6] =
+pub const HARDENING_CHECKS: [&str; 6] =
     ["pie", "relro", "immediate-binding", "stack-protector", "fortify", "control-flow"];
 
 impl Hardening {

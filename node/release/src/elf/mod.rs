@@ -3,7 +3,7 @@
 
 mod hardening;
 
-pub use hardening::{Finding, Hardening, QUESTIONS};
+pub use hardening::{Finding, HARDENING_CHECKS, Hardening};
 
 use goblin::elf::Elf;
 use goblin::elf::header::{EI_CLASS, ELFCLASS64};

@@ -1,6 +1,6 @@
 //! Builds the binary of a `<<...>>` expression from its segments, as Erlang's own evaluator does.
 
-use super::Term;
+use super::term::Term;
 use num_bigint::BigInt;
 
 /// The limit for all binaries of a file together, in bits. A short input can request any size.

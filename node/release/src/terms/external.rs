@@ -1,7 +1,7 @@
 //! Erlang's external term format, used in compiled modules and on the link to a VM. The input is untrusted: lengths
 //! are checked, and depth and size are limited.
 
-use super::Term;
+use super::term::Term;
 use flate2::read::ZlibDecoder;
 use num_bigint::{BigInt, Sign};
 use std::io::Read as _;

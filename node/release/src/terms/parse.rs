@@ -1,9 +1,9 @@
 //! A recursive-descent parser over `erl_tokenize`. The size of its input and the depth of its recursion are
 //! limited.
 
-use super::Term;
 use super::bits::{Bits, MAX_BITS, SegmentLayout};
 use super::source::{self, END_OF_FILE, MAX_DEPTH, MAX_DIGITS, MAX_TERMS, TermError, TermProblem};
+use super::term::Term;
 use crate::saved;
 use erl_tokenize::{Keyword, Position, Symbol, Token, TokenKind, TokenValue, scan_token};
 use num_bigint::BigInt;

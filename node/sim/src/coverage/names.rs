@@ -98,7 +98,7 @@ names! {
         HaltReason::Orphaned { .. } => "orphaned",
         HaltReason::Aborted { how: AbortMode::Hold, .. } => "aborted to hold",
         HaltReason::Aborted { how: AbortMode::Revert, .. } => "aborted to revert",
-        HaltReason::NobodyLeft => "nobody left",
+        HaltReason::NoNodesLeft => "nobody left",
     }
     Failure as "failure" {
         Failure::Install { .. } => "install",
@@ -140,10 +140,10 @@ names! {
         Waiting::Turn { .. } => "turn",
         Waiting::Secrets { .. } => "secrets",
         Waiting::Task { .. } => "task",
-        Waiting::TaskOutOfReach { .. } => "task out of reach",
+        Waiting::TaskNodeUnreachable { .. } => "task out of reach",
         Waiting::TaskUnknown { .. } => "end of a task unknown",
         Waiting::EarlierTask { .. } => "earlier task",
-        Waiting::NobodyForTask { .. } => "nobody for a task",
+        Waiting::NoNodeForTask { .. } => "nobody for a task",
     }
     Attempt as "attempt" {
         Attempt::Observe => "observe",

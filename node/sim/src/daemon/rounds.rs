@@ -10,7 +10,7 @@ use relupd::cluster::{raft_members, silence};
 use relupd_core::ids::AppName;
 use relupd_core::rollout::reconciler::{self, Reconciler};
 use relupd_core::state::ClusterState;
-use relupd_core::state::command::Actor;
+use relupd_core::state::actor::Actor;
 use relupd_raft::voter_keeper::{VoterAction, VoterKeeper};
 use relupd_raft::voters::VoterSettings;
 use relupd_sys::clock::Monotonic;

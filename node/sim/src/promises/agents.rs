@@ -7,7 +7,7 @@ use crate::host::{ProcessTruth, Truth, VmTruth};
 use relupd_core::agent::action::{self, Authority};
 use relupd_core::agent::ledger::LedgerEntry;
 use relupd_core::driver::{Method, Revision, Running};
-use relupd_core::format::Told;
+use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, BootNonce, Generation, NodeId};
 use relupd_core::spec::{AppSpec, Orphan, Permanent};
 use relupd_core::state::app::Order;
@@ -307,7 +307,7 @@ fn runs_another(truth: &Truth, is_it: impl Fn(&VmTruth) -> bool, nonce: &str) ->
 /// What runs instead of the version that the node has seen in this boot of the VM. Within one boot only the
 /// node's own effects change the version, and it looks again after each.
 fn has_changed_since(failure: &Failure, truth: &Truth) -> Option<String> {
-    let Failure::Verify { reason: Told::Fact(cause) } = failure else { return None };
+    let Failure::Verify { reason: FactOrText::Fact(cause) } = failure else { return None };
     let Cause::NotRunning { seen, .. } = cause else { return None };
     let (ProcessTruth::Up(vm), Running::Up { version, boot_nonce }) = (&truth.process, &seen.running) else {
         return None;

@@ -5,7 +5,7 @@
 use super::settings::KnownSettings;
 use super::{Violation, broken, changed_instances};
 use relupd_core::driver::Revision;
-use relupd_core::format::Told;
+use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, NodeId, RolloutId};
 use relupd_core::spec::Permanent;
 use relupd_core::state::app::Order;
@@ -57,7 +57,7 @@ pub(super) fn a_restart_brings_the_same_settings(
 ) -> Option<Violation> {
     begun(before, after).find_map(|rollout| {
         let plan = &rollout.plan;
-        let is_ordered = |step: &PlanStep| step.because == Told::Fact(Because::Ordered);
+        let is_ordered = |step: &PlanStep| step.because == FactOrText::Fact(Because::Ordered);
         let is_restart = !plan.steps.is_empty() && plan.steps.iter().all(is_ordered);
         let current = before.apps.get(&plan.app)?.current.as_ref().filter(|_| is_restart)?;
         let is_same = settings.start_alike(&plan.app, current.settings, plan.to.settings);

@@ -12,7 +12,8 @@ use relupd_core::chain;
 use relupd_core::format::Format;
 use relupd_core::ids::TokenId;
 use relupd_core::state::ClusterState;
-use relupd_core::state::command::{Actor, Command};
+use relupd_core::state::actor::Actor;
+use relupd_core::state::command::Command;
 use relupd_core::state::node::{NodeRecord, OperatorRecord, Role};
 use relupd_net::identity::{
     JoinToken, OperatorName, TokenSecret, api_server_name, certificate_digest, pem, random,

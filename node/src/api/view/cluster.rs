@@ -8,7 +8,7 @@ use super::rollout::summary;
 use super::{Observed, node_name, optional, optional_node_name, time};
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
-use relupd_core::state::command::Actor;
+use relupd_core::state::actor::Actor;
 use relupd_core::state::event::Event;
 use relupd_core::state::node::{OperatorRecord, Role};
 use relupd_core::state::rollout::Rollout;

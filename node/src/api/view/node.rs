@@ -5,12 +5,13 @@ use super::{Observed, node_name, optional, settings, time};
 use crate::preflight::NoAnswer;
 use crate::upgrade::{DaemonReport, InstallPhase, Progress};
 use relupd_core::driver::{Condition, Observation, Revision, Running};
-use relupd_core::format::Told;
+use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::spec::{BEFORE_STOP_FAILED, to_toml};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Assignment, Instance, Order};
-use relupd_core::state::event::{Happened, Incident};
+use relupd_core::state::event::EventDetail;
+use relupd_core::state::incident::Incident;
 use relupd_core::state::node::{Drain, NodeRecord};
 use relupd_net::membership::{GossipPeer, PeerLiveness};
 use relupd_proto::api::v1;
@@ -70,9 +71,9 @@ fn failed_hooks(state: &ClusterState, node: NodeId) -> Vec<String> {
     let (mut failed, mut is_drained) = (Vec::new(), false);
     for event in state.events.iter().filter(|event| event.node == Some(node)) {
         match &event.what {
-            Told::Fact(Happened::DrainOrdered { .. }) => is_drained = true,
-            Told::Fact(Happened::DrainEnded) => (failed, is_drained) = (Vec::new(), false),
-            Told::Fact(Happened::Incident(Incident::Unhealthy { why }))
+            FactOrText::Fact(EventDetail::DrainOrdered { .. }) => is_drained = true,
+            FactOrText::Fact(EventDetail::DrainEnded) => (failed, is_drained) = (Vec::new(), false),
+            FactOrText::Fact(EventDetail::Incident(Incident::Unhealthy { why }))
                 if is_drained && why.starts_with(BEFORE_STOP_FAILED) =>
             {
                 failed.push(format!("app {}: {why}", super::optional(event.app.as_ref())));

@@ -170,7 +170,7 @@ fn supervisor(one: &SupervisorChange) -> v1::SupervisorChange {
             ("changed", added.iter().cloned().collect(), removed.iter().cloned().collect())
         }
         Children::SameInit => ("same init/1", Vec::new(), Vec::new()),
-        Children::CannotBeTold => ("cannot be told", Vec::new(), Vec::new()),
+        Children::Undetermined => ("cannot be told", Vec::new(), Vec::new()),
     };
     v1::SupervisorChange {
         application: one.application.to_string(),

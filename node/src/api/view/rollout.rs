@@ -9,9 +9,10 @@ use relupd_core::rollout::plan::drained;
 use relupd_core::spec::{AppSpec, root_on};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
+use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{
-    NodeProgress, Phase, Plan, PlanStep, Purpose, Refusal, Rollout, Stage, Step, Stranded, TriedStrategy,
+    NodeProgress, Phase, Plan, PlanStep, Refusal, Rollout, Stage, Step, Stranded, TriedStrategy,
 };
 use relupd_core::state::task::{TaskEnd, TaskRun};
 use relupd_core::words;

@@ -2,13 +2,14 @@
 //! only values from specs.
 
 use super::{node_name, node_names, optional, time};
-use relupd_core::format::{Change, Format, Told};
+use relupd_core::format::{Change, FactOrText, Format};
 use relupd_core::ids::SettingsId;
 use relupd_core::spec::{AppSpec, ServiceKind, to_toml};
 use relupd_core::state::ClusterState;
-use relupd_core::state::app::{App, Past};
+use relupd_core::state::app::{App, HistoryEntry};
+use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::RevisionId;
-use relupd_core::state::rollout::{Because, Plan, PlanStep, Purpose};
+use relupd_core::state::rollout::{Because, Plan, PlanStep};
 use relupd_core::words;
 use relupd_proto::api::v1;
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,7 +137,12 @@ pub(crate) fn history(state: &ClusterState, app: &App) -> Vec<v1::PastPair> {
     revisions
 }
 
-fn past_revision(state: &ClusterState, app: &App, past: &Past, before: Option<&Past>) -> v1::PastPair {
+fn past_revision(
+    state: &ClusterState,
+    app: &App,
+    past: &HistoryEntry,
+    before: Option<&HistoryEntry>,
+) -> v1::PastPair {
     v1::PastPair {
         version: past.revision.version.to_string(),
         settings: past.revision.settings.to_string(),
@@ -177,7 +183,7 @@ fn unusable(state: &ClusterState, revision: &RevisionId) -> String {
 pub(crate) fn passed_over(state: &ClusterState, app: &App, to: &RevisionId) -> Option<Vec<v1::PastPair>> {
     let current = app.current.as_ref()?;
     let before = app.history.iter().rev().skip_while(|past| past.revision != *current).skip(1);
-    let before: Vec<&Past> = before.collect();
+    let before: Vec<&HistoryEntry> = before.collect();
     let place = before.iter().position(|past| past.revision == *to)?;
     let between = before[..place].iter().map(|past| past_revision(state, app, past, None));
     Some(between.filter(|past| !past.unusable.is_empty()).collect())
@@ -188,7 +194,7 @@ pub(crate) fn goal(plan: &Plan) -> v1::PlanGoal {
     let release = plan.to.release();
     let stays = |step: &PlanStep| step.from.as_ref().is_some_and(|from| from.is_of(&release));
     let has = |is_meant: fn(&Because) -> bool| {
-        plan.steps.iter().any(|step| matches!(&step.because, Told::Fact(because) if is_meant(because)))
+        plan.steps.iter().any(|step| matches!(&step.because, FactOrText::Fact(because) if is_meant(because)))
     };
     if plan.purpose == Purpose::Return {
         v1::PlanGoal::Earlier
@@ -232,7 +238,7 @@ mod tests {
             .into();
         let revisions = [revision("1.0.0", 1), revision("2.0.0", 2), revision("1.0.0", 3)];
         app.current = revisions.last().cloned();
-        let past = |revision| Past { revision, rollout: None, by: None, at: Timestamp::UNIX_EPOCH };
+        let past = |revision| HistoryEntry { revision, rollout: None, by: None, at: Timestamp::UNIX_EPOCH };
         app.history = revisions.map(past).into();
         for instance in app.instances.values_mut() {
             Arc::make_mut(instance).settled = app.current.clone();
@@ -246,7 +252,7 @@ mod tests {
             name: "shop".parse().unwrap(),
             version: samples::version(version),
             rollout: RolloutId(1),
-            reason: Told::Fact(failure),
+            reason: FactOrText::Fact(failure),
             since: Timestamp::UNIX_EPOCH,
         };
         state.quarantine.insert(samples::release(version).manifest, quarantine);
@@ -326,7 +332,7 @@ mod tests {
         let because = |to: &str, because: Because| {
             let mut plan = Plan::clone(&rollout.plan);
             plan.to = revision(to, 2);
-            plan.steps[0].because = Told::Fact(because);
+            plan.steps[0].because = FactOrText::Fact(because);
             goal(&plan)
         };
         let settings = || Because::Settings { names: vec!["PORT".to_owned()] };

@@ -23,7 +23,7 @@ pub(super) enum DaemonProblem {
     Silent,
     /// The daemon's own message.
     #[error("{0}")]
-    Says(String),
+    Reported(String),
     #[error("the daemon's response is incomplete")]
     Incomplete,
     #[error("it is not in a cluster")]
@@ -48,7 +48,7 @@ impl DaemonProbe for LocalDaemon {
         block_on(self.poll()).map(drop)
     }
 
-    fn wait_until_proved(&self, version: &str) -> Result<(), DaemonProblem> {
+    fn wait_until_healthy(&self, version: &str) -> Result<(), DaemonProblem> {
         block_on(async {
             let mut trial = Trial::new(monotonic(), self.patience);
             loop {
@@ -72,7 +72,7 @@ impl LocalDaemon {
             let endpoint = endpoint.map_err(|error| DaemonProblem::Client(error.to_string()))?;
             let channel = endpoint.connect().await.map_err(|_| DaemonProblem::NotListening)?;
             let answer = ClusterServiceClient::new(channel).get_status(GetStatusRequest::default()).await;
-            let answer = answer.map_err(|status| DaemonProblem::Says(status.message().to_owned()))?;
+            let answer = answer.map_err(|status| DaemonProblem::Reported(status.message().to_owned()))?;
             Ok(answer.into_inner().cluster)
         });
         let cluster = polled.await.map_err(|_| DaemonProblem::Silent)??.ok_or(DaemonProblem::Incomplete)?;
@@ -127,7 +127,7 @@ pub(crate) trait DaemonProbe {
     /// Checks that the daemon is running and has a quorum.
     fn check_health(&self) -> Result<(), DaemonProblem>;
     /// Waits until a daemon of this version has stayed healthy for a while. On timeout, returns the last problem.
-    fn wait_until_proved(&self, version: &str) -> Result<(), DaemonProblem>;
+    fn wait_until_healthy(&self, version: &str) -> Result<(), DaemonProblem>;
 }
 
 #[cfg(test)]

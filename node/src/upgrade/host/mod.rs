@@ -15,7 +15,7 @@ use crate::config::Settings;
 use daemon::{DaemonProbe, DaemonProblem, LocalDaemon};
 use dpkg::{Dpkg, DpkgError, PackageManager};
 use relupd_core::chain;
-use relupd_release::package::{self, PackageError, PackageFacts};
+use relupd_release::package::{self, PackageError, PackageInfo};
 use relupd_sys::clock::wall;
 use relupd_sys::durable;
 use rustix::fs::{FlockOperation, flock};
@@ -154,7 +154,7 @@ impl HostUpgrade<'_> {
     }
 
     /// Checks everything that can be checked before anything is changed.
-    fn accept(&self, order: &PackageOrder, now: i64) -> Result<PackageFacts, StepError> {
+    fn accept(&self, order: &PackageOrder, now: i64) -> Result<PackageInfo, StepError> {
         let incoming = self.directories.keep.join(INCOMING);
         // Copy first, so that the package cannot be swapped between verification and installation.
         let (digest, size) = PackageOrder::take_package(&self.directories.staged, &incoming)?;
@@ -216,7 +216,7 @@ impl HostUpgrade<'_> {
     fn check(&self, mut progress: Progress) -> Result<Progress, HostError> {
         progress.phase = InstallPhase::Checking;
         self.record(&progress)?;
-        match self.daemon.wait_until_proved(&progress.to) {
+        match self.daemon.wait_until_healthy(&progress.to) {
             Ok(()) => {
                 progress.phase = InstallPhase::Installed;
                 self.end(progress)
@@ -232,7 +232,7 @@ impl HostUpgrade<'_> {
         let previous = self.directories.keep.join(PREVIOUS);
         let back = self.packages.install(&previous).map_err(StepError::from);
         let back =
-            back.and_then(|()| self.daemon.wait_until_proved(&progress.from).map_err(StepError::Unhealthy));
+            back.and_then(|()| self.daemon.wait_until_healthy(&progress.from).map_err(StepError::Unhealthy));
         if let Err(error) = back {
             progress.phase = InstallPhase::Failed;
             progress.reason = format!("{}; rollback failed: {}", progress.reason, chain(&error));

@@ -137,12 +137,12 @@ impl PackageManager for World {
 
 impl DaemonProbe for World {
     fn check_health(&self) -> Result<(), DaemonProblem> {
-        self.wait_until_proved(&self.installed.borrow())
+        self.wait_until_healthy(&self.installed.borrow())
     }
 
-    fn wait_until_proved(&self, version: &str) -> Result<(), DaemonProblem> {
+    fn wait_until_healthy(&self, version: &str) -> Result<(), DaemonProblem> {
         if *self.installed.borrow() != version || self.broken.contains(&version) {
-            return Err(DaemonProblem::Says(format!("{version} does not run")));
+            return Err(DaemonProblem::Reported(format!("{version} does not run")));
         }
         Ok(())
     }

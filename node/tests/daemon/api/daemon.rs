@@ -19,11 +19,12 @@ use relupd::upgrade::peers::UpgradeClient;
 use relupd_core::driver::{CheckResult, Outlook, PlannedCheck};
 use relupd_core::format::Format;
 use relupd_core::ids::{AppName, ClusterId, NodeId, RaftId, RolloutId};
-use relupd_core::state::command::{Actor, Command, Entry};
+use relupd_core::state::actor::Actor;
+use relupd_core::state::command::{Command, Entry};
 use relupd_core::state::{ClusterState, Outcome};
 use relupd_host::service::systemd::SystemBus;
 use relupd_net::identity::{CertificateAuthority, NodeIdentity, Serial, pem, random};
-use relupd_net::membership::{GossipPeer, GossipView, PeerList, PeerLiveness};
+use relupd_net::membership::{GossipPeer, GossipView, NodeAddresses, PeerLiveness};
 use relupd_net::peers::Peers;
 use relupd_proto::api::v1;
 use relupd_proto::peer::v1::AppAnswer;
@@ -234,7 +235,7 @@ impl Parts {
         let memory = Arc::new(MemoryCluster::new(world));
         let cluster = Cluster::new(node(1), memory.clone(), Metrics::new());
         // No other node has an address, so each is a stranger.
-        let peers = Peers::new(transport, watch::channel(Arc::new(PeerList::new())).1);
+        let peers = Peers::new(transport, watch::channel(Arc::new(NodeAddresses::new())).1);
         let stores = Arc::new(peers.clone());
         let bus = SystemBus::default();
         let releases = NodeReleases::open(&settings, cluster.clone(), stores.clone(), bus, false);

@@ -1,7 +1,7 @@
 //! The files that an app needs on its host, and the steps that set the host up. Each step checks the current state
 //! first and returns whether it changed anything.
 
-use super::{DAEMON_USER, Setup};
+use super::plan::{DAEMON_USER, Setup};
 use anyhow::{Context as _, bail, ensure};
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};

@@ -1,7 +1,7 @@
 //! The root-only setup for an app with `[listen]`: a unit for slot b, and a privileged port or a redirect.
 
 use super::host::{self, HostFile};
-use super::{Setup, Step};
+use super::plan::{ListenArgs, Setup, Step};
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use std::ffi::OsString;
@@ -15,22 +15,6 @@ const UNITS: &str = "/etc/systemd/system";
 
 const LOW_PORTS: &str =
     "[Service]\nCapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n";
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
-pub(super) struct ListenArgs {
-    /// Allow the spec's `listen.address`, if its port is below 1024 or redirected; adds to earlier addresses
-    #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["all", "unit", "program"])]
-    listen: Option<SocketAddr>,
-    /// With by = "redirect": the spec's `listen.ports`, the only ports that relupd may redirect the address to
-    #[arg(long, value_name = "PORT,PORT", requires = "listen", value_parser = two_ports)]
-    redirect_to: Option<[u16; 2]>,
-}
-
-fn two_ports(text: &str) -> Result<[u16; 2], &'static str> {
-    let port = |text: &str| text.trim().parse().ok().filter(|port| *port >= 1024);
-    let ports = text.split_once(',').and_then(|(a, b)| Some([port(a)?, port(b)?]));
-    ports.filter(|[a, b]| a != b).ok_or("expected two different ports above 1023, e.g. 4001,4002")
-}
 
 impl ListenArgs {
     pub(super) fn check(&self) -> anyhow::Result<()> {

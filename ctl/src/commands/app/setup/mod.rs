@@ -2,18 +2,17 @@
 
 mod host;
 mod listen;
+mod plan;
 
 use crate::exit::Exit;
 use crate::output::OutputFormat;
+use anyhow::Context as _;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use host::HostFile;
-use listen::ListenArgs;
+use plan::{DAEMON_USER, ListenArgs, Setup, Step};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
-
-/// The user that relupd runs as. It owns the release roots.
-const DAEMON_USER: &str = "relupd";
 
 #[derive(Debug, Args)]
 pub(crate) struct SetupArgs {
@@ -40,104 +39,6 @@ pub(crate) struct SetupArgs {
     /// Arguments to pass to the program
     #[arg(last = true, requires = "program")]
     arguments: Vec<String>,
-}
-
-/// The validated arguments.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Setup {
-    app: String,
-    user: String,
-    root: PathBuf,
-    unit: String,
-    program: Option<PathBuf>,
-    arguments: Vec<String>,
-    listen: ListenArgs,
-}
-
-impl Setup {
-    /// `user_of` returns the user that a unit runs as; `None` is root.
-    fn check(
-        args: SetupArgs,
-        user_of: impl FnOnce(&str) -> anyhow::Result<Option<String>>,
-    ) -> anyhow::Result<Self> {
-        let SetupArgs { app, all: _, user, root, unit, program, arguments, listen } = args;
-        listen.check()?;
-        let app = app.unwrap_or_default();
-        ensure!(
-            is_app_name(&app),
-            "invalid app name {app:?}: expected a letter, followed by up to 39 of a-z 0-9 - _"
-        );
-        let user = match (user, &unit) {
-            (Some(user), _) => user,
-            (None, None) => app.clone(),
-            (None, Some(unit)) => user_of(unit)?.with_context(|| {
-                format!("{unit} runs as root; hint: give the app its own user with --user")
-            })?,
-        };
-        if user == "root" || user == DAEMON_USER {
-            bail!("{app} needs its own user: {user} can modify releases; hint: pass another --user");
-        }
-        ensure!(is_user_name(&user), "invalid user name {user:?}");
-        let root = root.unwrap_or_else(|| Path::new("/opt").join(&app));
-        let is_deep = root.is_absolute() && root.components().count() >= 3;
-        let is_plain = root.components().all(|part| !matches!(part, std::path::Component::ParentDir));
-        // relupd will own the root and everything in it, so it must not be a system directory.
-        let system = [
-            "/usr", "/etc", "/boot", "/bin", "/sbin", "/lib", "/lib64", "/home", "/root", "/var/lib",
-            "/var/log",
-        ];
-        let is_of_system = system.iter().any(|system| root.starts_with(system));
-        ensure!(
-            is_deep && is_plain && !is_of_system && root.to_str().is_some_and(is_word),
-            "{} cannot be a release root; hint: choose a dedicated directory, such as /opt/{app}",
-            root.display()
-        );
-        if let Some(unit) = &unit {
-            ensure!(
-                unit.ends_with(".service") && is_word(unit) && !unit.contains('/'),
-                "{unit:?} is not the full name of a service unit"
-            );
-        }
-        let words =
-            program.iter().filter_map(|path| path.to_str()).chain(arguments.iter().map(String::as_str));
-        for word in words {
-            ensure!(
-                is_word(word),
-                "{word:?} would need quoting in a unit; hint: move it into a file in the release"
-            );
-        }
-        let unit = unit.unwrap_or_else(|| format!("relupd-app@{app}.service"));
-        Ok(Self { app, user, root, unit, program, arguments, listen })
-    }
-
-    /// Whether the unit is the package's own template.
-    fn is_template(&self) -> bool {
-        self.unit == format!("relupd-app@{}.service", self.app)
-    }
-}
-
-/// The daemon has the same rule.
-fn is_app_name(text: &str) -> bool {
-    text.len() <= 40
-        && text.starts_with(|c: char| c.is_ascii_lowercase())
-        && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-_".contains(&b))
-}
-
-fn is_user_name(text: &str) -> bool {
-    (1..=32).contains(&text.len())
-        && text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
-        && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
-}
-
-/// Whether `text` is safe unquoted in a unit, a polkit rule and a tmpfiles line. None of them is written with quoting.
-fn is_word(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_./:=,@+".contains(&b))
-}
-
-#[derive(Debug, Serialize)]
-struct Step {
-    what: String,
-    changed: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -237,6 +138,86 @@ fn report_text(app: &str, report: &Report) -> String {
     let changed = report.steps.iter().filter(|step| step.changed);
     let lines: Vec<String> = changed.map(|step| format!("- {}", step.what)).collect();
     format!("app {app} is set up on this host; created or changed:\n{}", lines.join("\n"))
+}
+
+impl Setup {
+    /// `user_of` returns the user that a unit runs as; `None` is root.
+    fn check(
+        args: SetupArgs,
+        user_of: impl FnOnce(&str) -> anyhow::Result<Option<String>>,
+    ) -> anyhow::Result<Self> {
+        let SetupArgs { app, all: _, user, root, unit, program, arguments, listen } = args;
+        listen.check()?;
+        let app = app.unwrap_or_default();
+        ensure!(
+            is_app_name(&app),
+            "invalid app name {app:?}: expected a letter, followed by up to 39 of a-z 0-9 - _"
+        );
+        let user = match (user, &unit) {
+            (Some(user), _) => user,
+            (None, None) => app.clone(),
+            (None, Some(unit)) => user_of(unit)?.with_context(|| {
+                format!("{unit} runs as root; hint: give the app its own user with --user")
+            })?,
+        };
+        if user == "root" || user == DAEMON_USER {
+            bail!("{app} needs its own user: {user} can modify releases; hint: pass another --user");
+        }
+        ensure!(is_user_name(&user), "invalid user name {user:?}");
+        let root = root.unwrap_or_else(|| Path::new("/opt").join(&app));
+        let is_deep = root.is_absolute() && root.components().count() >= 3;
+        let is_plain = root.components().all(|part| !matches!(part, std::path::Component::ParentDir));
+        // relupd will own the root and everything in it, so it must not be a system directory.
+        let system = [
+            "/usr", "/etc", "/boot", "/bin", "/sbin", "/lib", "/lib64", "/home", "/root", "/var/lib",
+            "/var/log",
+        ];
+        let is_of_system = system.iter().any(|system| root.starts_with(system));
+        ensure!(
+            is_deep && is_plain && !is_of_system && root.to_str().is_some_and(is_word),
+            "{} cannot be a release root; hint: choose a dedicated directory, such as /opt/{app}",
+            root.display()
+        );
+        if let Some(unit) = &unit {
+            ensure!(
+                unit.ends_with(".service") && is_word(unit) && !unit.contains('/'),
+                "{unit:?} is not the full name of a service unit"
+            );
+        }
+        let words =
+            program.iter().filter_map(|path| path.to_str()).chain(arguments.iter().map(String::as_str));
+        for word in words {
+            ensure!(
+                is_word(word),
+                "{word:?} would need quoting in a unit; hint: move it into a file in the release"
+            );
+        }
+        let unit = unit.unwrap_or_else(|| format!("relupd-app@{app}.service"));
+        Ok(Self { app, user, root, unit, program, arguments, listen })
+    }
+
+    /// Whether the unit is the package's own template.
+    fn is_template(&self) -> bool {
+        self.unit == format!("relupd-app@{}.service", self.app)
+    }
+}
+
+/// The daemon has the same rule.
+fn is_app_name(text: &str) -> bool {
+    text.len() <= 40
+        && text.starts_with(|c: char| c.is_ascii_lowercase())
+        && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-_".contains(&b))
+}
+
+fn is_user_name(text: &str) -> bool {
+    (1..=32).contains(&text.len())
+        && text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+}
+
+/// Whether `text` is safe unquoted in a unit, a polkit rule and a tmpfiles line. None of them is written with quoting.
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_./:=,@+".contains(&b))
 }
 
 #[cfg(test)]

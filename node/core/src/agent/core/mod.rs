@@ -17,8 +17,9 @@ use crate::rollout::plan::missed;
 use crate::spec::AppSpec;
 use crate::state::ClusterState;
 use crate::state::app::{App, Assignment, Instance};
-use crate::state::command::Noted;
-use crate::state::rollout::{Phase, Purpose, Turn};
+use crate::state::command::RolloutNotes;
+use crate::state::purpose::Purpose;
+use crate::state::rollout::{Phase, Turn};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +58,7 @@ pub struct Core {
     /// The last `node repair` that this agent knows of.
     repair: u64,
     /// The agent's last action was an observation, and it has not waited since.
-    pub(super) just_looked: bool,
+    pub(super) just_observed: bool,
     node: NodeId,
     pub(super) spec: AppSpec,
     host_boot: String,
@@ -114,7 +115,7 @@ impl Core {
             observation: None,
             logged: BTreeMap::new(),
             repair: 0,
-            just_looked: false,
+            just_observed: false,
             node,
             spec,
             host_boot,
@@ -185,8 +186,8 @@ impl Core {
         let (ordered_at, stale) = (self.ordered_at, |at: Monotonic| now.since(at) >= OBSERVE_EVERY);
         self.observation.take_if(|(_, at)| *at < ordered_at || stale(*at));
         self.in_turn = self.turn_of(&snapshot.state) == Some(Turn::Given);
-        self.memory.turn_to(generation);
-        let noted = |sent: &Noted| {
+        self.memory.switch_order(generation);
+        let noted = |sent: &RolloutNotes| {
             let rollout = snapshot.state.rollout(sent.rollout).ok();
             let progress = rollout.and_then(|rollout| rollout.nodes.get(&self.node));
             progress.is_none_or(|progress| progress.notes == sent.notes)
@@ -289,7 +290,7 @@ impl Core {
     /// running can be changed from outside at any time.
     #[must_use]
     pub fn schedule(&mut self, action: Action, now: Monotonic) -> Scheduled {
-        let just_looked = std::mem::take(&mut self.just_looked);
+        let just_observed = std::mem::take(&mut self.just_observed);
         let blocked = self.backoff.blocked(Kind::of(&action), now);
         match action {
             Action::Wait { until, .. } => {
@@ -297,7 +298,7 @@ impl Core {
                 Scheduled::Rest { until: until.into_iter().chain(refresh).min() }
             }
             _ if blocked.is_some() => Scheduled::Rest { until: blocked },
-            action if action.reports_success() && !just_looked => {
+            action if action.reports_success() && !just_observed => {
                 self.observation = None;
                 Scheduled::Attempt(Attempt::Observe)
             }

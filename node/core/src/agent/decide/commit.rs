@@ -1,21 +1,22 @@
 //! Once the commit is decided, the node makes `to` permanent and never gives up. If it is running something else, it
 //! reinstalls `to` in its turn. It reports only failed health checks and crashes; the leader decides what happens next.
 
-use super::{Input, Ordered, STARTS, is_hung, known, overlap, repairable, up, wait};
+use super::input::{Input, Ordered, STARTS, is_hung, known, repairable, up, wait};
+use super::overlap;
 use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::agent::ledger::{Trial, TrialProgress};
 use crate::driver::{Condition, Method, Observation, Running};
-use crate::format::Told;
+use crate::format::FactOrText;
 use crate::health::Verdict;
 use crate::ids::BootNonce;
 use crate::state::command::Report;
 use crate::state::rollout::{Cause, Failure};
 
 pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
-    if order.said_failed() {
+    if order.reported_failed() {
         return Some(wait(WaitingFor::Order));
     }
-    if order.said_committed() && !order.is_live() {
+    if order.reported_committed() && !order.is_live() {
         return None;
     }
     // An orphan's rollback may have started a second instance.
@@ -25,7 +26,7 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     let Some(seen) = known(input) else {
         // The running version is unknown until the repair, which may restart the VM. A node that has committed cannot
         // get a turn, so only its health matters.
-        let repaired = repairable(input).filter(|_| !order.said_committed());
+        let repaired = repairable(input).filter(|_| !order.reported_committed());
         let repaired = repaired.map(|_| order.in_turn(repair(order)));
         return Some(repaired.or_else(|| hung(input, order)).unwrap_or(Attempt::Observe.into()));
     };
@@ -33,7 +34,7 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     if let Some(failure) = verdict(input, order, seen, permanent) {
         return Some(order.fail(failure));
     }
-    if order.said_committed() {
+    if order.reported_committed() {
         return None;
     }
     let Some((version, boot)) = up(&seen.running) else {
@@ -70,7 +71,7 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     // The VM boot that was verified before the decision needs no second health check; any other boot does.
     let is_checked =
         verified(input, order).is_some_and(|(trial, verified)| verified == boot && trial.attempt == 1);
-    let healthy = is_checked || input.health.proves(boot, input.memory.judge_from).is_some();
+    let healthy = is_checked || input.health.proves(boot, input.memory.health_from).is_some();
     Some(if healthy { order.report(Report::Committed) } else { wait(WaitingFor::Health) })
 }
 
@@ -84,7 +85,7 @@ fn verdict(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation, permanent
     match up(&seen.running) {
         Some((version, boot)) if version == order.to() => {
             let proved = permanent || verified(input, order).is_some_and(|(_, verified)| verified == boot);
-            match input.health.of(boot, input.memory.judge_from) {
+            match input.health.of(boot, input.memory.health_from) {
                 Verdict::Unhealthy { check, reason } if proved => {
                     Some(Failure::Health { check: check.clone(), reason: reason.clone() })
                 }
@@ -103,7 +104,7 @@ fn verdict(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation, permanent
 /// A verified VM that has stopped responding can be evaluated only by its health checks.
 fn hung(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     let (_, boot) = verified(input, order).filter(|_| is_hung(input))?;
-    match input.health.of(boot, input.memory.judge_from) {
+    match input.health.of(boot, input.memory.health_from) {
         Verdict::Unhealthy { check, reason } => {
             Some(order.fail(Failure::Health { check: check.clone(), reason: reason.clone() }))
         }
@@ -113,7 +114,7 @@ fn hung(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
 
 fn crashed(input: &Input<'_>, order: &Ordered<'_>) -> Failure {
     let (to, accident) = (order.to().clone(), input.memory.accident);
-    Failure::VmDied { detail: Told::Fact(Cause::Crashed { to, starts: STARTS, accident }) }
+    Failure::VmDied { detail: FactOrText::Fact(Cause::Crashed { to, starts: STARTS, accident }) }
 }
 
 /// How often the new version was installed and did not stay up, under this order and host boot. A reboot is

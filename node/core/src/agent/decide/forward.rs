@@ -1,12 +1,13 @@
 //! Handles orders to prepare, upgrade and drain: installs, verifies and bakes a release, then monitors the trial until
 //! the next order. A crashed VM is reported immediately, and an installation never starts twice.
 
-use super::{Input, Ordered, STARTS, announce, announcement, known, overlap, repairable, up, wait};
+use super::input::{Input, Ordered, STARTS, announce, announcement, known, repairable, up, wait};
+use super::overlap;
 use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::agent::ledger::{Trial, TrialProgress};
 use crate::clock::Monotonic;
 use crate::driver::{Check, CheckResult, Condition, Liveness, Method, Observation, Purge, Running};
-use crate::format::Told;
+use crate::format::FactOrText;
 use crate::health::Verdict;
 use crate::ids::BootNonce;
 use crate::rollout::method::restart_method;
@@ -18,7 +19,7 @@ use crate::words;
 
 /// Places and checks the release. Loads no code and does not affect the running app.
 pub(super) fn prepare(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
-    if order.said_prepared() || overlap::old_instance(input).is_some() {
+    if order.reported_prepared() || overlap::old_instance(input).is_some() {
         return None;
     }
     // Nothing is repaired during a rollout, so waiting would not make damage go away.
@@ -38,7 +39,7 @@ pub(super) fn prepare(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> 
         return Some(order.report(Report::PrepareFailed { checks }));
     }
     // Reported only once, even if the reason changes.
-    let reported = order.said_cannot_fetch();
+    let reported = order.reported_cannot_fetch();
     if let (Some(reason), false) = (&input.memory.cannot_fetch, reported) {
         return Some(order.report(Report::CannotFetch { reason: reason.clone() }));
     }
@@ -136,7 +137,7 @@ fn check_start(order: &Ordered<'_>, seen: &Observation) -> Option<Check> {
 }
 
 pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Action {
-    if order.said_failed() {
+    if order.reported_failed() {
         return wait(WaitingFor::Order);
     }
     match input.ledger.trial_of(order.assignment.rollout) {
@@ -202,15 +203,15 @@ fn is_merely_down(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation) ->
 }
 
 fn install_failed(order: &Ordered<'_>, cause: Cause) -> Action {
-    order.fail(Failure::Install { reason: Told::Fact(cause) })
+    order.fail(Failure::Install { reason: FactOrText::Fact(cause) })
 }
 
 fn verify_failed(order: &Ordered<'_>, cause: Cause) -> Action {
-    order.fail(Failure::Verify { reason: Told::Fact(cause) })
+    order.fail(Failure::Verify { reason: FactOrText::Fact(cause) })
 }
 
 fn vm_died(order: &Ordered<'_>, cause: Cause) -> Action {
-    order.fail(Failure::VmDied { detail: Told::Fact(cause) })
+    order.fail(Failure::VmDied { detail: FactOrText::Fact(cause) })
 }
 
 /// Whether the new version can be installed in this state.
@@ -282,8 +283,8 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
         Vital::Unsure => return Attempt::Observe.into(),
         Vital::Gone(cause) => return vm_died(order, cause),
     }
-    let judge_from = input.memory.judge_from;
-    if let Verdict::Unhealthy { check, reason } = input.health.of(boot, judge_from) {
+    let health_from = input.memory.health_from;
+    if let Verdict::Unhealthy { check, reason } = input.health.of(boot, health_from) {
         return order.fail(Failure::Health { check: check.clone(), reason: reason.clone() });
     }
     if let Some(condition) = mixed(input).cloned() {
@@ -292,7 +293,7 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
     if let Some(cause) = suspended_too_long(order, trial) {
         return verify_failed(order, cause);
     }
-    let since = input.health.proves(boot, judge_from).map(|since| since.max(judge_from));
+    let since = input.health.proves(boot, health_from).map(|since| since.max(health_from));
     if trial.method == Method::Overlap
         && let Some(action) = overlap::forward(input, order, since.is_some())
     {
@@ -303,7 +304,7 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
     if order.assignment.order == Order::Drain {
         return drain(input, order, boot, since.is_some());
     }
-    if order.said_healthy(boot) {
+    if order.reported_healthy(boot) {
         return wait(WaitingFor::Order);
     }
     let bake = order.spec.upgrade.bake;
@@ -318,11 +319,11 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
 }
 
 fn drain(input: &Input<'_>, order: &Ordered<'_>, boot: &BootNonce, healthy: bool) -> Action {
-    if order.said_ready(boot) {
+    if order.reported_ready(boot) {
         return wait(WaitingFor::Order);
     }
     if let Some(cause) = &input.memory.drain_failed {
-        return order.fail(Failure::Commit { reason: Told::Fact(cause.clone()) });
+        return order.fail(Failure::Commit { reason: FactOrText::Fact(cause.clone()) });
     }
     if !healthy {
         return wait(WaitingFor::Health);
@@ -331,7 +332,7 @@ fn drain(input: &Input<'_>, order: &Ordered<'_>, boot: &BootNonce, healthy: bool
         // Draining clears earlier observations, so this one is new.
         Some(drained) if drained == boot => {
             let ready = Report::ReadyToCommit { boot_nonce: boot.clone() };
-            observe_then_report(input, order, input.memory.judge_from, ready)
+            observe_then_report(input, order, input.memory.health_from, ready)
         }
         Some(_) | None => leave_old_code(input, order),
     }
@@ -349,7 +350,7 @@ fn leave_old_code(input: &Input<'_>, order: &Ordered<'_>) -> Action {
         OldCode::Kill if is_over => drain(Purge::Brutal),
         OldCode::Revert if is_over => {
             let (after, processes) = (policy.old_code_wait, lingering.processes.clone());
-            order.fail(Failure::Commit { reason: Told::Fact(Cause::OldCode { after, processes }) })
+            order.fail(Failure::Commit { reason: FactOrText::Fact(Cause::OldCode { after, processes }) })
         }
         OldCode::Wait | OldCode::Kill | OldCode::Revert => {
             announce(input).unwrap_or_else(|| drain(Purge::Soft))

@@ -1,7 +1,7 @@
 //! Takes a host from two instances to one. Traffic switches to the current instance once it is healthy, and only then
 //! is the other one drained and stopped. Every step follows from the observation, so an agent can resume at any point.
 
-use super::{Input, Ordered, announce, is_hung, known, up, wait};
+use super::input::{Input, Ordered, announce, is_hung, known, up, wait};
 use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::clock::Monotonic;
 use crate::driver::Running;
@@ -15,7 +15,7 @@ pub(super) fn old_instance<'a>(input: &Input<'a>) -> Option<&'a OldInstance> {
 
 /// When the current instance started receiving traffic, as far as this agent knows.
 pub(super) fn serves_since(input: &Input<'_>) -> Monotonic {
-    input.memory.handed_over.max(input.memory.judge_from)
+    input.memory.handed_over.max(input.memory.health_from)
 }
 
 /// The next step of a trial that still runs alongside the old instance. `is_healthy`: its latest checks passed.
@@ -83,7 +83,7 @@ pub(super) fn rollback(input: &Input<'_>, order: &Ordered<'_>, until: Monotonic)
             Some(_) => Some(Rollback::TryStrategy),
         };
     };
-    match input.health.of(boot, input.memory.judge_from) {
+    match input.health.of(boot, input.memory.health_from) {
         Verdict::Healthy { .. } => action(Effect::HandOver { by_order: false }.into()),
         Verdict::Unhealthy { check, reason } => {
             Some(Rollback::Failed(format!("health check {check} failed: {reason}")))

@@ -10,8 +10,8 @@
 //! (`permanent = "per-node"`). Its report may already be in transit, and would otherwise be applied to a node that had
 //! moved forward again.
 
+use super::input::{Input, Ordered, is_hung, known, up, wait};
 use super::overlap::{self, Rollback};
-use super::{Input, Ordered, is_hung, known, up, wait};
 use crate::agent::action::{Action, Attempt, Authority, Effect, WaitingFor};
 use crate::agent::ledger::{RollbackProgress, TrialProgress};
 use crate::clock::Monotonic;
@@ -25,7 +25,7 @@ use crate::words;
 use std::time::Duration;
 
 pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
-    if order.said_reverted() {
+    if order.reported_reverted() {
         return None;
     }
     let fallback = input.ledger.fallback_of(order.generation()).cloned().unwrap_or_default();
@@ -70,7 +70,7 @@ fn next_strategy(
 ) -> NextStrategy {
     let seen = known(input);
     let failed_in_overlap =
-        match overlap::rollback(input, order, input.memory.judge_from + recovery_time(order)) {
+        match overlap::rollback(input, order, input.memory.health_from + recovery_time(order)) {
             Some(Rollback::Do(action)) => return NextStrategy::Finish(action),
             Some(Rollback::Failed(reason)) => Some(reason),
             None if seen.is_none() && !is_hung(input) => return NextStrategy::Observe,
@@ -86,7 +86,7 @@ fn next_strategy(
             Verdict::Healthy { .. } => return NextStrategy::Back,
             Verdict::Unhealthy { check, reason } => Some(format!("health check {check} failed: {reason}")),
             Verdict::Unknown => {
-                let until = input.memory.judge_from + recovery_time(order);
+                let until = input.memory.health_from + recovery_time(order);
                 // Unknown health is not a failure.
                 return if input.now < until {
                     NextStrategy::WaitForHealth { until }
@@ -98,7 +98,7 @@ fn next_strategy(
     };
     let strategies = strategies(input, order, unhealthy.is_some());
     let mut noted = RollbackProgress { begun: None, ended: false, tried: fallback.tried.clone() };
-    if let Some(begun) = fallback.begun.filter(|begun| !fallback.is_spent(*begun)) {
+    if let Some(begun) = fallback.begun.filter(|begun| !fallback.is_exhausted(*begun)) {
         // After an interruption, the last strategy is retried and an overlap resumes. A relup down falls back to the
         // next strategy.
         let resumes = strategies.last() == Some(&begun)
@@ -110,7 +110,7 @@ fn next_strategy(
             noted.tried.push(TriedStrategy { strategy: begun, reason: format!("it {how}, but {found}") });
         }
     }
-    match strategies.into_iter().find(|strategy| !noted.is_spent(*strategy)) {
+    match strategies.into_iter().find(|strategy| !noted.is_exhausted(*strategy)) {
         Some(strategy) => {
             noted.begun = Some(strategy);
             let transition = transition(order, by, strategy);
@@ -150,7 +150,7 @@ fn may_be_stopping(
                 && order.touched(input).is_some_and(|upgrade| input.ledger.lost(upgrade))
         }
     };
-    begun && !fallback.is_spent(RollbackStrategy::Restart)
+    begun && !fallback.is_exhausted(RollbackStrategy::Restart)
 }
 
 /// The health of a node that runs `from` again. Values that the app set with `application:set_env` at startup are lost
@@ -162,13 +162,13 @@ fn after_relup_down(
     fallback: &RollbackProgress,
     seen: &Observation,
 ) -> Verdict {
-    let (rollout, judge_from) = (order.assignment.rollout, input.memory.judge_from);
-    let matters = !fallback.is_spent(RollbackStrategy::Restart) && !is_reported(input, order);
+    let (rollout, health_from) = (order.assignment.rollout, input.memory.health_from);
+    let matters = !fallback.is_exhausted(RollbackStrategy::Restart) && !is_reported(input, order);
     match up(&seen.running) {
         Some((_, boot)) if matters && input.ledger.went_back_hot(rollout, boot) => {
-            input.health.of(boot, judge_from).clone()
+            input.health.of(boot, health_from).clone()
         }
-        Some(_) | None => Verdict::Healthy { since: judge_from },
+        Some(_) | None => Verdict::Healthy { since: health_from },
     }
 }
 
@@ -239,9 +239,9 @@ pub(super) fn decide_as_orphan(input: &Input<'_>, order: &Ordered<'_>) -> Option
     let begun = input.ledger.orphaned(rollout);
     match order.assignment.order {
         Order::Upgrade | Order::Drain => {}
-        Order::Commit if begun.is_some() && is_per_node(order) && !order.said_committed() => {}
+        Order::Commit if begun.is_some() && is_per_node(order) && !order.reported_committed() => {}
         // As long as a leader can confirm it, a rollback order is handled as a normal order.
-        Order::Revert if input.contact_age >= contact_deadline(order)? && !order.said_reverted() => {}
+        Order::Revert if input.contact_age >= contact_deadline(order)? && !order.reported_reverted() => {}
         Order::Prepare | Order::Commit | Order::Revert => return None,
     }
     if begun.is_none() && (input.contact_age < contact_deadline(order)? || !may_hold_trial(input, order)) {

@@ -1,13 +1,15 @@
 //! Applies app commands and the nodes' reports about apps.
 
-use super::{About, Context, DONE, first};
+use super::about::About;
+use super::{Context, DONE, first};
 use crate::driver::{Observation, Revision, Running};
-use crate::format::{Change, Told};
+use crate::format::{Change, FactOrText};
 use crate::ids::{AppName, Digest, NodeId};
 use crate::spec::AppSpec;
 use crate::state::app::App;
-use crate::state::command::Noted;
-use crate::state::event::{Happened, Incident, Visit};
+use crate::state::command::RolloutNotes;
+use crate::state::event::EventDetail;
+use crate::state::incident::{Incident, Visit};
 use crate::state::rejection::{Rejection, SpecLock};
 use crate::state::release::{ReleaseId, RevisionId};
 use crate::state::{ClusterState, Outcome};
@@ -31,7 +33,7 @@ impl ClusterState {
         }
         if !self.present_nodes().any(|node| node.carries(&spec.placement)) {
             let labels = spec.placement.iter().map(|(key, value)| format!("{key}={value}"));
-            return Err(Rejection::NobodyMatches {
+            return Err(Rejection::NoMatchingNodes {
                 app: name.clone(),
                 labels: labels.collect::<Vec<_>>().join(", "),
             });
@@ -45,7 +47,7 @@ impl ClusterState {
         match self.apps.get_mut(name) {
             None => {
                 self.apps.insert(name.clone(), App { cluster, ..new_app(spec) });
-                self.add_event(context, About::app(name), Happened::AppCreated);
+                self.add_event(context, About::app(name), EventDetail::AppCreated);
             }
             Some(app) if app.spec == *spec => return DONE,
             Some(app) => {
@@ -64,7 +66,7 @@ impl ClusterState {
                 app.spec = spec.clone();
                 app.cluster = cluster;
                 app.basis += 1;
-                self.add_event(context, About::app(name), Happened::SpecChanged);
+                self.add_event(context, About::app(name), EventDetail::SpecChanged);
             }
         }
         self.place_apps();
@@ -88,7 +90,7 @@ impl ClusterState {
             app.running = running;
             app.basis += 1;
         }
-        self.add_event(context, About::app(name), Happened::RunningOrdered { running });
+        self.add_event(context, About::app(name), EventDetail::RunningOrdered { running });
         DONE
     }
 
@@ -98,7 +100,7 @@ impl ClusterState {
         };
         self.touch_basis_of_release(&lifted.name);
         let release = ReleaseId { name: lifted.name, version: lifted.version, manifest: digest };
-        self.add_event(context, About::CLUSTER, Happened::QuarantineLifted { release });
+        self.add_event(context, About::CLUSTER, EventDetail::QuarantineLifted { release });
         DONE
     }
 
@@ -119,7 +121,7 @@ impl ClusterState {
                 instance.catch_up_failed = None;
             }
         }
-        self.add_event(context, About { app, node: Some(node), rollout: None }, Happened::RepairOrdered);
+        self.add_event(context, About { app, node: Some(node), rollout: None }, EventDetail::RepairOrdered);
         DONE
     }
 
@@ -130,7 +132,7 @@ impl ClusterState {
         name: &AppName,
         observation: &Observation,
         healthy: Option<bool>,
-        noted: Option<&Noted>,
+        noted: Option<&RolloutNotes>,
         differs: &BTreeSet<String>,
     ) -> Outcome {
         let app = self.apps.get_mut(name).ok_or_else(|| Rejection::NoSuchApp(name.clone()))?;
@@ -147,7 +149,7 @@ impl ClusterState {
         if moved && idle {
             app.basis += 1;
         }
-        if let Some(Noted { rollout, notes }) = noted
+        if let Some(RolloutNotes { rollout, notes }) = noted
             && let Some(rollout) = self.rollouts.get_mut(rollout).map(Arc::make_mut)
             && let Some(progress) = rollout.nodes.get_mut(&node).map(Arc::make_mut)
         {
@@ -166,7 +168,7 @@ impl ClusterState {
         self.present(node)?;
         self.app(app)?;
         let about = About { app: Some(app), node: Some(node), rollout: None };
-        self.add_frequent_event(context, about, Happened::Incident(incident.clone()));
+        self.add_frequent_event(context, about, EventDetail::Incident(incident.clone()));
         DONE
     }
 
@@ -181,13 +183,13 @@ impl ClusterState {
         self.add_frequent_event(
             context,
             About { app: Some(app), node, rollout: None },
-            Happened::Visit(visit),
+            EventDetail::Visit(visit),
         );
         DONE
     }
 
-    fn add_frequent_event(&mut self, context: Context<'_>, about: About<'_>, what: Happened) {
-        let is_alike = |at: &usize| matches!(&self.events[*at].what, Told::Fact(other) if discriminant(other) == discriminant(&what));
+    fn add_frequent_event(&mut self, context: Context<'_>, about: About<'_>, what: EventDetail) {
+        let is_alike = |at: &usize| matches!(&self.events[*at].what, FactOrText::Fact(other) if discriminant(other) == discriminant(&what));
         if let Some(oldest) = (0..self.events.len()).filter(is_alike).nth_back(MAX_EVENTS_PER_KIND - 1) {
             self.events.remove(oldest);
         }

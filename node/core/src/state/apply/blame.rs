@@ -6,8 +6,9 @@ use crate::format::Change;
 use crate::ids::{NodeId, RolloutId};
 use crate::spec::{AFTER_START, OnFailure};
 use crate::state::app::App;
+use crate::state::purpose::Purpose;
 use crate::state::release::RevisionId;
-use crate::state::rollout::{Failure, HaltReason, Phase, Purpose, Rollout};
+use crate::state::rollout::{Failure, HaltReason, Phase, Rollout};
 use crate::state::{ClusterState, Quarantine};
 use std::sync::Arc;
 
@@ -110,7 +111,7 @@ impl ClusterState {
 #[cfg(test)]
 mod tests {
     use crate::driver::Method;
-    use crate::format::{Format, Told};
+    use crate::format::{FactOrText, Format};
     use crate::samples::{app, cluster_with, node, progress, release, revision, rollout};
     use crate::spec::OnFailure;
     use crate::state::ClusterState;
@@ -187,11 +188,11 @@ mod tests {
         by_restart(&mut failed);
         let mut state = cluster_with(failed.clone());
         state.format = Format::FIRST;
-        let failure = Failure::VmDied { detail: Told::Text("the host rebooted".to_owned()) };
+        let failure = Failure::VmDied { detail: FactOrText::Text("the host rebooted".to_owned()) };
         state.blame_release(failed.id, &HaltReason::NodeFailed { node: node(1), failure });
         assert_eq!(
             state.quarantine[&release("2.0.0").manifest].reason,
-            Told::Text("the VM died: the host rebooted".to_owned())
+            FactOrText::Text("the VM died: the host rebooted".to_owned())
         );
     }
 }

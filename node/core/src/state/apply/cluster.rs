@@ -1,12 +1,13 @@
 //! Applies commands for nodes, tokens, certificates, operators and the format.
 
-use super::{About, Context, DONE, first};
+use super::about::About;
+use super::{Context, DONE, first};
 use crate::format::{Change, Format};
 use crate::ids::{NodeId, RaftId, TokenId};
 use crate::spec::template;
 use crate::state::app::App;
 use crate::state::command::{Admission, Applied};
-use crate::state::event::Happened;
+use crate::state::event::EventDetail;
 use crate::state::node::{Certificate, Membership, NodeRecord, OperatorRecord, TokenRecord};
 use crate::state::rejection::{BadToken, Rejection};
 use crate::state::{ClusterState, Outcome};
@@ -25,7 +26,7 @@ impl ClusterState {
         let tokens = &mut Arc::make_mut(&mut self.authority).tokens;
         tokens.retain(|_, token| token.expires_at > now);
         tokens.insert(token.id, token.clone());
-        let made = Happened::TokenMade { token: token.id, expires_at: token.expires_at };
+        let made = EventDetail::TokenMade { token: token.id, expires_at: token.expires_at };
         self.add_event(context, About::CLUSTER, made);
         DONE
     }
@@ -62,7 +63,7 @@ impl ClusterState {
         self.add_event(
             context,
             About::node(node.id),
-            Happened::NodeJoined { name: node.name.clone(), address: node.address },
+            EventDetail::NodeJoined { name: node.name.clone(), address: node.address },
         );
         Ok(Applied::Admitted { raft_id })
     }
@@ -121,7 +122,7 @@ impl ClusterState {
         self.add_event(
             context,
             About::node(node),
-            Happened::CertificateRenewed { not_after: certificate.not_after },
+            EventDetail::CertificateRenewed { not_after: certificate.not_after },
         );
         DONE
     }
@@ -141,7 +142,7 @@ impl ClusterState {
         self.end_tasks_on(context, node);
         self.end_removed_apps_on(context, node);
         self.leave_rollouts(node);
-        self.add_event(context, About::node(node), Happened::NodeRemoved { name });
+        self.add_event(context, About::node(node), EventDetail::NodeRemoved { name });
         DONE
     }
 
@@ -162,7 +163,11 @@ impl ClusterState {
         if let Some(record) = self.nodes.get_mut(&node).map(Arc::make_mut) {
             record.name = name.to_owned();
         }
-        self.add_event(context, About::node(node), Happened::NodeRenamed { former, name: name.to_owned() });
+        self.add_event(
+            context,
+            About::node(node),
+            EventDetail::NodeRenamed { former, name: name.to_owned() },
+        );
         DONE
     }
 
@@ -197,7 +202,7 @@ impl ClusterState {
             return Err(Rejection::OperatorExists(operator.name.clone()));
         }
         Arc::make_mut(&mut self.authority).operators.insert(operator.name.clone(), operator.clone());
-        self.add_event(context, About::CLUSTER, Happened::OperatorAdded { name: operator.name.clone() });
+        self.add_event(context, About::CLUSTER, EventDetail::OperatorAdded { name: operator.name.clone() });
         DONE
     }
 
@@ -206,7 +211,7 @@ impl ClusterState {
             return Err(Rejection::NoSuchOperator(name.to_owned()));
         };
         self.revoke(context, vec![operator.certificate]);
-        self.add_event(context, About::CLUSTER, Happened::OperatorRevoked { name: name.to_owned() });
+        self.add_event(context, About::CLUSTER, EventDetail::OperatorRevoked { name: name.to_owned() });
         DONE
     }
 
@@ -218,7 +223,7 @@ impl ClusterState {
             self.add_event(
                 context,
                 About::CLUSTER,
-                Happened::ConsoleRight { name: name.to_owned(), console },
+                EventDetail::ConsoleRight { name: name.to_owned(), console },
             );
         }
         DONE
@@ -226,7 +231,7 @@ impl ClusterState {
 
     pub(super) fn raise_format(&mut self, context: Context<'_>, to: Format) -> Outcome {
         self.refuse_raising(to)?;
-        self.add_event(context, About::CLUSTER, Happened::FormatRaised { from: self.format, to });
+        self.add_event(context, About::CLUSTER, EventDetail::FormatRaised { from: self.format, to });
         if to.has(Change::Runs) && !self.format.has(Change::Runs) {
             // There is no record of which releases have run, so assume that all have.
             let releases = Arc::make_mut(&mut self.releases).values_mut().flat_map(BTreeMap::values_mut);
@@ -236,7 +241,7 @@ impl ClusterState {
             self.begin_history(context);
         }
         if to.has(Change::Secrets) && !self.format.has(Change::Secrets) {
-            self.begin_order();
+            self.init_version_order();
         }
         self.format = to;
         DONE
@@ -251,7 +256,7 @@ impl ClusterState {
         let behind = |record: &&NodeRecord| record.reads < to;
         let nodes: Vec<NodeId> = self.present_nodes().filter(behind).map(|record| record.id).collect();
         if !nodes.is_empty() {
-            return Err(Rejection::NotEverybodyReads { to, nodes });
+            return Err(Rejection::FormatUnsupported { to, nodes });
         }
         Ok(())
     }

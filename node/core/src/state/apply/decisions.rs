@@ -1,14 +1,16 @@
 //! Applies the reconciler's decisions.
 
+use super::about::About;
 use super::operators::wrong_phase;
-use super::{About, Context, DONE};
+use super::{Context, DONE};
 use crate::ids::{AppName, Generation, NodeId, RolloutId};
 use crate::state::app::Order;
-use crate::state::command::{Decision, Spent};
-use crate::state::event::{Ending, Happened};
+use crate::state::command::{Decision, TurnLoss};
+use crate::state::event::{Ending, EventDetail};
+use crate::state::purpose::Purpose;
 use crate::state::rejection::{Rejection, RolloutAction, Superseded};
 use crate::state::release::RevisionId;
-use crate::state::rollout::{HaltReason, Phase, Purpose, Rollout, Stage, Step, Turn};
+use crate::state::rollout::{HaltReason, Phase, Rollout, Stage, Step, Turn};
 use crate::state::{ClusterState, Outcome};
 use std::sync::Arc;
 
@@ -60,7 +62,7 @@ impl ClusterState {
                 self.add_event(
                     context,
                     About::step(&app, id, *node),
-                    Happened::LeftOut { reason: reason.clone() },
+                    EventDetail::LeftOut { reason: reason.clone() },
                 );
             }
             Decision::RunTask { task, node } => return self.run_task(context, id, task, *node),
@@ -71,7 +73,7 @@ impl ClusterState {
             }
             Decision::Promote => {
                 rollout.promoted = true;
-                self.add_event(context, About::rollout(&app, id), Happened::PromotedByPolicy);
+                self.add_event(context, About::rollout(&app, id), EventDetail::PromotedByPolicy);
             }
             Decision::BeginCommitting => rollout.phase = Phase::Committing { decided: false },
             Decision::CommitDecided => self.commit_decided(context, id),
@@ -80,7 +82,7 @@ impl ClusterState {
                 self.add_event(
                     context,
                     About::rollout(&app, id),
-                    Happened::Halted { reason: reason.clone() },
+                    EventDetail::Halted { reason: reason.clone() },
                 );
             }
             Decision::BeginReverting => {
@@ -122,14 +124,14 @@ impl ClusterState {
             Decision::RecordElapsed { elapsed } => rollout.elapsed = *elapsed,
             Decision::GiveTurn { node } => {
                 rollout.set_turn(*node, Turn::Given);
-                self.add_event(context, About::step(&app, id, *node), Happened::TurnGiven);
+                self.add_event(context, About::step(&app, id, *node), EventDetail::TurnGiven);
             }
             Decision::TakeTurn { node, why } => {
                 rollout.set_turn(*node, Turn::NotAsked);
                 if let Some(progress) = rollout.nodes.get_mut(node).map(Arc::make_mut) {
-                    progress.had_its_turn |= *why == Spent::NoProgress;
+                    progress.had_its_turn |= *why == TurnLoss::NoProgress;
                 }
-                self.add_event(context, About::step(&app, id, *node), Happened::TurnTaken { why: *why });
+                self.add_event(context, About::step(&app, id, *node), EventDetail::TurnTaken { why: *why });
             }
         }
         DONE
@@ -167,7 +169,7 @@ impl ClusterState {
         let instance =
             self.apps.get_mut(&app).and_then(|app| app.instances.get_mut(&node).map(Arc::make_mut));
         instance.ok_or(Rejection::NoSuchNode(node))?.assignment = Some(assignment);
-        self.add_event(context, About::step(&app, id, node), Happened::Ordered { order });
+        self.add_event(context, About::step(&app, id, node), EventDetail::Ordered { order });
         DONE
     }
 
@@ -188,7 +190,7 @@ impl ClusterState {
             app.current = Some(to);
             app.basis += 1;
         }
-        self.add_event(context, About::rollout(&name, id), Happened::CommitDecided);
+        self.add_event(context, About::rollout(&name, id), EventDetail::CommitDecided);
         for node in ready {
             // Every ready node has an instance: removed nodes are `Skipped`.
             let _ordered = self.assign(context, id, node, Order::Commit);
@@ -268,7 +270,7 @@ impl ClusterState {
             }
         }
         if let Some(outcome) = outcome {
-            self.add_event(context, About::rollout(&name, id), Happened::Ended { outcome });
+            self.add_event(context, About::rollout(&name, id), EventDetail::Ended { outcome });
         }
         if let Ok(release) = self.app(&name).map(|app| app.spec.release.clone()) {
             self.remove_surplus(context, &release);

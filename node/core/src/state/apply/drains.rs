@@ -1,8 +1,9 @@
 //! Applies drains, which take a node out of service temporarily.
 
-use super::{About, Context, DONE};
+use super::about::About;
+use super::{Context, DONE};
 use crate::ids::NodeId;
-use crate::state::event::Happened;
+use crate::state::event::EventDetail;
 use crate::state::node::Drain;
 use crate::state::rejection::Rejection;
 use crate::state::rollout::{Rollout, Step};
@@ -32,7 +33,7 @@ impl ClusterState {
         self.present(node)?;
         self.refuse_drain_while_busy(node, drain)?;
         self.set_drain(node, Some(drain.clone()));
-        let ordered = Happened::DrainOrdered { until: drain.until, keeps_apps: drain.keeps_apps };
+        let ordered = EventDetail::DrainOrdered { until: drain.until, keeps_apps: drain.keeps_apps };
         self.add_event(context, About::node(node), ordered);
         DONE
     }
@@ -50,7 +51,7 @@ impl ClusterState {
             return DONE;
         }
         self.set_drain(node, None);
-        self.add_event(context, About::node(node), Happened::DrainEnded);
+        self.add_event(context, About::node(node), EventDetail::DrainEnded);
         DONE
     }
 
@@ -70,7 +71,7 @@ impl ClusterState {
             }
             let owes = app.instances.get(&node).is_some_and(|instance| instance.must_revert_or_commit());
             if owes && !drain.keeps_apps {
-                return Err(Rejection::OwesOrder { app: name(), node });
+                return Err(Rejection::PendingOrder { app: name(), node });
             }
         }
         Ok(())

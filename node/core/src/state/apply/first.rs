@@ -2,41 +2,42 @@
 //! identical (S8), so these strings must not change while any cluster uses format 1. `crate::words` has the messages
 //! for display.
 
-use super::About;
+use super::about::About;
 use crate::driver::RollbackStrategy;
-use crate::format::Told;
+use crate::format::FactOrText;
+use crate::state::actor::Actor;
 use crate::state::app::Order;
-use crate::state::command::{Actor, Spent};
-use crate::state::event::{Answer, Ending, Happened};
+use crate::state::command::TurnLoss;
+use crate::state::event::{Answer, Ending, EventDetail};
 use crate::state::rejection::{BadToken, SpecLock};
 use crate::state::rollout::{AbortMode, Cause, Failure, HaltReason, LeftOut, Stage};
 use std::time::Duration;
 
-pub(super) fn event(about: &About<'_>, what: &Happened) -> String {
+pub(super) fn event(about: &About<'_>, what: &EventDetail) -> String {
     let app = about.app.map(ToString::to_string).unwrap_or_default();
     let rollout = about.rollout.map(|rollout| rollout.to_string()).unwrap_or_default();
     match what {
-        Happened::ReleasePushed { release } => format!("release {release} pushed"),
-        Happened::RelupMade { release } => format!("release {release} has another relup"),
-        Happened::AppCreated => format!("app {app} created"),
-        Happened::SpecChanged => format!("spec of app {app} changed"),
+        EventDetail::ReleasePushed { release } => format!("release {release} pushed"),
+        EventDetail::RelupMade { release } => format!("release {release} has another relup"),
+        EventDetail::AppCreated => format!("app {app} created"),
+        EventDetail::SpecChanged => format!("spec of app {app} changed"),
         // These never occur in format 1.
-        Happened::RemovalOrdered
-        | Happened::AppGone
-        | Happened::DrainOrdered { .. }
-        | Happened::DrainEnded
-        | Happened::ReleaseRemoved { .. }
-        | Happened::Incident(_)
-        | Happened::Visit(_)
-        | Happened::ConsoleRight { .. }
-        | Happened::SecretSet { .. }
-        | Happened::SecretRemoved { .. }
-        | Happened::TaskOrdered { .. }
-        | Happened::TaskEnded { .. }
-        | Happened::TaskSettled { .. } => String::new(),
-        Happened::RunningOrdered { running: true } => format!("app {app}: start ordered"),
-        Happened::RunningOrdered { running: false } => format!("app {app}: stop ordered"),
-        Happened::QuarantineLifted { release } => {
+        EventDetail::RemovalOrdered
+        | EventDetail::AppGone
+        | EventDetail::DrainOrdered { .. }
+        | EventDetail::DrainEnded
+        | EventDetail::ReleaseRemoved { .. }
+        | EventDetail::Incident(_)
+        | EventDetail::Visit(_)
+        | EventDetail::ConsoleRight { .. }
+        | EventDetail::SecretSet { .. }
+        | EventDetail::SecretRemoved { .. }
+        | EventDetail::TaskOrdered { .. }
+        | EventDetail::TaskEnded { .. }
+        | EventDetail::TaskSettled { .. } => String::new(),
+        EventDetail::RunningOrdered { running: true } => format!("app {app}: start ordered"),
+        EventDetail::RunningOrdered { running: false } => format!("app {app}: stop ordered"),
+        EventDetail::QuarantineLifted { release } => {
             format!(
                 "quarantine of {} {} ({}) lifted",
                 release.name,
@@ -44,38 +45,38 @@ pub(super) fn event(about: &About<'_>, what: &Happened) -> String {
                 release.manifest.short()
             )
         }
-        Happened::RepairOrdered => "repair ordered".to_owned(),
-        Happened::TokenMade { token, expires_at } => {
+        EventDetail::RepairOrdered => "repair ordered".to_owned(),
+        EventDetail::TokenMade { token, expires_at } => {
             format!("join token {token} made, valid until {expires_at}")
         }
-        Happened::NodeJoined { name, address } => format!("node {name} joined at {address}"),
-        Happened::CertificateRenewed { not_after } => format!("certificate renewed until {not_after}"),
-        Happened::NodeRenamed { former, name } => format!("node {former} is called {name} from now on"),
-        Happened::NodeRemoved { name } => format!("node {name} removed; its certificates are revoked"),
-        Happened::OperatorAdded { name } => format!("operator {name} added"),
-        Happened::OperatorRevoked { name } => format!("operator {name} revoked"),
-        Happened::FormatRaised { from, to } => format!("format raised from {from} to {to}"),
-        Happened::RolloutStarted { version } => format!("rollout {rollout} of {app} to {version} started"),
-        Happened::Paused => "paused".to_owned(),
-        Happened::Resumed => "resumed".to_owned(),
-        Happened::Promoted => "promoted".to_owned(),
-        Happened::PromotedByPolicy => "canary healthy: promoted".to_owned(),
-        Happened::Aborted { mode } => format!("aborted: {}", abort(*mode)),
-        Happened::Halted { reason } => format!("halted: {}", halt(reason)),
-        Happened::CommitDecided => "commit decided".to_owned(),
-        Happened::Ended { outcome } => format!("rollout {rollout} {}", ending(*outcome)),
-        Happened::LeftOut { reason } => format!("left out: {}", said(reason)),
-        Happened::TurnGiven => "has its turn".to_owned(),
-        Happened::TurnTaken { why: Spent::Silent } => {
+        EventDetail::NodeJoined { name, address } => format!("node {name} joined at {address}"),
+        EventDetail::CertificateRenewed { not_after } => format!("certificate renewed until {not_after}"),
+        EventDetail::NodeRenamed { former, name } => format!("node {former} is called {name} from now on"),
+        EventDetail::NodeRemoved { name } => format!("node {name} removed; its certificates are revoked"),
+        EventDetail::OperatorAdded { name } => format!("operator {name} added"),
+        EventDetail::OperatorRevoked { name } => format!("operator {name} revoked"),
+        EventDetail::FormatRaised { from, to } => format!("format raised from {from} to {to}"),
+        EventDetail::RolloutStarted { version } => format!("rollout {rollout} of {app} to {version} started"),
+        EventDetail::Paused => "paused".to_owned(),
+        EventDetail::Resumed => "resumed".to_owned(),
+        EventDetail::Promoted => "promoted".to_owned(),
+        EventDetail::PromotedByPolicy => "canary healthy: promoted".to_owned(),
+        EventDetail::Aborted { mode } => format!("aborted: {}", abort(*mode)),
+        EventDetail::Halted { reason } => format!("halted: {}", halt(reason)),
+        EventDetail::CommitDecided => "commit decided".to_owned(),
+        EventDetail::Ended { outcome } => format!("rollout {rollout} {}", ending(*outcome)),
+        EventDetail::LeftOut { reason } => format!("left out: {}", said(reason)),
+        EventDetail::TurnGiven => "has its turn".to_owned(),
+        EventDetail::TurnTaken { why: TurnLoss::Silent } => {
             "was not heard of again in its turn, and has to ask anew".to_owned()
         }
-        Happened::TurnTaken { why: Spent::NoProgress } => {
+        EventDetail::TurnTaken { why: TurnLoss::NoProgress } => {
             "did not get on in its turn, and has to ask anew".to_owned()
         }
-        Happened::Ordered { order } => format!("ordered to {}", verb(*order)),
-        Happened::Answered { answer: given } => answer(given),
-        Happened::Orphaned { back: true } => "was out of contact and took itself back".to_owned(),
-        Happened::Orphaned { back: false } => "was out of contact and is stuck".to_owned(),
+        EventDetail::Ordered { order } => format!("ordered to {}", verb(*order)),
+        EventDetail::Answered { answer: given } => answer(given),
+        EventDetail::Orphaned { back: true } => "was out of contact and took itself back".to_owned(),
+        EventDetail::Orphaned { back: false } => "was out of contact and is stuck".to_owned(),
     }
 }
 
@@ -131,7 +132,7 @@ fn halt(reason: &HaltReason) -> String {
         HaltReason::Orphaned { node } => format!("node {node} had lost contact and took itself back"),
         HaltReason::Aborted { by, how } => format!("aborted by {} ({})", by.words(actor), abort(*how)),
         // Format 1 stores it as an abort.
-        HaltReason::NobodyLeft => String::new(),
+        HaltReason::NoNodesLeft => String::new(),
     }
 }
 
@@ -196,10 +197,10 @@ const fn ending(outcome: Ending) -> &'static str {
 }
 
 /// In format 1 commands contain only text.
-fn said<F>(told: &Told<F>) -> &str {
+fn said<F>(told: &FactOrText<F>) -> &str {
     match told {
-        Told::Text(text) => text,
-        Told::Fact(_) => "",
+        FactOrText::Text(text) => text,
+        FactOrText::Fact(_) => "",
     }
 }
 

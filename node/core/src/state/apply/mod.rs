@@ -1,5 +1,6 @@
 //! `ClusterState::apply`, the only place that changes the state. A rejected command changes nothing.
 
+mod about;
 mod apps;
 mod blame;
 mod cluster;
@@ -15,11 +16,13 @@ mod secrets;
 mod settings;
 mod tasks;
 
-use super::command::{Actor, Applied, Command, Entry};
-use super::event::{Event, Happened};
+use super::actor::Actor;
+use super::command::{Applied, Command, Entry};
+use super::event::{Event, EventDetail};
 use super::{ClusterState, Outcome};
-use crate::format::{Change, Told};
-use crate::ids::{AppName, CommandId, NodeId, RolloutId};
+use crate::format::{Change, FactOrText};
+use crate::ids::CommandId;
+use about::About;
 use jiff::Timestamp;
 use std::sync::Arc;
 
@@ -133,11 +136,15 @@ impl ClusterState {
     }
 
     /// The fact or, in format 1, its text.
-    fn told<F>(&self, fact: F, sentence: impl FnOnce(&F) -> String) -> Told<F> {
-        if self.format.has(Change::Facts) { Told::Fact(fact) } else { Told::Text(sentence(&fact)) }
+    fn told<F>(&self, fact: F, sentence: impl FnOnce(&F) -> String) -> FactOrText<F> {
+        if self.format.has(Change::Facts) {
+            FactOrText::Fact(fact)
+        } else {
+            FactOrText::Text(sentence(&fact))
+        }
     }
 
-    fn add_event(&mut self, context: Context<'_>, about: About<'_>, what: Happened) {
+    fn add_event(&mut self, context: Context<'_>, about: About<'_>, what: EventDetail) {
         let what = self.told(what, |what| first::event(&about, what));
         let event = Event {
             number: self.next.event,
@@ -153,34 +160,6 @@ impl ClusterState {
         if self.events.len() > EVENTS {
             self.events.pop_front();
         }
-    }
-}
-
-/// The subject of an event.
-#[derive(Clone, Copy, Debug, Default)]
-struct About<'a> {
-    app: Option<&'a AppName>,
-    node: Option<NodeId>,
-    rollout: Option<RolloutId>,
-}
-
-impl<'a> About<'a> {
-    const CLUSTER: Self = Self { app: None, node: None, rollout: None };
-
-    const fn node(node: NodeId) -> Self {
-        Self { app: None, node: Some(node), rollout: None }
-    }
-
-    const fn app(app: &'a AppName) -> Self {
-        Self { app: Some(app), node: None, rollout: None }
-    }
-
-    const fn rollout(app: &'a AppName, rollout: RolloutId) -> Self {
-        Self { app: Some(app), node: None, rollout: Some(rollout) }
-    }
-
-    const fn step(app: &'a AppName, rollout: RolloutId, node: NodeId) -> Self {
-        Self { app: Some(app), node: Some(node), rollout: Some(rollout) }
     }
 }
 

@@ -1,14 +1,16 @@
 //! Applies plans and the operator commands that control rollouts.
 
-use super::{About, Context, DONE, first};
+use super::about::About;
+use super::{Context, DONE, first};
 use crate::ids::{AppName, NodeId, PlanId, RolloutId};
 use crate::state::command::Applied;
-use crate::state::event::Happened;
+use crate::state::event::EventDetail;
+use crate::state::purpose::Purpose;
 use crate::state::rejection::{Rejection, RolloutAction};
 use crate::state::release::RevisionId;
 use crate::state::rollout::{
-    AbortMode, Elapsed, HaltReason, LeftOut, NodeProgress, Notes, Paused, Phase, Plan, PlanStep, Purpose,
-    Rollout, Step,
+    AbortMode, Elapsed, HaltReason, LeftOut, NodeProgress, Notes, Paused, Phase, Plan, PlanStep, Rollout,
+    Step,
 };
 use crate::state::{ClusterState, Outcome};
 use std::sync::Arc;
@@ -101,7 +103,7 @@ impl ClusterState {
             app.rollout = Some(rollout);
         }
         self.forget_ended_rollouts();
-        let started = Happened::RolloutStarted { version: plan.to.version.clone() };
+        let started = EventDetail::RolloutStarted { version: plan.to.version.clone() };
         self.add_event(context, About::rollout(&plan.app, rollout), started);
         if plan.steps.is_empty() && !plan.leaving.is_empty() {
             // The plan only removes the app from nodes.
@@ -120,7 +122,7 @@ impl ClusterState {
             rollout.paused = Some(Paused { by, at: context.at });
             rollout.sequence += 1;
             let app = rollout.plan.app.clone();
-            self.add_event(context, About::rollout(&app, id), Happened::Paused);
+            self.add_event(context, About::rollout(&app, id), EventDetail::Paused);
         }
         DONE
     }
@@ -130,7 +132,7 @@ impl ClusterState {
         if rollout.paused.take().is_some() {
             rollout.sequence += 1;
             let app = rollout.plan.app.clone();
-            self.add_event(context, About::rollout(&app, id), Happened::Resumed);
+            self.add_event(context, About::rollout(&app, id), EventDetail::Resumed);
         }
         DONE
     }
@@ -142,7 +144,7 @@ impl ClusterState {
                 rollout.promoted = true;
                 rollout.sequence += 1;
                 let app = rollout.plan.app.clone();
-                self.add_event(context, About::rollout(&app, id), Happened::Promoted);
+                self.add_event(context, About::rollout(&app, id), EventDetail::Promoted);
                 DONE
             }
             Phase::Preparing | Phase::Rolling => DONE,
@@ -167,7 +169,7 @@ impl ClusterState {
         let by = self.told(context.actor.clone(), first::actor);
         let reason = HaltReason::Aborted { by, how: mode };
         self.halt(id, &reason);
-        self.add_event(context, About::rollout(&app, id), Happened::Aborted { mode });
+        self.add_event(context, About::rollout(&app, id), EventDetail::Aborted { mode });
         DONE
     }
 

@@ -1,12 +1,13 @@
 //! Places apps on nodes and removes them. An app's files are kept unless the removal purges them.
 
+use super::about::About;
 use super::identities::identity;
-use super::{About, Context, DONE};
+use super::{Context, DONE};
 use crate::format::Change;
 use crate::ids::{AppName, NodeId, RolloutId};
 use crate::spec::{AppSpec, root_on};
 use crate::state::app::{App, Removal};
-use crate::state::event::Happened;
+use crate::state::event::EventDetail;
 use crate::state::node::{Membership, NodeRecord};
 use crate::state::rejection::Rejection;
 use crate::state::rollout::{LeftOut, Step};
@@ -52,7 +53,7 @@ impl ClusterState {
 
     /// The state as this node's agent sees it: a removed node keeps its apps unchanged, and a drained node stops them.
     #[must_use]
-    pub fn as_kept_by(self: &Arc<Self>, node: NodeId) -> Arc<Self> {
+    pub fn as_seen_by(self: &Arc<Self>, node: NodeId) -> Arc<Self> {
         let Some(record) = self.nodes.get(&node) else { return Arc::clone(self) };
         let stops_apps = record.stops_apps();
         if record.is_present() && !stops_apps {
@@ -101,7 +102,7 @@ impl ClusterState {
             return Err(Rejection::RolloutRunning { app: name.clone(), rollout });
         }
         // No agent will respond to the pending orders of ended rollouts.
-        let reason = crate::format::Told::Fact(LeftOut::Removed);
+        let reason = crate::format::FactOrText::Fact(LeftOut::Removed);
         let owed =
             self.rollouts.values_mut().filter(|rollout| rollout.plan.app == *name && rollout.needs_leader());
         for rollout in owed.map(Arc::make_mut) {
@@ -115,7 +116,7 @@ impl ClusterState {
             app.basis += 1;
             app.instances.values_mut().for_each(|instance| Arc::make_mut(instance).assignment = None);
         }
-        self.add_event(context, About::app(name), Happened::RemovalOrdered);
+        self.add_event(context, About::app(name), EventDetail::RemovalOrdered);
         self.forget_ended_app(context, name);
         DONE
     }
@@ -140,7 +141,7 @@ impl ClusterState {
         app.instances.remove(&node);
         app.basis += 1;
         let about = About { app: Some(name), node: Some(node), rollout: None };
-        self.add_event(context, about, Happened::AppGone);
+        self.add_event(context, about, EventDetail::AppGone);
         self.forget_ended_app(context, name);
         DONE
     }
@@ -151,7 +152,7 @@ impl ClusterState {
         if self.apps.get(name).is_some_and(has_ended) {
             self.apps.remove(name);
             self.plans.retain(|_, plan| plan.app != *name);
-            self.add_event(context, About::app(name), Happened::AppGone);
+            self.add_event(context, About::app(name), EventDetail::AppGone);
         }
     }
 

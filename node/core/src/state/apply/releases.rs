@@ -1,11 +1,12 @@
 //! Applies commands that add, replace and remove releases in the catalog.
 
+use super::about::About;
 use super::apps::revisions_of;
-use super::{About, Context, DONE};
+use super::{Context, DONE};
 use crate::format::Change;
 use crate::ids::{AppName, NodeId, ReleaseName, ReleaseVersion};
 use crate::state::app::{App, Instance};
-use crate::state::event::Happened;
+use crate::state::event::EventDetail;
 use crate::state::rejection::Rejection;
 use crate::state::release::{Need, ReleaseId, ReleaseRecord, RemovedRelease, RevisionId};
 use crate::state::{ClusterState, Outcome};
@@ -51,7 +52,7 @@ impl ClusterState {
             .entry(id.name.clone())
             .or_default()
             .insert(id.version.clone(), record);
-        self.add_event(context, About::CLUSTER, Happened::ReleasePushed { release: id.clone() });
+        self.add_event(context, About::CLUSTER, EventDetail::ReleasePushed { release: id.clone() });
         DONE
     }
 
@@ -72,7 +73,7 @@ impl ClusterState {
             return Err(Rejection::ReleaseInUse { version: present.version.clone(), app, node });
         }
         self.store_release(release);
-        self.add_event(context, About::CLUSTER, Happened::ReleasePushed { release: release.id.clone() });
+        self.add_event(context, About::CLUSTER, EventDetail::ReleasePushed { release: release.id.clone() });
         DONE
     }
 
@@ -111,7 +112,7 @@ impl ClusterState {
             return Err(Rejection::ReleaseInUse { version, app, node });
         }
         self.store_release(release);
-        self.add_event(context, About::CLUSTER, Happened::RelupMade { release: id.clone() });
+        self.add_event(context, About::CLUSTER, EventDetail::RelupMade { release: id.clone() });
         DONE
     }
 
@@ -229,7 +230,7 @@ impl ClusterState {
         forget(Arc::make_mut(&mut self.releases), &release);
         let versions = Arc::make_mut(&mut self.removed).entry(release.name.clone()).or_default();
         versions.insert(release.version.clone(), removed);
-        self.add_event(context, About::CLUSTER, Happened::ReleaseRemoved { release, is_surplus });
+        self.add_event(context, About::CLUSTER, EventDetail::ReleaseRemoved { release, is_surplus });
     }
 }
 

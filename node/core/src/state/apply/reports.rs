@@ -1,12 +1,13 @@
 //! Applies node reports. A report is accepted only for the node's newest order (S4).
 
-use super::{About, Context, DONE, first};
-use crate::format::Told;
+use super::about::About;
+use super::{Context, DONE, first};
+use crate::format::FactOrText;
 use crate::ids::{AppName, Generation, NodeId, RolloutId};
 use crate::spec::Permanent;
 use crate::state::app::{Assignment, Order};
 use crate::state::command::{OrphanOutcome, Report};
-use crate::state::event::Happened;
+use crate::state::event::EventDetail;
 use crate::state::rejection::{Rejection, Superseded};
 use crate::state::release::RevisionId;
 use crate::state::rollout::{Cause, Failure, NodeProgress, Step};
@@ -68,7 +69,7 @@ impl ClusterState {
                 instance.healthy = None;
             }
         }
-        self.add_event(context, About::step(name, id, node), Happened::Answered { answer: report.into() });
+        self.add_event(context, About::step(name, id, node), EventDetail::Answered { answer: report.into() });
         DONE
     }
 
@@ -138,7 +139,7 @@ impl ClusterState {
                 instance.settled = from;
             }
         }
-        self.add_event(context, About::step(name, id, node), Happened::Orphaned { back });
+        self.add_event(context, About::step(name, id, node), EventDetail::Orphaned { back });
         DONE
     }
 }
@@ -148,7 +149,7 @@ fn take_report(
     assignment: &Assignment,
     report: &Report,
     ended: bool,
-    another_vm: Told<Cause>,
+    another_vm: FactOrText<Cause>,
 ) -> Result<Effect, Rejection> {
     let (next, effect) = match (assignment.order, report, &progress.step) {
         (Order::Prepare, Report::CannotFetch { reason }, Step::Preparing { generation, .. }) => {

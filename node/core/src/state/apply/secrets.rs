@@ -1,8 +1,9 @@
 //! Applies changes to apps' secrets.
 
-use super::{About, Context, DONE};
+use super::about::About;
+use super::{Context, DONE};
 use crate::ids::{AppName, NodeId};
-use crate::state::event::Happened;
+use crate::state::event::EventDetail;
 use crate::state::rejection::Rejection;
 use crate::state::secret::{SealedFor, SecretVersion};
 use crate::state::{ClusterState, Outcome};
@@ -29,7 +30,7 @@ impl ClusterState {
             app.basis += 1;
             app.forget_secrets();
         }
-        self.add_event(context, About::app(name), Happened::SecretSet { name: secret.to_owned() });
+        self.add_event(context, About::app(name), EventDetail::SecretSet { name: secret.to_owned() });
         DONE
     }
 
@@ -46,7 +47,7 @@ impl ClusterState {
             app.basis += 1;
             app.forget_secrets();
         }
-        self.add_event(context, About::app(name), Happened::SecretRemoved { name: secret.to_owned() });
+        self.add_event(context, About::app(name), EventDetail::SecretRemoved { name: secret.to_owned() });
         DONE
     }
 

@@ -1,12 +1,13 @@
 //! Stores the settings that apps run with, and the revisions that they can roll back to. Since format 11.
 
 use super::Context;
-use crate::format::{Change, Told};
+use crate::format::{Change, FactOrText};
 use crate::ids::{ReleaseVersion, RolloutId, SettingsId};
 use crate::state::ClusterState;
-use crate::state::app::{App, HostVariables, Instance, Past};
+use crate::state::app::{App, HistoryEntry, HostVariables, Instance};
+use crate::state::purpose::Purpose;
 use crate::state::release::RevisionId;
-use crate::state::rollout::{Because, Plan, Purpose};
+use crate::state::rollout::{Because, Plan};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,13 +42,13 @@ impl ClusterState {
             if self.format.has(Change::Secrets) && !app.committed.contains(&revision.version) {
                 app.committed.push(revision.version.clone());
             }
-            app.remember(Past { revision, rollout: Some(id), by, at: context.at }, returns);
+            app.remember(HistoryEntry { revision, rollout: Some(id), by, at: context.at }, returns);
         }
     }
 
     /// Reconstructs the order of versions from before format 11, as far as it is known: the releases pushed before the
     /// current version, followed by the history.
-    pub(super) fn begin_order(&mut self) {
+    pub(super) fn init_version_order(&mut self) {
         for app in self.apps.values_mut() {
             let Some(current) = &app.current else { continue };
             let releases = self.releases.get(&current.name);
@@ -77,7 +78,8 @@ impl ClusterState {
             app.variables.insert(SettingsId::FOUND, variables);
             let running = app.rollout.and_then(|id| self.rollouts.get(&id));
             let revision = running.map_or_else(|| app.current.clone(), |rollout| rollout.previous.clone());
-            let found = revision.map(|revision| Past { revision, rollout: None, by: None, at: context.at });
+            let found =
+                revision.map(|revision| HistoryEntry { revision, rollout: None, by: None, at: context.at });
             app.history = found.into_iter().collect();
         }
     }
@@ -87,7 +89,7 @@ impl App {
     /// The spec has not changed since planning, or the plan would be stale. A restart reuses the current settings,
     /// whatever has been applied since.
     fn keep_settings(&mut self, plan: &Plan, at: Timestamp) {
-        let is_restart = plan.steps.iter().any(|step| step.because == Told::Fact(Because::Ordered));
+        let is_restart = plan.steps.iter().any(|step| step.because == FactOrText::Fact(Because::Ordered));
         let current = self.current.as_ref().map(|current| current.settings);
         let spec = current
             .filter(|_| is_restart)
@@ -107,7 +109,7 @@ impl App {
         );
     }
 
-    fn remember(&mut self, past: Past, returns: bool) {
+    fn remember(&mut self, past: HistoryEntry, returns: bool) {
         let known = self.history.iter().rposition(|known| known.revision == past.revision);
         if let Some(known) = known.filter(|known| returns || known + 1 == self.history.len()) {
             self.history.truncate(known + 1);

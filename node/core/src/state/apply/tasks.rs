@@ -1,8 +1,9 @@
 //! Applies task orders and reports.
 
-use super::{About, Context, DONE};
+use super::about::About;
+use super::{Context, DONE};
 use crate::ids::{CommandId, NodeId, RolloutId};
-use crate::state::event::Happened;
+use crate::state::event::EventDetail;
 use crate::state::rejection::{Rejection, RolloutAction, Superseded};
 use crate::state::task::{Output, Printed, TaskEnd, TaskOrder, TaskReport, TaskRun};
 use crate::state::{ClusterState, Outcome};
@@ -36,7 +37,7 @@ impl ClusterState {
         self.add_event(
             context,
             About::step(&app_name, id, node),
-            Happened::TaskOrdered { name: name.to_owned() },
+            EventDetail::TaskOrdered { name: name.to_owned() },
         );
         DONE
     }
@@ -62,7 +63,7 @@ impl ClusterState {
         });
         if let Some(end) = end {
             if let Some((id, task)) = run {
-                let ended = Happened::TaskEnded { name: task, end: end.clone() };
+                let ended = EventDetail::TaskEnded { name: task, end: end.clone() };
                 self.add_event(context, About::step(name, id, *node), ended);
             }
             self.forget_ended_app(context, name);
@@ -85,7 +86,7 @@ impl ClusterState {
         let name = run.name.clone();
         rollout.sequence += 1;
         let app = rollout.plan.app.clone();
-        self.add_event(context, About::rollout(&app, id), Happened::TaskSettled { name, again });
+        self.add_event(context, About::rollout(&app, id), EventDetail::TaskSettled { name, again });
         DONE
     }
 

@@ -1,7 +1,7 @@
 use super::*;
 use crate::driver::CheckResult;
 use crate::samples::{aborted, boot, node, phases, progress, revision, rollout, steps, told};
-use crate::state::command::Spent;
+use crate::state::command::TurnLoss;
 use crate::state::rollout::Elapsed;
 use std::collections::BTreeSet;
 
@@ -136,8 +136,8 @@ fn turns_are_given_to_nodes_that_ask_and_taken_from_nodes_that_have_one() {
         let give = |number| reverting.permits(&Decision::GiveTurn { node: node(number) });
         let take = |why| reverting.permits(&Decision::TakeTurn { node: node(1), why });
         assert_eq!(give(1), turn == Some(Turn::Asked), "{step:?}");
-        assert_eq!(take(Spent::Silent), turn == Some(Turn::Given), "{step:?}");
-        assert_eq!(take(Spent::NoProgress), turn == Some(Turn::Given), "{step:?}");
+        assert_eq!(take(TurnLoss::Silent), turn == Some(Turn::Given), "{step:?}");
+        assert_eq!(take(TurnLoss::NoProgress), turn == Some(Turn::Given), "{step:?}");
         assert!(!give(2), "not in the rollout");
     }
 }

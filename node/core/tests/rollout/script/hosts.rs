@@ -4,7 +4,7 @@ use crate::world::{World, app, node, version};
 use relupd_core::driver::{
     Check, CheckResult, Condition, Method, Observation, Revision, RollbackStrategy, Running,
 };
-use relupd_core::format::Told;
+use relupd_core::format::FactOrText;
 use relupd_core::ids::{BootNonce, ReleaseVersion, SettingsId};
 use relupd_core::samples::told;
 use relupd_core::state::app::{App, Assignment, Order};
@@ -137,7 +137,7 @@ impl Host {
             (Order::Upgrade | Order::Drain, _) if trial_lost => {
                 let boot = BootNonce(format!("life {}", self.judged.unwrap_or_default()));
                 let ended = Cause::VmEnded { boot, next: Some(self.nonce()), rebooted: true };
-                Some(Report::Failed { failure: Failure::VmDied { detail: Told::Fact(ended) } })
+                Some(Report::Failed { failure: Failure::VmDied { detail: FactOrText::Fact(ended) } })
             }
             (Order::Upgrade, Step::Upgrading { stage: Stage::Assigned, .. }) => {
                 Some(Report::Stage { stage: Stage::Installing })

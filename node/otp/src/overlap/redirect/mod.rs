@@ -9,8 +9,7 @@ pub(crate) mod permit;
 pub(crate) use firewall::Firewall;
 
 pub use permit::RedirectError;
-use permit::read;
-use permit::{NFT, Permit, kept_file};
+use permit::{NFT, Permit, kept_file, read};
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_sys::durable;

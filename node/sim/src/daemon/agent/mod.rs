@@ -236,7 +236,7 @@ impl Agent {
 
     fn snapshot(&mut self, state: &Arc<ClusterState>, context: &Context<'_>) -> Snapshot {
         let snapshot = Snapshot {
-            state: state.as_kept_by(context.me),
+            state: state.as_seen_by(context.me),
             health: self.monitor.health().clone(),
             liveness: context.app(&self.app).map_or(Liveness::Unknown, SimulatedApp::liveness),
             contact_age: context.contact.age(context.now),

@@ -1,7 +1,7 @@
 //! Implements the driver's traits on a simulated host, so that the simulator runs the daemon's own [`Steps`].
 
-use super::super::ChangeCause;
 use super::Driver;
+use crate::host::ChangeCause;
 use async_trait::async_trait;
 use relupd_core::agent::action::RootFate;
 use relupd_core::driver::{

@@ -13,8 +13,9 @@ use relupd_core::driver::{Condition, Method, Observation, RollbackStrategy, Runn
 use relupd_core::ids::{BootNonce, CommandId, Generation, RolloutId, SettingsId};
 use relupd_core::samples::{self, aborted, app, node, release, revision, told, version};
 use relupd_core::spec::{AlreadyUnhealthy, Orphan};
+use relupd_core::state::actor::Actor;
 use relupd_core::state::app::{Assignment, Order};
-use relupd_core::state::command::{Actor, Applied, Command, Entry, Report};
+use relupd_core::state::command::{Applied, Command, Entry, Report};
 use relupd_core::state::rollout::{Phase, Rollout, Stage, Step, Stranded, Turn};
 use relupd_core::state::{ClusterState, Outcome, Quarantine};
 use std::collections::{BTreeMap, BTreeSet};

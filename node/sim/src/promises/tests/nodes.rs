@@ -1,7 +1,7 @@
 //! S4 to S6, S8, S10 and S12: what nodes apply, do and report.
 
 use super::*;
-use relupd_core::format::Told;
+use relupd_core::format::FactOrText;
 use relupd_core::state::rollout::{Cause, Failure};
 
 #[test]
@@ -387,7 +387,7 @@ fn s5_a_node_that_says_what_it_saw_before_its_last_effect_is_found() {
         let seen =
             Observation { permanent: Some(old), running, condition: Condition::Clean, old_instance: None };
         let cause = Cause::NotRunning { to: new, seemed_well: true, seen: Box::new(seen) };
-        Report::Failed { failure: Failure::Verify { reason: Told::Fact(cause) } }
+        Report::Failed { failure: Failure::Verify { reason: FactOrText::Fact(cause) } }
     };
     assert_eq!(says(&saw(boot()), &truth("1.0.0", "1.0.0")), BTreeSet::new());
     assert_eq!(says(&saw(boot()), &truth("1.0.0", "2.0.0")), BTreeSet::from(["S5"]));

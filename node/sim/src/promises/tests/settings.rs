@@ -2,7 +2,7 @@
 
 use super::*;
 use relupd_core::agent::action::RootFate;
-use relupd_core::format::Told;
+use relupd_core::format::FactOrText;
 use relupd_core::state::app::Removal;
 use relupd_core::state::rollout::Because;
 
@@ -85,7 +85,7 @@ fn a_restart_that_brings_other_settings_is_found() {
         let rollout = Arc::make_mut(after.rollouts.get_mut(&ROLLOUT).expect("a rollout"));
         let plan = Arc::make_mut(&mut rollout.plan);
         plan.to = release("1.0.0").with(SettingsId(settings));
-        plan.steps.iter_mut().for_each(|step| step.because = Told::Fact(Because::Ordered));
+        plan.steps.iter_mut().for_each(|step| step.because = FactOrText::Fact(Because::Ordered));
         after.apps.get_mut(&app()).expect("the app").current = Some(release("1.0.0").with(SettingsId(1)));
         let mut before = after.clone();
         before.rollouts.clear();

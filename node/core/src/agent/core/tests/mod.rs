@@ -39,7 +39,7 @@ impl Script {
             "boot".to_owned(),
             case.ledger.clone(),
             case.liveness.clone(),
-            case.memory.judge_from,
+            case.memory.health_from,
         );
         core.memory = case.memory.clone();
         Self { case, core }

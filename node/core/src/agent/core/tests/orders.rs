@@ -131,7 +131,7 @@ impl Working {
             "boot".to_owned(),
             script.case.ledger.clone(),
             script.case.liveness.clone(),
-            script.case.memory.judge_from,
+            script.case.memory.health_from,
         );
         Self { script, work: Work::new(core, format) }
     }

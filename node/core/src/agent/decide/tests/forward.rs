@@ -5,7 +5,7 @@ use crate::agent::action::{Action, Attempt, WaitingFor};
 use crate::agent::ledger::TrialProgress;
 use crate::agent::memory::Lingering;
 use crate::driver::{Condition, Liveness, Measured, Method, Observation, Purge, Running};
-use crate::format::Told;
+use crate::format::FactOrText;
 use crate::health::Verdict;
 use crate::samples::{boot, told};
 use crate::spec::OldCode;
@@ -138,10 +138,10 @@ fn the_running_version_shows_how_an_installation_ended() {
 
 #[test]
 fn health_must_hold_for_the_whole_bake_after_verification() {
-    let baking = |since: u64, judge_from: u64| {
+    let baking = |since: u64, health_from: u64| {
         let step = Step::Upgrading { generation: super::GENERATION, stage: Stage::Baking };
         let mut case = Case::ordered(Order::Upgrade).verified().with_health(healthy(since)).at(step);
-        case.memory.judge_from = at(judge_from);
+        case.memory.health_from = at(health_from);
         case.decide()
     };
     let wait = |until: u64| Action::Wait { until: Some(at(until)), reason: WaitingFor::Bake };
@@ -311,7 +311,7 @@ fn after_old_code_wait_the_policy_decides_about_processes_in_old_code() {
             ..
         }) => {
             let processes = vec!["<0.1.0> in shop_routes".to_owned()];
-            assert_eq!(reason, Told::Fact(Cause::OldCode { after: over, processes }));
+            assert_eq!(reason, FactOrText::Fact(Cause::OldCode { after: over, processes }));
         }
         action => panic!("{action:?}"),
     }

@@ -7,7 +7,8 @@ mod overlap;
 mod prepare;
 mod revert;
 
-use super::{Input, decide};
+use super::decide;
+use super::input::Input;
 use crate::agent::action::{Action, Attempt, Effect};
 use crate::agent::ledger::{LedgerEntry, Trial, TrialProgress};
 use crate::agent::memory::Memory;
@@ -18,8 +19,9 @@ use crate::ids::{Generation, PlanId, RolloutId};
 use crate::samples::{app, boot, node, revision, spec, told, version};
 use crate::state::app::{App, Assignment, Instance, Order};
 use crate::state::command::Report;
+use crate::state::purpose::Purpose;
 use crate::state::rollout::{
-    Elapsed, NodeProgress, Notes, Phase, Plan, PlanStep, Purpose, Rollout, Stage, Step, Turn,
+    Elapsed, NodeProgress, Notes, Phase, Plan, PlanStep, Rollout, Stage, Step, Turn,
 };
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -174,7 +176,7 @@ impl Case {
             method: Method::Hot,
             position: 1,
         });
-        case.memory.turn_to(Some(GENERATION));
+        case.memory.switch_order(Some(GENERATION));
         let step = match order {
             Order::Prepare => Step::Preparing { generation: GENERATION, cannot_fetch: None },
             Order::Upgrade => Step::Upgrading { generation: GENERATION, stage: Stage::Assigned },

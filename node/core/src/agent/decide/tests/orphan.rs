@@ -72,9 +72,9 @@ fn an_orphan_that_is_unhealthy_after_its_relup_down_restarts_before_it_reports()
     let mut case = Case::ordered(Order::Upgrade).verified().sees(seen(Some(("0.1.0", "a")), Some("0.1.0")));
     let fallback = RollbackProgress { begun: Some(RollbackStrategy::RelupDown), ended: true, tried: vec![] };
     case.ledger.orphan = Some(OrphanRevert { rollout: ROLLOUT, fallback });
-    case.memory.judge_from = at(100);
+    case.memory.health_from = at(100);
     assert_eq!(case.name(), "wait for Recovery");
-    case.memory.judge_from = at(90);
+    case.memory.health_from = at(90);
     case = case.with_health(unhealthy());
     let Action::Effect(Effect::RollBack { strategy, by, unhealthy, .. }) = case.decide() else {
         panic!("{:?}", case.decide())

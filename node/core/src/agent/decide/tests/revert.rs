@@ -215,7 +215,7 @@ fn went_back_hot() -> Case {
     case.ledger.trial.as_mut().unwrap().generation = Generation(GENERATION.0 - 1);
     let fallback = RollbackProgress { begun: Some(RollbackStrategy::RelupDown), ended: true, tried: vec![] };
     case.ledger.rollback = Some(Rollback { generation: GENERATION, fallback });
-    case.memory.judge_from = at(90);
+    case.memory.health_from = at(90);
     case
 }
 
@@ -254,7 +254,7 @@ fn an_interrupted_restart_is_repeated_while_the_old_vm_boot_still_runs() {
 #[test]
 fn unknown_health_after_a_relup_down_causes_a_wait_and_not_a_failure() {
     let mut case = went_back_hot().with_health(unhealthy());
-    case.memory.judge_from = case.now;
+    case.memory.health_from = case.now;
     let deadline = case.rollout.spec.upgrade.progress_deadline;
     let until = case.now + deadline;
     assert_eq!(case.name(), "wait for Recovery", "that result was for 0.2.0");

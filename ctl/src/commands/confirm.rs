@@ -1,0 +1,38 @@
+//! Asks before an action that cannot be undone or that costs the quorum.
+
+use crate::exit::ServerError;
+use anyhow::{Context as _, bail};
+use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+
+/// The daemon's error code for a change that would leave too few voters.
+const COSTS_QUORUM: &str = "costs-quorum";
+
+/// Calls `call(false)`. If that would cost the quorum, asks for confirmation and forces it with `call(true)`.
+pub(super) async fn confirm_quorum_loss<T>(
+    may_ask: bool,
+    what: &str,
+    call: impl AsyncFn(bool) -> Result<T, ServerError>,
+) -> anyhow::Result<T> {
+    match call(false).await {
+        Err(error)
+            if may_ask
+                && error.has_code(COSTS_QUORUM)
+                && confirmed(&format!("{error}.\n{what} anyway? [y/N] "))? =>
+        {
+            Ok(call(true).await?)
+        }
+        done => Ok(done?),
+    }
+}
+
+pub(super) fn confirmed(question: &str) -> anyhow::Result<bool> {
+    if !io::stdin().is_terminal() {
+        bail!("cannot ask for confirmation: stdin is not a terminal; hint: pass --yes to proceed");
+    }
+    eprint!("{question}");
+    io::stderr().flush()?;
+    let mut line = String::new();
+    io::stdin().lock().read_line(&mut line)?;
+    Ok(matches!(line.trim(), "y" | "Y" | "yes"))
+}

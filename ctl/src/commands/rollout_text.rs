@@ -1,0 +1,223 @@
+//! Formats rollouts for people and for JSON.
+
+use super::plan::{Grouped, checks_text, ending, node_name, purpose};
+use crate::connection::present;
+use crate::exit::Exit;
+use crate::human;
+use crate::output::{fields, table};
+use jiff::Timestamp;
+use relupd_proto::api::v1;
+
+pub(super) fn summary(rollout: &v1::Rollout) -> anyhow::Result<&v1::RolloutSummary> {
+    present(rollout.summary.as_ref())
+}
+
+/// A table of rollouts, followed by the reasons for those that did not complete.
+pub(super) fn rollouts_text(rollouts: &[v1::RolloutSummary], now: Timestamp) -> String {
+    if rollouts.is_empty() {
+        return "no rollouts yet; create a plan with `relupctl plan APP VERSION`".to_owned();
+    }
+    let mut table = table(&["rollout", "app", "version", "phase", "nodes", "started", "duration"]);
+    for rollout in rollouts {
+        let paused = if rollout.paused_by.is_empty() { "" } else { ", paused" };
+        table.add_row([
+            rollout.id.clone(),
+            rollout.app.clone(),
+            rollout.version.clone(),
+            format!("{}{paused}", human::label(rollout.phase())),
+            format!("{} of {}", rollout.nodes_done, rollout.nodes_total),
+            human::ago(rollout.started_at.as_ref(), now),
+            human::took(rollout.started_at.as_ref(), rollout.ended_at.as_ref(), now),
+        ]);
+    }
+    let reasons = rollouts.iter().filter(|rollout| !rollout.reason.is_empty());
+    let reasons: Vec<String> =
+        reasons.map(|rollout| format!("- {}: {}", rollout.id, rollout.reason)).collect();
+    if reasons.is_empty() { table.text() } else { format!("{}\n\n{}", table.text(), reasons.join("\n")) }
+}
+
+/// `rollout r2 is rolling, paused by ada`
+pub(super) fn phase_text(rollout: &v1::RolloutSummary) -> String {
+    let phase = match rollout.phase() {
+        v1::Phase::NeedsOperator => "needs an operator".to_owned(),
+        phase => format!("is {}", human::label(phase)),
+    };
+    let paused = if rollout.paused_by.is_empty() {
+        String::new()
+    } else {
+        format!(", paused by {}", rollout.paused_by)
+    };
+    format!("rollout {} {phase}{paused}", rollout.id)
+}
+
+/// `rollout r2 is rolling: shop to 0.2.0, 1 of 3 nodes done after 12s`
+fn headline(rollout: &v1::RolloutSummary, now: Timestamp) -> String {
+    let took = human::took(rollout.started_at.as_ref(), rollout.ended_at.as_ref(), now);
+    let nodes = human::count(rollout.nodes_total as usize, "node");
+    let progress = match Exit::of_phase(rollout.phase()) {
+        None => format!(", {} of {nodes} done after {took}", rollout.nodes_done),
+        Some(_) if rollout.nodes_total == 0 => format!(", ended after {took}"),
+        Some(_) => format!(" on {nodes}, ended after {took}"),
+    };
+    let purpose = purpose(rollout.goal(), &rollout.app, &rollout.version);
+    format!("{}: {purpose}{progress}", phase_text(rollout))
+}
+
+/// The reason for the current phase, if any, with its label.
+fn reason(rollout: &v1::RolloutSummary) -> Option<(&'static str, String)> {
+    let name = if rollout.phase() == v1::Phase::Committing { "state" } else { "reason" };
+    (!rollout.reason.is_empty()).then(|| (name, rollout.reason.clone()))
+}
+
+/// The summary, then each node, then the next steps.
+pub(super) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool) -> String {
+    let mut parts = Vec::new();
+    // The remedies of a refused rollout already list each failed check and its reason.
+    let is_refused = rollout.summary.as_ref().is_some_and(|summary| summary.phase() == v1::Phase::Refused);
+    let only_remedies = is_refused && !rollout.remedies.is_empty() && !verbose;
+    if let Some(summary) = &rollout.summary {
+        let started = format!(
+            "{} by {}, from plan {}",
+            human::clock_time(summary.started_at.as_ref()),
+            summary.started_by,
+            rollout.plan_id
+        );
+        let reason = reason(summary).filter(|_| !only_remedies);
+        let facts: Vec<_> = reason.into_iter().chain([("started", started)]).collect();
+        parts.push(format!("{}\n{}", headline(summary, now), fields(&facts)));
+    }
+    parts.extend(rollout.tasks.iter().map(|task| task_text(task, verbose)));
+    if !rollout.nodes.is_empty() {
+        parts.push(progress_text(&rollout.nodes));
+    }
+    parts.extend(rollout.summary.as_ref().and_then(|summary| leaving_text(summary, &rollout.leaving)));
+    parts.extend(cost_table(&rollout.nodes));
+    let checks = rollout.nodes.iter().map(|node| (node.node_name.as_str(), node.checks.as_slice()));
+    if let Some(text) = checks_text(checks, verbose).filter(|_| !only_remedies) {
+        parts.push(format!("checks:\n{text}"));
+    }
+    if !rollout.remedies.is_empty() {
+        parts.push(remedies_text(&rollout.remedies));
+    }
+    parts.join("\n\n")
+}
+
+/// The state of a task, with its output unless it succeeded.
+fn task_text(task: &v1::TaskRun, verbose: bool) -> String {
+    if task.state() == v1::TaskState::Done && !verbose {
+        return task_state(task);
+    }
+    let lines: String = task.output.lines().map(|line| format!("\n  {line}")).collect();
+    let before = match task.output_dropped {
+        0 => String::new(),
+        dropped => format!("\n  ({dropped} earlier bytes are in {} on {})", task.log, task.node_name),
+    };
+    format!("{}{before}{lines}", task_state(task))
+}
+
+/// `task migrate on web-1: failed: it ended with exit status: 1`
+pub(super) fn task_state(task: &v1::TaskRun) -> String {
+    let state = human::label(task.state());
+    let reason = if task.reason.is_empty() { String::new() } else { format!(": {}", task.reason) };
+    format!("task {} on {}: {state}{reason}", task.name, task.node_name)
+}
+
+/// The nodes from which the rollout removes the app. That only happens if it completes.
+fn leaving_text(rollout: &v1::RolloutSummary, leaving: &[String]) -> Option<String> {
+    let ending = ending(&rollout.app, leaving);
+    match Exit::of_phase(rollout.phase()) {
+        _ if leaving.is_empty() => None,
+        None => Some(format!("once every node is done, {ending}")),
+        Some(Exit::Done) => Some(ending),
+        Some(_) => None,
+    }
+}
+
+/// The step of each node, with longer details below the table.
+fn progress_text(nodes: &[v1::NodeProgress]) -> String {
+    let mut table = table(&["node", "from", "method", "step"]);
+    let mut details = Grouped::default();
+    for node in nodes {
+        let mut step = human::label(node.step());
+        let detail = match node.step() {
+            // `by relup down`
+            v1::NodeStep::Reverted => {
+                step = format!("{step} {}", node.detail).trim_end().to_owned();
+                ""
+            }
+            // The detail only repeats the checks, which are shown separately.
+            v1::NodeStep::Prepared | v1::NodeStep::PrepareFailed if !node.checks.is_empty() => "",
+            _ => node.detail.as_str(),
+        };
+        table.add_row([
+            node_name(&node.node_name, node.canary),
+            human::or_dash(&node.from),
+            human::label(node.method()),
+            step,
+        ]);
+        if !detail.is_empty() {
+            details.add(detail.to_owned(), &node.node_name);
+        }
+    }
+    match details.text() {
+        Some(details) => format!("{}\n\n{details}", table.text()),
+        None => table.text(),
+    }
+}
+
+/// Hot upgrade timings, for the nodes that measured them.
+fn cost_table(nodes: &[v1::NodeProgress]) -> Option<String> {
+    let measured: Vec<(&str, &v1::Measured)> =
+        nodes.iter().filter_map(|node| Some((node.node_name.as_str(), node.measured.as_ref()?))).collect();
+    if measured.is_empty() {
+        return None;
+    }
+    let mut table =
+        table(&["node", "duration", "suspended", "longest", "code_change", "longest", "max queue"]);
+    for (node, measured) in measured {
+        let processes = if measured.suspended == 1 { "process" } else { "processes" };
+        table.add_row([
+            node.to_owned(),
+            human::micros(measured.took_us),
+            format!("{} {processes}", measured.suspended),
+            human::micros(measured.longest_suspend_us),
+            format!("{} in {}", measured.code_changes, human::micros(measured.code_change_us)),
+            human::micros(measured.longest_code_change_us),
+            measured.longest_queue.to_string(),
+        ]);
+    }
+    Some(table.text())
+}
+
+fn remedies_text(remedies: &[v1::Remedy]) -> String {
+    let line = |remedy: &v1::Remedy| {
+        let at = if remedy.node_name.is_empty() { String::new() } else { format!("{}: ", remedy.node_name) };
+        format!("- {at}{}\n  hint: {}", remedy.reason, remedy.remedy)
+    };
+    let lines: Vec<String> = remedies.iter().map(line).collect();
+    format!("problems:\n{}", lines.join("\n"))
+}
+
+pub(crate) fn why_text(explained: &v1::ExplainRolloutResponse, now: Timestamp) -> String {
+    let rollout = explained.rollout.as_ref();
+    let summary = rollout.and_then(|rollout| rollout.summary.as_ref());
+    let mut lines: Vec<String> = summary.iter().map(|summary| headline(summary, now)).collect();
+    lines.extend(summary.and_then(reason).map(|(name, reason)| format!("{name}: {reason}")));
+    if explained.waiting_for.is_empty() {
+        lines.push(match summary.filter(|summary| Exit::of_phase(summary.phase()).is_some()) {
+            Some(summary) => {
+                format!("the rollout has finished; see `relupctl rollout show {}`", summary.id)
+            }
+            None => "not waiting for anything".to_owned(),
+        });
+    } else {
+        lines.push("waiting for:".to_owned());
+        lines.extend(explained.waiting_for.iter().map(|condition| format!("- {}", condition.text)));
+    }
+    lines.extend(explained.troubles.iter().map(|e| format!("last error on {}: {}", e.node_name, e.text)));
+    let remedies = rollout.map(|rollout| rollout.remedies.as_slice()).unwrap_or_default();
+    if !remedies.is_empty() {
+        lines.push(remedies_text(remedies));
+    }
+    lines.join("\n")
+}

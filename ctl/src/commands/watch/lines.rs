@@ -1,0 +1,100 @@
+//! Prints a rollout as one line for each change.
+
+use crate::commands::rollout_text::{phase_text, summary, task_state};
+use crate::{human, output};
+use jiff::Timestamp;
+use relupd_proto::api::v1;
+use std::collections::BTreeMap;
+use std::io::IsTerminal as _;
+
+/// Prints a line for each change, and remembers what was printed last.
+#[derive(Default)]
+pub(crate) struct Lines {
+    phase: String,
+    reason: String,
+    /// The step of each node, by node ID.
+    nodes: BTreeMap<String, String>,
+    tasks: Tasks,
+}
+
+/// The last state shown and the number of output bytes shown, by task ID.
+#[derive(Default)]
+pub(crate) struct Tasks(BTreeMap<String, (String, u64)>);
+
+impl Tasks {
+    /// Returns the state changes and output lines that have not been shown yet.
+    pub(crate) fn updates(&mut self, rollout: &v1::Rollout) -> Vec<String> {
+        let mut lines = Vec::new();
+        for task in &rollout.tasks {
+            let (state, shown) = self.0.entry(task.id.clone()).or_default();
+            let now = task_state(task);
+            let is_new = *state != now;
+            if is_new && state.is_empty() {
+                lines.push(now.clone());
+            }
+            let start = usize::try_from(shown.saturating_sub(task.output_dropped)).unwrap_or(usize::MAX);
+            let new = task.output.get(start..).unwrap_or_default();
+            if task.output_dropped > *shown {
+                let missed = task.output_dropped - *shown;
+                lines.push(format!(
+                    "{}: ({missed} bytes omitted; see {} on {})",
+                    task.name, task.log, task.node_name
+                ));
+            }
+            lines.extend(new.lines().map(|line| format!("{}: {line}", task.name)));
+            *shown = task.output_dropped + task.output.len() as u64;
+            if is_new && !state.is_empty() {
+                lines.push(now.clone());
+            }
+            *state = now;
+        }
+        lines
+    }
+}
+
+impl Lines {
+    pub(crate) fn print(&mut self, change: &v1::WatchRolloutResponse, now: Timestamp) -> anyhow::Result<()> {
+        let time = now.strftime("%TZ");
+        self.changes(change)
+            .iter()
+            .try_for_each(|line| output::line(&format!("{time}  {}", output::one_line(line))))
+    }
+
+    pub(crate) fn changes(&mut self, change: &v1::WatchRolloutResponse) -> Vec<String> {
+        let Some(rollout) = &change.rollout else { return Vec::new() };
+        let mut lines = self.tasks.updates(rollout);
+        for node in &rollout.nodes {
+            let now = step_text(node);
+            // Every node starts as planned, so that step is not printed.
+            let before =
+                self.nodes.entry(node.node_id.clone()).or_insert_with(|| human::label(v1::NodeStep::Planned));
+            if *before != now {
+                lines.push(format!("{}: {now}", node.node_name));
+                *before = now;
+            }
+        }
+        if let Some(summary) = &rollout.summary {
+            let now = phase_line(summary);
+            if self.phase != now {
+                // The phases after a failure share its reason; print it only once.
+                let is_known = self.reason == summary.reason;
+                lines.push(if is_known { phase_text(summary) } else { now.clone() });
+                self.phase = now;
+                self.reason.clone_from(&summary.reason);
+            }
+        }
+        lines
+    }
+}
+
+/// `reverted: by relup down`
+pub(crate) fn step_text(node: &v1::NodeProgress) -> String {
+    let step = human::label(node.step());
+    if node.detail.is_empty() { step } else { format!("{step}: {}", node.detail) }
+}
+
+/// `rollout r3 is halted: web-2: health check ready failed: ...`
+pub(crate) fn phase_line(summary: &v1::RolloutSummary) -> String {
+    let reason = if summary.reason.is_empty() { String::new() } else { format!(": {}", summary.reason) };
+    format!("{}{reason}", phase_text(summary))
+}

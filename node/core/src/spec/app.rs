@@ -1,0 +1,195 @@
+//! An app's spec, as it is stored.
+
+use super::distribution::Distribution;
+use super::listen::Listen;
+use super::programs::Programs;
+use super::upgrade::UpgradePolicy;
+use crate::ids::{AppName, ReleaseName};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppSpec {
+    pub name: AppName,
+    /// As in the `.rel` file of its releases.
+    pub release: ReleaseName,
+    /// The labels that a node needs to run the app. If empty, every node matches.
+    pub placement: BTreeMap<String, String>,
+    /// The release root on each node. May use node variables.
+    pub root: String,
+    pub driver: DriverKind,
+    /// How the app is started and stopped.
+    pub service: ServiceKind,
+    /// `None`: the daemon's own user.
+    pub user: Option<String>,
+    /// Arguments of the program, for the restart driver only. May use node variables.
+    pub arguments: Vec<String>,
+    /// Values may use node variables.
+    pub environment: BTreeMap<String, String>,
+    /// How long the app may take to stop before it is killed.
+    pub stop_grace: Duration,
+    pub health: HealthPolicy,
+    pub upgrade: UpgradePolicy,
+    #[serde(default, skip_serializing_if = "Paths::is_empty")]
+    pub paths: Box<Paths>,
+    /// Since format 11.
+    #[serde(default, skip_serializing_if = "Programs::is_empty")]
+    pub programs: Box<Programs>,
+    /// The latest version of each of the app's secrets. Set by the cluster, not by operators. Since format 11.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secrets: BTreeMap<String, u64>,
+    /// The number of releases to keep; `None` keeps all. Since format 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep: Option<u32>,
+    /// Since format 11.
+    #[serde(default, skip_serializing_if = "Distribution::is_default")]
+    pub distribution: Box<Distribution>,
+    /// Since format 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listen: Option<Box<Listen>>,
+}
+
+/// Paths inside a release. `*` matches any part of a name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Paths {
+    /// Written by the app, and shared by all versions.
+    pub writable: BTreeSet<String>,
+}
+
+impl Paths {
+    fn is_empty(&self) -> bool {
+        self.writable.is_empty()
+    }
+}
+
+/// Top-level keys of a spec.
+const SETTINGS: [&str; 6] = ["name", "release", "root", "user", "driver", "keep"];
+
+pub(crate) const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(30);
+
+/// `TimeoutStopSec` of the packaged app unit, after which systemd kills the app.
+const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
+
+impl AppSpec {
+    /// The maximum time from the start of a node's bake to its verdict: the start grace period, the bake, stopping the
+    /// old instance of an overlap, and `progress_deadline`.
+    #[must_use]
+    pub fn verdict_deadline(&self) -> Duration {
+        let overlap =
+            self.upgrade.overlap.as_ref().map(|overlap| overlap.drain + self.stop_grace).unwrap_or_default();
+        self.upgrade.progress_deadline + self.upgrade.bake + self.health.start_grace + overlap
+    }
+
+    /// Warnings about settings that have no effect, with what to set instead.
+    #[must_use]
+    pub fn ignored_settings(&self) -> Vec<String> {
+        // In TOML, a key below a `[section]` belongs to that section.
+        let is_setting = |name: &&String| SETTINGS.contains(&name.as_str());
+        let misplaced = self.environment.keys().filter(is_setting).map(|name| {
+            format!("`{name}` is in `[environment]`, so it only sets an environment variable; to set the spec's `{name}`, move it above the first [section]")
+        });
+        let mistyped = self.environment.iter().filter(|(_, value)| value.contains("{{secrets.")).map(|(name, _)| {
+            format!("`{{{{secrets.NAME}}}}` in {name} is passed to the app literally; to insert a secret, use `{{{{secret.NAME}}}}`")
+        });
+        misplaced.chain(mistyped).chain(self.port_stays_text()).chain(self.ignored_by_systemd()).collect()
+    }
+
+    fn ignored_by_systemd(&self) -> Vec<String> {
+        let ServiceKind::Systemd { unit } = &self.service else { return Vec::new() };
+        let names: Vec<&str> = self.environment.keys().map(String::as_str).collect();
+        let environment = (!names.is_empty()).then(|| {
+            let (app, names) = (&self.name, names.join(", "));
+            format!("`[environment]` has no effect with `kind = \"systemd\"`; set {names} in /etc/relupd/apps/{app}.env on each host")
+        });
+        let grace = (self.stop_grace > UNIT_STOP_TIMEOUT).then(|| {
+            format!("systemd kills the app before `stop_grace` expires, unless TimeoutStopSec of {unit} is at least as long")
+        });
+        environment.into_iter().chain(grace).collect()
+    }
+
+    /// Every string that may use node variables.
+    pub(crate) fn templates(&self) -> impl Iterator<Item = &String> {
+        let probed = self.health.checks.iter().flat_map(|check| check.probe.texts());
+        let others = self.environment.values().chain(probed).chain(self.programs.texts());
+        let address = self.listen.iter().map(|listen| &listen.address);
+        [&self.root].into_iter().chain(&self.arguments).chain(others).chain(address)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DriverKind {
+    /// OTP releases, upgraded hot if there is a relup.
+    Erlang,
+    /// Any program, upgraded by restart only. `command` is relative to the version's directory.
+    Restart { command: PathBuf },
+    /// Does nothing and returns immediately. For tests and benchmarks.
+    Fake,
+}
+
+/// How the app is started and stopped.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ServiceKind {
+    /// By the daemon, in a session of its own, so that the app outlives the daemon.
+    Child,
+    /// By systemd. `unit` is the full name of the unit.
+    Systemd { unit: String },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthPolicy {
+    /// Time between rounds of checks.
+    pub interval: Duration,
+    /// The number of consecutive passed rounds that make the app healthy.
+    pub healthy_after: u32,
+    /// The number of consecutive failed rounds that make the app unhealthy.
+    pub unhealthy_after: u32,
+    /// Failed rounds are ignored for this long after a start.
+    pub start_grace: Duration,
+    /// A round passes if all of them pass.
+    pub checks: Vec<HealthCheck>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthCheck {
+    /// Shown in messages.
+    pub name: String,
+    pub timeout: Duration,
+    pub probe: Probe,
+}
+
+/// The strings may use node variables.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Probe {
+    /// A GET request. The response must have this status and match the regular expression `body`.
+    Http {
+        url: String,
+        status: u16,
+        body: Option<String>,
+        /// Since format 12.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        headers: BTreeMap<String, String>,
+    },
+    /// A TCP connection must succeed.
+    Tcp { address: String },
+    /// The program must exit with 0.
+    Exec { command: Vec<String> },
+}
+
+impl AppSpec {
+    /// The Erlang node name that the spec sets, in `[distribution]` or through the variables of OTP and mix.
+    pub(crate) fn node_name(&self) -> Option<&str> {
+        let flags = ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"]
+            .into_iter()
+            .filter_map(|name| self.environment.get(name));
+        let mut words = flags.flat_map(|flags| flags.split_whitespace());
+        let flagged = words.find(|word| ["-name", "-sname"].contains(word)).and_then(|_| words.next());
+        let flagged = flagged.map(|name| name.trim_matches(['"', '\'']));
+        self.distribution
+            .name
+            .as_deref()
+            .or(flagged)
+            .or(self.environment.get("RELEASE_NODE").map(String::as_str))
+    }
+}

@@ -1,0 +1,182 @@
+//! `[upgrade]`: how a rollout proceeds.
+
+use super::listen::Overlap;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpgradePolicy {
+    pub method: MethodPolicy,
+    /// The number of canary nodes. The others wait until the canary is healthy and promoted.
+    pub canary: u32,
+    /// Who promotes the canary.
+    pub promote: Promote,
+    /// The number of nodes that may be in progress at once.
+    pub max_in_flight: u32,
+    /// The number of nodes that may be unhealthy at the start, with `already_sick = "count"`.
+    pub max_unavailable: u32,
+    /// A node must stay healthy for this long before the next one starts.
+    pub bake: Duration,
+    pub permanent: Permanent,
+    /// What to do when a node fails.
+    pub on_failure: OnFailure,
+    #[serde(rename = "already_sick")]
+    pub already_unhealthy: AlreadyUnhealthy,
+    pub unreachable: Unreachable,
+    /// The rollout halts if a node makes no progress for this long.
+    pub progress_deadline: Duration,
+    pub rollout_deadline: Duration,
+    /// The time limit for a rollback, after which the rollout needs an operator.
+    pub revert_deadline: Duration,
+    /// What a node with a trial does when it cannot reach a leader.
+    pub orphan: Orphan,
+    #[serde(default)]
+    pub preflight: Box<PreflightPolicy>,
+    #[serde(default)]
+    pub hot: Box<HotPolicy>,
+    /// `None`: a restart stops the app first. Since format 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlap: Option<Box<Overlap>>,
+}
+
+/// Limits for the app's processes during a hot upgrade.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HotPolicy {
+    pub old_code: OldCode,
+    /// How long to wait for processes to leave old code, before the commit and before a hot rollback.
+    pub old_code_wait: Duration,
+    /// The node fails if any process is suspended for longer than this.
+    pub max_suspend: Option<Duration>,
+}
+
+impl Default for HotPolicy {
+    fn default() -> Self {
+        Self { old_code: OldCode::Wait, old_code_wait: Duration::from_secs(30), max_suspend: None }
+    }
+}
+
+/// What to do if processes still run old code after `old_code_wait`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OldCode {
+    /// Keep waiting, until `progress_deadline`.
+    Wait,
+    /// Fail the node.
+    Revert,
+    /// Kill the processes.
+    Kill,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PreflightPolicy {
+    /// Policies that differ from a check's default, by the check's key.
+    pub checks: BTreeMap<String, CheckPolicy>,
+    /// The hardening that programs and NIFs must have, named as in `relupctl release show`.
+    pub require_hardening: BTreeSet<String>,
+}
+
+/// What to do when a preflight check fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CheckPolicy {
+    /// Only show a warning.
+    Warn,
+    /// Upgrade the node by restart or refuse the rollout, depending on the check.
+    Refuse,
+}
+
+impl PreflightPolicy {
+    #[must_use]
+    pub fn of(&self, check: &str) -> CheckPolicy {
+        self.checks.get(check).copied().unwrap_or_else(|| CheckPolicy::by_default(check))
+    }
+}
+
+impl CheckPolicy {
+    /// `restart_application` in an appup is deliberate (P4d), and distribution that P16 finds open was already open.
+    #[must_use]
+    pub fn by_default(check: &str) -> Self {
+        if ["P4d", "P16"].contains(&check) { Self::Warn } else { Self::Refuse }
+    }
+}
+
+/// Checks that a policy may turn into warnings. If any other fails, the upgrade cannot succeed.
+pub const SOFT_CHECKS: [&str; 16] = [
+    "P1b", "P3b", "P4", "P4c", "P4d", "P7", "P7b", "P8", "P11", "P12", "P14", "P15", "P16", "P17", "P18",
+    "P20",
+];
+
+/// Checks that protect the app's data on disk. They never refuse a rollback.
+pub const DATA_CHECKS: [&str; 2] = ["P17", "P20"];
+
+/// How nodes are upgraded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MethodPolicy {
+    /// Hot if the relup and the preflight checks allow it, otherwise by restart.
+    Auto,
+    /// Hot, or the rollout is refused.
+    Hot,
+    /// Always by restart.
+    Restart,
+}
+
+/// Who promotes the canary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Promote {
+    /// The rollout itself, once the whole canary is healthy.
+    Auto,
+    /// An operator, with `rollout promote`.
+    Manual,
+}
+
+/// When the new version becomes permanent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Permanent {
+    /// On all nodes together, after the last bake. Until then a reboot returns to the old version.
+    AtEnd,
+    /// On each node after its own bake.
+    PerNode,
+}
+
+/// What to do when a node fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OnFailure {
+    /// Halt, and roll back every touched node.
+    Revert,
+    /// Halt, and leave the nodes as they are for an operator.
+    Hold,
+}
+
+/// What to do with nodes that are unhealthy before the rollout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum AlreadyUnhealthy {
+    Refuse,
+    Skip,
+    /// Upgrade them too, if no more than `max_unavailable` are unhealthy.
+    Count,
+}
+
+/// What to do with nodes that are unreachable during preparation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Unreachable {
+    Refuse,
+    /// Skip them; they catch up when they reconnect.
+    Skip,
+}
+
+/// What a node with a trial does when it cannot reach a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Orphan {
+    /// Roll back after this time. Nodes later in the plan go first, `stagger` apart.
+    Revert { after: Duration, stagger: Duration },
+    /// Keep running the trial.
+    Hold,
+}

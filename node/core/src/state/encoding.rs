@@ -1,0 +1,281 @@
+//! Encodes log entries and snapshots, and decides which format a command needs.
+
+use super::ClusterState;
+use super::command::{Command, Entry};
+use super::rejection::Rejection;
+use crate::format::{Change, DecodeError, FactOrText, Format};
+use crate::ids::{CommandId, Digest};
+use crate::spec::template::reads_the_same_in_format_1;
+use crate::spec::{AppSpec, DATA_CHECKS, HealthCheck, Probe, Programs, is_https};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+impl Command {
+    /// The first format that supports this command.
+    #[must_use]
+    pub fn since(&self) -> Format {
+        match self {
+            Self::DrainNode { unavailable: Some(_), .. } | Self::RemoveNode { unavailable: Some(_), .. } => {
+                Change::QuorumGuard.since()
+            }
+            Self::ApplyApp { spec } if !spec.fits_format_11() => Format::OF_0_3,
+            _ if self.fits_format_1() => Format::FIRST,
+            _ => Format::OF_0_2,
+        }
+    }
+
+    fn fits_format_1(&self) -> bool {
+        match self {
+            Self::DrainNode { .. }
+            | Self::UndrainNode { .. }
+            | Self::RenameNode { .. }
+            | Self::RemoveRelease { .. }
+            | Self::ReportIncident { .. }
+            | Self::Certify { .. }
+            | Self::SetConsoleRight { .. }
+            | Self::RecordVisit { .. }
+            | Self::SetSecret { .. }
+            | Self::RemoveSecret { .. }
+            | Self::SealSecrets { .. }
+            | Self::ReportTask(_)
+            | Self::SettleTask { .. }
+            | Self::RemoveApp { .. }
+            | Self::ReportGone { .. } => false,
+            Self::ApplyApp { spec } => spec.fits_format_1(),
+            Self::RegisterRelease { replaces, .. } => !replaces,
+            Self::SavePlan { runs_tasks, renews_settings, leaving, .. } => {
+                !runs_tasks && !renews_settings && leaving.is_empty()
+            }
+            Self::Observe { observation, differs, .. } => {
+                observation.old_instance.is_none() && differs.is_empty()
+            }
+            Self::IssueToken { .. }
+            | Self::AdmitNode { .. }
+            | Self::DescribeNode { .. }
+            | Self::RequestCertificate { .. }
+            | Self::RenewCertificate { .. }
+            | Self::RemoveNode { .. }
+            | Self::SealAuthorityKey { .. }
+            | Self::RaiseFormat { .. }
+            | Self::AddOperator { .. }
+            | Self::RevokeOperator { .. }
+            | Self::SetRunning { .. }
+            | Self::StartRollout { .. }
+            | Self::Pause { .. }
+            | Self::Resume { .. }
+            | Self::Promote { .. }
+            | Self::Abort { .. }
+            | Self::LiftQuarantine { .. }
+            | Self::RepairNode { .. }
+            | Self::Decide { .. }
+            | Self::Report { .. }
+            | Self::ReportOrphan { .. } => true,
+        }
+    }
+}
+
+/// Keys of `[upgrade.checks]` that 0.1.0 does not know.
+const CHECKS_OF_FORMAT_11: [&str; 4] = ["P4c", "P4d", "P16", "P18"];
+
+impl AppSpec {
+    /// Whether format 11 supports every key and value of this spec.
+    fn fits_format_11(&self) -> bool {
+        let is_plain_http = |check: &HealthCheck| match &check.probe {
+            Probe::Http { url, headers, .. } => headers.is_empty() && !is_https(url),
+            Probe::Tcp { .. } | Probe::Exec { .. } => true,
+        };
+        self.health.checks.iter().all(is_plain_http)
+            && !DATA_CHECKS.iter().any(|check| self.upgrade.preflight.checks.contains_key(*check))
+    }
+
+    /// Whether format 1 supports every key and value of this spec.
+    fn fits_format_1(&self) -> bool {
+        let checks = &self.upgrade.preflight.checks;
+        self.listen.is_none()
+            && self.distribution.is_default()
+            && self.keep.is_none()
+            && *self.programs == Programs::default()
+            && self.paths.writable.is_empty()
+            && self.templates().all(|text| reads_the_same_in_format_1(text))
+            && !CHECKS_OF_FORMAT_11.iter().any(|check| checks.contains_key(*check))
+    }
+}
+
+impl ClusterState {
+    /// Rejects a command that some node cannot read. This is checked before the command enters the log, because a
+    /// daemon must stop at an entry it cannot read. A proposer that has applied a format raise knows that the raise is
+    /// committed, so no leader can order the command before it.
+    pub fn refuse_newer(&self, command: &Command) -> Result<(), Rejection> {
+        if let Command::RaiseFormat { to } = command {
+            return self.refuse_raising(*to);
+        }
+        let needs = command.since();
+        if needs > self.format {
+            return Err(Rejection::FormatNotRaised { needs, format: self.format });
+        }
+        Ok(())
+    }
+}
+
+fn encode<T: Serialize>(format: Format, value: &T) -> Vec<u8> {
+    let mut bytes = format.0.to_be_bytes().to_vec();
+    ciborium::into_writer(value, &mut bytes).expect("writing to a Vec cannot fail, nor can these types");
+    bytes
+}
+
+fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8], reads: Format) -> Result<T, DecodeError> {
+    let (format, body) = bytes.split_first_chunk::<2>().ok_or(DecodeError::Empty { what })?;
+    let found = Format(u16::from_be_bytes(*format));
+    if found > reads {
+        return Err(DecodeError::NewerFormat { what, found, reads });
+    }
+    if found.was_never_released() {
+        return Err(DecodeError::UnreleasedFormat { what, found });
+    }
+    ciborium::from_reader(body).map_err(|source| DecodeError::Damaged { what, source })
+}
+
+impl Entry {
+    #[must_use]
+    pub fn encode(&self, format: Format) -> Vec<u8> {
+        // Use the new format, so that a daemon that cannot read it stops here instead of misreading later entries.
+        let raised = if let Command::RaiseFormat { to } = self.command { to } else { format };
+        encode(raised.max(format), self)
+    }
+
+    /// `reads` is the newest format that this daemon supports.
+    pub fn decode(bytes: &[u8], reads: Format) -> Result<Self, DecodeError> {
+        decode("a log entry", bytes, reads)
+    }
+}
+
+impl ClusterState {
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self.format, self)
+    }
+
+    /// `reads` is the newest format that this daemon supports.
+    pub fn decode(bytes: &[u8], reads: Format) -> Result<Self, DecodeError> {
+        decode("a snapshot", bytes, reads)
+    }
+
+    /// The last applied command, which shows how far this state has advanced. A repeated command does not change it.
+    #[must_use]
+    pub fn last_command(&self) -> Option<CommandId> {
+        self.recent.back().map(|(id, _)| *id)
+    }
+
+    /// Equal on all nodes at the same log index (S8).
+    #[must_use]
+    pub fn digest(&self) -> Digest {
+        Digest::of(&self.encode())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::{admission, genesis};
+    use crate::state::actor::Actor;
+    use std::sync::Arc;
+
+    #[test]
+    fn each_key_needs_the_format_that_introduced_it() {
+        let since = |lines: &str| {
+            let spec =
+                crate::spec::parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{lines}")).unwrap();
+            Command::ApplyApp { spec }.since()
+        };
+        for lines in ["", "[upgrade.checks]\nP4 = \"warn\"", "[environment]\nNAME = \"{{node.name}}\""] {
+            assert_eq!(since(lines), Format::FIRST, "{lines}");
+        }
+        for lines in [
+            "keep = 5",
+            "[listen]\naddress = \"0.0.0.0:80\"\nby = \"socket\"\nports = [8081, 8082]",
+            "[distribution]\nmode = \"tls\"",
+            "[[task]]\nrun = [\"bin/migrate\"]",
+            "[paths]\nwritable = [\"data\"]",
+            "[environment]\nBIND = \"{{0,0,0,0},8080}\"",
+            "[upgrade.checks]\nP4c = \"warn\"",
+            "[upgrade.checks]\nP4d = \"refuse\"",
+            "[upgrade.checks]\nP16 = \"refuse\"",
+            "[upgrade.checks]\nP18 = \"warn\"",
+        ] {
+            assert_eq!(since(lines), Format::OF_0_2, "{lines}");
+        }
+        for lines in [
+            "[upgrade.checks]\nP17 = \"warn\"",
+            "[upgrade.checks]\nP20 = \"warn\"",
+            "[[health.check]]\nhttp = \"HTTPS://127.0.0.1/\"",
+            "[[health.check]]\nhttp = \"http://127.0.0.1/\"\nheaders = { host = \"shop.example\" }",
+        ] {
+            assert_eq!(since(lines), Format::OF_0_3, "{lines}");
+        }
+    }
+
+    #[test]
+    fn formats_that_were_never_released_are_refused_by_name() {
+        let mut state = genesis();
+        let entry = Entry {
+            id: CommandId::from_parts(0, 1),
+            actor: Actor::Operator("ann".to_owned()),
+            at: jiff::Timestamp::UNIX_EPOCH,
+            command: Command::RemoveNode { node: admission(1).id, unavailable: None },
+        };
+        for format in (1..=12).map(Format) {
+            state.format = format;
+            let errors = [
+                ClusterState::decode(&state.encode(), Format::NEWEST).err(),
+                Entry::decode(&entry.encode(format), Format::NEWEST).err(),
+            ];
+            for error in errors.map(|error| error.map(|error| error.to_string())) {
+                let named = format!("has format {format}, which only development builds");
+                assert_eq!(
+                    error.map(|error| error.contains(&named)),
+                    (2..=10).contains(&format.0).then_some(true)
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_cluster_is_never_raised_to_a_format_that_was_never_released() {
+        let mut state = ClusterState { format: Format::FIRST, ..genesis() };
+        for (reads, next) in [(1, None), (2, None), (10, None), (11, Some(11)), (12, Some(12))] {
+            state.nodes.values_mut().for_each(|node| Arc::make_mut(node).reads = Format(reads));
+            assert_eq!(state.next_format(), next.map(Format), "the only node reads {reads}");
+        }
+    }
+
+    #[test]
+    fn a_command_waits_until_every_node_reads_its_format() {
+        let mut state = genesis();
+        let command = Command::RemoveNode { node: admission(1).id, unavailable: None };
+        assert_eq!(state.refuse_newer(&command), Ok(()));
+        state.format = Format(0);
+        let refused = state.refuse_newer(&command).unwrap_err();
+        assert_eq!(refused, Rejection::FormatNotRaised { needs: Format::FIRST, format: Format(0) });
+        assert!(refused.to_string().contains("`relupctl cluster raise-format`"), "{refused}");
+    }
+
+    fn written<T: Serialize>(value: &T) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        ciborium::into_writer(value, &mut bytes).unwrap();
+        bytes
+    }
+
+    #[test]
+    fn text_is_stored_as_in_format_1_and_a_fact_round_trips() {
+        let text = FactOrText::<Option<u8>>::Text("halted".to_owned());
+        assert_eq!(written(&text), written(&"halted"));
+        for told in [text, FactOrText::Fact(Some(7)), FactOrText::Fact(None)] {
+            assert_eq!(
+                ciborium::from_reader::<FactOrText<Option<u8>>, _>(written(&told).as_slice()).unwrap(),
+                told
+            );
+        }
+        ciborium::from_reader::<FactOrText<Option<u8>>, _>(written(&Vec::<u8>::new()).as_slice())
+            .unwrap_err();
+    }
+}

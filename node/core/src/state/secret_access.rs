@@ -1,0 +1,87 @@
+//! Which secrets an app uses, and which nodes may read them.
+
+use super::ClusterState;
+use super::app::App;
+use super::node::NodeRecord;
+use super::secret::SecretVersion;
+use crate::ids::{AppName, NodeId, RaftId, SettingsId};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl App {
+    /// The secrets that a VM with these settings needs.
+    pub(crate) fn secrets_of(&self, settings: SettingsId) -> impl Iterator<Item = &Arc<SecretVersion>> {
+        let spec = self.settings.get(&settings).map_or(&self.spec, Arc::as_ref);
+        let used = spec.used_secrets().into_iter();
+        used.filter_map(|(name, version)| self.secrets.get(name)?.get(&version?))
+    }
+
+    /// Whether this node can unseal every secret that these settings need, including its certificate's key.
+    #[must_use]
+    pub fn opens_on(&self, node: NodeId, settings: SettingsId) -> bool {
+        self.secrets_of(settings).all(|secret| secret.keys.contains_key(&node))
+            && self.is_certified_on(node, settings)
+    }
+
+    /// The names of the secrets that the environment uses but that are not set.
+    #[must_use]
+    pub fn unset_secrets(&self) -> Vec<String> {
+        let used = self.spec.used_secrets().into_iter();
+        used.filter(|(_, version)| version.is_none()).map(|(name, _)| name.to_owned()).collect()
+    }
+
+    /// Drops the versions that no settings need.
+    pub(crate) fn forget_secrets(&mut self) {
+        let used = self.settings.values().flat_map(|spec| {
+            let used = spec.used_secrets().into_iter();
+            used.filter_map(|(name, version)| Some((name.to_owned(), version?)))
+        });
+        // A later spec may use secrets that are already set.
+        let set = self.spec.secrets.iter().map(|(name, version)| (name.clone(), *version));
+        let needed: BTreeSet<(String, u64)> = used.chain(set).collect();
+        for (name, versions) in &mut self.secrets {
+            versions.retain(|version, _| needed.contains(&(name.clone(), *version)));
+        }
+        self.secrets.retain(|_, versions| !versions.is_empty());
+    }
+}
+
+impl ClusterState {
+    /// The nodes that can unseal an app's secrets: the voters and the app's nodes. With a single voter, all nodes can,
+    /// because one of the others may have to take over from it.
+    #[must_use]
+    pub fn keepers(&self, app: &App, voters: &BTreeSet<RaftId>) -> BTreeSet<NodeId> {
+        let is_keeper = |node: &&NodeRecord| {
+            voters.len() == 1 || voters.contains(&node.raft_id) || app.instances.contains_key(&node.id)
+        };
+        self.present_nodes().filter(is_keeper).map(|node| node.id).collect()
+    }
+
+    /// The version keys that `holder` must seal for keepers that lack them. The leader does this; if the leader lacks a
+    /// key, any node that has it does.
+    #[must_use]
+    pub fn unsealed(
+        &self,
+        holder: NodeId,
+        leader: Option<NodeId>,
+        voters: &BTreeSet<RaftId>,
+    ) -> Vec<(AppName, String, u64, Vec<NodeId>)> {
+        let mut found = Vec::new();
+        for app in self.apps.values() {
+            let keepers = self.keepers(app, voters);
+            let versions = app.secrets.iter().flat_map(|(name, all)| all.iter().map(move |one| (name, one)));
+            for (name, (version, secret)) in versions {
+                let leader_does_it = leader.is_some_and(|leader| secret.keys.contains_key(&leader));
+                if !secret.keys.contains_key(&holder) || (leader_does_it && leader != Some(holder)) {
+                    continue;
+                }
+                let lacking = keepers.iter().filter(|node| !secret.keys.contains_key(node));
+                let lacking: Vec<NodeId> = lacking.copied().collect();
+                if !lacking.is_empty() {
+                    found.push((app.name().clone(), name.clone(), *version, lacking));
+                }
+            }
+        }
+        found
+    }
+}

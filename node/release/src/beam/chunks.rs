@@ -1,0 +1,102 @@
+//! The chunks of a BEAM file, and its atom table.
+
+use super::instructions::read;
+use flate2::read::GzDecoder;
+use std::collections::BTreeMap;
+use std::io::Read as _;
+
+/// The size limit for a module, in bytes. Generated tables reach a few megabytes.
+const MAX_BYTES: u64 = 64 << 20;
+
+/// A module has about fifteen chunks. `MAX_ATOMS` is the VM's default atom limit.
+const MAX_CHUNKS: usize = 256;
+const MAX_ATOMS: u32 = 1 << 20;
+
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[error("invalid BEAM file ({0}); hint: rebuild the release")]
+pub struct BeamError(pub(super) &'static str);
+
+pub(crate) type Chunks<'b> = BTreeMap<[u8; 4], &'b [u8]>;
+
+pub(crate) fn unpack(content: &[u8]) -> Result<Vec<u8>, BeamError> {
+    const TOO_LARGE: BeamError = BeamError("too large");
+    if !content.starts_with(&[0x1f, 0x8b]) {
+        return if content.len() as u64 <= MAX_BYTES { Ok(content.to_vec()) } else { Err(TOO_LARGE) };
+    }
+    let mut unpacked = Vec::new();
+    let read = GzDecoder::new(content).take(MAX_BYTES + 1).read_to_end(&mut unpacked);
+    read.map_err(|_| BeamError("corrupt compressed data"))?;
+    if unpacked.len() as u64 <= MAX_BYTES { Ok(unpacked) } else { Err(TOO_LARGE) }
+}
+
+/// Parses `FOR1`, length, `BEAM`, then chunks of name, length and content, padded to four bytes.
+pub(crate) fn chunks(content: &[u8]) -> Result<Chunks<'_>, BeamError> {
+    const TRUNCATED: BeamError = BeamError("truncated");
+    let (header, mut rest) = content.split_first_chunk::<12>().ok_or(TRUNCATED)?;
+    if !header.starts_with(b"FOR1") || !header.ends_with(b"BEAM") {
+        return Err(BeamError("bad header"));
+    }
+    let mut chunks = Chunks::new();
+    while let Some((head, after)) = rest.split_first_chunk::<8>() {
+        let [a, b, c, d, length @ ..] = *head;
+        let length = usize::try_from(u32::from_be_bytes(length)).map_err(|_| TRUNCATED)?;
+        if chunks.len() == MAX_CHUNKS {
+            return Err(BeamError("too many chunks"));
+        }
+        chunks.insert([a, b, c, d], after.get(..length).ok_or(TRUNCATED)?);
+        rest = after.get(length.next_multiple_of(4)..).unwrap_or_default();
+    }
+    Ok(chunks)
+}
+
+/// The atom table, which starts with the module's name. Since OTP 28, a negative count means that the lengths use the
+/// same compact encoding as small numbers in code.
+pub(crate) fn atoms(chunks: &Chunks<'_>) -> Result<Vec<String>, BeamError> {
+    const CORRUPT: BeamError = BeamError("corrupt atom table");
+    let utf8 = chunks.get(b"AtU8");
+    let content = utf8.or_else(|| chunks.get(b"Atom")).ok_or(BeamError("no atom table"))?;
+    let (count, mut rest) = content.split_first_chunk::<4>().ok_or(CORRUPT)?;
+    let count = i32::from_be_bytes(*count);
+    if count.unsigned_abs() > MAX_ATOMS {
+        return Err(CORRUPT);
+    }
+    let mut atoms = Vec::new();
+    for _ in 0..count.unsigned_abs() {
+        let (length, after) = atom_length(rest, count < 0).ok_or(CORRUPT)?;
+        let (name, after) = after.split_at_checked(length).ok_or(CORRUPT)?;
+        atoms.push(match utf8 {
+            Some(_) => String::from_utf8_lossy(name).into_owned(),
+            None => name.iter().map(|&byte| char::from(byte)).collect(),
+        });
+        rest = after;
+    }
+    Ok(atoms)
+}
+
+fn atom_length(content: &[u8], compact: bool) -> Option<(usize, &[u8])> {
+    let (&first, rest) = content.split_first()?;
+    if !compact {
+        return Some((usize::from(first), rest));
+    }
+    if first & 0x08 == 0 {
+        return Some((usize::from(first >> 4), rest));
+    }
+    let (&second, rest) = rest.split_first()?;
+    (first & 0x10 == 0).then(|| (usize::from(first >> 5) << 8 | usize::from(second), rest))
+}
+
+pub(crate) fn triples(chunks: &Chunks<'_>, name: &[u8; 4]) -> impl Iterator<Item = [u32; 3]> {
+    table(chunks.get(name)).into_iter()
+}
+
+/// Atoms are numbered from 1.
+pub(crate) fn atom(atoms: &[String], number: u32) -> Option<&str> {
+    atoms.get(usize::try_from(number).ok()?.checked_sub(1)?).map(String::as_str)
+}
+
+/// Parses a table: a count, then rows of words.
+pub(super) fn table<const WIDTH: usize>(content: Option<&&[u8]>) -> Vec<[u32; WIDTH]> {
+    let rows = content.and_then(|content| content.get(4..)).unwrap_or_default().chunks_exact(4 * WIDTH);
+    let word = |bytes: &[u8]| bytes.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
+    rows.map(|row| std::array::from_fn(|place| row.get(4 * place..).map_or(0, word))).collect()
+}
