@@ -124,7 +124,7 @@ overlap: setup hosts
 	mkdir -p target/bench
 	$(HOSTS) $(MEASURE) --hosts 3 --report target/bench/report.json overlap
 
-# relupd beside Ansible, a script, Docker Swarm, etcd and serf; prints the tables of README.md. Needs root. Parts that are named
+# relupd beside Ansible, a script, etcd and serf; prints the tables of README.md. Needs root. Parts that are named
 # go alone: make compare ONLY="hot commits".
 compare: setup programs harness
 	./deploy/setup.sh compare
@@ -155,4 +155,4 @@ deb: programs
 
 # The Erlang modules that the daemon carries with it, from their sources.
 link: setup
-	./node/src/driver/erlang/vm/build.sh
+	./node/otp/src/vm/build.sh

@@ -147,7 +147,7 @@ pub(crate) fn text(error: &anyhow::Error) -> String {
             links.push(link);
         }
     }
-    links.join(": ")
+    relupd_core::hint::join(links)
 }
 
 /// Formats an error as JSON.

@@ -20,7 +20,7 @@ fn main() -> ExitCode {
         Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             match format {
-                OutputFormat::Table => eprintln!("error: {}", output::printable(&exit::text(&error))),
+                OutputFormat::Table => format.hint(&format!("error: {}", exit::text(&error))),
                 OutputFormat::Json => eprintln!("{}", exit::json(&error)),
             }
             ExitCode::FAILURE

@@ -1,6 +1,7 @@
 //! Prints results to stdout, as text or JSON. Everything else goes to stderr.
 
 use comfy_table::{Cell, ColumnConstraint, ContentArrangement, LineStyle, TableStyle, Width};
+use relupd_core::hint;
 use relupd_proto::api::v1;
 use serde::Serialize;
 use std::io::{self, ErrorKind, Write};
@@ -47,7 +48,7 @@ impl OutputFormat {
     /// Prints a note or a next step to stderr, unless the output is JSON.
     pub(crate) fn hint(self, text: &str) {
         match self {
-            Self::Table => eprintln!("{}", printable(text)),
+            Self::Table => eprintln!("{}", printable(&hint::on_own_lines(text, ""))),
             Self::Json => {}
         }
     }
@@ -65,6 +66,11 @@ pub(crate) fn printable(text: &str) -> String {
         }
     }
     plain
+}
+
+/// A daemon's message as part of a result: its hints go on indented lines below it.
+pub(crate) fn with_hints(message: &str) -> String {
+    hint::on_own_lines(message, "  ")
 }
 
 /// Like [`printable`], but also escapes newlines.

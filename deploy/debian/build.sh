@@ -62,7 +62,7 @@ install -d "$root/etc/relupd/apps"
 # What the daemon says of itself, and what relupctl compares: two packages of one program are two versions.
 printf 'version %s\narchitecture %s\n' "$version" "$arch" >"$work/package"
 file "$work/package" usr/lib/relupd/package
-file "$here/../../node/src/audit/otp.toml" usr/share/doc/relupd/otp.toml
+file "$here/../../node/otp/src/audit/otp.toml" usr/share/doc/relupd/otp.toml
 format=$("$programs/relupd" --version | sed -n 's/^format //p')
 [ -n "$format" ] || { echo "$0: $programs/relupd does not say which format it reads" >&2; exit 1; }
 

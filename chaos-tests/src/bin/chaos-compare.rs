@@ -19,7 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 const HOSTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/hosts");
 
 #[derive(Debug, Parser)]
-#[command(about = "Measures relupd beside Ansible, a script, Docker Swarm, etcd and serf; hosts need root")]
+#[command(about = "Measures relupd beside Ansible, a script, etcd and serf; hosts need root")]
 struct Arguments {
     /// Directory for report.json and all other files
     #[arg(long, value_name = "DIR", default_value = "target/compare")]

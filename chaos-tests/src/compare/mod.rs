@@ -6,7 +6,6 @@ mod commits;
 mod members;
 mod over_ssh;
 mod relupd;
-mod swarm;
 mod table;
 mod upgrades;
 
@@ -32,8 +31,6 @@ pub enum Part {
     Ansible,
     /// A shell script over ssh
     Script,
-    /// Docker Swarm, if this machine is a swarm of one node
-    Swarm,
     /// The latency of a commit, beside etcd
     Commits,
     /// Fifty idle daemons and the death of some, beside serf
@@ -51,7 +48,7 @@ impl Part {
     pub const fn needs_hosts(self) -> bool {
         match self {
             Self::Hot | Self::Restart | Self::Overlap | Self::Ansible | Self::Script => true,
-            Self::Swarm | Self::Commits | Self::Members => false,
+            Self::Commits | Self::Members => false,
         }
     }
 
@@ -70,14 +67,13 @@ impl Part {
             Self::Overlap => by_relupd(relupd::OVERLAP).await,
             Self::Ansible => over_ssh(Deployer::Ansible).await,
             Self::Script => over_ssh(Deployer::Script).await,
-            Self::Swarm | Self::Commits | Self::Members => bail!("{} needs no hosts", self.name()),
+            Self::Commits | Self::Members => bail!("{} needs no hosts", self.name()),
         }
     }
 
     /// Plays on this machine's loopback addresses, with its files in `directory`.
     pub async fn play_here(self, binaries: &Binaries, directory: &Path) -> anyhow::Result<RunReport> {
         match self {
-            Self::Swarm => swarm::play(directory).await,
             Self::Commits => commits::play(binaries, directory).await,
             Self::Members => members::play(binaries, directory).await,
             Self::Hot | Self::Restart | Self::Overlap | Self::Ansible | Self::Script => {

@@ -3,13 +3,12 @@
 use crate::report::RunReport;
 
 /// The parts that upgrade, with their titles.
-const UPGRADERS: [(&str, &str); 6] = [
+const UPGRADERS: [(&str, &str); 5] = [
     ("hot", "relupd, hot"),
     ("overlap", "relupd, overlapping"),
     ("restart", "relupd, by restart"),
     ("ansible", "Ansible, `serial: 1`"),
     ("script", "shell script"),
-    ("swarm", "Docker Swarm"),
 ];
 
 const UPGRADES: &str = "| three hosts, 200 requests/s each | time per host | requests lost per host | \

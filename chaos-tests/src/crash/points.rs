@@ -1,4 +1,4 @@
-//! Controls the daemon's fail points, through files that `node/src/fail_point.rs` describes.
+//! Controls the daemon's fail points, through files that `node/sys/src/fail_point.rs` describes.
 
 use super::cell::CrashFault;
 use anyhow::Context as _;

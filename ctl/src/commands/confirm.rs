@@ -1,9 +1,10 @@
 //! Asks before an action that cannot be undone or that costs the quorum.
 
 use crate::exit::ServerError;
-use anyhow::{Context as _, bail};
+use crate::output::printable;
+use anyhow::bail;
+use relupd_core::hint;
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 
 /// The daemon's error code for a change that would leave too few voters.
 const COSTS_QUORUM: &str = "costs-quorum";
@@ -18,7 +19,7 @@ pub(super) async fn confirm_quorum_loss<T>(
         Err(error)
             if may_ask
                 && error.has_code(COSTS_QUORUM)
-                && confirmed(&format!("{error}.\n{what} anyway? [y/N] "))? =>
+                && confirmed(&format!("{error}\n{what} anyway? [y/N] "))? =>
         {
             Ok(call(true).await?)
         }
@@ -30,7 +31,7 @@ pub(super) fn confirmed(question: &str) -> anyhow::Result<bool> {
     if !io::stdin().is_terminal() {
         bail!("cannot ask for confirmation: stdin is not a terminal; hint: pass --yes to proceed");
     }
-    eprint!("{question}");
+    eprint!("{}", printable(&hint::on_own_lines(question, "")));
     io::stderr().flush()?;
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;

@@ -4,8 +4,10 @@ use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use crate::human;
 use crate::output::table;
+use crate::output::with_hints;
 use anyhow::{bail, ensure};
 use clap::Args;
+use relupd_core::check_names;
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -339,10 +341,10 @@ pub(super) fn checks_text<'a>(
     for result in [Failed, NotHot, Unspecified, Warning] {
         for (node, checks) in &nodes {
             for check in checks.iter().filter(|check| check.result() == result) {
-                let mut text = format!("{}: {}", check.name, human::label(result));
+                let mut text = format!("{}: {}", check_names::label(&check.name), human::label(result));
                 let details = [("", &check.reason), ("hint: ", &check.remedy)];
                 for (label, detail) in details.into_iter().filter(|(_, detail)| !detail.is_empty()) {
-                    text += &format!("\n  {label}{detail}");
+                    text += &format!("\n  {label}{}", with_hints(detail));
                 }
                 found.add(text, node);
             }
@@ -351,7 +353,7 @@ pub(super) fn checks_text<'a>(
     for (node, checks) in &nodes {
         let unknown = checks.iter().filter(|check| check.result() == Unknown);
         for (reason, keys) in keys_by_reason(unknown) {
-            found.add(format!("{}: unknown\n  {reason}", keys.join(", ")), node);
+            found.add(format!("{}: unknown\n  {}", keys.join(", "), with_hints(reason)), node);
         }
     }
     if verbose {
@@ -369,7 +371,7 @@ pub(super) fn checks_text<'a>(
 fn keys_by_reason<'a>(checks: impl Iterator<Item = &'a v1::Check>) -> BTreeMap<&'a str, Vec<&'a str>> {
     let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for check in checks {
-        let key = check.name.split(' ').next().unwrap_or(&check.name);
+        let key = check_names::name(check.name.split(' ').next().unwrap_or(&check.name));
         let keys = reasons.entry(&check.reason).or_default();
         if !keys.contains(&key) {
             keys.push(key);

@@ -12,11 +12,13 @@ use relupd_proto::api::v1;
 pub(crate) enum Command {
     /// Start a rollout from a plan
     ///
-    /// Pass the ID that `relupctl plan` printed. The plan is refused if anything it depends on has changed since it was
-    /// created. The rollout continues even if you stop watching.
-    #[command(after_long_help = "Example:\n  relupctl rollout start p2 --watch")]
+    /// Pass the ID that `relupctl plan` printed, or the name of an app to start its newest plan. The plan is refused if
+    /// anything it depends on has changed since it was created. The rollout continues even if you stop watching.
+    #[command(
+        after_long_help = "Examples:\n  relupctl rollout start p2 --watch\n  relupctl rollout start shop"
+    )]
     Start {
-        /// ID of the plan
+        /// ID of the plan, or name of its app
         plan: String,
         /// Watch the rollout until it finishes
         #[arg(long, short)]
@@ -185,9 +187,12 @@ pub(crate) async fn run(command: Command, session: Session) -> anyhow::Result<Ex
 
 /// Starts a rollout and, with `watch`, waits until it finishes.
 pub(super) async fn start(session: Session, plan_id: String, watch: bool) -> anyhow::Result<Exit> {
-    let request = v1::StartRolloutRequest { plan_id };
+    let request = v1::StartRolloutRequest { plan_id: plan_id.clone() };
     let started = present(answer(session.rollouts().start_rollout(request).await)?.rollout)?;
-    let id = summary(&started)?.id.clone();
+    let v1::RolloutSummary { id, app, version, .. } = summary(&started)?.clone();
+    if app == plan_id {
+        session.format.hint(&format!("starting the newest plan for {app}, which deploys {version}"));
+    }
     if watch {
         return watch::run(session, id).await;
     }

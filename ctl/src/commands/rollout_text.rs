@@ -4,6 +4,7 @@ use super::plan::{Grouped, checks_text, ending, node_name, purpose};
 use crate::connection::present;
 use crate::exit::Exit;
 use crate::human;
+use crate::output::with_hints;
 use crate::output::{fields, table};
 use jiff::Timestamp;
 use relupd_proto::api::v1;
@@ -32,7 +33,7 @@ pub(super) fn rollouts_text(rollouts: &[v1::RolloutSummary], now: Timestamp) -> 
     }
     let reasons = rollouts.iter().filter(|rollout| !rollout.reason.is_empty());
     let reasons: Vec<String> =
-        reasons.map(|rollout| format!("- {}: {}", rollout.id, rollout.reason)).collect();
+        reasons.map(|rollout| format!("- {}: {}", rollout.id, with_hints(&rollout.reason))).collect();
     if reasons.is_empty() { table.text() } else { format!("{}\n\n{}", table.text(), reasons.join("\n")) }
 }
 
@@ -66,7 +67,7 @@ fn headline(rollout: &v1::RolloutSummary, now: Timestamp) -> String {
 /// The reason for the current phase, if any, with its label.
 fn reason(rollout: &v1::RolloutSummary) -> Option<(&'static str, String)> {
     let name = if rollout.phase() == v1::Phase::Committing { "state" } else { "reason" };
-    (!rollout.reason.is_empty()).then(|| (name, rollout.reason.clone()))
+    (!rollout.reason.is_empty()).then(|| (name, with_hints(&rollout.reason)))
 }
 
 /// The summary, then each node, then the next steps.
@@ -118,7 +119,8 @@ fn task_text(task: &v1::TaskRun, verbose: bool) -> String {
 /// `task migrate on web-1: failed: it ended with exit status: 1`
 pub(super) fn task_state(task: &v1::TaskRun) -> String {
     let state = human::label(task.state());
-    let reason = if task.reason.is_empty() { String::new() } else { format!(": {}", task.reason) };
+    let reason =
+        if task.reason.is_empty() { String::new() } else { format!(": {}", with_hints(&task.reason)) };
     format!("task {} on {}: {state}{reason}", task.name, task.node_name)
 }
 
@@ -192,7 +194,7 @@ fn cost_table(nodes: &[v1::NodeProgress]) -> Option<String> {
 fn remedies_text(remedies: &[v1::Remedy]) -> String {
     let line = |remedy: &v1::Remedy| {
         let at = if remedy.node_name.is_empty() { String::new() } else { format!("{}: ", remedy.node_name) };
-        format!("- {at}{}\n  hint: {}", remedy.reason, remedy.remedy)
+        format!("- {at}{}\n  hint: {}", with_hints(&remedy.reason), remedy.remedy)
     };
     let lines: Vec<String> = remedies.iter().map(line).collect();
     format!("problems:\n{}", lines.join("\n"))
@@ -212,9 +214,13 @@ pub(crate) fn why_text(explained: &v1::ExplainRolloutResponse, now: Timestamp) -
         });
     } else {
         lines.push("waiting for:".to_owned());
-        lines.extend(explained.waiting_for.iter().map(|condition| format!("- {}", condition.text)));
+        lines.extend(
+            explained.waiting_for.iter().map(|condition| format!("- {}", with_hints(&condition.text))),
+        );
     }
-    lines.extend(explained.troubles.iter().map(|e| format!("last error on {}: {}", e.node_name, e.text)));
+    lines.extend(
+        explained.troubles.iter().map(|e| format!("last error on {}: {}", e.node_name, with_hints(&e.text))),
+    );
     let remedies = rollout.map(|rollout| rollout.remedies.as_slice()).unwrap_or_default();
     if !remedies.is_empty() {
         lines.push(remedies_text(remedies));

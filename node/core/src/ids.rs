@@ -134,7 +134,7 @@ numbered_id!(
     "s and a number, e.g. s12"
 );
 numbered_id!(
-    /// The node's raft id. Never reused, not even after `cluster remove`.
+    /// The node's raft id. Never reused, not even after `node remove`.
     RaftId,
     "a raft id",
     "",

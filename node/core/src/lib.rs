@@ -2,10 +2,12 @@
 //! clock, does I/O or spawns a task. The daemon passes in observations and carries out the decisions.
 
 pub mod agent;
+pub mod check_names;
 pub mod clock;
 pub mod driver;
 pub mod format;
 pub mod health;
+pub mod hint;
 pub mod ids;
 pub mod rollout;
 #[cfg(any(test, feature = "testing"))]
@@ -21,8 +23,7 @@ use std::error::Error;
 /// Formats an error and its sources as one string, outermost first.
 #[must_use]
 pub fn chain(error: &(dyn Error + 'static)) -> String {
-    let sources = std::iter::successors(error.source(), |source| (*source).source());
-    sources.fold(error.to_string(), |text, source| format!("{text}: {source}"))
+    hint::join(std::iter::successors(Some(error), |error| (*error).source()).map(ToString::to_string))
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ use crate::tasks::TaskHost;
 use data_encoding::BASE64;
 use relupd_core::chain;
 use relupd_core::driver::DriverError;
-use std::io::Read as _;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(20);

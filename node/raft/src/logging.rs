@@ -1,6 +1,5 @@
 //! Forwards the log of raft-rs to tracing.
 
-use protobuf::Message as _;
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
 
 /// Forwards raft-rs log records to tracing.

@@ -7,7 +7,6 @@ use crate::network::RaftNetwork;
 use crate::options::Options;
 use crate::request::{Payload, Reply, Request, RequestId};
 use crate::status::{Leadership, MemberStatus};
-use protobuf::Message as _;
 use relupd_core::ids::RaftId;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;

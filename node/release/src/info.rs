@@ -108,17 +108,6 @@ impl ReleaseInfo {
             permanent: rel.permanent,
         })
     }
-
-    /// Versions with both a hot upgrade and a hot downgrade. Other hot upgrades cannot be rolled back without a
-    /// restart.
-    #[must_use]
-    pub fn hot_both_ways(&self) -> BTreeSet<&ReleaseVersion> {
-        if self.has_sasl {
-            self.hot_up_from.intersection(&self.hot_down_to).collect()
-        } else {
-            BTreeSet::new()
-        }
-    }
 }
 
 fn format(path: &str, source: FormatError) -> ReleaseError {

@@ -40,7 +40,8 @@ fn summarizes_the_release() {
     assert!(info.has_sasl);
     assert!(info.includes_erts);
     assert_eq!(info.configuration, Configuration::Ready);
-    let hot: Vec<&str> = info.hot_both_ways().into_iter().map(|version| version.as_str()).collect();
+    let hot: Vec<&str> =
+        info.hot_up_from.intersection(&info.hot_down_to).map(|version| version.as_str()).collect();
     assert_eq!(hot, ["0.1.0"]);
     assert!(info.hot_up_from.contains(&"0.0.9".parse().unwrap()), "upgrade only, no downgrade");
     assert_eq!(info.files as usize, archive.manifest.file_count());

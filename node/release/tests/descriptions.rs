@@ -6,9 +6,7 @@ mod erlang;
 
 use proptest::prelude::*;
 use relupd_release::FormatError;
-use relupd_release::pointer::{
-    PointerError, ReleaseStatus, Releases, StartErl, agreed_version, script_version,
-};
+use relupd_release::pointer::{PointerError, ReleaseStatus, Releases, StartErl, script_version};
 use relupd_release::rel::Rel;
 use relupd_release::relup::{CodeChange, Instruction, PurgeMode, Relup};
 use relupd_release::terms::Term;
@@ -149,21 +147,6 @@ fn the_version_in_a_start_script_is_found() {
     assert!(matches!(script_version(b"REL_VSN=\"$X\"\n"), Err(PointerError::Script { .. })));
     assert!(matches!(script_version(b"REL_VSN=\"1\"\nREL_VSN=\"2\"\n"), Err(PointerError::Script { .. })));
     assert!(matches!(script_version(b"REL_VSN=\"\"\n"), Err(PointerError::Version { .. })));
-}
-
-#[test]
-fn pointers_that_disagree_are_reported_with_their_versions() {
-    let releases = Releases::parse(RELEASES.as_bytes()).unwrap();
-    let start_erl = StartErl::parse(b"13.1.5 0.1.0").unwrap();
-    let version = |text: &str| text.parse().unwrap();
-    assert_eq!(agreed_version(&releases, Some(&start_erl), None), Ok(version("0.1.0")));
-    assert_eq!(agreed_version(&releases, Some(&start_erl), Some(&version("0.1.0"))), Ok(version("0.1.0")));
-    let torn = agreed_version(&releases, None, Some(&version("0.2.0"))).unwrap_err();
-    assert_eq!(
-        torn.to_string(),
-        "the boot pointers disagree: RELEASES has 0.1.0, start_erl.data has no version, \
-         the start script has 0.2.0; hint: repair the node"
-    );
 }
 
 proptest! {

@@ -6,6 +6,7 @@ use relupd_core::ids::{AppName, Digest, NodeId, PlanId, ReleaseName, ReleaseVers
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::NodeRecord;
+use relupd_core::state::purpose::Purpose;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::ReleaseRecord;
 use relupd_core::state::rollout::{Plan, Rollout};
@@ -39,6 +40,14 @@ pub(crate) fn app<'s>(state: &'s ClusterState, text: &str) -> Result<&'s App, St
 pub(crate) fn plan<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Plan, Status> {
     let id: PlanId = parse(text)?;
     state.plans.get(&id).map(Arc::as_ref).ok_or_else(|| not_found(Rejection::NoSuchPlan(id).to_string()))
+}
+
+/// The newest plan that an operator created for the app with this name.
+pub(crate) fn newest_plan(state: &ClusterState, text: &str) -> Result<PlanId, Status> {
+    let app = app(state, text)?.name();
+    let newest = state.plans.values().rev().find(|plan| plan.app == *app && plan.purpose != Purpose::CatchUp);
+    let missing = || not_found(format!("app {app} has no plan; hint: run `relupctl plan {app} VERSION`"));
+    newest.map(|plan| plan.id).ok_or_else(missing)
 }
 
 /// Finds a release. `name` may be empty if the version is unambiguous.

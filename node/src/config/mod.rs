@@ -1,6 +1,5 @@
 //! Loads relupd.toml into [`Settings`]: parses it strictly, applies command-line overrides and validates the result.
 
-use std::fmt::Write as _;
 mod parse;
 pub(crate) mod settings;
 
@@ -221,6 +220,10 @@ mod tests {
             ("", "info"),
             ("err", "error"),
             ("debug,", "debug"),
+            (
+                "info,relupd::consensus::quic=debug",
+                "info,relupd::consensus::quic=debug,relupd_raft::quic=debug",
+            ),
             ("info, relupd::agent=warning", "info,relupd::agent=warn"),
             ("info, relupd::agent = debug", "info,relupd::agent=debug"),
             ("info,quinn", "info,quinn"),

@@ -189,7 +189,7 @@ fn log(root: &mut Section<'_, '_>) -> LogSettings {
     if let Err(error) = tracing_subscriber::EnvFilter::try_new(directives(&level).text) {
         section.reject(
             "level",
-            format_args!("{level:?} is not a log level ({error}); use \"error\", \"warn\", \"info\", \"debug\" or e.g. \"info,crate::agent=debug\""),
+            format_args!("{level:?} is not a log level ({error}); use \"error\", \"warn\", \"info\", \"debug\" or e.g. \"info,relupd::agent=debug\""),
         );
     }
     section.finish();

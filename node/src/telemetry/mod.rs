@@ -14,13 +14,13 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, fmt};
 /// Overrides `log.level`.
 pub const LEVEL_VARIABLE: &str = "RELUPD_LOG";
 
-/// Hides raft-rs's messages below warning level; `consensus` logs what operators need. Add `raft=debug` to see them.
+/// Hides raft-rs's messages below warning level; relupd-raft logs what operators need. Add `raft=debug` to see them.
 const QUIET: &str = "raft=warn";
 
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
     #[error(
-        "{LEVEL_VARIABLE}={level:?} is not a log level; hint: use e.g. \"debug\" or \"info,crate::agent=debug\""
+        "{LEVEL_VARIABLE}={level:?} is not a log level; hint: use e.g. \"debug\" or \"info,relupd::agent=debug\""
     )]
     Level {
         level: String,

@@ -4,6 +4,6 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod api;
+mod architecture;
 mod peers;
-mod purity;
 mod restart_driver;

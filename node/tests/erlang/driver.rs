@@ -3,7 +3,7 @@
 use crate::support::{Host, Load, transition, vsn};
 use relupd_core::driver::{CheckResult, Condition, DriverError, Liveness, Method, RollbackStrategy, Running};
 use relupd_core::slots::Slot;
-use relupd_host::driver::backend::{Installer as _, Preflight as _, Process as _, ReleaseStore as _};
+use relupd_host::driver::backend::{Installer as _, Preflight as _, Process as _};
 use relupd_otp::link::{Link, LinkError};
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -352,7 +352,7 @@ async fn the_death_of_a_vm_is_pushed_at_once() {
 
 /// The directory of the modules that relupd loads into each VM.
 fn modules() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("src/driver/erlang/vm")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("otp/src/vm")
 }
 
 #[test]

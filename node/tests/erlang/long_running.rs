@@ -2,7 +2,7 @@
 
 use crate::support::{Host, transition};
 use relupd_core::driver::{Drained, DriverError, Method, Purge, RollbackStrategy};
-use relupd_host::driver::backend::{Installer as _, Process as _, ReleaseStore as _};
+use relupd_host::driver::backend::Installer as _;
 use std::thread::JoinHandle;
 use std::time::Duration;
 

@@ -106,7 +106,7 @@ pub(crate) enum DaemonCommand {
     ///
     /// Refer to a secret as {{secret.NAME}} in the spec's environment. The cluster stores secrets encrypted and never
     /// displays their values.
-    #[command(subcommand, after_long_help = "Example:\n  relupctl app secret set shop DB_PASSWORD -")]
+    #[command(subcommand, after_long_help = "Example:\n  relupctl app secret set shop DB_PASSWORD")]
     Secret(secret::Command),
     /// Start an app on all of its nodes
     ///

@@ -20,15 +20,16 @@ pub(crate) enum Command {
     ///
     /// The value takes effect with the next rollout, which restarts the app. A rollback restores the previous value.
     /// The value is read from stdin, because command lines are visible to every user on the host.
-    #[command(after_long_help = "Example:\n  relupctl app secret set shop DB_PASSWORD -")]
+    /// A terminal prompts for it. The trailing newline of a single-line value is removed.
+    #[command(after_long_help = "Example:\n  relupctl app secret set shop DB_PASSWORD")]
     Set {
         /// Name of the app
         app: String,
         /// Name of the secret
         name: String,
-        /// Must be `-`, to read the value from stdin. The trailing newline of a single-line value is removed
+        /// Optional, and has no effect: the value is always read from stdin
         #[arg(value_name = "-")]
-        from: String,
+        from: Option<String>,
     },
     /// List an app's secrets, without their values
     ///
@@ -54,10 +55,10 @@ pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<(
     let mut apps = session.apps();
     match command {
         Command::Set { app, name, from } => {
-            if from != "-" {
+            if from.is_some_and(|from| from != "-") {
                 bail!(
-                    "secret not set: command lines are visible to every user on this host; hint: pass `-` and \
-                     provide the value on stdin, and rotate the secret if you just typed its real value"
+                    "secret not set: command lines are visible to every user on this host; hint: provide the \
+                     value on stdin, and rotate the secret if you just typed its real value"
                 );
             }
             let value = value().await?;
@@ -163,7 +164,7 @@ fn hint(secret: &v1::Secret) -> String {
 
 fn secrets_text(app: &str, secrets: &[v1::Secret], now: Timestamp) -> String {
     if secrets.is_empty() {
-        return format!("app {app} has no secrets; set one with `relupctl app secret set {app} NAME -`");
+        return format!("app {app} has no secrets; set one with `relupctl app secret set {app} NAME`");
     }
     let mut table = table(&["secret", "set", "variables", "state"]);
     for secret in secrets {

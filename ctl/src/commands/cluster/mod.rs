@@ -3,11 +3,13 @@
 mod planner;
 mod upgrade;
 
-use super::confirm::{confirm_quorum_loss, confirmed};
+use super::confirm::confirmed;
 use super::node::nodes_table;
+use super::node::remove::{RemoveArgs, remove};
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use crate::output::fields;
+use crate::output::with_hints;
 use crate::{files, human};
 use anyhow::{Context as _, bail, ensure};
 use clap::Subcommand;
@@ -15,7 +17,7 @@ use jiff::Timestamp;
 use relupd_proto::api::v1;
 use serde::Serialize;
 use std::fs::File;
-use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
@@ -124,19 +126,9 @@ pub(crate) enum Command {
     },
     /// Permanently remove a node from the cluster
     ///
-    /// Use this for a host that is lost or no longer needed. Its certificates are revoked and its ID is never reused,
-    /// but the machine can rejoin as a new node. Its apps keep running and are no longer upgraded.
+    /// Same as `relupctl node remove`.
     #[command(after_long_help = "Example:\n  relupctl cluster remove web-2")]
-    Remove {
-        /// Name or ID of the node
-        node: String,
-        /// Do not ask for confirmation
-        #[arg(long, short)]
-        yes: bool,
-        /// Remove the node even if the cluster would lose its quorum
-        #[arg(long)]
-        force: bool,
-    },
+    Remove(RemoveArgs),
 }
 
 pub(crate) async fn run(command: Command, session: Session) -> anyhow::Result<Exit> {
@@ -155,7 +147,7 @@ pub(crate) async fn run(command: Command, session: Session) -> anyhow::Result<Ex
         Command::Backup { file } => backup(&session, &file).await?,
         Command::Restore { file } => restore(&session, &file).await?,
         Command::RaiseFormat { yes } => raise_format(&session, yes).await?,
-        Command::Remove { node, yes, force } => remove(&session, node, yes, force).await?,
+        Command::Remove(args) => remove(args, &session).await?,
     }
     Ok(Exit::Done)
 }
@@ -200,20 +192,6 @@ async fn status(session: &Session, with_state_digest: bool) -> anyhow::Result<()
     session
         .format
         .print(&present(status.cluster)?, |cluster| cluster_text(cluster, human::now(), session.verbose))
-}
-
-async fn remove(session: &Session, node: String, yes: bool, force: bool) -> anyhow::Result<()> {
-    if !yes && !confirmed(&format!("Permanently remove node {node}? This cannot be undone. [y/N] "))? {
-        bail!("cancelled; nothing was removed");
-    }
-    let removed = confirm_quorum_loss(!yes, &format!("Remove {node}"), async |agreed| {
-        let request = v1::RemoveNodeRequest { node: node.clone(), force: force || agreed };
-        answer(session.cluster().remove_node(request).await)
-    })
-    .await?;
-    session.format.print(&removed, |removed| {
-        format!("{} ({}) removed and its certificates revoked", removed.name, removed.node_id)
-    })
 }
 
 async fn recover(session: &Session, lost: Vec<String>, yes: bool) -> anyhow::Result<()> {
@@ -289,7 +267,7 @@ async fn raise_format(session: &Session, yes: bool) -> anyhow::Result<()> {
 }
 
 pub(super) fn cluster_text(cluster: &v1::ClusterStatus, now: Timestamp, verbose: bool) -> String {
-    let notes: Vec<String> = cluster.notes.iter().map(|note| format!("note: {note}")).collect();
+    let notes: Vec<String> = cluster.notes.iter().map(|note| format!("note: {}", with_hints(note))).collect();
     if cluster.cluster_id.is_empty() {
         return notes.join("\n");
     }

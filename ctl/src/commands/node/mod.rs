@@ -1,10 +1,12 @@
 //! `relupctl node`.
 
 mod drain;
+pub(super) mod remove;
 
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use crate::human;
+use crate::output::with_hints;
 use crate::output::{fields, one_line, table};
 use clap::Subcommand;
 use jiff::Timestamp;
@@ -62,6 +64,12 @@ pub(crate) enum Command {
         #[arg(long)]
         app: Option<String>,
     },
+    /// Permanently remove a node from the cluster
+    ///
+    /// Use this for a host that is lost or no longer needed. Its certificates are revoked and its ID is never reused,
+    /// but the machine can rejoin as a new node. Its apps keep running and are no longer upgraded.
+    #[command(after_long_help = "Example:\n  relupctl node remove web-2")]
+    Remove(remove::RemoveArgs),
 }
 
 pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<Exit> {
@@ -82,6 +90,7 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
             session.format.print(&present(renamed.node)?, |now| format!("{node} renamed to {}", now.name))?;
         }
         Command::Drain(args) => return drain::drain(args, session).await,
+        Command::Remove(args) => remove::remove(args, session).await?,
         Command::Undrain { node } => drain::undrain(node, session).await?,
         Command::Repair { node, app } => {
             let request = v1::RepairNodeRequest { node, app: app.unwrap_or_default() };
@@ -196,7 +205,7 @@ pub(super) fn instances_text(
     let overlapping = overlapping.map(|instance| format!("{}: {}", name_of(instance), instance.beside));
     let details: Vec<String> = details.into_iter().chain(overlapping).chain(errors).collect();
     if !details.is_empty() {
-        parts.push(details.join("\n"));
+        parts.push(with_hints(&details.join("\n")));
     }
     if verbose {
         let orders = instances.iter().filter(|instance| !instance.assignment.is_empty());

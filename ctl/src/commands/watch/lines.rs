@@ -1,11 +1,10 @@
 //! Prints a rollout as one line for each change.
 
-use crate::commands::rollout_text::{phase_text, summary, task_state};
+use crate::commands::rollout_text::{phase_text, task_state};
 use crate::{human, output};
 use jiff::Timestamp;
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
-use std::io::IsTerminal as _;
 
 /// Prints a line for each change, and remembers what was printed last.
 #[derive(Default)]
@@ -55,9 +54,9 @@ impl Tasks {
 impl Lines {
     pub(crate) fn print(&mut self, change: &v1::WatchRolloutResponse, now: Timestamp) -> anyhow::Result<()> {
         let time = now.strftime("%TZ");
-        self.changes(change)
-            .iter()
-            .try_for_each(|line| output::line(&format!("{time}  {}", output::one_line(line))))
+        self.changes(change).iter().try_for_each(|line| {
+            output::line(&format!("{time}  {}", output::with_hints(&output::one_line(line))))
+        })
     }
 
     pub(crate) fn changes(&mut self, change: &v1::WatchRolloutResponse) -> Vec<String> {

@@ -9,7 +9,7 @@ use crate::connection::{Session, present};
 use crate::exit::{Exit, ServerError};
 use crate::human;
 use crate::output::{self, OutputFormat};
-use lines::{Lines, Tasks};
+use lines::Lines;
 use live::Live;
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
@@ -180,6 +180,7 @@ impl View {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::watch::lines::Tasks;
 
     fn change(phase: v1::Phase, steps: &[(&str, v1::NodeStep)]) -> v1::WatchRolloutResponse {
         let node = |(name, step): &(&str, v1::NodeStep)| v1::NodeProgress {

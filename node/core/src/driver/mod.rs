@@ -7,7 +7,7 @@ pub(crate) mod revision;
 pub use checks::{Check, CheckResult, Outlook, PlannedCheck};
 pub use error::{DriverError, ServiceError};
 
-use crate::ids::{BootNonce, ReleaseVersion, SettingsId};
+use crate::ids::{BootNonce, ReleaseVersion};
 use crate::slots::OldInstance;
 pub use revision::{InvalidRevision, Revision};
 use serde::{Deserialize, Serialize};
@@ -294,6 +294,7 @@ pub enum Liveness {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::SettingsId;
     use crate::samples::{boot, version};
 
     fn seen(running: Running, condition: Condition) -> Observation {

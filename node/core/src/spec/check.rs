@@ -1,7 +1,6 @@
 //! Validates the strings in a spec: with sample values when the spec is applied, and again on each node with that
 //! node's values.
 
-use super::check;
 use relupd_release::saved;
 use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};

@@ -1,7 +1,6 @@
 //! Decides whether a spec allows two instances at once.
 
 use super::app::{AppSpec, DriverKind, HealthCheck, Probe, ServiceKind};
-use super::check;
 use super::listen::{ListenBy, Overlap, names_port};
 use super::template::secrets_in;
 use crate::toml_reader::Section;

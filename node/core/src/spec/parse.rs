@@ -13,6 +13,7 @@ use super::upgrade::{
     AlreadyUnhealthy, CheckPolicy, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan, Permanent,
     PreflightPolicy, Promote, SOFT_CHECKS, Unreachable, UpgradePolicy,
 };
+use crate::check_names;
 use crate::ids::{AppName, ReleaseName};
 use crate::toml_reader::{self, NOT_NEGATIVE, POSITIVE, Problem, Section};
 use relupd_release::elf::HARDENING_CHECKS;
@@ -331,6 +332,11 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
         ("count", AlreadyUnhealthy::Count),
     ];
     let unreachable = [("refuse", Unreachable::Refuse), ("skip", Unreachable::Skip)];
+    // The key's original name, which stored specs are printed with.
+    let unhealthy_key = if section.has("already_sick") { "already_sick" } else { "already_unhealthy" };
+    if unhealthy_key == "already_sick" && section.string("already_unhealthy").is_some() {
+        section.reject("already_unhealthy", "same as `already_sick`; remove one of them");
+    }
     let policy = UpgradePolicy {
         method: section.choice("method", &methods, MethodPolicy::Auto),
         canary: section.integer("canary", 0..=MAX_NODES, 1),
@@ -352,7 +358,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
             &[("revert", OnFailure::Revert), ("hold", OnFailure::Hold)],
             OnFailure::Revert,
         ),
-        already_unhealthy: section.choice("already_sick", &unhealthy, AlreadyUnhealthy::Refuse),
+        already_unhealthy: section.choice(unhealthy_key, &unhealthy, AlreadyUnhealthy::Refuse),
         unreachable: section.choice("unreachable", &unreachable, Unreachable::Refuse),
         progress_deadline: section.duration("progress_deadline", POSITIVE, 5 * MINUTE),
         rollout_deadline: section.duration("rollout_deadline", POSITIVE, 120 * MINUTE),
@@ -370,7 +376,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
         section.reject("old_code_wait", "must be shorter than `progress_deadline`, which expires first");
     }
     if policy.max_unavailable > 0 && policy.already_unhealthy != AlreadyUnhealthy::Count {
-        section.reject("max_unavailable", "allowed only with `already_sick = \"count\"`");
+        section.reject("max_unavailable", "allowed only with `already_unhealthy = \"count\"`");
     }
     section.finish();
     policy
@@ -388,12 +394,12 @@ fn hot(upgrade: &mut Section<'_, '_>) -> HotPolicy {
     }
 }
 
-/// `[upgrade.checks]`: the policies that differ from the default.
 fn check_policies(upgrade: &mut Section<'_, '_>) -> BTreeMap<String, CheckPolicy> {
     let mut policies = BTreeMap::new();
     for (key, word) in upgrade.string_map("checks") {
-        if !SOFT_CHECKS.contains(&key.as_str()) {
-            let known = SOFT_CHECKS.join(", ");
+        let number = check_names::number(&key);
+        if !SOFT_CHECKS.contains(&number) {
+            let known = SOFT_CHECKS.map(check_names::name).join(", ");
             upgrade.reject("checks", format_args!("{key} is not configurable; use one of {known}"));
         }
         let policy = match word.as_str() {
@@ -404,10 +410,13 @@ fn check_policies(upgrade: &mut Section<'_, '_>) -> BTreeMap<String, CheckPolicy
                 continue;
             }
         };
-        if policy != CheckPolicy::by_default(&key) {
-            policies.insert(key, policy);
+        if policies.insert(number.to_owned(), policy).is_some() {
+            let name = check_names::name(number);
+            upgrade
+                .reject("checks", format_args!("{name} and {number} are the same check; remove one of them"));
         }
     }
+    policies.retain(|number, policy| *policy != CheckPolicy::by_default(number));
     policies
 }
 

@@ -266,8 +266,8 @@ fn a_check_refuses_unless_the_spec_makes_it_a_warning() {
 fn refuses_settings_that_have_no_effect() {
     one_problem("[restart]\ncommand = \"bin/x\"", "restart", &["driver"]);
     one_problem("[service]\nunit = \"x.service\"", "service.unit", &["systemd"]);
-    one_problem("[upgrade]\nmax_unavailable = 1", "upgrade.max_unavailable", &["already_sick"]);
-    one_problem("[upgrade.checks]\nP1 = \"warn\"", "upgrade.checks", &["P1", "P7"]);
+    one_problem("[upgrade]\nmax_unavailable = 1", "upgrade.max_unavailable", &["already_unhealthy"]);
+    one_problem("[upgrade.checks]\nP1 = \"warn\"", "upgrade.checks", &["P1", "native-libraries"]);
     one_problem("[upgrade.checks]\nP7 = \"ignore\"", "upgrade.checks", &["P7", "ignore"]);
     one_problem("[upgrade]\nrequire_hardening = [\"asbestos\"]", "upgrade.require_hardening", &["pie"]);
     one_problem("[upgrade]\norphan = \"hold\"\norphan_after = \"1m\"", "upgrade.orphan", &["orphan_after"]);
@@ -372,4 +372,26 @@ fn an_http_check_takes_headers_and_https() {
         assert!(with(headers).unwrap_err().contains(why), "{headers}");
     }
     assert!(with_lines("[[health.check]]\nhttps = \"https://[::1]/\"").unwrap_err().contains("`http = "));
+}
+
+#[test]
+fn names_and_numbers_of_checks_are_stored_alike() {
+    let stored = |lines: &str| {
+        parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n[upgrade]\n{lines}")).expect("it is valid")
+    };
+    let by_name =
+        stored("already_unhealthy = \"skip\"\nchecks = { native-libraries = \"warn\", exposure = \"warn\" }");
+    assert_eq!(by_name, stored("already_sick = \"skip\"\nchecks = { P7 = \"warn\" }"));
+    assert_eq!(Vec::from_iter(by_name.upgrade.preflight.checks.keys()), ["P7"]);
+    one_problem(
+        "[upgrade.checks]\nP7 = \"refuse\"\nnative-libraries = \"warn\"",
+        "upgrade.checks",
+        &["same check"],
+    );
+    one_problem("[upgrade.checks]\nrelup = \"warn\"", "upgrade.checks", &["relup is not configurable"]);
+    one_problem(
+        "[upgrade]\nalready_sick = \"skip\"\nalready_unhealthy = \"skip\"",
+        "upgrade.already_unhealthy",
+        &["same as"],
+    );
 }

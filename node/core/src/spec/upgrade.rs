@@ -14,7 +14,7 @@ pub struct UpgradePolicy {
     pub promote: Promote,
     /// The number of nodes that may be in progress at once.
     pub max_in_flight: u32,
-    /// The number of nodes that may be unhealthy at the start, with `already_sick = "count"`.
+    /// The number of nodes that may be unhealthy at the start, with `already_unhealthy = "count"`.
     pub max_unavailable: u32,
     /// A node must stay healthy for this long before the next one starts.
     pub bake: Duration,

@@ -3,7 +3,7 @@
 use super::ClusterState;
 use super::command::{Command, Entry};
 use super::rejection::Rejection;
-use crate::format::{Change, DecodeError, FactOrText, Format};
+use crate::format::{Change, DecodeError, Format};
 use crate::ids::{CommandId, Digest};
 use crate::spec::template::reads_the_same_in_format_1;
 use crate::spec::{AppSpec, DATA_CHECKS, HealthCheck, Probe, Programs, is_https};
@@ -177,6 +177,7 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::samples::{admission, genesis};
+    use crate::state::FactOrText;
     use crate::state::actor::Actor;
     use std::sync::Arc;
 

@@ -3,14 +3,14 @@
 use super::actor::Actor;
 use super::app::Order;
 use super::command::{Report, TurnLoss};
-use super::failure::{Accident, Cause, Failure};
+use super::failure::Failure;
 use super::incident::{Incident, Visit};
 use super::release::ReleaseId;
 use super::rollout::{AbortMode, HaltReason, LeftOut, Phase, Stage};
 use super::task::TaskEnd;
 use crate::driver::{Method, RollbackStrategy};
 use crate::format::{FactOrText, Format};
-use crate::ids::{AppName, BootNonce, NodeId, ReleaseVersion, RolloutId, TokenId};
+use crate::ids::{AppName, NodeId, ReleaseVersion, RolloutId, TokenId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -229,6 +229,9 @@ impl From<&Report> for Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::BootNonce;
+    use crate::state::rollout::Accident;
+    use crate::state::rollout::Cause;
 
     #[test]
     fn a_port_or_name_in_use_is_recognized_in_runtime_messages() {

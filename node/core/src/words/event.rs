@@ -1,6 +1,6 @@
 //! Text for events, failures and observations.
 
-use super::failure::{failure, version};
+use super::failure::failure;
 use super::names::{Names, whole_seconds};
 use super::rollout::{halt_reason, left_out};
 use crate::driver::RollbackStrategy;

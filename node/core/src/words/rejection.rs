@@ -16,7 +16,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
         }
         Rejection::NodeNameTaken { name } => format!(
             "a node named {name:?} already exists; hint: set a different `name` under `[node]` in relupd.toml, or run \
-             `relupctl cluster remove {name}` first if this host replaces that node"
+             `relupctl node remove {name}` first if this host replaces that node"
         ),
         Rejection::LastNode(node) => {
             format!("cannot remove node {}: it is the last node in the cluster", name(*node))
@@ -131,7 +131,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
         Rejection::SecretsNotSet { app, names } => {
             let first = names.first().map_or("NAME", String::as_str);
             format!(
-                "app {app} has no secret {}; hint: run `relupctl app secret set {app} {first} -`",
+                "app {app} has no secret {}; hint: run `relupctl app secret set {app} {first}`",
                 names.join(", ")
             )
         }
@@ -152,12 +152,12 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
         ),
         Rejection::BeingRemoved { app, nodes } => format!(
             "app {app} is still being removed from node {}; hint: wait for the node, or if it is permanently lost, run \
-             `relupctl cluster remove NODE`",
+             `relupctl node remove NODE`",
             list(names, nodes)
         ),
         Rejection::OnTrial { app, nodes } => format!(
             "app {app} is still on trial on node {}; hint: run `relupctl node repair NODE --app {app}` \
-             (or `relupctl cluster remove NODE` if the node is permanently lost), then plan again",
+             (or `relupctl node remove NODE` if the node is permanently lost), then plan again",
             list(names, nodes)
         ),
         Rejection::PendingOrder { app, node } => {

@@ -42,7 +42,7 @@ pub fn waiting(waiting: &Waiting, names: &dyn Names) -> String {
         ),
         Waiting::TaskNodeUnreachable { node, silent_for } => format!(
             "node {} has been unreachable for {}, so the state of its task is unknown; if the node is permanently \
-             lost, run `relupctl cluster remove {0}`",
+             lost, run `relupctl node remove {0}`",
             names.of(*node),
             whole_seconds(*silent_for)
         ),
@@ -164,11 +164,11 @@ pub fn refusal_remedy(refusal: &Refusal) -> String {
         NotReady::NotHot { remedy, .. } if remedy.is_empty() => "set `method = \"auto\"`",
         NotReady::NotHot { remedy, .. } => return format!("{remedy}, or set `method = \"auto\"`"),
         NotReady::OutOfReach => {
-            "restore the node, remove it with `relupctl cluster remove NODE`, or set `unreachable = \"skip\"`"
+            "restore the node, remove it with `relupctl node remove NODE`, or set `unreachable = \"skip\"`"
         }
         NotReady::Slow => "check the daemon log on the node; if fetching is slow, raise `progress_deadline`",
         NotReady::Unhealthy | NotReady::HealthUnknown => {
-            "repair the app first, or set `already_sick` to \"skip\" or \"count\""
+            "repair the app first, or set `already_unhealthy` to \"skip\" or \"count\""
         }
         NotReady::TooManyUnhealthy { .. } => "repair those nodes first",
         NotReady::NoNodesLeft => "see `relupctl rollout show` for the reasons",
@@ -212,7 +212,7 @@ pub fn stranded_remedy(stranded: &Stranded, names: &dyn Names) -> String {
             let then = if *order == Order::Commit { "continue" } else { "roll back" };
             format!(
                 "{first} and it will {then} automatically; if it is permanently lost, run \
-                 `relupctl cluster remove {node}`"
+                 `relupctl node remove {node}`"
             )
         }
         Stuck::NoRollback { app, .. } => {

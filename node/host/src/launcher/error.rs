@@ -2,7 +2,7 @@
 
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
-use std::io::{self, Write as _};
+use std::io::{self};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 

@@ -14,7 +14,7 @@ use crate::driver::hooks::AppHooks;
 use crate::driver::removal::{PlacedReleases, Removal, placed_in};
 use crate::driver::start::{AppUser, Direction, clear_stopped, mark_stopped, prepare_run_directory, retire};
 use crate::driver::{Backend, Driver, Steps};
-use crate::files::{AtPath, AtPath as _, PlannedReleases, blocking, ensure_directory, exists};
+use crate::files::{AtPath, PlannedReleases, blocking, ensure_directory, exists};
 use crate::launcher::program::VERSION;
 use crate::service::{self, Launch, Service, ServiceState};
 use crate::settings::app::AppSettings;

@@ -4,7 +4,6 @@ use super::job::{Job, JobError};
 use super::{Launch, PreviousLaunch, Service, ServiceState};
 use crate::redact::Redactor;
 use async_trait::async_trait;
-use futures::StreamExt;
 use relupd_core::driver::ServiceError;
 use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_core::slots::{Slot, Slots};

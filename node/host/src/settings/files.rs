@@ -3,7 +3,6 @@
 
 use super::pointers::Pointers;
 use super::start::{Environment, StartSettings, Taken};
-use crate::driver::backend::SettingsStore;
 use crate::files::{AtPath as _, PathError, blocking, read_optional};
 use relupd_core::driver::{DriverError, Revision};
 use relupd_core::ids::{ReleaseVersion, SettingsId};

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read as _;
-use std::io::{self, Read as _};
+use std::io::{self};
 use std::path::{Path, PathBuf};
 
 /// How many sets of variables a host keeps for each app.

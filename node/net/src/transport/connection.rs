@@ -65,11 +65,6 @@ impl Connection {
     }
 
     #[must_use]
-    pub fn round_trip(&self) -> Duration {
-        self.0.quic.rtt()
-    }
-
-    #[must_use]
     pub fn is_open(&self) -> bool {
         self.0.quic.close_reason().is_none()
     }

@@ -8,7 +8,6 @@ use super::failure_log::FailureLog;
 use super::protocol::Protocol;
 use super::quic::client_config;
 use super::tls::{self, OTHER_ERROR};
-use prost::Message;
 use quinn::{ClientConfig, ConnectionError};
 use relupd_core::chain;
 use relupd_core::ids::NodeId;

@@ -1,8 +1,6 @@
 //! PURE: reads the arguments of a VM as `erlexec` does, including files of arguments and variables such as ERL_FLAGS.
 
 use std::ffi::{OsStr, OsString};
-use std::io::Write as _;
-use std::io::Write as _;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
 use std::path::PathBuf;

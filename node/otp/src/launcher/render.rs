@@ -15,7 +15,6 @@ use relupd_release::terms::{Term, consult_one};
 use relupd_sys::durable;
 use std::ffi::{OsStr, OsString};
 use std::io::Write as _;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;

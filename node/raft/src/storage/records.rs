@@ -1,7 +1,6 @@
 //! The records of the state file, and the interface that writes them.
 
 use crate::error::StorageError;
-use protobuf::Message as _;
 use raft::eraftpb::{Entry, HardState, Snapshot};
 use relupd_core::ids::{ClusterId, NodeId, RaftId};
 use serde::{Deserialize, Serialize};

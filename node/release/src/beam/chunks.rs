@@ -1,6 +1,5 @@
 //! The chunks of a BEAM file, and its atom table.
 
-use super::instructions::read;
 use flate2::read::GzDecoder;
 use std::collections::BTreeMap;
 use std::io::Read as _;

@@ -13,7 +13,6 @@ pub use chunks::BeamError;
 use chunks::{Chunks, atom, atoms, chunks, triples, unpack};
 use code::ModuleCode;
 use std::collections::BTreeSet;
-use std::io::Read as _;
 
 /// The chunks that make up the code, as in `beam_lib:md5/1`. Excludes compile time, paths and debug information.
 const CODE_CHUNKS: [&[u8; 4]; 8] = [b"Atom", b"AtU8", b"Code", b"StrT", b"ImpT", b"ExpT", b"FunT", b"LitT"];

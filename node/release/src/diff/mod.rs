@@ -12,7 +12,7 @@ pub use processes::PendingChange;
 pub use summary::{Children, KeyChange, ReleaseDiff, SupervisorChange};
 
 use crate::ids::{ApplicationName, Digest, ReleaseVersion};
-use crate::info::{ReleaseError, ReleaseInfo, relup};
+use crate::info::{ReleaseError, ReleaseInfo};
 use crate::manifest::{EntryKind, ManifestEntry};
 use crate::relup::{Relup, RelupScript};
 use crate::terms::Term;

@@ -1,6 +1,6 @@
 //! The differences between two releases.
 
-use super::modules::{self, ModuleChange};
+use super::modules::ModuleChange;
 use super::side::{ApplicationChange, ChangeKind};
 use crate::ids::{ApplicationName, ErtsVersion, ReleaseVersion};
 use crate::relup::RelupScript;

@@ -12,7 +12,6 @@ pub use parse::{consult, consult_one};
 pub use source::{MAX_BYTES, TermError, TermProblem};
 
 use crate::ids::InvalidReleaseText;
-use std::fmt::Write;
 use std::str::FromStr;
 pub use term::{Term, to_file};
 

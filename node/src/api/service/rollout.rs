@@ -51,7 +51,10 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
         request: Request<v1::StartRolloutRequest>,
     ) -> Result<Response<v1::StartRolloutResponse>, Status> {
         let actor = self.0.admit(&request, Role::Operator)?;
-        let plan = resolve::parse(&request.into_inner().plan_id)?;
+        let plan = match request.get_ref().plan_id.parse() {
+            Ok(plan) => plan,
+            Err(_) => resolve::newest_plan(&*self.0.fresh_state().await?, &request.get_ref().plan_id)?,
+        };
         let Applied::Rollout(id) = self.0.propose(actor, Command::StartRollout { plan }).await? else {
             return Err(internal("the rollout was started, but the cluster did not return its id"));
         };

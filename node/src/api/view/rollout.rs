@@ -2,6 +2,7 @@
 
 use super::{node_name, node_names, optional, optional_node_name, settings, time};
 use crate::preflight::{PreflightAnswer, expected_method};
+use relupd_core::check_names::label;
 use relupd_core::driver::{Check, CheckResult, Measured, Method, Outlook, PlannedCheck, RollbackStrategy};
 use relupd_core::ids::{NodeId, ReleaseVersion, RolloutId};
 use relupd_core::rollout::method::rollback;
@@ -310,7 +311,7 @@ fn reason(state: &ClusterState, phase: &Phase) -> String {
 
 fn refusal_text(state: &ClusterState, refusal: &Refusal) -> String {
     let at = refusal.node.map(|node| format!("{}: ", node_name(state, node))).unwrap_or_default();
-    format!("{at}{}: {}", refusal.check, words::refusal(refusal))
+    format!("{at}{}: {}", label(&refusal.check), words::refusal(refusal))
 }
 
 fn remedies(state: &ClusterState, phase: &Phase) -> Vec<v1::Remedy> {
@@ -325,7 +326,7 @@ fn refusal_remedy(state: &ClusterState, refusal: &Refusal) -> v1::Remedy {
     v1::Remedy {
         node_id: optional(refusal.node.as_ref()),
         node_name: optional_node_name(state, refusal.node),
-        reason: format!("{}: {}", refusal.check, words::refusal(refusal)),
+        reason: format!("{}: {}", label(&refusal.check), words::refusal(refusal)),
         remedy: words::refusal_remedy(refusal),
     }
 }
@@ -418,10 +419,12 @@ fn not_passed(checks: &[Check]) -> String {
             CheckResult::Passed => None,
             CheckResult::NotHot { reason, remedy } => {
                 let remedy = if remedy.is_empty() { String::new() } else { format!("; {remedy}") };
-                Some(format!("{}: not hot: {reason}{remedy}", check.name))
+                Some(format!("{}: not hot: {reason}{remedy}", label(&check.name)))
             }
-            CheckResult::Warning { reason } => Some(format!("{}: warning: {reason}", check.name)),
-            CheckResult::Failed { reason, remedy } => Some(format!("{}: {reason}; {remedy}", check.name)),
+            CheckResult::Warning { reason } => Some(format!("{}: warning: {reason}", label(&check.name))),
+            CheckResult::Failed { reason, remedy } => {
+                Some(format!("{}: {reason}; {remedy}", label(&check.name)))
+            }
         })
         .collect();
     lines.join("; ")

@@ -6,7 +6,7 @@ use crate::support::{Host, transition};
 use relupd_core::driver::{Check, CheckResult, Liveness, Method, Outlook, PlannedCheck};
 use relupd_core::ids::Digest;
 use relupd_host::driver::backend::{
-    Description, Installer as _, PlannedTransition, Preflight as _, Process as _, ReleaseStore as _,
+    Description, Installer as _, PlannedTransition, Preflight as _, Process as _,
 };
 use rustix::process::Signal;
 use std::fs;

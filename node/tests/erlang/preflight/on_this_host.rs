@@ -4,7 +4,7 @@ use super::{has_remedy, reason_of, verdict};
 use crate::support::{Host, transition};
 use relupd_core::driver::{CheckResult, Method, Outlook, Transition};
 use relupd_core::ids::Digest;
-use relupd_host::driver::backend::{PlannedTransition, Preflight as _, ReleaseStore as _};
+use relupd_host::driver::backend::{PlannedTransition, Preflight as _};
 use relupd_host::driver::start::AppUser;
 use std::collections::BTreeSet;
 use std::fs;

@@ -3,11 +3,9 @@
 use super::host::{self, HostFile};
 use super::plan::{ListenArgs, Setup, Step};
 use anyhow::{Context as _, ensure};
-use clap::Args;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, ErrorKind, Write as _};
-use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
@@ -124,6 +122,7 @@ fn share_drop_ins(setup: &Setup) -> anyhow::Result<Step> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::app::setup::plan::two_ports;
 
     #[test]
     fn what_was_allowed_stays_and_is_written_once() {

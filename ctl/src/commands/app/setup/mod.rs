@@ -7,7 +7,7 @@ mod plan;
 use crate::exit::Exit;
 use crate::output::OutputFormat;
 use anyhow::Context as _;
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{bail, ensure};
 use clap::Args;
 use host::HostFile;
 use plan::{DAEMON_USER, ListenArgs, Setup, Step};

@@ -1,6 +1,5 @@
 //! What `app setup` sets up, and the record of each step.
 
-use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
 use std::net::SocketAddr;
@@ -37,7 +36,7 @@ pub(super) struct ListenArgs {
     pub(crate) redirect_to: Option<[u16; 2]>,
 }
 
-fn two_ports(text: &str) -> Result<[u16; 2], &'static str> {
+pub(super) fn two_ports(text: &str) -> Result<[u16; 2], &'static str> {
     let port = |text: &str| text.trim().parse().ok().filter(|port| *port >= 1024);
     let ports = text.split_once(',').and_then(|(a, b)| Some([port(a)?, port(b)?]));
     ports.filter(|[a, b]| a != b).ok_or("expected two different ports above 1023, e.g. 4001,4002")

@@ -8,7 +8,7 @@ use crate::driver::{Condition, Liveness, Method, Observation, Revision, Running,
 use crate::health::{Health, Verdict};
 use crate::ids::{BootNonce, Generation, NodeId};
 use crate::spec::AppSpec;
-use crate::state::app::{App, Assignment, Instance, Order};
+use crate::state::app::{App, Assignment, Instance};
 use crate::state::command::{Report, RolloutNotes};
 use crate::state::release::RevisionId;
 use crate::state::rollout::{Failure, Notes, Phase, Rollout, Step, Turn};

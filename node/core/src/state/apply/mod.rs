@@ -55,6 +55,7 @@ impl ClusterState {
         if self.recent.len() > RECENT {
             self.recent.pop_front();
         }
+        debug_assert_eq!(self.violations(), [], "after {:?}", entry.id);
         outcome
     }
 

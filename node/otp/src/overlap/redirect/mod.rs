@@ -13,7 +13,7 @@ use permit::{NFT, Permit, kept_file, read};
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_sys::durable;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};

@@ -3,7 +3,7 @@
 use relupd_core::ids::AppName;
 use relupd_core::spec::Listening;
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 

@@ -1,0 +1,228 @@
+//! Rules of the architecture, checked by reading the sources.
+
+use regex::Regex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Paths below `node` that hold pure code.
+const PURE: &[&str] = &["core/src", "raft/src/voters/mod.rs"];
+
+/// Forbidden in them, outside of tests.
+const FORBIDDEN: &[&str] = &[
+    "async ",
+    ".await",
+    "tokio::",
+    "std::fs",
+    "std::net::Tcp",
+    "std::net::Udp",
+    "std::process",
+    "std::thread",
+    "::now()",
+    "clock::monotonic",
+    "clock::wall",
+    "rand::",
+    "std::env",
+];
+
+fn rust_files(path: &Path, found: &mut Vec<PathBuf>) {
+    if path.is_file() {
+        found.push(path.to_owned());
+    } else if path.is_dir() {
+        for entry in fs::read_dir(path).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() || path.extension().is_some_and(|extension| extension == "rs") {
+                rust_files(&path, found);
+            }
+        }
+    }
+}
+
+#[test]
+fn modules_that_decide_are_pure() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut files = Vec::new();
+    for pure in PURE {
+        assert!(root.join(pure).exists(), "{pure} has moved");
+        rust_files(&root.join(pure), &mut files);
+    }
+    assert!(files.len() > 15, "the pure modules have moved: {files:?}");
+    let mut impure = Vec::new();
+    for file in files {
+        let text = fs::read_to_string(&file).unwrap();
+        let code = text.split("#[cfg(test)]").next().unwrap();
+        for (number, line) in
+            code.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//"))
+        {
+            for word in FORBIDDEN.iter().filter(|word| line.contains(**word)) {
+                impure.push(format!("{}:{}: {word}", file.display(), number + 1));
+            }
+        }
+    }
+    assert!(impure.is_empty(), "{}", impure.join("\n"));
+}
+
+/// The product's crates, relative to the workspace.
+const PRODUCT: [&str; 9] = [
+    "ctl",
+    "node",
+    "node/core",
+    "node/host",
+    "node/net",
+    "node/otp",
+    "node/raft",
+    "node/release",
+    "node/sys",
+];
+
+fn workspace() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+/// A module's path within its crate.
+type Module = Vec<String>;
+
+/// The code of each module of a crate, without its tests.
+fn modules(package: &str) -> BTreeMap<Module, String> {
+    let (root, mut files) = (workspace().join(package).join("src"), Vec::new());
+    rust_files(&root, &mut files);
+    let module = |file: &PathBuf| {
+        let path = file.strip_prefix(&root).unwrap().with_extension("");
+        let names = path.iter().map(|name| name.to_str().unwrap().to_owned());
+        let module: Module = names.filter(|name| !["mod", "lib", "main"].contains(&name.as_str())).collect();
+        let code =
+            fs::read_to_string(file).unwrap().split("#[cfg(test)]\nmod tests {").next().unwrap().to_owned();
+        let is_binary = file.ends_with("main.rs") && root.join("lib.rs").exists();
+        (!is_binary && !module.iter().any(|name| name == "tests")).then_some((module, code))
+    };
+    files.iter().filter_map(module).collect()
+}
+
+/// The paths that `code` names, with the braces of `use a::{b, c}` expanded.
+fn paths(code: &str) -> Vec<Vec<&str>> {
+    let path = Regex::new(r"//.*|((?:\w+::)+)(?:\{([^}]*)\}|(\w+))").unwrap();
+    let mut paths = Vec::new();
+    for found in path.captures_iter(code) {
+        let (Some(prefix), Some(rest)) = (found.get(1), found.get(2).or(found.get(3))) else { continue };
+        for last in rest.as_str().split(',').filter_map(|name| name.split_whitespace().next()) {
+            paths.push(prefix.as_str().split_terminator("::").chain(last.split("::")).collect());
+        }
+    }
+    paths
+}
+
+/// The other modules of its crate that each module uses.
+fn imports(modules: &BTreeMap<Module, String>) -> BTreeMap<&Module, BTreeSet<&Module>> {
+    let resolve = |from: &Module, path: &[&str]| {
+        let mut target = from.clone();
+        for (index, name) in path.iter().enumerate() {
+            let child = [target.clone(), vec![(*name).to_owned()]].concat();
+            match *name {
+                "crate" => target.clear(),
+                "super" => drop(target.pop()),
+                _ if modules.contains_key(&child) => target = child,
+                _ if index == 0 => return None,
+                _ => break,
+            }
+        }
+        modules.get_key_value(&target).map(|(module, _)| module).filter(|module| *module != from)
+    };
+    let used = |(module, code): (_, &String)| {
+        (module, paths(code).iter().filter_map(|path| resolve(module, path)).collect())
+    };
+    modules.iter().map(used).collect()
+}
+
+/// Strips modules that import nothing, or that nothing imports, until only the cycles remain.
+fn cycles<'m>(mut imports: BTreeMap<&'m Module, BTreeSet<&'m Module>>) -> Vec<String> {
+    loop {
+        let before = imports.clone();
+        imports.values_mut().for_each(|used| used.retain(|module| before.contains_key(module)));
+        imports.retain(|module, used| !used.is_empty() && before.values().any(|used| used.contains(module)));
+        if imports == before {
+            let edges = imports.iter().flat_map(|(from, used)| used.iter().map(move |to| (from, to)));
+            return edges.map(|(from, to)| format!("{} -> {}", from.join("::"), to.join("::"))).collect();
+        }
+    }
+}
+
+#[test]
+fn no_files_of_the_product_import_each_other() {
+    for package in PRODUCT {
+        let modules = modules(package);
+        let imports = imports(&modules);
+        assert!(imports.values().any(|used| !used.is_empty()), "no imports were found in {package}");
+        assert_eq!(
+            cycles(imports),
+            [""; 0],
+            "{package} has an import cycle; move what is shared to its own file"
+        );
+    }
+}
+
+#[test]
+fn a_cycle_between_a_module_and_its_child_is_found() {
+    let files = [("a", "use b::Inner;"), ("a::b", "use super::{Outer, other};"), ("c", "crate::a::run()")];
+    let modules =
+        files.map(|(name, code)| (name.split("::").map(str::to_owned).collect(), code.to_owned())).into();
+    assert_eq!(cycles(imports(&modules)), ["a -> a::b", "a::b -> a"]);
+}
+
+/// So an edit of the Erlang driver recompiles neither consensus nor QUIC, and the reverse.
+#[test]
+fn the_drivers_and_the_cluster_do_not_depend_on_each_other() {
+    let (drivers, cluster) = (["host", "otp"], ["net", "raft"]);
+    for (packages, others) in [(drivers, cluster), (cluster, drivers)] {
+        for package in packages {
+            let manifest =
+                fs::read_to_string(workspace().join(format!("node/{package}/Cargo.toml"))).unwrap();
+            for other in others {
+                assert!(!manifest.contains(&format!("relupd-{other}")), "{package} depends on {other}");
+            }
+        }
+    }
+}
+
+/// The names in the dependency sections of a manifest, with the folders whose code may use them.
+fn dependencies(manifest: &str) -> Vec<(&str, &'static [&'static str])> {
+    let mut folders: &[&str] = &[];
+    let mut found = Vec::new();
+    for line in manifest.lines() {
+        if line.starts_with('[') {
+            folders = match line {
+                "[dependencies]" => &["src"],
+                "[dev-dependencies]" => &["src", "tests"],
+                "[build-dependencies]" => &["build.rs"],
+                _ => &[],
+            };
+        } else if let Some((name, _)) = line.split_once(['.', ' ', '=']).filter(|_| !folders.is_empty())
+            && !name.is_empty()
+            && !name.starts_with('#')
+        {
+            found.push((name, folders));
+        }
+    }
+    found
+}
+
+#[test]
+fn every_dependency_is_used() {
+    let mut unused = Vec::new();
+    // `proto` is not among them: its code is generated.
+    for package in PRODUCT.into_iter().chain(["node/sim", "chaos-tests"]) {
+        let root = workspace().join(package);
+        let manifest = fs::read_to_string(root.join("Cargo.toml")).unwrap();
+        let dependencies = dependencies(&manifest);
+        assert!(!dependencies.is_empty(), "{package} has dependencies");
+        for (name, folders) in dependencies {
+            let mut files = Vec::new();
+            folders.iter().for_each(|folder| rust_files(&root.join(folder), &mut files));
+            let module = name.replace('-', "_");
+            let is_used = |file: &PathBuf| fs::read_to_string(file).unwrap().contains(&module);
+            if !files.iter().any(is_used) {
+                unused.push(format!("{package}: {name}"));
+            }
+        }
+    }
+    assert!(unused.is_empty(), "no code uses these dependencies: {unused:?}");
+}
