@@ -1,4 +1,4 @@
-//! An app's VM, for the questions of operators. None of them is a step, so none waits for one.
+//! Queries an app's VM on behalf of operators. Queries are not driver steps, so they never wait for one.
 
 use crate::audit::{CookieStrength, DistributionFacts, VmFacts};
 use crate::driver::ErlangDriver;
@@ -21,9 +21,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// It does not keep the app's driver open.
+/// A handle that does not keep the app's driver open.
 pub struct AppVm {
     app: AppName,
     root: PathBuf,
@@ -34,16 +34,16 @@ pub struct AppVm {
     redirect_failure: watch::Receiver<Option<String>>,
 }
 
-/// Whom a VM sees.
+/// A VM's connections to other Erlang nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Connections {
     /// `None` without distribution.
     pub name: Option<String>,
-    /// Names, and whether the connection is by TLS.
+    /// Node names, each with whether the connection uses TLS.
     pub peers: Vec<(String, bool)>,
-    /// Nodes whose connection was lost and made again within the last hour, although neither VM had restarted.
+    /// Nodes whose connection was lost and reestablished within the last hour, without either VM restarting.
     pub reconnects: Vec<(String, u32)>,
-    /// The end of the certificate that it shows.
+    /// When the certificate that it presents expires.
     pub until: Option<Timestamp>,
 }
 
@@ -63,31 +63,29 @@ impl ErlangDriver {
 }
 
 impl AppVm {
-    /// Why the kernel may not send clients to it.
+    /// The last redirect error, which may keep clients from reaching the VM.
     #[must_use]
     pub fn redirect_failure(&self) -> Option<String> {
         self.redirect_failure.borrow().clone()
     }
 
-    /// The user that it runs as.
     #[must_use]
     pub fn uid(&self) -> u32 {
         self.link.uid()
     }
 
-    /// The life that it is.
     #[must_use]
     pub fn slot(&self) -> Slot {
         self.link.slot()
     }
 
-    /// Whether something in it listens on this port.
+    /// Whether something in the VM listens on this port.
     pub async fn listens(&self, port: u16) -> Result<bool, DriverError> {
         VmClient::new(self.link.clone()).listens(port).await.map_err(|error| failed(error.to_string()))
     }
 
     pub async fn connections(&self) -> Result<Connections, DriverError> {
-        self.ask(Term::atom("connections"), PATIENCE, |answer| {
+        self.ask(Term::atom("connections"), TIMEOUT, |answer| {
             let peer = |peer: &Term| match peer.as_tuple()? {
                 [name, protocol] => Some((name.as_atom()?.to_owned(), protocol.as_atom()? == "tls")),
                 _ => None,
@@ -97,7 +95,7 @@ impl AppVm {
                 [name, times] => Some((name.as_atom()?.to_owned(), times.as_u64()?.try_into().ok()?)),
                 _ => None,
             };
-            // The link of a VM that an older relupd started does not count them.
+            // Older links do not count reconnects.
             let reconnects = member(answer, "reconnects").and_then(Term::as_list).unwrap_or_default();
             Some(Connections {
                 reconnects: reconnects.iter().filter_map(reconnect).collect(),
@@ -112,24 +110,24 @@ impl AppVm {
         .await
     }
 
-    /// Where relupd has told it to listen. It is known before the VM has found a new daemon.
+    /// The address that relupd configured the VM to listen on. Available even before the VM reconnects to a new daemon.
     pub async fn tls_address(&self) -> Result<Option<IpAddr>, DriverError> {
         Ok(self.argument(&[ADDRESS_FLAG]).await?.and_then(|address| address.parse().ok()))
     }
 
-    /// The value of one of these flags, if it runs with one.
+    /// The value of one of these flags, if the VM was started with one.
     pub(super) async fn argument(&self, flags: &[&str]) -> Result<Option<String>, DriverError> {
         let mut words =
             self.arguments().await?.into_iter().skip_while(|word| flags.iter().all(|flag| word != flag));
         Ok(words.nth(1).map(|word| word.to_string_lossy().into_owned()))
     }
 
-    /// Its command line; empty if it does not run.
+    /// The VM's command line; empty if it is not running.
     pub(super) async fn arguments(&self) -> Result<Vec<OsString>, DriverError> {
         Ok(self.pid().await?.map(process::arguments).unwrap_or_default())
     }
 
-    /// What the kernel tells the app's user about a process.
+    /// Reads a process's facts from `/proc`, as the app's user.
     pub(super) async fn inspect(&self, pid: u32) -> Result<ProcessFacts, DriverError> {
         let job = Job {
             program: self.relupd.clone(),
@@ -142,11 +140,11 @@ impl AppVm {
             user: self.user,
             ..Job::default()
         };
-        let told = self.service.job(job, PATIENCE).await.map_err(|error| failed(chain(&error)))?;
-        serde_json::from_str(&told).map_err(|error| failed(error.to_string()))
+        let output = self.service.job(job, TIMEOUT).await.map_err(|error| failed(chain(&error)))?;
+        serde_json::from_str(&output).map_err(|error| failed(error.to_string()))
     }
 
-    /// What an audit judges. `None` if it does not run.
+    /// The facts that an audit evaluates. `None` if the VM is not running.
     pub async fn facts(&self) -> Result<Option<VmFacts>, DriverError> {
         let Some(pid) = self.pid().await? else { return Ok(None) };
         let (process, distribution) = tokio::join!(self.inspect(pid), self.distribution());
@@ -154,7 +152,7 @@ impl AppVm {
     }
 
     async fn distribution(&self) -> Result<DistributionFacts, DriverError> {
-        self.ask(Term::atom("exposure"), PATIENCE, |answer| {
+        self.ask(Term::atom("exposure"), TIMEOUT, |answer| {
             let ports = |key| {
                 member(answer, key)?
                     .as_list()?
@@ -183,25 +181,25 @@ impl AppVm {
         })
     }
 
-    /// An error never quotes the answer.
+    /// Errors never quote the response.
     pub(super) async fn ask<T>(
         &self,
         request: Term,
         limit: Duration,
         parse: impl FnOnce(&Term) -> Option<T>,
     ) -> Result<T, DriverError> {
-        // A VM needs up to a second to find a new daemon, or the driver of a new spec.
+        // A VM needs up to a second to reconnect to a new daemon, or to the driver for a new spec.
         if self.link.boot_nonce().is_none() && self.pid().await?.is_some() {
-            let _or_absent = self.link.connected(None, PATIENCE).await;
+            let _or_absent = self.link.connected(None, TIMEOUT).await;
         }
         match self.link.request(request, limit).await {
-            Ok(answer) => parse(&answer).ok_or_else(|| failed("its answer cannot be read".to_owned())),
-            Err(LinkError::Absent) => Err(failed(format!("{} does not run, or is still booting", self.app))),
+            Ok(answer) => parse(&answer).ok_or_else(|| failed("cannot parse the response".to_owned())),
+            Err(LinkError::Absent) => Err(failed(format!("{} is not running or still booting", self.app))),
             Err(LinkError::Failed(why)) if why == "ended" => {
-                Err(failed("the shell has ended, or the VM has restarted".to_owned()))
+                Err(failed("the shell exited or the VM restarted".to_owned()))
             }
             Err(LinkError::Failed(why)) if why.contains("function_clause") => Err(failed(format!(
-                "an older relupd has started it; `relupctl app restart {}` helps",
+                "it was started by an older relupd; hint: run `relupctl app restart {}`",
                 self.app
             ))),
             Err(error) => Err(failed(error.to_string())),
@@ -210,5 +208,5 @@ impl AppVm {
 }
 
 fn failed(reason: String) -> DriverError {
-    DriverError::Failed { what: "asking the VM", reason }
+    DriverError::Failed { what: "querying the VM", reason }
 }

@@ -1,4 +1,4 @@
-//! The daemon's end of `vm/relupd_console.erl`. What is typed and printed passes through here, so nothing is logged.
+//! The daemon's end of `vm/relupd_console.erl`. All console input and output passes through here, so nothing is logged.
 
 use crate::app_vm::AppVm;
 use crate::vm::answers::{as_text, tagged};
@@ -12,7 +12,7 @@ use relupd_release::terms::Term;
 use std::time::Duration;
 
 const POLL_MS: i128 = 1000;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 impl AppVm {
     pub async fn console(&self, handle: Vec<u8>, step: Step) -> Result<ConsoleAnswer, DriverError> {
@@ -40,21 +40,21 @@ impl AppVm {
                 None => return Ok(ConsoleAnswer::default()),
             },
         };
-        self.ask(request, PATIENCE, console_answer).await
+        self.ask(request, TIMEOUT, console_answer).await
     }
 }
 
-/// A handle, a completion, what a poll has found, or `ok`.
-fn console_answer(told: &Term) -> Option<ConsoleAnswer> {
+/// Parses a handle, a completion, a poll result, or `ok`.
+fn console_answer(term: &Term) -> Option<ConsoleAnswer> {
     let mut answer = ConsoleAnswer::default();
-    if let Term::Binary(handle) = told {
+    if let Term::Binary(handle) = term {
         answer.handle.clone_from(handle);
-    } else if let Some([added, choices]) = told.as_tuple() {
+    } else if let Some([added, choices]) = term.as_tuple() {
         let choices = choices.as_list()?.iter().filter_map(as_text).collect();
         answer.response.get_or_insert_default().completion =
             Some(v1::Completion { added: as_text(added)?, choices });
-    } else if let Some(result) = member(told, "result") {
-        let (text, prompt) = (as_text(member(told, "text")?)?, member(told, "prompt")?);
+    } else if let Some(result) = member(term, "result") {
+        let (text, prompt) = (as_text(member(term, "text")?)?, member(term, "prompt")?);
         let prompt = as_text(prompt).filter(|_| prompt.as_atom().is_none());
         answer.response = (prompt.is_some() || !text.is_empty()).then(|| v1::ConsoleResponse {
             text,

@@ -1,5 +1,5 @@
-//! Small VMs beside the app's, without distribution and without the link. They show that a runtime system starts on
-//! this host, and compute what only Erlang can.
+//! Short-lived helper VMs, without distribution or the link. They verify that a runtime system starts on this host, and
+//! compute things that require Erlang.
 
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::service::child::MARK;
@@ -12,12 +12,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-/// How to start a helper VM. Its environment may hold secrets, so it has no `Debug`.
+/// How to start a helper VM. Its environment may contain secrets, so it has no `Debug`.
 #[derive(Clone)]
 pub struct Helper {
     /// A tree with `erts-VSN` and `lib`.
     pub root: PathBuf,
-    /// The version of ERTS.
     pub erts: String,
     /// The boot file without its extension; `None` boots OTP's default.
     pub boot: Option<PathBuf>,
@@ -28,8 +27,7 @@ pub struct Helper {
 }
 
 impl Helper {
-    /// Evaluates an expression, which must end the VM. The expression gets the arguments by
-    /// `init:get_plain_arguments/0`.
+    /// Evaluates an expression, which must halt the VM. It can read `plain` with `init:get_plain_arguments/0`.
     #[must_use]
     pub fn eval(&self, expression: &str, plain: &[OsString]) -> Job {
         let binaries = self.root.join(format!("erts-{}", self.erts)).join("bin");
@@ -65,14 +63,14 @@ impl Helper {
 }
 
 /// Whether a variable changes which code the VM runs, rather than how the app is configured. The app controls its own
-/// environment. It must not get code run by the user who starts the helper.
+/// environment, and must not be able to run code as the user who starts the helper.
 pub(super) fn controls_the_vm(name: &OsStr) -> bool {
-    // The mark ends all processes of the app together with it. The helper must not have it.
+    // Processes that carry `MARK` are stopped together with the app, so the helper must not have it.
     let names = ["ERL_", "LD_", "RELDIR", "GLIBC_TUNABLES", "GCONV_PATH", MARK];
     names.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
 }
 
-/// The boot file, without its extension, of a release that starts only kernel and stdlib.
+/// The release's boot file that starts only kernel and stdlib, without its extension.
 #[must_use]
 pub fn clean_boot(release: &Path) -> Option<PathBuf> {
     ["start_clean", "no_dot_erlang"]
@@ -81,23 +79,22 @@ pub fn clean_boot(release: &Path) -> Option<PathBuf> {
         .find(|stem| stem.with_added_extension("boot").is_file())
 }
 
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The output of a VM, kept in memory because it may hold secrets. The status is `None` if the VM had to be
-/// killed.
+/// A VM's output, kept in memory because it may contain secrets. The status is `None` if the VM had to be killed.
 pub(super) struct HelperOutput {
     pub(super) status: Option<ExitStatus>,
     pub(super) printed: String,
 }
 
-/// The treatment of standard error. A configuration is read from standard output, and nothing may come between.
+/// How to handle stderr. When a configuration is read from stdout, no other output may be mixed in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stderr {
     Kept,
     Dropped,
 }
 
-/// Runs a VM until it ends, and kills it after `limit`.
+/// Runs a VM until it exits, or kills it after `limit`.
 pub(super) fn run_vm(
     mut command: Command,
     errors: Stderr,
@@ -116,12 +113,12 @@ pub(super) fn run_vm(
         let mut child = command.spawn().map_err(at("start"))?;
         let (mut waited, mut status) = (Duration::ZERO, None);
         while status.is_none() && waited < limit {
-            std::thread::sleep(LOOK_AGAIN);
-            waited += LOOK_AGAIN;
+            std::thread::sleep(POLL_INTERVAL);
+            waited += POLL_INTERVAL;
             status = child.try_wait().map_err(at("wait for"))?;
         }
         if status.is_none() {
-            // It does not matter if the process has just ended by itself.
+            // The process may have just exited, so errors are ignored.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -1,5 +1,5 @@
-//! The roster: all that a VM needs to take part in its app's Erlang cluster. It lies below the release root, so that a boot
-//! without the daemon has it. `vm/relupd_cluster.erl` follows its changes.
+//! The peer list: everything a VM needs to join its app's Erlang cluster. It is stored under the release root, so that
+//! the VM can boot without the daemon. `vm/relupd_cluster.erl` watches it for changes.
 
 use crate::driver::ErlangDriver;
 use crate::vm::member;
@@ -21,10 +21,10 @@ pub struct AppPeerList {
     pub name: String,
     /// Where the VM listens.
     pub address: IpAddr,
-    /// DER.
+    /// The CA certificate, in DER.
     pub authority: Vec<u8>,
     pub credentials: AppCredentials,
-    /// With this node itself.
+    /// Includes this node.
     pub peers: Vec<PeerListEntry>,
 }
 
@@ -33,14 +33,13 @@ pub struct PeerListEntry {
     pub name: String,
     pub address: IpAddr,
     pub port: u16,
-    /// How the serial numbers of its certificates end.
+    /// The suffix of its certificates' serial numbers.
     pub identity: u64,
-    /// Whether to keep dialling it.
+    /// Whether to keep trying to connect to it.
     pub is_expected: bool,
 }
 
 impl AppPeerList {
-    /// The file's content.
     #[must_use]
     pub fn encode(&self, key: Vec<u8>, cookie: &str) -> Vec<u8> {
         let peer = |peer: &PeerListEntry| {
@@ -83,7 +82,7 @@ fn address_of(term: &Term) -> Option<IpAddr> {
     four.or_else(|_| <[u16; 8]>::try_from(&parts[..]).map(IpAddr::from)).ok()
 }
 
-/// What the arguments of a VM need of its roster.
+/// The parts of the peer list that a VM's arguments need.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct OwnAppIdentity {
     pub(super) name: String,
@@ -101,16 +100,16 @@ impl OwnAppIdentity {
             let port = member(own, "port")?.as_u64()?.try_into().ok()?;
             Some(Self { name, address: address_of(member(&peer_list, "address")?)?, port })
         });
-        identity.ok_or_else(|| io::Error::other("it is damaged; relupd writes it anew within a minute"))
+        identity.ok_or_else(|| io::Error::other("corrupt file; relupd rewrites it within a minute"))
     }
 }
 
 impl ErlangDriver {
-    /// Fails if a VM with TLS could not start. The roster may be on its way to the disk just now.
+    /// Fails if a VM with TLS could not start. Retries, because the peer list may be about to be written.
     pub(crate) async fn check_peer_list(&self) -> Check {
         let path = self.layout.peer_list();
         let read = (|| async { OwnAppIdentity::read(&path, Slot::A) }).retry(ConstantBuilder::new()).await;
-        let remedy = "the log of this node's daemon says why it cannot write the file";
+        let remedy = "check this node's daemon log to see why it cannot write the file";
         let result = read.map_or_else(
             |error| failed(format!("{}: {error}", path.display()), remedy),
             |_| CheckResult::Passed,
@@ -118,11 +117,11 @@ impl ErlangDriver {
         check("P21 the VM has its certificate", result)
     }
 
-    /// Only relupd and the app's group can read it.
+    /// Writes the peer list so that only relupd and the app's group can read it.
     pub async fn keep_peer_list(&self, content: Vec<u8>) -> Result<(), DriverError> {
         let (layout, placement) = (self.layout.clone(), self.whole_placement());
         let group = self.settings.user.as_ref().map(|user| user.gid);
-        blocking("write the roster of the app's nodes", move || {
+        blocking("write the app's peer list", move || {
             let path = layout.peer_list();
             placement.make_directories(&layout)?;
             let inherited = layout.versions().metadata().at(&path)?.gid();

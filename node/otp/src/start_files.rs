@@ -1,4 +1,4 @@
-//! Reads from a release's script and arguments how its VM would start, without running anything.
+//! Determines from a release's script and arguments how its VM would start, without running anything.
 
 use crate::launcher::arguments::{self, Comments};
 use crate::launcher::distribution::INTERFACE;
@@ -22,7 +22,7 @@ pub async fn task_command(
     run: &[String],
 ) -> Result<Vec<OsString>, DriverError> {
     let Some((program, arguments)) = run.split_first() else {
-        return Err(DriverError::Failed { what: "run a task", reason: "it names no program".to_owned() });
+        return Err(DriverError::Failed { what: "run a task", reason: "no program given".to_owned() });
     };
     let program = host.root.join("versions").join(version.as_str()).join(program);
     let path = program.clone();
@@ -57,7 +57,7 @@ pub(super) fn completes_configuration(layout: &Layout, version: &ReleaseVersion)
             .is_ok_and(|script| script.is_some_and(|script| script.completes_configuration()))
 }
 
-/// Whether a release of format 1, which relupd started without a name, has a script that gives its VM one.
+/// Whether a format 1 release, which relupd starts without a name, has a script that would name its VM.
 pub(super) fn gets_new_name(
     layout: &Layout,
     name: &ReleaseName,
@@ -91,10 +91,11 @@ pub(super) fn opens_distribution(
             .flat_map(|name| arguments::of_variable(variable(name).map(Into::into))),
     );
     let has = |part: &str| words.iter().any(|word| word.to_string_lossy().contains(part));
-    let is_far = |node: &str| node.contains('@') && !node.contains("@127.") && !node.ends_with("@localhost");
+    let is_remote =
+        |node: &str| node.contains('@') && !node.contains("@127.") && !node.ends_with("@localhost");
     let is_named = match variable("RELEASE_DISTRIBUTION") {
         Some("none") => false,
-        Some("name") if variable("RELEASE_NODE").is_some_and(is_far) => true,
+        Some("name") if variable("RELEASE_NODE").is_some_and(is_remote) => true,
         Some(_) | None => words.iter().any(|word| word == "-name" || word == "-sname"),
     };
     let is_bound = has(INTERFACE) || String::from_utf8_lossy(&read("sys.config")).contains(INTERFACE);

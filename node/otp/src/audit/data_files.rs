@@ -1,4 +1,4 @@
-//! The data files that a process has open for writing. The kernel tells them, so the VM is asked nothing.
+//! Finds the data files that a process has open for writing. Uses only `/proc`, and never queries the VM.
 
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
@@ -25,21 +25,20 @@ pub enum DataKind {
     Other,
 }
 
-/// # Errors
-/// If the process is gone, or another user's.
+/// Fails if the process has exited or belongs to another user.
 pub fn data_files(pid: u32) -> io::Result<Vec<DataFile>> {
     let proc = Path::new("/proc").join(pid.to_string());
-    // Without the right to look, the list of descriptors may still be readable, and would tell nothing.
+    // Checks access first: without it, the descriptors may still be listed, but cannot be resolved.
     proc.join("cwd").read_link()?;
     let descriptors = fs::read_dir(proc.join("fd"))?
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     let files: BTreeSet<DataFile> =
-        descriptors.filter(|number| *number > 2).filter_map(|number| look(&proc, number)).collect();
+        descriptors.filter(|number| *number > 2).filter_map(|number| classify(&proc, number)).collect();
     Ok(files.into_iter().collect())
 }
 
-fn look(proc: &Path, descriptor: u32) -> Option<DataFile> {
+fn classify(proc: &Path, descriptor: u32) -> Option<DataFile> {
     let link = proc.join(format!("fd/{descriptor}"));
     let path = link.read_link().ok().filter(|path| path.is_absolute())?;
     // Deleted files and memory files have no links.

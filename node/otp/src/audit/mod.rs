@@ -1,5 +1,5 @@
-//! Finds what is open in an app's VM and around it. Facts come from the kernel and from the VM, never from what a
-//! configuration intends. Judging them is PURE.
+//! Finds security exposures in and around an app's VM. Facts come from the kernel and the VM, never from the
+//! configuration. Evaluating them has no side effects.
 
 pub mod data_files;
 pub mod report;
@@ -12,24 +12,24 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 pub(crate) const CLOSE_DISTRIBUTION: &str =
-    "set `mode = \"tls\"` or `\"off\"` in [distribution] of the app's spec, and roll it out";
+    "set `mode = \"tls\"` or `\"off\"` under [distribution] in the app's spec, and roll it out";
 
-/// Files that a finding names.
-const NAMED: usize = 3;
+/// The maximum number of files that a finding lists.
+const MAX_LISTED: usize = 3;
 
 #[derive(Clone, Debug)]
 pub struct VmFacts {
     pub process: ProcessFacts,
-    /// Or why the VM did not tell.
+    /// The error explains why the VM did not report it.
     pub distribution: Result<DistributionFacts, String>,
 }
 
 #[derive(Clone, Debug)]
 pub struct DistributionFacts {
-    /// Ports.
+    /// Ports without TLS.
     pub plain: Vec<u16>,
     pub tls: Vec<u16>,
-    /// Whether TLS asks both sides for a certificate.
+    /// Whether TLS requires a certificate from both sides.
     pub verifies: bool,
     pub cookie: CookieStrength,
 }
@@ -43,7 +43,7 @@ pub enum CookieStrength {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Opening {
-    /// For programs.
+    /// A machine-readable identifier.
     pub code: &'static str,
     pub text: String,
     pub remedy: String,
@@ -56,31 +56,31 @@ impl Opening {
 }
 
 impl VmFacts {
-    /// What lets strangers run code in the VM, or helps them to.
+    /// Findings that let an attacker run code in the VM, or make that easier.
     #[must_use]
     pub fn open_distribution(&self) -> Vec<Opening> {
-        let told = self.distribution.as_ref().ok();
-        if !told.map_or(self.process.is_named, |told| !told.plain.is_empty() || !told.tls.is_empty()) {
+        let known = self.distribution.as_ref().ok();
+        if !known.map_or(self.process.is_named, |known| !known.plain.is_empty() || !known.tls.is_empty()) {
             return Vec::new();
         }
         let mut found = Vec::new();
         let mut add = |code, text: String| found.push(Opening::new(code, text, CLOSE_DISTRIBUTION));
-        if let Some(told) = told {
+        if let Some(known) = known {
             for socket in &self.process.sockets {
                 let (address, is_of) =
                     (socket.address, |ports: &[u16]| ports.iter().any(|port| socket.is_open_on(*port)));
-                if is_of(&told.plain) {
+                if is_of(&known.plain) {
                     add("plain-distribution", format!("distribution listens on {address} without TLS"));
-                } else if is_of(&told.tls) && !told.verifies {
+                } else if is_of(&known.tls) && !known.verifies {
                     add(
                         "unverified-distribution",
                         format!("distribution on {address} does not verify both sides"),
                     );
                 }
             }
-            match told.cookie {
+            match known.cookie {
                 CookieStrength::Template => {
-                    add("template-cookie", "the cookie is a template's, or easy to guess".to_owned())
+                    add("template-cookie", "the cookie is a default or easy to guess".to_owned())
                 }
                 CookieStrength::Short => {
                     add("short-cookie", "the cookie has fewer than 20 characters".to_owned())
@@ -89,23 +89,24 @@ impl VmFacts {
             }
         }
         if self.process.shows_cookie {
-            add("cookie-in-arguments", "every user of the host can read the cookie with `ps`".to_owned());
+            add("cookie-in-arguments", "any user on the host can read the cookie with `ps`".to_owned());
         }
         found
     }
 
-    /// What other users of the host can read.
+    /// Files that other users on the host can read.
     #[must_use]
     pub fn open_files(&self) -> Vec<Opening> {
         let finding = |code, what: &str, paths: &BTreeSet<PathBuf>| {
-            let named: Vec<_> = paths.iter().take(NAMED).map(|path| path.to_string_lossy()).collect();
-            let more = if paths.len() > NAMED {
-                format!(" and {} more", paths.len() - NAMED)
+            let named: Vec<_> = paths.iter().take(MAX_LISTED).map(|path| path.to_string_lossy()).collect();
+            let more = if paths.len() > MAX_LISTED {
+                format!(" and {} more", paths.len() - MAX_LISTED)
             } else {
                 String::new()
             };
-            let text = format!("every user of the host can read {what}: {}{more}", named.join(", "));
-            let remedy = "give the files to the app's group, and close them with `chmod o-r`; change the secrets in them";
+            let text = format!("any user on the host can read {what}: {}{more}", named.join(", "));
+            let remedy =
+                "assign the files to the app's group, run `chmod o-r` on them, and rotate their secrets";
             (!paths.is_empty()).then(|| Opening::new(code, text, remedy))
         };
         let dumps = finding("readable-dump", "crash dumps", &self.process.public_dumps);
@@ -116,11 +117,11 @@ impl VmFacts {
     }
 }
 
-/// `sockets` are those of epmd.
+/// `sockets` are epmd's sockets.
 #[must_use]
 pub fn open_epmd(sockets: &[ListeningSocket]) -> Option<Opening> {
     let open = sockets.iter().find(|socket| socket.is_open_on(socket.address.port()))?.address;
     let remedy =
-        "end it with `pkill -x epmd` once no app needs it, or start it with ERL_EPMD_ADDRESS=127.0.0.1";
-    Some(Opening::new("open-epmd", format!("epmd tells names and ports of nodes on {open}"), remedy))
+        "stop it with `pkill -x epmd` once no app needs it, or start it with ERL_EPMD_ADDRESS=127.0.0.1";
+    Some(Opening::new("open-epmd", format!("epmd exposes node names and ports on {open}"), remedy))
 }

@@ -9,10 +9,7 @@ use relupd_proto::api::v1::{self, FindingKind, Reach};
 use std::io;
 use std::net::IpAddr;
 
-/// `own` is the host's address in the cluster.  This blocks.
-///
-/// # Errors
-/// If the kernel does not tell what listens.
+/// `own` is the host's cluster address. Blocks, and fails if the listening sockets cannot be listed.
 pub fn of_host(own: IpAddr, vms: &[(AppName, Result<VmFacts, String>)]) -> io::Result<v1::HostAudit> {
     let all = ListeningSocket::all()?;
     let known = || vms.iter().filter_map(|(app, facts)| Some((app, &facts.as_ref().ok()?.process)));
@@ -44,7 +41,7 @@ fn of_vm(app: &str, facts: &Result<VmFacts, String>) -> Vec<v1::AuditFinding> {
         finding(
             app,
             FindingKind::Unknown,
-            Opening::new("unknown", why, format!("see `relupctl app show {app}`, and audit again")),
+            Opening::new("unknown", why, format!("check `relupctl app show {app}`, then audit again")),
         )
     };
     let facts = match facts {
@@ -68,7 +65,7 @@ fn of_redirect(app: &AppName) -> Vec<v1::AuditFinding> {
         return Vec::new();
     };
     let open = bypassed_in.map(|chain| {
-        let text = format!("the redirect opens port {port} to everybody: chain `{chain}` accepts redirected connections from any source");
+        let text = format!("the redirect exposes port {port}: chain `{chain}` accepts redirected connections from any source");
         let remedy = format!("accept only the intended sources: `ip saddr ADDRESS meta l4proto tcp ct original proto-dst {port} accept`");
         finding(app.as_str(), FindingKind::Open, Opening::new("open-redirect", text, remedy))
     });

@@ -1,4 +1,4 @@
-//! Advice about the runtime system of a VM: its age, and how it was compiled.
+//! Advice about a VM's runtime system: its age and how it was compiled.
 
 use super::Opening;
 use relupd_release::elf::{ElfFile, Finding};
@@ -9,10 +9,10 @@ use std::path::Path;
 
 const PROGRAMS: [&str; 3] = ["beam.smp", "erlexec", "epmd"];
 
-/// A `beam.smp` with all its symbols has some 60 MB.
+/// A `beam.smp` with all its symbols is about 60 MB.
 const LARGEST_PROGRAM: u64 = 256 << 20;
 
-/// Each kind of hardening, with the flags of compiler and linker that reach it.
+/// Each kind of hardening, with the compiler and linker flags that enable it.
 const FLAGS: [(&str, &str, &str); 6] = [
     ("pie", "-fPIC", "-pie"),
     ("relro", "", "-Wl,-z,relro"),
@@ -37,17 +37,17 @@ struct Patch {
     erts: String,
 }
 
-/// `programs` is `erts-VERSION/bin`. An error says what is not known.
+/// `programs` is `erts-VERSION/bin`. An error describes what could not be determined.
 pub(super) fn advice(programs: &Path) -> Result<Vec<Opening>, String> {
     let table = toml::from_str(include_str!("otp.toml")).map_err(|error| error.to_string())?;
     let erts = programs.iter().rev().find_map(|part| part.to_str()?.strip_prefix("erts-"));
-    let erts = erts.ok_or_else(|| format!("{} does not tell its version", programs.display()))?;
+    let erts = erts.ok_or_else(|| format!("no ERTS version in the path {}", programs.display()))?;
     let mut lacking = BTreeMap::<_, Vec<_>>::new();
-    // A release may leave out epmd.
+    // A release may omit epmd.
     for name in PROGRAMS.into_iter().filter(|name| *name != "epmd" || programs.join(name).exists()) {
         let path = programs.join(name);
         lacking
-            .entry(lacks(&path).ok_or_else(|| format!("cannot read the program {}", path.display()))?)
+            .entry(lacks(&path).ok_or_else(|| format!("cannot read executable {}", path.display()))?)
             .or_default()
             .push(name);
     }
@@ -79,7 +79,6 @@ fn unhardened(programs: &[&str], kinds: &[&str]) -> Opening {
     Opening::new("unhardened", format!("{}: built without {}", programs.join(", "), kinds.join(", ")), remedy)
 }
 
-/// PURE.
 fn age(erts: &str, OtpTable { as_of, supported }: &OtpTable) -> Option<Opening> {
     let numbers =
         |version: &str| version.split('.').map(|part| part.parse().unwrap_or(0)).collect::<Vec<u32>>();
@@ -88,7 +87,7 @@ fn age(erts: &str, OtpTable { as_of, supported }: &OtpTable) -> Option<Opening> 
     let Some(patch) = supported.iter().find(|patch| numbers(&patch.erts)[0] >= own[0]) else {
         return Some(Opening::new(
             "otp-unlisted",
-            format!("{runs} is newer than the table of {as_of}"),
+            format!("{runs} is newer than relupd's list from {as_of}"),
             "upgrade relupd",
         ));
     };
@@ -97,12 +96,12 @@ fn age(erts: &str, OtpTable { as_of, supported }: &OtpTable) -> Option<Opening> 
     if own[0] < wanted[0] {
         return Some(Opening::new(
             "otp-unsupported",
-            format!("{runs} gets no patches from its makers, as of {as_of}"),
+            format!("{runs} receives no upstream patches as of {as_of}"),
             remedy,
         ));
     }
     (own < wanted)
-        .then(|| Opening::new("otp-unpatched", format!("{runs} lacks patches, as of {as_of}"), remedy))
+        .then(|| Opening::new("otp-unpatched", format!("{runs} is missing patches as of {as_of}"), remedy))
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! What listens, as the kernel tells it in `/proc/net`.
+//! Lists the listening sockets from `/proc/net`.
 
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-/// The states of a TCP socket that listens, and of a UDP socket without a peer.
+/// Each table, with the state code of a listening TCP socket or an unconnected UDP socket.
 const TABLES: [(&str, &str); 4] = [("tcp", "0A"), ("tcp6", "0A"), ("udp", "07"), ("udp6", "07")];
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -17,7 +17,7 @@ pub struct ListeningSocket {
 }
 
 impl ListeningSocket {
-    /// All of them in this network namespace.
+    /// All listening sockets in this network namespace.
     pub fn all() -> io::Result<Vec<Self>> {
         let mut all = Vec::new();
         for (table, state) in TABLES {
@@ -31,7 +31,7 @@ impl ListeningSocket {
         Ok(all)
     }
 
-    /// The kernel prints an address as words of 32 bits, in the processor's order of bytes.
+    /// The kernel prints an address as 32-bit words in native byte order.
     fn parse(line: &str, table: &str, state: &str) -> Option<Self> {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let (address, port) = fields.get(1).filter(|_| fields.get(3) == Some(&state))?.split_once(':')?;

@@ -1,14 +1,14 @@
-//! PURE: reads the arguments of a VM as `erlexec` does, including files of arguments and variables such as ERL_FLAGS.
+//! Parses a VM's arguments as `erlexec` does, including `-args_file` files and variables such as ERL_FLAGS.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
 use std::path::PathBuf;
 
-/// How deep files of arguments may be nested.
+/// The nesting limit for `-args_file`.
 const MAX_DEPTH: usize = 16;
 
-/// The arguments of a VM, with the content of its files of arguments.
+/// A VM's arguments, with each `-args_file` replaced by the file's content.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct VmArguments {
     /// Flags and their values.
@@ -18,7 +18,6 @@ pub(super) struct VmArguments {
 }
 
 impl VmArguments {
-    /// Replaces each `-args_file` by the content of the file.
     pub(super) fn expand<E>(
         given: Vec<OsString>,
         read: &mut impl FnMut(&Path) -> Result<Vec<u8>, E>,
@@ -44,7 +43,7 @@ impl VmArguments {
                 Some(path) => {
                     let content = read(Path::new(&path))?;
                     self.add(words(&content, Comments::Skipped), read, depth + 1)?;
-                    // Keeps the last flag of one file apart from what follows.
+                    // Stops the file's last flag from consuming the arguments that follow.
                     self.flags.push("--".into());
                 }
                 None => self.flags.push(argument),
@@ -53,12 +52,11 @@ impl VmArguments {
         Ok(())
     }
 
-    /// The value of the last such flag.
     pub(super) fn value(&self, flag: &str) -> Option<&OsStr> {
         value(&self.flags, flag)
     }
 
-    /// Gives a flag this one value, in the place where it stands already.
+    /// Sets the only value of `flag`, keeping its position if it is already present.
     pub(super) fn set(&mut self, flag: &str, value: &str) {
         if self.value(flag) == Some(OsStr::new(value)) {
             return;
@@ -68,7 +66,7 @@ impl VmArguments {
         self.flags.splice(at..at, [flag.into(), value.into()]);
     }
 
-    /// Removes the first such flag, with its value.
+    /// Removes the first occurrence of `flag` and its value.
     pub(super) fn remove_first(&mut self, flag: &str) {
         if let Some(at) = self.flags.iter().position(|argument| argument == flag) {
             self.flags.drain(at..(at + 2).min(self.flags.len()));
@@ -79,14 +77,14 @@ impl VmArguments {
         self.flags.iter().filter(|argument| *argument == flag).count()
     }
 
-    /// Removes every such flag, each with one value.
+    /// Removes every occurrence of `flag`, each with one value.
     pub(super) fn remove(&mut self, flag: &str) {
         while let Some(at) = self.flags.iter().position(|argument| argument == flag) {
             self.flags.drain(at..(at + 2).min(self.flags.len()));
         }
     }
 
-    /// Removes every such flag, with everything up to the next flag.
+    /// Removes every occurrence of `flag`, each with all values up to the next flag.
     pub(super) fn remove_all(&mut self, flag: &str) {
         let is_flag = |argument: &OsString| matches!(argument.as_bytes().first(), Some(b'-' | b'+'));
         while let Some(at) = self.flags.iter().position(|argument| argument == flag) {
@@ -101,20 +99,20 @@ impl VmArguments {
     }
 }
 
-/// The value of the last such flag.
+/// The value of the last occurrence of `flag`.
 pub(crate) fn value<'a>(arguments: &'a [OsString], flag: &str) -> Option<&'a OsStr> {
     let at = arguments.iter().rposition(|argument| argument == flag)?;
     arguments.get(at + 1).map(OsString::as_os_str)
 }
 
-/// Whether `#` begins a comment. It does in a file, but not in a variable.
+/// Whether `#` starts a comment. It does in a file, but not in a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Comments {
     Skipped,
     Text,
 }
 
-/// Splits a text into arguments. Quotes and backslashes work as in `erlexec`.
+/// Splits text into arguments, with the quoting rules of `erlexec`.
 pub(crate) fn words(text: &[u8], comments: Comments) -> Vec<OsString> {
     let mut words = Vec::new();
     let mut word: Option<Vec<u8>> = None;
@@ -143,7 +141,7 @@ pub(crate) fn of_variable(value: Option<OsString>) -> Vec<OsString> {
     value.map(|value| words(value.as_bytes(), Comments::Text)).unwrap_or_default()
 }
 
-/// The configuration's file, which `init` also accepts without its extension.
+/// The file that a `-config` value refers to. `init` accepts the path with or without its extension.
 pub(super) fn file_of(config: &OsStr) -> PathBuf {
     let path = PathBuf::from(config);
     if path.extension().is_some_and(|extension| extension == "config") {
@@ -163,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_arguments_is_read_as_erlexec_reads_it() {
+    fn an_args_file_is_parsed_as_erlexec_does() {
         let text =
             b"## comment\n-name shop@10.0.0.1 # mine\n-setcookie 'a b'\\ c\n\n+K true\r\n-env X \"\"\n-x y#z";
         let expected =
@@ -173,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_put_in_place_and_names_taken_away() {
+    fn args_files_are_expanded_and_flags_can_be_removed() {
         let given = ["-boot", "start", "-args_file", "vm.args", "-noinput", "-extra", "--no-halt"];
         let mut read = |path: &Path| {
             Ok::<_, Infallible>(match path.to_str() {

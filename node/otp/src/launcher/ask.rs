@@ -1,8 +1,8 @@
-//! `relupd ask`, which `ROOT/bin/NAME` runs: passes a command (`rpc`, `remote`, `eval`) on to the start script of the
-//! running version, with the name and the cookie of its VM. Only root and the app's user can use it, because the
-//! kernel shows the VM's environment to nobody else.
+//! `relupd ask`, which `ROOT/bin/NAME` runs: forwards a command (`rpc`, `remote`, `eval`) to the running version's
+//! start script, with the VM's name and cookie. Only root and the app's user can use it, because the kernel hides the
+//! VM's environment from other users.
 //!
-//! Where the script could not reach the VM, `relupctl` does it through the link.
+//! If the script cannot reach the VM, `relupctl` runs the command over the link instead.
 
 use super::arguments::{self, of_variable};
 use super::by_link;
@@ -27,7 +27,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Commands that relupd does not pass on, with the command of `relupctl` to use instead.
+/// Commands that are not forwarded, each with the `relupctl` command to use instead.
 const DONE_BY_RELUPD: [(&str, &str); 16] = [
     ("start", "app start"),
     ("start_iex", "app start"),
@@ -54,7 +54,7 @@ struct RunningVm {
     arguments: Vec<OsString>,
 }
 
-/// Becomes the script. Returns only if that fails, or if relupd can answer by itself.
+/// Execs the script. Returns only if that fails, or if relupd handles the command itself.
 pub fn ask(
     AskArgs { app, root, run_directory, release: name, command: asked }: &AskArgs,
 ) -> Result<(), LaunchError> {
@@ -62,21 +62,21 @@ pub fn ask(
     let what = asked.first().and_then(|what| what.to_str()).unwrap_or_default();
     if let Some((what, instead)) = DONE_BY_RELUPD.iter().find(|(kept, _)| *kept == what) {
         let reason = format!(
-            "relupd manages {app}, so this script does not {what} it: see `relupctl {instead} --help`"
+            "`{what}` is disabled because relupd manages {app}; hint: see `relupctl {instead} --help`"
         );
         return Err(LaunchError::Ask { reason });
     }
     let vm = RunningVm::find(layout)?;
     let version = running_version(layout, app)?;
     if what == "version" {
-        return say(&format!("{name} {version}"));
+        return print_line(&format!("{name} {version}"));
     }
     let vm = vm.ok_or_else(|| LaunchError::Ask {
-        reason: format!("{app} does not run; run `relupctl app start {app}` to start it"),
+        reason: format!("{app} is not running; hint: run `relupctl app start {app}`"),
     })?;
     let environment = vm.environment(app)?;
     match what {
-        "pid" => return say(&vm.pid.to_string()),
+        "pid" => return print_line(&vm.pid.to_string()),
         "stop" => return vm.stop(app),
         _ => {}
     }
@@ -87,7 +87,7 @@ pub fn ask(
     };
     let is_mix = fs::read_to_string(&script).is_ok_and(|text| ScriptKind::of(&text) == Some(ScriptKind::Mix));
     let asked_text: Vec<_> = asked.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    if !vm.is_within_reach()
+    if !vm.is_reachable()
         && let Some(words) = by_link::words(app, &asked_text, is_mix)?
     {
         return Err(execute(by_link::relupctl(layout)?.args(words)));
@@ -97,7 +97,7 @@ pub fn ask(
     Err(execute(&mut command))
 }
 
-fn say(text: &str) -> Result<(), LaunchError> {
+fn print_line(text: &str) -> Result<(), LaunchError> {
     writeln!(std::io::stdout(), "{text}").map_err(|source| io_error("write to", Path::new("stdout"), source))
 }
 
@@ -112,8 +112,8 @@ fn running_version(layout: &Layout, app: &AppName) -> Result<ReleaseVersion, Lau
 }
 
 impl RunningVm {
-    /// Finds the process that was started to connect to the app's socket. Anybody can start a process with such
-    /// arguments, so its user or group must be the app's.
+    /// Finds the process whose command line connects it to the app's socket. Any user can start a process with those
+    /// arguments, so its user or group must also be the app's.
     fn find(layout: &Layout) -> Result<Option<Self>, LaunchError> {
         let mark = format!("relupd_link:start(\"{}\")", layout.socket(layout.slots().current()).display());
         let Ok(run) = fs::metadata(layout.run()) else { return Ok(None) };
@@ -122,7 +122,7 @@ impl RunningVm {
         let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
         for pid in pids {
             let directory = proc.join(pid.to_string());
-            // Processes may end while others are examined.
+            // A process may exit during the scan.
             let Ok(line) = fs::read(directory.join("cmdline")) else { continue };
             if !line.windows(mark.len()).any(|part| part == mark.as_bytes()) {
                 continue;
@@ -138,14 +138,14 @@ impl RunningVm {
         Ok(None)
     }
 
-    /// Whether it has the distribution that the release's script expects.
-    fn is_within_reach(&self) -> bool {
+    /// Whether the VM has the distribution that the release's script expects.
+    fn is_reachable(&self) -> bool {
         ["-name", "-sname"].iter().any(|flag| self.argument(flag).is_some())
             && self.argument(ADDRESS_FLAG).is_none()
             && self.argument("-dist_listen").is_none_or(|listens| listens != "false")
     }
 
-    /// A VM takes the signal for `init:stop()`. Like the release's script, this returns when the VM has ended.
+    /// A VM treats SIGTERM as `init:stop()`. Like the release's script, this waits until the VM has exited.
     fn stop(&self, app: &AppName) -> Result<(), LaunchError> {
         let stop = || {
             let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw).ok_or(Errno::SRCH)?;
@@ -154,8 +154,8 @@ impl RunningVm {
             retry_on_intr(|| poll(&mut [PollFd::new(&process, PollFlags::IN)], None))
         };
         stop().map_err(|error| LaunchError::Ask { reason: format!("cannot stop {app}: {error}") })?;
-        say(&format!(
-            "{app} has stopped, and will be started again; `relupctl app stop` and `relupctl node drain` keep it stopped"
+        print_line(&format!(
+            "{app} stopped and will be restarted; to keep it stopped, use `relupctl app stop` or `relupctl node drain`"
         ))
     }
 
@@ -166,7 +166,7 @@ impl RunningVm {
     fn environment(&self, app: &AppName) -> Result<BTreeMap<OsString, OsString>, LaunchError> {
         let path = PathBuf::from(format!("/proc/{}/environ", self.pid));
         let environment = fs::read(&path).map_err(|_hidden| LaunchError::Ask {
-            reason: format!("only root and the user of {app} may ask it"),
+            reason: format!("only root and the user of {app} may run this command"),
         })?;
         Ok(environment
             .split(|byte| *byte == 0)
@@ -178,7 +178,7 @@ impl RunningVm {
             .collect())
     }
 
-    /// Runs the script as the VM's user, with its name and cookie. The caller's variables override those of the VM.
+    /// Runs the script as the VM's user, with the VM's name and cookie. The caller's variables override the VM's.
     fn use_identity_of_vm(
         &self,
         command: &mut Command,
@@ -211,7 +211,7 @@ impl RunningVm {
             environment.insert("RELEASE_COOKIE".into(), cookie.to_owned());
             environment.insert("RELX_COOKIE".into(), cookie.to_owned());
         }
-        // Other hosts cannot reach such a VM, so the host's name must resolve to the loopback address.
+        // Such a VM listens only on loopback, so the host name must resolve to the loopback address.
         let resolver = environment.get(OsStr::new(PRIVATE)).map(|private| Path::new(private).join(RESOLVER));
         if let Some(resolver) = resolver.filter(|path| path.exists()) {
             environment.insert("ERL_INETRC".into(), resolver.into());
@@ -227,13 +227,13 @@ impl RunningVm {
     }
 }
 
-/// Whether a variable describes the caller's account or session, which are not the app's.
+/// Whether a variable describes the caller's account or session rather than the app's.
 fn is_of_login(name: &str) -> bool {
     ["HOME", "LANG", "LOGNAME", "MAIL", "OLDPWD", "PATH", "PWD", "SHELL", "USER"].contains(&name)
         || ["DBUS_", "LC_", "SSH_", "SUDO_", "XDG_"].iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// The same flags without name and cookie, for another VM.
+/// Strips the name and cookie from the flags, so that another VM can use them.
 fn without_name(flags: OsString) -> OsString {
     let mut words = of_variable(Some(flags)).into_iter();
     let mut kept = Vec::new();
@@ -256,16 +256,16 @@ fn without_name(flags: OsString) -> OsString {
 pub struct AskArgs {
     /// The app
     pub app: AppName,
-    /// Its release root
+    /// The app's release root
     #[arg(long, value_name = "DIR")]
     pub root: PathBuf,
     /// The directory for files that must not survive a reboot
     #[arg(long, value_name = "DIR")]
     pub run_directory: PathBuf,
-    /// The name of its release
+    /// The release name
     #[arg(long, value_name = "NAME")]
     pub release: ReleaseName,
-    /// The command, as the release's own start script takes it
+    /// The command, as you would pass it to the release's start script
     #[arg(last = true)]
     pub command: Vec<OsString>,
 }

@@ -1,5 +1,5 @@
-//! `relupd launch` for an Erlang release. It runs the release's own start script, so that the app gets what its authors
-//! intended. Where the script would run the VM, `relupd erlexec` takes over.
+//! `relupd launch` for an Erlang release. Runs the release's own start script, so that the app starts as its authors
+//! intended. `relupd erlexec` takes over at the point where the script would start the VM.
 
 use super::arguments::VmArguments;
 use super::home::Home;
@@ -20,7 +20,7 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::process::Command;
 
-/// Becomes the app's VM. Returns only if that fails.
+/// Execs the app's VM. Returns only on failure.
 pub fn launch(layout: &Layout, app: &AppName) -> Result<Infallible, LaunchError> {
     slot::expect_current(&layout.slots(), app)?;
     let trial = (layout.trial(), read_pointer(&layout.trial()));
@@ -41,8 +41,8 @@ pub fn launch(layout: &Layout, app: &AppName) -> Result<Infallible, LaunchError>
     }
 }
 
-/// Runs `erlexec` directly, for a release without a script that relupd knows. Releases of format 1 have none
-/// either: their script would start another version and write below the root. They also run there, not in `home`.
+/// Runs `erlexec` directly, for a release without a recognized start script. This includes format 1 releases, whose
+/// script would start another version and write under the root. Those also run in the root, not in `home`.
 fn launch_without_script(
     layout: &Layout,
     pointer: &StartErl,
@@ -88,14 +88,14 @@ fn direct_command(
         .env("RELEASE_SYS_CONFIG", &config)
         .env("RELEASE_VM_ARGS", &vm_args)
         .env("RELEASE_MODE", "embedded");
-    // The release handler looks for RELEASES there, whatever the environment says.
+    // The release handler must use the root's RELEASES file, so an inherited RELDIR is never kept.
     match tree.is_whole(layout) {
         true => command.env("RELDIR", layout.releases()),
         false => command.env_remove("RELDIR"),
     };
     command.args(["-noshell", "-noinput", "+Bd", "-mode", "embedded"]);
     command.arg("-boot").arg(boot).arg("-config").arg(config);
-    // Boot scripts by relx and mix name the library directory by these variables.
+    // Boot scripts from relx and mix refer to the library directory through these variables.
     for variable in ["ERTS_LIB_DIR", "RELEASE_LIB"] {
         command.args(["-boot_var", variable]).arg(tree.libraries());
     }

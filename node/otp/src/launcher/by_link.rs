@@ -1,4 +1,4 @@
-//! The commands of a release's script in the words of `relupctl`, for a VM that the script cannot reach.
+//! Translates start script commands into `relupctl` commands, for a VM that the script cannot reach.
 
 use crate::layout::{CONSOLE_SOCKET, Layout};
 use relupd_core::ids::AppName;
@@ -7,7 +7,7 @@ use std::env;
 use std::path::Path;
 use std::process::Command;
 
-/// It talks to this host's daemon, whatever cluster the caller's variables name.
+/// Always connects to the local daemon, even if the caller's variables select another cluster.
 pub(super) fn relupctl(layout: &Layout) -> Result<Command, LaunchError> {
     let own = env::current_exe().map_err(|source| io_error("find", Path::new("relupctl"), source))?;
     let mut command = Command::new(own.with_file_name("relupctl"));
@@ -16,7 +16,7 @@ pub(super) fn relupctl(layout: &Layout) -> Result<Command, LaunchError> {
     Ok(command)
 }
 
-/// PURE. `None` if the script needs no connection: mix's `eval` has a VM of its own.
+/// Returns `None` if the script needs no connection: mix's `eval` starts its own VM.
 pub(super) fn words(
     app: &AppName,
     asked: &[String],
@@ -24,7 +24,7 @@ pub(super) fn words(
 ) -> Result<Option<Vec<String>>, LaunchError> {
     let language = (!is_mix).then_some("--erlang");
     let line = |words: &[&str]| Ok(Some(["app"].iter().chain(words).map(ToString::to_string).collect()));
-    // mix prints no value, and lets an expression take its time.
+    // mix does not print the value and has no timeout.
     let rpc = |text: &str| {
         line(&["rpc", app.as_str(), language.unwrap_or("--quiet"), "--timeout", "1year", "--", text])
     };
@@ -45,7 +45,7 @@ pub(super) fn words(
             let rpc = if is_mix { "rpc EXPRESSION" } else { "ping, status, rpc MODULE FUNCTION [LIST]" };
             Err(LaunchError::Ask {
                 reason: format!(
-                    "{app} takes these commands: remote, {rpc}, eval EXPRESSION, pid, stop, version"
+                    "{app} supports these commands: remote, {rpc}, eval EXPRESSION, pid, stop, version"
                 ),
             })
         }

@@ -1,6 +1,6 @@
-//! The name and the cookie of a VM, and who can reach it. The app's settings come before the release's own. If only
-//! the start script makes the VM distributed, it is reachable on this host alone unless somebody names an address:
-//! older relupds started such a VM without distribution, and an upgrade of relupd must not open a port.
+//! Determines a VM's name and cookie, and where it listens. The app's settings override the release's. If only the
+//! start script enables distribution, the VM listens only on loopback unless an address is configured: older versions
+//! of relupd start such a VM without distribution, and upgrading relupd must not open a port.
 
 use super::arguments::{self, VmArguments};
 use super::script::{NodeName, TEMPORARY_NAME};
@@ -16,9 +16,8 @@ const COOKIE: &str = "-setcookie";
 pub(crate) const INTERFACE: &str = "inet_dist_use_interface";
 pub(crate) const LOOPBACK: &str = "{127,0,0,1}";
 
-/// Everything that decides how a VM can be reached.
 pub(super) struct DistributionSettings<'a> {
-    /// The arguments that the script gives, before files are expanded.
+    /// The arguments from the script, before `-args_file` is expanded.
     pub(super) given: &'a [OsString],
     /// The arguments from ERL_FLAGS and similar variables, which `erlexec` adds.
     pub(super) of_variables: &'a [OsString],
@@ -30,8 +29,8 @@ pub(super) struct DistributionSettings<'a> {
     pub(super) slot: Slot,
 }
 
-/// PURE. Corrects the arguments, and returns whether the VM is reachable on this host alone. If only the script names
-/// the VM and the name is taken, the VM gets no name, as it did with older relupds.
+/// Adjusts the arguments, and returns whether the VM listens only on loopback. If the name comes only from the script
+/// and is already in use, the VM gets no name, as with older versions of relupd.
 pub(super) fn set_distribution(
     arguments: &mut VmArguments,
     settings: &DistributionSettings<'_>,
@@ -65,7 +64,7 @@ pub(super) fn set_distribution(
     let name =
         NAMES.iter().find_map(|flag| arguments.value(flag)).map(|name| name.to_string_lossy().into_owned());
     let Some(name) = name.filter(|_| by_script && !names_address(arguments, settings)) else { return false };
-    // No other host knows the name, so each life can have its own.
+    // No other host knows the name, so each slot can have its own.
     let name = settings.slot.node_name(&name);
     let is_local = !is_taken(&name);
     if is_local {
@@ -79,13 +78,12 @@ pub(super) fn set_distribution(
     is_local
 }
 
-/// Whether a flag stands in a file of arguments, not only in what the script gives.
+/// Whether a flag appears in an `-args_file`, and not only in the script's arguments.
 fn is_in_files(arguments: &VmArguments, given: &[OsString], flag: &str) -> bool {
     arguments.count(flag) > given.iter().filter(|argument| *argument == flag).count()
 }
 
-/// A name or a cookie in the release's own `vm.args` replaces the one that the script gives to every release. OTP
-/// accepts only one of each.
+/// A name or cookie in the release's `vm.args` replaces the script's default. OTP accepts only one of each.
 fn prefer_arguments_files(arguments: &mut VmArguments, given: &[OsString]) {
     if NAMES.iter().any(|flag| is_in_files(arguments, given, flag)) {
         let of_script = NAMES.iter().filter(|flag| arguments::value(given, flag).is_some());
@@ -97,31 +95,31 @@ fn prefer_arguments_files(arguments: &mut VmArguments, given: &[OsString]) {
 }
 
 fn names_address(arguments: &VmArguments, settings: &DistributionSettings<'_>) -> bool {
-    let says_interface = |of: &[OsString]| of.iter().any(|argument| argument == INTERFACE);
+    let sets_interface = |of: &[OsString]| of.iter().any(|argument| argument == INTERFACE);
     let configured = settings.configuration.windows(INTERFACE.len()).any(|part| part == INTERFACE.as_bytes());
     let host = arguments.value("-name").and_then(OsStr::to_str).and_then(|name| name.split_once('@'));
     let elsewhere = host.is_some_and(|(_, host)| host != "localhost" && !host.starts_with("127."));
-    configured || elsewhere || says_interface(&arguments.flags) || says_interface(settings.of_variables)
+    configured || elsewhere || sets_interface(&arguments.flags) || sets_interface(settings.of_variables)
 }
 
 const PORT: &str = "ERL_EPMD_PORT";
 const ADDRESS: &str = "ERL_EPMD_ADDRESS";
-const USUAL_PORT: u16 = 4369;
+const DEFAULT_PORT: u16 = 4369;
 const OWN_PORT: u16 = 14369;
 const EPMD_TIMEOUT: Duration = Duration::from_secs(2);
-/// PORT_PLEASE2_REQ and the answer for a known name (erl_dist_protocol(3)).
-const ASK: u8 = 122;
-const ANSWER: [u8; 2] = [119, 0];
+/// PORT_PLEASE2_REQ, and the response for a registered name (erl_dist_protocol(3)).
+const REQUEST: u8 = 122;
+const FOUND: [u8; 2] = [119, 0];
 
-/// Variables that give a VM which is reachable on this host alone its own epmd. The VM that starts epmd decides where
-/// it listens, and the usual one may have to serve the network. The app's own settings stay. If they only name a
-/// port, epmd still listens on this host alone, unless it is the usual port.
+/// Variables that give a loopback-only VM its own epmd. The VM that starts epmd determines where it listens, and the
+/// default epmd may have to serve the network. The app's own settings are kept. If they set only a port, epmd still
+/// listens only on loopback, unless that is the default port.
 pub(super) fn epmd_variables() -> Vec<(&'static str, String)> {
     epmd_variables_for(env::var_os(ADDRESS).is_some(), port())
 }
 
 fn epmd_variables_for(has_address: bool, port: Option<u16>) -> Vec<(&'static str, String)> {
-    if has_address || port == Some(USUAL_PORT) {
+    if has_address || port == Some(DEFAULT_PORT) {
         return Vec::new();
     }
     let local = (ADDRESS, Ipv4Addr::LOCALHOST.to_string());
@@ -132,22 +130,21 @@ fn port() -> Option<u16> {
     env::var(PORT).ok()?.parse().ok()
 }
 
-/// Whether another VM on this host has this name; a VM with a taken name does not start. Without epmd no name is
-/// taken.
+/// Whether another VM on this host has this name, which would prevent the start. False if epmd is not running.
 pub(super) fn is_name_taken(node: &str) -> bool {
     let name = node.split('@').next().unwrap_or_default();
-    let usual = if env::var_os(ADDRESS).is_some() { USUAL_PORT } else { OWN_PORT };
-    ask_epmd(name, port().unwrap_or(usual)).unwrap_or(false)
+    let default = if env::var_os(ADDRESS).is_some() { DEFAULT_PORT } else { OWN_PORT };
+    query_epmd(name, port().unwrap_or(default)).unwrap_or(false)
 }
 
-fn ask_epmd(name: &str, port: u16) -> std::io::Result<bool> {
+fn query_epmd(name: &str, port: u16) -> std::io::Result<bool> {
     let mut connection = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
     connection.set_read_timeout(Some(EPMD_TIMEOUT))?;
     let length = u16::try_from(name.len() + 1).map_err(std::io::Error::other)?;
-    connection.write_all(&[&length.to_be_bytes()[..], &[ASK], name.as_bytes()].concat())?;
+    connection.write_all(&[&length.to_be_bytes()[..], &[REQUEST], name.as_bytes()].concat())?;
     let mut answer = [0; 2];
     connection.read_exact(&mut answer)?;
-    Ok(answer == ANSWER)
+    Ok(answer == FOUND)
 }
 
 #[cfg(test)]
@@ -157,7 +154,7 @@ mod tests {
 
     struct Row {
         script: &'static str,
-        /// The release's own file of arguments.
+        /// The release's `vm.args`.
         file: &'static str,
         variables: &'static str,
         node: Option<NodeName>,
@@ -188,13 +185,13 @@ mod tests {
             slot: Slot::A,
         };
         let is_local = set_distribution(&mut all, &settings, |name| name == "taken");
-        let said: Vec<_> = all.flags.iter().map(|flag| flag.to_str().unwrap()).collect();
-        assert_eq!(is_local, said.contains(&"{127,0,0,1}"));
-        said.join(" ").replace(" -kernel inet_dist_use_interface {127,0,0,1}", " LOCAL")
+        let flags: Vec<_> = all.flags.iter().map(|flag| flag.to_str().unwrap()).collect();
+        assert_eq!(is_local, flags.contains(&"{127,0,0,1}"));
+        flags.join(" ").replace(" -kernel inet_dist_use_interface {127,0,0,1}", " LOCAL")
     }
 
     #[test]
-    fn a_name_and_a_cookie_in_the_settings_come_first() {
+    fn a_name_and_a_cookie_in_the_settings_take_precedence() {
         assert_eq!(settled(&MIX), "-sname greeter -setcookie drawn LOCAL");
         let by_flags = Row { variables: "-name greeter@10.0.0.7 -setcookie x", ..MIX };
         assert_eq!(settled(&by_flags), "");
@@ -210,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn who_had_no_port_gets_none_to_the_network_unless_an_address_is_named() {
+    fn a_vm_named_by_its_script_listens_on_loopback_unless_an_address_is_set() {
         let local = |row: &Row| settled(row).ends_with("LOCAL");
         assert!(local(&Row { script: "-name greeter@127.0.0.1", ..MIX }));
         assert!(local(&Row { script: "-name greeter", ..MIX }));
@@ -229,33 +226,33 @@ mod tests {
     }
 
     #[test]
-    fn a_port_alone_is_heard_on_this_host_only() {
+    fn epmd_listens_on_loopback_if_only_a_port_is_set() {
         let names = |has_address, port| {
             epmd_variables_for(has_address, port).into_iter().map(|(name, _)| name).collect::<Vec<_>>()
         };
         assert_eq!(names(false, None), [ADDRESS, PORT]);
         assert_eq!(names(false, Some(5000)), [ADDRESS]);
-        for settled in [(false, Some(USUAL_PORT)), (true, None), (true, Some(5000))] {
+        for settled in [(false, Some(DEFAULT_PORT)), (true, None), (true, Some(5000))] {
             assert!(names(settled.0, settled.1).is_empty(), "{settled:?}");
         }
     }
 
     #[test]
-    fn a_name_is_taken_where_the_port_mapper_knows_it() {
+    fn a_name_is_taken_if_epmd_has_it_registered() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
         let mapper = std::thread::spawn(move || {
             for answer in [[119, 0], [119, 1]] {
-                let (mut asker, _) = listener.accept().unwrap();
-                let mut question = [0; 7];
-                asker.read_exact(&mut question).unwrap();
-                assert_eq!(&question, b"\x00\x05\x7ashop");
-                asker.write_all(&answer).unwrap();
+                let (mut client, _) = listener.accept().unwrap();
+                let mut request = [0; 7];
+                client.read_exact(&mut request).unwrap();
+                assert_eq!(&request, b"\x00\x05\x7ashop");
+                client.write_all(&answer).unwrap();
             }
         });
-        assert!(ask_epmd("shop", port).unwrap());
-        assert!(!ask_epmd("shop", port).unwrap());
+        assert!(query_epmd("shop", port).unwrap());
+        assert!(!query_epmd("shop", port).unwrap());
         mapper.join().unwrap();
-        assert!(ask_epmd("shop", port).is_err(), "nobody listens any more");
+        assert!(query_epmd("shop", port).is_err(), "the listener is closed");
     }
 }

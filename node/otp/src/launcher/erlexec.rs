@@ -1,6 +1,5 @@
-//! `relupd erlexec`: runs in place of the `erlexec` that a release's start script would call, with everything that
-//! the script has prepared. It adds the link and the working directory, and replaces paths into the script's tree by
-//! paths into the release.
+//! `relupd erlexec`: replaces the `erlexec` that a release's start script calls, and inherits everything the script has
+//! prepared. Adds the link, sets the working directory, and maps paths in the script's tree to the release.
 
 use super::arguments::{self, VmArguments, of_variable};
 use super::distribution::{self, DistributionSettings, epmd_variables, is_name_taken};
@@ -20,15 +19,15 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
 use std::process::Command;
 
-/// Boot files of the helper VMs that scripts start on the way.
+/// Boot files of the helper VMs that scripts run before they start the app.
 const HELPER_BOOT_FILES: [&str; 3] = ["start_clean", "start_sasl", "no_dot_erlang"];
 
-/// Becomes the VM. Returns only if that fails, or after it has written or tried a configuration.
+/// Execs the VM. Returns only on failure, or after writing or testing a configuration.
 pub fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError> {
     let handed = env::var(HANDOVER).ok();
     let handover: Option<Handover> = handed.and_then(|handed| serde_json::from_str(&handed).ok());
     let Some(handover) = handover else {
-        let source = io::Error::other("start the app with `relupd launch APP`");
+        let source = io::Error::other("missing or invalid; hint: start the app with `relupd launch APP`");
         return Err(io_error("read", Path::new(HANDOVER), source));
     };
     let given: Vec<OsString> =
@@ -52,7 +51,7 @@ pub fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError> {
     };
     match &handover.task {
         ErlexecTask::Boot => {
-            let Err(error) = become_app(command(), &given, &handover);
+            let Err(error) = exec_app(command(), &given, &handover);
             Err(error)
         }
         ErlexecTask::Identify => {
@@ -70,7 +69,7 @@ pub fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError> {
     }
 }
 
-/// The arguments with the VM's name and cookie, and whether the VM is reachable on this host alone.
+/// Returns the arguments with the VM's name and cookie set, and whether the VM listens only on loopback.
 fn with_distribution(
     given: &[OsString],
     handover: &Handover,
@@ -98,7 +97,7 @@ fn with_distribution(
     Ok((all, is_local))
 }
 
-fn become_app(
+fn exec_app(
     mut command: Command,
     given: &[OsString],
     handover: &Handover,
@@ -128,8 +127,7 @@ fn become_app(
     Err(execute(&mut command))
 }
 
-/// Resolves this host's name to the loopback address, for those who connect to a VM that is reachable on this host
-/// alone.
+/// The file that resolves this host's name to the loopback address, for clients of a loopback-only VM.
 pub(super) const RESOLVER: &str = "inetrc";
 
 fn resolver_for_this_host() -> String {
@@ -138,7 +136,7 @@ fn resolver_for_this_host() -> String {
     format!("{{lookup,[file,native]}}.\n{{host,{{127,0,0,1}},[\"{host}\",\"{short}\"]}}.\n")
 }
 
-/// Names the directory for files that only the app may read.
+/// Holds the path of the directory for files that only the app may read.
 pub(super) const PRIVATE: &str = "RELUPD_PRIVATE";
 
 /// Lists the variables that the script has set. The script of a later version is started without them.
@@ -152,7 +150,7 @@ fn own_variables(handover: &Handover) -> String {
     names.filter(|name| !given(name)).collect::<Vec<_>>().join(" ")
 }
 
-/// Replaces paths into the script's tree by paths into the release. Scripts may also have removed the leading slash.
+/// Maps paths in the script's tree to the release. Also matches paths whose leading slash the script has stripped.
 fn with_real_paths(text: OsString, handover: &Handover) -> OsString {
     let [stand, tree] = [&handover.stand, &handover.tree]
         .map(|path| path.strip_prefix("/").unwrap_or(path).as_os_str().as_bytes());

@@ -1,5 +1,5 @@
-//! `relupd evaluate`: `bin/NAME eval` for a task of a relx release, as a Mix release has it. A new VM without a name loads
-//! the release's applications with their configuration, starts none of them, and evaluates the expressions.
+//! `relupd evaluate`: gives tasks of relx releases the `bin/NAME eval` that Mix releases have. A new, unnamed VM loads
+//! the release's applications and their configuration without starting them, and evaluates the expressions.
 
 use super::arguments;
 use super::rehearsal::ScriptArgs;
@@ -12,7 +12,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
 
-/// Its arguments follow those of the start script: the word `evaluate`, the expressions and the code path.
+/// Its arguments follow the start script's: the word `evaluate`, the expressions and the code path.
 const EVALUATE: &str = r#"
 [_, Text | Path] = lists:dropwhile(fun(Word) -> Word =/= "evaluate" end, init:get_plain_arguments()),
 ok = io:setopts([{encoding, unicode}]),
@@ -28,15 +28,13 @@ Status = try erl_eval:exprs(Expressions, []) of {value, Value, _} -> io:format("
          end,
 init:stop(Status)."#;
 
-/// Becomes the VM. Returns only if that fails.
+/// Execs the VM. Returns only on failure.
 pub fn evaluate(EvaluateArgs { script, expressions }: &EvaluateArgs) -> Result<(), LaunchError> {
     script.run(ErlexecTask::Evaluate { expressions: expressions.to_owned() })?;
-    Err(LaunchError::Task {
-        reason: format!("release {} has no start script that relupd knows", script.release),
-    })
+    Err(LaunchError::Task { reason: format!("release {} has no supported start script", script.release) })
 }
 
-/// Takes over at the end of the script. `given` are the arguments of `erlexec`, which `command` starts.
+/// Runs at the end of the start script. `given` holds the arguments for `erlexec`, which `command` starts.
 pub(super) fn become_vm(
     given: Vec<OsString>,
     mut command: Command,
@@ -49,7 +47,7 @@ pub(super) fn become_vm(
     })?;
     let mut all = all_arguments(given, &mut command)?;
     without_the_app(&mut all);
-    // The kernel would wait for other nodes, which a VM without a name cannot reach.
+    // The kernel application would wait for other nodes, which an unnamed VM cannot reach.
     for parameter in ["sync_nodes_mandatory", "sync_nodes_optional"] {
         command.args(["-kernel", parameter, "[]"]);
     }

@@ -1,4 +1,4 @@
-//! The app's working directory, and its private files there.
+//! The app's working directory and private files.
 
 use crate::layout::Layout;
 use relupd_core::ids::AppName;
@@ -12,29 +12,28 @@ use std::path::{Path, PathBuf};
 /// For files that only the app may read, such as configurations with secrets.
 const PRIVATE: &str = ".release";
 
-/// Follows the version in the name of life b's directory there. Both lives may run the same version.
+/// Appended to the version to name slot b's private directory, because both slots may run the same version.
 pub(crate) const OF_SLOT_B: &str = "@b";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Home {
-    /// The app's working directory.
     pub(crate) directory: PathBuf,
-    /// Holds the files that only the app may read, and those that its versions share.
+    /// Holds the app's private files and the files that its versions share.
     pub(crate) data: PathBuf,
 }
 
 impl Home {
-    /// The directories of the current process, which is about to become the app.
+    /// Finds the directories for the current process, which is about to exec the app.
     pub(crate) fn find(root: &Path, app: &AppName) -> Result<Self, LaunchError> {
         let here = std::env::current_dir().map_err(|source| io_error("find", Path::new("."), source))?;
         let data = Path::new(STATE_DIRECTORIES).join(app.as_str());
-        // `relupctl app setup` makes this directory if systemd starts the app.
+        // `relupctl app setup` creates this directory if systemd starts the app.
         let is_unit = std::env::var_os("INVOCATION_ID").is_some() && data.is_dir();
         let given = std::env::var_os("STATE_DIRECTORY").map(PathBuf::from);
         Ok(Self::of(root, here, is_unit.then_some(data), given.as_deref()))
     }
 
-    /// `data` is the state directory if systemd starts the app, and `given` the one that its unit names.
+    /// `data` is the state directory if systemd starts the app. `given` is the one that its unit sets.
     fn of(root: &Path, here: PathBuf, data: Option<PathBuf>, given: Option<&Path>) -> Self {
         match data {
             None => Self { directory: root.to_owned(), data: root.to_owned() },
@@ -55,24 +54,24 @@ impl Home {
         self.data.join(PRIVATE)
     }
 
-    /// Makes an empty directory that only the app can enter.
+    /// Creates an empty directory that only the app can access.
     pub(crate) fn make_private(&self, name: &str) -> Result<PathBuf, LaunchError> {
         let path = self.private().join(name);
         let made = match fs::remove_dir_all(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
             Ok(()) | Err(_) => DirBuilder::new().recursive(true).mode(0o700).create(&path),
         };
-        made.map_err(|source| io_error("make", &path, source))?;
+        made.map_err(|source| io_error("create", &path, source))?;
         Ok(path)
     }
 
-    /// Deletes the completed configurations of versions that have left the host. What stays is tried again the next time.
+    /// Deletes the completed configurations of versions removed from this host. Failures are retried on the next call.
     pub(crate) fn forget_removed(&self, layout: &Layout) {
         for entry in fs::read_dir(self.private()).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             let version =
                 [".config", OF_SLOT_B].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(&name);
-            // relupd's other names here are words.
+            // relupd's other entries here have no digits in their names.
             let is_version = version.contains(|c: char| c.is_ascii_digit()) && !version.starts_with('.');
             if is_version && layout.releases().join(version).try_exists().is_ok_and(|is_placed| !is_placed) {
                 let _left = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));
@@ -80,8 +79,7 @@ impl Home {
         }
     }
 
-    /// The value of HOME. An explicit setting stays. The value that systemd takes from `/etc/passwd` does not count
-    /// as one.
+    /// The value of HOME. An explicit setting is kept, but not the default that systemd takes from `/etc/passwd`.
     pub(crate) fn variable(&self) -> OsString {
         let home = std::env::var_os("HOME");
         let keeps_its_own = self.directory != self.data;
@@ -97,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_app_of_systemd_never_writes_in_its_release_root() {
+    fn an_app_under_systemd_never_writes_in_its_release_root() {
         let (root, data) = (Path::new("/opt/shop"), Path::new("/var/lib/relupd-app/shop"));
         let home = |here: &str, is_unit: bool, given| {
             let home = Home::of(root, here.into(), is_unit.then(|| data.to_owned()), given);
@@ -106,7 +104,7 @@ mod tests {
         let paths = |directory: &Path, data: &Path| (directory.to_owned(), data.to_owned());
         assert_eq!(home("/opt/shop", false, None), paths(root, root));
         assert_eq!(home("/", true, Some(data)), paths(data, data));
-        // Units that existed before relupd have their own working directory, often the root itself.
+        // Units that predate relupd have their own working directory, often the root itself.
         assert_eq!(home("/", true, None), paths(Path::new("/"), data));
         assert_eq!(home("/opt/shop", true, None), paths(root, data));
     }

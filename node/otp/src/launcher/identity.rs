@@ -1,5 +1,5 @@
-//! `relupd identify`: the node name and the variables that a release would start with. Only its own start script knows
-//! them, so that runs up to the point where it would start the VM.
+//! `relupd identify`: reports the node name and variables that a release would start with. Only its start script can
+//! determine them, so the script runs up to the point where it would start the VM.
 
 use super::arguments::{self, VmArguments};
 use super::rehearsal::ScriptArgs;
@@ -18,7 +18,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
 
-/// Precedes the result, because the script may print, too.
+/// Marks the result, because the script may also print output.
 const MARK: &str = "identity: ";
 
 /// The name of a VM without distribution.
@@ -34,13 +34,12 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Reads the output of `relupd identify`.
-    pub(crate) fn read(said: &str) -> Option<Self> {
-        serde_json::from_str(said.lines().rev().find_map(|line| line.strip_prefix(MARK))?).ok()
+    /// Parses the output of `relupd identify`.
+    pub(crate) fn read(output: &str) -> Option<Self> {
+        serde_json::from_str(output.lines().rev().find_map(|line| line.strip_prefix(MARK))?).ok()
     }
 }
 
-/// Prints the node name and the variables that a release would start with.
 pub fn identify(IdentifyArgs { script, host }: &IdentifyArgs) -> Result<(), LaunchError> {
     if host.host_since.is_some() {
         // Everything below reads the host variables from the environment.
@@ -75,7 +74,7 @@ pub(super) fn report(given: VmArguments, peer_list: &Path, home: &Path) -> Resul
     let schemas =
         schemas.filter_map(|entry| Some(entry.file_name().to_str()?.strip_prefix("Mnesia.")?.to_owned()));
     let identity = Identity { name, variables: variables.collect(), schemas: schemas.collect() };
-    print_result(MARK, &serde_json::to_string(&identity).expect("it has only texts"))
+    print_result(MARK, &serde_json::to_string(&identity).expect("an identity contains only strings"))
 }
 
 /// `node()` of a VM with these arguments on this host.

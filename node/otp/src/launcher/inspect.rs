@@ -1,4 +1,4 @@
-//! `relupd inspect`: what the kernel tells about a VM. It runs as the app's user, because nobody else may look.
+//! `relupd inspect`: reads facts about a VM from `/proc`. Runs as the app's user, because other users lack access.
 
 use crate::audit::data_files::{self, DataFile};
 use crate::audit::sockets::{EPMD_PORT, ListeningSocket};
@@ -16,35 +16,34 @@ use std::path::{Path, PathBuf};
 pub struct InspectArgs {
     /// The app
     app: AppName,
-    /// Its release root
+    /// The app's release root
     root: PathBuf,
-    /// Its VM
+    /// The process ID of the app's VM
     pid: u32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessFacts {
     pub sockets: Vec<ListeningSocket>,
-    /// Those of the epmd that it would use.
+    /// The sockets of the epmd that the VM would use.
     pub epmd: Vec<ListeningSocket>,
     /// Whether it was started with a node name.
     pub is_named: bool,
     pub shows_cookie: bool,
-    /// Those that every user of the host can read.
+    /// Crash dumps that every user on the host can read.
     pub public_dumps: BTreeSet<PathBuf>,
     pub public_configuration: BTreeSet<PathBuf>,
-    /// The directory with the programs of its runtime system.
+    /// The runtime system's `bin` directory.
     pub programs: PathBuf,
     pub data_files: Vec<DataFile>,
 }
 
-/// # Errors
-/// If the process is gone, or another user's.
+/// Fails if the process has exited or belongs to another user.
 pub fn inspect(args: &InspectArgs) -> io::Result<()> {
-    Ok(serde_json::to_writer(io::stdout(), &look(args)?)?)
+    Ok(serde_json::to_writer(io::stdout(), &read_facts(args)?)?)
 }
 
-fn look(InspectArgs { app, root, pid }: &InspectArgs) -> io::Result<ProcessFacts> {
+fn read_facts(InspectArgs { app, root, pid }: &InspectArgs) -> io::Result<ProcessFacts> {
     let proc = Path::new("/proc").join(pid.to_string());
     let open: BTreeSet<PathBuf> =
         fs::read_dir(proc.join("fd"))?.flatten().filter_map(|fd| fd.path().read_link().ok()).collect();
@@ -106,7 +105,7 @@ fn shipped(root: &Path) -> impl Iterator<Item = PathBuf> {
     releases.flat_map(|own| [own.join("sys.config"), own.join("vm.args"), own.with_file_name("COOKIE")])
 }
 
-/// The file's real path, if everybody can get there and read something.
+/// The file's real path, if it is not empty and every user can reach and read it.
 fn public(path: PathBuf) -> Option<PathBuf> {
     let path = path.canonicalize().ok()?;
     let allows = |path: &Path, bit| path.metadata().is_ok_and(|found| found.mode() & bit != 0);

@@ -1,4 +1,4 @@
-//! Distribution as `[distribution]` in the spec says, in place of the release's own.
+//! Replaces the release's distribution settings with those from `[distribution]` in the spec.
 
 use super::arguments::{VmArguments, file_of, of_variable};
 use super::modules::LinkCode;
@@ -12,10 +12,10 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::Command;
 
-/// Means nothing to OTP. It tells a daemon that its host has moved since the VM started.
+/// Ignored by OTP. It lets the daemon detect that the host's address has changed since the VM started.
 pub(crate) const ADDRESS_FLAG: &str = "-relupd_address";
 
-/// `erlexec` puts the first before the arguments, and the others behind them.
+/// `erlexec` puts the first before the arguments, and the others after them.
 pub(crate) const FLAG_VARIABLES: [&str; 3] = ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"];
 
 const REPLACED: [&str; 8] = [
@@ -29,7 +29,7 @@ const REPLACED: [&str; 8] = [
     "-ssl_dist_optfile",
 ];
 
-/// They stay for as long as the release's own distribution does.
+/// Flags that are kept as long as the release's own distribution is.
 const OF_PLAIN: [&str; 4] = ["-setcookie", "-nocookie", "-start_epmd", "-erl_epmd_port"];
 
 pub(super) fn mode() -> DistributionMode {
@@ -37,7 +37,7 @@ pub(super) fn mode() -> DistributionMode {
     mode.unwrap_or(DistributionMode::Release)
 }
 
-/// Start scripts run VMs on the way, to learn the host's name for example. The epmd of one would stay for good.
+/// Start scripts run helper VMs, for example to get the host name. An epmd started by one would never exit.
 pub(super) fn for_helpers(task: &ErlexecTask) -> &'static [&'static str] {
     let starts_no_app = matches!(task, ErlexecTask::Identify | ErlexecTask::Evaluate { .. });
     if mode().is_closed() || starts_no_app { &["-start_epmd", "false", "-dist_listen", "false"] } else { &[] }
@@ -74,11 +74,11 @@ pub(super) fn take_over(
     Ok(all)
 }
 
-/// With this rule, `global` answers each lost or refused connection by cutting others. A host that joins or leaves would
-/// then part the nodes that stay. relupd keeps the mesh whole by itself.
+/// With this setting, `global` responds to each lost or refused connection by dropping others, so a host that joins or
+/// leaves would partition the remaining nodes. relupd maintains the full mesh itself.
 const PARTITION_RULE: &str = "prevent_overlapping_partitions";
 
-/// Whether the app has made its own choice, which a flag would override.
+/// Whether the app sets it explicitly, in which case a flag would override the app's choice.
 fn sets_partition_rule(all: &VmArguments, command: &Command) -> bool {
     let words: Vec<&OsStr> = command.get_args().chain(all.flags.iter().map(OsString::as_os_str)).collect();
     let files = words
@@ -93,7 +93,7 @@ fn sets_partition_rule(all: &VmArguments, command: &Command) -> bool {
     words.iter().any(|word| *word == PARTITION_RULE) || files.into_iter().any(is_in)
 }
 
-/// Moves what `erlexec` would add by itself to where it can be changed.
+/// Moves the flags that `erlexec` would take from variables into the arguments, where they can be edited.
 pub(super) fn with_variables(given: VmArguments, command: &mut Command) -> Result<VmArguments, LaunchError> {
     let mut read = |path: &Path| std::fs::read(path).map_err(|source| io_error("read", path, source));
     let [before, after, last] = FLAG_VARIABLES.map(|name| {
@@ -109,20 +109,19 @@ pub(super) fn with_variables(given: VmArguments, command: &mut Command) -> Resul
     Ok(all)
 }
 
-/// PURE.
 fn replace(all: &mut VmArguments, mode: DistributionMode, identity: Option<&OwnAppIdentity>) {
     REPLACED.iter().chain(OF_PLAIN.iter().filter(|_| mode.is_closed())).for_each(|flag| all.remove_all(flag));
     let mut add = |words: &[&str]| all.flags.extend(words.iter().map(OsString::from));
     if mode.is_closed() {
         add(&["-start_epmd", "false", "-nocookie"]);
     }
-    // Without a protocol not even the app itself can start distribution.
+    // Without a protocol, not even the app itself can start distribution.
     let Some(OwnAppIdentity { name, address, .. }) = identity else { return add(&["-proto_dist", "none"]) };
     add(&[if name.contains(['.', ':']) { "-name" } else { "-sname" }, name]);
     add(&["-epmd_module", "relupd_cluster", ADDRESS_FLAG, &address.to_string()]);
     add(&["-proto_dist", if address.is_ipv6() { "inet6_tls" } else { "inet_tls" }]);
     if !mode.is_closed() {
-        // OTP asks the last protocol first.
+        // OTP tries the last protocol first.
         add(&["relupd_plain"]);
     }
 }

@@ -1,4 +1,4 @@
-//! The modules that relupd brings into each VM, and the expressions that load them.
+//! The modules that relupd injects into each VM, and the expressions that load them.
 
 use rustix::fs::{MemfdFlags, SealFlags};
 use std::fs::File;
@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
-/// Compiled from the sources beside them.
+/// Compiled from the `.erl` files in the same directory.
 const MODULES: [(&str, &[u8]); 9] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
@@ -32,14 +32,14 @@ impl LinkCode {
         Ok(Self { modules: modules.collect::<io::Result<_>>()?, tls_options: None })
     }
 
-    /// The flags stand on the command line, not in ERL_FLAGS, so that VMs that the app starts do not inherit them.
-    /// They must come before any other `-eval`: Elixir's own does not return.
+    /// These flags go on the command line, not in ERL_FLAGS, so that VMs started by the app do not inherit them. They
+    /// must precede any other `-eval`, because Elixir's never returns.
     pub(super) fn arguments(&self, socket: &Path) -> [String; 2] {
         ["-eval".to_owned(), link_expression(&self.modules, socket)]
     }
 
-    /// The path of a `-ssl_dist_optfile`. OTP evaluates it right before distribution starts, long before any `-eval`, so it
-    /// loads the modules, too. `plain` is the module of the release's own distribution, if that stays.
+    /// Returns the path for `-ssl_dist_optfile`. OTP evaluates the file just before distribution starts, long before
+    /// any `-eval`, so it also loads the modules. `plain` is the release's own distribution module, if that is kept.
     pub(super) fn tls_options(&mut self, peer_list: &Path, plain: Option<&str>) -> io::Result<String> {
         let (peer_list, plain) = (erlang_string(&peer_list.to_string_lossy()), plain.unwrap_or("none"));
         let text = format!(
@@ -50,8 +50,7 @@ impl LinkCode {
     }
 }
 
-/// A module in a sealed memory file, which nobody can change. So there is nothing to install or clean up, and nothing
-/// to write for the app's user.
+/// A sealed memory file is immutable, and needs no installation, cleanup or write access for the app's user.
 fn sealed(name: &str, code: &[u8]) -> io::Result<File> {
     let descriptor = rustix::fs::memfd_create(name, MemfdFlags::ALLOW_SEALING)?;
     let mut file = File::from(descriptor);
@@ -63,7 +62,7 @@ fn sealed(name: &str, code: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-/// The expression that starts the link. If it fails, the app boots nevertheless.
+/// The expression that starts the link. If it fails, the app still boots.
 fn link_expression(modules: &[(&str, File)], socket: &Path) -> String {
     let (loading, socket) = (loading(modules), erlang_string(&socket.to_string_lossy()));
     format!(

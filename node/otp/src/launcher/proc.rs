@@ -1,5 +1,5 @@
-//! For tests: how a VM was started, as `/proc` shows it. They compare a start by relupd with one by the release's own
-//! script. The permitted differences are listed here, and explained for users in docs/releases.md.
+//! Reads from `/proc` how a VM was started. Tests use this to compare a start by relupd with one by the release's own
+//! script. The allowed differences are listed here, and explained for users in docs/releases.md.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +26,7 @@ const OWN_VARIABLES: [&str; 17] = [
     "_",
 ];
 
-/// How a VM was started, without the names of directories.
+/// How a VM was started, with directory names normalized.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartedVm {
     pub arguments: Vec<String>,
@@ -37,12 +37,7 @@ pub struct StartedVm {
 }
 
 impl StartedVm {
-    /// Reads how the VM with this pid was started. Its release lies below `tree`. `read` reads a file of the VM's
-    /// host.
-    ///
-    /// # Errors
-    ///
-    /// If a file of `/proc` cannot be read.
+    /// Reads how the VM with this pid was started. Its release is under `tree`. `read` reads a file on the VM's host.
     pub fn look(read: impl Fn(&str) -> io::Result<Vec<u8>>, pid: u32, tree: &Path) -> io::Result<Self> {
         let text = |name: &str| -> io::Result<String> {
             Ok(String::from_utf8_lossy(&read(&format!("/proc/{pid}/{name}"))?).into_owned())
@@ -69,7 +64,7 @@ impl StartedVm {
     }
 }
 
-/// Removes the link, the address of a VM that had no name before, and the names of files that scripts write.
+/// Removes the link, the loopback address of a local-only VM, and the names of files that scripts generate.
 fn without_own(arguments: Vec<String>) -> Vec<String> {
     let mut kept = Vec::new();
     let mut arguments = arguments.into_iter();

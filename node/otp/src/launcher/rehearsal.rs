@@ -11,7 +11,7 @@ use relupd_host::launcher::exec::execute;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// Has the release's start script hand this task to `relupd erlexec`. Returns if there is no script that relupd knows.
+/// Runs the start script, which passes `task` to `relupd erlexec`. Returns if the release has no recognized script.
 pub(super) fn run_script(
     layout: &Layout,
     version: &ReleaseVersion,
@@ -55,16 +55,16 @@ pub(crate) fn update_shared_files(
         .map_err(|PathError { path, source }| io_error("update", &path, source))
 }
 
-/// A release whose start script is to run up to the point where it would start the VM.
+/// Selects a release whose start script runs up to the point where it would start the VM.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ScriptArgs {
     /// The app
     pub app: AppName,
-    /// Its release root
+    /// The app's release root
     pub root: PathBuf,
     /// The directory for files that must not survive a reboot
     pub run_directory: PathBuf,
-    /// The version of the release
+    /// The release version
     pub release: ReleaseVersion,
     /// The app's working directory
     pub home: PathBuf,

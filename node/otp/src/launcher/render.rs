@@ -1,5 +1,5 @@
-//! `relupd render`: writes the configuration that a release would boot with, as the app's own user, for a hot upgrade
-//! that reads only the file. The release's start script runs up to the point where it would start the VM. Elixir's
+//! `relupd render`: writes the configuration that a release would boot with, because a hot upgrade reads only the file.
+//! Runs as the app's user. The release's start script runs up to the point where it would start the VM. Elixir's
 //! configuration providers (`config/runtime.exs`) run in a helper VM.
 
 use super::arguments::{self, VmArguments, file_of};
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Configuration providers may ask other machines for secrets.
+/// Configuration providers may fetch secrets from other machines.
 const PROVIDERS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Its arguments are the shipped configuration, the mode, and the code path.
@@ -67,9 +67,9 @@ const COMPLETE: &str = r#"
 
 /// Precedes the configuration that `COMPLETE` prints.
 const MARK: &str = "\nrelupd: completed\n";
-/// Precedes the keys of values that no file can hold. The values themselves are not printed.
+/// Precedes the keys whose values cannot be written to a file. The values themselves are not printed.
 const NO_FILE: &str = "\nrelupd: no file can hold\n";
-/// Precede the failure of a provider and its place. The provider's own message is left out, because it may hold
+/// These precede a provider's failure and its location. The provider's own message is omitted, because it may contain
 /// secrets. The first kind of failure does not depend on the environment.
 const UNREADABLE: &str = "\nrelupd: providers cannot read\n";
 const FAILED: &str = "\nrelupd: providers failed\n";
@@ -77,26 +77,21 @@ const FAILED: &str = "\nrelupd: providers failed\n";
 /// How `init:restart` treats a completed configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
-    /// Uses it as it is, because the VM's variables are still those of the version that it was started as.
+    /// Uses it unchanged, because the VM still has the variables of the version that it started with.
     Booted,
-    /// Completes it again, for releases of format 1, which boot with this very file.
+    /// Completes it again. For format 1 releases, which boot from this same file.
     AsShipped,
 }
 
-/// Completes the configuration of this version and prints where it is. With `only_tried` it keeps nothing, but starts
-/// a VM with the configuration and ends it before the app begins.
-///
-/// # Errors
-///
-/// If the configuration cannot be completed or no VM starts with it. The error quotes nothing of the configuration,
-/// which may hold secrets.
+/// Completes this version's configuration and prints its path. With `--try`, stores nothing, but starts a VM with the
+/// configuration and stops it before the app starts. Errors never quote the configuration, which may contain secrets.
 pub fn render(
-    RenderArgs { app, root, run_directory, release: version, only_tried }: &RenderArgs,
+    RenderArgs { app, root, run_directory, release: version, dry_run }: &RenderArgs,
 ) -> Result<(), LaunchError> {
-    let (layout, only_tried) = (&Layout::new(root, run_directory, app), *only_tried);
+    let (layout, dry_run) = (&Layout::new(root, run_directory, app), *dry_run);
     let tree = layout.tree(version);
     let home = Home::find(layout.root(), app)?;
-    let task = match only_tried {
+    let task = match dry_run {
         true => ErlexecTask::Rehearse,
         false => {
             super::rehearsal::update_shared_files(layout, version, &home)?;
@@ -129,8 +124,8 @@ pub fn render(
     }
 }
 
-/// Precede the results of `relupd render --try`: why no file can hold the configuration, that the VM starts, or why
-/// it does not.
+/// Prefixes for the results of `relupd render --try`: why the configuration cannot be written to a file, that the VM
+/// starts, or why it does not.
 pub(crate) const ONLY_AT_BOOT: &str = "only at boot: ";
 pub(crate) const STARTS: &str = "the VM starts";
 pub(crate) const STARTS_NOT: &str = "the VM does not start: ";
@@ -144,18 +139,17 @@ fn report_only_at_boot(completed: Result<Vec<u8>, LaunchError>) -> Result<(), La
     }
 }
 
-/// Prints a result for the daemon.
 pub(super) fn print_result(mark: &str, reason: &str) -> Result<(), LaunchError> {
-    let said = writeln!(std::io::stdout(), "\n{mark}{reason}");
-    said.map_err(|source| io_error("write", Path::new("standard output"), source))
+    let written = writeln!(std::io::stdout(), "\n{mark}{reason}");
+    written.map_err(|source| io_error("write", Path::new("standard output"), source))
 }
 
-/// Completes the configuration at the end of a start script, which gives these arguments to its VM.
+/// Completes the configuration at the end of a start script. `given` holds the script's arguments for the VM.
 pub(super) fn write(given: &[OsString], command: Command, into: &Path) -> Result<(), LaunchError> {
     store(&completed_by_script(given, command)?, into)
 }
 
-/// The same for a version that is only tried. Keeps nothing.
+/// Like [`write()`], but a dry run that stores nothing.
 pub(super) fn attempt(given: &[OsString], command: Command) -> Result<(), LaunchError> {
     report_only_at_boot(completed_by_script(given, command))
 }
@@ -198,14 +192,14 @@ fn completed(
     let printed = printed_by(command)?;
     if let Some((_, keys)) = printed.rsplit_once(NO_FILE) {
         let reason =
-            format!("no file can hold a fun, a process, a port or a reference, as {} does", paths(keys));
+            format!("cannot write a fun, pid, port or reference to a file (found in {})", paths(keys));
         return Err(LaunchError::OnlyAtBoot { reason });
     }
-    // Providers may print, too. The configuration follows the mark.
+    // Providers may also print output. The configuration follows the marker.
     check_readable(printed.rsplit_once(MARK).map_or("", |(_, term)| term).as_bytes().to_vec())
 }
 
-/// Formats keys as `runtime.exs` has them.
+/// Formats keys as they appear in `runtime.exs`.
 fn paths(keys: &str) -> String {
     let keys = consult_one(keys.as_bytes()).ok();
     let key = |key: &Term| key.to_string().trim_matches('\'').trim_start_matches("Elixir.").to_owned();
@@ -214,8 +208,8 @@ fn paths(keys: &str) -> String {
     paths.collect::<Vec<_>>().join("; ")
 }
 
-/// Returns what a VM prints if it ends well. Otherwise quotes nothing: a provider that crashes prints its arguments,
-/// and with them the configuration's secrets.
+/// Returns the VM's output if it exits successfully. Errors never quote the output: a provider that crashes prints its
+/// arguments, including the configuration's secrets.
 fn printed_by(command: Command) -> Result<String, LaunchError> {
     let HelperOutput { status, printed } = run_vm(command, Stderr::Dropped, PROVIDERS_TIMEOUT)?;
     match status {
@@ -225,12 +219,12 @@ fn printed_by(command: Command) -> Result<String, LaunchError> {
             if let Some(reason) = after(UNREADABLE) {
                 return Err(LaunchError::Configuration { reason });
             }
-            // A real start may have another environment.
-            let reason = after(FAILED).unwrap_or_else(|| format!("its providers ended with {status}"));
+            // A real start may have a different environment.
+            let reason = after(FAILED).unwrap_or_else(|| format!("its providers failed ({status})"));
             Err(LaunchError::OnlyAtBoot { reason })
         }
         None => {
-            let reason = format!("its providers took longer than {PROVIDERS_TIMEOUT:?}");
+            let reason = format!("its providers timed out after {PROVIDERS_TIMEOUT:?}");
             Err(LaunchError::OnlyAtBoot { reason })
         }
     }
@@ -240,26 +234,25 @@ fn check_readable(configuration: Vec<u8>) -> Result<Vec<u8>, LaunchError> {
     match consult_one(&configuration) {
         Ok(term) if is_configuration(&term) => Ok(configuration),
         Ok(_) | Err(_) => {
-            let reason = "relupd cannot read the completed configuration".to_owned();
+            let reason = "cannot parse the completed configuration".to_owned();
             Err(LaunchError::OnlyAtBoot { reason })
         }
     }
 }
 
-/// Only the app's user may read it, because it may hold secrets.
+/// The file may contain secrets, so only the app's user can read it.
 fn store(configuration: &[u8], into: &Path) -> Result<(), LaunchError> {
     durable::replace(into, configuration, 0o600).map_err(|source| io_error("write", into, source))?;
-    // The daemon reads this line, to link the release handler's configuration to the file.
+    // The daemon reads this line to link the release handler's configuration to the file.
     writeln!(std::io::stdout(), "{}", into.display()).map_err(|source| io_error("print", into, source))
 }
 
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Flags that the attempt must not have: the running VM uses the release's name and log, and the attempt loads no
-/// code of the app.
+/// Flags to drop for a dry run: the running VM uses the release's name and log, and a dry run loads no app code.
 const LEFT_OUT: [&str; 5] = ["-boot", "-mode", "-name", "-sname", "-user"];
 const LEFT_OUT_WITH_ALL: [&str; 5] = ["-heart", "-detached", "-s", "-run", "-eval"];
-/// Parameters that make a boot contact others or write logs, with harmless values. The command line overrides the
+/// Harmless values for parameters that make a boot contact other nodes or write logs. The command line overrides the
 /// configuration.
 const PARAMETERS: [(&str, &str, &str); 5] = [
     ("-kernel", "logger", "[{handler,default,undefined}]"),
@@ -270,7 +263,7 @@ const PARAMETERS: [(&str, &str, &str); 5] = [
     ("-elixir", "config_provider_booted", "{booted,nil}"),
 ];
 
-/// The flags from the script and from variables such as `ERL_FLAGS`. `command` loses those variables.
+/// The flags from the script and from variables such as `ERL_FLAGS`. Removes those variables from `command`.
 pub(super) fn all_arguments(given: Vec<OsString>, command: &mut Command) -> Result<VmArguments, LaunchError> {
     Ok(VmArguments {
         extra: Vec::new(),
@@ -278,15 +271,15 @@ pub(super) fn all_arguments(given: Vec<OsString>, command: &mut Command) -> Resu
     })
 }
 
-/// Leaves the flags of a VM that runs beside the app and does not start it.
+/// Keeps only the flags for a VM that runs alongside the app without starting it.
 pub(super) fn without_the_app(all: &mut VmArguments) {
     LEFT_OUT.into_iter().for_each(|flag| all.remove(flag));
     LEFT_OUT_WITH_ALL.into_iter().for_each(|flag| all.remove_all(flag));
 }
 
-/// Starts a VM with everything that the release's own script has prepared, and ends it before any application begins.
-/// A hot upgrade would not notice a mistake in `vm.args`. It would show at the next start, when there is no version
-/// left to return to. `given` are the arguments of `erlexec`, which `command` starts.
+/// Starts a VM with everything that the start script has prepared, and stops it before any application starts. A hot
+/// upgrade would not detect a mistake in `vm.args`, which would only surface at the next start, when there is no
+/// version left to roll back to. `given` holds the arguments for `erlexec`, which `command` starts.
 pub(super) fn try_vm(given: Vec<OsString>, mut command: Command, home: &Path) -> Result<(), LaunchError> {
     let release = arguments::value(&given, "-boot").map(Path::new).and_then(Path::parent);
     let Some(boot) = release.and_then(clean_boot) else { return Ok(()) };
@@ -295,7 +288,7 @@ pub(super) fn try_vm(given: Vec<OsString>, mut command: Command, home: &Path) ->
     let names = ["-name", "-sname"].into_iter().filter_map(|flag| all.value(flag));
     if let Some(name) = names.map(OsStr::to_string_lossy).find(|name| name.contains("${")) {
         let reason = format!(
-            "the VM's name {name} has a variable that is not replaced: rename the file to vm.args.src, or set RELX_REPLACE_OS_VARS=true for the app"
+            "node name {name} contains an unexpanded variable: rename vm.args to vm.args.src, or set RELX_REPLACE_OS_VARS=true for the app"
         );
         return Err(LaunchError::Configuration { reason });
     }
@@ -311,23 +304,21 @@ pub(super) fn try_vm(given: Vec<OsString>, mut command: Command, home: &Path) ->
     match status {
         Some(status) if status.success() => print_result(STARTS, ""),
         Some(_) => fails(&explain_failure(&printed)),
-        None => fails(&format!("it did not end within {START_TIMEOUT:?}")),
+        None => fails(&format!("it did not exit within {START_TIMEOUT:?}")),
     }
 }
 
-/// Explains why a VM did not start, without values of its configuration, which may be secrets.
-fn explain_failure(said: &str) -> String {
-    let line = said.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
+/// Explains why a VM did not start, without quoting configuration values, which may be secrets.
+fn explain_failure(output: &str) -> String {
+    let line = output.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
     let file = line.split_once("error in config file ").and_then(|(_, rest)| rest.split_once(": "));
     match file {
         Some((file, why)) if why.contains("not found") => {
-            format!("its configuration names {file}, which does not exist")
+            format!("its configuration refers to {file}, which does not exist")
         }
-        Some((file, _)) => format!("it cannot read its configuration {file}"),
+        Some((file, _)) => format!("it cannot read configuration file {file}"),
         None if line.starts_with("bad ") => format!("{line}: see its vm.args"),
-        None => {
-            "it does not accept its arguments or its configuration; start it by hand to see why".to_owned()
-        }
+        None => "it rejects its arguments or configuration (start it manually to see why)".to_owned(),
     }
 }
 
@@ -335,18 +326,18 @@ fn explain_failure(said: &str) -> String {
 pub struct RenderArgs {
     /// The app
     pub app: AppName,
-    /// Its release root
+    /// The app's release root
     #[arg(long, value_name = "DIR")]
     pub root: PathBuf,
     /// The directory for files that must not survive a reboot
     #[arg(long, value_name = "DIR")]
     pub run_directory: PathBuf,
-    /// The version of the release
+    /// The release version
     #[arg(long, value_name = "VERSION")]
     pub release: ReleaseVersion,
-    /// Report whether the configuration can be completed, and keep nothing
+    /// Report whether the configuration can be completed, without storing it
     #[arg(long = "try")]
-    pub only_tried: bool,
+    pub dry_run: bool,
 }
 
 #[cfg(test)]
@@ -354,7 +345,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_names_file_and_flag_and_no_value() {
+    fn a_failure_names_the_file_or_flag_but_no_value() {
         let kernel = "{\"could not start kernel pid\",application_controller,\"error in config file ";
         assert_eq!(explain_failure("\nbad -z option -zzz\nUsage"), "bad -z option -zzz: see its vm.args");
         let missing = format!("{kernel}\\\"./x.config\\\" (none): configuration file not found\"}}");

@@ -1,4 +1,4 @@
-//! A release's own start script, and what relupd hands through it to `relupd erlexec`.
+//! A release's own start script, and the data that relupd passes through it to `relupd erlexec`.
 
 use super::home::{Home, OF_SLOT_B};
 use super::slot;
@@ -13,21 +13,21 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Holds the [`Handover`] to `relupd erlexec`.
+/// Holds the [`Handover`] for `relupd erlexec`.
 pub(super) const HANDOVER: &str = "RELUPD_HANDOVER";
 
-/// Tells the `erlexec` of the script's tree where relupd is.
+/// Holds the path of relupd, for the `erlexec` in the script's tree.
 pub(super) const PROGRAM_VARIABLE: &str = "RELUPD_PROGRAM";
 
-/// Variables by which a site names its own files. Scripts overwrite them with the paths of completed copies.
+/// Variables that select site-specific files. Scripts overwrite them with the paths of completed copies.
 pub(crate) const SITE_FILES: [&str; 2] = ["RELX_CONFIG_PATH", "RELEASE_SYS_CONFIG"];
 
-/// The variable that keeps the value which the script was given.
+/// The variable that preserves the value from before the script ran.
 pub(crate) fn given_as(name: &str) -> String {
     format!("RELUPD_GIVEN_{name}")
 }
 
-/// The start script of a release that has a directory of its own.
+/// The start script of a release that has its own directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StartScript {
     path: PathBuf,
@@ -45,7 +45,7 @@ pub(crate) enum ScriptKind {
 }
 
 impl ScriptKind {
-    /// Recognizes a script by text that no other kind has. `None` if relupd does not know how to start it.
+    /// Recognizes a script by text that is unique to its kind. Returns `None` for an unsupported script.
     pub(crate) fn of(text: &str) -> Option<Self> {
         if text.contains("RELEASE_COMMAND") {
             Some(Self::Mix)
@@ -70,7 +70,7 @@ impl ScriptKind {
 /// The task of `relupd erlexec` at the end of the script.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ErlexecTask {
-    /// Become the app.
+    /// Exec the app's VM.
     Boot,
     /// Write the configuration that the app would boot with.
     Render { into: PathBuf },
@@ -78,11 +78,11 @@ pub(crate) enum ErlexecTask {
     Rehearse,
     /// Print the name that the VM would have.
     Identify,
-    /// Evaluate these in a VM that does not start the app.
+    /// Evaluate the expressions in a VM that does not start the app.
     Evaluate { expressions: String },
 }
 
-/// Goes from `relupd launch` through the script to `relupd erlexec`.
+/// Passed from `relupd launch` through the script to `relupd erlexec`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Handover {
     pub(super) task: ErlexecTask,
@@ -101,7 +101,7 @@ pub(super) struct Handover {
     pub(super) private: PathBuf,
     /// The variables that the script was started with. It has set all others itself.
     pub(super) given: Vec<String>,
-    /// Name and cookie from the app's settings, which come before the release's own.
+    /// The name and cookie from the app's settings, which override the release's.
     pub(super) node: Option<NodeName>,
     pub(super) cookie: Option<String>,
     pub(super) release: String,
@@ -147,7 +147,7 @@ impl Handover {
 }
 
 impl StartScript {
-    /// Finds the release's script, if relupd knows how to start it.
+    /// Returns `None` if the release has no supported script.
     pub(crate) fn find(layout: &Layout, version: &ReleaseVersion) -> Result<Option<Self>, LaunchError> {
         let release = layout.release(version);
         let entries = std::fs::read_dir(&release).map_err(|source| io_error("read", &release, source))?;
@@ -177,7 +177,7 @@ impl StartScript {
 
     /// The command that runs the script as the app's user.
     pub(super) fn command(&self, home: &Home, handover: &Handover) -> Result<Command, LaunchError> {
-        // Files of an earlier start are removed, but not those of the running VM.
+        // Removes files from an earlier start, but not those of the running VM.
         let private = match handover.task {
             ErlexecTask::Boot => {
                 home.make_private(&format!("{}{}", handover.release, slot::own().of(&["", OF_SLOT_B])))?
@@ -188,13 +188,13 @@ impl StartScript {
         };
         let relupd =
             std::env::current_exe().map_err(|source| io_error("find", Path::new("relupd"), source))?;
-        let handed = serde_json::to_string(handover).expect("paths of a release are texts");
+        let handed = serde_json::to_string(handover).expect("release paths are valid UTF-8");
         let mut command = Command::new(&self.path);
         command.args(self.kind.arguments()).env(HANDOVER, handed).env(PROGRAM_VARIABLE, relupd);
         command.env("HOME", home.variable());
         command.envs(SITE_FILES.iter().filter_map(|name| Some((given_as(name), std::env::var_os(name)?))));
         set_defaults(&mut command);
-        // Scripts write completed files there, because the app cannot write in its release.
+        // Scripts write completed files there, because the app cannot write to its release.
         set_default(&mut command, "RELEASE_TMP", &private);
         set_default(&mut command, "RELX_OUT_FILE_PATH", &private);
         if self.kind == ScriptKind::Relx {
@@ -206,8 +206,8 @@ impl StartScript {
         Ok(command)
     }
 
-    /// relx's script refuses a VM without a name. If the release has none, the script gets a temporary one, which
-    /// `relupd erlexec` removes again: relupd must not give a release a name, and with it an open port.
+    /// relx's script rejects a VM without a name. If the release has none, the script gets a temporary one, which
+    /// `relupd erlexec` then removes: relupd must not name an unnamed release, because that would open a port.
     fn add_temporary_name(
         &self,
         handover: &Handover,
@@ -215,7 +215,7 @@ impl StartScript {
         command: &mut Command,
     ) -> Result<(), LaunchError> {
         let own = handover.tree.join("releases").join(&handover.release);
-        let lent = private.join("vm.args");
+        let copy = private.join("vm.args");
         for suffix in ["", ".src"] {
             let path = own.join(format!("vm.args{suffix}"));
             let text = match std::fs::read(&path) {
@@ -230,7 +230,7 @@ impl StartScript {
             let named = [&text[..], b"\n-sname ", TEMPORARY_NAME.as_bytes(), b"\n"].concat();
             let path = private.join(format!("vm.args{suffix}"));
             std::fs::write(&path, named).map_err(|source| io_error("write", &path, source))?;
-            command.env("VMARGS_PATH", OsString::from(&lent));
+            command.env("VMARGS_PATH", OsString::from(&copy));
         }
         Ok(())
     }
@@ -244,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scripts_are_told_apart_by_what_they_say() {
+    fn scripts_are_recognized_by_their_content() {
         assert_eq!(ScriptKind::of("export RELEASE_COMMAND\ncase start)"), Some(ScriptKind::Mix));
         assert_eq!(
             ScriptKind::of("RELX_CONFIG_PATH=x\n foreground) exec \"$BINDIR/erlexec\""),

@@ -1,5 +1,5 @@
-//! What a start does for an app with `[listen]`: it becomes life a or b, and opens the listening socket. The VM alone
-//! holds that socket, so clients are refused as soon as no life is left.
+//! Starts an app with `[listen]` in slot a or b, and opens its listening socket. Only the VM holds that socket, so
+//! clients are refused as soon as no instance is left.
 
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
@@ -13,10 +13,10 @@ use std::net::SocketAddr;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::{env, io};
 
-/// Holds the clients that come while the app boots. Its own `listen` replaces this.
+/// Queues clients that connect while the app boots. The app's own `listen` call overrides this.
 const BACKLOG: i32 = 1024;
 
-/// The life of this process.
+/// The slot of this process.
 pub(crate) fn own() -> Slot {
     env::var(SLOT_VARIABLE).ok().and_then(|word| Slot::of_word(&word)).unwrap_or_default()
 }
@@ -25,13 +25,13 @@ fn listening() -> Option<Listening> {
     Listening::parse(&env::var(LISTEN_VARIABLE).ok()?)
 }
 
-/// A service manager that restarts the life beside would start the current one's version a second time.
+/// If the service manager restarted the old instance, it would start a second copy of the current version.
 pub(super) fn expect_current(record: &SlotsFile, app: &AppName) -> Result<(), LaunchError> {
     let current = record.current();
     if own() == current { Ok(()) } else { Err(LaunchError::OtherSlot { app: app.clone(), current }) }
 }
 
-/// Starts this program again with the variables of life b. Returns if it has them, or is life a.
+/// Re-execs this program with slot b's variables. Returns if they are already set, or in slot a.
 pub(super) fn start_with_own_port() -> Result<(), LaunchError> {
     let Some(Listening { of_b, .. }) = listening().filter(|_| own() == Slot::B) else { return Ok(()) };
     if of_b.iter().all(|(name, value)| env::var(name).as_ref() == Ok(value)) {
@@ -40,7 +40,7 @@ pub(super) fn start_with_own_port() -> Result<(), LaunchError> {
     Err(execute(this_program()?.args(env::args_os().skip(1)).envs(of_b)))
 }
 
-/// The socket that the VM inherits, if the app takes one. Keep it until then.
+/// Opens the socket that the VM inherits, if the app uses one. The caller must keep it open until the exec.
 pub(super) fn open_socket(record: &SlotsFile) -> Result<Option<OwnedFd>, LaunchError> {
     let Some(Listening { address, by: ListenBy::Socket, .. }) = listening() else { return Ok(None) };
     let open = || {
@@ -49,9 +49,7 @@ pub(super) fn open_socket(record: &SlotsFile) -> Result<Option<OwnedFd>, LaunchE
         fcntl_setfd(&inherited, FdFlags::empty())?;
         match inherited.as_raw_fd() {
             SOCKET_DESCRIPTOR => Ok(Some(inherited)),
-            _ => Err(io::Error::other(format!(
-                "the start script has left descriptor {SOCKET_DESCRIPTOR} open"
-            ))),
+            _ => Err(io::Error::other(format!("the start script left descriptor {SOCKET_DESCRIPTOR} open"))),
         }
     };
     open().map_err(|source| match source.kind() {
@@ -60,7 +58,8 @@ pub(super) fn open_socket(record: &SlotsFile) -> Result<Option<OwnedFd>, LaunchE
     })
 }
 
-/// `is_shared`: the app's other life may listen there. Else nobody may, not even another app of the same user.
+/// If `is_shared`, the app's other instance may be listening on the address. Otherwise the address must be free, even
+/// of another app that runs as the same user.
 pub(crate) fn listen(address: SocketAddr, is_shared: bool) -> io::Result<Socket> {
     let bound = |is_shared| {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
@@ -82,7 +81,7 @@ mod tests {
     use std::net::Ipv4Addr;
 
     #[test]
-    fn a_life_that_is_alone_shares_its_address_with_nobody() {
+    fn a_single_instance_does_not_share_its_address() {
         let first = listen((Ipv4Addr::LOCALHOST, 0).into(), false).unwrap();
         let address = first.local_addr().unwrap().as_socket().unwrap();
         assert_eq!(listen(address, false).unwrap_err().kind(), io::ErrorKind::AddrInUse);

@@ -9,21 +9,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Why a request over the link has no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    #[error("no VM is connected to the link")]
+    #[error("no VM is connected")]
     Absent,
-    /// It is unknown whether the VM has done what was requested.
-    #[error("the connection to the VM ended before it answered")]
+    /// The VM may or may not have carried out the request.
+    #[error("the connection closed before the VM answered")]
     Gone,
     /// The VM may still be working on it.
     #[error("the VM did not answer within {0:?}")]
     TimedOut(Duration),
-    /// The VM could not do it.
-    #[error("the VM answered: {0}")]
+    #[error("the VM returned an error: {0}")]
     Failed(String),
-    #[error("the VM's answer to {request} has an unexpected shape: {answer}")]
+    #[error("unexpected response from the VM to {request}: {answer}")]
     Malformed { request: &'static str, answer: String },
     #[error("cannot listen on {path}")]
     Listen {
@@ -44,14 +42,13 @@ pub(crate) struct Connection {
     pub requests: mpsc::Sender<Request>,
 }
 
-/// The VMs of both lives.
 #[derive(Debug)]
 pub(crate) struct Vms {
     pub(super) current: Slot,
     pub(super) each: [(Option<Connection>, Liveness); 2],
 }
 
-/// Holds the [`Vms`], and publishes the liveness of the current one with each change of them.
+/// Holds the [`Vms`], and publishes the current VM's liveness whenever it changes.
 #[derive(Clone, Debug)]
 pub(crate) struct Switchboard {
     pub(crate) vms: watch::Sender<Vms>,

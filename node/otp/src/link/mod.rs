@@ -1,5 +1,5 @@
-//! The daemon's end of the link: a Unix socket that the app's VM connects to. The newest connection is the current
-//! one. When the kernel closes it, the daemon knows at once that the VM is gone. Each life of an app has its own socket.
+//! The daemon's end of the link: a Unix socket per slot that the app's VM connects to. The newest connection is the
+//! current one. When the kernel closes it, the daemon knows immediately that the VM is gone.
 
 mod connections;
 mod socket;
@@ -23,11 +23,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Sends requests to the VM of the current life. Cheap to clone. The sockets close when the last clone is dropped.
+/// Sends requests to the VM in the current slot. Cheap to clone. The sockets close when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Link {
     board: Switchboard,
-    /// Another life than the current one to talk to.
+    /// The slot to use instead of the current one.
     pinned: Option<Slot>,
     uid: Arc<AtomicU32>,
     pub(super) redactor: Redactor,
@@ -35,8 +35,8 @@ pub struct Link {
 }
 
 impl Link {
-    /// Listens for the VMs of an app that runs as `uid`. Only relupd may write to the directory: anybody who
-    /// can put a socket there speaks for the daemon.
+    /// Listens for the VMs of an app that runs as `uid`. The directory must be writable only by relupd: any process
+    /// that can create a socket there can impersonate the daemon.
     pub fn listen(sockets: &[(Slot, PathBuf)], uid: u32) -> Result<Self, LinkError> {
         let vms = Vms { current: Slot::A, each: Slot::BOTH.map(|_| (None, Liveness::Unknown)) };
         let board =
@@ -58,14 +58,14 @@ impl Link {
         Ok(Self { board, pinned: None, uid, redactor: Redactor::default(), _open })
     }
 
-    /// This life is the current one from now on.
+    /// Makes `slot` the current slot.
     pub(super) fn follow(&self, slot: Slot) {
         if self.board.vms.borrow().current != slot {
             self.board.change(|vms| vms.current = slot);
         }
     }
 
-    /// A clone that talks to this life, whichever is current.
+    /// A clone that always uses `slot`, regardless of which is current.
     pub(super) fn of(&self, slot: Slot) -> Self {
         Self { pinned: Some(slot), ..self.clone() }
     }
@@ -83,7 +83,7 @@ impl Link {
         Self { _open: Arc::new(CancellationToken::new().drop_guard()), ..self.clone() }
     }
 
-    /// From now on accepts the VM of an app that runs as this user.
+    /// Sets the user whose VMs are accepted.
     pub(super) fn admit(&self, uid: u32) {
         self.uid.store(uid, Ordering::Relaxed);
     }
@@ -92,19 +92,18 @@ impl Link {
         self.uid.load(Ordering::Relaxed)
     }
 
-    /// Reports each change of the current life's liveness.
+    /// Reports each change of the current VM's liveness.
     #[must_use]
     pub fn liveness(&self) -> watch::Receiver<Liveness> {
         self.board.liveness.subscribe()
     }
 
-    /// The boot nonce of the connected VM.
     #[must_use]
     pub fn boot_nonce(&self) -> Option<BootNonce> {
         self.connection(&self.board.vms.borrow()).map(|connection| connection.boot_nonce.clone())
     }
 
-    /// The service manager says that there is no process, so an unknown VM is down.
+    /// Call this when the service manager reports no process. Changes an unknown liveness to down.
     pub fn no_process(&self) {
         let slot = self.slot();
         self.board.change(|vms| {
@@ -114,13 +113,13 @@ impl Link {
         });
     }
 
-    /// Call this when the process is gone: the link's end of file is on its way. It does no harm if that comes late.
+    /// Call this after the process has exited, to wait for the link's end of file. Timing out is harmless.
     pub(super) async fn disconnected(&self) {
         let mut vms = self.board.vms.subscribe();
         let _late = timeout(END_TIMEOUT, vms.wait_for(|vms| self.connection(vms).is_none())).await.map(drop);
     }
 
-    /// Waits until a VM with another boot nonce than `before` is connected.
+    /// Waits until a VM with a boot nonce other than `before` is connected.
     pub async fn connected(
         &self,
         before: Option<&BootNonce>,
@@ -135,7 +134,6 @@ impl Link {
         }
     }
 
-    /// Sends a request to the connected VM and waits for the answer.
     pub(super) async fn request(&self, term: Term, limit: Duration) -> Result<Term, LinkError> {
         let name = name_of(&term);
         fail_point::step("ask", &name).await;
@@ -147,7 +145,7 @@ impl Link {
         };
         let answer = timeout(limit, asked).await.map_err(|_| LinkError::TimedOut(limit))?;
         fail_point::step("answered", &name).await;
-        // A crash reason may hold the whole state of a process.
+        // A crash reason may contain the entire state of a process.
         answer.map_err(|error| match error {
             LinkError::Failed(reason) => LinkError::Failed(self.redactor.mask(&reason)),
             error => error,

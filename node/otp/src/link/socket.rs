@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 const PROTOCOL: u64 = 1;
-/// The largest answer holds the digests of all modules of a big app, some 100 bytes each.
+/// The largest response contains the digests of all modules of a large app, at about 100 bytes each.
 const MAX_FRAME: usize = 8 << 20;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,8 +32,7 @@ const MAX_SOCKET_PATH: usize = 107;
 
 pub(super) fn bind(path: &Path) -> io::Result<UnixListener> {
     if path.as_os_str().len() > MAX_SOCKET_PATH {
-        let reason =
-            format!("the path is longer than {MAX_SOCKET_PATH} bytes; choose a shorter run directory");
+        let reason = format!("path exceeds {MAX_SOCKET_PATH} bytes; hint: use a shorter run directory");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
     }
     match std::fs::remove_file(path) {
@@ -71,14 +70,14 @@ impl Acceptor {
                         warn!(%error, "link: cannot accept connections");
                     }
                     is_failing = true;
-                    // Usually the daemon is out of file descriptors. Waiting avoids a busy loop until that passes.
+                    // Usually the daemon is out of file descriptors. Waiting avoids a busy loop.
                     tokio::time::sleep(Duration::from_millis(200)).await;
                 }
             }
         }
     }
 
-    /// Logs the reason once for as long as it stays the same: a VM that is refused connects again every second.
+    /// Warns only when the reason changes, because a refused VM reconnects every second.
     fn refuse(&self, reason: String) {
         let is_new = self.refused.send_if_modified(|last| {
             let is_new = last.as_ref() != Some(&reason);
@@ -98,38 +97,38 @@ impl Acceptor {
             Ok(peer) if peer.uid() == expected => {}
             Ok(peer) => {
                 return self
-                    .refuse(format!("it comes from user {}, but the app runs as {expected}", peer.uid()));
+                    .refuse(format!("peer runs as user {}, but the app runs as {expected}", peer.uid()));
             }
-            Err(error) => return self.refuse(format!("its user is unknown: {error}")),
+            Err(error) => return self.refuse(format!("unknown peer user: {error}")),
         }
         let codec = LengthDelimitedCodec::builder().max_frame_length(MAX_FRAME).new_codec();
         let mut frames = Framed::new(stream, codec);
         let facts = match timeout(HELLO_TIMEOUT, frames.next()).await {
             Ok(Some(Ok(frame))) => match hello(&frame) {
                 Some(facts) => facts,
-                None => return self.refuse(format!("its first frame is no hello of protocol {PROTOCOL}")),
+                None => return self.refuse(format!("first frame is not a protocol {PROTOCOL} hello")),
             },
-            Ok(Some(Err(error))) => return self.refuse(format!("it sent no hello: {error}")),
-            Ok(None) | Err(_) => return debug!("link: a connection ended before its hello"),
+            Ok(Some(Err(error))) => return self.refuse(format!("cannot read the hello: {error}")),
+            Ok(None) | Err(_) => return debug!("link: connection closed before the hello"),
         };
 
         self.refused.send_replace(None);
         let (requests, received) = mpsc::channel(16);
         let connection = Connection { boot_nonce: facts.boot_nonce.clone(), requests: requests.clone() };
         let (slot, boot_nonce) = (self.slot, facts.boot_nonce);
-        info!(%boot_nonce, os_pid = facts.os_pid, life = %slot, "link: the VM is connected");
+        info!(%boot_nonce, os_pid = facts.os_pid, life = %slot, "link: VM connected");
         let up = Liveness::Up { boot_nonce: boot_nonce.clone() };
         self.board.change(|vms| vms.each[slot as usize] = (Some(connection), up));
 
         let end = exchange(frames, received).await;
 
-        // A newer connection may have taken over while this one was ending.
+        // A newer connection may have taken over while this one was closing.
         let mine = |connection: &Connection| connection.requests.same_channel(&requests);
         self.board.change(|vms| {
             let vm = &mut vms.each[slot as usize];
             if vm.0.as_ref().is_some_and(mine) {
                 let (liveness, reason) = end.meaning();
-                info!(%boot_nonce, reason, life = %slot, "link: the VM is disconnected");
+                info!(%boot_nonce, reason, life = %slot, "link: VM disconnected");
                 *vm = (None, liveness);
             }
         });
@@ -137,7 +136,7 @@ impl Acceptor {
 }
 
 fn decode(frame: &[u8]) -> Option<Term> {
-    external::decode(frame).inspect_err(|reason| debug!(%reason, "link: a frame was refused")).ok()
+    external::decode(frame).inspect_err(|reason| debug!(%reason, "link: cannot decode a frame")).ok()
 }
 
 fn hello(frame: &[u8]) -> Option<Facts> {
@@ -150,8 +149,7 @@ fn hello(frame: &[u8]) -> Option<Facts> {
     }
 }
 
-/// How a connection ended. Only if the VM ended it is the VM gone. If the daemon closed it, the VM may live on and
-/// connect again.
+/// Which side closed a connection. If the VM did, it is gone. If the daemon did, the VM may still run and reconnect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     ByVm(&'static str),
@@ -173,19 +171,18 @@ impl End {
             | io::ErrorKind::BrokenPipe
             | io::ErrorKind::UnexpectedEof
             | io::ErrorKind::Other => Self::ByVm("connection broken"),
-            io::ErrorKind::InvalidData => Self::ByDaemon("it sent a frame that is too long"),
-            _ => Self::ByDaemon("the socket failed"),
+            io::ErrorKind::InvalidData => Self::ByDaemon("frame too long"),
+            _ => Self::ByDaemon("socket error"),
         }
     }
 }
 
-/// A request that waits for its answer.
 struct PendingRequest {
     name: String,
     answer: oneshot::Sender<Result<Term, LinkError>>,
 }
 
-/// Carries requests and answers until the connection ends. Dropping the pending requests tells their callers.
+/// Exchanges requests and responses until the connection closes. Dropping the pending requests notifies their callers.
 async fn exchange(
     mut frames: Framed<UnixStream, LengthDelimitedCodec>,
     mut requests: mpsc::Receiver<Request>,
@@ -199,19 +196,19 @@ async fn exchange(
                     Some((number, answer)) => {
                         if let Some(request) = pending.remove(&number) {
                             if fail_point::loses(&request.name) {
-                                return End::ByVm("its answer was lost");
+                                return End::ByVm("response lost");
                             }
                             // The caller may have stopped waiting.
                             let _ = request.answer.send(answer);
                         }
                     }
-                    None => debug!(bytes = frame.len(), "link: ignored a frame that is no reply"),
+                    None => debug!(bytes = frame.len(), "link: ignored a frame that is not a reply"),
                 },
                 Some(Err(error)) => return End::of(&error),
                 None => return End::ByVm("end of file"),
             },
             request = requests.recv() => {
-                let Some(Request { term, answer }) = request else { return End::ByDaemon("it is not needed any more") };
+                let Some(Request { term, answer }) = request else { return End::ByDaemon("link closed") };
                 next = next.wrapping_add(1) & i32::MAX;
                 let name = name_of(&term);
                 let numbered = Term::Tuple(vec![Term::atom("request"), Term::Integer(next.into()), term]);
@@ -221,14 +218,14 @@ async fn exchange(
                 match timeout(WRITE_TIMEOUT, frames.send(Bytes::from(frame))).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => return End::of(&error),
-                    Err(_) => return End::ByDaemon("it does not read"),
+                    Err(_) => return End::ByDaemon("write timed out"),
                 }
             }
         }
     }
 }
 
-/// The number of a request, and its answer. An answer that cannot be decoded only fails its own request.
+/// Returns the request number and the response. A response that cannot be decoded fails only its own request.
 fn reply(frame: &[u8]) -> Option<(u64, Result<Term, LinkError>)> {
     let Some(term) = decode(frame) else {
         let answer = format!("{} bytes that cannot be decoded", frame.len());
@@ -246,8 +243,8 @@ fn reply(frame: &[u8]) -> Option<(u64, Result<Term, LinkError>)> {
     Some((number.as_u64()?, answer))
 }
 
-/// The number in the head of a reply that cannot be decoded as a whole: `{reply, Number, ...`, with the atom as OTP
-/// 26 and as older versions encode it.
+/// Extracts the number from the start of an undecodable reply: `{reply, Number, ...`. Accepts the atom encodings of
+/// both OTP 26 and older versions.
 fn reply_number(frame: &[u8]) -> Option<u64> {
     let heads = [&b"\x83\x68\x03\x77\x05reply"[..], b"\x83\x68\x03\x64\x00\x05reply"];
     match heads.iter().find_map(|head| frame.strip_prefix(*head))? {
@@ -262,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_that_cannot_be_decoded_fails_its_question_alone() {
+    fn an_undecodable_response_fails_only_its_own_request() {
         for (number, head) in [(7, &b"\x61\x07"[..]), (70_000, b"\x62\x00\x01\x11\x70")] {
             let frame = [b"\x83\x68\x03\x77\x05reply", head, b"\x6c\xff\xff\xff\xff\x6a"].concat();
             let (answered, answer) = reply(&frame).unwrap();
@@ -273,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_vms_own_end_says_that_it_is_gone() {
+    fn the_vm_is_down_only_if_it_closed_the_connection() {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, InvalidData, Other, OutOfMemory, UnexpectedEof};
         for kind in [BrokenPipe, ConnectionReset, Other, UnexpectedEof] {
             assert_eq!(End::of(&kind.into()).meaning().0, Liveness::Down, "{kind}");

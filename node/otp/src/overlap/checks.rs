@@ -1,4 +1,4 @@
-//! `P18` and `P19`: whether a second life has memory, a port and a name beside the VM that runs.
+//! The `memory` and `second-slot` checks: whether there is memory, a port and a name for a second instance.
 
 use super::redirect::permit::Permit;
 use crate::driver::{ErlangDriver, from_link};
@@ -16,10 +16,10 @@ use std::fs;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv6Addr, TcpListener};
 
-const REDIRECT: &str = "P19 root has set the redirect up";
+const REDIRECT: &str = "P19 root has set up the redirect";
 
 impl ErlangDriver {
-    /// None if the app does not run: then nothing overlaps.
+    /// Returns no checks if the app is not running, because there is nothing to overlap.
     pub async fn second_instance_checks(&self) -> Result<Vec<PlannedCheck>, DriverError> {
         let ServiceState::Running { pid, .. } = self.service.state(self.instance()).await? else {
             return Ok(Vec::new());
@@ -34,14 +34,14 @@ impl ErlangDriver {
             .or_else(|| self.taken_identity(&line, slot));
         let used = kilobytes(&format!("/proc/{pid}/status"), "VmRSS:");
         let outlook = match used.zip(kilobytes("/proc/meminfo", "MemAvailable:")) {
-            Some((used, free)) => room(used, free),
-            None => Outlook::Unknown { reason: "/proc does not tell how much memory is in use".to_owned() },
+            Some((used, free)) => headroom(used, free),
+            None => Outlook::Unknown { reason: "cannot read memory usage from /proc".to_owned() },
         };
         let second = check(Check::SECOND_INSTANCE, lacking.unwrap_or(CheckResult::Passed));
         Ok(vec![PlannedCheck { name: Check::MEMORY.to_owned(), outlook }, second.into()])
     }
 
-    /// Under TLS the second life has the second port of the app's Erlang cluster.
+    /// With TLS, the second instance uses the second port of the app's Erlang cluster.
     fn taken_identity(&self, line: &str, slot: Slot) -> Option<CheckResult> {
         let identity = line
             .contains(ADDRESS_FLAG)
@@ -50,7 +50,7 @@ impl ErlangDriver {
         taken_port(identity.address, identity.port)
     }
 
-    /// For settings that are to come, if they have a redirect.
+    /// Checks the redirect of the next settings, if they have one.
     #[must_use]
     pub fn check_redirect(&self, next: &Listening) -> Option<Check> {
         let app = &self.settings.app;
@@ -59,12 +59,11 @@ impl ErlangDriver {
     }
 }
 
-/// PURE.
 fn permits(app: &AppName, permit: Result<Vec<Permit>, String>, next: &Listening) -> CheckResult {
     let Listening { address, ports: [a, b], .. } = next;
     let reason = match permit {
         Ok(allowed) if allowed.contains(&next.into()) => return CheckResult::Passed,
-        Ok(_) => format!("root has allowed no redirect from {address} to {a} and {b} on this host"),
+        Ok(_) => format!("the redirect from {address} to {a} and {b} is not set up on this host"),
         Err(reason) => reason,
     };
     failed(
@@ -75,41 +74,40 @@ fn permits(app: &AppName, permit: Result<Vec<Permit>, String>, next: &Listening)
     )
 }
 
-/// The port at the address that the app has. For an app on all addresses, a listener on any of them is in the way.
+/// Checks the port on the app's address. If the app listens on all addresses, a listener on any of them conflicts.
 fn taken_port(address: IpAddr, port: u16) -> Option<CheckResult> {
     let is_taken_at = |address: IpAddr| {
         TcpListener::bind((address, port)).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
     };
     let is_taken =
         is_taken_at(address) || (address.is_unspecified() && is_taken_at(Ipv6Addr::UNSPECIFIED.into()));
-    let remedy =
-        format!("end what listens there (`ss -tlpn sport = {port}` names it), or choose other ports");
-    is_taken.then(|| failed(format!("port {port}, which the second life needs, is taken"), &remedy))
+    let remedy = format!("stop the listener (see `ss -tlpn sport = {port}`), or use other ports");
+    is_taken.then(|| failed(format!("port {port} for the second instance is in use"), &remedy))
 }
 
-/// PURE. relupd names the second life where it has named the first, or where no other host knows the name. Any other name
-/// is the operator's, and peers may depend on it.
+/// relupd names the second instance if it named the first, or if no other host knows the name. Any other name was
+/// chosen by the operator, and peers may depend on it.
 fn lacks_name(arguments: &[&str], port: u16) -> Option<CheckResult> {
     let name = arguments.iter().skip_while(|word| !["-name", "-sname"].contains(word)).nth(1)?;
     let is_ours = arguments.contains(&ADDRESS_FLAG) || arguments.contains(&LOOPBACK);
     (!is_ours && !name.contains(&port.to_string())).then(|| {
         failed(
-            format!("the VM is named {name}, and a second one cannot have that name"),
-            "set `mode = \"tls\"` or `\"off\"` in [distribution], or put {{app.port}} into the name; roll that out once \
+            format!("the VM is named {name}, and a second instance cannot use the same name"),
+            "set `mode = \"tls\"` or `\"off\"` in [distribution], or include {{app.port}} in the name; roll that out once \
              with `restart = \"stop\"`",
         )
     })
 }
 
-/// PURE. In kB. The new VM is taken to grow as large as the old one, and a little more while it boots.
-fn room(used: u64, free: u64) -> Outlook {
+/// Sizes are in kB. Assumes that the new VM grows as large as the old one, and slightly larger while it boots.
+fn headroom(used: u64, free: u64) -> Outlook {
     let needed = used + used / 15;
-    let note = format!("needs {} beside the {} in use, {} are free", size(needed), size(used), size(free));
+    let note = format!("needs {} on top of the {} in use; {} free", size(needed), size(used), size(free));
     if needed <= free {
         return Outlook::Passes { note };
     }
-    let remedy = "free some memory, or set `restart = \"stop\"`; if a new VM needs less: `P18 = \"warn\"` in [upgrade.checks]";
-    Outlook::Known(failed(format!("a second life {note}"), remedy))
+    let remedy = "free some memory, or set `restart = \"stop\"`; if a new VM needs less, set `memory = \"warn\"` in [upgrade.checks]";
+    Outlook::Known(failed(format!("a second instance {note}"), remedy))
 }
 
 fn size(kilobytes: u64) -> String {
@@ -129,10 +127,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_life_needs_as_much_as_the_first_and_a_little_more() {
-        let note = "needs 309 MB beside the 290 MB in use, 1.9 GB are free".to_owned();
-        assert_eq!(room(283_300, 1_900_000), Outlook::Passes { note });
-        assert!(matches!(room(283_300, 290_000), Outlook::Known(CheckResult::Failed { .. })));
+    fn a_second_instance_needs_slightly_more_memory_than_the_first() {
+        let note = "needs 309 MB on top of the 290 MB in use; 1.9 GB free".to_owned();
+        assert_eq!(headroom(283_300, 1_900_000), Outlook::Passes { note });
+        assert!(matches!(headroom(283_300, 290_000), Outlook::Known(CheckResult::Failed { .. })));
     }
 
     #[test]
@@ -150,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redirect_needs_the_very_ports_that_root_has_allowed() {
+    fn a_redirect_needs_exactly_the_ports_that_root_has_allowed() {
         let (app, address) = ("shop".parse().unwrap(), "0.0.0.0:80".parse().unwrap());
         let next =
             Listening { address, by: ListenBy::Redirect, ports: [4001, 4002], of_b: Default::default() };

@@ -1,5 +1,5 @@
-//! Keeps an app's redirect pointing at the life that serves. Steps between two lives do that themselves. This is for
-//! everything else: a start, settings that bring or drop the redirect, and rules that somebody has removed.
+//! Keeps an app's redirect pointing at the serving instance. Overlap steps update it themselves. This covers all other
+//! cases: a start, settings that add or remove the redirect, and rules that were deleted externally.
 
 use crate::driver::ErlangDriver;
 use relupd_core::chain;
@@ -9,9 +9,9 @@ use std::sync::Weak;
 use std::time::Duration;
 use tokio::sync::watch;
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs for as long as the app is open.
+/// Runs as long as the app's driver is open.
 pub async fn keep_redirect(
     app: AppName,
     driver: Weak<ErlangDriver>,
@@ -20,21 +20,21 @@ pub async fn keep_redirect(
     let (mut steered_for, mut logged) = (None, None);
     loop {
         let vm = liveness.borrow_and_update().clone();
-        // The driver is held only briefly: a worker opens the next one once this one is dropped.
+        // Hold the driver only briefly: a worker opens the next driver only after this one is dropped.
         let Some(erlang) = driver.upgrade() else { return };
         let has_redirect = erlang.has_redirect();
         let is_up = matches!(vm, Liveness::Up { .. });
         if has_redirect && is_up && (steered_for.as_ref() != Some(&vm) || erlang.has_lost_redirect().await) {
             let failure = erlang.steer_anew().await.err().map(|error| chain(&error));
             if failure.is_some() && failure != logged {
-                tracing::warn!(%app, error = failure, "cannot redirect the app's address; trying again");
+                tracing::warn!(%app, error = failure, "cannot redirect the app's address; retrying");
             }
             (steered_for, logged) = (failure.is_none().then_some(vm), failure);
         }
         drop(erlang);
         tokio::select! {
             changed = liveness.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(LOOK_INTERVAL), if has_redirect => {}
+            () = tokio::time::sleep(POLL_INTERVAL), if has_redirect => {}
         }
     }
 }

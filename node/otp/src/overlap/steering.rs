@@ -1,8 +1,8 @@
-//! Has the kernel give new connections to the life that serves. relupd itself is never in their way.
+//! Makes the kernel send new connections to the serving instance. Traffic never passes through relupd.
 //!
-//! By socket: each life has a listening socket of its own on the same address (`SO_REUSEPORT`), and a one-line BPF program
-//! says which of them gets a connection (socket(7)). A life that is judged gets none, and one that drains keeps its queue.
-//! By redirect: root's step replaces a rule of nftables.
+//! By socket: each instance has its own listening socket on the same address (`SO_REUSEPORT`), and a one-line BPF
+//! program selects which one gets a connection (socket(7)). An instance that is still being checked gets none, and a
+//! draining one keeps its queue. By redirect: `relupd redirect` replaces an nftables rule as root.
 
 use super::redirect;
 use super::redirect::permit::Permit;
@@ -32,15 +32,15 @@ use tokio::net::TcpStream;
 
 const WHAT: &str = "steer connections";
 
-/// For a connection within this host.
-const KNOCK: Duration = Duration::from_secs(1);
+/// For a local connection.
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ErlangDriver {
     pub(super) fn vm_of(&self, slot: Slot) -> VmClient {
         VmClient::new(self.link.of(slot))
     }
 
-    /// Does nothing if this daemon has steered to that life last.
+    /// Does nothing if this daemon has already steered traffic to the serving slot.
     pub(super) async fn steer(&self) -> Result<(), DriverError> {
         let mut steered = self.steered.lock().await;
         let slot = self.slots().await?.serving();
@@ -48,8 +48,8 @@ impl ErlangDriver {
             return Ok(());
         }
         *steered = None;
-        let (vm, asked) = (self.vm_of(slot), |error| from_link(WHAT, error));
-        match vm.listening().await.map_err(asked)? {
+        let (vm, link_error) = (self.vm_of(slot), |error| from_link(WHAT, error));
+        match vm.listening().await.map_err(link_error)? {
             Some(Listening { by: ListenBy::Socket, address, .. }) => {
                 self.redirect_to(None).await?;
                 self.prefer_socket(&vm, slot, address).await?;
@@ -58,7 +58,7 @@ impl ErlangDriver {
                 let redirected = self.redirect_to(Some((Permit::from(&listening), slot))).await;
                 self.redirect_failure.send_replace(redirected.as_ref().err().map(|error| chain(error)));
                 redirected?;
-                vm.serve(None).await.map_err(asked)?;
+                vm.serve(None).await.map_err(link_error)?;
             }
             None => self.redirect_to(None).await?,
         }
@@ -66,21 +66,21 @@ impl ErlangDriver {
         Ok(())
     }
 
-    /// Whatever was steered before: the VM, or the kernel's rules, may be others by now.
+    /// Steers unconditionally, because the VM or the kernel's rules may have changed.
     pub async fn steer_anew(&self) -> Result<(), DriverError> {
         *self.steered.lock().await = None;
         self.steer().await
     }
 
-    /// Whether root has set a redirect up for the app, or the app has had one.
+    /// Whether root has set up a redirect for the app, or the app has had one.
     #[must_use]
     pub fn has_redirect(&self) -> bool {
         let app = &self.settings.app;
         redirect::is_wished(app) || !Permit::all(app).is_ok_and(|allowed| allowed.is_empty())
     }
 
-    /// Whether the last try has failed, or the serving life takes connections on its own port while the app's address
-    /// refuses them. Reloading a firewall usually removes all rules.
+    /// Whether the last attempt failed, or the serving instance accepts connections on its own port while the app's
+    /// address refuses them. Reloading a firewall usually removes all rules.
     pub async fn has_lost_redirect(&self) -> bool {
         let Some(slot) = *self.steered.lock().await else { return true };
         let Ok(Some(Listening { by: ListenBy::Redirect, address, ports, .. })) =
@@ -94,7 +94,7 @@ impl ErlangDriver {
             ip => ip,
         };
         let opens = async |port| {
-            tokio::time::timeout(KNOCK, TcpStream::connect((ip, port))).await.is_ok_and(|made| made.is_ok())
+            tokio::time::timeout(TIMEOUT, TcpStream::connect((ip, port))).await.is_ok_and(|made| made.is_ok())
         };
         !opens(address.port()).await && opens(*slot.of(&ports)).await
     }
@@ -112,22 +112,22 @@ impl ErlangDriver {
             );
             return Err(DriverError::Refused {
                 what: WHAT,
-                reason: "root has not allowed it".to_owned(),
+                reason: "root has not allowed the redirect".to_owned(),
                 remedy,
             });
         }
-        for (path, wish) in redirect::wish(app, to) {
-            // A full disk must not keep a hand-over from writing what lies in memory.
+        for (path, content) in redirect::wish(app, to) {
+            // Skip unchanged files, so that a full disk cannot stop a handover from writing the one that is in memory.
             let write = move || match fs::read(&path) {
-                Ok(found) if found == wish.as_bytes() => Ok(()),
-                Ok(_) | Err(_) => durable::replace(&path, wish.as_bytes(), 0o644).at(&path),
+                Ok(found) if found == content.as_bytes() => Ok(()),
+                Ok(_) | Err(_) => durable::replace(&path, content.as_bytes(), 0o644).at(&path),
             };
             blocking(WHAT, write).await?;
         }
         Ok(self.both.redirect(self.instance()).await?)
     }
 
-    /// The kernel numbers the sockets of an address from 0, in the order in which they began to listen.
+    /// The kernel numbers the sockets of an address from 0, in the order in which they started listening.
     async fn prefer_socket(&self, vm: &VmClient, slot: Slot, address: SocketAddr) -> Result<(), DriverError> {
         let is_younger = match (self.state_of(slot).await?, self.state_of(slot.other()).await?) {
             (
@@ -140,7 +140,7 @@ impl ErlangDriver {
         let io = |source| DriverError::Io { what: WHAT, path: path.clone(), source };
         let inbox = open_inbox(&path).map_err(io)?;
         vm.serve(Some(&path)).await.map_err(|error: LinkError| from_link(WHAT, error))?;
-        // The daemon's copy closes here. So the socket lives exactly as long as its VM.
+        // The daemon's copy is closed here, so the socket lives exactly as long as its VM.
         prefer(&receive(&inbox, address).map_err(io)?, is_younger.into()).map_err(io)
     }
 }
@@ -153,7 +153,7 @@ fn open_inbox(path: &Path) -> io::Result<UnixDatagram> {
     Ok(inbox)
 }
 
-/// The VM has sent its socket before it answered.
+/// Does not block, because the VM sends its socket before it responds.
 fn receive(inbox: &UnixDatagram, address: SocketAddr) -> io::Result<TcpListener> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -172,7 +172,7 @@ fn receive(inbox: &UnixDatagram, address: SocketAddr) -> io::Result<TcpListener>
     socket.ok_or_else(|| io::Error::other(format!("the app has closed its socket for {address}")))
 }
 
-/// The program belongs to all sockets of the address. If there is none with this number, the kernel picks any.
+/// The program applies to all sockets on the address. If none has this number, the kernel picks one.
 fn prefer(socket: &TcpListener, number: u32) -> io::Result<()> {
     const RETURN_CONSTANT: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
     let mut program = [libc::sock_filter { code: RETURN_CONSTANT, jt: 0, jf: 0, k: number }];

@@ -1,5 +1,5 @@
-//! The steps between two lives. Each changes the host's record first, and then makes the kernel and the service manager
-//! follow it. So the next step, or the next daemon, can finish one that was cut off.
+//! The steps of an overlap. Each first updates the host's slot record, then brings the kernel and the service manager
+//! in line with it. This lets the next step, or the next daemon, finish a step that was interrupted.
 
 use crate::driver::{ErlangDriver, from_link};
 use crate::link::LinkError;
@@ -12,11 +12,11 @@ use relupd_host::service::slots::instance;
 use relupd_sys::durable::blocking;
 use std::time::Duration;
 
-/// A life is idle after two looks without a connection. Handshakes that began before the hand-over end meanwhile.
-const LOOK: Duration = Duration::from_millis(250);
+/// An instance is idle after two polls without a connection, which lets handshakes from before the handover finish.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl ErlangDriver {
-    /// The record, corrected by what runs.
+    /// The slot record, corrected for what is actually running.
     pub(super) async fn slots(&self) -> Result<Slots, DriverError> {
         let slots = self.record.read()?;
         let other = slots.current.other();
@@ -34,25 +34,25 @@ impl ErlangDriver {
         Ok(self.both.state(&instance(self.instance(), slot)).await?)
     }
 
-    /// A failed write may have replaced the file all the same, so the link follows what is there.
-    async fn note(&self, slots: Slots) -> Result<(), DriverError> {
+    /// Even a failed write may have replaced the file, so the link follows what is on disk.
+    async fn write_slots(&self, slots: Slots) -> Result<(), DriverError> {
         let record = self.record.clone();
         let written = blocking(move || record.write(&slots)).await;
         self.link.follow(self.record.current());
         Ok(written?)
     }
 
-    /// An app without `[listen]` has no use for the name and the unit of life b. Call this before a start.
+    /// An app without `[listen]` does not need slot b's name and unit. Call this before a start.
     pub(crate) async fn return_to_slot_a(&self) -> Result<(), DriverError> {
         let is_b_alone = self.record.read()? == Slots { current: Slot::B, old_instance: None };
         if is_b_alone && self.state_of(Slot::B).await? == ServiceState::Stopped {
-            self.note(Slots::default()).await?;
+            self.write_slots(Slots::default()).await?;
         }
         Ok(())
     }
 
-    /// Makes sure that the life beside gets no new connections. If the current one does not answer, it cannot take them
-    /// either, and the step goes on.
+    /// Ensures that the old instance gets no new connections. If the current instance does not respond, it cannot take
+    /// them either, so the step continues.
     async fn steer_away(&self) -> Result<(), DriverError> {
         match self.steer().await {
             Err(DriverError::VmGone { .. } | DriverError::TimedOut { .. }) => Ok(()),
@@ -68,43 +68,43 @@ impl Overlap for ErlangDriver {
     }
 
     async fn begin_overlap(&self, running: &Revision) -> Result<(), DriverError> {
-        // The kernel must prefer this life before the other one listens.
+        // The kernel must prefer this instance before the other one listens.
         self.steer_anew().await?;
-        self.note(self.slots().await?.swapped(Some(running.clone()))).await
+        self.write_slots(self.slots().await?.swapped(Some(running.clone()))).await
     }
 
     async fn swap(&self, running: Option<&Revision>) -> Result<(), DriverError> {
-        // The life beside is never a trial that is to go on.
+        // The instance that becomes the old one never continues as a trial.
         self.forget_trial()?;
-        self.note(self.slots().await?.swapped(running.cloned())).await
+        self.write_slots(self.slots().await?.swapped(running.cloned())).await
     }
 
     async fn hand_over(&self) -> Result<(), DriverError> {
         let before = self.slots().await?;
-        self.note(before.with_role(Role::Draining)).await?;
+        self.write_slots(before.with_role(Role::Draining)).await?;
         let steered = self.steer().await;
         if steered.is_err() {
-            self.note(before).await?;
+            self.write_slots(before).await?;
         }
         steered
     }
 
     async fn drain_old(&self) -> Result<(), DriverError> {
-        const WHAT: &str = "drain the old life";
+        const WHAT: &str = "drain the old instance";
         self.steer_away().await?;
         let old = self.slots().await?.current.other();
-        let (vm, mut idle_looks) = (self.vm_of(old), 0);
+        let (vm, mut idle_polls) = (self.vm_of(old), 0);
         let port = match vm.listening().await {
             Ok(listening) => listening.map(|listening| listening.port_of_clients(old)),
-            // It has never come up, or has died.
+            // It never started, or has crashed.
             Err(LinkError::Absent) if self.state_of(old).await? == ServiceState::Stopped => None,
             Err(error) => return Err(from_link(WHAT, error)),
         };
         let Some(port) = port else { return Ok(()) };
-        while idle_looks < 2 {
-            tokio::time::sleep(LOOK).await;
+        while idle_polls < 2 {
+            tokio::time::sleep(POLL_INTERVAL).await;
             let is_busy = vm.drain(port).await.map_err(|error| from_link(WHAT, error))?;
-            idle_looks = if is_busy { 0 } else { idle_looks + 1 };
+            idle_polls = if is_busy { 0 } else { idle_polls + 1 };
         }
         Ok(())
     }
@@ -120,10 +120,10 @@ impl Overlap for ErlangDriver {
             return Ok(());
         }
         let old = slots.current.other();
-        self.note(slots.with_role(Role::Ending)).await?;
+        self.write_slots(slots.with_role(Role::Ending)).await?;
         self.both.stop(&instance(self.instance(), old), self.settings.stop_grace).await?;
-        // A life that is still connected would look like one without a record.
+        // An instance that is still connected would look like one without a record.
         self.link.of(old).disconnected().await;
-        self.note(slots.alone()).await
+        self.write_slots(slots.alone()).await
     }
 }

@@ -1,4 +1,4 @@
-//! The VM's answers, typed, and the terms that they consist of.
+//! Typed responses from the VM, and helpers for parsing their terms.
 
 use relupd_core::driver::Measured;
 use relupd_core::ids::BootNonce;
@@ -19,14 +19,14 @@ pub(crate) struct Facts {
     pub erts: String,
     /// Whether there is a release handler.
     pub handler: bool,
-    /// Loaded applications and the versions that they claim. A failed installation may have changed these.
+    /// Loaded applications and the versions that they report. A failed installation may have changed these.
     pub applications: BTreeMap<String, String>,
     pub running: Vec<String>,
     /// Whether the VM is stopping, or restarting by `init:restart`.
     pub(crate) stopping: bool,
     /// The target of the last installation since the VM booted, if that did not succeed.
     pub(crate) unfinished: Option<String>,
-    /// The revision of the link in the VM. A VM keeps the link that it was launched with.
+    /// A VM keeps the version of the link that it was launched with.
     pub link: LinkVersion,
 }
 
@@ -34,11 +34,11 @@ pub(crate) struct Facts {
 pub(crate) struct LinkVersion(u64);
 
 impl LinkVersion {
-    /// The first revision that can ask processes without harm. Older links treat an application's top process as a
-    /// supervisor, and the VM ends if it is none.
+    /// The first version that can query processes safely. Older links treat an application's top process as a
+    /// supervisor, and the VM exits if it is not one.
     pub(super) const HARMLESS: Self = Self(2);
 
-    /// The first revision that reports a suspension as soon as it exceeds a limit.
+    /// The first version that reports a suspension as soon as it exceeds a limit.
     pub(super) const LIMITS: Self = Self(3);
 }
 
@@ -48,11 +48,10 @@ impl Facts {
             [_name, version] => as_text(version)?,
             _ => return None,
         };
-        let applications =
-            member(term, "loaded")?.as_list()?.iter().map(|revision| match revision.as_tuple()? {
-                [name, version] => Some((name.as_atom()?.to_owned(), as_text(version)?)),
-                _ => None,
-            });
+        let applications = member(term, "loaded")?.as_list()?.iter().map(|pair| match pair.as_tuple()? {
+            [name, version] => Some((name.as_atom()?.to_owned(), as_text(version)?)),
+            _ => None,
+        });
         let running =
             member(term, "running")?.as_list()?.iter().map(|name| name.as_atom().map(str::to_owned));
         Some(Self {
@@ -64,7 +63,7 @@ impl Facts {
             applications: applications.collect::<Option<_>>()?,
             running: running.collect::<Option<_>>()?,
             stopping: member(term, "phase")?.as_atom()? == "stopping",
-            // An older link does not say.
+            // Older links do not report this.
             unfinished: member(term, "unfinished").and_then(as_text),
             link: LinkVersion(member(term, "revision").and_then(Term::as_u64).unwrap_or(1)),
         })
@@ -78,13 +77,12 @@ pub(super) fn environment_fault(term: &Term) -> Option<String> {
         "absent" => "is not set",
         "old" => "has the value of the other version",
         // An application's own default may be the same.
-        "left" => "is set as in the other version alone",
+        "left" => "has a value that only the other version sets",
         _ => return None,
     };
     Some(format!("{} {} {what}", as_text(application)?, as_text(key)?))
 }
 
-/// A release as the release handler knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HandlerRelease {
     pub version: String,
@@ -99,7 +97,6 @@ pub(crate) enum HandlerStatus {
     Other,
 }
 
-/// A module as the VM has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LoadedModule {
     pub name: String,
@@ -113,9 +110,9 @@ pub(crate) struct InstallRecord {
     pub(crate) measured: Measured,
     /// Processes that OTP did not suspend because they did not answer in time.
     pub(crate) passed_over: Vec<String>,
-    /// Applications that ran before and do not run any more.
+    /// Applications that were running before the installation but not after it.
     pub(crate) lost: Vec<String>,
-    /// New children of supervisors that do not run.
+    /// New supervisor children that are not running.
     pub(crate) not_started: Vec<String>,
 }
 
@@ -136,7 +133,7 @@ impl InstallRecord {
         let lost =
             member(term, "lost").and_then(|lost| parse_list(lost, |name| name.as_atom().map(str::to_owned)));
         let passed_over = parse_list(member(term, "passed_over")?, as_text)?;
-        // The link of a VM that an older relupd started does not say.
+        // Older links do not report this.
         let not_started =
             member(term, "not_started").and_then(|list| parse_list(list, as_text)).unwrap_or_default();
         Some(Self { measured, passed_over, lost: lost.unwrap_or_default(), not_started })
@@ -151,7 +148,7 @@ pub(crate) struct Unsuspendable {
 }
 
 impl Unsuspendable {
-    /// Whether it stays suspended until somebody resumes it. Other reasons may pass.
+    /// Whether it stays suspended until it is explicitly resumed. The other reasons may be temporary.
     pub(crate) fn is_suspended(&self) -> bool {
         self.why == "is suspended"
     }
@@ -165,7 +162,7 @@ impl fmt::Display for Unsuspendable {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ProcessesInOldCode {
-    /// Some of them by name, and how many more there are.
+    /// The names of the first few, followed by a count of the rest.
     pub(crate) processes: Vec<String>,
     /// The modules whose old code they run.
     pub modules: BTreeSet<String>,
@@ -224,14 +221,14 @@ pub(crate) fn tagged<'a>(term: &'a Term, tag: &str) -> Option<&'a Term> {
 
 /// The value of an atom key in a map.
 pub(crate) fn member<'a>(term: &'a Term, key: &str) -> Option<&'a Term> {
-    let Term::Map(revisions) = term else { return None };
-    revisions.iter().find(|(name, _)| name.as_atom() == Some(key)).map(|(_, value)| value)
+    let Term::Map(entries) = term else { return None };
+    entries.iter().find(|(name, _)| name.as_atom() == Some(key)).map(|(_, value)| value)
 }
 
-/// How many characters of a term are shown. The rest is a stack trace, which the app's own log has, too.
-const ENOUGH: usize = 160;
+/// The number of characters of a term to show. The rest is a stack trace, which is also in the app's log.
+const MAX_CHARS: usize = 160;
 
-/// Puts an answer of the release handler into a sentence.
+/// Formats a response from the release handler for display.
 pub(crate) fn explain(answer: &str) -> String {
     code_change_failed(answer).unwrap_or_else(|| shorten(answer))
 }
@@ -246,9 +243,9 @@ fn code_change_failed(answer: &str) -> Option<String> {
 }
 
 fn shorten(text: &str) -> String {
-    match text.char_indices().nth(ENOUGH) {
+    match text.char_indices().nth(MAX_CHARS) {
         None => text.to_owned(),
-        Some((end, _)) => format!("{}... (the rest is in the app's log)", &text[..end]),
+        Some((end, _)) => format!("{}... (see the app's log for the rest)", &text[..end]),
     }
 }
 
@@ -266,9 +263,9 @@ mod tests {
     }
 
     #[test]
-    fn whatever_else_it_says_is_kept_short() {
+    fn other_responses_are_truncated() {
         assert_eq!(explain("{error,enoent}"), "{error,enoent}");
         let long = format!("{{error,{}}}", "é".repeat(500));
-        assert!(explain(&long).chars().count() < ENOUGH + 50);
+        assert!(explain(&long).chars().count() < MAX_CHARS + 50);
     }
 }

@@ -1,5 +1,5 @@
-//! The requests that the driver sends to a VM, typed. Queries change nothing. Operations have an id, and the VM runs
-//! each of them once, however often it is requested.
+//! Typed requests from the driver to a VM. Queries change nothing. Operations have an id, and the VM runs each one only
+//! once, no matter how often it is requested.
 
 pub(crate) mod answers;
 
@@ -21,16 +21,15 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long a query may take. The release handler does not answer while it installs.
+/// The release handler does not respond while it is installing.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How many modules one request asks about. With ten thousand processes that takes a second.
+/// The number of modules per request. With ten thousand processes, a request takes about a second.
 const MODULES_AT_ONCE: usize = 20;
 
-/// How many processes are named: a server may handle thousands of requests.
-const NAMED: usize = 10;
+/// The maximum number of processes to list, since a server may be handling thousands of requests.
+const MAX_LISTED: usize = 10;
 
-/// Sends requests to one VM through the link.
 #[derive(Clone, Debug)]
 pub(crate) struct VmClient {
     link: Link,
@@ -51,9 +50,9 @@ impl VmClient {
         parse_list(&answer, handler_release).ok_or_else(|| malformed("releases", &answer))
     }
 
-    /// Asks the release handler whether it could install `to`, and returns the version that it would come from. That
-    /// is `to` itself if the relup is missing, and for every downgrade. OTP carries out the instructions before the
-    /// relup's point of no return to find out whether they work.
+    /// Checks whether the release handler could install `to`, and returns the version that it would start from. That is
+    /// `to` itself if the relup is missing, and for every downgrade. For this check, OTP executes the instructions
+    /// before the relup's point of no return.
     pub(super) async fn check_install(&self, to: &str) -> Result<String, LinkError> {
         let answer = self.query(Term::Tuple(vec![Term::atom("check_install"), Term::string(to)])).await?;
         as_text(&answer).ok_or_else(|| malformed("check_install", &answer))
@@ -79,13 +78,11 @@ impl VmClient {
                 _ => None,
             })
             .collect::<Option<_>>()
-            .ok_or_else(|| {
-                LinkError::Failed(format!("a module in {} cannot be read: {answer}", ebin.display()))
-            })
+            .ok_or_else(|| LinkError::Failed(format!("cannot read a module in {}: {answer}", ebin.display())))
     }
 
     /// Processes of these modules that OTP could not suspend, with the reason. `None` if this VM's link is too old to
-    /// ask without harm. Asks no process if there are no modules.
+    /// query them safely. Queries no process if there are no modules.
     pub(super) async fn unsuspendable<'a>(
         &self,
         modules: impl IntoIterator<Item = &'a str>,
@@ -102,25 +99,23 @@ impl VmClient {
         let request = Term::Tuple(vec![Term::atom("unanswering"), atoms(modules), millis]);
         let answer = self.link.request(request, 3 * limit + QUERY_TIMEOUT).await?;
         let parsed = match answer.as_tuple() {
-            Some([_asked, unsuspendable]) => {
-                parse_list(unsuspendable, |revision| match revision.as_tuple()? {
-                    [process, why] => Some(Unsuspendable { process: as_text(process)?, why: as_text(why)? }),
-                    _ => None,
-                })
-            }
+            Some([_asked, unsuspendable]) => parse_list(unsuspendable, |pair| match pair.as_tuple()? {
+                [process, why] => Some(Unsuspendable { process: as_text(process)?, why: as_text(why)? }),
+                _ => None,
+            }),
             _ => None,
         };
         parsed.map(Some).ok_or_else(|| malformed("unanswering", &answer))
     }
 
-    /// The directories of its runtime system and of its code path.
+    /// The directories of the VM's runtime system and code path.
     pub(super) async fn paths(&self) -> Result<Vec<PathBuf>, LinkError> {
         let answer = self.query(Term::atom("paths")).await?;
         let path = |path: &Term| Some(OsString::from_vec(path.as_bytes()?.to_owned()).into());
         parse_list(&answer, path).ok_or_else(|| malformed("paths", &answer))
     }
 
-    /// The environment of the VM's process. It may hold secrets, and other encodings than UTF-8.
+    /// The environment of the VM's process. It may contain secrets, and may not be valid UTF-8.
     pub(super) async fn process_environment(&self) -> Result<BTreeMap<OsString, OsString>, LinkError> {
         let answer = self.query(Term::atom("process_environment")).await?;
         let variable = |variable: &Term| {
@@ -131,10 +126,10 @@ impl VmClient {
         };
         let variables = answer.as_list().ok_or(LinkError::Malformed {
             request: "process_environment",
-            answer: "(not shown: it may hold secrets)".to_owned(),
+            answer: "(not shown: it may contain secrets)".to_owned(),
         })?;
         let variables: BTreeMap<_, _> = variables.iter().filter_map(variable).collect();
-        // Under systemd the daemon learns the host's own variables only here, before the VM can quote one in an error.
+        // Under systemd, the daemon only sees the host variables here. Register them before the VM can quote one.
         let text = |text: &OsString| text.to_string_lossy().into_owned();
         let texts: BTreeMap<_, _> = variables.iter().map(|(name, value)| (text(name), text(value))).collect();
         self.link.redactor.add_variables(&texts);
@@ -142,20 +137,20 @@ impl VmClient {
     }
 
     /// Processes that run old code of these modules. The next load would kill them. The VM checks every process for
-    /// every module, so it is asked about a few modules at a time.
+    /// every module, so each request covers only a few modules.
     pub(super) async fn lingering(
         &self,
         modules: &BTreeSet<String>,
     ) -> Result<ProcessesInOldCode, LinkError> {
         let harmless = self.facts().await?.link >= LinkVersion::HARMLESS;
-        let question = if harmless { "lingering" } else { "in_old_code" };
+        let query = if harmless { "lingering" } else { "in_old_code" };
         let (mut found, mut count) = (ProcessesInOldCode::default(), 0);
         let modules: Vec<&str> = modules.iter().map(String::as_str).collect();
         for part in modules.chunks(MODULES_AT_ONCE) {
             let answer =
-                self.query(Term::Tuple(vec![Term::atom(question), atoms(part.iter().copied())])).await?;
-            let revisions = |revisions: &Term| {
-                parse_list(revisions, |revision| match revision.as_tuple()? {
+                self.query(Term::Tuple(vec![Term::atom(query), atoms(part.iter().copied())])).await?;
+            let pairs = |pairs: &Term| {
+                parse_list(pairs, |pair| match pair.as_tuple()? {
                     [process, module] => Some((as_text(process)?, as_text(module)?)),
                     _ => None,
                 })
@@ -163,45 +158,45 @@ impl VmClient {
             let parsed = match answer.as_tuple() {
                 Some([count, named, modules]) => Some((
                     usize::try_from(count.as_u64().unwrap_or_default()).unwrap_or(usize::MAX),
-                    revisions(named).ok_or_else(|| malformed(question, &answer))?,
+                    pairs(named).ok_or_else(|| malformed(query, &answer))?,
                     parse_list(modules, |module| module.as_atom().map(str::to_owned)).unwrap_or_default(),
                 )),
-                // An older link names all of them.
-                _ => revisions(&answer).map(|revisions| {
-                    let modules = revisions.iter().map(|(_, module)| module.clone()).collect();
-                    (revisions.len(), revisions, modules)
+                // Older links list all of them.
+                _ => pairs(&answer).map(|pairs| {
+                    let modules = pairs.iter().map(|(_, module)| module.clone()).collect();
+                    (pairs.len(), pairs, modules)
                 }),
             };
-            let (more, named, modules) = parsed.ok_or_else(|| malformed(question, &answer))?;
+            let (more, named, modules) = parsed.ok_or_else(|| malformed(query, &answer))?;
             count += more;
             found.modules.extend(modules);
             found
                 .processes
                 .extend(named.into_iter().map(|(process, module)| format!("{process} in {module}")));
         }
-        found.processes.truncate(NAMED);
+        found.processes.truncate(MAX_LISTED);
         if count > found.processes.len() {
             found.processes.push(format!("and {} more", count - found.processes.len()));
         }
         Ok(found)
     }
 
-    /// Parameters of the application environment that are missing compared with the file `config`, or that have the
-    /// value of the file `other`. Only asked after an unfinished installation. An older link, which does not know
-    /// this request, never reports one.
+    /// Parameters of the application environment that the file `config` sets but that are missing, or that have the
+    /// value from the file `other`. Only queried after an unfinished installation, which older links, lacking this
+    /// request, never report.
     pub(super) async fn foreign_parameters(
         &self,
         config: &Path,
         other: Option<&Path>,
     ) -> Result<Vec<String>, LinkError> {
-        const QUESTION: &str = "foreign_parameters";
+        const QUERY: &str = "foreign_parameters";
         let path = |path: &Path| Term::string(&path.to_string_lossy());
         let other = other.map_or_else(|| Term::atom("none"), path);
-        let answer = self.query(Term::Tuple(vec![Term::atom(QUESTION), path(config), other])).await?;
-        parse_list(&answer, environment_fault).ok_or_else(|| malformed(QUESTION, &answer))
+        let answer = self.query(Term::Tuple(vec![Term::atom(QUERY), path(config), other])).await?;
+        parse_list(&answer, environment_fault).ok_or_else(|| malformed(QUERY, &answer))
     }
 
-    /// Whether the VM has begun the operation since it booted. It may have ended already.
+    /// Whether the VM has started the operation since it booted. It may have finished already.
     pub(super) async fn has_begun(&self, operation: &str) -> Result<bool, LinkError> {
         let request = Term::Tuple(vec![Term::atom("result"), Term::Binary(operation.into())]);
         let answer = self.query(request).await?;
@@ -212,7 +207,7 @@ impl VmClient {
         }
     }
 
-    /// Installs `to`, which replaces these modules, and returns the version that it came from.
+    /// Installs `to`, which replaces these modules, and returns the previous version.
     pub(super) async fn install(
         &self,
         operation: &str,
@@ -223,12 +218,12 @@ impl VmClient {
         let millis =
             |time: Duration| Term::Integer(i32::try_from(time.as_millis()).unwrap_or(i32::MAX).into());
         let link = self.facts().await?.link;
-        // An older link cannot watch the suspensions, so OTP's own limit has to do.
+        // Older links cannot monitor suspensions, so fall back to OTP's own limit.
         let code_change =
             timeouts.abandon.filter(|_| link < LinkVersion::LIMITS).unwrap_or(timeouts.code_change);
         let option = |name, value| Term::Tuple(vec![Term::atom(name), value]);
-        // OTP silently skips a process that does not suspend in time. The process would meet the new code with its
-        // old state, so it gets a long time.
+        // OTP silently skips a process that does not suspend in time. That process would run the new code with its old
+        // state, so the timeout is generous.
         let options = Term::List(vec![
             option("update_paths", Term::atom("true")),
             option("suspend_timeout", millis(timeouts.code_change)),
@@ -263,7 +258,7 @@ impl VmClient {
             Ok(answer) => {
                 InstallRecord::parse(&answer).map(Some).ok_or_else(|| malformed("measured", &answer))
             }
-            // The link of a VM that an older relupd started does not know this request.
+            // Older links do not support this request.
             Err(LinkError::Failed(_)) => Ok(None),
             Err(error) => Err(error),
         }
@@ -277,7 +272,7 @@ impl VmClient {
         expect_ok("make_permanent", &answer)
     }
 
-    /// Makes the release handler read RELEASES again. The handler forgets its `current` release by that.
+    /// Makes the release handler read RELEASES again. This also clears its `current` release.
     pub(super) async fn reload_handler(&self) -> Result<(), LinkError> {
         let answer = self.query(Term::atom("reload_handler")).await?;
         expect_ok("reload_handler", &answer)
@@ -286,7 +281,7 @@ impl VmClient {
     /// The `[listen]` that the VM was started with.
     pub(super) async fn listening(&self) -> Result<Option<Listening>, LinkError> {
         let environment = match self.process_environment().await {
-            // The link of a VM that an older relupd started may not know this request.
+            // Older links may not support this request.
             Err(LinkError::Failed(_)) => return Ok(None),
             answer => answer?,
         };
@@ -298,7 +293,7 @@ impl VmClient {
         Ok(self.clients("listens", Term::Integer(port.into())).await?.as_atom() == Some("true"))
     }
 
-    /// Tells the VM that it gets the new connections. It sends its listening socket to `inbox`, if there is one.
+    /// Notifies the VM that it receives new connections. It sends its listening socket to `inbox`, if given.
     pub(super) async fn serve(&self, inbox: Option<&Path>) -> Result<(), LinkError> {
         let by = inbox.map_or(Term::atom("redirect"), |inbox| {
             let inbox = Term::Binary(inbox.as_os_str().as_encoded_bytes().to_vec());
@@ -307,7 +302,7 @@ impl VmClient {
         expect_ok("serve", &self.clients("serve", by).await?)
     }
 
-    /// Tells the VM that it gets no new connections. Returns whether it still has some on this port.
+    /// Notifies the VM that it receives no new connections. Returns whether it still has any on this port.
     pub(super) async fn drain(&self, port: u16) -> Result<bool, LinkError> {
         Ok(self.clients("drain", Term::Integer(port.into())).await?.as_atom() != Some("false"))
     }

@@ -1,5 +1,5 @@
-//! What the host's firewall means for a redirect. Only root can list the rules, so `relupd redirect` inspects them and
-//! leaves the result for `relupctl audit`.
+//! Checks how the host's firewall affects a redirect. Only root can list the rules, so `relupd redirect` inspects them
+//! and stores the result for `relupctl audit`.
 
 use super::permit::{KEPT, NFT, Permit, kept_file};
 use relupd_core::ids::AppName;
@@ -12,9 +12,9 @@ use std::process::Command;
 pub(crate) struct Firewall {
     /// The port that clients connect to.
     pub port: u16,
-    /// Whether nftables listed its rules. If not, a bypass is unknown.
+    /// Whether nftables listed its rules. If not, a bypass cannot be detected.
     pub(crate) is_listed: bool,
-    /// A chain that accepts redirected connections from everybody, although `port` itself is not open to everybody.
+    /// A chain that accepts redirected connections from any source, although `port` itself is restricted.
     pub(crate) bypassed_in: Option<String>,
     pub(crate) survives_reload: bool,
 }
@@ -36,16 +36,16 @@ impl Firewall {
         }
     }
 
-    /// What the last run of `relupd redirect` found. `None` if the app has no redirect.
+    /// The result of the last `relupd redirect`. `None` if the app has no redirect.
     pub(crate) fn last_seen(app: &AppName) -> Option<Self> {
         serde_json::from_slice(&fs::read(kept_file(app, "firewall")).ok()?).ok()?
     }
 }
 
-/// PURE. The input hook sees the port after the redirect, so rules about the public port no longer apply.
+/// The input hook sees the port after the redirect, so rules about the public port no longer apply.
 fn bypass(ruleset: &[Value], permit: Permit) -> Option<String> {
     let accepting =
-        rules_for_everybody(ruleset).filter(|rule| statements(rule).any(|it| it.get("accept").is_some()));
+        unrestricted_rules(ruleset).filter(|rule| statements(rule).any(|it| it.get("accept").is_some()));
     let accepting: Vec<&Value> = accepting.collect();
     let having = |test: &dyn Fn(&Value) -> bool| accepting.iter().find(|rule| conditions(rule).any(test));
     let is_public = having(&|condition| is_about_port(condition, permit.address.port())).is_some();
@@ -63,8 +63,8 @@ fn bypass(ruleset: &[Value], permit: Permit) -> Option<String> {
     Some(["family", "table", "chain"].map(|key| rule[key].as_str().unwrap_or_default()).join(" "))
 }
 
-/// The rules that a new TCP connection from any source can reach from an input hook, and match.
-fn rules_for_everybody(ruleset: &[Value]) -> impl Iterator<Item = &Value> {
+/// The rules reachable from an input hook that can match a new TCP connection from any source.
+fn unrestricted_rules(ruleset: &[Value]) -> impl Iterator<Item = &Value> {
     let chain_of = |item: &Value, name: &Value| [item["family"].clone(), item["table"].clone(), name.clone()];
     let hooked = ruleset.iter().map(|item| &item["chain"]).filter(|chain| chain["hook"] == "input");
     let mut chains: Vec<_> = hooked.map(|chain| chain_of(chain, &chain["name"])).collect();
@@ -111,7 +111,7 @@ fn is_about_port(condition: &Value, port: u16) -> bool {
     is_port(condition) && contains(&condition["right"], &port.into()) == (condition["op"] != "!=")
 }
 
-/// Whether a value, list, set or range of nftables contains `wanted`.
+/// Whether an nftables value, list, set or range contains `wanted`.
 fn contains(values: &Value, wanted: &Value) -> bool {
     match (values.as_array().or_else(|| values["set"].as_array()), values["range"].as_array()) {
         (Some(values), _) => values.iter().any(|value| contains(value, wanted)),
@@ -122,12 +122,12 @@ fn contains(values: &Value, wanted: &Value) -> bool {
     }
 }
 
-/// These need nftables, so `make test` skips them where it skips the tests on hosts.
+/// These need nftables, so `make test` skips them whenever it skips the host tests.
 #[cfg(test)]
 mod needs_hosts {
     use super::*;
 
-    /// Loads the rules into a network namespace of its own, so that the JSON is that of the installed nftables.
+    /// Loads the rules into a separate network namespace, so that the JSON comes from the installed nftables.
     fn bypass_of(address: &str, input: &str, more: &str) -> Option<String> {
         let rules = format!(
             "table inet f {{\n{more}\nchain in {{ type filter hook input priority 0; policy drop\n{input}\n}}\n}}"
@@ -146,7 +146,7 @@ mod needs_hosts {
     }
 
     #[test]
-    fn a_rule_that_lets_everybody_past_a_restricted_port_is_found() {
+    fn a_rule_that_bypasses_a_restricted_port_is_found() {
         for rule in [
             "ct status dnat accept",
             "tcp dport { 8081, 8082 } counter accept",
@@ -163,7 +163,7 @@ mod needs_hosts {
     }
 
     #[test]
-    fn restricted_rules_and_public_ports_are_no_finding() {
+    fn restricted_rules_and_public_ports_are_not_reported() {
         for (input, more) in [
             ("ip saddr 10.0.0.9 meta l4proto tcp ct original proto-dst 80 accept", ""),
             ("meta l4proto tcp ct original proto-dst 80 accept", ""),

@@ -1,7 +1,7 @@
-//! `relupd redirect APP`, which runs as root: has the kernel send an app's new connections to the port of one life.
-//! Connections that exist keep their way, because the kernel tracks them.
+//! `relupd redirect APP`, which runs as root: makes the kernel send an app's new connections to one slot's port.
+//! Existing connections are unaffected, because the kernel tracks them.
 //!
-//! Address and ports come from a file that only root can write. The daemon can only choose among them.
+//! The allowed addresses and ports come from a file that only root can write. The daemon can only choose among them.
 
 mod firewall;
 pub(crate) mod permit;
@@ -18,35 +18,35 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// The daemon's wish is two files. Which permit it uses survives a reboot, and which life serves does not.
-fn wish_files(app: &AppName) -> [PathBuf; 2] {
+/// The daemon's request consists of two files: the permit, which survives a reboot, and the serving slot, which does
+/// not.
+fn request_files(app: &AppName) -> [PathBuf; 2] {
     [format!("/var/lib/relupd/{app}.redirect"), format!("/run/relupd/{app}/redirect")].map(PathBuf::from)
 }
 
-/// Whether the daemon's last wish was for a redirect. Its rule may still be there, whatever root allows now.
+/// Whether the daemon last requested a redirect. Its rule may still exist, regardless of what root currently allows.
 pub(crate) fn is_wished(app: &AppName) -> bool {
-    let [permit, _slot] = wish_files(app);
+    let [permit, _slot] = request_files(app);
     permit.metadata().is_ok_and(|file| file.len() > 0)
 }
 
-/// The files of a wish, with their content.
+/// The files of a request, with their content.
 pub(crate) fn wish(app: &AppName, to: Option<(Permit, Slot)>) -> impl Iterator<Item = (PathBuf, String)> {
     let permit = to.map(|(Permit { address, ports: [a, b] }, _)| format!("{address} {a} {b}"));
     let slot = to.map(|(_, slot)| slot).unwrap_or_default();
-    wish_files(app).into_iter().zip([permit.unwrap_or_default(), slot.to_string()])
+    request_files(app).into_iter().zip([permit.unwrap_or_default(), slot.to_string()])
 }
 
-/// # Errors
-/// If the wish is not allowed, a file is damaged, or nftables fails. The rules stay as they were then.
+/// Fails, leaving the rules unchanged, if the request is not allowed, a file is corrupt, or nftables fails.
 pub fn run(app: &AppName) -> Result<(), RedirectError> {
-    let [permit, slot] = wish_files(app).map(|path| read(&path));
+    let [permit, slot] = request_files(app).map(|path| read(&path));
     let to = grant(&Permit::all(app)?, &permit?.unwrap_or_default(), slot?.as_deref());
     let to = to.map_err(|NotAllowed| RedirectError::Wish(app.clone()))?;
     let rules = rules(app, to);
-    // Kept first: a reload between the two steps must not bring the old rule back.
+    // Store the rules first: a reload between the two steps must not restore the old rule.
     let kept = durable::replace(&kept_file(app, "nft"), rules.as_bytes(), 0o644);
     load(&rules).inspect_err(|_| {
-        // Rules that nftables refuses would fail every reload of the firewall that includes them.
+        // Rules that nftables rejects would fail every reload of the firewall that includes them.
         let _gone = durable::remove(&kept_file(app, "nft"));
     })?;
     let seen = to.map(|(permit, _)| Firewall::inspect(permit));
@@ -56,11 +56,11 @@ pub fn run(app: &AppName) -> Result<(), RedirectError> {
         .map_err(RedirectError::Keep)
 }
 
-/// It holds no text: a wish may be a link to a file of root's.
+/// Carries no text, because a request file may be a symlink to a file that only root can read.
 #[derive(Debug, PartialEq, Eq)]
 struct NotAllowed;
 
-/// PURE. No permit is wished for an app that listens on the address itself, or has ended; no life while the host boots.
+/// `permit` is empty if the app listens on the address itself or was removed. `slot` is `None` while the host boots.
 fn grant(allowed: &[Permit], permit: &str, slot: Option<&str>) -> Result<Option<(Permit, Slot)>, NotAllowed> {
     if permit.is_empty() || allowed.is_empty() {
         return Ok(None);
@@ -69,8 +69,8 @@ fn grant(allowed: &[Permit], permit: &str, slot: Option<&str>) -> Result<Option<
     permit.zip(slot.map_or(Some(Slot::A), Slot::of_word)).map(Some).ok_or(NotAllowed)
 }
 
-/// PURE. One transaction, so there is no moment without a rule. It changes only the port: an app that listens on one
-/// address of its host keeps that.
+/// A single transaction, so there is never a moment without a rule. Only the port is rewritten, so an app that listens
+/// on one of its host's addresses keeps that address.
 fn rules(app: &AppName, to: Option<(Permit, Slot)>) -> String {
     let table = format!("table inet relupd-app-{app}");
     let emptied = format!("{table}\ndelete {table}\n");
@@ -82,7 +82,7 @@ fn rules(app: &AppName, to: Option<(Permit, Slot)>) -> String {
         IpAddr::V6(ip) => format!("ip6 daddr {ip}"),
     };
     let rule = format!("{destination} tcp dport {} dnat to :{}", address.port(), slot.of(&ports));
-    // Clients on this host, such as a proxy, pass `output` instead of `prerouting`.
+    // Clients on this host, such as a proxy, pass through `output` instead of `prerouting`.
     let chain = |hook| format!("chain {hook} {{ type nat hook {hook} priority -100; {rule}; }}\n");
     format!("{emptied}{table} {{\n{}{}}}\n", chain("prerouting"), chain("output"))
 }
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rule_has_the_ports_that_root_wrote_down() {
+    fn the_rule_uses_the_ports_that_root_allowed() {
         let (app, permit) = ("shop".parse().unwrap(), |text| Permit::parse(text).unwrap());
         let to_b = rules(&app, Some((permit("0.0.0.0:80 4001 4002"), Slot::B)));
         assert_eq!(
@@ -122,9 +122,9 @@ mod tests {
         assert_eq!(
             grant(&allowed, old, None),
             Ok(Some((allowed[0], Slot::A))),
-            "after a revert and a reboot"
+            "after a rollback and a reboot"
         );
-        assert_eq!(grant(&allowed, "", None), Ok(None), "the app was removed, or has yet to come");
+        assert_eq!(grant(&allowed, "", None), Ok(None), "the app was removed, or is not deployed yet");
         assert_eq!(grant(&[], old, Some("a")), Ok(None), "root has withdrawn it");
         for (permit, slot) in [("0.0.0.0:22 4001 4002", "a"), ("0.0.0.0:80 4001 22", "b"), (old, "22")] {
             assert_eq!(grant(&allowed, permit, Some(slot)), Err(NotAllowed), "{permit} {slot}");

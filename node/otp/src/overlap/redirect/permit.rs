@@ -9,16 +9,16 @@ use std::path::{Path, PathBuf};
 
 pub(crate) const NFT: &str = "/usr/sbin/nft";
 
-/// The rules of every app. `/etc/nftables.conf` includes them, so a reload that flushes the ruleset puts them back in the
-/// same transaction, and tracked connections keep their translation.
+/// Holds every app's rules. `/etc/nftables.conf` includes them, so a reload that flushes the ruleset restores them in
+/// the same transaction, and tracked connections keep their translation.
 pub(crate) const KEPT: &str = "/run/relupd-redirect";
 
 #[derive(Debug, thiserror::Error)]
 pub enum RedirectError {
-    #[error("a line of {0} is not `ADDRESS PORT PORT`; correct or remove it")]
+    #[error("invalid line in {0}: each line must be `ADDRESS PORT PORT`")]
     Permit(PathBuf),
     #[error(
-        "relupd asks for a redirect that root has not allowed; run `relupctl app setup {0}` with `--listen` and `--redirect-to` as in its spec"
+        "root has not allowed the requested redirect; hint: run `relupctl app setup {0}` with `--listen` and `--redirect-to` matching the spec"
     )]
     Wish(AppName),
     #[error("cannot read {path}")]
@@ -29,13 +29,13 @@ pub enum RedirectError {
     },
     #[error("cannot write to {KEPT}")]
     Keep(#[source] io::Error),
-    #[error("cannot run {NFT}; install the package nftables")]
+    #[error("cannot run {NFT}; hint: install the nftables package")]
     Run(#[source] io::Error),
-    #[error("{NFT} refused the rules; its own output says why")]
+    #[error("{NFT} rejected the rules; hint: see its output for the reason")]
     Refused,
 }
 
-/// A line of root's file, which `relupctl app setup` has written. Earlier ones stay, because a revert may need them.
+/// One line of the root-owned file that `relupctl app setup` writes. Older lines are kept for rollbacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Permit {
     pub address: SocketAddr,
