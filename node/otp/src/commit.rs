@@ -14,11 +14,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const DRAIN: &str = "drain old code";
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl ErlangDriver {
-    /// Waits until no process runs old code: the next load of its module would kill the process. Purges nothing,
-    /// because a process that only holds a fun of old code can continue with it until then.
+    /// Waits until no process runs old code, because the next load of that module would kill it. Purges nothing, so a
+    /// process that only holds a fun from old code can keep using it until then.
     pub(super) async fn drain_old_code(
         &self,
         transition: &Transition,
@@ -36,19 +36,19 @@ impl ErlangDriver {
                 Purge::Soft => {}
                 Purge::Brutal => {
                     let (app, processes) = (&self.settings.app, lingering.processes.join("; "));
-                    tracing::warn!(%app, processes, "killing the processes that still run old code");
+                    tracing::warn!(%app, processes, "killing processes that still run old code");
                     self.kill_in_old_code(DRAIN, &lingering).await?;
                 }
             }
         }
-        // A VM that restarted meanwhile has not been drained.
+        // A VM that restarted in the meantime has not been drained.
         if nonce()? == before { Ok(Drained::Clear(before)) } else { Err(DriverError::VmGone { what: DRAIN }) }
     }
 
-    /// Waits until no process runs old code of these modules, and returns those that still do at the end.
+    /// Waits until no process runs old code of these modules, and returns those that still do after `limit`.
     ///
-    /// One look may miss a process that continues by funs, so another look at all modules confirms an empty one. Until
-    /// then, only the modules that still had processes are checked.
+    /// A single poll may miss a process that runs through funs, so an empty result is confirmed by a second poll of all
+    /// modules. Until then, only modules that still had processes are polled.
     pub(super) async fn wait_for_old_code(
         &self,
         modules: &BTreeSet<String>,
@@ -65,11 +65,11 @@ impl ErlangDriver {
                 (false, _) => left.clone_from(&found.modules),
             }
             was_empty = found.modules.is_empty();
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Kills the processes that still run old code. Processes that hold funs of other modules continue.
+    /// Kills the processes that still run old code. Processes that hold funs of other modules survive.
     pub(super) async fn kill_in_old_code(
         &self,
         what: &'static str,
@@ -79,7 +79,7 @@ impl ErlangDriver {
         purged.map(drop).map_err(|error| from_link(what, error))
     }
 
-    /// Makes `version` permanent if it runs completely. Otherwise it moves nothing.
+    /// Makes `version` permanent if it is fully running. Otherwise changes nothing.
     pub(super) async fn make_permanent(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
         const WHAT: &str = "commit";
         let sources = self.sources().await?;
@@ -88,7 +88,7 @@ impl ErlangDriver {
             return self.forget_trial();
         }
         let sound = match &observed.condition {
-            // An interrupted commit leaves torn pointers. Committing again repairs them.
+            // An interrupted commit leaves inconsistent pointers. Committing again repairs them.
             Condition::Trial | Condition::TornPointers { .. } | Condition::HandlerLies { .. } => true,
             Condition::Clean
             | Condition::Absent
@@ -101,7 +101,7 @@ impl ErlangDriver {
         if !sound || observed.version() != Some(version) {
             return Err(DriverError::Refused {
                 what: WHAT,
-                reason: format!("{version} does not run completely: {}", seen(&observed)),
+                reason: format!("{version} is not fully running: {}", seen(&observed)),
                 remedy: "install it again, or roll the node back".to_owned(),
             });
         }
@@ -122,7 +122,7 @@ impl ErlangDriver {
             return Err(DriverError::Refused {
                 what,
                 reason: format!("{version} is not registered in RELEASES"),
-                remedy: "plan again: the preparation of a rollout places what is missing".to_owned(),
+                remedy: "plan again; a rollout places missing files while it prepares".to_owned(),
             });
         }
         let (layout, name, version) = (self.layout.clone(), self.settings.release.clone(), version.clone());
@@ -136,8 +136,8 @@ impl ErlangDriver {
         version: &ReleaseVersion,
     ) -> Result<(), DriverError> {
         let (boot, config) = (self.layout.boot(version), self.layout.config(version));
-        // A VM that was started as this version, without a hot upgrade since, knows where its script completed its
-        // configuration. The one on disk is as it was shipped.
+        // A VM that booted this version and has not been hot-upgraded already points to the configuration that its
+        // start script completed. The file on disk is only the shipped one.
         let is_shipped = self.is_completed_at_boot(what, version).await? && !self.is_rendered(version);
         let booted = self.vm.facts().await.map_err(|error| from_link(what, error))?.booted;
         if is_shipped && booted == version.as_str() {
@@ -170,7 +170,7 @@ impl ErlangDriver {
         } else {
             Err(DriverError::Failed {
                 what,
-                reason: format!("{version} should run and be permanent, but {}", seen(&observed)),
+                reason: format!("expected {version} to be running and permanent, but {}", seen(&observed)),
             })
         }
     }

@@ -1,9 +1,9 @@
-//! The configuration of a release, and whether its VM can start with it.
+//! Renders a release's configuration, and checks that a VM can start with it.
 //!
-//! Some configurations are completed while the release boots (`config/runtime.exs`, `sys.config.src`). A hot
-//! installation reads only the file and would lose what was completed. So `relupd render` completes it beforehand, as
-//! the app's user and with the app's environment, in a file that only this user can read. The release handler finds a
-//! link to that file. `relupd render` also updates the files that all versions share (`writable.rs`).
+//! Some configurations are completed at boot (`config/runtime.exs`, `sys.config.src`). A hot upgrade reads only the
+//! file and would lose those values, so `relupd render` completes the configuration beforehand, as the app's user and
+//! with the app's environment. It writes a file that only that user can read, and the release handler gets a link to
+//! it. `relupd render` also updates the files that all versions share (`writable.rs`).
 
 use crate::driver::ErlangDriver;
 use crate::launcher::erlexec::SCRIPT_VARIABLES;
@@ -36,12 +36,12 @@ const RENDER_TIMEOUT: Duration = Duration::from_secs(60);
 enum RenderError {
     #[error(transparent)]
     Environment(#[from] LinkError),
-    #[error("the configuration of {version} cannot be completed: {why}")]
+    #[error("cannot evaluate the runtime configuration of {version}: {why}")]
     Script { version: ReleaseVersion, why: String },
 }
 
 impl ErlangDriver {
-    /// Completes the configurations of these versions on disk, if they are completed at boot.
+    /// Renders the configuration of each version that completes it at boot.
     pub(super) async fn render_configurations(
         &self,
         what: &'static str,
@@ -57,8 +57,7 @@ impl ErlangDriver {
             let completed = self.render(version).await.map_err(|error| DriverError::Refused {
                 what,
                 reason: error.to_string(),
-                remedy: "correct config/runtime.exs or the app's environment, or upgrade by restart"
-                    .to_owned(),
+                remedy: "fix config/runtime.exs or the app's environment, or upgrade by restart".to_owned(),
             })?;
             if is_completed {
                 let (layout, version) = (self.layout.clone(), version.clone());
@@ -68,7 +67,7 @@ impl ErlangDriver {
         Ok(())
     }
 
-    /// Whether the release handler's configuration is a link to a completed one.
+    /// Whether the release handler's configuration is a link to a rendered one.
     pub(super) fn is_rendered(&self, version: &ReleaseVersion) -> bool {
         let config = self.layout.release(version).join("sys.config");
         std::fs::read_link(config).is_ok_and(|target| target.is_absolute())
@@ -98,7 +97,7 @@ impl ErlangDriver {
         .await
     }
 
-    /// Whether the start script takes another file than the one that the release handler would read.
+    /// Whether the start script uses a different file than the release handler would.
     async fn has_site_configuration(&self, version: &ReleaseVersion) -> bool {
         let tree = self.layout.tree(version);
         let environment = self.environment_of_next_start().await.unwrap_or_default();
@@ -106,12 +105,12 @@ impl ErlangDriver {
         tree.is_whole(&self.layout) && (is_named || tree.root().join("sys.config").exists())
     }
 
-    /// `P5`: a hot upgrade reads one file, and resets every parameter that came from another one.
+    /// `configuration`: a hot upgrade reads one file, and resets every parameter that came from any other.
     pub(super) async fn check_one_configuration(&self) -> Result<CheckResult, DriverError> {
         if self.vm.process_environment().await.is_ok_and(|environment| has_lost_site_file(&environment)) {
             return Ok(not_hot(
-                "relupd 0.2.0 started this VM, and did not record which file RELEASE_SYS_CONFIG named",
-                "restart the app once: `relupctl app restart APP`",
+                "the VM was started by relupd 0.2.0, which did not record the value of RELEASE_SYS_CONFIG",
+                "run `relupctl app restart APP` once",
             ));
         }
         let arguments = self.app_vm().arguments().await?;
@@ -125,16 +124,16 @@ impl ErlangDriver {
         Ok(match files.map(|file| file.to_string_lossy()).collect::<BTreeSet<_>>() {
             files if files.len() > 1 => not_hot(
                 format!(
-                    "the VM has several configuration files, and a hot upgrade keeps one: {}",
+                    "the VM has several configuration files, but a hot upgrade keeps only one: {}",
                     Vec::from_iter(files).join(", ")
                 ),
-                "name the others in sys.config instead of by `-config`",
+                "include the other files from sys.config instead of passing them with `-config`",
             ),
             _ => CheckResult::Passed,
         })
     }
 
-    /// Completes the configuration and returns the file that holds it.
+    /// Returns the path of the rendered file.
     async fn render(&self, version: &ReleaseVersion) -> Result<PathBuf, RenderError> {
         let environment = self.environment_of_next_start().await?;
         let rendered = self.run_render(version, RenderMode::Keep, environment).await;
@@ -173,13 +172,12 @@ impl ErlangDriver {
             user: self.jobs_user(),
             ..Job::default()
         };
-        // Each run begins with an empty directory for what scripts write.
+        // Each run starts with an empty directory for the scripts' output.
         let _lock = self.rendering.lock().await;
         self.service.job(job, RENDER_TIMEOUT).await
     }
 
-    /// The environment that the app's next start will have: that of the running VM, without the variables that its
-    /// start script has set.
+    /// The environment of the app's next start: the running VM's, without the variables that its start script set.
     async fn environment_of_next_start(&self) -> Result<BTreeMap<OsString, OsString>, LinkError> {
         let mut environment = self.vm.process_environment().await?;
         let given =
@@ -202,11 +200,11 @@ impl ErlangDriver {
             Err(error) => return StartAttempt::unknown(error.to_string()),
         };
         match self.run_render(version, RenderMode::Try, environment).await {
-            Ok(said) => StartAttempt::read(&said),
+            Ok(output) => StartAttempt::read(&output),
             Err(JobError::Ended { status, output }) => {
                 // Output of the release's scripts may come before relupd's own message.
                 let own = output.rsplit_once("relupd: ").map(|(_, own)| own.to_owned());
-                let reason = own.unwrap_or_else(|| format!("its script ends with {status} and starts no VM"));
+                let reason = own.unwrap_or_else(|| format!("its start script did not start a VM ({status})"));
                 StartAttempt { incomplete: Some(reason.clone()), starts: StartOutcome::Fails(reason) }
             }
             Err(error) => StartAttempt::unknown(chain(&error)),
@@ -220,8 +218,8 @@ enum RenderMode {
     Try,
 }
 
-/// Makes the release handler's configuration a link to the completed one. Releases of format 1 have their own
-/// configuration in this place, which is kept beside the link.
+/// Links the release handler's configuration to the rendered one. A format 1 release has its shipped configuration at
+/// that path, so a copy is kept next to the link.
 fn link_configuration(layout: &Layout, version: &ReleaseVersion, completed: &Path) -> Result<(), PathError> {
     let release = layout.release(version);
     let (path, kept) = (release.join("sys.config"), release.join(SHIPPED));
@@ -234,20 +232,19 @@ fn link_configuration(layout: &Layout, version: &ReleaseVersion, completed: &Pat
     durable::link(&path, completed).at(&path)
 }
 
-/// The result of trying to start a version beside the running one, with everything but the app itself.
+/// The result of test-starting a version next to the running one, without starting the app itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StartAttempt {
-    /// Why no file can hold its configuration, in the environment of the running VM.
+    /// Why the configuration cannot be rendered to a file in the running VM's environment.
     pub(super) incomplete: Option<String>,
     pub(super) starts: StartOutcome,
 }
 
-/// Whether its VM starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum StartOutcome {
     Starts,
     Fails(String),
-    /// It could not be tried.
+    /// No start could be attempted.
     Unknown,
 }
 
@@ -256,9 +253,9 @@ impl StartAttempt {
         Self { incomplete: Some(reason), starts: StartOutcome::Unknown }
     }
 
-    /// PURE. Reads the output of `relupd render --try`.
-    fn read(said: &str) -> Self {
-        let after = |mark: &str| said.lines().find_map(|line| line.strip_prefix(mark)).map(str::to_owned);
+    /// Parses the output of `relupd render --try`.
+    fn read(output: &str) -> Self {
+        let after = |mark: &str| output.lines().find_map(|line| line.strip_prefix(mark)).map(str::to_owned);
         let starts = match (after(STARTS_NOT), after(STARTS)) {
             (Some(reason), _) => StartOutcome::Fails(reason),
             (None, Some(_)) => StartOutcome::Starts,
@@ -268,15 +265,15 @@ impl StartAttempt {
     }
 }
 
-/// Checks that a release has its boot files and a readable configuration. OTP takes an unreadable one for an empty one
-/// when it installs, and fails with it when it boots.
+/// Checks that a release has its boot files and a readable configuration. OTP treats an unreadable configuration as
+/// empty during an installation, and fails on it at boot.
 pub(super) fn check_boot_files(layout: &Layout, version: &ReleaseVersion) -> Result<CheckResult, PathError> {
     let release = &layout.release(version);
     if !exists(&boot_stem(release).with_added_extension("boot"))? {
         let reason = format!("{} has no start.boot", release.display());
         return Ok(failed(reason, "build the release with rebar3/relx or mix"));
     }
-    // Only the app can read a completed configuration. `relupd render` has checked it.
+    // Only the app can read a rendered configuration, and `relupd render` has already checked it.
     let config = layout.shipped_config(version);
     let Some(bytes) = read_optional(&config).at(&config)? else {
         return Ok(if exists(&release.join("sys.config.src"))? {
@@ -284,8 +281,8 @@ pub(super) fn check_boot_files(layout: &Layout, version: &ReleaseVersion) -> Res
                 return Ok(CheckResult::Passed);
             }
             failed(
-                "the release ships a sys.config.src only, which its start script does not complete",
-                "ship a sys.config, and let the app read its environment when it starts",
+                "the release ships only sys.config.src, which its start script does not expand",
+                "ship a sys.config, and have the app read environment variables at startup",
             )
         } else {
             failed(format!("{} is missing", config.display()), "build the release with a sys.config")
@@ -293,25 +290,25 @@ pub(super) fn check_boot_files(layout: &Layout, version: &ReleaseVersion) -> Res
     };
     let is_replaced = has_variables(&bytes) && start_files::completes_configuration(layout, version);
     Ok(match check_configuration(&config.display().to_string(), &bytes) {
-        Err(error) if !is_replaced => failed(error.to_string(), "correct it, and build the release again"),
+        Err(error) if !is_replaced => failed(error.to_string(), "fix the file and rebuild the release"),
         Ok(()) | Err(_) => CheckResult::Passed,
     })
 }
 
-/// Whether the VM would start without the arguments that its release has for it.
+/// Fails if the VM would start without the release's VM arguments.
 pub(super) fn check_vm_args(release: &Path) -> Result<CheckResult, PathError> {
     let lacks = !exists(&release.join("vm.args"))? && exists(&release.join("vm.args.src"))?;
     Ok(if lacks {
         failed(
-            "the release ships a vm.args.src only, which its start script does not complete: the VM would start without it",
-            "ship a vm.args, without variables",
+            "the release ships only vm.args.src, which its start script does not expand, so the VM would ignore it",
+            "ship a vm.args without variables",
         )
     } else {
         CheckResult::Passed
     })
 }
 
-/// Whether the VM was given `RELEASE_SYS_CONFIG`, and nothing has kept the value that Mix's script overwrites.
+/// Whether the VM was given `RELEASE_SYS_CONFIG`, but the value was not saved before Mix's script overwrote it.
 fn has_lost_site_file(environment: &BTreeMap<OsString, OsString>) -> bool {
     const NAME: &str = "RELEASE_SYS_CONFIG";
     let own = environment.get(OsStr::new(SCRIPT_VARIABLES)).map(|names| names.to_string_lossy());
@@ -325,8 +322,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_attempt_has_said_is_told_apart_from_what_scripts_say() {
-        let read = |said: String| StartAttempt::read(&said);
+    fn the_result_is_separated_from_script_output() {
+        let read = |output: String| StartAttempt::read(&output);
         assert_eq!(
             read(format!("Exec: x\n{STARTS}\n")),
             StartAttempt { incomplete: None, starts: StartOutcome::Starts }

@@ -1,4 +1,4 @@
-//! The files under the release root beside the releases: RELEASES, the pointers, and the script in `bin/`.
+//! Reads and writes the bookkeeping files in the release root: RELEASES, the pointers, and the script in `bin/`.
 
 use crate::layout::{Layout, PointerFile, SCRIPT_IS_OURS, read_pointer};
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
@@ -19,7 +19,7 @@ pub(super) struct RegisteredReleases {
 pub(super) struct RegisteredRelease {
     pub(super) name: ReleaseName,
     pub(super) erts: ErtsVersion,
-    /// Each lies in `lib/NAME-VSN`.
+    /// Each is stored in `lib/NAME-VSN`.
     pub(super) applications: BTreeMap<ApplicationName, ApplicationVersion>,
     status: ReleaseStatus,
 }
@@ -64,9 +64,9 @@ impl RegisteredRelease {
 pub(super) enum ReleasesError {
     #[error(transparent)]
     Unreadable(#[from] FormatError),
-    #[error("it registers {version} of the release {release}, not of {name}")]
+    #[error("version {version} belongs to release {release}, not {name}")]
     OtherRelease { version: ReleaseVersion, release: ReleaseName, name: ReleaseName },
-    #[error("an entry names no ERTS: the release handler made it up")]
+    #[error("an entry has no ERTS version, so it is the release handler's placeholder")]
     NoErts,
 }
 
@@ -117,7 +117,7 @@ impl RegisteredReleases {
         }
     }
 
-    /// Adds this release. One that is registered already keeps its status.
+    /// Adds this release. If it is already registered, it keeps its status.
     #[must_use]
     pub(super) fn with(&self, version: &ReleaseVersion, entry: RegisteredRelease) -> Self {
         let mut registered = self.clone();
@@ -141,7 +141,7 @@ impl RegisteredReleases {
             entry.status = match entry.status {
                 _ if version == permanent => ReleaseStatus::Permanent,
                 ReleaseStatus::Permanent => ReleaseStatus::Old,
-                // An interrupted installation leaves these. For the handler such a release is unpacked, too.
+                // Left by an interrupted installation. The release handler also treats such a release as unpacked.
                 ReleaseStatus::Current | ReleaseStatus::TmpCurrent => ReleaseStatus::Unpacked,
                 status @ (ReleaseStatus::Unpacked | ReleaseStatus::Old) => status,
             };
@@ -166,7 +166,7 @@ pub(super) fn read(layout: &Layout, name: &ReleaseName) -> Result<DiskState, Pat
     let unregistered = match &registered {
         ReleasesFile::Read(registered) => unregistered(layout, registered)?,
         ReleasesFile::Absent => unregistered(layout, &RegisteredReleases::default())?,
-        // Without RELEASES nobody knows what is registered.
+        // Without a readable RELEASES, the registered releases are unknown.
         ReleasesFile::Torn { .. } => Vec::new(),
     };
     let permanent = layout.read_permanent().at(&layout.current())?;
@@ -191,8 +191,8 @@ fn read_releases_file(layout: &Layout, name: &ReleaseName) -> Result<ReleasesFil
     })
 }
 
-/// Compares the script in `bin/` with the one that was placed with the permanent version. A commit copies it last: if
-/// the placed one exists, the copy must exist, too, and must be the same unless it names a version.
+/// Compares the script in `bin/` with the one placed with the permanent version. A commit copies it last. If the placed
+/// script exists, the copy must exist too, and must be identical unless it names a version.
 fn script_file(script: &Path, placed: Option<&Path>) -> Result<ScriptFile, PathError> {
     let placed = match placed {
         Some(placed) => read_optional(placed).at(placed)?,
@@ -206,14 +206,14 @@ fn script_file(script: &Path, placed: Option<&Path>) -> Result<ScriptFile, PathE
         return Ok(ScriptFile::Follows);
     }
     Ok(match pointer::script_version(&bytes) {
-        Ok(None) if placed.is_some_and(|placed| placed != bytes) => torn("is that of another version"),
+        Ok(None) if placed.is_some_and(|placed| placed != bytes) => torn("is from another version"),
         Ok(None) => ScriptFile::Follows,
         Ok(Some(version)) => ScriptFile::Names(version),
         Err(error) => ScriptFile::Torn { reason: error.to_string() },
     })
 }
 
-/// relupd's own script asks whatever version runs.
+/// relupd's script delegates to whichever version is running.
 fn is_ours(script: &[u8]) -> bool {
     script.split(|byte| *byte == b'\n').nth(1) == Some(SCRIPT_IS_OURS.as_bytes())
 }
@@ -223,7 +223,7 @@ fn unregistered(layout: &Layout, registered: &RegisteredReleases) -> Result<Vec<
     let libraries: BTreeSet<_> = registered.entries().flat_map(|(_, entry)| entry.directories()).collect();
     let mut found = Vec::new();
     let mut places = vec![(layout.releases(), &releases), (layout.versions(), &releases)];
-    // Once every release has a directory of its own, a `lib` beside them belongs to the app.
+    // Once every release has a directory of its own, a `lib` in the root belongs to the app.
     if registered.is_empty()
         || registered.entries().any(|(version, _)| !layout.tree(version).is_whole(layout))
     {
@@ -250,8 +250,8 @@ pub(super) fn write_releases_file(layout: &Layout, registered: &RegisteredReleas
         .at(&path)
 }
 
-/// Makes `version` permanent in RELEASES and in the pointers. Any interruption leaves torn pointers, which an
-/// observation finds and a repair corrects. The script comes last, because only people use it.
+/// Makes `version` permanent in RELEASES and in the pointers. An interruption leaves them inconsistent, which an
+/// observation detects and a repair fixes. The script is written last, because only people use it.
 pub(super) fn point_at(
     layout: &Layout,
     registered: &RegisteredReleases,
@@ -284,14 +284,14 @@ pub(super) fn write_trial(layout: &Layout, pointer: &StartErl) -> Result<(), Pat
     durable::replace(&path, format!("{pointer}\n").as_bytes(), 0o644).at(&path)
 }
 
-/// Removes what is not registered any more, and the pointers if no release is left.
+/// Removes unregistered directories, and the pointers if no release is left.
 pub(super) fn unplace(
     layout: &Layout,
     registered: &RegisteredReleases,
     name: &ReleaseName,
 ) -> Result<(), PathError> {
     if registered.is_empty() {
-        // The pointers go first: they must never name a version that cannot boot.
+        // Remove the pointers first: they must never name a version that cannot boot.
         for path in [layout.current(), layout.start_erl(), layout.releases_file(), layout.script(name)] {
             if path.symlink_metadata().is_ok() {
                 durable::remove(&path).at(&path)?;
@@ -307,17 +307,15 @@ pub(super) fn remove_all(directories: &[String]) -> Result<(), PathError> {
     directories.iter().map(Path::new).try_for_each(remove_tree)
 }
 
-/// The files under the release root.
 #[derive(Clone, Debug)]
 pub(super) struct DiskState {
-    /// The permanent pointer.
     pub(super) permanent: PointerFile,
-    /// The trial file, which comes first when the app is launched.
+    /// The trial file, which takes precedence when the app is launched.
     pub(super) trial: PointerFile,
     pub(super) registered: ReleasesFile,
     /// The version in `bin/REL`, if there is such a script.
     pub(super) script: ScriptFile,
-    /// Directories of libraries and releases that no registered release names.
+    /// Library and release directories that belong to no registered release.
     pub(super) unregistered: Vec<String>,
 }
 
@@ -330,7 +328,7 @@ pub(super) enum ReleasesFile {
 
 #[derive(Clone, Debug)]
 pub(super) enum ScriptFile {
-    /// There is none, or it follows `start_erl.data`.
+    /// There is no script, or it follows `start_erl.data`.
     Follows,
     Names(ReleaseVersion),
     Torn {

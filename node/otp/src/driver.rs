@@ -1,6 +1,6 @@
-//! Drives releases of Erlang/OTP. relupd owns every file under the release root. OTP's release handler does what only
-//! it can do: `install_release` in the running VM. To register or commit a release, relupd writes RELEASES and the
-//! pointers durably, then makes the handler read RELEASES again.
+//! The driver for Erlang/OTP releases. relupd owns every file under the release root, and uses OTP's release handler
+//! only for `install_release` in the running VM. To register or commit a release, relupd durably writes RELEASES and
+//! the pointers, then has the handler reload RELEASES.
 //!
 //! Every step observes, checks, acts and observes again. A step whose work is already done succeeds.
 
@@ -41,37 +41,36 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::{Mutex, RwLock, watch};
 
-/// The driver of one app.
 pub struct ErlangDriver {
     pub(crate) settings: ErlangSettings,
     pub(crate) layout: Layout,
     pub(crate) start_settings: Arc<AppSettings>,
-    /// Like `link` and `vm`, it stands for the current life.
+    /// Refers to the current slot, as `link` and `vm` do.
     pub(crate) service: Arc<dyn Service>,
     pub(crate) both: Arc<dyn Service>,
     pub(crate) record: SlotsFile,
-    /// The life that the kernel was last told to give new connections to, if that is known.
+    /// The slot that the kernel was last configured to send new connections to, if known.
     pub(crate) steered: Mutex<Option<Slot>>,
-    /// Why root's step has failed the last time, if it has.
+    /// The error from the last redirect step (which runs as root), if it failed.
     pub(crate) redirect_failure: watch::Sender<Option<String>>,
     pub(crate) link: Link,
     pub(crate) vm: VmClient,
     /// Digests of the modules in each `ebin` directory of a registered release. Those never change.
     pub(crate) beams: Mutex<HashMap<PathBuf, Arc<BTreeMap<String, Md5>>>>,
-    /// A removal restarts the release handler at a time when nobody expects it, so nobody may look then.
-    pub(crate) looking: RwLock<()>,
+    /// Blocks observations during a removal, which can restart the release handler at any time.
+    pub(crate) observing: RwLock<()>,
     /// Allows one `relupd render` at a time.
     pub(crate) rendering: Mutex<()>,
     pub(crate) has_staged: AtomicBool,
 }
 
 impl ErlangDriver {
-    /// Opens the link's socket. If the app's VM runs, it connects within a second.
+    /// Opens the link's socket. If the app's VM is running, it connects within a second.
     pub fn open(settings: ErlangSettings, both: Arc<dyn Service>) -> Result<Self, DriverError> {
         let layout = Layout::new(&settings.root, &settings.run_directory, &settings.app);
         let record = layout.slots();
         let service = CurrentSlot::of(Arc::clone(&both), record.clone(), &settings.app);
-        // The app may still run as another user than the spec says by now. The link must accept it.
+        // The app may still be running as a different user than the spec names. The link must accept that user.
         let planned = settings.user.as_ref();
         let runs_as = service.user(settings.app.as_str());
         let runs_as = runs_as.unwrap_or_else(|| planned.map(|user| user.name.clone()));
@@ -98,7 +97,7 @@ impl ErlangDriver {
             link,
             vm,
             beams: Mutex::new(HashMap::new()),
-            looking: RwLock::new(()),
+            observing: RwLock::new(()),
             rendering: Mutex::new(()),
             has_staged: AtomicBool::new(false),
         })
@@ -153,7 +152,7 @@ impl ReleaseFiles for ErlangDriver {
 #[async_trait]
 impl ReleaseStore for ErlangDriver {
     async fn is_placed(&self, version: &ReleaseVersion, manifest: &Digest) -> Result<bool, DriverError> {
-        // The preflight reports a VM that does not answer.
+        // The preflight reports an unresponsive VM.
         Ok(self.placed(version, manifest).await? && self.handler_knows(version).await.unwrap_or(true))
     }
 
@@ -174,7 +173,7 @@ impl ReleaseStore for ErlangDriver {
     }
 
     async fn remove(&self, version: &ReleaseVersion, manifest: Digest) -> Result<Removal, DriverError> {
-        let Ok(_alone) = self.looking.try_write() else { return Ok(Removal::Later) };
+        let Ok(_alone) = self.observing.try_write() else { return Ok(Removal::Later) };
         self.remove_release(version, manifest).await
     }
 }
@@ -186,7 +185,7 @@ impl Preflight for ErlangDriver {
     }
 
     async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {
-        let _looking = self.looking.read().await;
+        let _observing = self.observing.read().await;
         self.planned_checks(planned).await
     }
 
@@ -211,7 +210,7 @@ impl Preflight for ErlangDriver {
 #[async_trait]
 impl Process for ErlangDriver {
     async fn observe(&self) -> Result<Observation, DriverError> {
-        let _looking = self.looking.read().await;
+        let _observing = self.observing.read().await;
         self.observation().await
     }
 
@@ -222,9 +221,9 @@ impl Process for ErlangDriver {
     async fn started_with(&self) -> Result<SettingsId, DriverError> {
         let started = match self.vm.process_environment().await {
             Ok(environment) => environment.get(OsStr::new(SETTINGS)).cloned(),
-            // The link of a VM that an older relupd started may not know this request.
+            // The link of a VM that an older relupd started may not support this request.
             Err(LinkError::Failed(_)) => None,
-            Err(error) => return Err(from_link("ask for the settings", error)),
+            Err(error) => return Err(from_link("query the settings", error)),
         };
         let started = started.and_then(|settings| settings.to_str()?.parse().ok());
         Ok(started.unwrap_or(SettingsId::FOUND))
@@ -258,13 +257,13 @@ impl Process for ErlangDriver {
         if root == RootFate::Purged
             && let VmState::Foreign { told, .. } = self.sources().await?.process
         {
-            let remedy = "then the app's files are purged".to_owned();
+            let remedy = "stop that process; the app's files are then purged".to_owned();
             return Err(DriverError::Refused { what: "purge", reason: told, remedy });
         }
         self.halt().await?;
-        // Another app may want the address.
+        // Another app may need the address.
         if let Err(error) = self.redirect_to(None).await {
-            tracing::warn!(app = %self.settings.app, error = relupd_core::chain(&error), "the app's redirect stays");
+            tracing::warn!(app = %self.settings.app, error = relupd_core::chain(&error), "cannot remove the app's redirect");
         }
         retire(self.layout.root(), &self.settings.app, root).await
     }

@@ -1,4 +1,4 @@
-//! Gathers what disk, process and VM say, and finds out to which registered versions the VM's modules belong.
+//! Reads the state of the disk, the process and the VM, and matches the loaded modules to registered versions.
 
 use crate::disk::{self, DiskState, RegisteredReleases, ReleasesFile};
 use crate::driver::{ErlangDriver, from_link};
@@ -23,14 +23,13 @@ use std::{fs, io};
 /// The modules in one directory, by name.
 type Beams = Arc<BTreeMap<String, Md5>>;
 
-/// The modules of one application version, by name. Two releases may have the same application version with different
-/// code. A hot upgrade between them loads none of it, so both digests count.
+/// The modules of one application version, by name. Two releases may ship different code under the same application
+/// version. A hot upgrade between them reloads none of it, so both digests are accepted.
 type Digests = BTreeMap<String, BTreeSet<Md5>>;
 
 /// The directories that hold each application version.
 type EbinDirectories = BTreeMap<(ApplicationName, ApplicationVersion), BTreeSet<PathBuf>>;
 
-/// The versions of each application.
 type Versions = BTreeMap<ApplicationName, BTreeSet<ApplicationVersion>>;
 
 impl ErlangDriver {
@@ -42,7 +41,7 @@ impl ErlangDriver {
         self.sources_within(self.settings.timeouts.observe).await
     }
 
-    /// Gathers the sources. `limit` bounds all requests to the VM together.
+    /// `limit` is the total time for all requests to the VM.
     pub(super) async fn sources_within(&self, limit: Duration) -> Result<Sources, DriverError> {
         let disk = self.read_disk().await?;
         let process = self.process(&disk, limit).await?;
@@ -54,7 +53,7 @@ impl ErlangDriver {
         blocking("read the release root", move || disk::read(&layout, &name)).await
     }
 
-    /// The registered releases. Fails with a remedy if RELEASES is torn or missing.
+    /// Fails with a remedy if RELEASES is corrupt or missing.
     pub(super) async fn registered(&self, what: &'static str) -> Result<RegisteredReleases, DriverError> {
         let refused = |reason: String| DriverError::Refused {
             what,
@@ -63,8 +62,8 @@ impl ErlangDriver {
         };
         match self.read_disk().await?.registered {
             ReleasesFile::Read(registered) => Ok(registered),
-            ReleasesFile::Absent => Err(refused("there is no RELEASES".to_owned())),
-            ReleasesFile::Torn { reason } => Err(refused(format!("RELEASES cannot be read: {reason}"))),
+            ReleasesFile::Absent => Err(refused("RELEASES is missing".to_owned())),
+            ReleasesFile::Torn { reason } => Err(refused(format!("cannot read RELEASES: {reason}"))),
         }
     }
 
@@ -81,7 +80,7 @@ impl ErlangDriver {
             self.link.no_process();
             let remedy = match disk.permanent.target() {
                 Some(_) => found.remedy(self.instance()),
-                None => "nothing here says which version it is: end it, then roll a release out".to_owned(),
+                None => "its version is unknown, so stop it and then roll out a release".to_owned(),
             };
             let told = format!("{}; {remedy}", found.reason(self.layout.root()));
             return Ok(VmState::Foreign { found, told });
@@ -92,13 +91,13 @@ impl ErlangDriver {
                 VmState::None
             }
             ServiceState::Running { pid, .. } => {
-                VmState::Silent { reason: format!("process {pid} runs, but its VM has not connected") }
+                VmState::Silent { reason: format!("process {pid} is running, but its VM has not connected") }
             }
         })
     }
 
     async fn view(&self, disk: &DiskState) -> Result<VmView, LinkError> {
-        // Ask the handler first: it answers only between installations.
+        // Query the release handler first, because it does not respond during an installation.
         let releases = self.vm.releases().await?;
         let with = |status| releases.iter().find(|r| r.status == status).map(|r| r.version.clone());
         let code = match &disk.registered {
@@ -126,8 +125,8 @@ impl ErlangDriver {
         })
     }
 
-    /// Parameters that an unfinished installation has left: OTP changes the environment before it tries the relup.
-    /// Without such an installation nothing is compared, because an application may set any parameter.
+    /// Parameters left by an unfinished installation: OTP changes the environment before it runs the relup. Nothing is
+    /// compared otherwise, because an application may set any parameter.
     async fn foreign_parameters(
         &self,
         registered: &RegisteredReleases,
@@ -140,14 +139,14 @@ impl ErlangDriver {
         };
         let (Some(config), Some(other)) = (file(current), file(begun)) else { return Ok(Vec::new()) };
         let answer = match self.vm.foreign_parameters(&config, Some(&other)).await {
-            // The other file may be gone, together with the release that failed.
+            // The other file may have been removed with the failed release.
             Err(LinkError::Failed(_)) => self.vm.foreign_parameters(&config, None).await,
             answer => answer,
         };
         answer.map_err(|error| match error {
-            // Erlang's message about a file that it cannot read may quote the file.
+            // Erlang's error for an unreadable file may quote the file's content.
             LinkError::Failed(_) => {
-                LinkError::Failed(format!("it cannot compare its parameters with {}", config.display()))
+                LinkError::Failed(format!("cannot compare the VM's parameters with {}", config.display()))
             }
             error => error,
         })
@@ -164,7 +163,6 @@ impl ErlangDriver {
         Ok(code)
     }
 
-    /// The directories that hold these application versions.
     fn ebin_directories(&self, registered: &RegisteredReleases, changed: &Versions) -> EbinDirectories {
         let mut found = EbinDirectories::new();
         for (version, entry) in registered.entries() {
@@ -206,8 +204,8 @@ impl ErlangDriver {
         Ok(match_code(registered, changed, &known, &loaded))
     }
 
-    /// Protocols that Elixir loads from the release's own directory, in front of those of the applications. No relup
-    /// names them.
+    /// Protocols that Elixir loads from the release's directory in preference to the applications'. No relup lists
+    /// them.
     async fn consolidated_protocols(
         &self,
         registered: &RegisteredReleases,
@@ -216,7 +214,7 @@ impl ErlangDriver {
         let releases: Vec<PathBuf> = registered.entries().map(|(version, _)| release(version)).collect();
         let read =
             move || releases.iter().map(|release| protocol_names(release)).collect::<Result<Vec<_>, _>>();
-        let names = blocking("look for protocols", read).await;
+        let names = blocking("list protocols", read).await;
         Ok(names.map_err(|error| LinkError::Failed(chain(&error)))?.into_iter().flatten().collect())
     }
 
@@ -230,8 +228,7 @@ impl ErlangDriver {
         Ok(digests)
     }
 
-    /// Modules that have old code after a hot upgrade between these versions: those that differ, and those that the
-    /// relup loads again anyway.
+    /// Modules with old code after a hot upgrade between these versions: those that differ or that the relup reloads.
     pub(super) async fn replaced_modules(
         &self,
         what: &'static str,
@@ -243,7 +240,6 @@ impl ErlangDriver {
         Ok(relup.map(|relup| relup.replaced()).unwrap_or_default().into_iter().chain(changed).collect())
     }
 
-    /// The relup between these versions; `None` if there is none.
     pub(super) async fn relup_between(
         &self,
         what: &'static str,
@@ -300,7 +296,7 @@ fn changed_between(
         .collect()
 }
 
-/// Applications that some registered releases have in another version, or not at all.
+/// Applications that are not present with the same version in every registered release.
 fn changed_applications(registered: &RegisteredReleases) -> Versions {
     let mut versions = Versions::new();
     let mut releases_with: BTreeMap<ApplicationName, usize> = BTreeMap::new();
@@ -321,7 +317,7 @@ struct Code {
     detail: String,
 }
 
-/// PURE: the registered releases that all loaded modules belong to.
+/// Finds the registered releases that match all loaded modules.
 fn match_code(
     registered: &RegisteredReleases,
     changed: &Versions,
@@ -329,7 +325,7 @@ fn match_code(
     loaded: &[LoadedModule],
 ) -> Code {
     let mut versions = BTreeSet::new();
-    let mut misfits = Vec::new();
+    let mut mismatches = Vec::new();
     for (version, entry) in registered.entries() {
         let of = |(application, of): (&ApplicationName, &ApplicationVersion)| {
             known.get(&(application.clone(), of.clone()))
@@ -337,7 +333,7 @@ fn match_code(
         let missing =
             entry.applications.iter().find(|pair| changed.contains_key(pair.0) && of(*pair).is_none());
         if let Some((application, of)) = missing {
-            misfits.push(format!("the modules of {application}-{of} cannot be read"));
+            mismatches.push(format!("cannot read the modules of {application}-{of}"));
             continue;
         }
         let expected: BTreeMap<&str, &BTreeSet<Md5>> = entry
@@ -346,18 +342,18 @@ fn match_code(
             .filter_map(of)
             .flat_map(|digests| digests.iter().map(|(module, known)| (module.as_str(), known)))
             .collect();
-        let misfit = loaded.iter().find(|module| match &module.md5 {
+        let mismatch = loaded.iter().find(|module| match &module.md5 {
             Some(md5) => expected.get(module.name.as_str()).is_none_or(|known| !known.contains(md5)),
             None => false,
         });
-        match misfit {
+        match mismatch {
             None => {
                 versions.insert(version.clone());
             }
-            Some(module) => misfits.push(format!("{} does not belong to {version}", module.name)),
+            Some(module) => mismatches.push(format!("{} does not match {version}", module.name)),
         }
     }
-    Code { versions, detail: misfits.join(", ") }
+    Code { versions, detail: mismatches.join(", ") }
 }
 
 const DIRECTORY: &str = "consolidated";

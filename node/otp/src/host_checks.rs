@@ -1,5 +1,4 @@
-//! Checks a release against this host: libraries and symbol versions, permissions and space, hardening, and whether its
-//! runtime system starts.
+//! Checks a release against this host: libraries, symbol versions, permissions, disk space, hardening and a test boot.
 
 use crate::disk::RegisteredRelease;
 use crate::helper::{Helper, clean_boot};
@@ -20,14 +19,13 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Pointers, RELEASES, crash dumps and logs need some room. A host with less than this is full.
+/// Pointers, RELEASES, crash dumps and logs need some space. With less than this, the disk is considered full.
 const MIN_FREE: u64 = 64 << 20;
 
 /// A VM with kernel and stdlib boots in half a second on a slow disk.
 const SMOKE_BOOT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// At most so many findings are listed.
-const LISTED: usize = 5;
+const MAX_LISTED: usize = 5;
 
 /// A program or shared object of a placed release.
 pub(super) struct NativeFile {
@@ -76,9 +74,9 @@ fn collect(
     Ok(())
 }
 
-/// `P7`: every library and every symbol version exists for this host's processor. An application may ship native code
-/// for several processors, or firmware for a device. Code for another processor only matters if there is none for
-/// this one.
+/// `native-libraries`: every required library and symbol version exists for this host's architecture. An application
+/// may ship code for several architectures, or device firmware, so foreign code matters only if there is none for this
+/// one.
 pub(super) fn libraries(root: &Path, native: &[NativeFile], search: &str) -> CheckResult {
     let own = own_machine();
     let is_own = |native: &NativeFile| own.is_none_or(|own| own == native.file.machine);
@@ -96,10 +94,10 @@ pub(super) fn libraries(root: &Path, native: &[NativeFile], search: &str) -> Che
             _ if is_own(native) => {
                 unmet.extend(host.unmet(path, file).into_iter().map(|what| format!("{name}: {what}")));
             }
-            None => unmet.push(format!("{name} was built for another processor")),
+            None => unmet.push(format!("{name} was built for another architecture")),
             Some(application) if served.contains(application) => {}
             Some(_) => foreign
-                .push(format!("{name} was built for another processor, and there is none for this one")),
+                .push(format!("{name} is for another architecture, and there is no build for this one")),
         }
     }
     match (listed(&unmet), listed(&foreign)) {
@@ -107,7 +105,7 @@ pub(super) fn libraries(root: &Path, native: &[NativeFile], search: &str) -> Che
         (None, Some(reason)) => CheckResult::Warning { reason },
         (Some(reason), _) => failed(
             reason,
-            "install what is missing on this host, or build the release on the oldest system that it has to run on",
+            "install the missing libraries, or build the release on the oldest system it must run on",
         ),
     }
 }
@@ -116,48 +114,48 @@ fn own_machine() -> Option<Machine> {
     Machine::of(fs::File::open("/proc/self/exe").ok()?).ok()
 }
 
-/// `P15`: the hardening that the app's policy requires. A question that does not apply to a file, or that the file
-/// does not answer, is no fault.
+/// `hardening`: native files have the hardening that the app's policy requires. A feature that does not apply to a
+/// file, or cannot be detected in it, passes.
 pub(super) fn hardening(root: &Path, native: &[NativeFile], required: &BTreeSet<String>) -> CheckResult {
-    let mut soft = Vec::new();
+    let mut unhardened = Vec::new();
     for NativeFile { path, file, application: _ } in native {
         let missing: Vec<&str> = file
             .hardening
             .findings()
             .into_iter()
-            .filter(|(question, finding)| required.contains(*question) && *finding == Finding::No)
-            .map(|(question, _)| question)
+            .filter(|(feature, finding)| required.contains(*feature) && *finding == Finding::No)
+            .map(|(feature, _)| feature)
             .collect();
         if !missing.is_empty() {
             let name = path.strip_prefix(root).unwrap_or(path).display();
-            soft.push(format!("{name} lacks {}", missing.join(", ")));
+            unhardened.push(format!("{name} lacks {}", missing.join(", ")));
         }
     }
-    match listed(&soft) {
+    match listed(&unhardened) {
         None => CheckResult::Passed,
         Some(reason) => failed(
             reason,
-            "build OTP and the NIFs with these flags, or take them out of `upgrade.require_hardening`",
+            "build OTP and the NIFs with these flags, or remove them from `upgrade.require_hardening`",
         ),
     }
 }
 
 fn listed(findings: &[String]) -> Option<String> {
-    let first = findings.iter().take(LISTED).cloned().collect::<Vec<_>>().join("; ");
-    match findings.len().checked_sub(LISTED) {
+    let first = findings.iter().take(MAX_LISTED).cloned().collect::<Vec<_>>().join("; ");
+    match findings.len().checked_sub(MAX_LISTED) {
         _ if findings.is_empty() => None,
         None | Some(0) => Some(first),
         Some(more) => Some(format!("{first}; and {more} more")),
     }
 }
 
-/// `P8`: relupd can write below the release root and others cannot, the app's user can read what it boots, and there
-/// is enough space. `placed` is `None` while the release is not on this node.
+/// `permissions`: only relupd can write under the release root, the app's user can read its boot files, and there is
+/// enough disk space. `placed` is `None` if the release is not on this node yet.
 pub(super) fn permissions_and_space(
     layout: &Layout,
     placed: Option<(&RegisteredRelease, &ReleaseVersion)>,
     user: Option<&AppUser>,
-    coming: u64,
+    incoming: u64,
 ) -> Result<CheckResult, PathError> {
     let root = layout.root();
     let mut written = vec![
@@ -170,11 +168,11 @@ pub(super) fn permissions_and_space(
     written.retain(|directory| directory == root || directory.exists());
     for directory in &written {
         if let Err(error) = rustix::fs::access(directory, rustix::fs::Access::WRITE_OK) {
-            let reason = format!("{} cannot be written: {}", directory.display(), io::Error::from(error));
-            return Ok(failed(reason, "make relupd its owner, and the file system writable"));
+            let reason = format!("cannot write to {}: {}", directory.display(), io::Error::from(error));
+            return Ok(failed(reason, "make relupd its owner and check that the file system is writable"));
         }
     }
-    let compare_release = placed;
+    let placed_release = placed;
     let release = placed.map(|(_, version)| layout.release(version));
     let placed: Vec<PathBuf> = placed
         .into_iter()
@@ -186,8 +184,8 @@ pub(super) fn permissions_and_space(
         // The app may create its own files in the root, as in `/tmp`.
         let is_shared = directory == root && found.permissions().mode() & 0o1002 == 0o1000;
         if found.permissions().mode() & 0o022 != 0 && !is_shared {
-            let reason = format!("{} can be written by others than its owner", directory.display());
-            return Ok(failed(reason, "take the permission away: `chmod go-w`"));
+            let reason = format!("{} is writable by its group or by other users", directory.display());
+            return Ok(failed(reason, "run `chmod go-w` on it"));
         }
     }
     if let Some(user) = user {
@@ -196,34 +194,31 @@ pub(super) fn permissions_and_space(
             [layout.shipped_config(version), release.join("start.boot"), release.join("vm.args")]
         };
         let files: Vec<PathBuf> =
-            compare_release.into_iter().flat_map(booted).filter(|path| path.exists()).collect();
+            placed_release.into_iter().flat_map(booted).filter(|path| path.exists()).collect();
         for path in written.iter().chain(&placed).chain(&files) {
             let found = fs::metadata(path).at(path)?;
             if found.uid() == user.uid {
-                let reason = format!("{} belongs to the app's own user {}", path.display(), user.name);
-                return Ok(failed(
-                    reason,
-                    "make relupd its owner: an app must not be able to change its own release",
-                ));
+                let reason = format!("{} is owned by the app's user {}", path.display(), user.name);
+                return Ok(failed(reason, "make relupd its owner, so the app cannot modify its release"));
             }
             if !readable(&found, user) {
-                let reason = format!("{} cannot be read by the app's user {}", path.display(), user.name);
+                let reason = format!("{} is not readable by the app's user {}", path.display(), user.name);
                 return Ok(failed(reason, "restore its permissions, or place the release again"));
             }
         }
     }
     let space = rustix::fs::statvfs(layout.root()).map_err(io::Error::from).at(layout.root())?;
     let free = space.f_bavail.saturating_mul(space.f_frsize);
-    let needed = coming.saturating_add(MIN_FREE);
+    let needed = incoming.saturating_add(MIN_FREE);
     if free < needed || (space.f_files > 0 && space.f_favail < 100) {
         let root = layout.root().display();
         let reason = format!(
-            "{root} has {} kB and {} files left; {} kB are needed",
+            "{root} has {} kB and {} inodes free, and needs {} kB",
             free >> 10,
             space.f_favail,
             needed >> 10
         );
-        return Ok(failed(reason, "free some space there"));
+        return Ok(failed(reason, "free up disk space"));
     }
     Ok(CheckResult::Passed)
 }
@@ -246,11 +241,11 @@ fn readable(found: &Metadata, user: &AppUser) -> bool {
     user.uid == 0 || (found.permissions().mode() >> shift) & wanted == wanted
 }
 
-/// `P14`: the runtime system starts on this host, as the app's user, and halts again.
+/// `boot`: the runtime system starts and halts on this host, as the app's user.
 pub(super) async fn smoke_boot(service: &dyn Service, helper: &Helper, release: &Path) -> CheckResult {
     let Some(boot) = clean_boot(release) else {
         return not_hot(
-            format!("{} has no start_clean.boot to try its runtime system with", release.display()),
+            format!("{} has no start_clean.boot to test its runtime system with", release.display()),
             "build the release with rebar3/relx or mix",
         );
     };
@@ -259,15 +254,15 @@ pub(super) async fn smoke_boot(service: &dyn Service, helper: &Helper, release: 
     match service.job(job, SMOKE_BOOT_TIMEOUT).await {
         Ok(version) if version == helper.erts => CheckResult::Passed,
         Ok(other) => failed(
-            format!("the runtime system says that it is {other:?}, not {}", helper.erts),
-            "build the release again from a clean directory",
+            format!("the runtime system reports version {other:?}, expected {}", helper.erts),
+            "rebuild the release from a clean directory",
         ),
         Err(error @ JobError::Nobody { .. }) => {
-            CheckResult::Warning { reason: format!("it could not be tried: {error}") }
+            CheckResult::Warning { reason: format!("cannot be checked: {error}") }
         }
         Err(error) => failed(
             format!("the runtime system does not run on this host: {}", relupd_core::chain(&error)),
-            "see its message, and build the release on the oldest system that it has to run on",
+            "check the error, and build the release on the oldest system it must run on",
         ),
     }
 }

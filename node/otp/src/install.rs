@@ -1,4 +1,4 @@
-//! Installs a version as a trial, and proves that it runs completely.
+//! Installs a version as a trial, and verifies that it is fully running.
 
 use crate::configuration::check_boot_files;
 use crate::disk;
@@ -23,9 +23,9 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How often, and how far apart, to check whether the VM restarts after a failed installation.
-const RESTART_LOOKS: u32 = 10;
-const RESTART_LOOK: Duration = Duration::from_millis(100);
+/// How many times, and at what interval, to check for a VM restart after a failed installation.
+const RESTART_POLLS: u32 = 10;
+const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl ErlangDriver {
     /// Installs by relup in the running VM. A repeated call attaches to the operation that has the same id.
@@ -33,10 +33,10 @@ impl ErlangDriver {
         const WHAT: &str = "hot install";
         let from = transition.old_version().ok_or_else(|| DriverError::Refused {
             what: WHAT,
-            reason: "there is no version to come from".to_owned(),
+            reason: "there is no version to upgrade from".to_owned(),
             remedy: "use the method `first`".to_owned(),
         })?;
-        // If the operation has already begun, only wait for it: the release handler does not answer until it ends.
+        // If the operation has already started, just wait: the release handler does not respond until it finishes.
         let begun = self.vm.has_begun(&transition.operation).await.map_err(|error| from_link(WHAT, error))?;
         if !begun {
             let observed = self.observation().await?;
@@ -59,12 +59,12 @@ impl ErlangDriver {
         }
         Err(DriverError::Failed {
             what: WHAT,
-            reason: format!("{} should run, but {}", transition.to.version, seen(&after)),
+            reason: format!("expected {}, but {}", transition.to.version, seen(&after)),
         })
     }
 
-    /// Checks in the file itself that there is a relup. OTP accepts a missing one as well, and then names the target
-    /// as the version to come from, as it does for every relup down.
+    /// Checks the relup file directly, because OTP also accepts a missing relup. It then reports the target as the
+    /// version to upgrade from, just as it does for every relup down.
     pub(super) async fn expect_relup(
         &self,
         what: &'static str,
@@ -78,16 +78,16 @@ impl ErlangDriver {
             Err(problem) => problem.to_string(),
             Ok(_) => match self.vm.check_install(to.as_str()).await {
                 Ok(named) if named == from.as_str() || named == to.as_str() => return Ok(()),
-                Ok(other) => format!("the release handler would come from {other}, not from {from}"),
+                Ok(other) => format!("the release handler would upgrade from {other} instead of {from}"),
                 Err(LinkError::Failed(reason)) => reason,
                 Err(error) => return Err(from_link(what, error)),
             },
         };
-        let remedy = "build the release with a relup for it, or upgrade by restart".to_owned();
+        let remedy = "build the release with a relup for this upgrade, or upgrade by restart".to_owned();
         Err(DriverError::Refused { what, reason, remedy })
     }
 
-    /// Applies one relup, up or down. After a lost or bad answer the caller observes.
+    /// Applies one relup, up or down. If the response is lost or invalid, the caller must observe the result.
     pub(super) async fn install_relup(
         &self,
         what: &'static str,
@@ -100,7 +100,7 @@ impl ErlangDriver {
         let installing = self.vm.install(operation, to.as_str(), &replaced, &timeouts);
         let installed = installing.await;
         match installed {
-            // The version in the answer depends on the direction. The next observation decides.
+            // The version in the response depends on the direction, so rely on the next observation instead.
             Ok(_) => Ok(()),
             Err(LinkError::Failed(answer)) if timeouts.abandon.is_some() && is_stuck(&answer) => {
                 Err(self.abandon(what, &answer).await)
@@ -112,10 +112,10 @@ impl ErlangDriver {
         }
     }
 
-    /// Kills a VM whose installation is stuck, and starts the permanent version. An orderly stop would wait for the very
-    /// processes that hang, and so would a hook that asks them.
+    /// Kills a VM whose installation is stuck, and starts the permanent version. A graceful stop would wait for the
+    /// hung processes, and so would a hook that calls them.
     async fn abandon(&self, what: &'static str, answer: &str) -> DriverError {
-        tracing::warn!(app = %self.settings.app, answer, "a process stays suspended beyond `max_suspend`; restarting the app");
+        tracing::warn!(app = %self.settings.app, answer, "a process was suspended for longer than `max_suspend`; restarting the app");
         let restarted = async {
             self.service.stop(self.instance(), Duration::ZERO).await?;
             self.link.no_process();
@@ -129,20 +129,20 @@ impl ErlangDriver {
         );
         DriverError::Failed {
             what,
-            reason: format!("processes stayed suspended beyond `max_suspend`, {then}: {}", explain(answer)),
+            reason: format!("processes stayed suspended past `max_suspend`, {then}: {}", explain(answer)),
         }
     }
 
-    /// After a crash beyond the point of no return, OTP answers first and then restarts the VM. Waits for the
-    /// restarted VM, so that the next observation finds one.
+    /// After a crash past the point of no return, OTP responds first and then restarts the VM. Waits for that restart,
+    /// so that the next observation finds a VM.
     async fn after_failed_install(&self, what: &'static str, error: LinkError) -> DriverError {
         let mut liveness = self.link.liveness();
         let gone = async move {
             liveness.wait_for(|liveness| !matches!(liveness, Liveness::Up { .. })).await.is_ok()
         };
         tokio::pin!(gone);
-        for _ in 0..RESTART_LOOKS {
-            if tokio::time::timeout(RESTART_LOOK, &mut gone).await.is_ok() {
+        for _ in 0..RESTART_POLLS {
+            if tokio::time::timeout(RESTART_POLL_INTERVAL, &mut gone).await.is_ok() {
                 // The next observation shows whether it came back.
                 let _ = self.wait_until_connected(what).await;
                 break;
@@ -168,18 +168,18 @@ impl ErlangDriver {
             return Err(DriverError::Refused {
                 what: WHAT,
                 reason: format!(
-                    "{} is permanent, not {}",
+                    "the permanent version is {}, expected {}",
                     or_nothing(observed.permanent_version()),
                     or_nothing(transition.old_version())
                 ),
-                remedy: "make a new plan".to_owned(),
+                remedy: "create a new plan".to_owned(),
             });
         }
         let registered = self.registered(WHAT).await?;
         let entry = registered.entry(&transition.to.version).ok_or_else(|| DriverError::Refused {
             what: WHAT,
             reason: format!("{} is not registered", transition.to.version),
-            remedy: "plan again: the preparation of a rollout places what is missing".to_owned(),
+            remedy: "plan again; a rollout places missing files while it prepares".to_owned(),
         })?;
         let is_numbered = self.start_settings.are_numbered().await;
         if let Some(from) = observed.version().filter(|running| Some(*running) == transition.old_version())
@@ -203,10 +203,10 @@ impl ErlangDriver {
         let failed = |reason: String| DriverError::Failed { what: WHAT, reason };
         let observed = self.observation().await?;
         if !observed.is_whole() || observed.version() != Some(&transition.to.version) {
-            return Err(failed(format!("{} should run, but {}", transition.to.version, seen(&observed))));
+            return Err(failed(format!("expected {}, but {}", transition.to.version, seen(&observed))));
         }
         let Method::Hot = transition.method else {
-            // After a restart the app itself decides which applications run. The health checks judge the result.
+            // After a restart, the app decides which applications run, and the health checks assess the result.
             self.log_missing_applications(WHAT, &transition.to.version).await;
             return Ok(None);
         };
@@ -222,10 +222,7 @@ impl ErlangDriver {
         let by_relup = |name: &String| lost.contains(name) || !known.contains(name);
         let missing: Vec<String> = missing.into_iter().filter(by_relup).collect();
         if !missing.is_empty() {
-            return Err(failed(format!(
-                "these applications do not run after the relup: {}",
-                missing.join(", ")
-            )));
+            return Err(failed(format!("applications not running after the relup: {}", missing.join(", "))));
         }
         self.expect_answers(WHAT, transition).await?;
         let Some(reading) = reading else { return Ok(None) };
@@ -237,14 +234,14 @@ impl ErlangDriver {
         if !reading.not_started.is_empty() && !self.settings.may_leave_children {
             let names = reading.not_started.join(", ");
             return Err(failed(format!(
-                "the relup has not started {names}: start them in the appup, upgrade by restart, or allow it by \
-                 `P4c = \"warn\"` in [upgrade.checks]"
+                "the relup did not start {names}; hint: start them in the appup, upgrade by restart, or set \
+                 `relup-children = \"warn\"` in [upgrade.checks]"
             )));
         }
         Ok(Some(reading.measured))
     }
 
-    /// Refuses a configuration that OTP cannot read: OTP would take it for an empty one.
+    /// Refuses an unreadable configuration, which OTP would treat as empty.
     async fn expect_configuration(
         &self,
         what: &'static str,
@@ -257,7 +254,7 @@ impl ErlangDriver {
         }
     }
 
-    /// With `max_suspend`: expects every process to suspend in time, because the others stay suspended until it does.
+    /// With `max_suspend`, checks that every process suspends in time, since a slow one keeps the others suspended.
     async fn expect_suspendable(
         &self,
         what: &'static str,
@@ -272,13 +269,13 @@ impl ErlangDriver {
             None => Ok(()),
             Some(late) => Err(DriverError::Refused {
                 what,
-                reason: format!("{late} within {limit:?}, and others would be suspended for as long"),
-                remedy: "find out what it waits for, or raise `max_suspend`".to_owned(),
+                reason: format!("{late} within {limit:?}, which would keep other processes suspended"),
+                remedy: "find out what is blocking it, or raise `max_suspend`".to_owned(),
             }),
         }
     }
 
-    /// Expects that the relup has left no process suspended.
+    /// Checks that the relup left no process suspended.
     async fn expect_answers(&self, what: &'static str, transition: &Transition) -> Result<(), DriverError> {
         let Some(from) = transition.old_version() else { return Ok(()) };
         let relup = self.relup_between(what, from, &transition.to.version).await?;
@@ -295,19 +292,18 @@ impl ErlangDriver {
         Err(DriverError::Failed { what, reason })
     }
 
-    /// Logs which applications of the release do not run. Only the health checks judge that.
+    /// Logs the release's applications that are not running. Only the health checks can fail on that.
     async fn log_missing_applications(&self, what: &'static str, version: &ReleaseVersion) {
         match self.not_running(what, version).await {
             Ok(missing) if missing.is_empty() => {}
             Ok(missing) => {
                 let (app, missing) = (&self.settings.app, missing.join(", "));
-                tracing::warn!(%app, %version, missing, "some applications of the release do not run");
+                tracing::warn!(%app, %version, missing, "some of the release's applications are not running");
             }
-            Err(error) => tracing::debug!(%error, "cannot find out which applications run"),
+            Err(error) => tracing::debug!(%error, "cannot determine which applications are running"),
         }
     }
 
-    /// Applications of the release that do not run.
     async fn not_running(
         &self,
         what: &'static str,
@@ -318,8 +314,7 @@ impl ErlangDriver {
         Ok(expected.into_iter().filter(|name| !facts.running.contains(name)).collect())
     }
 
-    /// The applications that must run as long as the release does: those that its boot script starts as permanent,
-    /// without those that another application includes.
+    /// Applications that must always be running: those the boot script starts as permanent, except included ones.
     async fn started_applications(
         &self,
         what: &'static str,
@@ -331,7 +326,7 @@ impl ErlangDriver {
     }
 }
 
-/// Whether the link has reported the limit, or OTP has given up on a `code_change`.
+/// Whether the link reported that `max_suspend` was exceeded, or a `code_change` timed out in OTP.
 fn is_stuck(answer: &str) -> bool {
     answer.contains("{still_suspended,") || answer.contains("{timeout,{sys,change_code")
 }
@@ -349,7 +344,7 @@ fn expect(
     Err(DriverError::Refused {
         what,
         reason: format!("{operation} starts from {from}, but {}", seen(observed)),
-        remedy: "repair the node, or make a new plan".to_owned(),
+        remedy: "repair the node, or create a new plan".to_owned(),
     })
 }
 
@@ -361,8 +356,8 @@ enum RelError {
     Unreadable { path: PathBuf, error: FormatError },
 }
 
-/// Reads them from the release's `.rel` file. Included applications are started by those that include them, and are
-/// never listed as running.
+/// Reads the permanent applications from the `.rel` file. An included application is started by its parent and is never
+/// listed as running.
 fn permanent_applications(
     layout: &Layout,
     name: &ReleaseName,
@@ -405,7 +400,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn included_applications_are_no_applications_of_their_own() {
+    fn included_applications_are_not_expected_to_run() {
         let root = tempfile::tempdir().unwrap();
         let layout = Layout::new(root.path(), root.path(), &"shop".parse().unwrap());
         let write = |path: &str, content: &str| {

@@ -1,15 +1,15 @@
-//! Where everything of an app lies on this host, including the permanent pointer and the trial file, which say what to
-//! launch. `relupd launch` reads these without the daemon.
+//! The paths of an app's files on this host. `relupd launch` reads the permanent pointer and the trial file, without
+//! the daemon, to decide what to launch.
 //!
 //! ```text
 //! ROOT/versions/VSN/             a release in a directory of its own, as it was shipped ("whole")
-//! ROOT/releases/VSN/             what the release handler needs of it, made by relupd (`place/whole.rs`)
+//! ROOT/releases/VSN/             the release handler's view of it, created by relupd (`place/whole.rs`)
 //! ROOT/releases/RELEASES         the release handler's list of registered releases
 //! ROOT/current -> versions/VSN   the permanent pointer
 //! ```
 //!
-//! Releases of format 1 share `ROOT/lib` with each other and have their own files in `ROOT/releases/VSN`. Their
-//! permanent pointer is `ROOT/releases/start_erl.data`, which counts while there is no `current`.
+//! Format 1 releases share `ROOT/lib` and keep their own files in `ROOT/releases/VSN`. Their permanent pointer is
+//! `ROOT/releases/start_erl.data`, which applies only if there is no `current`.
 
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
 use relupd_core::slots::Slot;
@@ -20,10 +20,9 @@ use relupd_release::{ApplicationName, ApplicationVersion, ErtsVersion};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// In the daemon's run directory. There the users of apps reach the consoles of their own VMs.
+/// The socket in the daemon's run directory through which an app's user reaches the console of its VM.
 pub const CONSOLE_SOCKET: &str = "console.sock";
 
-/// The paths of one app on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
     root: PathBuf,
@@ -31,7 +30,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// An app with its release root at `root` and its own directory below `run_directory`.
+    /// The app gets its own subdirectory of `run_directory`.
     #[must_use]
     pub fn new(root: &Path, run_directory: &Path, app: &AppName) -> Self {
         Self { root: root.to_owned(), run: run_directory.join(app.as_str()) }
@@ -46,12 +45,12 @@ impl Layout {
         &self.run
     }
 
-    /// Where the VM of this life finds the link.
+    /// The link socket for the VM in this slot.
     pub(super) fn socket(&self, slot: Slot) -> PathBuf {
         self.run.join(slot.of(&["link.sock", "b.sock"]))
     }
 
-    /// Where a VM sends its listening socket when the daemon asks for it.
+    /// Where a VM sends its listening socket when the daemon requests it.
     pub(super) fn lending(&self) -> PathBuf {
         self.run.join("lend.sock")
     }
@@ -78,12 +77,12 @@ impl Layout {
         ReleaseTree { root: self.versions().join(version.as_str()) }
     }
 
-    /// The tree that releases of format 1 share.
+    /// The tree that format 1 releases share.
     pub(super) fn shared(&self) -> ReleaseTree {
         ReleaseTree { root: self.root.clone() }
     }
 
-    /// The tree that a placed release lies in, even if part of it has been removed.
+    /// The tree that holds a placed release, even if part of it has been removed.
     pub(super) fn tree(&self, version: &ReleaseVersion) -> ReleaseTree {
         let whole = self.whole(version);
         let is_whole = whole.root.is_dir() || script_tree(&self.release(version)).is_dir();
@@ -99,7 +98,6 @@ impl Layout {
         self.releases().join(version.as_str())
     }
 
-    /// The release handler's file RELEASES.
     pub(super) fn releases_file(&self) -> PathBuf {
         self.releases().join("RELEASES")
     }
@@ -115,7 +113,7 @@ impl Layout {
     }
 
     pub(super) fn read_permanent(&self) -> io::Result<PointerFile> {
-        // The root may have had a `current` of somebody else before.
+        // The root may contain a `current` that another tool created.
         let target = match std::fs::read_link(self.current()) {
             Ok(target) if target.parent() == Some(Path::new("versions")) => target,
             Ok(_) => return read_pointer(&self.start_erl()),
@@ -124,7 +122,7 @@ impl Layout {
             }
             Err(error) => return Err(error),
         };
-        let torn = || PointerFile::Torn { reason: format!("current leads to {}", target.display()) };
+        let torn = || PointerFile::Torn { reason: format!("`current` points to {}", target.display()) };
         let version = target.file_name().and_then(|name| name.to_str()).and_then(|name| name.parse().ok());
         let Some(version) = version else { return Ok(torn()) };
         match read_pointer(&self.release(&version).join(START_ERL))? {
@@ -141,12 +139,12 @@ impl Layout {
         self.root.join("bin").join(format!("{name}-{version}"))
     }
 
-    /// The boot script of a version, without its extension, as `init` takes it.
+    /// The boot script of a version, without its extension, as `init` expects it.
     pub(super) fn boot(&self, version: &ReleaseVersion) -> PathBuf {
         boot_stem(&self.release(version))
     }
 
-    /// The configuration as it was shipped. The completed one may have taken its place.
+    /// The shipped configuration, even if a rendered one has replaced it.
     pub(super) fn shipped_config(&self, version: &ReleaseVersion) -> PathBuf {
         let own = self.tree(version).release(version);
         let kept = own.join(SHIPPED);
@@ -186,13 +184,13 @@ impl ReleaseTree {
         self.root.join(format!("erts-{erts}"))
     }
 
-    /// Whether it belongs to one release alone.
+    /// Whether the tree belongs to a single release.
     pub(super) fn is_whole(&self, layout: &Layout) -> bool {
         self.root != layout.root
     }
 }
 
-/// The shipped configuration of a release of format 1, in the release's own directory.
+/// The shipped configuration of a format 1 release, in the release's own directory.
 pub(super) const SHIPPED: &str = ".relupd-shipped-sys.config";
 
 /// Names the runtime system of a release, in the release's own directory.
@@ -203,8 +201,8 @@ pub(super) fn script_tree(release: &Path) -> PathBuf {
     release.join("stand")
 }
 
-/// `start.boot` without its extension, as relx and mix write it. Distillery and OTP name it after the release, like
-/// the `.rel` file beside it. If there is neither, returns the path of `start`.
+/// `start.boot` without its extension, as relx and mix write it. Distillery and OTP name it after the release, like the
+/// `.rel` file next to it. Falls back to `start` if neither exists.
 pub(super) fn boot_stem(release: &Path) -> PathBuf {
     let start = release.join("start");
     if start.with_added_extension("boot").exists() {
@@ -225,11 +223,11 @@ pub(super) fn read_pointer(path: &Path) -> io::Result<PointerFile> {
     PointerFile::read(path, StartErl::parse)
 }
 
-/// The second line of `bin/NAME` if relupd has written it.
+/// The second line of `bin/NAME` if relupd wrote it.
 pub(super) const SCRIPT_IS_OURS: &str =
     "# Written by relupd: asks the start script of the version that runs.";
 
-/// Trees that are being placed. Others cannot read them, because their secrets are not protected yet.
+/// Holds trees that are being placed. Other users cannot read it, because secrets in it are not protected yet.
 pub(crate) const INCOMING: &str = ".coming";
 
 #[cfg(test)]
@@ -251,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_pointer_is_told_apart_from_an_absent_one() {
+    fn a_corrupt_pointer_differs_from_an_absent_one() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("start_erl.data");
         assert_eq!(read_pointer(&path).unwrap(), PointerFile::Absent);

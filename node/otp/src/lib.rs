@@ -1,4 +1,4 @@
-//! Everything that knows Erlang/OTP.
+//! The driver for Erlang/OTP releases, and all other OTP-specific code.
 
 pub mod app_vm;
 pub mod audit;

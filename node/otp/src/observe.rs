@@ -1,6 +1,5 @@
-//! PURE: compares the sources and decides what condition the node is in. No single source is trusted: the release
-//! handler may be wrong, the application environment changes before the code does, and there are several pointers on
-//! disk.
+//! Determines the node's condition by comparing all sources. No single source is trusted: the release handler may be
+//! wrong, the application environment changes before the code does, and there are several pointers on disk.
 
 use crate::disk::{DiskState, ReleasesFile, ScriptFile};
 use crate::layout::PointerFile;
@@ -10,7 +9,7 @@ use relupd_host::driver::pointer::LEFTOVER_TRIAL;
 use relupd_host::service::foreign::ForeignProcess;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Everything that was read, unchanged.
+/// The raw inputs of an observation.
 #[derive(Clone, Debug)]
 pub(super) struct Sources {
     pub(super) disk: DiskState,
@@ -20,23 +19,23 @@ pub(super) struct Sources {
 #[derive(Clone, Debug)]
 pub(super) enum VmState {
     None,
-    /// There is a process, but its VM does not answer.
+    /// There is a process, but its VM does not respond.
     Silent {
         reason: String,
     },
     Answers(Box<VmView>),
-    /// It runs without relupd. `told` says so, and what to do.
+    /// A process that relupd did not start. `told` describes it and the remedy.
     Foreign {
         found: ForeignProcess,
         told: String,
     },
 }
 
-/// The VM's answers, reduced to versions.
+/// The VM's responses, reduced to versions.
 #[derive(Clone, Debug)]
 pub(super) struct VmView {
     pub(super) boot_nonce: BootNonce,
-    /// The version that the VM was booted as.
+    /// The version that the VM booted.
     pub(super) booted: String,
     /// Whether there should be a release handler.
     pub(super) has_sasl: bool,
@@ -45,11 +44,11 @@ pub(super) struct VmView {
     /// Registered versions whose modules are exactly the loaded ones. Several if versions have the same code; none if
     /// the code is mixed.
     pub(super) code: BTreeSet<ReleaseVersion>,
-    /// The modules that do not fit, for people.
+    /// A human-readable list of the mismatched modules.
     pub(super) code_detail: String,
-    /// Loaded applications and the versions that they claim.
+    /// Loaded applications and their reported versions.
     pub(super) applications: BTreeMap<String, String>,
-    /// Parameters that an unfinished installation has left.
+    /// Parameters left by an unfinished installation.
     pub(super) environment: Vec<String>,
 }
 
@@ -99,7 +98,7 @@ fn disk_condition(disk: &DiskState) -> Option<Condition> {
         PointerFile::Points(pointer) => Some(pointer.release.as_str()),
         PointerFile::Absent => None,
     };
-    let booked = match &disk.registered {
+    let in_releases = match &disk.registered {
         ReleasesFile::Torn { reason } => return torn(reason.clone()),
         ReleasesFile::Read(registered) => match registered.permanent() {
             Ok(version) => version.map(ReleaseVersion::as_str),
@@ -107,24 +106,23 @@ fn disk_condition(disk: &DiskState) -> Option<Condition> {
         },
         ReleasesFile::Absent => None,
     };
-    if pointer != booked {
+    if pointer != in_releases {
         let or_nothing = |version: Option<&str>| version.unwrap_or("nothing").to_owned();
         return torn(format!(
-            "the permanent pointer leads to {}, RELEASES says {}",
+            "the permanent pointer names {}, but RELEASES names {}",
             or_nothing(pointer),
-            or_nothing(booked)
+            or_nothing(in_releases)
         ));
     }
     match (&disk.script, pointer) {
         (ScriptFile::Torn { reason }, _) => torn(reason.clone()),
         (ScriptFile::Names(script), Some(pointer)) if script.as_str() != pointer => {
-            torn(format!("the permanent pointer leads to {pointer}, the script in bin/ says {script}"))
+            torn(format!("the permanent pointer names {pointer}, but the script in bin/ names {script}"))
         }
         (ScriptFile::Names(_) | ScriptFile::Follows, _) => None,
     }
 }
 
-/// The running version, and the condition that it is in.
 fn running(
     disk: &DiskState,
     vm: &VmView,
@@ -136,7 +134,7 @@ fn running(
     };
     let condition = if let Some(detail) = foreign_environment(disk, vm, &version) {
         Condition::HalfEnvironment { detail }
-    } else if let Some(detail) = handler_lie(vm, permanent, trial, &version) {
+    } else if let Some(detail) = handler_mismatch(vm, permanent, trial, &version) {
         Condition::HandlerLies { detail }
     } else if Some(&version) != permanent {
         Condition::Trial
@@ -166,22 +164,21 @@ fn loaded_version(
         .cloned()
 }
 
-/// Applications that claim another version than the release has. An installation that failed before its point of no
-/// return has already changed the application environment. If both releases have the same applications, only the
-/// parameters show it.
+/// Detects an application environment from another version. An installation that fails before its point of no return
+/// has already changed the environment. If both releases have the same applications, only the parameters show it.
 fn foreign_environment(disk: &DiskState, vm: &VmView, version: &ReleaseVersion) -> Option<String> {
     let ReleasesFile::Read(registered) = &disk.registered else { return None };
     if !vm.environment.is_empty() {
-        return Some(format!("{version} runs, but {}", vm.environment.join(", ")));
+        return Some(format!("{version} is running, but {}", vm.environment.join(", ")));
     }
     registered.entry(version)?.applications.iter().find_map(|(name, expected)| {
         let claimed = vm.applications.get(name.as_str())?;
         (claimed != expected.as_str())
-            .then(|| format!("{name} has the code of {expected} and the environment of {claimed}"))
+            .then(|| format!("{name} has the code of {expected} but the environment of {claimed}"))
     })
 }
 
-fn handler_lie(
+fn handler_mismatch(
     vm: &VmView,
     permanent: Option<&ReleaseVersion>,
     trial: Option<&ReleaseVersion>,
@@ -190,18 +187,18 @@ fn handler_lie(
     if !vm.has_sasl {
         return None;
     }
-    let believed = vm.handler_permanent.as_deref();
-    if believed != permanent.map(ReleaseVersion::as_str) {
+    let reported = vm.handler_permanent.as_deref();
+    if reported != permanent.map(ReleaseVersion::as_str) {
         let on_disk = permanent.map_or("nothing", ReleaseVersion::as_str);
         return Some(format!(
-            "it takes {} for permanent, the disk says {on_disk}",
-            believed.unwrap_or("nothing")
+            "it reports {} as permanent, but the disk has {on_disk}",
+            reported.unwrap_or("nothing")
         ));
     }
     let by_restart = trial == Some(version) && vm.booted == version.as_str();
-    let expected = vm.handler_current.as_deref().or(believed);
+    let expected = vm.handler_current.as_deref().or(reported);
     (expected != Some(version.as_str()) && !by_restart).then(|| {
-        format!("it takes {} for the running version, the code is {version}", expected.unwrap_or("nothing"))
+        format!("it reports {} as running, but the loaded code is {version}", expected.unwrap_or("nothing"))
     })
 }
 
@@ -219,7 +216,7 @@ mod tests {
         PointerFile::Points(StartErl::parse(format!("13.1.5 {text}").as_bytes()).unwrap())
     }
 
-    /// A host where 0.1.0 and 0.2.0 are registered and this one is permanent.
+    /// A host where 0.1.0 and 0.2.0 are registered and the given one is permanent.
     fn disk(permanent: &str) -> DiskState {
         let status = |this: &str| if this == permanent { "permanent" } else { "old" };
         let entry = |v: &str| {
@@ -286,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_handler_calls_current_is_a_trial() {
+    fn the_handlers_current_release_is_a_trial() {
         let observed = seen(disk("0.1.0"), hot_trial());
         assert!(is_up(&observed, "0.2.0"));
         assert_eq!(
@@ -296,14 +293,14 @@ mod tests {
     }
 
     #[test]
-    fn what_the_trial_file_booted_is_a_trial() {
+    fn a_version_booted_from_the_trial_file_is_a_trial() {
         let on_trial = DiskState { trial: pointer("0.2.0"), ..disk("0.1.0") };
         let booted = VmView { handler_permanent: Some("0.1.0".to_owned()), ..vm("0.2.0") };
         assert_eq!(seen(on_trial, booted).condition, Condition::Trial);
     }
 
     #[test]
-    fn new_environment_over_old_code_is_told_by_the_code() {
+    fn the_code_decides_the_version_if_the_environment_is_newer() {
         let claims = BTreeMap::from([("shop".to_owned(), "0.2.0".to_owned())]);
         let observed = seen(disk("0.1.0"), VmView { applications: claims, ..vm("0.1.0") });
         assert!(is_up(&observed, "0.1.0"));
@@ -311,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn an_environment_that_an_install_left_behind_is_told_where_the_code_is_the_same() {
+    fn a_leftover_environment_is_detected_even_if_the_code_is_identical() {
         let both = BTreeSet::from([version("0.1.0"), version("0.2.0")]);
         let left = vec!["shop greeting has the value of the other version".to_owned()];
         let observed = seen(disk("0.1.0"), VmView { code: both, environment: left, ..vm("0.1.0") });
@@ -322,35 +319,35 @@ mod tests {
     }
 
     #[test]
-    fn a_handler_that_forgot_its_current_release_lies() {
+    fn a_handler_that_forgot_its_current_release_is_a_mismatch() {
         let observed = seen(disk("0.1.0"), VmView { handler_current: None, ..hot_trial() });
         assert!(is_up(&observed, "0.2.0"));
         assert!(matches!(observed.condition, Condition::HandlerLies { .. }), "{observed:?}");
     }
 
     #[test]
-    fn a_handler_that_believes_in_another_permanent_release_lies() {
+    fn a_handler_with_another_permanent_release_is_a_mismatch() {
         let observed =
             seen(disk("0.2.0"), VmView { handler_permanent: Some("0.1.0".to_owned()), ..vm("0.2.0") });
         assert!(matches!(observed.condition, Condition::HandlerLies { .. }), "{observed:?}");
     }
 
     #[test]
-    fn code_of_no_release_is_mixed_and_what_runs_is_unknown() {
+    fn code_that_matches_no_release_is_mixed_and_its_version_unknown() {
         let observed = seen(disk("0.1.0"), VmView { code: BTreeSet::new(), ..vm("0.1.0") });
         assert!(matches!(observed.condition, Condition::MixedCode { .. }), "{observed:?}");
         assert!(matches!(observed.running, Running::Unknown { .. }), "{observed:?}");
     }
 
     #[test]
-    fn versions_of_equal_code_are_told_apart_by_the_other_sources() {
+    fn versions_with_identical_code_are_distinguished_by_the_other_sources() {
         let both = BTreeSet::from([version("0.1.0"), version("0.2.0")]);
         assert!(is_up(&seen(disk("0.1.0"), VmView { code: both.clone(), ..vm("0.1.0") }), "0.1.0"));
         assert!(is_up(&seen(disk("0.1.0"), VmView { code: both, ..hot_trial() }), "0.2.0"));
     }
 
     #[test]
-    fn pointers_that_disagree_are_torn_whatever_runs() {
+    fn pointers_that_disagree_are_inconsistent_whatever_is_running() {
         let script = DiskState { script: ScriptFile::Names(version("0.2.0")), ..disk("0.1.0") };
         let start = DiskState { permanent: pointer("0.2.0"), ..disk("0.1.0") };
         let absent = DiskState { permanent: PointerFile::Absent, ..disk("0.1.0") };
@@ -366,14 +363,14 @@ mod tests {
 
     #[test]
     fn a_silent_process_is_neither_up_nor_down() {
-        let process = VmState::Silent { reason: "it boots".to_owned() };
+        let process = VmState::Silent { reason: "booting".to_owned() };
         let observed = classify(&Sources { disk: disk("0.1.0"), process });
         assert!(matches!(observed.running, Running::Unknown { .. }));
         assert!(matches!(observed.condition, Condition::Unknown { .. }));
     }
 
     #[test]
-    fn an_empty_host_is_absent_and_debris_on_it_is_named() {
+    fn an_empty_host_is_absent_and_its_debris_is_reported() {
         let empty = DiskState {
             permanent: PointerFile::Absent,
             registered: ReleasesFile::Absent,
@@ -388,13 +385,13 @@ mod tests {
     }
 
     #[test]
-    fn a_release_without_sasl_has_no_handler_that_could_lie() {
+    fn a_release_without_sasl_has_no_handler_to_compare() {
         let without = VmView { has_sasl: false, handler_permanent: None, ..vm("0.1.0") };
         assert_eq!(seen(disk("0.1.0"), without).condition, Condition::Clean);
     }
 
     #[test]
-    fn a_trial_file_beside_what_is_permanent_is_torn() {
+    fn a_leftover_trial_file_is_inconsistent() {
         for left in [pointer("0.1.0"), pointer("0.2.0"), PointerFile::Torn { reason: "empty".to_owned() }] {
             let observed = seen(DiskState { trial: left, ..disk("0.1.0") }, vm("0.1.0"));
             assert!(matches!(observed.condition, Condition::TornPointers { .. }), "{observed:?}");

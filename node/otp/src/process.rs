@@ -1,4 +1,4 @@
-//! Starts and ends the process of the app's VM, through the service manager.
+//! Starts and stops the app's VM through the service manager.
 
 use crate::driver::{ErlangDriver, from_link};
 use crate::observe::VmState;
@@ -21,7 +21,7 @@ impl ErlangDriver {
         let state = self.service.state(self.instance()).await?;
         if let Some(found) = foreign_vm(self.layout.root(), &state).await? {
             let remedy =
-                format!("{}. If it has come back, disable what starts it", found.remedy(self.instance()));
+                format!("{}; if it was restarted, disable whatever starts it", found.remedy(self.instance()));
             return Err(DriverError::Refused { what, reason: found.reason(self.layout.root()), remedy });
         }
         if !self.start_settings.listens().await {
@@ -29,7 +29,7 @@ impl ErlangDriver {
         }
         let mut launch = self.start_settings.launch(version, direction).await?;
         if self.start_settings.are_numbered().await && !launch.environment.contains_key(SETTINGS) {
-            // What a VM really had contains variables that its start script has set, for that version.
+            // An environment captured from a VM includes version-specific variables that its start script set.
             launch.environment.retain(|name, _| {
                 let is_own = self.settings.environment.contains_key(name);
                 is_own || !START_VARIABLES.contains(&name.as_str())
@@ -46,20 +46,20 @@ impl ErlangDriver {
         self.wait_until_connected(what).await
     }
 
-    /// Waits for a VM that boots, or that restarts within its process.
+    /// Waits for a VM that is booting, or restarting within its OS process.
     pub(super) async fn wait_until_connected(&self, what: &'static str) -> Result<BootNonce, DriverError> {
         let limit = self.settings.timeouts.start;
         let waiting = self.link.connected(None, limit);
         tokio::pin!(waiting);
-        // A VM that dies while it boots is reported at once, not after the timeout.
-        let mut look = tokio::time::interval(Duration::from_millis(100));
+        // Report a VM that exits during boot immediately instead of after the timeout.
+        let mut poll = tokio::time::interval(Duration::from_millis(100));
         loop {
             tokio::select! {
                 connected = &mut waiting => return connected.map_err(|error| from_link(what, error)),
-                _ = look.tick() => {
+                _ = poll.tick() => {
                     if self.service.state(self.instance()).await? == ServiceState::Stopped {
-                        let words = self.service.last_output(self.instance()).await;
-                        let reason = format!("the VM ended while it booted; its own output says why: {words}");
+                        let output = self.service.last_output(self.instance()).await;
+                        let reason = format!("the VM exited during boot: {output}");
                         return Err(DriverError::Failed { what, reason });
                     }
                 }
@@ -67,7 +67,7 @@ impl ErlangDriver {
         }
     }
 
-    /// Ends a VM that relupd has not started, and keeps its environment for the way back.
+    /// Stops a VM that relupd did not start, and saves its environment for a rollback.
     pub(super) async fn end_foreign(&self, what: &'static str) -> Result<(), DriverError> {
         if self.link.boot_nonce().is_some() {
             return Ok(());
@@ -81,7 +81,7 @@ impl ErlangDriver {
             self.service.save_found(PreviousLaunch { version, launch, instead_of, addresses: None }).await?;
         }
         if self.service.state(self.instance()).await? != ServiceState::Stopped {
-            // It is an adopted unit, which `halt` ends.
+            // It is an adopted unit, which `halt` stops.
             return Ok(());
         }
         let stopped = foreign::stop(&found, self.settings.stop_grace).await;
@@ -92,7 +92,7 @@ impl ErlangDriver {
         })
     }
 
-    /// Stops the app and waits until the link has noticed.
+    /// Stops the app and waits for the link to disconnect.
     pub(super) async fn halt(&self) -> Result<(), DriverError> {
         if let Some(hooks) = &self.settings.hooks {
             hooks.before_stop(&*self.service, self.instance()).await?;

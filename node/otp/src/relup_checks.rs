@@ -1,4 +1,4 @@
-//! Checks whether a relup leads from one placed release to the other and back.
+//! Checks that a relup can move a VM from one release to another and back.
 
 use crate::disk::{RegisteredRelease, RegisteredReleases};
 use crate::layout::{Layout, ReleaseTree};
@@ -14,13 +14,12 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-/// Two registered releases.
 #[derive(Clone, Debug)]
 pub(super) struct ReleasePair {
     pub(super) registered: RegisteredReleases,
     pub(super) from: ReleaseVersion,
     pub(super) to: ReleaseVersion,
-    /// Set if `to` is not placed. Then only `registered` has its entry.
+    /// Set if `to` is not placed, in which case its entry exists only in `registered`.
     pub(super) unplaced: Option<UnplacedRelease>,
 }
 
@@ -30,34 +29,31 @@ pub(super) struct UnplacedRelease {
     pub(super) relup: Option<Vec<u8>>,
 }
 
-/// The remedy if the relup is missing or cannot be used.
-const REMEDY: &str =
-    "make one with `relupctl release relup`, or correct the appup and build the release again";
+const REMEDY: &str = "run `relupctl release relup`, or fix the appup and rebuild the release";
 
-/// The remedy if the relup only leads forward.
-const ONE_WAY: &str = "add the way down to the appups and make the relup again, upgrade by restart with \
-                       `method = \"restart\"`, or do without: `P3b = \"warn\"` in [upgrade.checks]";
+/// The remedy for a relup that can upgrade but not downgrade.
+const ONE_WAY: &str = "add downgrade instructions to the appups and regenerate the relup, set \
+                       `method = \"restart\"`, or set `relup-down = \"warn\"` in [upgrade.checks]";
 
-/// A relup that leads from one release to the other, and perhaps back.
+/// The script for a transition, and the script that reverses it, if any.
 #[derive(Clone, Debug)]
 pub(super) struct UsableRelup {
-    there: RelupScript,
+    forward: RelupScript,
     back: Option<RelupScript>,
-    leads_up: bool,
+    is_upgrade: bool,
 }
 
-/// Why there is no usable relup.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RelupProblem {
     #[error("{0} or {1} is not registered in RELEASES")]
     Unregistered(ReleaseVersion, ReleaseVersion),
     #[error("release {0} has no relup")]
     NoRelup(ReleaseVersion),
-    #[error("the relup of {of}: {error}")]
+    #[error("cannot parse the relup of {of}: {error}")]
     Unreadable { of: ReleaseVersion, error: FormatError },
-    #[error("the relup of {of} leads only the other way between {of} and {other}")]
+    #[error("the relup of {of} covers only the opposite direction between {of} and {other}")]
     OtherWay { of: ReleaseVersion, other: ReleaseVersion },
-    #[error("the relup of {of} does not know {other}")]
+    #[error("the relup of {of} has no entry for {other}")]
     Unknown { of: ReleaseVersion, other: ReleaseVersion },
     #[error("{0}, and {1}")]
     Neither(Box<RelupProblem>, Box<RelupProblem>),
@@ -65,9 +61,9 @@ pub(super) enum RelupProblem {
     Restarts,
     #[error("the relup has an unknown instruction: {0}")]
     Instruction(String),
-    #[error("the relup loads {application}-{version}, which the release does not have")]
+    #[error("the relup loads {application}-{version}, which is not in the release")]
     Library { application: String, version: String },
-    #[error("{0} is missing or no BEAM file")]
+    #[error("{0} is missing or is not a BEAM file")]
     Module(PathBuf),
 }
 
@@ -84,20 +80,20 @@ impl ReleasePair {
         match self.entries() {
             Some((from, to)) if from.erts == to.erts => CheckResult::Passed,
             Some((from, to)) => {
-                let reason = format!("{} runs on ERTS {}, {} on {}", self.from, from.erts, self.to, to.erts);
-                not_hot(reason, "build both releases with the same OTP")
+                let reason = format!("{} uses ERTS {}, {} uses {}", self.from, from.erts, self.to, to.erts);
+                not_hot(reason, "build both releases with the same OTP version")
             }
             None => {
                 let reason = format!("{} or {} is not registered in RELEASES", self.from, self.to);
-                not_hot(reason, "plan again: preparing registers what is missing")
+                not_hot(reason, "plan again; a rollout registers missing releases while it prepares")
             }
         }
     }
 }
 
-/// Finds the relup and checks both of its scripts, including the modules that they load. OTP first looks for an
-/// upgrade in the target's relup, then for a downgrade in the relup of the version that it leaves
-/// (release_handler(3), `install_release`). So both directions are in the same file.
+/// Finds the relup and checks both of its scripts, including the modules they load. OTP first looks for an upgrade in
+/// the target's relup, then for a downgrade in the running version's relup (release_handler(3), `install_release`), so
+/// both directions come from the same file.
 pub(super) fn read(layout: &Layout, pair: &ReleasePair) -> ReadResult<UsableRelup, RelupProblem> {
     let Some((from, to)) = pair.entries() else {
         return Ok(Err(RelupProblem::Unregistered(pair.from.clone(), pair.to.clone())));
@@ -123,7 +119,7 @@ pub(super) fn read(layout: &Layout, pair: &ReleasePair) -> ReadResult<UsableRelu
     };
     let back = found.back.iter().map(|script| (script, from, Some(layout.tree(&pair.from))));
     let code_of_target = pair.unplaced.is_none().then(|| layout.tree(&pair.to));
-    for (script, target, code) in [(&found.there, to, code_of_target)].into_iter().chain(back) {
+    for (script, target, code) in [(&found.forward, to, code_of_target)].into_iter().chain(back) {
         if let Some(problem) = fault(script, target, code.as_ref())? {
             return Ok(Err(problem));
         }
@@ -131,17 +127,18 @@ pub(super) fn read(layout: &Layout, pair: &ReleasePair) -> ReadResult<UsableRelu
     Ok(Ok(found))
 }
 
-/// Both scripts of one relup.
 fn scripts_of(
     of: &ReleaseVersion,
     other: &ReleaseVersion,
-    there: Option<&RelupScript>,
+    forward: Option<&RelupScript>,
     back: Option<&RelupScript>,
-    leads_up: bool,
+    is_upgrade: bool,
 ) -> Result<UsableRelup, RelupProblem> {
     let (of, other) = (of.clone(), other.clone());
-    match (there, back) {
-        (Some(there), back) => Ok(UsableRelup { there: there.clone(), back: back.cloned(), leads_up }),
+    match (forward, back) {
+        (Some(forward), back) => {
+            Ok(UsableRelup { forward: forward.clone(), back: back.cloned(), is_upgrade })
+        }
         (None, Some(_)) => Err(RelupProblem::OtherWay { of, other }),
         (None, None) => Err(RelupProblem::Unknown { of, other }),
     }
@@ -157,7 +154,7 @@ fn parsed(relup: Option<&[u8]>, version: &ReleaseVersion) -> Result<Relup, Relup
     Relup::parse(bytes).map_err(|error| RelupProblem::Unreadable { of: version.clone(), error })
 }
 
-/// Why the running VM could not carry out a script. `code` is the tree with the target's modules, if it is placed.
+/// Why the running VM could not execute a script. `code` is the tree with the target's modules, if it is placed.
 fn fault(
     script: &RelupScript,
     target: &RegisteredRelease,
@@ -202,7 +199,7 @@ fn fault(
     Ok(None)
 }
 
-/// A plain BEAM file begins with `FOR1`, a compressed one like any gzip file.
+/// A plain BEAM file starts with `FOR1`, a compressed one with the gzip magic number.
 fn is_beam(path: &Path) -> Result<bool, PathError> {
     if !path.try_exists().at(path)? {
         return Ok(false);
@@ -212,15 +209,15 @@ fn is_beam(path: &Path) -> Result<bool, PathError> {
     Ok(magic == b"FOR1" || magic.starts_with(&[0x1f, 0x8b]))
 }
 
-/// `P3` and `P3b`: whether there is a relup, and whether it also leads back.
+/// The results of `relup` and `relup-down`.
 pub(super) fn relup_results(read: &Result<UsableRelup, RelupProblem>) -> [CheckResult; 2] {
     match read {
         Err(problem) => [not_hot(problem.to_string(), REMEDY), CheckResult::Passed],
         Ok(UsableRelup { back: Some(_), .. }) => [CheckResult::Passed, CheckResult::Passed],
-        Ok(UsableRelup { back: None, leads_up, .. }) => {
-            let reason = "the relup has no way back, so a failed bake would cost a restart";
-            // An upgrade without a way back is an oversight, so the check fails. A downgrade without one goes by restart.
-            let back = if *leads_up { failed(reason, ONE_WAY) } else { not_hot(reason, REMEDY) };
+        Ok(UsableRelup { back: None, is_upgrade, .. }) => {
+            let reason = "the relup cannot be reversed, so a rollback would need a restart";
+            // An irreversible upgrade is an oversight, so the check fails. An irreversible downgrade uses a restart.
+            let back = if *is_upgrade { failed(reason, ONE_WAY) } else { not_hot(reason, REMEDY) };
             [CheckResult::Passed, back]
         }
     }
@@ -228,12 +225,11 @@ pub(super) fn relup_results(read: &Result<UsableRelup, RelupProblem>) -> [CheckR
 
 impl UsableRelup {
     fn scripts(&self) -> impl Iterator<Item = (&RelupScript, &'static str)> {
-        let back = self.back.iter().map(|script| (script, "back"));
-        std::iter::once((&self.there, "there")).chain(back)
+        let back = self.back.iter().map(|script| (script, "rollback"));
+        std::iter::once((&self.forward, "forward")).chain(back)
     }
 
-    /// A changed module that the relup leaves out keeps its old code until the next restart, and nothing reports
-    /// that.
+    /// A changed module that the relup omits would silently keep its old code until the next restart.
     pub(super) fn covers(&self, changed: &BTreeSet<String>) -> CheckResult {
         for (script, direction) in self.scripts() {
             let replaced = script.replaced_modules();
@@ -241,24 +237,22 @@ impl UsableRelup {
                 changed.iter().map(String::as_str).filter(|module| !replaced.contains(module)).collect();
             if !forgotten.is_empty() {
                 let modules = forgotten.join(", ");
-                let reason = format!(
-                    "on the way {direction} the relup leaves out {modules}, which would keep their old code"
-                );
-                return not_hot(reason, "add the modules to the appup and make the relup again");
+                let reason =
+                    format!("the relup's {direction} script omits {modules}, leaving old code loaded");
+                return not_hot(reason, "add the modules to the appup and regenerate the relup");
             }
         }
         CheckResult::Passed
     }
 
-    /// Whether the release handler's own check does more than read code: it carries out the instructions before the
-    /// relup's point of no return.
+    /// Whether the release handler's check has side effects: it runs the instructions before the point of no return.
     pub(super) fn acts_when_checked(&self) -> bool {
-        let instructions = self.there.instructions.iter();
+        let instructions = self.forward.instructions.iter();
         let mut before = instructions.take_while(|one| !matches!(one, Instruction::PointOfNoReturn));
         before.any(|one| !matches!(one, Instruction::LoadObjectCode { .. }))
     }
 
-    /// Modules whose processes OTP looks for in the whole VM, to suspend or stop them.
+    /// Modules whose processes OTP suspends or stops, searching the whole VM for them.
     pub(super) fn suspended(&self) -> BTreeSet<String> {
         let stopped = |script: &RelupScript| {
             let instructions = script.instructions.iter();
@@ -278,9 +272,8 @@ impl UsableRelup {
     }
 }
 
-/// Checks that none of these modules loads native code. Loading such a module again loads its library a second time
-/// beside the first. The state of the old one is lost unless the library was written for that, so such a module needs
-/// a restart.
+/// `native-modules`: none of these modules loads native code. Reloading such a module loads a second copy of its
+/// library, and the first copy's state is lost unless the library supports upgrades, so it needs a restart.
 pub(super) fn check_native_modules(
     releases: &[(ReleaseTree, &RegisteredRelease)],
     modules: &BTreeSet<String>,
@@ -295,7 +288,7 @@ pub(super) fn check_native_modules(
         for module in modules {
             let path = directory.join(format!("{module}.beam"));
             let Some(content) = read_optional(&path).at(&path)? else { continue };
-            // The check of the relup reports unreadable modules.
+            // The `relup` check reports unreadable modules.
             if Beam::parse(&content).is_ok_and(|beam| beam.loads_nif) {
                 native.insert(module.as_str());
             }
@@ -306,5 +299,5 @@ pub(super) fn check_native_modules(
     }
     let named: Vec<&str> = native.into_iter().collect();
     let reason = format!("the relup replaces modules that load native code: {}", named.join(", "));
-    Ok(not_hot(reason, "upgrade by restart, or leave these modules as they are"))
+    Ok(not_hot(reason, "upgrade by restart, or leave these modules unchanged"))
 }

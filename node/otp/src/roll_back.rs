@@ -1,4 +1,4 @@
-//! The rungs of a rollback, and the repair of what an interrupted step left.
+//! Rollback strategies, and repair after an interrupted step.
 
 use crate::disk::{self, DiskState, RegisteredRelease, RegisteredReleases, ReleasesFile};
 use crate::driver::ErlangDriver;
@@ -24,18 +24,18 @@ impl ErlangDriver {
         match (strategy, transition.old_version()) {
             (RollbackStrategy::RelupDown, Some(from)) => self.relup_down(transition, from).await,
             (RollbackStrategy::Restart | RollbackStrategy::Overlap, Some(from)) => {
-                self.restart_as("restart back", from, Direction::Back).await
+                self.restart_as("rollback by restart", from, Direction::Back).await
             }
             (RollbackStrategy::Unplace, None) => self.unplace(&transition.to.version).await,
             (RollbackStrategy::RelupDown | RollbackStrategy::Restart | RollbackStrategy::Overlap, None)
             | (RollbackStrategy::Unplace, Some(_)) => Err(DriverError::Refused {
                 what: "roll back",
                 reason: format!(
-                    "the rung `{strategy}` does not lead from {} to {}",
+                    "strategy `{strategy}` cannot roll back from {} to {}",
                     transition.to.version,
                     or_nothing(transition.old_version())
                 ),
-                remedy: "use another rung".to_owned(),
+                remedy: "use another rollback strategy".to_owned(),
             }),
         }
     }
@@ -64,8 +64,7 @@ impl ErlangDriver {
         self.expect_clean(WHAT, from).await
     }
 
-    /// Moves the pointers before the restart, so that an interruption between the two ends in the right version as
-    /// well.
+    /// Moves the pointers before restarting, so that an interruption in between still boots the right version.
     async fn restart_as(
         &self,
         what: &'static str,
@@ -78,7 +77,7 @@ impl ErlangDriver {
         if there && matches!(observed.condition, Condition::Clean | Condition::Debris { .. }) {
             return self.forget_trial();
         }
-        // This is the last rung, so a torn RELEASES must not block it.
+        // This is the last fallback, so a corrupt RELEASES must not block it.
         self.restore_releases_file(what, &sources.disk, version).await?;
         self.point_host_at(what, version).await?;
         self.forget_trial()?;
@@ -87,9 +86,9 @@ impl ErlangDriver {
         self.expect_clean(what, version).await
     }
 
-    /// Waits for processes that still run the code from before the upgrade, because loading that code again would
-    /// kill them. Then kills the rest: if the appup says `soft_purge`, OTP refuses to continue while they run, and a
-    /// restart would end every process. The rollback continues whatever the outcome.
+    /// Waits for processes that still run pre-upgrade code, because reloading that code would kill them. Then kills any
+    /// that remain: with `soft_purge` in the appup, OTP refuses to continue while they run, and a restart would kill
+    /// every process. The rollback continues regardless of the outcome.
     async fn clear_old_code(&self, from: &ReleaseVersion, to: &ReleaseVersion) {
         const WHAT: &str = "relup down";
         let cleared = async {
@@ -97,13 +96,13 @@ impl ErlangDriver {
             let lingering = self.wait_for_old_code(&modules, self.settings.timeouts.rollback).await?;
             if !lingering.modules.is_empty() {
                 let (app, processes) = (&self.settings.app, lingering.processes.join("; "));
-                tracing::warn!(%app, processes, "the rollback kills the processes that still run old code");
+                tracing::warn!(%app, processes, "rollback is killing processes that still run old code");
                 self.kill_in_old_code(WHAT, &lingering).await?;
             }
             Ok::<_, DriverError>(())
         };
         if let Err(error) = cleared.await {
-            tracing::warn!(app = %self.settings.app, %error, "cannot find out which processes run old code");
+            tracing::warn!(app = %self.settings.app, %error, "cannot determine which processes run old code");
         }
     }
 
@@ -124,13 +123,13 @@ impl ErlangDriver {
         Ok(())
     }
 
-    /// Repairs towards the version that the cluster decided on, else towards the permanent one.
+    /// Repairs towards the version that the cluster decided on, or else towards the permanent one.
     pub(super) async fn repair_towards(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {
         const WHAT: &str = "repair";
         let mut sources = self.sources().await?;
         if let VmState::Foreign { told, .. } = &sources.process {
-            // Nothing here may be registered yet. Its files are no debris.
-            let remedy = "then repair the node again".to_owned();
+            // Its release may not be registered yet, and its files must not be removed as debris.
+            let remedy = "adopt or stop that process, then repair the node again".to_owned();
             return Err(DriverError::Refused { what: WHAT, reason: told.clone(), remedy });
         }
         let mut observed = classify(&sources);
@@ -141,18 +140,18 @@ impl ErlangDriver {
                 (Condition::Trial, Some(running)) => self.unplace(running).await,
                 _ => Err(DriverError::Refused {
                     what: WHAT,
-                    reason: "neither the cluster nor this host says which version should run".to_owned(),
-                    remedy: "roll a release out to this node".to_owned(),
+                    reason: "neither the cluster nor this host records which version should run".to_owned(),
+                    remedy: "roll out a release to this node".to_owned(),
                 }),
             };
         };
         let decided = &decided;
         if self.rebuild_releases_file(WHAT, &sources.disk, decided).await? {
-            // Without RELEASES it was unknown which version runs.
+            // The running version could not be determined without RELEASES.
             sources = self.sources().await?;
             observed = classify(&sources);
         }
-        // The agent puts back what the cluster has. For anything else a VM that still serves is all that is left.
+        // The agent restores releases that the cluster has. For any other, the running VM is the only copy left.
         if observed.condition.is_torn() && self.deleted(decided).await? {
             return Err(DriverError::Refused {
                 what: WHAT,
@@ -185,33 +184,33 @@ impl ErlangDriver {
         }
     }
 
-    /// Ends a trial that a held rollout has left: by relup if one leads back, else by restart.
+    /// Ends a trial left by a held rollout: by relup down if possible, otherwise by restart.
     async fn end_trial(&self, observed: &Observation, decided: &ReleaseVersion) -> Result<(), DriverError> {
         let Some(running) = observed.version().filter(|running| *running != decided) else { return Ok(()) };
         let transition = Transition {
             from: Some(decided.clone().into()),
             to: running.clone().into(),
             method: Method::Hot,
-            // Every repair needs an id of its own, so that it does not get an earlier one's result.
+            // Each repair needs a unique id, or it would get an earlier repair's result.
             operation: format!("repair-{}", clock::wall().as_nanosecond()),
         };
         match self.relup_down(&transition, decided).await {
             Ok(()) => Ok(()),
             Err(error) => {
-                tracing::info!(app = %self.settings.app, %error, "the trial cannot be ended by relup: restarting the app");
+                tracing::info!(app = %self.settings.app, %error, "cannot end the trial by relup; restarting the app");
                 self.restart_as("repair", decided, Direction::Back).await
             }
         }
     }
 
-    /// Removes directories that no registered release names.
+    /// Removes directories that belong to no registered release.
     async fn remove_debris(&self) -> Result<(), DriverError> {
         let found = self.read_disk().await?.unregistered;
         blocking("remove debris", move || disk::remove_all(&found)).await
     }
 
-    /// Rebuilds RELEASES if it is torn or missing, from the releases that lie beside it, and returns whether it did.
-    /// Makes the decided version permanent there if it is placed. The caller writes the pointers.
+    /// Rebuilds a corrupt or missing RELEASES from the release directories, and returns whether it did. Marks the
+    /// decided version as permanent if it is placed. The caller writes the pointers.
     pub(super) async fn rebuild_releases_file(
         &self,
         what: &'static str,
@@ -226,8 +225,7 @@ impl ErlangDriver {
         let (layout, name, decided) = (self.layout.clone(), self.settings.release.clone(), decided.clone());
         blocking(what, move || {
             let registered = rebuild(&layout, &name, &decided)?;
-            // A host without placed releases needs no RELEASES. A torn one always has to go, because it would prevent
-            // placing.
+            // A host without placed releases needs no RELEASES, but a corrupt one would block placing a release.
             let needed = torn || registered.entry(&decided).is_some();
             if needed {
                 disk::write_releases_file(&layout, &registered.with_permanent(&decided))?;
@@ -237,8 +235,7 @@ impl ErlangDriver {
         .await
     }
 
-    /// Rebuilds RELEASES for a rollback, which cannot place anything. Refuses, and leaves RELEASES as it is, if this
-    /// version is not complete.
+    /// Rebuilds RELEASES for a rollback, which places nothing. Refuses without changes if `version` is incomplete.
     async fn restore_releases_file(
         &self,
         what: &'static str,
@@ -254,9 +251,9 @@ impl ErlangDriver {
         if !is_whole {
             return Err(DriverError::Refused {
                 what,
-                reason: format!("RELEASES cannot be read, and {version} is not complete on this node"),
+                reason: format!("cannot read RELEASES, and {version} is incomplete on this node"),
                 remedy: format!(
-                    "run `relupctl node repair NODE --app {}`, then roll {version} out again",
+                    "run `relupctl node repair NODE --app {}`, then roll out {version} again",
                     self.settings.app
                 ),
             });
@@ -265,8 +262,8 @@ impl ErlangDriver {
     }
 }
 
-/// The releases that are complete. Each has its `.rel` file and relupd's marker, which was written last. The decided
-/// version needs no marker: it may have been installed before relupd was.
+/// Finds the complete releases: those with a `.rel` file and relupd's marker, which is written last. The decided
+/// version needs no marker, because it may predate relupd on this host.
 fn rebuild(
     layout: &Layout,
     name: &ReleaseName,

@@ -1,4 +1,4 @@
-//! What the driver of one app is told when it is opened.
+//! The settings that an app's driver is opened with.
 
 use relupd_core::ids::{AppName, ReleaseName};
 use relupd_host::driver::hooks::AppHooks;
@@ -11,7 +11,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The settings of the driver of one app.
 #[derive(Clone, Debug)]
 pub struct ErlangSettings {
     pub app: AppName,
@@ -19,12 +18,12 @@ pub struct ErlangSettings {
     pub release: ReleaseName,
     /// The release root, absolute.
     pub root: PathBuf,
-    /// The absolute directory below which the app gets its own one, for the link's socket and the trial file.
+    /// Absolute. The app gets a subdirectory here for the link's socket and the trial file.
     pub run_directory: PathBuf,
-    /// The program that has the command `launch`: relupd itself.
+    /// The relupd executable, which provides the `launch` command.
     pub relupd: PathBuf,
     pub environment: BTreeMap<String, String>,
-    /// The user that the app runs as, if it is not the daemon's own.
+    /// The user that the app runs as, if different from the daemon's.
     pub user: Option<AppUser>,
     /// How long the app may take to stop before it is killed.
     pub stop_grace: Duration,
@@ -35,9 +34,9 @@ pub struct ErlangSettings {
     pub writable: BTreeSet<String>,
     /// The hardening that programs and NIFs must have (`upgrade.require_hardening`).
     pub required_hardening: BTreeSet<String>,
-    /// Whether a hot upgrade may leave new children to the next restart (`P4c = "warn"`).
+    /// Whether a hot upgrade may leave new children unstarted until the next restart (`relup-children = "warn"`).
     pub may_leave_children: bool,
-    /// The host's own variables for the app; `None` if systemd adds them.
+    /// The app's host variables; `None` if systemd adds them.
     pub variables: Option<HostVariables>,
     pub hooks: Option<Arc<AppHooks>>,
 }
@@ -68,10 +67,9 @@ impl ErlangSettings {
 pub struct Timeouts {
     /// For a started VM to boot and connect to the link.
     pub start: Duration,
-    /// For each process to suspend, and for each to migrate its state. If a migration takes longer, OTP restarts the
-    /// VM.
+    /// For each process to suspend, and to migrate its state. If a migration takes longer, OTP restarts the VM.
     pub code_change: Duration,
-    /// For each process to answer before an installation begins, if `max_suspend` is set.
+    /// For each process to respond before an installation starts, if `max_suspend` is set.
     pub suspend: Option<Duration>,
     /// For a suspended process to be resumed, if `max_suspend` is set. After that relupd kills the VM.
     pub abandon: Option<Duration>,
@@ -79,12 +77,12 @@ pub struct Timeouts {
     pub install: Duration,
     /// For the last process to leave old code, in one attempt to drain.
     pub drain: Duration,
-    /// For the last process to leave old code before a relup down, which kills the others.
+    /// For the last process to leave old code before a relup down, which kills any that remain.
     pub rollback: Duration,
     /// For a supervised process to answer a system message.
     pub answer: Duration,
-    /// For all requests of one observation together, so that a VM that hangs is noticed in time. The release handler
-    /// does not answer while it installs.
+    /// For all requests of one observation together, so that a hung VM is detected in time. The release handler does
+    /// not respond during an installation.
     pub observe: Duration,
 }
 

@@ -1,5 +1,4 @@
-//! For the simulator: reads the files of a simulated host with the driver's own parsers, and judges them with its own
-//! `classify`. So the simulator tests the driver's judgement instead of a copy.
+//! Runs the driver's own parsers and `classify` on a simulated host, so the simulator tests the real logic, not a copy.
 
 use crate::disk::{DiskState, RegisteredReleases, ReleasesFile, ScriptFile};
 use crate::layout::PointerFile;
@@ -21,11 +20,10 @@ pub struct Files {
     pub script: Option<Vec<u8>>,
     /// The trial file.
     pub trial: Option<Vec<u8>>,
-    /// Directories of no registered release.
+    /// Directories that belong to no registered release.
     pub unregistered: Vec<String>,
 }
 
-/// The app's process.
 #[derive(Clone, Debug)]
 pub enum Process {
     None,
@@ -33,7 +31,7 @@ pub enum Process {
     Answers(Vm),
 }
 
-/// The answers of a VM. The fields mean the same as in `observe::VmView`.
+/// A VM's responses. See `observe::VmView` for the fields.
 #[derive(Clone, Debug)]
 pub struct Vm {
     pub boot_nonce: BootNonce,
@@ -45,7 +43,6 @@ pub struct Vm {
     pub applications: BTreeMap<String, String>,
 }
 
-/// Judges the condition of the host.
 #[must_use]
 pub fn classify(name: &ReleaseName, files: &Files, process: Process) -> Observation {
     let disk = DiskState {
@@ -70,7 +67,7 @@ fn view(disk: &DiskState, vm: Vm) -> VmView {
         ReleasesFile::Absent | ReleasesFile::Torn { .. } => false,
     };
     let code: BTreeSet<ReleaseVersion> = vm.code.into_iter().filter(is_registered).collect();
-    let code_detail = if code.is_empty() { "modules of no registered release" } else { "" };
+    let code_detail = if code.is_empty() { "the loaded modules match no registered release" } else { "" };
     VmView {
         boot_nonce: vm.boot_nonce,
         booted: vm.booted.to_string(),

@@ -1,6 +1,6 @@
-//! `[paths] writable`: what an app writes within its release. All versions share it in the app's own directory, and
-//! each release has links to it. The shipped content is kept in the release. When a version starts, the app's user
-//! merges it into the shared files.
+//! `[paths] writable`: paths inside a release that the app writes to. They are links into the app's working directory,
+//! so all versions share them. The shipped content stays in the release, and the app's user merges it into the shared
+//! files when a version starts.
 
 use crate::layout::{Layout, ReleaseTree};
 use relupd_core::ids::ReleaseVersion;
@@ -15,10 +15,10 @@ use std::{fs, io};
 
 /// In the release handler's directory for a release: the paths that are links, one per line.
 pub(super) const LIST: &str = "writable";
-/// In the app's own directory.
+/// In the app's working directory.
 const SHARED: &str = "shared";
 
-/// The links in a placed tree whose list is lost.
+/// Finds the links in a placed tree whose list is missing.
 pub(super) fn find_links(tree: &Path, patterns: &BTreeSet<String>) -> Result<Vec<PathBuf>, PathError> {
     Ok(all_matches(tree, patterns)?.into_iter().filter(|path| tree.join(path).is_symlink()).collect())
 }
@@ -31,7 +31,7 @@ fn all_matches(tree: &Path, patterns: &BTreeSet<String>) -> Result<BTreeSet<Path
     Ok(paths)
 }
 
-/// Replaces these paths by links, in a tree that is about to be placed. Returns the paths.
+/// Replaces these paths with links in a tree that is about to be placed. Returns the paths.
 pub(super) fn link_to_shared(
     tree: &Path,
     patterns: &BTreeSet<String>,
@@ -40,7 +40,7 @@ pub(super) fn link_to_shared(
     let paths = all_matches(tree, patterns)?;
     for path in &paths {
         let (here, kept) = (tree.join(path), tree.join(SHIPPED).join(unversioned(path)));
-        // Each directory gets its mode on its own, so that the app can read it whatever the daemon's umask.
+        // Set each directory's mode explicitly, so that the app can read it regardless of the daemon's umask.
         for directory in unversioned(path).ancestors().skip(1).collect::<Vec<_>>().into_iter().rev() {
             let directory = tree.join(SHIPPED).join(directory);
             ensure_directory(&directory, 0o755).at(&directory)?;
@@ -53,14 +53,13 @@ pub(super) fn link_to_shared(
     Ok(paths.into_iter().collect())
 }
 
-/// Deletes the links that [`link_to_shared`] has made in a tree. The app's data stays.
+/// Deletes the links that [`link_to_shared`] created in a tree. The app's data is kept.
 pub(super) fn unlink_from_shared(tree: &Path, release: &Path) -> Result<(), PathError> {
     let links = linked_paths(release)?.into_iter().map(|path| tree.join(path));
     links.filter(|link| link.is_symlink()).try_for_each(|link| fs::remove_file(&link).at(&link))
 }
 
-/// Returns the place of a path's shipped content. If the path is a link, it leads to a directory that only the app may
-/// read.
+/// The location of a path's shipped content. If the path is a link, its target is readable only by the app.
 pub(super) fn shipped_path(tree: &Path, path: &Path) -> PathBuf {
     let here = tree.join(path);
     if here.is_symlink() { tree.join(SHIPPED).join(unversioned(path)) } else { here }
@@ -79,7 +78,7 @@ pub(super) fn linked_paths(release: &Path) -> Result<Vec<PathBuf>, PathError> {
     Ok(String::from_utf8_lossy(&text).lines().map(PathBuf::from).collect())
 }
 
-/// Paths below a tree, where `*` matches any part of a name. The last part need not exist: the app creates it.
+/// Paths in a tree, where `*` matches any part of a name. The last part need not exist: the app creates it.
 fn find_matches(tree: &Path, pattern: &str) -> Result<Vec<PathBuf>, PathError> {
     let mut found = vec![PathBuf::new()];
     let mut parts = pattern.split('/').peekable();
@@ -131,8 +130,7 @@ fn unversioned(path: &Path) -> PathBuf {
     parts.iter().collect()
 }
 
-/// Merges the shipped content of a version into the shared files. Files that the app has changed stay, the others
-/// follow the release. Runs as the app's own user.
+/// Merges a version's shipped content into the shared files, keeping those the app has changed. Runs as the app's user.
 pub(super) fn update_shared(layout: &Layout, version: &ReleaseVersion, home: &Path) -> Result<(), PathError> {
     let tree = layout.tree(version);
     for path in linked_paths(&layout.release(version))? {
@@ -155,7 +153,7 @@ pub(super) fn update_shared(layout: &Layout, version: &ReleaseVersion, home: &Pa
     Ok(())
 }
 
-/// Finds the files that the permanent version has written in its own tree, before the path was writable.
+/// Finds the files that the permanent version wrote in its own tree before the path was declared writable.
 fn written_in_tree(layout: &Layout, path: &Path) -> Result<Option<PathBuf>, PathError> {
     let permanent = layout.read_permanent().at(&layout.current())?;
     let Some(pointer) = permanent.target() else { return Ok(None) };
@@ -171,7 +169,7 @@ fn written_in_tree(layout: &Layout, path: &Path) -> Result<Option<PathBuf>, Path
     Ok(found.into_iter().find(|path| fs::symlink_metadata(path).is_ok_and(|found| !found.is_symlink())))
 }
 
-/// The content that other versions were shipped with at this path.
+/// The content that other versions shipped at this path.
 fn other_shipped(layout: &Layout, tree: &Path, unversioned: &Path) -> Result<Vec<PathBuf>, PathError> {
     let versions = layout.versions();
     let entries = match fs::read_dir(&versions) {
@@ -267,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_before_the_path_was_writable_is_carried_over() {
+    fn files_written_before_the_path_was_writable_are_carried_over() {
         let host = Host::new();
         let before = host.0.path().join("lib/tz-1/priv");
         fs::create_dir_all(&before).unwrap();
@@ -279,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_any_part_of_a_name() {
+    fn a_star_matches_any_part_of_a_name() {
         for (name, pattern, like) in [
             ("tzdata-1.1.1", "tzdata-*", true),
             ("tzdata", "tzdata-*", false),

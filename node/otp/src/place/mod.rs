@@ -1,5 +1,4 @@
-//! Moves a verified tree below the release root, then registers the release. Nothing of it runs or boots because of
-//! that.
+//! Places a release: moves its verified tree into the release root and registers it, without starting anything.
 
 mod remove;
 mod shared;
@@ -39,7 +38,7 @@ impl ErlangDriver {
         let ReleasesFile::Read(registered) = self.read_disk().await?.registered else { return Ok(false) };
         let Some(entry) = registered.entry(version).cloned() else { return Ok(false) };
         let (layout, version, manifest) = (self.layout.clone(), version.clone(), *manifest);
-        blocking("look at the placed release", move || {
+        blocking("check the placed release", move || {
             let marked = marker(&layout.release(&version))? == Some(manifest);
             Ok(marked && missing(&layout, &version, &entry)?.is_none())
         })
@@ -50,18 +49,16 @@ impl ErlangDriver {
         let ReleasesFile::Read(registered) = self.read_disk().await?.registered else { return Ok(false) };
         let Some(entry) = registered.entry(version).cloned() else { return Ok(false) };
         let (layout, version) = (self.layout.clone(), version.clone());
-        blocking("look at the placed release", move || Ok(missing(&layout, &version, &entry)?.is_some()))
-            .await
+        blocking("check the placed release", move || Ok(missing(&layout, &version, &entry)?.is_some())).await
     }
 
-    /// Compares the release's own directories with its manifest. Leaves out what is completed or made on this node
-    /// (the configuration and the relup).
+    /// Compares the release's directories with its manifest, except for the generated configuration and relup.
     pub(super) async fn damaged_files(
         &self,
         version: &ReleaseVersion,
         manifest: Arc<Manifest>,
     ) -> Result<Vec<Difference>, DriverError> {
-        // The first preflight check reports a release that is not registered.
+        // The `release-present` check reports an unregistered release.
         let ReleasesFile::Read(registered) = self.read_disk().await?.registered else {
             return Ok(Vec::new());
         };
@@ -90,7 +87,7 @@ impl ErlangDriver {
 
     pub(super) async fn make_staging_directory(&self) -> Result<PathBuf, DriverError> {
         let (layout, whole_placement) = (self.layout.clone(), self.whole_placement());
-        // Trees from before the daemon's last start are of no use.
+        // Trees staged before the daemon last started are stale.
         let is_first = !self.has_staged.swap(true, Ordering::Relaxed);
         blocking(WHAT, move || {
             whole_placement.make_directories(&layout)?;
@@ -106,7 +103,7 @@ impl ErlangDriver {
 
     pub(super) async fn place_release(&self, release: &StagedRelease) -> Result<(), DriverError> {
         if self.placed(&release.version, &release.manifest).await? {
-            return self.tell_handler(&release.version).await;
+            return self.notify_handler(&release.version).await;
         }
         self.place_again(release).await
     }
@@ -115,37 +112,36 @@ impl ErlangDriver {
     pub(super) async fn place_again(&self, release: &StagedRelease) -> Result<(), DriverError> {
         let disk = self.read_disk().await?;
         if let (ReleasesFile::Absent, Some(permanent)) = (&disk.registered, disk.permanent.target()) {
-            // Somebody has unpacked a release by hand.
+            // A release was unpacked manually.
             self.rebuild_releases_file(WHAT, &disk, &permanent.release).await?;
         }
         let registered = match self.read_disk().await?.registered {
             ReleasesFile::Read(registered) => registered,
             ReleasesFile::Absent => RegisteredReleases::default(),
             ReleasesFile::Torn { reason } => {
-                return Err(refused(format!("RELEASES cannot be read: {reason}"), "repair the node first"));
+                return Err(refused(format!("cannot read RELEASES: {reason}"), "repair the node first"));
             }
         };
         let is_trial = match self.expect_no_trial().await {
             Ok(()) => false,
-            // The release handler knows a deleted release still, so it need not read RELEASES again.
+            // The release handler still knows a deleted release, so it need not reload RELEASES.
             Err(_) if self.deleted(&release.version).await? => true,
             Err(error) => return Err(error),
         };
         let rel = self.staged_rel(release).await?;
         let entry = RegisteredRelease::unpacked(&rel);
-        // Somebody else may have unpacked it here. Then it has no marker, and needs its own start script as before.
+        // A release that relupd did not unpack has no marker, and still needs its own start script.
         let view = self.layout.release(&release.version);
         let is_ours = exists_at(&view.join(MARKER)) || script_tree(&view).is_dir();
         let is_there = exists_at(&view);
-        // A version that has run never gets other content, so its tree counts without the marker.
+        // The content of a version that has run never changes, so its tree is trusted without the marker.
         let is_known =
             |entry: &RegisteredRelease| is_ours || (!is_there && (is_trial || !entry.is_unpacked()));
         let is_registered = registered.entry(&release.version).is_some_and(is_known);
-        // A release that shares its libraries continues to do so. If it was lost completely, nothing shows how it was
-        // placed.
+        // A release with shared libraries keeps that layout. If all its files are gone, its layout is unknown.
         let stays = is_registered && is_there && !self.layout.tree(&release.version).is_whole(&self.layout);
         if release.whole && !stays {
-            // A version that was never permanent may have got other content, by `--replace` or after its removal.
+            // A version that was never permanent may have new content, after `--replace` or after it was removed.
             let marked = blocking(WHAT, move || marker(&view)).await?;
             let is_replaced = marked.is_some_and(|marked| marked != release.manifest)
                 && registered.entry(&release.version).is_some_and(RegisteredRelease::is_unpacked);
@@ -170,7 +166,7 @@ impl ErlangDriver {
         let registered = registered.with(&release.version, entry);
         let layout = self.layout.clone();
         blocking(WHAT, move || disk::write_releases_file(&layout, &registered)).await?;
-        self.tell_handler(&release.version).await
+        self.notify_handler(&release.version).await
     }
 
     pub(super) fn whole_placement(&self) -> WholePlacement {
@@ -208,16 +204,16 @@ impl ErlangDriver {
             registered: registered.clone(),
         };
         if let Some(other) = blocking(WHAT, move || placing.run()).await? {
-            let reason = format!("{} is there already with other content", other.display());
-            let remedy = "give the changed application or release another version. If a disk error has changed it, \
+            let reason = format!("{} already exists with different content", other.display());
+            let remedy = "give the changed application or release a new version; if the directory is corrupt, \
                           delete it and plan again";
             return Err(refused(reason, remedy));
         }
         Ok(())
     }
 
-    /// Makes the running VM's release handler read RELEASES, if it does not know the release yet.
-    async fn tell_handler(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
+    /// Makes the running VM's release handler reload RELEASES if it does not know the release yet.
+    async fn notify_handler(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
         if self.handler_knows(version).await? {
             return Ok(());
         }
@@ -242,8 +238,7 @@ impl ErlangDriver {
         self.vm.reload_handler().await.map_err(|error| from_link(what, error))
     }
 
-    /// Refuses to continue during a trial: the release handler keeps `current` only in memory, and forgets it when it
-    /// reads RELEASES again.
+    /// Refuses during a trial: the release handler keeps `current` only in memory, so a reload would lose it.
     async fn expect_no_trial(&self) -> Result<(), DriverError> {
         if self.link.boot_nonce().is_none() {
             return Ok(());
@@ -252,7 +247,7 @@ impl ErlangDriver {
         match known.iter().find(|release| release.status == HandlerStatus::Current) {
             None => Ok(()),
             Some(trial) => Err(refused(
-                format!("{} runs on trial", trial.version),
+                format!("{} is still a trial", trial.version),
                 "commit it or roll it back, then place the next release",
             )),
         }
@@ -264,12 +259,12 @@ impl ErlangDriver {
         let read = path.clone();
         let bytes = blocking(WHAT, move || fs::read(&read).at(&read)).await?;
         let rel = Rel::parse(&bytes).map_err(|error| {
-            refused(format!("{} cannot be read: {error}", path.display()), "build the release again")
+            refused(format!("cannot parse {}: {error}", path.display()), "rebuild the release")
         })?;
         if &rel.name == name && rel.version == release.version {
             Ok(rel)
         } else {
-            let reason = format!("{} says {} {}", path.display(), rel.name, rel.version);
+            let reason = format!("{} declares release {} {}", path.display(), rel.name, rel.version);
             Err(refused(reason, "push it under the name and version that it was built with"))
         }
     }
@@ -283,7 +278,7 @@ fn refused(reason: String, remedy: &str) -> DriverError {
     DriverError::Refused { what: WHAT, reason, remedy: remedy.to_owned() }
 }
 
-/// A directory that the release needs and that does not exist.
+/// The first required directory of the release that is missing.
 pub(super) fn missing(
     layout: &Layout,
     version: &ReleaseVersion,
@@ -299,13 +294,13 @@ pub(super) fn missing(
     Ok(None)
 }
 
-/// Compares the entries that `is_checked` selects. Permissions have a check of their own.
+/// Compares the entries that `is_checked` selects. Permissions are checked separately.
 async fn find_differences(
     root: PathBuf,
     manifest: Arc<Manifest>,
     is_checked: impl Fn(&ManifestEntry) -> bool + Send + 'static,
 ) -> Result<Vec<Difference>, DriverError> {
-    blocking("look at the placed release", move || {
+    blocking("check the placed release", move || {
         let entries = manifest.entries().iter().filter(|entry| is_checked(entry));
         let found = verify_tree(&root, entries, &[]);
         let mut found = found.map_err(|error| {

@@ -1,4 +1,4 @@
-//! Takes releases away again: those that were placed for a plan that nobody started, and those that the cluster has removed.
+//! Removes releases that were placed for a plan that never started, or that were removed from the cluster.
 
 use super::{WHAT, whole};
 use crate::disk::{self, RegisteredReleases, ReleasesFile};
@@ -23,7 +23,7 @@ impl ErlangDriver {
     }
 
     pub(crate) async fn place_release_for_plan(&self, release: &StagedRelease) -> Result<(), DriverError> {
-        // A release that is registered already was placed for more than a plan.
+        // A release that is already registered is needed for more than this plan.
         let registered = self.read_disk().await?.registered;
         if matches!(registered, ReleasesFile::Read(registered) if registered.entry(&release.version).is_some())
         {
@@ -34,20 +34,20 @@ impl ErlangDriver {
         self.place_release(release).await
     }
 
-    /// A rollout needs the release from now on.
+    /// Keeps the release from being cleaned up, because a rollout needs it.
     pub(crate) async fn take_off_plan_list(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
         let (planned, version) = (self.planned(), version.clone());
         blocking(WHAT, move || planned.remove(&version)).await
     }
 
     pub(crate) async fn remove_unplanned_releases(&self, is_wanted: &Wanted) -> Result<bool, DriverError> {
-        const WHAT: &str = "take away what was placed for a plan";
+        const WHAT: &str = "remove releases placed for a plan";
         let planned = self.planned();
         let placed = blocking(WHAT, move || planned.read()).await?;
         let (wanted, others): (Vec<_>, Vec<_>) = placed.into_iter().partition(|version| is_wanted(version));
         for version in others {
-            // The release handler has to read RELEASES again, and would forget a trial by that. A VM that does not
-            // answer would write the release back.
+            // The release handler must reload RELEASES, which makes it forget a trial. An unresponsive VM would write
+            // the release back.
             self.expect_no_trial().await?;
             let is_silent = matches!(self.observation().await?.running, Running::Unknown { .. });
             let registered = match self.read_disk().await?.registered {
@@ -55,7 +55,7 @@ impl ErlangDriver {
                 ReleasesFile::Absent => RegisteredReleases::default(),
                 ReleasesFile::Torn { .. } => return Ok(true),
             };
-            // A rollout may have begun meanwhile.
+            // A rollout may have started in the meantime.
             if is_silent || is_wanted(&version) {
                 return Ok(true);
             }
@@ -68,7 +68,7 @@ impl ErlangDriver {
                     self.reload_handler(WHAT).await?;
                     tracing::info!(app = %self.settings.app, %version, "removed a release that was only placed for a plan");
                 }
-                // It was interrupted before it was registered.
+                // Placing was interrupted before the release was registered.
                 None => {
                     let parts = [layout.whole(&version).root().to_owned(), layout.release(&version)];
                     blocking(WHAT, move || parts.iter().try_for_each(|part| remove_tree(part))).await?;
@@ -79,7 +79,7 @@ impl ErlangDriver {
         Ok(!wanted.is_empty())
     }
 
-    /// The release's marker goes last, so the next attempt finishes an interrupted one.
+    /// Removes the release's marker last, so that a retry finishes an interrupted removal.
     pub(crate) async fn remove_release(
         &self,
         version: &ReleaseVersion,
@@ -116,27 +116,27 @@ impl ErlangDriver {
         Ok(Removal::Gone)
     }
 
-    /// After hot upgrades a VM still needs the release that it booted from: its runtime system lies there.
+    /// Even after hot upgrades, a VM needs the release it booted from, which holds its runtime system.
     async fn vm_uses(&self, parts: &Parts) -> Result<bool, DriverError> {
         let facts = self.vm.facts().await.map_err(|error| from_link(REMOVE, error))?;
         match self.vm.paths().await {
             Ok(paths) => {
                 Ok(facts.booted == parts.version.as_str() || paths.iter().any(|path| parts.holds(path)))
             }
-            // An older relupd has started it, and its link does not know the request.
+            // An older relupd started the VM, and its link does not support this request.
             Err(LinkError::Failed(_)) => Ok(true),
             Err(error) => Err(from_link(REMOVE, error)),
         }
     }
 }
 
-/// The directories that belong to one release alone.
+/// The directories that belong to only one release.
 #[derive(Clone)]
 struct Parts {
     layout: Layout,
     version: ReleaseVersion,
     is_whole: bool,
-    /// Below the release root, without the release handler's directory.
+    /// Relative to the release root. Excludes the release handler's directory.
     directories: BTreeSet<PathBuf>,
     aside: PathBuf,
 }
@@ -182,7 +182,7 @@ impl Parts {
         })
     }
 
-    /// The files go first: what RELEASES does not name is debris, which a repair deletes without looking.
+    /// Moves the files first: directories missing from RELEASES are debris, which a repair deletes unconditionally.
     fn unregister(&self, registered: &RegisteredReleases, script: &Path) -> Result<(), PathError> {
         for directory in &self.directories {
             let to = if self.is_whole { self.aside.clone() } else { self.aside.join(directory) };
@@ -212,8 +212,8 @@ impl Parts {
     }
 }
 
-/// Moves out of the release handler's directory what relupd has not made. A start script takes it for its release, and may
-/// have written there.
+/// Moves files that relupd did not create out of the release handler's directory. A start script treats that directory
+/// as its release and may have written to it.
 fn rescue(directory: &Path, to: &Path) -> Result<(), PathError> {
     for (path, name) in whole::entries(directory)?.into_iter().filter(|(path, _)| !path.is_symlink()) {
         if path.is_dir() {

@@ -1,5 +1,5 @@
-//! Places releases of format 1, whose libraries all lie in one `lib`. Existing directories must match to the
-//! last byte. Missing ones are renamed into place.
+//! Places format 1 releases, which share one `lib` directory. Existing directories must match byte for byte. Missing
+//! ones are renamed into place.
 
 use crate::disk::RegisteredReleases;
 use crate::layout::{Layout, SHIPPED};
@@ -15,7 +15,6 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-/// Places one release in the tree that it shares with others.
 pub(super) struct SharedPlacement {
     pub(super) layout: Layout,
     pub(super) name: ReleaseName,
@@ -25,7 +24,7 @@ pub(super) struct SharedPlacement {
 }
 
 impl SharedPlacement {
-    /// Returns the path that exists with other content, if there is one. Then only missing directories were placed.
+    /// Returns the first path that exists with different content. In that case only missing directories were placed.
     pub(super) fn run(&self) -> Result<Option<PathBuf>, PathError> {
         let root = self.layout.root();
         for directory in
@@ -42,20 +41,20 @@ impl SharedPlacement {
                     continue;
                 }
                 let is_own = place.starts_with("releases");
-                let likeness = if is_own {
+                let result = if is_own {
                     compare_release(&staged, &target)?
                 } else {
                     compare_trees(&staged, &target)?
                 };
-                match (likeness, registered) {
+                match (result, registered) {
                     (Comparison::Same, _) => continue,
-                    // Somebody has removed files.
+                    // Some files were deleted.
                     (Comparison::Incomplete, true) => {
                         fill(&staged, &target)?;
                         continue;
                     }
                     (Comparison::Different, true) => return Ok(Some(target)),
-                    // An interrupted placing has left it: no registered release names it.
+                    // Left by an interrupted attempt, since no registered release uses it.
                     (Comparison::Incomplete | Comparison::Different, false) => remove_tree(&target)?,
                 }
             }
@@ -67,7 +66,7 @@ impl SharedPlacement {
         Ok(None)
     }
 
-    /// The release's directories below the root, and whether a registered release names them.
+    /// The release's directories relative to the root, and whether a registered release uses each.
     fn directories(&self) -> Vec<(PathBuf, bool)> {
         let named = |name: &String| {
             self.registered.entries().any(|(_, entry)| entry.directories().any(|d| &d == name))
@@ -83,7 +82,7 @@ impl SharedPlacement {
         directories
     }
 
-    /// Writes `bin/REL-VSN`, from which a commit makes `bin/REL`. Other scripts are only added if they are missing.
+    /// Writes `bin/REL-VSN`, which a commit copies to `bin/REL`. Other scripts are only added if they are missing.
     fn place_scripts(&self) -> Result<(), PathError> {
         let staged = self.release.tree.join("bin");
         if !exists(&staged)? {
@@ -108,19 +107,17 @@ impl SharedPlacement {
     }
 }
 
-/// How a placed directory compares with a staged one. relupd's own files in it do not count.
+/// How a placed directory compares with a staged one. relupd's own files in it are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Comparison {
-    /// Everything is there.
     Same,
-    /// Everything that is there is the same, but something is missing.
+    /// The existing files match, but some are missing.
     Incomplete,
-    /// Something is different.
     Different,
 }
 
-/// Compares a release's own directory. Its configuration may have been completed on this node. The cluster may have
-/// made another relup, which replaces the one that is there.
+/// Compares a release's own directory, whose configuration may have been rendered on this node. If the cluster has
+/// generated a new relup, it replaces the existing one.
 pub(super) fn compare_release(staged: &Path, target: &Path) -> Result<Comparison, PathError> {
     let (shipped, relup) = (target.join(SHIPPED), target.join("relup"));
     let as_placed = |name: &str| match name {
@@ -128,30 +125,29 @@ pub(super) fn compare_release(staged: &Path, target: &Path) -> Result<Comparison
         "relup" => None,
         name => Some(target.join(name)),
     };
-    let mut likeness = Comparison::Same;
+    let mut result = Comparison::Same;
     for entry in fs::read_dir(staged).at(staged)? {
         let entry = entry.at(staged)?;
         let Some(other) = as_placed(&entry.file_name().to_string_lossy()) else { continue };
-        likeness = likeness.max(compare_entry(&entry, &other)?);
+        result = result.max(compare_entry(&entry, &other)?);
     }
     let made = staged.join("relup");
-    if likeness != Comparison::Different
+    if result != Comparison::Different
         && let Some(content) = read_optional(&made).at(&made)?
         && read_optional(&relup).at(&relup)?.as_ref() != Some(&content)
     {
         durable::replace(&relup, &content, 0o644).at(&relup)?;
     }
-    Ok(likeness)
+    Ok(result)
 }
 
-/// Compares a directory, file by file.
 pub(super) fn compare_trees(staged: &Path, target: &Path) -> Result<Comparison, PathError> {
-    let mut likeness = Comparison::Same;
+    let mut result = Comparison::Same;
     for entry in fs::read_dir(staged).at(staged)? {
         let entry = entry.at(staged)?;
-        likeness = likeness.max(compare_entry(&entry, &target.join(entry.file_name()))?);
+        result = result.max(compare_entry(&entry, &target.join(entry.file_name()))?);
     }
-    Ok(likeness)
+    Ok(result)
 }
 
 fn compare_entry(staged: &fs::DirEntry, other: &Path) -> Result<Comparison, PathError> {
@@ -161,7 +157,7 @@ fn compare_entry(staged: &fs::DirEntry, other: &Path) -> Result<Comparison, Path
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Comparison::Incomplete),
         there => there.at(other)?.file_type(),
     };
-    // A link is compared as a link: it may lead to a directory, or nowhere.
+    // Do not follow links: they may point to a directory, or dangle.
     let is_same = if kind.is_symlink() {
         there.is_symlink() && fs::read_link(other).at(other)? == fs::read_link(&path).at(&path)?
     } else if kind.is_dir() {
@@ -175,7 +171,7 @@ fn compare_entry(staged: &fs::DirEntry, other: &Path) -> Result<Comparison, Path
     Ok(if is_same { Comparison::Same } else { Comparison::Different })
 }
 
-/// Adds what is missing. Existing files stay as they are.
+/// Adds missing files and leaves existing ones unchanged.
 pub(super) fn fill(staged: &Path, target: &Path) -> Result<(), PathError> {
     for entry in fs::read_dir(staged).at(staged)? {
         let entry = entry.at(staged)?;
@@ -207,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_compared_by_where_they_lead() {
+    fn links_are_compared_by_their_targets() {
         let directory = tempfile::tempdir().unwrap();
         let [staged, target] = two_trees(directory.path());
         for tree in [&staged, &target] {
@@ -242,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_away_is_put_there_again_and_what_is_there_stays() {
+    fn missing_files_are_restored_and_existing_ones_are_kept() {
         let directory = tempfile::tempdir().unwrap();
         let [staged, target] = two_trees(directory.path());
         fs::create_dir_all(staged.join("ebin/deep")).unwrap();

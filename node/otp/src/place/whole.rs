@@ -1,6 +1,6 @@
-//! Places releases in directories of their own, as from format 11 on, and makes two more directories for each. One is
-//! for the release handler: most of it are links, and relupd's own files in it replace shipped ones without changing
-//! them. The other, within it, is the tree that the release's start script sees.
+//! Places each release in its own directory (format 11 and later), and creates two more directories for it. One is the
+//! release handler's view: mostly links, plus relupd's files, which override shipped ones without modifying them. The
+//! other, nested in that view, is the tree that the release's start script sees.
 
 use super::shared::fill;
 use crate::layout::{INCOMING, Layout, START_ERL, boot_stem, script_tree};
@@ -23,10 +23,9 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-/// Places releases of one app.
 #[derive(Clone, Debug)]
 pub(crate) struct WholePlacement {
-    /// The app's user, if it is not the daemon's own.
+    /// The app's user, if different from the daemon's.
     pub(super) user: Option<AppUser>,
     /// The app's working directory.
     pub(super) home: PathBuf,
@@ -35,8 +34,8 @@ pub(crate) struct WholePlacement {
 }
 
 impl WholePlacement {
-    /// New directories in `versions` inherit its group, which is that of the app's user. A daemon that runs as root sets
-    /// it here. For any other, `relupctl app setup` has done so.
+    /// New directories in `versions` inherit its group, which is the group of the app's user. A daemon running as root
+    /// sets it here; otherwise `relupctl app setup` has set it.
     pub(crate) fn make_directories(&self, layout: &Layout) -> Result<(), PathError> {
         let root = layout.root();
         for directory in [root.to_owned(), layout.versions(), layout.releases(), root.join("bin")] {
@@ -50,8 +49,8 @@ impl WholePlacement {
         if self.home == root { set_group(root, user, 0o1775) } else { Ok(()) }
     }
 
-    /// Hands what was placed or written for another user to the app's present one. Only root can, and it is right only while
-    /// nothing is installed: an installed version may have to start again as its former user.
+    /// Transfers files placed or written for a previous user to the app's current user. Requires root, and is safe only
+    /// while nothing is installed, because an installed version may have to start again as its previous user.
     pub(crate) fn change_user(&self, layout: &Layout) -> Result<(), PathError> {
         if !rustix::process::geteuid().is_root() || !layout.versions().is_dir() {
             return Ok(());
@@ -71,14 +70,13 @@ impl WholePlacement {
         let of_another = |path: &&PathBuf| {
             self.home == layout.root() && fs::symlink_metadata(path).is_ok_and(|found| found.uid() != uid)
         };
-        // They are made again. A walk that changes owners could be redirected by a link.
+        // Delete them and let them be recreated: a link could redirect a recursive chown.
         written.iter().filter(of_another).try_for_each(|path| {
             if path.is_dir() { remove_tree(path) } else { fs::remove_file(path).at(path) }
         })
     }
 
-    /// Only the app may read `releases`, which holds cookies and configurations. Public files, such as those that a
-    /// web server delivers, lie elsewhere.
+    /// Only the app may read `releases`, which holds cookies and configuration. Public web assets are stored elsewhere.
     fn restrict_access(&self, tree: &Path, versions: &Path) -> Result<(), PathError> {
         let (releases, closed) = (tree.join("releases"), versions.join(".closed"));
         remove_tree(&closed)?;
@@ -94,8 +92,8 @@ impl WholePlacement {
             Some(user) => {
                 let versions = versions.display();
                 let why = format!(
-                    "{versions} does not have the group of user {}, which has to read what lies there: run `relupctl app \
-                     setup` as root on this node",
+                    "{versions} does not belong to the group of user {}, who needs to read it; hint: run \
+                     `relupctl app setup` as root on this node",
                     user.name
                 );
                 return Err(PathError { path: closed, source: io::Error::other(why) });
@@ -114,8 +112,8 @@ impl WholePlacement {
         Ok(linked_paths)
     }
 
-    /// Places the release. If it is registered already, only adds what is missing: the rest may be in use, and the
-    /// check of files reports what was changed.
+    /// Places the release. If it is already registered, only adds missing files: the rest may be in use, and the
+    /// `release-intact` check reports modified ones.
     pub(super) fn place(
         &self,
         layout: &Layout,
@@ -138,16 +136,16 @@ impl WholePlacement {
             fill(&release.tree, tree.root())?;
             linked_paths
         } else {
-            // It is on the root's own file system now, so everything that follows is a rename.
-            let coming = layout.versions().join(INCOMING).join(release.version.as_str());
-            ensure_directory(&layout.versions().join(INCOMING), 0o700).at(&coming)?;
-            remove_tree(&coming)?;
-            move_tree(&release.tree, &coming)?;
-            let linked_paths = self.prepare_tree(&coming, layout).inspect_err(|_| {
-                let _left = remove_tree(&coming);
+            // Move it to the root's file system first, so that every later step is a rename.
+            let incoming = layout.versions().join(INCOMING).join(release.version.as_str());
+            ensure_directory(&layout.versions().join(INCOMING), 0o700).at(&incoming)?;
+            remove_tree(&incoming)?;
+            move_tree(&release.tree, &incoming)?;
+            let linked_paths = self.prepare_tree(&incoming, layout).inspect_err(|_| {
+                let _left = remove_tree(&incoming);
             })?;
             remove_tree(tree.root())?;
-            move_tree(&coming, tree.root())?;
+            move_tree(&incoming, tree.root())?;
             linked_paths
         };
         make_handler_view(layout, &release.version, erts, relup.as_deref(), is_registered)?;
@@ -168,14 +166,14 @@ fn set_group(directory: &Path, user: &AppUser, mode: u32) -> Result<(), PathErro
 
 const RELUP: &str = "relup";
 
-/// The relup in a staged tree: the shipped one, or one that the cluster has made.
+/// The relup in a staged tree: the shipped one, or one that the cluster generated.
 fn staged_relup(tree: &Path, version: &ReleaseVersion) -> Result<Option<Vec<u8>>, PathError> {
     let path = tree.join("releases").join(version.as_str()).join(RELUP);
     read_optional(&path).at(&path)
 }
 
-/// Makes the directory where OTP looks for relup, boot file and configuration. An existing one only gets what it
-/// lacks, and the relup, which the cluster may have made again. The rest may be in use.
+/// Creates the directory where OTP looks for the relup, boot file and configuration. An existing one may be in use, so
+/// it only gets missing files and the relup, which the cluster may have regenerated.
 fn make_handler_view(
     layout: &Layout,
     version: &ReleaseVersion,
@@ -241,9 +239,8 @@ fn fill_handler_view(new: &Path, view: &Path) -> Result<(), PathError> {
     Ok(())
 }
 
-/// Replaces the variables in a boot file's paths by this tree. After a hot upgrade `init:restart` boots the new
-/// release while `$ROOT` still means the release that the VM was started as. Returns `None` if the file cannot be
-/// read.
+/// Expands the variables in a boot file's paths to this tree, or returns `None` if it cannot be parsed. After a hot
+/// upgrade, `init:restart` boots the new release while `$ROOT` still points to the one that the VM was started from.
 fn with_absolute_paths(content: &[u8], tree: &Path) -> Option<Vec<u8>> {
     let tree = tree.to_str()?;
     external::decode(content).ok().map(|script| external::encode(&with_paths_in(script, tree)))
@@ -272,13 +269,13 @@ fn path_in(text: &str, tree: &str) -> Option<String> {
 
 const ERLEXEC: &str = "#!/bin/sh\nexec \"$RELUPD_PROGRAM\" erlexec -- \"$@\"\n";
 
-/// Makes the tree that the release's start script sees: links to the release, and relupd's own `erlexec`. Scripts are
-/// copies, because they find everything relative to where they lie.
+/// Creates the tree that the release's start script sees: links to the release, and relupd's own `erlexec`. Scripts are
+/// copied, because they resolve paths relative to their own location.
 fn make_script_tree(tree: &Path, version: &ReleaseVersion, release: &Path) -> Result<(), PathError> {
-    let stand = script_tree(release);
-    create(&stand)?;
+    let root = script_tree(release);
+    create(&root)?;
     for (path, name) in entries(tree)? {
-        let target = stand.join(&name);
+        let target = root.join(&name);
         match name.to_str() {
             Some("bin") => mirror(&path, &target)?,
             Some("releases") => {
@@ -330,7 +327,7 @@ fn is_script(path: &Path) -> Result<bool, PathError> {
     Ok(begin == b"#!")
 }
 
-/// For a file below the release handler's directory.
+/// `path` is a file under the release handler's directory.
 pub(super) fn is_made_by_relupd(path: &Path) -> Result<bool, PathError> {
     let is_named =
         [MARKER, RELUP, START_ERL, writable::LIST, "sys.config"].iter().any(|name| path.ends_with(name));
@@ -361,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_path_of_a_boot_file_leads_into_its_own_tree() {
+    fn every_path_of_a_boot_file_points_into_its_own_tree() {
         let script = |paths: [&str; 3]| {
             let path = Term::Tuple(vec![Term::atom("path"), Term::List(paths.map(Term::string).into())]);
             let name = Term::Tuple(vec![Term::string("shop"), Term::string("$1.0")]);

@@ -1,4 +1,4 @@
-//! `P17`, `P20` and `P23`: whether the next VM finds the data and the variables that the running one has.
+//! `node-name`, `data-files` and `adopted-variables`: the next VM keeps the running VM's data and variables.
 
 use super::WHAT;
 use crate::audit::data_files::{self, DataFile, DataKind};
@@ -30,13 +30,13 @@ const KEEPS_VARIABLES: &str = "P23 the adopted VM keeps its variables";
 
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How many files a reason names.
-const NAMED: usize = 3;
+/// The maximum number of files in a reason.
+const LISTED: usize = 3;
 
-/// Longer reasons are cut, so a long list of variables takes several.
-const REASON: usize = 350;
+/// Longer reasons are truncated, so a long list of variables is split across several.
+const MAX_LEN: usize = 350;
 
-/// The files of a release that can name its VM.
+/// The release files that can set the VM's node name.
 const NAMING_FILES: [&str; 3] = ["vm.args", "vm.args.src", "env.sh"];
 
 impl ErlangDriver {
@@ -49,7 +49,7 @@ impl ErlangDriver {
             ServiceState::Stopped => foreign.as_ref().map(|found| found.identity.pid),
         };
         let (layout, versions) = (self.layout.clone(), [from.clone(), next.transition.to.version.clone()]);
-        // A start script may do more than start a VM, so it runs only if its result can differ.
+        // A start script may have side effects, so run it only if its result can differ.
         let may_differ = next.transition.changes_settings()
             || foreign.is_some()
             || blocking(WHAT, move || Ok(name_may_differ(&layout, &versions))).await?;
@@ -87,7 +87,7 @@ impl ErlangDriver {
         Ok(checks)
     }
 
-    /// The daemon may look at a process of its own user. For others it needs the app's.
+    /// The daemon can inspect only its own user's processes. Others are inspected as the app's user.
     async fn data_files(&self, pid: u32) -> Result<Vec<DataFile>, String> {
         match blocking(WHAT, move || Ok(data_files(pid))).await {
             Ok(Ok(files)) => Ok(files),
@@ -100,15 +100,15 @@ impl ErlangDriver {
     async fn identify(&self, next: &NextStart<'_>) -> Result<Identity, String> {
         let job = self.identify_job(next).await.map_err(|error| chain(&error))?;
         let _lock = self.rendering.lock().await;
-        let said = self
+        let output = self
             .service
             .job(job, SCRIPT_TIMEOUT)
             .await
-            .map_err(|error| format!("its start script failed: {error}"))?;
-        Identity::read(&said).ok_or_else(|| "its start script starts no VM".to_owned())
+            .map_err(|error| format!("the start script failed: {error}"))?;
+        Identity::read(&output).ok_or_else(|| "the start script did not start a VM".to_owned())
     }
 
-    /// The other life has another name by design, so the next start is tried as the current one.
+    /// The other slot has a different node name by design, so the next start is tried in the current slot.
     async fn identify_job(&self, next: &NextStart<'_>) -> Result<Job, DriverError> {
         let (mut environment, mut of_host) = (self.settings.environment.clone(), Vec::<OsString>::new());
         if let Some(settings) = &next.settings {
@@ -126,7 +126,7 @@ impl ErlangDriver {
                 .extend(listening.of_b.into_iter().chain([(SLOT_VARIABLE.to_owned(), Slot::B.to_string())]));
         }
         if network.distribution.has_tls() {
-            // It waits for a roster that is on its way.
+            // Waits for a peer list that has not arrived yet.
             self.check_peer_list().await;
         }
         let script = ScriptArgs {
@@ -156,68 +156,68 @@ fn name_may_differ(layout: &Layout, versions: &[ReleaseVersion; 2]) -> bool {
 }
 
 fn unknown(why: &str) -> CheckResult {
-    CheckResult::Warning { reason: format!("not known: {why}") }
+    CheckResult::Warning { reason: format!("cannot be checked: {why}") }
 }
 
 fn listed(files: &[DataFile], kind: DataKind) -> Option<String> {
     let paths: Vec<_> =
         files.iter().filter(|file| file.kind == kind).map(|file| file.path.to_string_lossy()).collect();
-    let more = if paths.len() > NAMED { format!(" and {} more", paths.len() - NAMED) } else { String::new() };
-    (!paths.is_empty()).then(|| paths[..paths.len().min(NAMED)].join(", ") + &more)
+    let more =
+        if paths.len() > LISTED { format!(" and {} more", paths.len() - LISTED) } else { String::new() };
+    (!paths.is_empty()).then(|| paths[..paths.len().min(LISTED)].join(", ") + &more)
 }
 
-/// PURE. `P20`.
+/// `data-files`.
 fn shared_files(files: &[DataFile]) -> CheckResult {
     let remedy =
-        "set `restart = \"stop\"`; if the app can do without that data: `P20 = \"warn\"` in [upgrade.checks]";
+        "set `restart = \"stop\"`, or `data-files = \"warn\"` in [upgrade.checks] if that data is disposable";
     if let Some(directories) = listed(files, DataKind::Mnesia) {
         return failed(
-            format!("Mnesia keeps its data in {directories}, which a second VM cannot share"),
+            format!("Mnesia stores its data in {directories}, which a second VM cannot share"),
             remedy,
         );
     }
     if let Some(tables) = listed(files, DataKind::Dets) {
-        return failed(format!("DETS has {tables} open, and loses rows if a second VM writes there"), remedy);
+        return failed(format!("DETS has {tables} open; writes from a second VM would lose data"), remedy);
     }
-    let warning = |paths| CheckResult::Warning {
-        reason: format!("the VM has {paths} open for writing, and a second VM will open it, too"),
-    };
+    let warning =
+        |paths| CheckResult::Warning { reason: format!("both VMs will have {paths} open for writing") };
     listed(files, DataKind::Other).map_or(CheckResult::Passed, warning)
 }
 
-/// PURE. `P17`. `running` is `None` if the app is down; then only the schemas in its working directory tell its name.
+/// `node-name`. `running` is `None` if the app is down; the name then comes from the schemas in its working directory.
 fn kept_name(running: Option<String>, files: &[DataFile], next: &Identity) -> CheckResult {
     let on_disk = next.schemas.first().filter(|_| !next.schemas.contains(&next.name));
     let Some(name) = running.or_else(|| on_disk.cloned()).filter(|name| *name != next.name) else {
         return CheckResult::Passed;
     };
-    let change = format!("{name} becomes {}", next.name);
+    let change = format!("the node name changes from {name} to {}", next.name);
     match listed(files, DataKind::Mnesia)
         .or_else(|| next.schemas.contains(&name).then(|| format!("Mnesia.{name}")))
     {
         Some(directory) => failed(
             format!(
-                "{change}, and Mnesia would start without its data: the schema in {directory} belongs to the old name"
+                "{change}, so Mnesia would start without its data: the schema in {directory} belongs to the old name"
             ),
-            "keep the name, under TLS with `name` in [distribution]; or migrate the data, and set `P17 = \"warn\"` in [upgrade.checks]",
+            "keep the old name (with TLS, set `name` in [distribution]), or migrate the data and set `node-name = \"warn\"` in [upgrade.checks]",
         ),
-        None => CheckResult::Warning { reason: format!("{change}; other nodes may rely on the name") },
+        None => CheckResult::Warning { reason: format!("{change}; other nodes may rely on the old name") },
     }
 }
 
-/// Mnesia's default directory lies in the working directory, which relupd may change.
+/// Mnesia's default directory is inside the working directory, which relupd may change.
 fn left_behind(pid: u32, files: &[DataFile], home: &Path) -> Option<CheckResult> {
     let here = PathBuf::from(format!("/proc/{pid}/cwd")).read_link().ok()?;
     let is_default = |file: &&DataFile| file.kind == DataKind::Mnesia && file.path.parent() == Some(&here);
     let directory =
         &files.iter().find(is_default).filter(|_| home.canonicalize().is_ok_and(|home| home != here))?.path;
     Some(failed(
-        format!("the app will run in {}, and Mnesia would not find {}", home.display(), directory.display()),
-        "stop the app and move that directory there; or set Mnesia's `dir`, and `P17 = \"warn\"` in [upgrade.checks]",
+        format!("the app will run in {}, so Mnesia would not find {}", home.display(), directory.display()),
+        "stop the app and move the Mnesia directory there, or set Mnesia's `dir` and set `node-name = \"warn\"` in [upgrade.checks]",
     ))
 }
 
-/// PURE. `P23`. Names only, because the values may be secrets.
+/// `adopted-variables`. Reports only names, because the values may be secrets.
 fn kept_variables(had: &Environment, next: &Identity) -> Vec<CheckResult> {
     let own = had.iter().filter(|(name, _)| !is_ordinary(name));
     let changed = own.filter(|(name, value)| next.variables.get(*name) != Some(&fingerprint(name, value)));
@@ -232,7 +232,9 @@ fn kept_variables(had: &Environment, next: &Identity) -> Vec<CheckResult> {
     let mut reasons: Vec<String> = Vec::new();
     for (what, names) in [("dropped", dropped), ("changed", changed), ("added", added)] {
         for name in names {
-            match reasons.last_mut().filter(|last| last.starts_with(what) && last.len() + name.len() < REASON)
+            match reasons
+                .last_mut()
+                .filter(|last| last.starts_with(what) && last.len() + name.len() < MAX_LEN)
             {
                 Some(last) => last.extend([", ", name]),
                 None => reasons.push(format!("{what}: {name}")),

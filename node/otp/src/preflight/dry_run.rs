@@ -1,5 +1,5 @@
-//! The checks of a transition that is planned but not prepared. Checks of this host run as usual. Checks of the
-//! target need its description or stay unknown, which is neither good nor bad.
+//! Preflight checks for a transition that is planned but not yet prepared. Host checks run as usual. Checks of the
+//! target need its description; without it they are unknown, which is neither a pass nor a failure.
 
 use super::{CheckedFor, WHAT, check_position, registered_releases};
 use crate::disk::{RegisteredRelease, RegisteredReleases};
@@ -20,13 +20,13 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// For all requests of one observation together, so that a VM that hangs only costs its own answers.
+/// Covers all requests of one observation, so that a hung VM affects only the checks that query it.
 const VM_ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 
 const RECONNECTS_WITHIN: Duration = Duration::from_secs(2);
 
-const LEFT_FOR_LATER: &str = "left to the rollout: it depends on a check that fails now, or would carry out a part of the \
-                              relup";
+const LEFT_FOR_LATER: &str =
+    "deferred to the rollout: it depends on a failing check, or would run part of the relup";
 
 const NOT_HERE: &str = "not known yet: the release is not on this node";
 
@@ -36,7 +36,7 @@ impl ErlangDriver {
         planned: &PlannedTransition,
     ) -> Result<Vec<PlannedCheck>, DriverError> {
         let transition = &planned.transition;
-        // A new spec opens a new link, which the VM needs a moment to find.
+        // A new spec opens a new link, and the VM needs a moment to reconnect.
         if self.service.state(self.instance()).await? != ServiceState::Stopped {
             let _or_unknown = self.link.connected(None, RECONNECTS_WITHIN).await;
         }
@@ -72,8 +72,8 @@ impl ErlangDriver {
         Ok(found)
     }
 
-    /// Runs all checks except those that would carry out something in the VM, or that depend on a check that fails.
-    /// The rollout's preparation runs them.
+    /// Runs all checks except those that have side effects in the VM or depend on a failing check. The rollout runs
+    /// those while it prepares.
     async fn dry_run_placed(
         &self,
         sources: &Sources,
@@ -95,7 +95,7 @@ impl ErlangDriver {
         Ok(found)
     }
 
-    /// Both releases. The target is only known by its description.
+    /// Pairs the running release with a target that is known only from its description.
     fn pair(
         &self,
         registered: &RegisteredReleases,
@@ -124,7 +124,7 @@ impl ErlangDriver {
         let read = blocking(WHAT, move || relup_checks::read(&layout, &pair)).await?;
         let [there, back] = relup_checks::relup_results(&read);
         found.push(match there {
-            // Only the release's files show whether every module that it loads exists.
+            // Only the release's files show whether every module that the relup loads exists.
             CheckResult::Passed => unknown(checks::RELUP_THERE),
             fault => check(checks::RELUP_THERE, fault).into(),
         });
@@ -137,8 +137,7 @@ impl ErlangDriver {
         found.push(unknown(checks::WOULD_INSTALL));
         match (&read, &sources.process) {
             (Ok(relup), VmState::Answers(_)) => {
-                // Other modules have no processes and no old code here. They are left out, because the VM keeps every
-                // atom that it is asked about.
+                // Other modules have no processes or old code here. Skip them: the VM never frees their atoms.
                 let known = self.modules_of(from, &from_version).await?;
                 let known = |names: BTreeSet<String>| names.intersection(&known).cloned().collect();
                 found.push(self.check_processes_answer(&known(relup.suspended())).await?.into());
@@ -151,7 +150,6 @@ impl ErlangDriver {
         Ok(found)
     }
 
-    /// The modules of a placed release.
     async fn modules_of(
         &self,
         release: &RegisteredRelease,
@@ -191,13 +189,13 @@ impl ErlangDriver {
         Ok(of_both.map(unknown).into_iter().chain([handler]).chain(of_relup.map(unknown)).collect())
     }
 
-    /// `P8`, for what is placed and for the space that the target needs.
+    /// `permissions`, for the files already placed and the disk space that the target needs.
     async fn dry_run_permissions(
         &self,
         planned: &PlannedTransition,
         registered: &RegisteredReleases,
     ) -> Result<PlannedCheck, DriverError> {
-        let (layout, user, coming) = (self.layout.clone(), self.settings.user.clone(), planned.size);
+        let (layout, user, incoming) = (self.layout.clone(), self.settings.user.clone(), planned.size);
         let from = planned
             .transition
             .old_version()
@@ -208,21 +206,21 @@ impl ErlangDriver {
                 return Ok(None);
             }
             let placed = from.as_ref().map(|(entry, version)| (entry, version));
-            host_checks::permissions_and_space(&layout, placed, user.as_ref(), coming).map(Some)
+            host_checks::permissions_and_space(&layout, placed, user.as_ref(), incoming).map(Some)
         })
         .await?;
         Ok(match result {
             Some(result) => Check { name: checks::PERMISSIONS.to_owned(), result }.into(),
             None => {
                 let root = self.layout.root().display();
-                let reason = format!("{root} does not exist yet; the preparation of a rollout creates it");
+                let reason = format!("{root} does not exist yet; the rollout will create it");
                 PlannedCheck { name: checks::PERMISSIONS.to_owned(), outlook: Outlook::Unknown { reason } }
             }
         })
     }
 }
 
-/// `P6` and `P13`. They are unknown if it is unknown what runs: a rollout would look again.
+/// `current-version` and `clean-state`. Both are unknown if the running version is, since a rollout would check again.
 fn dry_run_position(sources: &Sources, transition: &Transition) -> Vec<PlannedCheck> {
     match classify(sources).condition {
         Condition::Unknown { reason } => {

@@ -1,4 +1,4 @@
-//! `P16`: who can reach the VM.
+//! The `exposure` checks: who can reach the VM and read its secrets.
 
 use super::WHAT;
 use crate::audit::{CLOSE_DISTRIBUTION, Opening, open_epmd};
@@ -11,7 +11,7 @@ use relupd_host::driver::checks::{self, check, failed};
 use relupd_host::files::blocking;
 
 impl ErlangDriver {
-    /// Judges the VM that runs, and what the files of the target say about the next one.
+    /// Checks the running VM, and predicts the next one from the target's files.
     pub(super) async fn exposure_checks(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
         let (layout, to, environment) =
             (self.layout.clone(), transition.to.version.clone(), self.settings.environment.clone());
@@ -25,17 +25,17 @@ impl ErlangDriver {
             ))
         })
         .await?;
-        let unknown = |why: &str| CheckResult::Warning { reason: format!("not known: {why}") };
+        let unknown = |why: &str| CheckResult::Warning { reason: format!("cannot be checked: {why}") };
         let (closed, private) = match self.app_vm().facts().await {
             Ok(Some(facts)) => {
                 let mut open = facts.open_distribution();
                 let uses_epmd =
-                    facts.distribution.as_ref().map_or(facts.process.is_named, |told| !told.plain.is_empty());
+                    facts.distribution.as_ref().map_or(facts.process.is_named, |dist| !dist.plain.is_empty());
                 open.extend(open_epmd(&facts.process.epmd).filter(|_| uses_epmd));
-                let untold =
+                let problem =
                     facts.distribution.as_ref().err().filter(|_| open.is_empty() && facts.process.is_named);
                 (
-                    untold.map_or_else(|| result_of(&open), |why| unknown(why)),
+                    problem.map_or_else(|| result_of(&open), |why| unknown(why)),
                     Some(result_of(&facts.open_files())),
                 )
             }
@@ -43,9 +43,9 @@ impl ErlangDriver {
             Err(error) => (unknown(&chain(&error)), None),
         };
         let closed = match closed {
-            // If a closed VM runs from files that say the same, the host's own variables overrule them.
+            // If the running VM is closed although its files also open it, the host's variables override them.
             CheckResult::Passed if opens && (private.is_none() || !opened || identity.is_some()) => failed(
-                format!("{} starts distribution on all addresses, without TLS", transition.to.version),
+                format!("{} starts distribution on all addresses without TLS", transition.to.version),
                 CLOSE_DISTRIBUTION,
             ),
             result => result,

@@ -1,5 +1,4 @@
-//! Everything that can be known before a transition, in the order in which an operator should read it: first what is
-//! on disk, then what only the running VM knows.
+//! The preflight checks, in the order an operator should read them: first the files on disk, then the running VM.
 
 mod data;
 mod dry_run;
@@ -23,14 +22,13 @@ use std::time::Duration;
 
 const WHAT: &str = "preflight";
 
-const LINK_TOO_OLD: &str = "an older relupd has started the app, and its VM cannot be asked without harm: restart the app to check this";
+const LINK_TOO_OLD: &str = "the VM was started by an older relupd and cannot be queried safely; restart the app to enable this check";
 
-/// The purpose of the checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CheckedFor {
-    /// A rollout prepares this node.
+    /// A rollout is preparing this node.
     Rollout,
-    /// Somebody plans an upgrade. The checks must not change anything.
+    /// A plan is being created, so the checks must not change anything.
     Plan,
 }
 
@@ -56,7 +54,7 @@ impl ErlangDriver {
         }
         let mut checks = vec![self.check_placed(&registered, &transition.to.version).await?];
         if checks.iter().any(|check| check.result != CheckResult::Passed) {
-            // With a torn RELEASES no release is registered. These checks report the real cause.
+            // If RELEASES is corrupt, no release appears to be registered. These checks report the real cause.
             checks.extend(check_position(sources, transition));
             return Ok(checks);
         }
@@ -84,7 +82,7 @@ impl ErlangDriver {
             checks.extend(
                 self.hot_checks(sources, &registered, [from, &transition.to.version], purpose).await?,
             );
-            // P9 says so if there is no VM to take the environment from.
+            // Without a VM to take the environment from, `release-handler` reports the problem.
             if matches!(sources.process, VmState::Answers(_)) {
                 checks.extend(
                     self.check_completed_configuration([from, &transition.to.version], attempt).await?,
@@ -95,8 +93,8 @@ impl ErlangDriver {
         Ok(checks)
     }
 
-    /// Tries to start the target, if an app runs that could be upgraded. A release's scripts may do more than start a
-    /// VM, so a plan runs them only if a hot upgrade cannot be judged otherwise.
+    /// Tries to start the target, if the app is running. A release's scripts may have side effects, so a plan runs them
+    /// only if there is no other way to check a hot upgrade.
     async fn start_attempt(
         &self,
         sources: &Sources,
@@ -110,11 +108,11 @@ impl ErlangDriver {
             VmState::Answers(_) | VmState::Silent { .. } if is_needed => {
                 self.try_start(&transition.to.version).await
             }
-            _ => StartAttempt::unknown("it was not tried".to_owned()),
+            _ => StartAttempt::unknown("no start was attempted".to_owned()),
         })
     }
 
-    /// `P14`: the target's own script starts its VM. If the running version does not start either, the attempt proves
+    /// `boot`: the target's start script can start a VM. If the running version fails the same test, the result says
     /// nothing about the target.
     async fn check_start(&self, attempt: &StartAttempt, transition: &Transition) -> Option<Check> {
         let StartOutcome::Fails(reason) = &attempt.starts else { return None };
@@ -126,14 +124,14 @@ impl ErlangDriver {
         let result = match control {
             StartOutcome::Starts => failed(
                 reason,
-                "correct the release, and push it as a new version, or with --replace as long as nobody has run it",
+                "fix the release and push it as a new version, or with --replace if this version has never run",
             ),
             StartOutcome::Fails(_) | StartOutcome::Unknown => CheckResult::Warning { reason },
         };
         Some(check(checks::STARTS, result))
     }
 
-    /// `P5`: a file can hold the configurations that these versions complete at boot.
+    /// `configuration`: a configuration that is completed at boot can be rendered to a file.
     async fn check_completed_configuration(
         &self,
         [from, to]: [&ReleaseVersion; 2],
@@ -151,8 +149,8 @@ impl ErlangDriver {
             let result = match attempt.incomplete {
                 None => CheckResult::Passed,
                 Some(reason) => not_hot(
-                    format!("the configuration of {version} cannot be completed: {reason}"),
-                    "correct config/runtime.exs or the app's environment",
+                    format!("cannot evaluate the runtime configuration of {version}: {reason}"),
+                    "fix config/runtime.exs or the app's environment",
                 ),
             };
             checks.push(check(&checks::completed_name(version), result));
@@ -160,24 +158,24 @@ impl ErlangDriver {
         Ok(checks)
     }
 
-    /// `P17`: warns if the VM gets a name with the first release that its own script starts.
+    /// `node-name`: warns if an unnamed VM will get a name once the release's own script starts it.
     async fn check_new_vm_name(&self, from: Option<&ReleaseVersion>) -> Result<Option<Check>, DriverError> {
         let Some(from) = from.cloned() else { return Ok(None) };
         let (layout, name) = (self.layout.clone(), self.settings.release.clone());
         let gets_name = blocking(WHAT, move || start_files::gets_new_name(&layout, &name, &from)).await?;
-        let reason = "the VM has no name so far, and gets one from its release at the next start. It can then be reached \
-                      from this host only, unless the release or [environment] names an address";
+        let reason = "the VM has no node name yet and gets one from its release at the next start; it is then \
+                      reachable only from this host, unless the release or [environment] sets an address";
         Ok(gets_name.then(|| check(checks::NEW_VM_NAME, CheckResult::Warning { reason: reason.to_owned() })))
     }
 
-    /// `P5`: the version has its boot files and a readable configuration.
+    /// `configuration`: the version has its boot files and a readable configuration.
     async fn check_boot(&self, version: &ReleaseVersion) -> Result<Check, DriverError> {
         let (layout, of) = (self.layout.clone(), version.clone());
         let result = blocking(WHAT, move || check_boot_files(&layout, &of)).await?;
         Ok(check(&checks::boot_files_name(version), result))
     }
 
-    /// Checks the target against this host. `runs` is the version that runs here now.
+    /// Checks the target against this host. `runs` is the currently running version.
     async fn host_checks(
         &self,
         (entry, version): (&RegisteredRelease, &ReleaseVersion),
@@ -202,7 +200,7 @@ impl ErlangDriver {
             Ok(checks)
         })
         .await?;
-        // A runtime system that lacks a library would only fail again, with the loader's message.
+        // If a library is missing, booting would only repeat the failure with the loader's message.
         let loads = |check: &Check| !matches!(check.result, CheckResult::Failed { .. });
         if checks.iter().all(|check| check.key() != "P7" || loads(check)) {
             checks.push(check(checks::SMOKE_BOOT, self.smoke_boot((entry, version), runs).await));
@@ -210,8 +208,8 @@ impl ErlangDriver {
         Ok(checks)
     }
 
-    /// `P14`: without root the attempt runs in relupd's own sandbox instead of as the app. A failure then counts only
-    /// if the running version's runtime system starts there.
+    /// `boot`: unless the daemon is root, the test runs in relupd's sandbox instead of as the app's user. It then fails
+    /// only if the running version's runtime system does start in that sandbox.
     async fn smoke_boot(
         &self,
         (entry, version): (&RegisteredRelease, &ReleaseVersion),
@@ -236,7 +234,7 @@ impl ErlangDriver {
         host_checks::smoke_boot(&*self.service, &self.helper(entry, version), &release).await
     }
 
-    /// The user that errands run as, if it is not the daemon's own.
+    /// The user that jobs run as, if different from the daemon's.
     pub(super) fn jobs_user(&self) -> Option<(u32, u32)> {
         self.settings.user.as_ref().filter(|_| is_root()).map(|user| (user.uid, user.gid))
     }
@@ -257,7 +255,7 @@ impl ErlangDriver {
         registered: &RegisteredReleases,
         version: &ReleaseVersion,
     ) -> Result<Check, DriverError> {
-        let remedy = "plan again: the preparation of a rollout places what is missing";
+        let remedy = "plan again; a rollout places missing files while it prepares";
         let Some(entry) = registered.entry(version).cloned() else {
             return Ok(check(
                 checks::PLACED,
@@ -307,11 +305,11 @@ impl ErlangDriver {
         };
         if !protocols.is_empty() {
             let reason =
-                format!("consolidated protocols change, and no relup loads them: {}", protocols.join(", "));
-            let remedy = "upgrade by restart, or leave the protocols' implementations as they are";
+                format!("a relup cannot load the changed consolidated protocols: {}", protocols.join(", "));
+            let remedy = "upgrade by restart, or leave the protocol implementations unchanged";
             checks.push(check(checks::PROTOCOLS, not_hot(reason, remedy)));
         }
-        // Only the VM can compare modules. Without it, P9 already rules out a hot upgrade.
+        // Only the VM can compare modules. Without one, `release-handler` already rules out a hot upgrade.
         if matches!(sources.process, VmState::Answers(_)) {
             let changed = self.changed_modules(WHAT, from, to).await?;
             checks.push(check(checks::RELUP_COVERS, relup.covers(&changed)));
@@ -334,23 +332,23 @@ impl ErlangDriver {
         Ok(checks)
     }
 
-    /// `P9`: the running VM has a release handler.
+    /// `release-handler`: the running VM has a release handler.
     async fn release_handler(&self, sources: &Sources) -> Result<CheckResult, DriverError> {
         let facts = match &sources.process {
             VmState::Answers(_) => self.vm.facts().await.map_err(|error| from_link(WHAT, error))?,
             VmState::None | VmState::Silent { .. } | VmState::Foreign { .. } => {
-                let reason = "the app does not run, or does not answer";
-                return Ok(not_hot(reason, "see why with `relupctl app show APP`"));
+                let reason = "the app is not running or not responding";
+                return Ok(not_hot(reason, "run `relupctl app show APP` for details"));
             }
         };
         if facts.handler {
             return Ok(CheckResult::Passed);
         }
-        let reason = "the VM has no release handler: sasl is not part of the release";
+        let reason = "the VM has no release handler because the release does not include sasl";
         Ok(not_hot(reason, "add sasl to the release's applications, or upgrade by restart"))
     }
 
-    /// `P11`: the processes that OTP will suspend answer.
+    /// `suspendable-processes`: the processes that OTP will suspend are responsive.
     async fn check_processes_answer(&self, suspended: &BTreeSet<String>) -> Result<Check, DriverError> {
         let limit = self.settings.timeouts.answer;
         let unfit = self.vm.unsuspendable(suspended.iter().map(String::as_str), limit).await;
@@ -359,21 +357,21 @@ impl ErlangDriver {
             Some(unfit) => {
                 let unfit: Vec<String> = unfit.iter().map(ToString::to_string).collect();
                 let reason = format!("OTP cannot suspend the app's processes: {}", unfit.join("; "));
-                not_hot(reason, "find out what these processes wait for, or upgrade by restart")
+                not_hot(reason, "find out what is blocking these processes, or upgrade by restart")
             }
             None => CheckResult::Warning { reason: LINK_TOO_OLD.to_owned() },
         };
         Ok(check(checks::PROCESSES_ANSWER, result))
     }
 
-    /// `P12`: no process runs code that the installation would purge.
+    /// `old-code`: no process runs code that the installation would purge.
     async fn check_old_code(&self, replaced: &BTreeSet<String>) -> Result<Check, DriverError> {
         let lingering = self.wait_for_old_code(replaced, Duration::ZERO).await?.processes;
         if lingering.is_empty() {
             return Ok(check(checks::OLD_CODE, CheckResult::Passed));
         }
-        let remedy = "wait until they have ended or moved on, or end them, then plan again";
-        let reason = format!("these processes run old code and would be killed: {}", lingering.join("; "));
+        let remedy = "wait for them to exit or leave the old code, or stop them, then plan again";
+        let reason = format!("processes running old code would be killed: {}", lingering.join("; "));
         Ok(check(checks::OLD_CODE, not_hot(reason, remedy)))
     }
 }
@@ -393,12 +391,12 @@ fn registered_releases(sources: &Sources) -> RegisteredReleases {
     }
 }
 
-/// `P6` and `P13`: the node runs the version that the transition starts from, in a clean condition.
+/// `current-version` and `clean-state`: the node runs the version that the transition starts from, and is clean.
 fn check_position(sources: &Sources, transition: &Transition) -> Vec<Check> {
     if let VmState::Foreign { found, told } = &sources.process
         && !found.may_be_ended
     {
-        return vec![check(checks::POINTERS_AGREE, failed(told.clone(), "then plan again"))];
+        return vec![check(checks::POINTERS_AGREE, failed(told.clone(), "stop it, then plan again"))];
     }
     let observed = classify(sources);
     let half = half_installed(&observed);
@@ -407,12 +405,12 @@ fn check_position(sources: &Sources, transition: &Transition) -> Vec<Check> {
     agree.into_iter().chain([check(checks::NOT_HALF, half)]).collect()
 }
 
-/// `P13`: no earlier step has left a trial or a half-finished installation.
+/// `clean-state`: no earlier step left a trial or a half-finished installation.
 fn half_installed(observed: &Observation) -> CheckResult {
     match &observed.condition {
         Condition::Trial => failed(
-            format!("{} runs on trial", observed.version().map_or("a version", ReleaseVersion::as_str)),
-            "end the rollout that it belongs to, or run `relupctl node repair NODE --app APP`",
+            format!("{} is still a trial", observed.version().map_or("a version", ReleaseVersion::as_str)),
+            "finish or roll back its rollout, or run `relupctl node repair NODE --app APP`",
         ),
         Condition::HalfEnvironment { detail } | Condition::MixedCode { detail } => {
             failed(detail.clone(), "run `relupctl node repair NODE --app APP`, then plan again")
