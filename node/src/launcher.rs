@@ -1,5 +1,5 @@
-//! The subcommands that run as an app's user. This file only dispatches: the code is in the `launcher` folders of
-//! `relupd-host` and `relupd-otp`. Units and scripts on hosts call these commands, so they never change.
+//! The subcommands that run as an app's user. This file only dispatches to the `launcher` modules of `relupd-host` and
+//! `relupd-otp`. Units and scripts on hosts call these commands, so they must never change.
 
 use relupd_core::ids::AppName;
 use relupd_host::driver::start::is_marked_stopped;
@@ -81,7 +81,7 @@ pub enum Command {
 pub struct LaunchArgs {
     /// App to launch
     app: AppName,
-    /// Its release root [default: /opt/APP]
+    /// Release root [default: /opt/APP]
     #[arg(long, value_name = "DIR")]
     root: Option<PathBuf>,
     /// Directory for files that must not survive a reboot
@@ -127,7 +127,7 @@ impl Command {
     }
 }
 
-/// Becomes the trial version, or else the permanent one. Needs neither the daemon nor a quorum.
+/// Execs the trial version, or else the permanent one. Needs neither the daemon nor a quorum.
 fn launch(
     LaunchArgs { app, root, run_directory, program, arguments }: &LaunchArgs,
 ) -> Result<Infallible, LaunchError> {

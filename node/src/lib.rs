@@ -1,6 +1,5 @@
-//! The daemon `relupd`: the hosts of a cluster agree on a rolling upgrade and carry it out node by node.
-//! `docs/internals/architecture.md` describes the modules. The decisions themselves, and their wording, are in the
-//! crate `relupd-core`.
+//! The `relupd` daemon: the hosts of a cluster agree on a rolling upgrade and perform it node by node.
+//! `docs/internals/architecture.md` describes the modules. The decision logic and its messages are in `relupd-core`.
 
 pub mod agent;
 pub mod api;

@@ -1,5 +1,4 @@
-//! Parses the arguments, then runs the daemon, becomes an app (`launch`), or does one of the short jobs that
-//! units and scripts start.
+//! Parses the arguments, then runs the daemon, an app (`launch`), or one of the short jobs that units and scripts use.
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use relupd::config::{self, ConfigError, Overrides};
@@ -17,15 +16,15 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 #[derive(Parser)]
-#[command(name = "relupd", version, long_version = LONG_VERSION.as_str(), about = "Roll Erlang and Elixir releases over bare-metal hosts with hot upgrades")]
+#[command(name = "relupd", version, long_version = LONG_VERSION.as_str(), about = "Daemon that deploys and hot-upgrades Erlang and Elixir releases on your servers")]
 struct Arguments {
     /// Configuration file
     #[arg(long, value_name = "FILE", default_value = config::DEFAULT_PATH)]
     config: PathBuf,
-    /// State directory, instead of the configured one
+    /// Override the configured state directory
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
-    /// Directory for sockets and trials, instead of the configured one
+    /// Override the configured directory for sockets and trials
     #[arg(long, value_name = "DIR")]
     run_dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -40,13 +39,13 @@ static LONG_VERSION: LazyLock<String> =
 enum Command {
     #[command(flatten)]
     Launcher(launcher::Command),
-    /// Redirect an app's address to the port of the life that serves. relupd-redirect@.service runs this as root
+    /// Redirect an app's address to the port of the serving instance. relupd-redirect@.service runs this as root
     Redirect {
         /// Name of the app
         app: AppName,
     },
-    /// Install the relupd package that was ordered, and go back to the previous one if the new daemon is not
-    /// healthy. relupd-upgrade.service runs this as root
+    /// Install the requested relupd package, and roll back if the new daemon is unhealthy. relupd-upgrade.service runs
+    /// this as root
     InstallPackage,
     /// Write the manual pages
     #[command(hide = true)]
@@ -74,7 +73,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// The next start would fail in the same way. The systemd units rely on this code.
+/// Signals that a restart would fail in the same way. The systemd units rely on this code.
 const EX_CONFIG: u8 = 78;
 
 fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
@@ -102,15 +101,15 @@ fn install_package(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     Ok(upgrade::host::run(&settings)?)
 }
 
-/// Time for file operations that are under way when the daemon ends. A working disk needs less.
+/// The grace period for file operations when the daemon exits. A working disk needs less.
 const FILES_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn run_daemon(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let overrides = Overrides { state_dir: arguments.state_dir, run_dir: arguments.run_dir };
     let settings = config::load(&arguments.config, &overrides)?;
     telemetry::init_logging(&settings.log)?;
-    // One thread is enough for a few messages a second. Each further one is woken for nothing; even a single
-    // worker thread wakes itself. Consensus has a thread of its own, and slow work runs on blocking threads.
+    // One thread is enough for a few messages a second. More would only add wakeups, as would even a single worker
+    // thread. Consensus has its own thread, and slow work runs on blocking threads.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(async {
         let stop = CancellationToken::new();
@@ -122,7 +121,7 @@ fn run_daemon(arguments: Arguments) -> Result<(), Box<dyn Error>> {
                 _ = interrupt.recv() => {}
             }
             stopping.cancel();
-            // A second signal ends the daemon at once. Acknowledged data is on disk, and apps run on.
+            // A second signal exits immediately. Acknowledged data is on disk, and apps keep running.
             tokio::select! {
                 _ = term.recv() => {}
                 _ = interrupt.recv() => {}

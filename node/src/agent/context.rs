@@ -1,4 +1,4 @@
-//! What the agent needs from the rest of the daemon.
+//! The interface between the agent and the rest of the daemon.
 
 use crate::health::Health;
 use crate::telemetry::Metrics;
@@ -29,12 +29,11 @@ pub struct OpenedApp {
     pub differs: watch::Receiver<BTreeSet<String>>,
 }
 
-/// What the agent needs from the daemon.
 #[async_trait]
 pub trait AgentContext: Send + Sync + 'static {
     fn node(&self) -> NodeId;
 
-    /// The state as applied on this node, pushed after each entry.
+    /// The state as applied on this node, updated after each entry.
     fn state(&self) -> watch::Receiver<Arc<ClusterState>>;
 
     /// Proposes a command as this node's agent, and waits until the leader has applied it.
@@ -43,8 +42,7 @@ pub trait AgentContext: Send + Sync + 'static {
     /// A linearizable read: once it returns, `state` contains everything that was committed before the call.
     async fn read_barrier(&self) -> Result<(), ContextError>;
 
-    /// Brings the verified files of a release to this host, into a directory of their own: below `parent`, if
-    /// one is given.
+    /// Fetches and verifies a release's files into a new directory, under `parent` if given.
     async fn fetch(
         &self,
         release: &ReleaseId,
@@ -56,26 +54,25 @@ pub trait AgentContext: Send + Sync + 'static {
         None
     }
 
-    /// Checks what a hot upgrade would not apply (`P4b` to `P4d`), as far as files tell.
+    /// Compares the files of two releases to find the changes that a hot upgrade would not apply.
     async fn compared(&self, _from: &ReleaseId, _to: &ReleaseId) -> Vec<Check> {
         Vec::new()
     }
 
-    /// How long ago this node last heard from a leader that had proved its quorum.
+    /// The time since this node's last contact with a leader that had confirmed its quorum.
     fn contact_age(&self, now: Monotonic) -> Duration;
 
-    /// Opens the driver and the health checks of an app, with this node's own values filled in. If the spec
-    /// changes, this is called again, after what was opened before has been dropped.
+    /// Opens an app's driver and health checks, using this node's values. When the spec changes, the previous result is
+    /// dropped and this is called again.
     fn open(&self, spec: &AppSpec) -> Result<OpenedApp, ContextError>;
 
-    /// Requests a round of health checks now, because a new version was just verified. Otherwise the next
-    /// round comes at its usual time.
+    /// Requests an immediate round of health checks, because a new version was just verified.
     fn prompt_health(&self, _app: &AppName) {}
 
-    /// What is wrong with an app on this host, or is so no longer.
+    /// Reports or clears a problem with an app on this host.
     fn tell_trouble(&self, _app: &AppName, _trouble: Trouble) {}
 
-    /// Where the agent counts its steps. By default nobody reads these metrics.
+    /// The metrics in which the agent counts its steps. The default ones are not exported.
     fn metrics(&self) -> Metrics {
         Metrics::new()
     }
@@ -83,6 +80,6 @@ pub trait AgentContext: Send + Sync + 'static {
     /// Identifies this boot of the host.
     fn host_boot(&self) -> String;
 
-    /// The daemon's state directory. Ledgers are in `ledger/` below it.
+    /// The daemon's state directory. Ledgers are stored in its `ledger/` subdirectory.
     fn state_directory(&self) -> PathBuf;
 }

@@ -36,7 +36,7 @@ pub(super) struct ActionExecutor {
 }
 
 impl ActionExecutor {
-    /// Executes an action that may be given up at any time.
+    /// Executes an action that may be cancelled at any time.
     pub(super) async fn attempt(&self, attempt: &Attempt) -> Ended {
         fail_point::step("begin", attempt.name()).await;
         let ended = match attempt {
@@ -69,15 +69,15 @@ impl ActionExecutor {
         ended
     }
 
-    /// Executes an action that changes what is installed or runs.
+    /// Executes an action that changes what is installed or running.
     pub(super) async fn act(&self, effect: &Effect) -> Ended {
         fail_point::step("begin", effect.name()).await;
         let done = self.apply(effect).await;
-        // Before the next observation: a drain that sees the app stopped must see this, too.
+        // Report this before the next observation, so that a drain that sees the app stopped also sees the failure.
         if let Some(reason) = self.driver.take_hook_failure() {
             let incident = Incident::Unhealthy { why: format!("{BEFORE_STOP_FAILED}: {reason}") };
-            // Without a quorum only the daemon's log has it.
-            let _told = self
+            // Without a quorum, the failure appears only in the daemon's log.
+            let _reported = self
                 .context
                 .propose(Command::ReportIncident { node: self.node, app: self.app.clone(), incident })
                 .await;
@@ -94,7 +94,7 @@ impl ActionExecutor {
             Effect::RollBack { transition, strategy, unhealthy, .. } => {
                 let steps = driver.steps_for(Occasion::Rollback).await;
                 if *unhealthy {
-                    // The right version is already running, so without a stop there would be nothing to do.
+                    // The right version is already running, so the rollback would do nothing without a stop.
                     steps.stop().await?;
                 }
                 steps.roll_back(transition, *strategy).await
@@ -109,8 +109,8 @@ impl ActionExecutor {
         }
     }
 
-    /// Installs the release, and reports meanwhile that it does. The installation does not wait for the
-    /// report. If it ends first, only its result is reported.
+    /// Installs the release, and concurrently reports the `Installing` stage. The installation does not wait for the
+    /// report; if it finishes first, only its result is reported.
     async fn install(&self, transition: &Transition, trial: &Trial) -> Result<(), DriverError> {
         let (node, app) = (self.node, self.app.clone());
         let report = Report::Stage { stage: Stage::Installing };
@@ -125,8 +125,8 @@ impl ActionExecutor {
         }
     }
 
-    /// Starts the app. If it does not start because files of the decided version are missing, this places
-    /// them again, as for a rollout, and starts the app once more.
+    /// Starts the app. If that fails because files of the decided version are missing, places them again and retries
+    /// once.
     async fn start(&self) -> Result<(), DriverError> {
         let start = async || self.driver.steps_for(Occasion::Start).await.start().await;
         let Err(failed) = start().await else { return Ok(()) };
@@ -138,20 +138,19 @@ impl ActionExecutor {
         start().await
     }
 
-    /// A repair may end a VM that still serves, so it begins only with a version that can boot.
+    /// A repair may stop a VM that is still serving, so it requires a version that can boot.
     async fn repair(&self, decided: Option<&Revision>) -> Result<(), DriverError> {
         if let Some(release) = decided.and_then(|decided| self.in_catalog(&decided.version)) {
             self.put_back(&release).await.map_err(|error| DriverError::Refused {
                 what: "repair",
-                reason: format!("{release} was deleted here, and cannot be placed again: {}", chain(&error)),
-                remedy: "correct that; if no node has the release any more, push the same build again"
-                    .to_owned(),
+                reason: format!("{release} was deleted and cannot be restored: {}", chain(&error)),
+                remedy: "fix the cause; if no node has the release, push the same build again".to_owned(),
             })?;
         }
         self.driver.steps_for(Occasion::Repair).await.repair(decided).await
     }
 
-    /// Places the release again if somebody has deleted it.
+    /// Places the release again if it was deleted.
     pub(super) async fn put_back(&self, release: &ReleaseId) -> Result<(), PlaceError> {
         let is_deleted = self.driver.files.is_deleted(&release.version).await.unwrap_or(false);
         if is_deleted { self.place_again(release).await } else { Ok(()) }
@@ -159,7 +158,7 @@ impl ActionExecutor {
 
     async fn place_again(&self, release: &ReleaseId) -> Result<(), PlaceError> {
         self.place(release).await?;
-        tracing::warn!(app = %self.app, %release, "files of the release were missing; they were placed again");
+        tracing::warn!(app = %self.app, %release, "restored missing release files");
         Ok(())
     }
 
@@ -184,7 +183,7 @@ impl ActionExecutor {
     }
 
     async fn place(&self, release: &ReleaseId) -> Result<(), PlaceError> {
-        // A preparation begins here, so results of earlier damage checks no longer count.
+        // Every preparation starts here, so the results of earlier damage checks are stale.
         self.damage_checks.lock().await.clear();
         let placed = self.driver.store().await.is_placed(&release.version, &release.manifest).await;
         if placed.map_err(PlaceError::Driver)? {
@@ -196,7 +195,7 @@ impl ActionExecutor {
         placed.map_err(PlaceError::Driver)
     }
 
-    /// Restores missing files of a placed release, then removes the files that were staged for this.
+    /// Restores the missing files of a placed release, then removes the staged copy.
     pub(super) async fn restore(&self, release: &ReleaseId) -> Result<(), PlaceError> {
         let staged = self.stage(release).await?;
         let restored = self.driver.store().await.mend(&staged).await;
@@ -219,12 +218,12 @@ impl ActionExecutor {
     }
 }
 
-/// The driver has moved most of the tree away. What cannot be removed now is removed at the daemon's next start.
+/// The driver has moved most of the tree away. Anything that cannot be removed is cleaned up at the next daemon start.
 async fn remove_staged(staged: &StagedRelease) {
     let _left = tokio::fs::remove_dir_all(&staged.tree).await;
 }
 
-/// Counts an action and its result, under the name that the driver has for it.
+/// Records an action and its result in the metrics, under the driver's name for it.
 pub(super) fn count(metrics: &Metrics, app: &AppName, action: &Action, ended: &Ended, took: Duration) {
     let ok = match ended {
         Ended::Observed(seen) => seen.is_ok(),
@@ -268,7 +267,7 @@ mod tests {
     use relupd_core::state::rejection::{Rejection, Superseded};
 
     #[test]
-    fn a_verdict_counts_once_the_cluster_has_taken_it() {
+    fn a_verdict_is_counted_once_the_cluster_accepts_it() {
         let (app, metrics) = ("shop".parse().expect("a name"), Metrics::new());
         let report = Report::Healthy { boot_nonce: BootNonce("1".to_owned()) };
         let action = Attempt::Report { generation: relupd_core::ids::Generation(3), report }.into();
@@ -280,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_that_failed_is_told_apart() {
+    fn a_failed_step_is_counted_as_an_error() {
         let (app, metrics) = ("shop".parse().expect("a name"), Metrics::new());
         let failed = Err(DriverError::VmGone { what: "stop" });
         count(&metrics, &app, &Effect::Stop.into(), &Ended::Done(failed), Duration::from_millis(2));

@@ -1,5 +1,5 @@
-//! The ledger on disk: one small file per app, replaced as a whole. It contains the BLAKE3 digest of the
-//! rest, then CBOR.
+//! Stores the ledger on disk: one small file per app, replaced atomically. The file is a BLAKE3 digest followed by the
+//! CBOR that it covers.
 
 use relupd_core::agent::ledger::LedgerEntry;
 use relupd_core::ids::{AppName, Generation};
@@ -13,20 +13,18 @@ const FORMAT: u16 = 1;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LedgerError {
-    #[error("cannot {what} the ledger {path}; nothing was done to the app")]
+    #[error("cannot {what} ledger {path} (the app was not changed)")]
     Io {
         what: &'static str,
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    /// The file exists, but this daemon cannot read it as a ledger.
     #[error(
-        "ledger {path} is unreadable ({reason}); it is kept as {kept}, and orders given before are not begun again"
+        "ledger {path} is unreadable ({reason}); it was saved as {kept}, and earlier orders will not be retried"
     )]
     Unreadable { path: PathBuf, reason: Unreadable, kept: PathBuf },
-    /// The task that wrote the file did not finish.
-    #[error("writing the ledger {path} was interrupted; nothing was done to the app")]
+    #[error("writing ledger {path} was interrupted (the app was not changed)")]
     Interrupted { path: PathBuf },
 }
 
@@ -40,11 +38,11 @@ struct Stored {
 pub enum Unreadable {
     #[error("only {0} bytes")]
     Short(usize),
-    #[error("its checksum does not match")]
+    #[error("checksum mismatch")]
     Checksum,
     #[error("{0}")]
     Content(String),
-    #[error("its format is {0}, this daemon knows {FORMAT}")]
+    #[error("it has format {0}, but this daemon supports {FORMAT}")]
     Format(u16),
 }
 
@@ -56,7 +54,7 @@ pub struct LedgerFile {
 }
 
 impl LedgerFile {
-    /// The ledger of `app` below the daemon's state directory.
+    /// The ledger of `app` in the daemon's state directory.
     #[must_use]
     pub fn new(state: &Path, app: &AppName) -> Self {
         let folder = state.join("ledger");
@@ -64,12 +62,10 @@ impl LedgerFile {
         Self { folder, path }
     }
 
-    /// Reads the ledger. One that cannot be read is never reset silently: it is kept under another name, and
-    /// the returned error says so. The entry that replaces it remembers that orders up to `newest` may have
-    /// been begun.
+    /// Reads the ledger. An unreadable one is never reset silently: it is saved under another name, and reported with
+    /// the result. Its replacement records that orders up to `newest` may have been started.
     ///
-    /// # Errors
-    /// If the file system refuses. The app must then be left alone.
+    /// On a file system error, the caller must leave the app alone.
     pub fn load(
         &self,
         newest: Option<Generation>,
@@ -85,27 +81,21 @@ impl LedgerFile {
             (entry, None) => Ok((entry, None)),
             (entry, Some(reason)) => {
                 let kept = self.free_name();
-                fs::copy(&self.path, &kept).map_err(|source| self.io("keep", source))?;
+                fs::copy(&self.path, &kept).map_err(|source| self.io("back up", source))?;
                 self.store(&entry)?;
                 Ok((entry, Some(LedgerError::Unreadable { path: self.path.clone(), reason, kept })))
             }
         }
     }
 
-    /// Writes the ledger. It is on disk when this returns.
-    ///
-    /// # Errors
-    /// If the file system refuses. The effect must not be begun then.
+    /// Writes the ledger durably. If this fails, the effect must not be started.
     pub fn store(&self, entry: &LedgerEntry) -> Result<(), LedgerError> {
         let bytes = encode(entry).map_err(|source| self.io("encode", source))?;
-        fs::create_dir_all(&self.folder).map_err(|source| self.io("make room for", source))?;
+        fs::create_dir_all(&self.folder).map_err(|source| self.io("create a directory for", source))?;
         durable::replace(&self.path, &bytes, 0o600).map_err(|source| self.io("write", source))
     }
 
-    /// As [`Self::store`], on a thread that may block.
-    ///
-    /// # Errors
-    /// As [`Self::store`].
+    /// Runs [`Self::store`] on a blocking thread.
     pub async fn store_async(&self, entry: LedgerEntry) -> Result<(), LedgerError> {
         let file = self.clone();
         let written = tokio::task::spawn_blocking(move || file.store(&entry)).await;
@@ -128,8 +118,8 @@ impl LedgerFile {
     }
 }
 
-/// Decodes a ledger. If it cannot be read, this returns the reason, and an entry that remembers that orders
-/// up to `newest` may have been begun.
+/// Decodes a ledger. If it is unreadable, returns the reason and an entry which records that orders up to `newest` may
+/// have been started.
 #[must_use]
 pub fn recover(bytes: &[u8], newest: Option<Generation>) -> (LedgerEntry, Option<Unreadable>) {
     match decode(bytes) {
@@ -138,10 +128,7 @@ pub fn recover(bytes: &[u8], newest: Option<Generation>) -> (LedgerEntry, Option
     }
 }
 
-/// Encodes a ledger.
-///
-/// # Errors
-/// If CBOR cannot represent the entry, which never happens with its types.
+/// Encodes a ledger. CBOR can represent every entry, so this does not fail in practice.
 pub fn encode(entry: &LedgerEntry) -> io::Result<Vec<u8>> {
     let mut body = Vec::new();
     let stored = Stored { format: FORMAT, entry: entry.clone() };
@@ -170,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_stored_is_loaded() {
+    fn a_stored_ledger_is_loaded() {
         let folder = tempfile::tempdir().unwrap();
         let entry = LedgerEntry { repaired: 3, ..LedgerEntry::default() };
         file(folder.path()).store(&entry).unwrap();
@@ -180,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_ledger_is_named_kept_and_never_silently_reset() {
+    fn an_unreadable_ledger_is_reported_saved_and_never_silently_reset() {
         let folder = tempfile::tempdir().unwrap();
         let file = file(folder.path());
         file.store(&LedgerEntry::default()).unwrap();

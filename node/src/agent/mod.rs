@@ -1,6 +1,6 @@
-//! The agent runs one worker for each app that is placed on this node. A worker asks the pure `decide` what
-//! to do next, notes that in the ledger, lets the driver do it, observes the result, and asks again. Stopping
-//! or killing the agent never stops an app.
+//! The agent runs one worker for each app on this node. A worker gets its next action from the pure `decide`, records
+//! it in the ledger, has the driver execute it, observes the result, and repeats. Stopping or killing the agent never
+//! stops an app.
 
 pub mod checks;
 pub(crate) mod context;
@@ -19,8 +19,7 @@ use std::sync::Arc;
 use tokio::task::{AbortHandle, JoinSet};
 use worker::Worker;
 
-/// Keeps one worker running for each app on this node. Ends when it is dropped, or when the sender of the
-/// state is gone.
+/// Keeps one worker running for each app on this node, until it is dropped or the state channel closes.
 pub async fn run(context: Arc<dyn AgentContext>) {
     let mut state = context.state();
     let mut tasks = JoinSet::new();
@@ -46,7 +45,7 @@ pub async fn run(context: Arc<dyn AgentContext>) {
         tokio::select! {
             changed = state.changed() => if changed.is_err() { return },
             Some(ended) = tasks.join_next() => if let Err(error) = ended && error.is_panic() {
-                tracing::error!(%error, "an app's worker panicked; it is started again");
+                tracing::error!(%error, "an app's worker panicked; restarting it");
             },
         }
     }

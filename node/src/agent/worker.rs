@@ -1,6 +1,6 @@
-//! One app's worker. It executes the tasks that [`Work`] asks for, one at a time, and tells `Work` about
-//! every pushed change. If `Work` drops a task, the worker gives it up. So the death of a VM never waits for
-//! a health check, a proposal or a fetch.
+//! One app's worker. It executes the tasks that [`Work`] requests, one at a time, and passes every input change to it.
+//! If `Work` drops a task, the worker cancels it, so handling a VM crash never waits for a health check, a proposal or
+//! a fetch.
 
 use super::context::{AgentContext, OpenedApp};
 use super::executor::{ActionExecutor, DamageChecks, count};
@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tracing::{Instrument, Span};
 
-/// The pause before the next attempt to open an app, or to read its ledger.
+/// The delay before retrying to open an app or read its ledger.
 const REOPEN_AFTER: Duration = Duration::from_secs(2);
 
 pub(super) struct Worker {
@@ -35,7 +35,7 @@ pub(super) struct Worker {
     app: AppName,
     work: Work,
     file: LedgerFile,
-    /// Whether the last write of the ledger has failed. Only the first failure in a row is logged.
+    /// Whether the last ledger write failed. Only the first of consecutive failures is logged.
     write_failed: Arc<AtomicBool>,
     executor: ActionExecutor,
     state: watch::Receiver<Arc<ClusterState>>,
@@ -44,14 +44,14 @@ pub(super) struct Worker {
     differs: watch::Receiver<BTreeSet<String>>,
     metrics: Metrics,
     span: Span,
-    /// The generation of the order that the span names.
+    /// The generation of the order in `span`.
     generation: Option<Generation>,
     /// The VM that was last known to be up.
-    slot: Option<BootNonce>,
+    last_boot: Option<BootNonce>,
 }
 
 impl Worker {
-    /// Works until the app is no longer placed on this node.
+    /// Runs until the app is no longer placed on this node.
     pub(super) async fn run(context: Arc<dyn AgentContext>, app: AppName) {
         let (mut declined, mut logged) = (None, None);
         loop {
@@ -60,19 +60,19 @@ impl Worker {
                     if logged.take().is_some() {
                         context.tell_trouble(&app, Trouble::Step(None));
                     }
-                    worker.run_on().await;
+                    worker.run_open().await;
                 }
                 Ok(None) => return context.tell_trouble(&app, Trouble::Step(None)),
                 Err(error) => {
                     let why = chain(&*error);
-                    // It may stay like this for days, so only a new reason is an error in the log.
+                    // This may last for days, so log only when the reason changes.
                     if logged.as_ref() != Some(&why) {
-                        tracing::error!(%app, error = why, "cannot work on the app; trying again until it works");
+                        tracing::error!(%app, error = why, "cannot manage the app; retrying");
                         context.tell_trouble(&app, Trouble::Step(Some(why.clone())));
                         logged = Some(why.clone());
                     }
                     decline(&*context, &app, why, &mut declined).await;
-                    give_up_ended(&*context, &app).await;
+                    report_gone_if_unopened(&*context, &app).await;
                     tokio::time::sleep(REOPEN_AFTER).await;
                 }
             }
@@ -94,11 +94,11 @@ impl Worker {
         let file = LedgerFile::new(&context.state_directory(), app);
         let (entry, problem) = file.load(newest)?;
         if let Some(problem) = problem {
-            tracing::error!(%app, error = %problem, "the ledger is unreadable; the app is observed before anything is decided");
+            tracing::error!(%app, error = %problem, "the ledger is unreadable; observing the app before taking any action");
         }
         let mut liveness = driver.liveness();
-        let slots = liveness.borrow_and_update().clone();
-        let core = Core::new(context.node(), spec, context.host_boot(), entry, slots, monotonic());
+        let initial = liveness.borrow_and_update().clone();
+        let core = Core::new(context.node(), spec, context.host_boot(), entry, initial, monotonic());
         Ok(Some(Self {
             executor: ActionExecutor {
                 context: Arc::clone(context),
@@ -119,19 +119,19 @@ impl Worker {
             metrics: context.metrics(),
             span: node_step(app, context.node(), None),
             generation: None,
-            slot: None,
+            last_boot: None,
         }))
     }
 
-    /// Works until the app is gone, or has to be opened again.
-    async fn run_on(&mut self) {
+    /// Runs until the app is removed or must be reopened.
+    async fn run_open(&mut self) {
         let mut task: Option<BoxFuture<'static, TaskResult>> = None;
-        let mut next = self.tell(None);
+        let mut next = self.advance(None);
         loop {
             match next {
                 NextTask::Continue => {}
                 NextTask::Rest => task = None,
-                NextTask::Begin(another) => task = Some(self.carry_out(another)),
+                NextTask::Begin(another) => task = Some(self.execute(another)),
                 NextTask::Leave => return,
             }
             let due = self.work.due();
@@ -143,12 +143,12 @@ impl Worker {
             if answer.is_some() {
                 task = None;
             }
-            next = self.tell(answer);
+            next = self.advance(answer);
         }
     }
 
-    /// Tells `Work` what has changed, and what has ended.
-    fn tell(&mut self, answer: Option<TaskResult>) -> NextTask {
+    /// Passes the current inputs to `Work`, with the result of a task if one has finished.
+    fn advance(&mut self, answer: Option<TaskResult>) -> NextTask {
         let snapshot = self.snapshot();
         self.notice_crash(&snapshot.liveness);
         let next = self.span.in_scope(|| match answer {
@@ -159,25 +159,25 @@ impl Worker {
             self.context.prompt_health(&self.app);
         }
         if next == NextTask::Rest {
-            self.tell_retry(&snapshot);
+            self.report_retry(&snapshot);
         }
         next
     }
 
     fn notice_crash(&mut self, liveness: &Liveness) {
-        let slot = match liveness {
+        let boot = match liveness {
             Liveness::Up { boot_nonce } => Some(boot_nonce.clone()),
             Liveness::Down => None,
             Liveness::Unknown => return,
         };
-        if self.slot.is_some() && self.slot != slot && !self.work.is_changing() {
+        if self.last_boot.is_some() && self.last_boot != boot && !self.work.is_changing() {
             self.context.tell_trouble(&self.app, Trouble::Crashed);
         }
-        self.slot = slot;
+        self.last_boot = boot;
     }
 
-    /// An agent that rests has a step to try again, or else is over its last failure.
-    fn tell_retry(&self, snapshot: &Snapshot) {
+    /// An idle agent is either waiting to retry a step, or has recovered from its last failure.
+    fn report_retry(&self, snapshot: &Snapshot) {
         let retry = self.work.core().delayed_until(snapshot).map(|at| at.since(snapshot.now));
         self.context.tell_trouble(&self.app, Trouble::Retry(retry));
         if retry.is_none() {
@@ -185,7 +185,7 @@ impl Worker {
         }
     }
 
-    /// The newest pushed values.
+    /// The latest value of each input.
     fn snapshot(&mut self) -> Snapshot {
         let now = monotonic();
         let snapshot = Snapshot {
@@ -196,7 +196,7 @@ impl Worker {
             differs: self.differs.borrow_and_update().clone(),
             now,
         };
-        self.context.tell_trouble(&self.app, Trouble::Health(illness(&snapshot.health)));
+        self.context.tell_trouble(&self.app, Trouble::Health(health_failure(&snapshot.health)));
         let order = self.work.core().order(&snapshot.state);
         let generation = order.map(|order| order.generation);
         if std::mem::replace(&mut self.generation, generation) != generation {
@@ -208,7 +208,7 @@ impl Worker {
         snapshot
     }
 
-    /// Waits for the next pushed change, at most until `until`.
+    /// Waits until an input changes or the deadline `until` passes.
     async fn changed(&mut self, until: Option<Monotonic>) {
         tokio::select! {
             () = pushed(&mut self.state) => {}
@@ -219,7 +219,7 @@ impl Worker {
         }
     }
 
-    fn carry_out(&self, task: Task) -> BoxFuture<'static, TaskResult> {
+    fn execute(&self, task: Task) -> BoxFuture<'static, TaskResult> {
         let (context, executor, file) = (Arc::clone(&self.context), self.executor.clone(), self.file.clone());
         let (app, metrics) = (self.app.clone(), self.metrics.clone());
         let write_failed = Arc::clone(&self.write_failed);
@@ -229,7 +229,7 @@ impl Worker {
                 Task::Confirm => {
                     let answer = context.read_barrier().await;
                     if let Err(error) = &answer {
-                        tracing::debug!(%app, error = chain(error), "no effect without a quorum");
+                        tracing::debug!(%app, error = chain(error), "cannot act without a quorum");
                     }
                     return TaskResult::Confirmed(answer.is_ok());
                 }
@@ -239,7 +239,7 @@ impl Worker {
                     if let Err(error) = written.as_ref()
                         && !failed_before
                     {
-                        tracing::error!(%app, error = chain(error), "cannot write the ledger; trying again until it works");
+                        tracing::error!(%app, error = chain(error), "cannot write the ledger; retrying");
                     }
                     return TaskResult::Written(written.is_ok());
                 }
@@ -247,7 +247,7 @@ impl Worker {
                     // The benchmarks of chaos-tests recognize attempts by these details.
                     tracing::debug!(%app, action = ?attempt, "attempt");
                     if let Attempt::Report { generation, report: Report::Failed { failure } } = &attempt {
-                        tracing::warn!(%app, %generation, %failure, "the verdict on this node is: failed");
+                        tracing::warn!(%app, %generation, %failure, "the rollout failed on this node");
                     }
                     let ended = executor.attempt(&attempt).await;
                     (Action::from(attempt), ended)
@@ -275,7 +275,7 @@ impl Worker {
     }
 }
 
-fn illness(health: &Health) -> Option<String> {
+fn health_failure(health: &Health) -> Option<String> {
     match &health.verdict {
         Verdict::Unhealthy { check, reason } => Some(format!("health check {check} failed: {reason}")),
         Verdict::Unknown | Verdict::Healthy { .. } => None,
@@ -289,7 +289,7 @@ async fn ended(task: &mut Option<BoxFuture<'static, TaskResult>>) -> TaskResult 
     }
 }
 
-/// The pair that an effect leads to, if it leads to another one.
+/// The revision that an effect switches to, if any.
 fn target(effect: &Effect) -> Option<&Revision> {
     match effect {
         Effect::Install { transition, .. } | Effect::Commit { transition } => Some(&transition.to),
@@ -314,16 +314,16 @@ async fn reach(until: Option<Monotonic>) {
     }
 }
 
-/// Refuses an order to prepare, so that whoever started the rollout learns the reason now and not at its
-/// deadline. Any other order waits until the app can be opened, because parts of it may have been done.
+/// Refuses an order to prepare, so that the operator sees the reason immediately instead of at the rollout's deadline.
+/// Any other order may be partly done, so it waits until the app can be opened.
 async fn decline(context: &dyn AgentContext, app: &AppName, why: String, declined: &mut Option<Generation>) {
     let generation = to_prepare(&context.state().borrow(), app, context);
     let Some(generation) = generation.filter(|generation| Some(*generation) != *declined) else { return };
     let check = Check {
-        name: "the app can be worked on here".to_owned(),
+        name: "this node can manage the app".to_owned(),
         result: CheckResult::Failed {
             reason: why,
-            remedy: "put this right on the node or in the app's spec, then plan again".to_owned(),
+            remedy: "fix this on the node or in the app's spec, then plan again".to_owned(),
         },
     };
     let report = Report::PrepareFailed { checks: vec![check] };
@@ -334,8 +334,8 @@ async fn decline(context: &dyn AgentContext, app: &AppName, why: String, decline
     }
 }
 
-/// An app that ends here, and could never be opened, has left nothing to end.
-async fn give_up_ended(context: &dyn AgentContext, app: &AppName) {
+/// Reports an app as gone if it is being removed from this node and was never opened, so there is nothing to stop.
+async fn report_gone_if_unopened(context: &dyn AgentContext, app: &AppName) {
     let (node, state) = (context.node(), context.state().borrow().clone());
     let was_never_here = state.apps.get(app).is_some_and(|found| {
         let own = found.instances.get(&node);
@@ -344,7 +344,7 @@ async fn give_up_ended(context: &dyn AgentContext, app: &AppName) {
     if was_never_here
         && let Err(error) = context.propose(Command::ReportGone { node, app: app.clone() }).await
     {
-        tracing::debug!(%error, "cannot report the end of the app yet");
+        tracing::debug!(%error, "cannot report the app's removal yet");
     }
 }
 
@@ -353,8 +353,7 @@ fn to_prepare(state: &ClusterState, app: &AppName, context: &dyn AgentContext) -
     (assignment.order == Order::Prepare).then_some(assignment.generation)
 }
 
-/// The span for everything that is done for the newest order, or without one. It puts the rollout and the
-/// node on every log line.
+/// The span for all work on the current order, if any. It adds the rollout and the node to every log line.
 fn node_step(app: &AppName, node: NodeId, order: Option<&Assignment>) -> Span {
     match order {
         Some(Assignment { rollout, generation, .. }) => {

@@ -1,4 +1,4 @@
-//! Restarts, once each, the apps that were started with a former address of this host.
+//! Restarts each app that was started with a previous address of this host, once.
 
 use super::open::OpenDrivers;
 use crate::cluster::Cluster;
@@ -17,23 +17,21 @@ use tokio::time::sleep;
 /// Interval for checking which apps may be restarted.
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Each node has its own time slot, because all hosts may have moved: long enough for a start with its first
-/// health checks. The slots need clocks that agree, and so do certificates.
-const SLOT: Duration = Duration::from_secs(5);
+/// Each node gets its own time window, because all hosts may have moved. A window is long enough for a start and the
+/// first health checks. This relies on synchronized clocks, as certificates do.
+const WINDOW: Duration = Duration::from_secs(5);
 
-/// A restart begins only in the first part of the slot. Otherwise it would run into the next one.
-const SLOT_START: Duration = Duration::from_secs(2);
+/// A restart may start only this early in the window, so that it does not run into the next one.
+const WINDOW_START: Duration = Duration::from_secs(2);
 
-/// After this time an unhealthy node no longer delays the others, whose apps use an address that does not
-/// exist.
+/// After this time an unhealthy node stops blocking the others, whose apps use an address that does not exist.
 const UNHEALTHY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Apps that still have to be restarted, with the former address that each of them uses.
+/// Apps that still need a restart, with the previous address that each one uses.
 pub(crate) type OutdatedApps = BTreeMap<AppName, IpAddr>;
 
-/// Stops each app that uses a former address of this host. The agent starts it again with the present one,
-/// as after a crash. Runs until dropped. The address changes only between two runs of the daemon, so each
-/// app is checked once.
+/// Stops each app that uses a previous address of this host; the agent then restarts it with the current one, as after
+/// a crash. The address changes only between runs of the daemon, so each app is checked once. Runs until dropped.
 pub(crate) async fn restart_outdated_apps(
     cluster: Cluster,
     address: IpAddr,
@@ -68,7 +66,7 @@ pub(crate) async fn restart_outdated_apps(
                 }
                 Err(error) => {
                     if logged.insert(name.clone()) {
-                        tracing::warn!(app = %name, %error, "cannot restart the app, which still uses this host's former address");
+                        tracing::warn!(app = %name, %error, "cannot restart the app, which still uses this host's previous address");
                     }
                 }
             }
@@ -88,16 +86,16 @@ fn since_epoch() -> Duration {
     Duration::try_from(wall().duration_since(Timestamp::UNIX_EPOCH)).unwrap_or_default()
 }
 
-/// PURE. Whether the app may be restarted here now. A failed one may at once. A healthy one waits for its
-/// node's time slot, and until it is healthy on all nodes.
+/// Whether the app may be restarted on this node now. An unhealthy one may restart immediately. A healthy one waits for
+/// its node's time window, and until it is healthy on all nodes.
 pub(crate) fn may_restart(app: &App, me: NodeId, now: Duration, waited: Duration) -> bool {
     let Some(own) = app.instances.get(&me) else { return false };
     if app.rollout.is_some() || own.assignment.as_ref().is_some_and(|_| own.must_revert_or_commit()) {
         return false;
     }
     let (before, all) = (app.instances.range(..me).count() as u64, app.instances.len() as u64);
-    let (slot, into_slot) = (now.as_secs() / SLOT.as_secs() % all, now.as_secs() % SLOT.as_secs());
-    let is_mine = slot == before && into_slot < SLOT_START.as_secs();
+    let (window, elapsed) = (now.as_secs() / WINDOW.as_secs() % all, now.as_secs() % WINDOW.as_secs());
+    let is_mine = window == before && elapsed < WINDOW_START.as_secs();
     let is_checked = !app.spec.health.checks.is_empty();
     let is_healthy = |instance: &Arc<Instance>| instance.healthy.unwrap_or(!is_checked);
     own.healthy == Some(false)
@@ -111,7 +109,7 @@ mod tests {
     use relupd_core::samples;
 
     #[test]
-    fn nodes_restart_apps_in_turn_and_failed_ones_at_once() {
+    fn nodes_restart_apps_in_turn_and_unhealthy_ones_immediately() {
         let [first, second] = [1, 2].map(|number| NodeId::from_parts(number, 0));
         let mut app = App {
             spec: samples::spec(),
@@ -136,6 +134,6 @@ mod tests {
         app.instances.entry(second).and_modify(|one| Arc::make_mut(one).healthy = Some(false));
         assert!(begins(&app, second, 0) && !begins(&app, first, 0));
         app.rollout = Some(RolloutId(1));
-        assert!(!begins(&app, second, 5), "a rollout judges what it sees");
+        assert!(!begins(&app, second, 5), "not during a rollout");
     }
 }

@@ -1,5 +1,5 @@
-//! Makes room on this host: deletes the releases that the cluster has removed, from release roots and from the store. All of
-//! it follows from the state and the disk, so a host that was away or has crashed just goes on.
+//! Frees disk space by deleting removed releases from the release roots and the store. The work is derived from the
+//! state and the disk alone, so a host simply resumes it after downtime or a crash.
 
 use super::open::OpenDrivers;
 use crate::cluster::Cluster;
@@ -20,25 +20,25 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The first pause before another round. It doubles while something stays.
-const SOON: Duration = Duration::from_millis(250);
-const SELDOM: Duration = Duration::from_secs(300);
+/// The initial delay between rounds. It doubles while work remains.
+const MIN_DELAY: Duration = Duration::from_millis(250);
+const MAX_DELAY: Duration = Duration::from_secs(300);
 
-/// Files without a manifest that are named, for each app.
-const NAMED: usize = 3;
+/// The maximum number of stray files listed per app.
+const MAX_LISTED: usize = 3;
 
 pub(crate) struct ReleaseCleaner {
     pub(crate) cluster: Cluster,
     pub(crate) releases: Arc<NodeReleases>,
     pub(crate) open: OpenDrivers,
-    /// What operators should know of it, in words.
+    /// A note for operators about what could not be deleted.
     pub(crate) told: watch::Sender<Option<String>>,
 }
 
-/// What is still there after a round.
+/// What remains after a round.
 #[derive(Default)]
-struct Left {
-    /// The manifests of what lies in release roots.
+struct Leftover {
+    /// The manifests of the releases in release roots.
     placed: BTreeSet<Digest>,
     is_unfinished: bool,
     notes: Vec<String>,
@@ -57,38 +57,38 @@ enum CleanupError {
 impl ReleaseCleaner {
     /// Runs until the member has stopped.
     pub(crate) async fn run(self) {
-        let (mut states, mut pause) = (self.cluster.states(), SOON);
+        let (mut states, mut pause) = (self.cluster.states(), MIN_DELAY);
         loop {
             let before = self.cluster.state();
             let is_unfinished = self.round().await;
-            // A rollout that has ended was in the way, or has restarted a VM.
+            // A finished rollout may have blocked the deletion, or restarted a VM.
             let ended = |state: &ClusterState| state.apps.values().map(|app| app.basis).sum::<u64>();
             let is_news = |now: &Arc<ClusterState>| {
                 now.removed != before.removed || (is_unfinished && ended(now) != ended(&before))
             };
             tokio::select! {
-                is_open = async { states.wait_for(is_news).await.is_ok() } => if is_open { pause = SOON } else { return },
-                () = tokio::time::sleep(pause), if is_unfinished => pause = SELDOM.min(pause * 2),
+                is_open = async { states.wait_for(is_news).await.is_ok() } => if is_open { pause = MIN_DELAY } else { return },
+                () = tokio::time::sleep(pause), if is_unfinished => pause = MAX_DELAY.min(pause * 2),
             }
         }
     }
 
-    /// Returns whether to come again.
+    /// Returns whether another round is needed.
     async fn round(&self) -> bool {
         if !self.cluster.state().format.has(Change::Removals) {
             return false;
         }
-        // What an old state has removed may have been pushed again since.
+        // In a stale state, a release may appear removed although it has been pushed again.
         if self.cluster.read_barrier().await.is_err() {
             return true;
         }
-        let (state, mut left, mut knows_all) = (self.cluster.state(), Left::default(), true);
+        let (state, mut left, mut knows_all) = (self.cluster.state(), Leftover::default(), true);
         for app in state.apps.values().filter(|app| app.instances.contains_key(&self.cluster.me())) {
             let cleared = self.clear_root(&state, app, &mut left).await;
             knows_all &= cleared.is_ok();
             if let Err(error @ (CleanupError::Driver(_) | CleanupError::Store(_))) = cleared {
                 left.notes.push(format!(
-                    "removed releases of {} stay for now: {}",
+                    "cannot delete removed releases of {} yet: {}",
                     app.name(),
                     chain(&error)
                 ));
@@ -97,7 +97,7 @@ impl ReleaseCleaner {
         if !state.removed.is_empty()
             && let Err(error) = self.releases.sweep(knows_all.then_some(left.placed)).await
         {
-            left.notes.push(format!("removed releases stay in the store for now: {}", chain(&error)));
+            left.notes.push(format!("cannot delete removed releases from the store yet: {}", chain(&error)));
         }
         let has_notes = !left.notes.is_empty();
         self.told.send_replace(has_notes.then(|| left.notes.join("; ")));
@@ -115,8 +115,13 @@ impl ReleaseCleaner {
         Ok(())
     }
 
-    async fn clear_root(&self, state: &ClusterState, app: &App, left: &mut Left) -> Result<(), CleanupError> {
-        // The driver is held only briefly: a worker opens the app's next driver once this one is dropped.
+    async fn clear_root(
+        &self,
+        state: &ClusterState,
+        app: &App,
+        left: &mut Leftover,
+    ) -> Result<(), CleanupError> {
+        // Hold the driver only briefly: the worker cannot open the app's next driver until this one is dropped.
         let driver = || self.open.get(app.name()).ok_or(CleanupError::Closed);
         let root = state.nodes.get(&self.cluster.me()).and_then(|me| root_on(&app.spec, me));
         let remains = Remains::of(&root.ok_or(CleanupError::Closed)?);
@@ -128,7 +133,7 @@ impl ReleaseCleaner {
                 app.rollout.is_some() || state.removed_release(&app.spec.release, version).is_none()
             })
         });
-        // What an interrupted round has left would be in the way.
+        // Leftovers from an interrupted round would block the removal.
         self.delete(&remains).await?;
         let placed = driver()?.files.placed_releases().await?;
         for (version, manifest) in placed {
@@ -141,12 +146,12 @@ impl ReleaseCleaner {
             }
         }
         self.delete(&remains).await?;
-        let strays = remains.strays(NAMED + 1).await?;
+        let strays = remains.strays(MAX_LISTED + 1).await?;
         if !strays.is_empty() {
-            let named: Vec<_> = strays.iter().take(NAMED).map(|path| path.to_string_lossy()).collect();
-            let more = if strays.len() > NAMED { " and more" } else { "" };
+            let named: Vec<_> = strays.iter().take(MAX_LISTED).map(|path| path.to_string_lossy()).collect();
+            let more = if strays.len() > MAX_LISTED { " and more" } else { "" };
             left.notes.push(format!(
-                "removed releases held files that were not theirs; move or delete {}{more}",
+                "removed releases contained unknown files; move or delete {}{more}",
                 named.join(", ")
             ));
         }

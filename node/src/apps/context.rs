@@ -1,4 +1,4 @@
-//! What the agent needs of the daemon: the cluster, the releases, and the drivers for this host's apps.
+//! Gives the agent access to the cluster, the releases, and the drivers of this host's apps.
 
 use super::drivers::{Drivers, OpenedDriver};
 use super::incidents::IncidentReporter;
@@ -78,11 +78,11 @@ impl HostContext {
         if !self.settings.allows_root(&app.root) {
             let root = app.root.display();
             let reason = format!(
-                "release root {root} is not below one of `releases.roots` in this node's relupd.toml; add it there, or choose another root"
+                "release root {root} is not under any of `releases.roots` in this node's relupd.toml; add it there, or choose another root"
             );
             return Err(reason.into());
         }
-        // Earlier formats have no `may_leave_children`, so there it is always allowed.
+        // Older formats have no `may_leave_children`, and always allow it.
         let may_leave_children =
             app.may_leave_children || !self.cluster.state().format.has(Change::WholeUpgrades);
         let app = ResolvedSpec { may_leave_children, ..app };
@@ -102,7 +102,7 @@ impl HostContext {
         self.local.send_modify(|open| {
             open.insert(app.name.clone(), Arc::downgrade(&local));
         });
-        // Until something is observed, the app is judged as what should run here.
+        // Until the first observation, use the health checks of the settings that should be running.
         local.runs_with(self.expected_settings(&app.name));
         let health = match hooks {
             Some(hooks) => after_start(hooks, local.health.health()),
@@ -126,7 +126,7 @@ impl HostContext {
         }
         let driver = Arc::new(backend.into_driver(local.clone()).with_workers(open.drop_guard()));
         self.open.insert(app.name, OpenApp { driver: Arc::downgrade(&driver), erlang });
-        // What was reported holds until the next look. Any change of it makes the app's plans stale.
+        // Start from the reported value: any change to it makes the app's plans stale.
         let state = self.cluster.state();
         let instance = state.apps.get(&spec.name).and_then(|app| app.instances.get(&self.cluster.me()));
         let (changed, differs) =
@@ -138,7 +138,7 @@ impl HostContext {
         Ok(OpenedApp { driver, health, differs })
     }
 
-    /// What runs the tasks of a rollout with this spec.
+    /// The task runner and the tasks for a rollout with this spec.
     pub(super) fn tasks(
         &self,
         spec: &AppSpec,
@@ -147,13 +147,13 @@ impl HostContext {
         Ok((self.drivers.tasks(&app)?, app.programs.tasks))
     }
 
-    /// What runs errands as the user that the app has on this host.
+    /// Runs jobs as the app's user on this host.
     pub(super) fn job_host(&self, app: &AppName) -> Result<TaskHost, Box<dyn Error + Send + Sync>> {
         let spec = self.cluster.state().app(app)?.spec_with(self.expected_settings(app));
         self.drivers.tasks(&self.node.resolve(&spec)?)
     }
 
-    /// Writes the app's redirect again, if it has one: only that step can inspect the firewall.
+    /// Rewrites the app's redirect, if it has one, because only that step can inspect the firewall.
     pub(super) async fn inspect_firewall(
         &self,
         app: &AppName,
@@ -164,7 +164,7 @@ impl HostContext {
         }
     }
 
-    /// The app's VM, to ask it things.
+    /// A handle for querying the app's VM.
     pub(super) fn vm(&self, app: &AppName) -> Result<AppVm, Box<dyn Error + Send + Sync>> {
         self.open.get(app).ok_or("this node cannot manage the app; hint: see its daemon's log")?;
         Ok(self
@@ -174,7 +174,7 @@ impl HostContext {
             .app_vm())
     }
 
-    /// Returns when the cluster knows which of the app's variables have changed on this host, or after a moment.
+    /// Waits briefly until the cluster knows which of the app's host variables have changed.
     pub(super) async fn report_variables(&self, app: &AppName) {
         let settings = self.local.borrow().get(app).and_then(Weak::upgrade);
         if let Some(settings) = settings {

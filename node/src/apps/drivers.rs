@@ -1,4 +1,4 @@
-//! Makes an app's driver and service manager from its spec.
+//! Creates an app's driver and service manager from its spec.
 
 use relupd_sys::program::{self, is_unit};
 
@@ -23,13 +23,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A process that answers within this time is not stuck: the machine may be busy.
+/// A process that responds within this time is not considered stuck, since the machine may be busy.
 const SHORTEST_SUSPEND: Duration = Duration::from_secs(1);
 
-/// An installation that ends this soon after `max_suspend` is rolled back by its relup, which keeps the app's state.
+/// An installation that exceeds `max_suspend` by at most this is rolled back by relup, which keeps the app's state.
 const SUSPEND_GRACE: Duration = Duration::from_secs(1);
 
-/// Time from a start to a running program. A unit may have to wait for other units.
+/// The time allowed for a program to start. Its unit may have to wait for other units.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 type OpenResult<T> = Result<Arc<T>, Box<dyn Error + Send + Sync>>;
@@ -42,10 +42,10 @@ pub(super) struct OpenedDriver {
     pub(super) hooks: Option<Arc<AppHooks>>,
 }
 
-/// Opens the driver that an app's spec names, with the service manager that it names.
+/// Opens the driver and the service manager that an app's spec selects.
 pub(super) struct Drivers {
     settings: Arc<Settings>,
-    /// It connects when the first app needs it.
+    /// Connects when the first app needs it.
     bus: SystemBus,
     /// Whether systemd runs the daemon.
     is_unit: bool,
@@ -79,7 +79,6 @@ impl Drivers {
         Ok(OpenedDriver { backend: erlang.clone(), erlang: Some(erlang), runner, hooks })
     }
 
-    /// Where the tasks of this app run.
     pub(super) fn tasks(&self, app: &ResolvedSpec) -> Result<TaskHost, Box<dyn Error + Send + Sync>> {
         Ok(TaskHost {
             service: self.current_slot(app, &self.service(app)?),
@@ -153,10 +152,10 @@ impl Drivers {
     #[cfg(not(feature = "testing"))]
     fn fake(&self, app: &ResolvedSpec) -> OpenResult<dyn Backend> {
         let app = &app.name;
-        Err(format!("app {app} uses the fake driver, which this relupd was built without: choose another driver in its spec").into())
+        Err(format!("app {app} uses the fake driver, which is not in this build of relupd; choose another driver in its spec").into())
     }
 
-    /// systemd adds them to its own apps.
+    /// Only for child processes: systemd loads the host variables for its own units.
     fn variables(&self, app: &ResolvedSpec) -> Option<HostVariables> {
         (app.service == ServiceKind::Child).then(|| HostVariables {
             file: self.settings.app_variables.join(format!("{}.env", app.name)),
@@ -172,7 +171,7 @@ impl Drivers {
         match &app.service {
             // As child processes, apps would share the daemon's control group, sandbox, limits and user.
             ServiceKind::Child if self.is_unit => Err(format!(
-                "relupd runs as a systemd unit on this node, so it cannot start app {app} as a child process: set `service.kind = \"systemd\"` in its spec, and run `relupctl app setup {app}` as root on this node",
+                "relupd runs as a systemd unit on this node, so it cannot start app {app} as a child process; set `service.kind = \"systemd\"` in its spec, and run `relupctl app setup {app}` as root on this node",
                 app = app.name
             )
             .into()),

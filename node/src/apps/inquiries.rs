@@ -1,4 +1,4 @@
-//! Answers what operators ask about an app on this host.
+//! Answers operators' queries about an app on this host.
 
 use super::context::HostContext;
 use crate::inquiry::{AppHost, HostError, Inquiry};
@@ -41,7 +41,7 @@ impl AppHost for HostContext {
             Inquiry::Variables(_) => self.report_variables(app).await,
             Inquiry::Uid(_) => answer.uid = Some(self.vm(app)?.uid()),
             Inquiry::Console(asked) => {
-                let step = asked.step.ok_or("this daemon does not know what it is asked; upgrade it")?;
+                let step = asked.step.ok_or("unsupported console request; hint: upgrade the daemon")?;
                 answer.console = Some(self.vm(app)?.console(asked.handle, step).await?);
             }
             Inquiry::Dumps(_) => {
@@ -68,9 +68,9 @@ impl AppHost for HostContext {
             .filter(has_vm)
             .map(App::name)
             .filter(|app| only.is_none_or(|only| only == *app));
-        let look = |app: AppName| async move {
+        let inspect = |app: AppName| async move {
             let facts = async {
-                let facts = self.vm(&app)?.facts().await?.ok_or("it does not run")?;
+                let facts = self.vm(&app)?.facts().await?.ok_or("the app is not running")?;
                 self.inspect_firewall(&app).await?;
                 Ok::<_, HostError>(facts)
             }
@@ -78,7 +78,7 @@ impl AppHost for HostContext {
             (app, facts.map_err(|error| chain(&*error)))
         };
         let apps: Vec<AppName> = apps.cloned().collect();
-        let vms = join_all(apps.into_iter().map(look)).await;
+        let vms = join_all(apps.into_iter().map(inspect)).await;
         let address = own.address.ip();
         let audit = spawn_blocking(move || audit::report::of_host(address, &vms)).await??;
         Ok(AppAnswer { audit: Some(audit), ..AppAnswer::default() })

@@ -1,4 +1,4 @@
-//! The work that this node does for each of its apps, apart from the rollout steps in [`crate::agent`].
+//! This node's per-app work, apart from the rollout steps in [`crate::agent`].
 
 pub(crate) mod address_change;
 pub(crate) mod cleanup;

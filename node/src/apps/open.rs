@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 
-/// Weak references, because a worker must drop its driver before it opens the next one. Hold them only briefly.
+/// The references are weak because a worker must drop its driver before opening the next. Upgrade them only briefly.
 #[derive(Clone)]
 pub(crate) struct OpenApp {
     pub(super) driver: Weak<Driver>,

@@ -1,4 +1,4 @@
-//! Keeps the roster of an app's Erlang cluster on this host as the state has it.
+//! Keeps the peer list of an app's Erlang cluster on this host in sync with the state.
 
 use super::settings::NodeSettings;
 use relupd_core::chain;
@@ -12,13 +12,13 @@ use std::error::Error;
 use std::sync::Weak;
 use std::time::Duration;
 
-/// Somebody may have deleted the file.
-const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the file is rewritten, in case it was deleted.
+const REWRITE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Also the least time between two rosters: a rollout changes the state many times a second.
+/// The minimum time between writes, because a rollout changes the state many times a second.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Runs for as long as the app is open. A node that has lost its seat keeps its last roster, and nobody lets it in.
+/// Runs while the app is open. A node that loses its node identity keeps its last peer list, but peers reject it.
 pub(super) async fn keep_peer_list(node: NodeSettings, app: AppName, driver: Weak<ErlangDriver>) {
     let (mut states, mut written, mut logged) = (node.cluster.states(), None, None);
     loop {
@@ -26,11 +26,11 @@ pub(super) async fn keep_peer_list(node: NodeSettings, app: AppName, driver: Wea
         if let Some(peer_list) = peer_list.filter(|peer_list| Some(peer_list) != written.as_ref()) {
             let failure = write(&node, &peer_list, &driver).await.err().map(|error| chain(&*error));
             if failure.is_some() && failure != logged {
-                tracing::warn!(%app, error = failure, "cannot tell the app's VM about its peers; trying again");
+                tracing::warn!(%app, error = failure, "cannot update the app's peer list; retrying");
             }
             (written, logged) = (failure.is_none().then_some(peer_list), failure);
         }
-        let pause = if logged.is_some() { 10 * PAUSE } else { LOOK_INTERVAL };
+        let pause = if logged.is_some() { 10 * PAUSE } else { REWRITE_INTERVAL };
         match tokio::time::timeout(pause, states.changed()).await {
             Ok(Ok(())) if written.is_some() => tokio::time::sleep(PAUSE).await,
             Ok(Ok(())) => {}
@@ -78,7 +78,7 @@ fn peer_list_of(node: &NodeSettings, state: &ClusterState, app: &AppName) -> Opt
     });
     Some(AppPeerList {
         name: own.name.clone(),
-        // After a move the state has the new address only once there is a quorum again.
+        // After an address change, the state is updated only once there is a quorum again.
         address: node.node.listen.ip(),
         authority: cluster.authority.clone(),
         credentials: own.credentials.clone()?,

@@ -1,4 +1,4 @@
-//! Places a release on this node for a plan, before any rollout, and removes it again if no rollout follows.
+//! Places a release on this node for a plan, and removes it if no rollout follows.
 
 use super::open::OpenDrivers;
 use crate::cluster::Cluster;
@@ -17,15 +17,15 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::timeout;
 
-/// A plan that is not started within this time no longer keeps its release here.
+/// A plan that is not started within this time stops keeping its release on this node.
 const PLAN_LIFETIME: SignedDuration = SignedDuration::from_hours(1);
 
 const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Changes of the state rarely come alone. The clean-up waits for the next ones.
+/// State changes come in bursts, so the cleanup waits for them to settle.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// The result of placing a release: `None` while it is under way.
+/// The result of placing a release, or `None` while that is in progress.
 type Placing = watch::Receiver<Option<Result<(), Outlook>>>;
 
 /// Releases that are placed on this node for plans, before any rollout. Cheap to clone.
@@ -43,8 +43,8 @@ impl PlanPlacement {
         Self { cluster, releases, open, coming: Arc::default(), placed: Arc::default() }
     }
 
-    /// Places a release, and waits for it for at most `patience`. If it takes longer, placing goes on. The
-    /// error is what is known about the release until then.
+    /// Places a release, waiting at most `patience`; after that, placing continues in the background. The error
+    /// describes the release's status so far.
     pub(super) async fn place(
         &self,
         app: &AppName,
@@ -55,12 +55,11 @@ impl PlanPlacement {
         match timeout(patience, placing.wait_for(Option::is_some)).await {
             Err(_) => Err(Outlook::Coming),
             Ok(Ok(ended)) => ended.clone().unwrap_or(Ok(())),
-            Ok(Err(_)) => Err(unknown("placing the release ended in a panic; see the daemon's log")),
+            Ok(Err(_)) => Err(unknown("the daemon panicked while placing the release; see its log")),
         }
     }
 
-    /// Returns the placement that is under way, or begins a new one: what made the last one fail may be
-    /// repaired.
+    /// Returns the placement in progress, or starts a new one, since the cause of an earlier failure may be fixed.
     async fn placing(&self, app: &AppName, release: &ReleaseId) -> Placing {
         let mut coming = self.coming.lock().await;
         if let Some((one, placing)) = coming.get(app)
@@ -70,9 +69,9 @@ impl PlanPlacement {
         {
             return placing.clone();
         }
-        let (tell, placing) = watch::channel(None);
+        let (sender, placing) = watch::channel(None);
         let work = self.clone().fetch_and_place(app.clone(), release.clone());
-        tokio::spawn(async move { tell.send_replace(Some(work.await)) });
+        tokio::spawn(async move { sender.send_replace(Some(work.await)) });
         coming.insert(app.clone(), (release.clone(), placing.clone()));
         placing
     }
@@ -85,7 +84,7 @@ impl PlanPlacement {
     }
 
     async fn fetch_and_place(self, app: AppName, release: ReleaseId) -> Result<(), Outlook> {
-        let driver = || self.open.get(&app).ok_or_else(|| unknown("the app was closed meanwhile"));
+        let driver = || self.open.get(&app).ok_or_else(|| unknown("the app is no longer open on this node"));
         let cannot_fetch =
             |error: StageError| unknown(&format!("cannot fetch the release: {}", chain(&error)));
         let directory = driver()?.files.staging_directory().await.map_err(not_placed)?;
@@ -98,7 +97,7 @@ impl PlanPlacement {
         placed.map_err(not_placed)
     }
 
-    /// Removes releases that no plan or rollout needs any more. Runs until the member has stopped.
+    /// Removes releases that no plan or rollout needs. Runs until the member has stopped.
     pub(crate) async fn clean_up(self) {
         let (mut states, mut opened) = (self.cluster.states(), self.open.changes());
         let mut is_left = false;
@@ -119,12 +118,11 @@ impl PlanPlacement {
         }
     }
 
-    /// Removes what is not wanted. Returns whether something is left that a plan may still need.
+    /// Returns whether any release remains that a plan may still need.
     async fn remove_unwanted(&self) -> bool {
         let mut is_left = false;
         for app in self.open.names() {
-            // The driver is held only briefly: a worker opens the app's next driver once this one is
-            // dropped.
+            // Hold the driver only briefly: the worker cannot open the app's next driver until this one is dropped.
             let Some(driver) = self.open.get(&app) else { continue };
             let is_under_way = self.is_under_way(&app).await;
             let Some(store) = driver.try_store().filter(|_| !is_under_way) else {
@@ -134,7 +132,7 @@ impl PlanPlacement {
             let (cluster, of) = (self.cluster.clone(), app.clone());
             let is_wanted: Wanted = Arc::new(move |version| is_wanted(&cluster.state(), &of, version));
             is_left |= store.remove_unplanned(&is_wanted).await.unwrap_or_else(|error| {
-                tracing::debug!(%app, error = chain(&error), "a release that was placed for a plan stays for now");
+                tracing::debug!(%app, error = chain(&error), "cannot remove a release placed for a plan yet");
                 true
             });
         }
@@ -146,12 +144,12 @@ fn unknown(reason: &str) -> Outlook {
     Outlook::Unknown { reason: reason.to_owned() }
 }
 
-/// Reports problems that a rollout would meet, too, as failed checks.
+/// Errors that a rollout would also hit are reported as failed checks.
 fn not_placed(error: DriverError) -> Outlook {
     match error {
         DriverError::Refused { reason, remedy, .. } => Outlook::Known(CheckResult::Failed { reason, remedy }),
         DriverError::Io { .. } => {
-            let remedy = "repair that on this node, then plan again".to_owned();
+            let remedy = "fix this on the node, then plan again".to_owned();
             Outlook::Known(CheckResult::Failed { reason: chain(&error), remedy })
         }
         temporary => unknown(&chain(&temporary)),

@@ -1,5 +1,4 @@
-//! Runs the preflight checks of planned upgrades on this node. For them it may fetch and place the release
-//! before any rollout, and removes it again if no rollout follows.
+//! Runs the preflight checks for a plan on this node. If they need the release, it is fetched and placed first.
 
 use super::open::OpenDrivers;
 use super::plan_placement::PlanPlacement;
@@ -15,11 +14,10 @@ use relupd_sys::clock::monotonic;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a question waits for the release to be placed. When it is asked again later, the release is
-/// there.
+/// How long a request waits for the release to be placed. Placing continues, so a later request will find it.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Both rounds of checks have to end within the time that the asking node waits.
+/// Both rounds of checks must finish before the requesting node times out.
 const CHECKS_TIMEOUT: Duration = PATIENCE.saturating_sub(Duration::from_secs(1));
 
 pub(crate) struct LocalResponder {
@@ -33,10 +31,10 @@ impl Responder for LocalResponder {
     async fn answer(&self, question: &PreflightQuestion) -> PreflightAnswer {
         let state = self.node.cluster.state();
         let app = state.apps.get(&question.app);
-        let app = app.ok_or_else(|| format!("does not know app {} yet: plan again", question.app))?;
+        let app = app.ok_or_else(|| format!("app {} is not known here yet; plan again", question.app))?;
         let driver = self.open.get(&question.app);
         let driver = driver.ok_or_else(|| {
-            format!("cannot manage app {0}: `relupctl app show {0}` says why", question.app)
+            format!("cannot manage app {0}; see `relupctl app show {0}` for the reason", question.app)
         })?;
         let [from, to] = question.settings.unwrap_or([SettingsId::FOUND; 2]);
         let transition = Transition {
@@ -46,14 +44,14 @@ impl Responder for LocalResponder {
             operation: "plan".to_owned(),
         };
         let description = question.description.clone();
-        // If the cluster does not know the release, the free space is enough to report.
+        // The size of an unknown release is taken as 0, so the check only reports the free space.
         let size = state.release(&question.to.name, &question.to.version).map_or(0, |record| record.size);
         let planned = PlannedTransition { transition, manifest: question.to.manifest, description, size };
-        let cannot_check = |error: DriverError| format!("could not run the checks: {}", chain(&error));
+        let cannot_check = |error: DriverError| format!("cannot run the checks: {}", chain(&error));
         let check = async || driver.checks.dry_run(&planned).await.map_err(cannot_check);
         let began = monotonic();
         let mut found = check().await?;
-        // Other nodes may ask about any release. Only releases that the cluster knows are fetched.
+        // A request may name any release, but only those known to the cluster are fetched.
         let is_known = state
             .release(&question.to.name, &question.to.version)
             .is_ok_and(|record| record.id == question.to);
@@ -63,14 +61,14 @@ impl Responder for LocalResponder {
                     let left = CHECKS_TIMEOUT.saturating_sub(monotonic().since(began));
                     match timeout(left, check()).await {
                         Ok(checked) => found = checked?,
-                        // The next question has more time.
+                        // The next request skips the placement, so it has more time.
                         Err(_) => report_missing(&mut found, &Outlook::Coming),
                     }
                 }
                 Err(outlook) => report_missing(&mut found, &outlook),
             }
         }
-        // A hot upgrade may turn out to need a restart. The asking node drops these checks if it does not.
+        // A hot upgrade may turn out to need a restart. If it does not, the requesting node drops these checks.
         let may_restart = question.method == Method::Hot && question.settings.is_some();
         let may_overlap =
             question.method == Method::Overlap || (may_restart && app.spec.upgrade.overlap.is_some());
@@ -92,7 +90,7 @@ impl Responder for LocalResponder {
     }
 }
 
-/// Whether this is the first check, which looks for the release itself, and the release is not here.
+/// Whether this is the `release-present` check, and the release is not on this node.
 fn is_missing(found: &PlannedCheck) -> bool {
     found.name.starts_with("P1 ") && matches!(found.outlook, Outlook::Unknown { .. })
 }
@@ -101,8 +99,7 @@ fn is_placed(found: &PlannedCheck) -> bool {
     found.name.starts_with("P1 ") && found.outlook == Outlook::Known(CheckResult::Passed)
 }
 
-/// Whether placing the release would tell more: it is not here, and no check, such as the one for disk
-/// space, fails already.
+/// Whether placing the release would allow more checks: it is missing, and no check (such as disk space) has failed.
 fn is_worth_placing(found: &[PlannedCheck]) -> bool {
     let fails = |found: &PlannedCheck| matches!(found.outlook, Outlook::Known(CheckResult::Failed { .. }));
     found.iter().any(is_missing) && !found.iter().any(fails)

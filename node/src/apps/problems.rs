@@ -1,4 +1,4 @@
-//! Why apps on this host are ill. Gossip carries it to all hosts, for whoever looks at an app there.
+//! Tracks why apps on this host are unhealthy. Gossip distributes the reasons, so that any host can show them.
 
 use jiff::Timestamp;
 use relupd_core::agent::Trouble;
@@ -7,28 +7,28 @@ use relupd_sys::clock::wall;
 use std::collections::BTreeMap;
 use tokio::sync::watch;
 
-/// What is quoted of an answer, an error or the app's output, in bytes.
-const LONGEST: usize = 400;
+/// The maximum number of bytes quoted from a response, an error or the app's output.
+const MAX_QUOTED: usize = 400;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AppTroubles {
-    /// The health check that has failed.
+    /// The failed health check.
     health: Option<String>,
-    /// The last step that has failed, and how often in a row.
+    /// The last failed step, and the number of consecutive failures.
     step: Option<(String, u32)>,
-    /// When the app last went down by itself, and how often.
+    /// The time of the last crash, and the number of crashes.
     crashes: Option<(Timestamp, u32)>,
-    /// What it had printed then.
+    /// The app's output before the last crash.
     pub(super) last_lines: Option<String>,
     retry: Option<Timestamp>,
-    /// What is wrong in the host's own variables for it.
+    /// Problems with the app's host variables.
     pub(super) variables: Vec<String>,
 }
 
-/// The troubles of this host, by app.
+/// The problems on this host, by app.
 pub(crate) type Troubles = BTreeMap<AppName, AppTroubles>;
 
-/// Takes in what an agent says.
+/// Records a report from the agent.
 pub(super) fn note(troubles: &watch::Sender<Troubles>, app: &AppName, trouble: Trouble) {
     change(troubles, app, |own| own.take(trouble, wall()));
 }
@@ -72,12 +72,12 @@ impl AppTroubles {
         self.health.is_some() || self.step.is_some() || self.crashes.is_some() || !self.variables.is_empty()
     }
 
-    /// Falls, and failed steps in a row.
+    /// The number of crashes, and of consecutive failed steps.
     pub(super) fn counts(&self) -> (u32, u32) {
         (self.crashes.map_or(0, |(_, times)| times), self.step.as_ref().map_or(0, |(_, times)| *times))
     }
 
-    /// Whether something has gone wrong since then.
+    /// Whether a new problem has occurred since `earlier`.
     pub(super) fn is_worse_than(&self, earlier: &Self) -> bool {
         (self.health.is_some() && earlier.health.is_none())
             || (self.step.is_some() && self.step != earlier.step)
@@ -88,19 +88,19 @@ impl AppTroubles {
         (self.crashes, self.last_lines) = (None, None);
     }
 
-    /// `None` if all is well.
+    /// `None` if there are no problems.
     pub(crate) fn text(&self) -> Option<String> {
-        let head = |text: &String| text[..text.floor_char_boundary(LONGEST)].to_owned();
+        let head = |text: &String| text[..text.floor_char_boundary(MAX_QUOTED)].to_owned();
         let time = |at: Timestamp| at.strftime("%H:%M:%S UTC").to_string();
         let step = self.step.as_ref().map(|(failure, times)| match times {
             1 => head(failure),
             times => format!("{} ({times} times)", head(failure)),
         });
         let crashes = self.crashes.map(|(at, times)| match times {
-            1 => format!("went down at {}", time(at)),
-            times => format!("went down {times} times, last at {}", time(at)),
+            1 => format!("crashed at {}", time(at)),
+            times => format!("crashed {times} times, last at {}", time(at)),
         });
-        let retry = self.retry.map(|at| format!("next try at {}", time(at)));
+        let retry = self.retry.map(|at| format!("retrying at {}", time(at)));
         let output = self.last_lines.as_ref().map(|lines| format!("last output: {lines}"));
         let parts = [self.health.as_ref().map(head), crashes, step, retry, output];
         parts
@@ -117,7 +117,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn an_app_that_does_not_come_up_is_told_with_counts_and_times() {
+    fn an_app_that_fails_to_start_is_reported_with_counts_and_times() {
         let mut troubles = AppTroubles::default();
         let failed = Trouble::Step(Some("start: port taken".to_owned()));
         let retry = Trouble::Retry(Some(Duration::from_secs(8)));
@@ -126,12 +126,12 @@ mod tests {
         }
         assert_eq!(
             troubles.text().unwrap(),
-            "went down 2 times, last at 00:00:00 UTC; start: port taken (2 times); next try at 00:00:08 UTC"
+            "crashed 2 times, last at 00:00:00 UTC; start: port taken (2 times); retrying at 00:00:08 UTC"
         );
     }
 
     #[test]
-    fn nothing_is_left_of_a_trouble_that_is_over() {
+    fn a_resolved_problem_is_removed() {
         let (troubles, app) = (watch::Sender::default(), "shop".parse().unwrap());
         note(&troubles, &app, Trouble::Health(Some("500".to_owned())));
         note(&troubles, &app, Trouble::Retry(Some(Duration::ZERO)));

@@ -1,4 +1,4 @@
-//! The settings of one app, with this node's values: what it is started with, and how its health is judged.
+//! Resolves an app's settings with this node's values, for starting the app and for checking its health.
 
 use crate::cluster::{Cluster, SecretKeeper, node_variables};
 use crate::config::Settings;
@@ -23,7 +23,7 @@ use std::time::SystemTime;
 use tokio::sync::Notify;
 use tokio::sync::watch;
 
-/// The settings of apps, filled in with the values and secrets of this node.
+/// Resolves app settings with this node's values and secrets.
 #[derive(Clone)]
 pub(crate) struct NodeSettings {
     pub(crate) node: Arc<Settings>,
@@ -40,7 +40,7 @@ impl NodeSettings {
         resolve_for(slot, spec, &node_variables(&self.node, &self.cluster.state(), self.cluster.me()))
     }
 
-    /// Tells the app's redactor about all of its settings: a VM or a crash dump may be older than this daemon.
+    /// Registers all of the app's settings with its redactor, since a VM or a crash dump may predate this daemon.
     pub(super) fn prepare_redactor(&self, spec: &AppSpec) {
         let state = self.cluster.state();
         let earlier = state
@@ -49,18 +49,18 @@ impl NodeSettings {
             .into_iter()
             .flat_map(|app| app.settings.keys().map(|id| (app.spec_with(*id), *id)));
         for (spec, settings) in earlier.chain([(spec.clone(), SettingsId::FOUND)]) {
-            // Secrets that this node cannot open have not reached its apps either.
+            // Secrets that this node cannot decrypt have not reached its apps either.
             let _unopened = self.start_settings(&spec, settings);
         }
     }
 
-    /// What a VM of this app is started with.
+    /// The settings that the app's VM starts with.
     pub(super) fn start_settings(
         &self,
         spec: &AppSpec,
         settings: SettingsId,
     ) -> Result<StartSettings, DriverError> {
-        let failed = |reason| DriverError::Failed { what: "fill in the app's settings", reason };
+        let failed = |reason| DriverError::Failed { what: "resolving the app's settings", reason };
         let app = self.resolve(spec).map_err(|error| failed(chain(&error)))?;
         let ResolvedSpec { mut environment, network, arguments, user, .. } = app;
         let state = self.cluster.state();
@@ -81,7 +81,7 @@ impl NodeSettings {
         environment.retain(|name, _| !secrets.contains_key(name));
         let host = match known.and_then(|app| app.variables.get(&settings)) {
             Some(known) => Taken { since: known.since, is_first: known.by == settings },
-            // An earlier app of this name may have left settings that this one does not know.
+            // An earlier app with the same name may have left settings that this one does not know.
             None => Taken { since: Timestamp::UNIX_EPOCH, is_first: true },
         };
         Ok(StartSettings { id: settings, environment, secrets, arguments, user, host, network })
@@ -90,11 +90,11 @@ impl NodeSettings {
 
 pub(super) struct LocalSettings {
     pub(super) node: NodeSettings,
-    /// Runs the health checks that are programs.
+    /// Runs `exec` health checks.
     pub(super) runner: Arc<dyn ProgramRunner>,
-    /// As it was when the app was opened.
+    /// The spec at the time the app was opened.
     pub(super) spec: AppSpec,
-    /// Whether settings had numbers then. A rollout ends in the format in which it began.
+    /// Whether settings were numbered at that time. A rollout finishes in the format in which it started.
     pub(super) has_numbers: bool,
     pub(super) liveness: watch::Receiver<Liveness>,
     /// `None` if the driver has no link to a VM.
@@ -109,19 +109,19 @@ impl LocalSettings {
         self.vm.as_ref().map(|vm| vm.slot()).unwrap_or_default()
     }
 
-    /// The app's spec with these settings; `None` in clusters where settings have no numbers.
+    /// The app's spec with these settings, or `None` if the cluster does not number settings.
     fn numbered(&self, settings: SettingsId) -> Option<AppSpec> {
         let state = self.node.cluster.state();
         let app = state.apps.get(&self.spec.name).filter(|_| self.has_numbers);
         app.map(|app| app.spec_with(settings))
     }
 
-    /// Has the running app judged by the spec's health checks, if it passes them. `offered` remembers those.
+    /// Switches the running app to the spec's health checks once it passes them. `offered` holds the last ones offered.
     fn offer_new_checks(&self, offered: &mut Option<((SettingsId, Slot), HealthPolicy)>) {
         let state = self.node.cluster.state();
-        // A rollout brings its own checks. On the way back they do not count.
+        // A rollout deploys its own checks, which do not apply during a rollback.
         let Some(app) = state.apps.get(&self.spec.name).filter(|app| app.rollout.is_none()) else {
-            // A node that comes back is judged anew.
+            // Offer the checks again afterwards, in case the node was rolled back.
             *offered = None;
             return;
         };
@@ -173,7 +173,7 @@ impl SettingsSource for LocalSettings {
     }
 }
 
-/// Follows changes of the app's health checks, until nobody reads the verdict any more.
+/// Follows changes to the app's health checks, until the health result has no receivers.
 pub(super) async fn follow_checks(settings: Arc<LocalSettings>) {
     let (mut states, mut offered) = (settings.node.cluster.states(), None);
     loop {
@@ -185,7 +185,7 @@ pub(super) async fn follow_checks(settings: Arc<LocalSettings>) {
     }
 }
 
-/// When the file was written, and its length. `None` if there is no file, or if the daemon may not see it.
+/// The file's modification time and length, or `None` if it is missing or inaccessible.
 pub(crate) type Stamp = Option<(SystemTime, u64)>;
 
 #[derive(Default)]

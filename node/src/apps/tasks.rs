@@ -1,4 +1,4 @@
-//! Runs the tasks that the cluster orders from this node, one at a time for each app, and reports their output and end.
+//! Runs the tasks that the cluster assigns to this node, one at a time per app, and reports their output and result.
 
 use super::context::HostContext;
 use crate::agent::AgentContext as _;
@@ -24,14 +24,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 
-/// How often to look at a running task. Whoever watches the rollout sees its output after this time.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a running task is polled, and so how long its output takes to reach the operator.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Pause after a failure of the host or of the cluster.
+/// The delay after a host or cluster error.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// A task that was begun may leave no trace for this long, also if the daemon was restarted meanwhile.
-const BEGINS_WITHIN: Duration = Duration::from_secs(5);
+/// How long a started task may take to leave a trace, even across a daemon restart.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -65,28 +65,28 @@ pub(crate) async fn run_tasks(host: Arc<HostContext>) {
     }
 }
 
-/// Carries out one order.
+/// Executes one order.
 struct TaskWorker {
     host: Arc<HostContext>,
     app: AppName,
     id: CommandId,
-    /// When this worker began, or has begun the task.
+    /// When this worker started, or when it started the task.
     since: Monotonic,
 }
 
 impl TaskWorker {
-    /// Works until the cluster knows how the task has ended.
+    /// Runs until the task's result has been reported.
     async fn run(mut self) {
-        let mut told = None;
+        let mut logged = None;
         loop {
             let pause = match self.step().await {
                 Ok(true) => return,
-                Ok(false) => LOOK_INTERVAL,
+                Ok(false) => POLL_INTERVAL,
                 Err(error) => {
                     let why = chain(&*error);
-                    if told.as_ref() != Some(&why) {
-                        tracing::warn!(app = %self.app, error = why, "cannot go on with the task; trying again until it works");
-                        told = Some(why);
+                    if logged.as_ref() != Some(&why) {
+                        tracing::warn!(app = %self.app, error = why, "cannot continue the task; retrying");
+                        logged = Some(why);
                     }
                     RETRY
                 }
@@ -102,14 +102,14 @@ impl TaskWorker {
         let (tasks, programs) = self.host.tasks(&rollout.spec)?;
         let settings = self.host.node_settings().start_settings(&rollout.spec, rollout.plan.to.settings)?;
         let is_noted = self.is_noted().await?;
-        let look = match is_noted {
+        let status = match is_noted {
             true => tasks.look(self.id, run.output.next, settings.clone()).await?,
             false => Look::nothing(),
         };
-        if is_noted && look.trace == Trace::None && monotonic().since(self.since) < BEGINS_WITHIN {
+        if is_noted && status.trace == Trace::None && monotonic().since(self.since) < START_TIMEOUT {
             return Ok(false);
         }
-        match next(is_wanted(&state, &self.app, self.id), is_noted, &look.trace) {
+        match next(is_wanted(&state, &self.app, self.id), is_noted, &status.trace) {
             TaskStep::Begin => {
                 let task = programs.iter().find(|task| task.name == run.name);
                 let task = task.ok_or("the rollout's spec has no such task")?;
@@ -117,30 +117,30 @@ impl TaskWorker {
                 Ok(false)
             }
             TaskStep::Watch => {
-                if look.printed.next != run.output.next {
-                    self.report(look.printed, None).await?;
+                if status.printed.next != run.output.next {
+                    self.report(status.printed, None).await?;
                 }
                 Ok(false)
             }
             TaskStep::End => {
-                tracing::info!(app = %self.app, "the rollout is over; ending its task");
+                tracing::info!(app = %self.app, "the rollout has finished; stopping its task");
                 tasks.end(self.id).await?;
                 Ok(false)
             }
             TaskStep::Report(end) => {
-                self.report(look.printed, Some(end)).await?;
+                self.report(status.printed, Some(end)).await?;
                 Ok(true)
             }
         }
     }
 
-    /// The rollout that has ordered the task, and what it knows of it.
+    /// The rollout that ordered the task, and its record of the run.
     fn ordered<'s>(&self, state: &'s ClusterState) -> Option<(&'s Rollout, &'s TaskRun)> {
         let rollout = state.rollout(state.apps.get(&self.app)?.task.as_ref()?.rollout).ok()?;
         Some((rollout, rollout.tasks.iter().find(|run| run.id == self.id)?))
     }
 
-    /// As for every effect: a leader confirms the order, then the disk has it, then it begins.
+    /// As with every effect, the leader confirms the order and it is recorded on disk before the task starts.
     async fn begin(
         &mut self,
         tasks: &TaskHost,
@@ -166,12 +166,12 @@ impl TaskWorker {
             Err(error @ DriverError::Failed { .. }) => {
                 self.report(Printed::default(), Some(TaskEnd::Failed { reason: error.to_string() })).await
             }
-            // Whether it runs is found out by a look.
+            // The next poll finds out whether the task is running.
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Names the last task that has begun here, or was about to.
+    /// The file that identifies the last task that started on this node, or was about to.
     fn note(&self) -> PathBuf {
         self.host.state_directory().join("apps").join(format!("{}.task", self.app))
     }
@@ -190,7 +190,7 @@ impl TaskWorker {
             fail_point::step("begin", "report of a task").await;
         }
         let report = TaskReport { node: self.host.node(), app: self.app.clone(), id: self.id, printed, end };
-        // A rejected report is one that came before, or the order is void.
+        // A rejection means that the report is a duplicate, or that the order is obsolete.
         let _outcome = self.host.propose(Command::ReportTask(report)).await?;
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Notices when an operator edits the host's own variables for an app.
+//! Detects edits to an app's host variables.
 
 use super::problems::{Troubles, change};
 use super::settings::{LocalSettings, Stamp};
@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 fn stamp(settings: &LocalSettings) -> Stamp {
     let found =
@@ -18,8 +18,8 @@ fn stamp(settings: &LocalSettings) -> Stamp {
     Some((found.modified().ok()?, found.len()))
 }
 
-/// Keeps the names of variables that have changed since the app started, and the problems of their file. Ends when nobody
-/// reads the names any more.
+/// Publishes the names of the variables that have changed since the app started, and any problems in their file.
+/// Returns when `changed` has no receivers.
 pub(super) async fn watch_variables(
     settings: Arc<LocalSettings>,
     driver: Weak<Driver>,
@@ -27,23 +27,23 @@ pub(super) async fn watch_variables(
     troubles: watch::Sender<Troubles>,
 ) {
     let mut liveness = settings.liveness.clone();
-    let mut looked_at = None;
+    let mut checked_at = None;
     loop {
         let now = (liveness.borrow_and_update().clone(), stamp(&settings));
-        if matches!(now.0, Liveness::Up { .. }) && looked_at.as_ref() != Some(&now) {
-            // The driver is held only briefly: a worker opens the next one once this one is dropped.
+        if matches!(now.0, Liveness::Up { .. }) && checked_at.as_ref() != Some(&now) {
+            // Hold the driver only briefly: the worker cannot open the next one until this one is dropped.
             let Some(driver) = driver.upgrade() else { return };
-            let looking = async { tokio::try_join!(driver.changed_variables(), driver.variable_problems()) };
-            let looked = tokio::select! {
-                looked = looking => looked,
+            let checking = async { tokio::try_join!(driver.changed_variables(), driver.variable_problems()) };
+            let checked = tokio::select! {
+                checked = checking => checked,
                 () = changed.closed() => return,
             };
-            match looked {
+            match checked {
                 Ok((names, problems)) => {
                     changed.send_if_modified(|known| std::mem::replace(known, names.clone()) != names);
                     change(&troubles, &settings.spec.name, |own| own.variables = problems);
                     settings.variables.compared.send_replace(Some((now.1, names)));
-                    looked_at = Some(now);
+                    checked_at = Some(now);
                 }
                 Err(error) => {
                     tracing::debug!(app = %settings.spec.name, error = chain(&error), "cannot compare variables")
@@ -52,14 +52,14 @@ pub(super) async fn watch_variables(
         }
         tokio::select! {
             changed = liveness.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(LOOK_INTERVAL) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             () = settings.variables.prompt.notified() => {}
             () = changed.closed() => return,
         }
     }
 }
 
-/// Returns when the cluster knows how the file of this moment differs from what runs. It may take for ever.
+/// Waits until the cluster knows how the current file differs from the running app's variables. May never return.
 pub(super) async fn until_reported(settings: &LocalSettings) {
     let (now, mut compared) = (stamp(settings), settings.variables.compared.subscribe());
     let has_no_file = now.is_none() && compared.borrow().is_none();

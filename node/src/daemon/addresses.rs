@@ -1,8 +1,8 @@
-//! The addresses of all nodes, in the forms that raft, gossip and the store need. They follow the replicated
-//! state. Until a joining node has the state, it uses the addresses that it got when it joined.
+//! The addresses of all nodes, in the forms that raft, gossip and the store need. They follow the replicated state.
+//! Until a joining node has the state, it uses the addresses from the join response.
 //!
-//! A node whose address has changed cannot report that to the state while the leader does not find it. Until
-//! it can, `search.rs` supplies its address.
+//! A node whose address has changed cannot update the state while the leader cannot reach it. Until then, `search.rs`
+//! supplies its address.
 
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
@@ -18,14 +18,14 @@ use tokio::sync::watch;
 /// Shared between all clones.
 #[derive(Clone)]
 pub struct PeerAddresses {
-    /// The addresses that a joining node was told.
-    told: Arc<[PeerAddress]>,
+    /// The addresses from the join response.
+    initial: Arc<[PeerAddress]>,
     book: Arc<AddressBook>,
     peer_list: watch::Sender<Arc<NodeAddresses>>,
     moved: watch::Sender<BTreeMap<NodeId, NewAddress>>,
 }
 
-/// A node that answers at another address than the state has.
+/// A node that responds at a different address from the one in the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct NewAddress {
     from: SocketAddr,
@@ -33,16 +33,17 @@ struct NewAddress {
 }
 
 impl PeerAddresses {
-    /// Begins with the nodes that a joining node was told of.
+    /// Starts with the peers from the join response.
     #[must_use]
     pub fn new(peers: &[KnownPeer]) -> Self {
-        let told = |peer: &KnownPeer| PeerAddress { raft: peer.raft, node: peer.node, address: peer.address };
-        let told: Arc<[PeerAddress]> = peers.iter().map(told).collect();
+        let entry =
+            |peer: &KnownPeer| PeerAddress { raft: peer.raft, node: peer.node, address: peer.address };
+        let initial: Arc<[PeerAddress]> = peers.iter().map(entry).collect();
         let book = Arc::new(AddressBook::default());
-        book.replace(told.iter().copied(), []);
+        book.replace(initial.iter().copied(), []);
         let peer_list: NodeAddresses = peers.iter().map(|peer| (peer.node, peer.address)).collect();
         Self {
-            told,
+            initial,
             book,
             peer_list: watch::Sender::new(Arc::new(peer_list)),
             moved: watch::Sender::default(),
@@ -52,14 +53,14 @@ impl PeerAddresses {
     /// The addresses in the state. A state without nodes has not arrived yet.
     fn stated(&self, state: &ClusterState) -> BTreeMap<NodeId, PeerAddress> {
         if state.nodes.is_empty() {
-            return self.told.iter().map(|peer| (peer.node, *peer)).collect();
+            return self.initial.iter().map(|peer| (peer.node, *peer)).collect();
         }
         let peer =
             |node: &NodeRecord| PeerAddress { raft: node.raft_id, node: node.id, address: node.address };
         state.present_nodes().map(|node| (node.id, peer(node))).collect()
     }
 
-    /// Takes over the addresses of the state, except for nodes that were found elsewhere since.
+    /// Adopts the addresses in the state, except for nodes that have since been found elsewhere.
     pub fn learn(&self, state: &ClusterState) {
         let mut peers = self.stated(state);
         // A newer address in the state replaces one that was found.
@@ -83,7 +84,7 @@ impl PeerAddresses {
         });
     }
 
-    /// Notes that a node answers at this address. [`follow`] then publishes it.
+    /// Records that a node responds at this address. [`follow`] then publishes it.
     pub fn found(&self, state: &ClusterState, node: NodeId, address: SocketAddr) {
         let Some(stated) = self.stated(state).remove(&node) else { return };
         let found = NewAddress { from: stated.address, to: address };
@@ -128,7 +129,7 @@ mod tests {
     use relupd_core::samples;
 
     #[test]
-    fn a_found_address_counts_until_the_state_has_a_new_one() {
+    fn a_found_address_applies_until_the_state_has_a_new_one() {
         let mut state = samples::genesis();
         let first = state.present_nodes().next().map(|record| (record.id, record.raft_id));
         let (node, raft) = first.expect("the first node");
@@ -138,20 +139,20 @@ mod tests {
         };
         move_to(&mut state, at(1));
         let addresses = PeerAddresses::new(&[]);
-        let told = |state: &ClusterState| {
+        let resolved = |state: &ClusterState| {
             addresses.learn(state);
             let peer_list = addresses.peer_list().borrow().clone();
             assert_eq!(addresses.book().peer(raft).map(|peer| peer.address), peer_list.get(&node).copied());
             peer_list.get(&node).copied()
         };
-        assert_eq!(told(&state), Some(at(1)));
+        assert_eq!(resolved(&state), Some(at(1)));
         addresses.found(&state, node, at(2));
-        assert_eq!(told(&state), Some(at(2)));
+        assert_eq!(resolved(&state), Some(at(2)));
         addresses.found(&state, node, at(1));
-        assert_eq!(told(&state), Some(at(1)), "it is back");
+        assert_eq!(resolved(&state), Some(at(1)), "the node moved back");
         addresses.found(&state, node, at(2));
         move_to(&mut state, at(3));
-        assert_eq!(told(&state), Some(at(3)), "it has reported that itself since");
+        assert_eq!(resolved(&state), Some(at(3)), "the node reported a newer address");
     }
 
     #[test]

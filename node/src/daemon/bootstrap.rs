@@ -1,5 +1,5 @@
-//! Starts this host as a member: of a new cluster, of an existing one, from a backup, or as the member that
-//! it was before a restart.
+//! Starts this host as a cluster member: by creating a cluster, joining one, restoring a backup, or resuming after a
+//! restart.
 
 use super::context::{DaemonContext, binding, state_file};
 use super::member::{RunningMember, StartError};
@@ -42,7 +42,7 @@ pub(crate) enum RestoreError {
     Identity(#[from] DirectoryError),
 }
 
-/// A new id, key and sealing secret for this host.
+/// Generates an id, a key and a sealing secret for this host.
 pub(crate) fn new_candidate(name: &str) -> Result<Candidate, relupd_net::identity::KeyError> {
     Ok(Candidate {
         node: NodeId::from_parts(unix_ms(), u128::from_be_bytes(random())),
@@ -53,7 +53,7 @@ pub(crate) fn new_candidate(name: &str) -> Result<Candidate, relupd_net::identit
 }
 
 impl DaemonContext {
-    /// Makes a new cluster of this one node.
+    /// Creates a cluster with this host as its only node.
     pub(crate) async fn init(&self) -> Result<RunningMember, StartError> {
         self.binding().check()?;
         let now = wall();
@@ -103,7 +103,7 @@ impl DaemonContext {
         };
         let (identity, admitted) = join(token, &self.candidate, &details, &self.binding()).await?;
         let owner = Owner { cluster: admitted.cluster, node: identity.node, raft: admitted.raft };
-        // The state file comes first: a host that crashes in between is still a candidate, and asks again.
+        // Write the state file first: a host that crashes in between is still a candidate, and can join again.
         self.abandon_attempt()?;
         let storage = Storage::join(&state_file(&self.settings), owner)?;
         self.directory.store(&identity)?;
@@ -114,19 +114,19 @@ impl DaemonContext {
         match tokio::time::timeout(STATE_TIMEOUT, arrived).await {
             Ok(Ok(_)) => {}
             Ok(Err(_)) => return Err(StartError::Stopped),
-            // The host is a member nevertheless. The state arrives when the leader reaches it.
+            // The host is a member anyway. The state arrives when the leader reaches it.
             Err(_) => tracing::warn!("joined, but the cluster's state has not arrived yet"),
         }
         Ok(member)
     }
 
-    /// Writes the identity and the state of a backup to this host's disk. All other nodes count as lost. The
-    /// daemon has to restart to go on as that member.
+    /// Writes a backup's identity and state to disk, and declares all other nodes lost. The daemon must restart to
+    /// continue as that member.
     pub(crate) fn restore(&self, from: &Restorable, actor: Actor) -> Result<(), RestoreError> {
         let path = state_file(&self.settings);
         let (cluster, node) = (from.identity.cluster, from.identity.node);
         self.abandon_attempt().map_err(Box::new)?;
-        // A restore that was interrupted before the identity was stored has left a state file.
+        // A restore that was interrupted before it stored the identity leaves a state file behind.
         Storage::abandon(&path, node)?;
         drop(Storage::bootstrap(&path, Owner { cluster, node, raft: from.raft }, from.state.encode())?);
         let lost = from.state.present_nodes().map(|other| other.id).filter(|other| *other != node).collect();
@@ -140,14 +140,14 @@ impl DaemonContext {
         self.start(identity, storage, Vec::new()).await
     }
 
-    /// Removes the state file of an attempt that was interrupted before the identity was stored. That file
-    /// has an owner already, so a new attempt could not use it.
+    /// Removes the state file of an attempt that was interrupted before it stored the identity. The file already has an
+    /// owner, so a new attempt could not use it.
     fn abandon_attempt(&self) -> Result<(), StartError> {
         match self.directory.load(&self.settings.node_name)? {
             Stored::Empty | Stored::Candidate(_) => {
                 Ok(Storage::abandon(&state_file(&self.settings), self.candidate.node)?)
             }
-            // The file holds what this member has promised to others.
+            // The file holds this member's raft votes and acknowledged entries.
             Stored::Member(_) => Ok(()),
         }
     }
@@ -226,7 +226,7 @@ mod tests {
         assert_eq!(member.cluster().me(), daemon.candidate.node);
         member.shutdown().await;
         drop(member);
-        // A completed one is not undone by another.
+        // A second init does not undo a completed one.
         let again = daemon.init().await.err().expect("it is a member");
         assert!(matches!(again, StartError::Storage(_)), "{again}");
     }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// The parts of the daemon that exist before it is a member. Cheap to clone.
+/// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct DaemonContext {
     pub(crate) settings: Arc<Settings>,

@@ -1,5 +1,5 @@
-//! The daemon as the API sees it: it enters a cluster by `init`, `join` or a backup, goes on alone after a
-//! lost quorum, and hands out the running member.
+//! The daemon's operations for the API: creating, joining or restoring a cluster, recovering from a lost quorum, and
+//! access to the running member.
 
 use super::bootstrap::FIRST_RAFT_ID;
 use super::context::DaemonContext;
@@ -23,10 +23,10 @@ use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
-/// How long to look for a quorum before this node may go on without one.
+/// How long to wait for a quorum before this node may recover without one.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Tokens live for an hour or longer. After this time an operator has to help.
+/// Tokens are valid for at least an hour. After that, an operator must step in.
 const LONGEST_JOIN: Duration = Duration::from_secs(3600);
 
 /// The daemon behind the API.
@@ -78,7 +78,7 @@ impl ControlPlane for Control {
     async fn find_node(&self, address: SocketAddr) -> Result<NodeId, ControlError> {
         self.running_member()?.find(address).await.ok_or_else(|| {
             ControlError::Unavailable(format!(
-                "no node of this cluster answers at {address}: check `listen` on that host, and that UDP packets reach it"
+                "no node of this cluster responds at {address}; hint: check `listen` on that host, and that UDP packets reach it"
             ))
         })
     }
@@ -113,7 +113,7 @@ impl ControlPlane for Control {
         let request = RecoveryRequest { cluster: state.cluster, lost: lost.clone(), actor };
         let daemon = &self.enrollment.daemon;
         recovery::request(&daemon.settings.state_dir, &request)
-            .map_err(|error| ControlError::internal("save the request to recover", error))?;
+            .map_err(|error| ControlError::internal("save the recovery request", error))?;
         tracing::warn!(lost = names, "restarting to make this node the only voter");
         daemon.restart.cancel();
         Ok(())
@@ -151,13 +151,13 @@ impl Enrollment {
         Self { daemon, member, attempt: Mutex::default() }
     }
 
-    /// Waits for an attempt that is under way. No other begins until the guard is dropped.
+    /// Waits for any attempt in progress, and blocks new ones until the guard is dropped.
     pub(super) async fn turn(&self) -> MutexGuard<'_, ()> {
         self.attempt.lock().await
     }
 
-    /// Joins the token's cluster, or makes a new one without a token. This runs to its end even if the
-    /// caller hangs up: a host that stopped halfway could neither go on nor begin again.
+    /// Joins the token's cluster, or creates one if there is no token. This runs to completion even if the caller
+    /// disconnects, because a host that stopped halfway could neither continue nor start over.
     async fn enter(self: &Arc<Self>, token: Option<JoinToken>) -> Result<ClusterId, ControlError> {
         let this = Arc::clone(self);
         let entering = tokio::spawn(async move {
@@ -183,8 +183,7 @@ impl Enrollment {
 
     async fn start(&self, token: Option<&JoinToken>) -> Result<RunningMember, StartError> {
         let daemon = &self.daemon;
-        // An earlier attempt may have stored the identity and then failed, for example because a port was
-        // taken.
+        // An earlier attempt may have stored the identity and then failed, for example because a port was in use.
         if let Stored::Member(identity) = daemon.directory.load(&daemon.settings.node_name)?
             && token.is_none_or(|token| token.cluster == identity.cluster)
         {
@@ -196,7 +195,7 @@ impl Enrollment {
         }
     }
 
-    /// Takes over the identity and the state of a backup. The daemon restarts for it.
+    /// Restores a backup's identity and state, then restarts the daemon.
     async fn restore(&self, actor: Actor, backup: &[u8]) -> Result<ClusterId, ControlError> {
         let _turn = self.turn().await;
         self.refuse_member()?;
@@ -236,8 +235,8 @@ fn not_started(error: StartError) -> ControlError {
     }
 }
 
-/// Joins with the token that the systemd unit was given, without an operator. Tries again until the host is
-/// a member, the daemon ends, or the token must have expired.
+/// Joins automatically with the systemd unit's token. Retries until the host is a member, the daemon stops, or the
+/// token has presumably expired.
 pub(super) async fn join_with_unit_token(control: Arc<Control>, token: String, ending: CancellationToken) {
     let pauses = ExponentialBuilder::new()
         .with_min_delay(Duration::from_millis(200))
@@ -248,13 +247,13 @@ pub(super) async fn join_with_unit_token(control: Arc<Control>, token: String, e
     let mut logged = String::new();
     for pause in pauses {
         match control.join_cluster(&token).await {
-            Ok(cluster) => return tracing::info!(%cluster, "joined with the token of the systemd unit"),
+            Ok(cluster) => return tracing::info!(%cluster, "joined with the systemd unit's token"),
             Err(ControlError::AlreadyMember(_)) => return,
-            // A refused token and a cluster that does not answer yet look the same here.
+            // A rejected token is indistinguishable here from a cluster that is not reachable yet.
             Err(error) => {
                 let error = error.to_string();
                 if error != logged {
-                    tracing::warn!(error, "cannot join yet, trying again");
+                    tracing::warn!(error, "cannot join yet; retrying");
                     logged = error;
                 }
             }
@@ -263,5 +262,5 @@ pub(super) async fn join_with_unit_token(control: Arc<Control>, token: String, e
             return;
         }
     }
-    tracing::error!("could not join: create a new token and run `relupctl cluster join TOKEN`");
+    tracing::error!("cannot join; hint: create a new token and run `relupctl cluster join TOKEN`");
 }

@@ -1,4 +1,4 @@
-//! Whether the disks that relupd writes to fill up.
+//! Detects low space on the disks that relupd writes to.
 
 use crate::cluster::Cluster;
 use relupd_core::spec::root_on;
@@ -6,8 +6,8 @@ use rustix::fs::statvfs;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// A disk fills up if less than a tenth of it, and less than this, is free. In bytes.
-const LITTLE: u64 = 5 << 30;
+/// A disk is low on space if less than a tenth of it, and less than this many bytes, is free.
+const LOW_SPACE: u64 = 5 << 30;
 
 /// The state directory, and the release roots of apps on this host.
 pub(super) fn places(cluster: &Cluster, state_dir: &Path) -> BTreeSet<PathBuf> {
@@ -18,21 +18,21 @@ pub(super) fn places(cluster: &Cluster, state_dir: &Path) -> BTreeSet<PathBuf> {
     roots.chain([state_dir.to_owned()]).collect()
 }
 
-/// The first of these places whose disk fills up, in words.
+/// Describes the first of these paths whose disk is low on space.
 pub(super) fn filling(places: &BTreeSet<PathBuf>) -> Option<String> {
     places.iter().find_map(|place| {
-        // A release root may not be there yet.
+        // A release root may not exist yet.
         let disk = statvfs(place).ok()?;
         let (free, size) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
-        is_little(free, size).then(|| {
+        is_low(free, size).then(|| {
             let mib = |bytes: u64| bytes >> 20;
-            format!("{} has {} MiB of {} MiB left", place.display(), mib(free), mib(size))
+            format!("{} has {} MiB of {} MiB free", place.display(), mib(free), mib(size))
         })
     })
 }
 
-const fn is_little(free: u64, size: u64) -> bool {
-    free < LITTLE && free < size / 10
+const fn is_low(free: u64, size: u64) -> bool {
+    free < LOW_SPACE && free < size / 10
 }
 
 #[cfg(test)]
@@ -40,9 +40,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_told_before_it_is_full() {
-        assert!(is_little(1 << 30, 20 << 30));
-        assert!(!is_little(3 << 30, 20 << 30));
-        assert!(!is_little(50 << 30, 2000 << 30), "50 GiB are room for many releases");
+    fn a_disk_is_reported_before_it_is_full() {
+        assert!(is_low(1 << 30, 20 << 30));
+        assert!(!is_low(3 << 30, 20 << 30));
+        assert!(!is_low(50 << 30, 2000 << 30), "50 GiB is enough for many releases");
     }
 }

@@ -1,4 +1,4 @@
-//! Why the daemon stopped.
+//! The errors that stop the daemon.
 
 use super::recovery::RecoverError;
 use crate::api::ServeError;
@@ -20,14 +20,14 @@ pub enum DaemonError {
     },
     #[error("cannot use the state directory")]
     State(#[from] DirectoryError),
-    #[error("cannot make this host's key")]
+    #[error("cannot generate this host's key")]
     Key(#[from] KeyError),
     #[error("cannot recover")]
     Recover(#[from] RecoverError),
     #[error("cannot start as a member of the cluster")]
     Member(#[source] Box<dyn Error + Send + Sync>),
     #[error(
-        "`listen` names {0:?}, which is neither an address nor a network interface of this host (`ip address` lists both): correct it in relupd.toml"
+        "`listen` is {0:?}, which is neither an address nor a network interface of this host; hint: correct it in relupd.toml (`ip address` lists both)"
     )]
     NoInterface(String),
     #[error("cannot serve the API")]
@@ -38,7 +38,7 @@ pub enum DaemonError {
     Listener(#[source] io::Error),
     #[error("cannot serve metrics")]
     Metrics(#[from] metrics::MetricsError),
-    /// What this member has promised to others may no longer hold.
-    #[error("consensus has failed; see the log for why")]
+    /// This member may be unable to honor its raft votes and acknowledgements.
+    #[error("consensus failed; hint: see the log for the cause")]
     Failed,
 }

@@ -1,6 +1,5 @@
-//! This host's own address. If `listen` names an interface, the daemon waits for the interface's address,
-//! and restarts when it changes. Apps that were started with the former address are then restarted, once
-//! each.
+//! Determines this host's address. If `listen` names an interface, the daemon waits for the interface to get an
+//! address, and restarts when it changes. Apps that were started with the previous address are then restarted once.
 
 use super::error::DaemonError;
 use super::member::RunningMember;
@@ -16,18 +15,13 @@ use tokio::time::sleep;
 
 const INTERFACE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Time to wait for an IPv4 address. An interface with both gets its IPv6 address first, which needs no
-/// lease.
+/// How long to wait for an IPv4 address. A dual-stack interface gets its IPv6 address first, as that needs no lease.
 const IPV4_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time to wait for the interface itself. A network card or a VLAN may come up late; a typing error in
-/// `listen` never does.
+/// How long to wait for the interface to appear. A network card or VLAN may come up late, but a typo never will.
 const INTERFACE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// If `listen` follows an interface, waits for its address and sets it.
-///
-/// # Errors
-/// When there is no such interface.
+/// If `listen` follows an interface, waits for its address and sets it. Fails if the interface does not exist.
 pub(super) async fn find_address(settings: &mut Settings) -> Result<(), DaemonError> {
     let Some(interface) = settings.interface.clone().filter(|_| settings.follows_interface) else {
         return Ok(());
@@ -51,7 +45,7 @@ pub(super) async fn find_address(settings: &mut Settings) -> Result<(), DaemonEr
     }
 }
 
-/// Returns the new address when the interface that `listen` follows has another one.
+/// Waits until the interface that `listen` follows changes its address, and returns the new one.
 pub(super) async fn address_changed(
     settings: &Settings,
     members: watch::Receiver<Option<Arc<RunningMember>>>,
@@ -64,32 +58,32 @@ pub(super) async fn address_changed(
         sleep(INTERFACE_INTERVAL).await;
         let stated = members.borrow().as_ref().and_then(|member| member.stated_address());
         let found = successor(settings.listen.ip(), stated, &usable(interface));
-        // While addresses change, a third one may be there for a moment, so the result has to repeat.
+        // A transient address may appear during a change, so require the same result twice.
         if let Some(address) = found.filter(|_| found == before) {
-            tracing::info!(interface, %address, "the address of the interface has changed");
+            tracing::info!(interface, %address, "the interface's address has changed");
             return address;
         }
         before = found;
     }
 }
 
-/// Addresses that can be used. An IPv6 address is listed some time before that.
+/// The interface's addresses that can be bound. An IPv6 address is listed some time before it can be.
 fn usable(interface: &str) -> Vec<IpAddr> {
     let mut carried = addresses_on(interface).unwrap_or_default();
     carried.retain(|address| UdpSocket::bind((*address, 0)).is_ok());
     carried
 }
 
-/// PURE. The present address while it exists, else another one of its family, because the other nodes use
-/// that. Before there is any address, IPv4 is preferred.
+/// Chooses the current address if it still exists, or else another of the same family, because the other nodes use that
+/// family. If there is no current address, IPv4 is preferred.
 fn choose(present: IpAddr, carried: &[IpAddr], waited: Duration) -> Option<IpAddr> {
     let may_be_ipv6 = present.is_unspecified() && waited >= IPV4_TIMEOUT;
     let is_of_family = |ip: &&IpAddr| may_be_ipv6 || ip.is_ipv4() == present.is_ipv4();
     carried.iter().find(|ip| **ip == present).or_else(|| carried.iter().find(is_of_family)).copied()
 }
 
-/// PURE. The address that replaces the present one, if that is gone or not of the family by which the
-/// cluster knows this node. An address without a successor may come back.
+/// The replacement for the current address, if that is gone or differs in family from this node's address in the state.
+/// Without a replacement the address is kept, since it may come back.
 fn successor(present: IpAddr, stated: Option<IpAddr>, carried: &[IpAddr]) -> Option<IpAddr> {
     let is_v4 = stated.unwrap_or(present).is_ipv4();
     let stays = present.is_ipv4() == is_v4 && carried.contains(&present);

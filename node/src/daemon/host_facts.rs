@@ -1,4 +1,4 @@
-//! What this host tells the others about itself, for display.
+//! Gossips this host's status to the other nodes, for display.
 
 use super::disk;
 use crate::apps::problems::{AppTroubles, Troubles};
@@ -13,28 +13,28 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often to look at the disks.
+/// How often to check the free disk space.
 const DISK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Between two looks at the disks and the state. Gossip tells nobody more often, and commits come much faster.
+/// The minimum time between updates. Gossip does not send them more often, and commits arrive much faster.
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct HostFacts {
     pub(super) cluster: Cluster,
     pub(super) state_dir: PathBuf,
     pub(super) ailing: watch::Receiver<Troubles>,
-    /// What removed releases have left.
+    /// A note about the leftovers of removed releases.
     pub(super) remains: watch::Receiver<Option<String>>,
 }
 
 impl HostFacts {
-    /// Publishes what runs on this node, and how it is. Runs until the member has stopped.
+    /// Publishes the versions and the health of this node's apps. Runs until the member has stopped.
     pub(super) async fn publish(mut self, gossip: Arc<Gossip>) {
         let mut states = self.cluster.states();
         loop {
             let filling = disk::filling(&disk::places(&self.cluster, &self.state_dir));
             let filling = filling.map(|disk| {
-                format!("a disk fills up: {disk}; free some space, as with `relupctl release rm`")
+                format!("disk space is low: {disk}; free some, for example with `relupctl release rm`")
             });
             let notes = [filling, self.remains.borrow_and_update().clone()];
             let disk = notes.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"));
@@ -62,7 +62,7 @@ impl HostFacts {
 
 fn app_gossip(instance: &Instance) -> AppGossip {
     let version = instance.observed.as_ref().and_then(|observed| match &observed.running {
-        Running::Up { version: pair, .. } => Some(pair.version.clone()),
+        Running::Up { version: revision, .. } => Some(revision.version.clone()),
         Running::Down | Running::Unknown { .. } => None,
     });
     AppGossip { version, healthy: instance.healthy, trouble: None }

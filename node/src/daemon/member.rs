@@ -1,5 +1,5 @@
-//! A running member: builds each service, hands out handles, and stops everything in order. It also
-//! publishes this node's facts by gossip, and its metrics.
+//! A running cluster member: starts each service, provides handles to them, and stops them in order. It also keeps the
+//! node's metrics up to date.
 
 use super::addresses::{PeerAddresses, follow};
 use super::context::DaemonContext;
@@ -56,10 +56,10 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Hints about moved nodes that may wait. More of them say nothing new.
+/// The queue size for hints about moved nodes. Further hints would only be repeats.
 const HINTS: usize = 16;
 
-/// Raft's figures change with every heartbeat. Nobody needs them that often.
+/// Raft's values change with every heartbeat, which is more often than metrics need.
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct RunningMember {
@@ -71,7 +71,7 @@ pub(crate) struct RunningMember {
     pub(super) addresses: PeerAddresses,
     /// Cancelled when this node was removed from the cluster.
     pub(super) removed: CancellationToken,
-    /// Apps that still use this host's former address.
+    /// Apps that still use this host's previous address.
     pub(super) outdated_apps: watch::Receiver<OutdatedApps>,
     tasks: Mutex<JoinSet<()>>,
     ended: CancellationToken,
@@ -86,13 +86,13 @@ pub(crate) enum StartError {
     Directory(#[from] DirectoryError),
     #[error("cannot use the state file")]
     Storage(#[from] StorageError),
-    #[error("cannot take part in consensus")]
+    #[error("cannot start consensus")]
     Consensus(#[from] relupd_raft::MemberStartError),
     #[error("cannot use the release store")]
     Store(#[from] StoreError),
     #[error("cannot join")]
     Join(#[from] JoinFailure),
-    #[error("cannot make the cluster's certificates")]
+    #[error("cannot create the cluster's certificates")]
     Issue(#[from] IssueError),
     #[error("cannot use this host's key")]
     Key(#[from] KeyError),
@@ -100,11 +100,11 @@ pub(crate) enum StartError {
     Identity(#[from] InvalidMembership),
     #[error("cannot use this host's certificate for TLS")]
     Credentials(#[from] CredentialsError),
-    #[error("cannot take part in gossip")]
+    #[error("cannot start gossip")]
     Gossip(#[from] GossipError),
-    #[error("cannot take part in gossip")]
+    #[error("cannot start gossip")]
     Generation(#[from] GenerationError),
-    #[error("consensus ended while this host joined; see the log")]
+    #[error("consensus stopped while this host was joining; hint: see the daemon's log")]
     Stopped,
 }
 
@@ -168,8 +168,8 @@ impl RunningMember {
         let mut tasks = JoinSet::new();
         tasks.spawn(watch_exit(exit, ended.clone(), daemon.failed.clone()));
         tasks.spawn(follow(cluster.states(), addresses.clone()));
-        let (hints, heard) = mpsc::channel(HINTS);
-        tasks.spawn(search(cluster.clone(), transport.clone(), addresses.clone(), heard));
+        let (hints, received_hints) = mpsc::channel(HINTS);
+        tasks.spawn(search(cluster.clone(), transport.clone(), addresses.clone(), received_hints));
         let removed = CancellationToken::new();
         let hinting = future::join(
             call_voters(cluster.clone(), transport.clone(), addresses.book()),
@@ -182,16 +182,16 @@ impl RunningMember {
         tasks.spawn(watch_removal(cluster.clone(), transport.clone(), removed.clone()));
         let (troubles, ailing) = watch::channel(Troubles::new());
         let (told, remains) = watch::channel(None);
-        let room = ReleaseCleaner {
+        let cleaner = ReleaseCleaner {
             cluster: cluster.clone(),
             releases: Arc::clone(&releases),
             open: open.clone(),
             told,
         };
-        tasks.spawn(room.run());
-        let told =
+        tasks.spawn(cleaner.run());
+        let facts =
             HostFacts { cluster: cluster.clone(), state_dir: settings.state_dir.clone(), ailing, remains };
-        tasks.spawn(told.publish(Arc::clone(&gossip)));
+        tasks.spawn(facts.publish(Arc::clone(&gossip)));
         tasks.spawn(keep_logs_short(settings.state_dir.join("apps")));
         let history = EventHistory::new(&settings.state_dir);
         tasks.spawn(history.clone().keep(cluster.states()));
@@ -256,15 +256,14 @@ impl RunningMember {
         &self.handles.cluster
     }
 
-    /// Looks for another node at this address, and uses the address from now on if a node proves to be
-    /// there.
+    /// Probes this address, and adopts it if another node authenticates there.
     pub(crate) async fn find(&self, address: SocketAddr) -> Option<NodeId> {
         let node = self.transport.node_at(address).await.filter(|node| *node != self.cluster().me())?;
         self.addresses.found(&self.cluster().state(), node, address);
         Some(node)
     }
 
-    /// The address under which the other nodes know this one.
+    /// This node's address in the replicated state.
     pub(crate) fn stated_address(&self) -> Option<IpAddr> {
         self.cluster().state().present(self.cluster().me()).ok().map(|own| own.address.ip())
     }
@@ -273,15 +272,13 @@ impl RunningMember {
         self.gossip.views().borrow().clone()
     }
 
-    /// Returns once the consensus loop has come round: then it is not stuck.
-    ///
-    /// # Errors
-    /// When the member has ended.
+    /// Waits for one iteration of the consensus loop, which shows that it is not stuck. Fails if the member has
+    /// stopped.
     pub(super) async fn pulse(&self) -> Result<(), relupd_raft::ReadError> {
         self.consensus.pulse().await
     }
 
-    /// Stops the member. A leader hands over first. Apps run on.
+    /// Stops the member. A leader transfers leadership first. Apps keep running.
     pub(crate) async fn shutdown(&self) {
         self.consensus.shutdown();
         self.ended.cancelled().await;
@@ -293,7 +290,7 @@ impl RunningMember {
 async fn watch_exit(exit: Exit, ended: CancellationToken, failed: CancellationToken) {
     if let Err(error) = exit.wait().await {
         let error: &dyn std::error::Error = &error;
-        tracing::error!(error, "consensus has failed, so the daemon stops; apps run on");
+        tracing::error!(error, "consensus failed; stopping the daemon, but apps keep running");
         failed.cancel();
     }
     ended.cancel();
@@ -351,8 +348,8 @@ fn record(member: &RunningMember, metrics: &Metrics) {
     metrics.gossip_live_nodes.set(i64::try_from(alive).unwrap_or(i64::MAX));
     let (state, gossip) = (member.cluster().state(), member.gossip_view());
     metrics.count_rollouts(&state);
-    let is_heard = |node| gossip.alive().any(|(alive, _)| *alive == node);
-    metrics.count_instances(&state, is_heard);
+    let is_alive = |node| gossip.alive().any(|(alive, _)| *alive == node);
+    metrics.count_instances(&state, is_alive);
 }
 
 fn gauge(value: u64) -> i64 {

@@ -1,5 +1,4 @@
-//! The life of the daemon: it starts the services, serves the API, restarts where it has to, and stops
-//! everything in order.
+//! The daemon's lifecycle: it starts the services, serves the API, restarts when needed, and shuts down in order.
 
 pub mod addresses;
 mod bootstrap;
@@ -39,10 +38,10 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Time for calls that are under way when the daemon stops. Nothing important depends on their answers.
+/// The grace period for API calls when the daemon stops. Nothing important depends on their responses.
 const CALLS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time for the port of the previous run to become free. It does when the last task of that run has ended.
+/// How long to wait for the previous run's port, which is released when the last task of that run exits.
 const PORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a run of the daemon ended without an error.
@@ -51,19 +50,16 @@ enum RunEnd {
     Stopped,
     /// The daemon restarts within this process, for work that only a starting daemon can do.
     Restart,
-    /// It restarts with another address. Nobody who is connected can be reached any more.
+    /// The daemon restarts with a new address. Connected clients are unreachable from then on.
     AddressChanged(IpAddr),
 }
 
-/// Runs the daemon until `stop`, and restarts it within this process where it has to.
-///
-/// # Errors
-/// Why it did not start, or had to stop. Apps run on either way.
+/// Runs the daemon until `stop`, restarting it within this process when needed. Apps keep running even if it fails.
 pub async fn run(settings: Settings, stop: CancellationToken) -> Result<(), DaemonError> {
     // This first call of `program` must come before a package can replace the program on disk.
-    tracing::info!(version = relupd_sys::program::program().version, "relupd starts");
+    tracing::info!(version = relupd_sys::program::program().version, "relupd is starting");
     let mut settings = settings;
-    // Locked once for all runs: leftovers of one run may still hold it.
+    // Lock once for all runs, because leftover tasks of one run may still hold the lock.
     let directory = Arc::new(IdentityDirectory::open(&settings.state_dir)?);
     loop {
         let Some(found) = stop.run_until_cancelled(host_address::find_address(&mut settings)).await else {
@@ -115,8 +111,7 @@ async fn run_once(
     let member = match identity {
         Some(identity) => Some(Arc::new(daemon.resume(identity).await.map_err(boxed)?)),
         None => {
-            // Nothing listens there before there is a cluster, but a setting that cannot work is reported
-            // now.
+            // Nothing listens until there is a cluster, but report an unusable address right away.
             let binding = daemon.binding();
             binding.check()?;
             drop((binding.udp()?, binding.tcp()?));
@@ -160,7 +155,7 @@ async fn serve(
     }
     let (mut members, entered) = (members.clone(), members);
     let joined = async {
-        // The API's TCP port opens only for a member: before that there is no certificate to show.
+        // Only a member opens the API's TCP port, because a candidate has no certificate.
         let Ok(member) = members.wait_for(Option::is_some).await.map(|member| member.clone()) else {
             return Ok(());
         };
@@ -169,14 +164,14 @@ async fn serve(
             Some(listener) => listener,
             None => listen(&remote)?,
         };
-        // Each handshake reads the current certificate from the credentials, so this channel never gets a
-        // new value. Its sender only has to live.
+        // Each handshake reads the current certificate from the credentials, so this channel is never updated. The
+        // sender only needs to stay alive.
         let (_tls_sender, tls) = watch::channel(api_server_config(member.transport.credentials()));
         let closing = ending.child_token();
         let serving = api::serve_tls(listener, tls, control.clone(), closing.clone());
         tasks.spawn(report(serving, ends.clone()));
         tasks.spawn(keep_metrics(Arc::clone(&member), metrics, ending.clone()));
-        // A removed node closes the port, so that remote callers turn to a node of the cluster.
+        // A removed node closes the port, so that remote clients try another node.
         let _ending = ending.run_until_cancelled(member.removed.cancelled()).await;
         closing.cancel();
         ending.cancelled().await;
@@ -194,7 +189,7 @@ async fn serve(
     if !restarts {
         systemd::notify(NotifyState::Stopping);
     }
-    tracing::info!("relupd is stopping; apps run on");
+    tracing::info!("relupd is stopping; apps keep running");
     ending.cancel();
     tasks.close();
     if restarts {
@@ -207,7 +202,7 @@ async fn serve(
     let timeout =
         if matches!(outcome, Ok(RunEnd::AddressChanged(_))) { CALLS_TIMEOUT / 10 } else { CALLS_TIMEOUT };
     if tokio::time::timeout(timeout, tasks.wait()).await.is_err() {
-        tracing::debug!("some API calls were cut off");
+        tracing::debug!("some API calls were interrupted");
     }
     outcome
 }
@@ -217,7 +212,7 @@ fn listen(remote: &Binding) -> Result<TcpListener, DaemonError> {
     TcpListener::from_std(remote.tcp()?).map_err(DaemonError::Listener)
 }
 
-/// Reports a failed server, which ends the daemon: it must not look alive when nobody can reach it.
+/// Reports a failed server, which stops the daemon: it must not appear alive while it is unreachable.
 async fn report(serving: impl Future<Output = Result<(), ServeError>>, failures: mpsc::Sender<ServeError>) {
     if let Err(error) = serving.await {
         drop(failures.try_send(error));

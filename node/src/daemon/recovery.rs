@@ -1,9 +1,8 @@
-//! Going on after a loss. After a lost quorum, one recovery becomes the only voter of a cluster that
-//! continues from the state that it holds. After the loss of all hosts, a backup begins the cluster again.
+//! Disaster recovery. After a lost quorum, one surviving node becomes the only voter, and the cluster continues from
+//! that node's state. After the loss of all hosts, the cluster is restored from a backup.
 //!
-//! A recovery is requested while the daemon runs, and carried out when it has restarted, before any member
-//! uses the state file. The request is kept in the state directory in between. A crash changes nothing:
-//! carrying it out twice has the same result.
+//! A recovery is requested while the daemon runs, saved in the state directory, and performed after a restart, before a
+//! member opens the state file. It is idempotent, so a crash does no harm.
 
 use super::context::state_file;
 use crate::cluster::{Replicated, new_command_id};
@@ -32,46 +31,45 @@ use std::sync::Arc;
 pub(crate) struct RecoveryRequest {
     /// A request for another cluster is ignored.
     pub(crate) cluster: ClusterId,
-    /// Nodes that never come back. They are removed, which revokes their certificates.
+    /// Permanently lost nodes. They are removed, which revokes their certificates.
     pub(crate) lost: BTreeSet<NodeId>,
     pub(crate) actor: Actor,
 }
 
-/// What decides whether a node may go on alone.
+/// The facts that decide whether a node may recover.
 pub(crate) struct Situation<'a> {
     pub(crate) me: NodeId,
     pub(crate) state: &'a ClusterState,
     pub(crate) membership: &'a RaftMembership,
-    /// Whether a majority of the voters has just answered.
+    /// Whether a majority of the voters has just responded.
     pub(crate) has_quorum: bool,
-    /// Whether gossip hears a node now.
+    /// Whether gossip currently reports a node as alive.
     pub(crate) answers: &'a dyn Fn(&NodeId) -> bool,
-    /// Nodes that the operator declares lost for good.
+    /// Nodes that the operator declares permanently lost.
     pub(crate) lost: &'a BTreeSet<NodeId>,
 }
 
-/// Why this node may not go on alone, with the remedy.
+/// Why this node may not recover, with the remedy.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct CannotRecover(String);
 
-/// Checks whether this node may go on alone. Two halves that both go on are worse than one that waits. A
-/// silent voter that nobody declared lost could be the other half, and so could a majority that has no
-/// leader yet.
+/// Checks whether this node may become the only voter. A split brain is worse than waiting, and the other half could be
+/// an unreachable voter that was not declared lost, or a majority that has not elected a leader yet.
 pub(crate) fn check(situation: &Situation<'_>) -> Result<(), CannotRecover> {
     let Situation { me, state, membership, has_quorum, answers, lost } = *situation;
     let refuse = |text: String| Err(CannotRecover(text));
     if has_quorum {
-        let remedy = "remove lost nodes with `relupctl cluster remove`, and let new ones join";
-        return refuse(format!("this cluster has its quorum: {remedy}"));
+        let remedy = "remove lost nodes with `relupctl cluster remove`, and join new ones";
+        return refuse(format!("the cluster still has a quorum; hint: {remedy}"));
     }
     if lost.contains(&me) {
-        return refuse("this node cannot be declared lost: it is the one that goes on".to_owned());
+        return refuse("cannot declare this node lost: the cluster recovers from it".to_owned());
     }
     let alive = names(state.present_nodes().filter(|node| lost.contains(&node.id) && answers(&node.id)));
     if !alive.is_empty() {
         return refuse(format!(
-            "{alive} answers: a lost node must never come back, so stop relupd there first"
+            "cannot declare {alive} lost: still reachable; hint: stop relupd there first, since a lost node must never return"
         ));
     }
     let RaftMembership { voters, outgoing, .. } = membership;
@@ -83,22 +81,22 @@ pub(crate) fn check(situation: &Situation<'_>) -> Result<(), CannotRecover> {
         let voting = state.present_nodes().filter(|node| of.contains(&node.raft_id));
         voting.filter(|node| node.id == me || answers(&node.id)).count()
     };
-    // While the voters change, a leader needs a majority of the old ones, too.
+    // During a change of voters, a leader also needs a majority of the old ones.
     if [voters, outgoing].into_iter().all(|of| of.is_empty() || 2 * left(of) > of.len()) {
         return refuse(format!(
-            "{} of {} voters answer, which is a majority: give them time to elect a leader",
+            "{} of {} voters are reachable, which is a majority; hint: wait for them to elect a leader",
             left(voters),
             voters.len()
         ));
     }
     if !forgotten.is_empty() {
-        let remedy = "bring it back, or pass `--lost` if it never comes back";
-        return refuse(format!("{forgotten} votes and does not answer: {remedy}"));
+        let remedy = "bring them back, or pass `--lost` for each one that is permanently lost";
+        return refuse(format!("unreachable voters: {forgotten}; hint: {remedy}"));
     }
     check_key(state, me, lost)
 }
 
-/// Checks that this node holds the CA's key. Without it a cluster cannot sign certificates any more.
+/// Checks that this node holds the CA's key, without which the cluster cannot sign certificates.
 pub(crate) fn check_key(
     state: &ClusterState,
     me: NodeId,
@@ -109,15 +107,16 @@ pub(crate) fn check_key(
         return Ok(());
     }
     let others = names(state.present_nodes().filter(|node| holds(&node.id) && !lost.contains(&node.id)));
-    let others = if others.is_empty() { "no other node does".to_owned() } else { format!("use {others}") };
-    Err(CannotRecover(format!("this node does not hold the CA's key, which every cluster needs: {others}")))
+    let others =
+        if others.is_empty() { "; no other node does".to_owned() } else { format!("; hint: use {others}") };
+    Err(CannotRecover(format!("this node does not hold the CA's key{others}")))
 }
 
 pub(super) fn names<'a>(nodes: impl Iterator<Item = &'a NodeRecord>) -> String {
     nodes.map(|node| node.name.clone()).collect::<Vec<_>>().join(", ")
 }
 
-/// Why a requested recovery failed. It is tried again at the next start.
+/// Why a requested recovery failed. It is retried at the next start.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     #[error("cannot use {path}")]
@@ -126,13 +125,13 @@ pub enum RecoverError {
         #[source]
         source: io::Error,
     },
-    #[error("{path} is not understood: remove it, and run `relupctl cluster recover` again")]
+    #[error("{path} is corrupt; hint: remove it, and run `relupctl cluster recover` again")]
     Damaged {
         path: PathBuf,
         #[source]
         source: serde_json::Error,
     },
-    #[error("cannot recover from what this node holds")]
+    #[error("cannot recover from this node's state")]
     State(#[from] RecoveryError),
     #[error("cannot remove the lost node {node}")]
     Remove {
@@ -149,7 +148,7 @@ pub(crate) fn request(state_dir: &Path, request: &RecoveryRequest) -> Result<(),
     durable::replace(&path, &bytes, 0o600).map_err(|source| RecoverError::File { path, source })
 }
 
-/// Carries out the saved request, if there is one.
+/// Performs the saved request, if there is one.
 pub(crate) fn carry_out(settings: &Settings, cluster: ClusterId, me: NodeId) -> Result<(), RecoverError> {
     let path = path(&settings.state_dir);
     let Some(request) = read(&path)?.filter(|request| request.cluster == cluster) else { return Ok(()) };
@@ -159,10 +158,7 @@ pub(crate) fn carry_out(settings: &Settings, cluster: ClusterId, me: NodeId) -> 
     let state = recovery.machine().view();
     recovery.finish(state.present_nodes().map(|node| node.raft_id))?;
     let lost = state.nodes.values().filter(|node| request.lost.contains(&node.id)).map(Arc::as_ref);
-    tracing::warn!(
-        lost = names(lost),
-        "recovered: this node is the only voter, and goes on from its own state"
-    );
+    tracing::warn!(lost = names(lost), "recovered from this node's state; it is the only voter");
     durable::remove(&path).map_err(|source| RecoverError::File { path, source })
 }
 
@@ -193,41 +189,41 @@ fn path(state_dir: &Path) -> PathBuf {
 
 const BACKUP_FORMAT: u32 = 1;
 
-/// A node as one file: its identity and the state that it has applied. It is a secret, because it holds the
-/// node's keys and opens the CA's key. So it has no `Debug`.
+/// A node's identity and applied state, as one file. It has no `Debug` because it is secret: it contains the node's
+/// keys, which also decrypt the CA's key.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Backup {
     format: u32,
     made_at: Timestamp,
-    /// Version of the relupd that made it.
+    /// The version of relupd that created it.
     relupd: String,
     raft: RaftId,
     /// Content of the identity file.
     identity: String,
     /// The encoded state, base64.
     state: String,
-    /// Of identity and state. A truncated file must not become a cluster.
+    /// Covers `identity` and `state`, so that a truncated file cannot be restored.
     digest: Digest,
 }
 
-/// Numbers of plans that may have been made after a backup. Hosts may still know settings by them.
+/// The number of plan ids to skip, since hosts may still have settings from plans created after the backup.
 const LOST_PLANS: u64 = 1000;
 
 /// Why a backup cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
-    #[error("this is not a backup made by `relupctl cluster backup`, or it is damaged")]
+    #[error("the file is corrupt, or was not created by `relupctl cluster backup`")]
     Syntax(#[source] serde_json::Error),
-    #[error("the backup has format {0}, this relupd knows {BACKUP_FORMAT}: install the newer relupd")]
+    #[error("the backup has format {0}, but this relupd supports {BACKUP_FORMAT}; hint: upgrade relupd")]
     Newer(u32),
-    #[error("the backup is damaged: its content does not match its digest; use another copy")]
+    #[error("the backup is corrupt: its content does not match its digest; hint: use another copy")]
     Damaged,
-    #[error("the backup's state cannot be read")]
+    #[error("cannot read the backup's state")]
     State(#[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("the backup's identity cannot be used")]
+    #[error("cannot use the backup's identity")]
     Identity(#[from] DirectoryError),
     #[error(
-        "the backup is of node {found:?}, and this is {expected:?}: set `node.name = {found:?}` in relupd.toml"
+        "the backup is of node {found:?}, but this host is {expected:?}; hint: set `node.name = {found:?}` in relupd.toml"
     )]
     OtherName { found: String, expected: String },
 }
@@ -248,7 +244,7 @@ impl Backup {
     }
 
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("texts and numbers are JSON")
+        serde_json::to_vec(self).expect("strings and numbers are JSON")
     }
 
     /// Reads a backup for the host with this name.
@@ -319,7 +315,7 @@ mod tests {
         state
     }
 
-    /// The answer of node `me` while nobody leads.
+    /// The result on node `me` while there is no leader.
     fn checked(me: u64, answering: &[u64], lost: &[u64]) -> Result<(), String> {
         checked_in(
             &RaftMembership { voters: (1..=3).map(RaftId).collect(), ..RaftMembership::default() },
@@ -335,7 +331,7 @@ mod tests {
         let joint =
             RaftMembership { voters: ids(&[1]), outgoing: ids(&[1, 2, 3]), ..RaftMembership::default() };
         assert_eq!(checked_in(&joint, 1, &[], &[2, 3]), Ok(()));
-        assert!(checked_in(&joint, 1, &[], &[2]).unwrap_err().contains("votes and does not answer"));
+        assert!(checked_in(&joint, 1, &[], &[2]).unwrap_err().contains("unreachable voters"));
         assert!(checked_in(&joint, 1, &[2], &[3]).unwrap_err().contains("which is a majority"));
     }
 
@@ -357,23 +353,23 @@ mod tests {
     }
 
     #[test]
-    fn the_last_voter_goes_on_if_all_others_are_declared_lost() {
+    fn the_last_voter_recovers_if_all_others_are_declared_lost() {
         assert_eq!(checked(1, &[], &[2, 3]), Ok(()));
     }
 
     #[test]
-    fn a_majority_that_answers_is_given_time_to_elect_a_leader() {
+    fn a_reachable_majority_is_given_time_to_elect_a_leader() {
         let refused = checked(1, &[2], &[3]).expect_err("two of three can decide");
-        assert!(refused.contains("2 of 3 voters answer"), "{refused}");
+        assert!(refused.contains("2 of 3 voters are reachable"), "{refused}");
         assert!(checked(1, &[2, 3], &[]).is_err());
     }
 
     #[test]
-    fn silent_voters_are_named_or_waited_for_and_living_ones_are_not_lost() {
+    fn unreachable_voters_must_be_declared_lost_and_reachable_ones_must_not() {
         let refused = checked(1, &[], &[2]).expect_err("the third may be the other half");
-        assert!(refused.contains("n3 votes and does not answer"), "{refused}");
+        assert!(refused.contains("unreachable voters: n3"), "{refused}");
         let refused = checked(1, &[2], &[2, 3]).expect_err("it is alive");
-        assert!(refused.contains("n2 answers"), "{refused}");
+        assert!(refused.contains("n2 lost: still reachable"), "{refused}");
         assert!(checked(1, &[], &[1, 2, 3]).is_err(), "it is this one");
     }
 

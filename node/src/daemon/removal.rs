@@ -7,13 +7,12 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Time in which this node still answers others that depend on it.
-const FAREWELL_TIME: Duration = Duration::from_secs(5);
+/// How long a removed node keeps responding to nodes that still depend on it.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Notices that this node was removed from the cluster, cancels `removed`, and closes the connections to the
-/// others. Apps are kept running.
+/// Waits until this node is removed from the cluster, then cancels `removed` and disconnects. Apps keep running.
 pub(super) async fn watch_removal(cluster: Cluster, transport: Transport, removed: CancellationToken) {
     let mut dismissed = transport.removed_by();
     let mut since = None;
@@ -24,7 +23,7 @@ pub(super) async fn watch_removal(cluster: Cluster, transport: Transport, remove
         let state = cluster.state();
         let has_quorum = matches!(timeout(REMOVAL_INTERVAL, cluster.read_barrier()).await, Ok(Ok(())));
         if has_quorum && state.present(cluster.me()).is_ok() {
-            // The others were wrong. That must not count in the next outage.
+            // The reports were wrong. Forget them, so that they do not affect the next outage.
             since = None;
             transport.forget_removals();
         } else {
@@ -32,14 +31,14 @@ pub(super) async fn watch_removal(cluster: Cluster, transport: Transport, remove
             // A single node may be wrong: a host that was restored from a backup knows no other node.
             let are_enough = dismissed.borrow().len() >= others.min(2);
             let since = *since.get_or_insert_with(monotonic);
-            if are_enough && monotonic().since(since) >= FAREWELL_TIME {
+            if are_enough && monotonic().since(since) >= GRACE_PERIOD {
                 break;
             }
         }
         sleep(REMOVAL_INTERVAL).await;
     }
     tracing::warn!(
-        "this node was removed from the cluster; apps run on, and `relupctl status` says how to join again"
+        "this node was removed from the cluster; apps keep running, and `relupctl status` shows how to rejoin"
     );
     removed.cancel();
     transport.shutdown().await;

@@ -1,9 +1,9 @@
 //! Finds nodes whose address has changed.
 //!
-//! A node without a leader may have moved, or all others have. It calls the voters at their known addresses,
-//! so that they see where it calls from, and multicasts a hint on the cluster's link. The others look for a
-//! lost node where it called from, where the state has it, and where a hint came from. None of that is
-//! trusted: a node counts as found only when it proves by its certificate who it is.
+//! If a node has no leader, either it or all the others may have moved. It connects to the voters at their known
+//! addresses, so that they see its source address, and multicasts a hint on the cluster's link. The others probe for a
+//! missing node at its source address, its address in the state, and the source of any hint. None of these is trusted:
+//! a node is found only once it authenticates with its certificate.
 
 use super::addresses::PeerAddresses;
 use crate::cluster::Cluster;
@@ -22,23 +22,22 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// First pause before a place without an answer is tried again. Each further pause is twice as long.
+/// The initial delay before an address is probed again. It doubles with each attempt.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 
-/// Longest pause. A host that was off for a moment has to be found within 10 s.
+/// The maximum delay. A host that was briefly down must be found within 10 s.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
-/// Pause for a node that calls from a translated address (NAT) and answers at its own.
+/// The delay for a node that connects through NAT but responds at its own address.
 const TRANSLATED_PAUSE: Duration = Duration::from_secs(300);
 
-/// Limit for places from hints: more than nodes that move at the same time. Anybody can flood the link with
-/// hints.
+/// The limit on hinted addresses, since anyone on the link can flood it with hints. Fewer nodes than this move at once.
 const MAX_HINTED: usize = 256;
 
 /// An address where a node may be.
 type Place = (NodeId, SocketAddr);
 
-/// Looks for nodes that are not reached at their known address. Runs until dropped.
+/// Searches for nodes that are unreachable at their known address. Runs until dropped.
 pub(super) async fn search(
     cluster: Cluster,
     transport: Transport,
@@ -58,7 +57,7 @@ pub(super) async fn search(
             let (transport, stated) = (transport.clone(), stated.get(&node).copied());
             tries.spawn(async move {
                 let answers = async |at: SocketAddr| transport.node_at(at).await == Some(node);
-                // If the node also answers at the address in the state, that one counts.
+                // If the node also responds at its address in the state, that address wins.
                 let is_stated =
                     async { matches!(stated, Some(stated) if stated != address && answers(stated).await) };
                 let (is_there, is_stated) = tokio::join!(answers(address), is_stated);
@@ -89,13 +88,13 @@ async fn sleep_until(at: Option<Monotonic>) {
     }
 }
 
-/// PURE. The places to try, and when.
+/// The addresses to probe, and when.
 #[derive(Default)]
 struct Places(BTreeMap<Place, NextTry>);
 
 struct NextTry {
     at: Monotonic,
-    /// The pause after that try.
+    /// The delay after that attempt.
     pause: Duration,
 }
 
@@ -106,7 +105,7 @@ impl NextTry {
 }
 
 impl Places {
-    /// Tries `lasting` places for as long as the node is not reached there, and hinted ones for a while.
+    /// Keeps `lasting` addresses until the node is reached there, and hinted ones for a limited time.
     fn update(&mut self, known: &NodeAddresses, lasting: BTreeSet<Place>, now: Monotonic) {
         let is_elsewhere = |(node, address): &Place| known.get(node).is_some_and(|known| known != address);
         self.0.retain(|place, next| {
@@ -117,7 +116,7 @@ impl Places {
         }
     }
 
-    /// A true hint is repeated, so this place is added again if it was dropped.
+    /// A genuine hint is repeated, so a dropped address is added again.
     fn hint(&mut self, place: Place, now: Monotonic) {
         if self.0.len() < MAX_HINTED {
             self.0.entry(place).or_insert_with(|| NextTry::new(now));
@@ -144,13 +143,13 @@ impl Places {
     }
 }
 
-/// Interval of calls and hints. Some elections fail, and the next one succeeds.
+/// The interval between announcements. It gives a failed election time to be retried.
 const HINT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Longer than any hint.
 const MAX_DATAGRAM: usize = 256;
 
-/// Learners of a large cluster slow down until together they announce themselves this often per interval.
+/// In a large cluster, learners back off until they send this many announcements per interval in total.
 const LEARNERS_PER_INTERVAL: usize = 25;
 
 /// Waits until this node has no leader and is due to announce itself. `round` counts the announcements so far.
@@ -171,12 +170,12 @@ async fn until_announcement(cluster: &Cluster, round: &mut u32) {
     }
 }
 
-/// PURE. When the quorum is lost, all learners announce themselves at once, and must not flood the voters.
+/// When the quorum is lost, all learners announce themselves at once, so they back off to avoid flooding the voters.
 fn intervals_before(round: u32, learners: usize) -> usize {
     2_usize.saturating_pow(round).min(learners.div_ceil(LEARNERS_PER_INTERVAL))
 }
 
-/// Calls the voters while there is no leader. Runs until dropped.
+/// Connects to the voters while there is no leader. Runs until dropped.
 pub(super) async fn call_voters(cluster: Cluster, transport: Transport, book: Arc<AddressBook>) {
     let mut round = 0;
     loop {
@@ -185,19 +184,19 @@ pub(super) async fn call_voters(cluster: Cluster, transport: Transport, book: Ar
         let voters = status.membership.voters.iter().filter_map(|voter| book.peer(*voter));
         let calls = voters.filter(|voter| voter.node != cluster.me());
         let calls = calls.map(|voter| transport.connect(voter.node, voter.address, Protocol::Gossip));
-        // A voter that answers now knows this node's address. The others are called again.
+        // A voter that responds has learned this node's address. The others are retried.
         drop(futures::future::join_all(calls).await);
     }
 }
 
-/// Sends and receives hints by multicast while a node is missing: a complete cluster keeps no socket open
-/// for it. Runs until dropped. Without multicast, nodes are found only by their calls.
+/// Sends and receives multicast hints while a node is missing; otherwise no socket is open. Without multicast, nodes
+/// are found only when they connect. Runs until dropped.
 pub(super) async fn exchange_hints(
     cluster: Cluster,
     id: ClusterId,
     binding: Binding,
     gossip: Arc<Gossip>,
-    heard: mpsc::Sender<Place>,
+    hints: mpsc::Sender<Place>,
 ) {
     let mut is_logged = false;
     loop {
@@ -208,13 +207,13 @@ pub(super) async fn exchange_hints(
             let hint = Hint { cluster: id, node: cluster.me(), port: binding.address.port() };
             tokio::try_join!(
                 send_hints(&cluster, hint, &sender),
-                receive_hints(hint, &receiver, &gossip, &heard)
+                receive_hints(hint, &receiver, &gossip, &hints)
             )
         };
         tokio::select! {
             ended = exchange => if let Err::<((), ()), io::Error>(error) = ended {
                 if !is_logged {
-                    tracing::info!(%error, "no multicast on the cluster's link: nodes that move are found only by their calls");
+                    tracing::info!(%error, "multicast is unavailable on the cluster's link; nodes that move are found only when they connect");
                     is_logged = true;
                 }
                 sleep(HINT_INTERVAL).await;
@@ -252,12 +251,12 @@ async fn send_hints(cluster: &Cluster, hint: Hint, sender: &UdpSocket) -> io::Re
     }
 }
 
-/// Passes on hints about nodes that gossip does not hear.
+/// Forwards hints about nodes that gossip does not report as alive.
 async fn receive_hints(
     own: Hint,
     receiver: &UdpSocket,
     gossip: &Gossip,
-    heard: &mpsc::Sender<Place>,
+    hints: &mpsc::Sender<Place>,
 ) -> io::Result<()> {
     let views = gossip.views();
     let mut datagram = [0; MAX_DATAGRAM];
@@ -270,8 +269,8 @@ async fn receive_hints(
         };
         if hint.cluster == own.cluster && hint.node != own.node && !is_alive(hint.node) {
             let place = (hint.node, SocketAddr::new(from.ip(), hint.port));
-            if heard.try_send(place).is_err() {
-                tracing::debug!(node = %hint.node, "dropped a hint: too many are waiting");
+            if hints.try_send(place).is_err() {
+                tracing::debug!(node = %hint.node, "dropped a hint: the queue is full");
             }
         }
     }
@@ -313,7 +312,7 @@ mod tests {
         SocketAddr::from(([10, 0, 0, last], 7400))
     }
 
-    /// Tries within a minute.
+    /// The number of probes in one minute.
     fn tries(places: &mut Places, mut update: impl FnMut(&mut Places, Monotonic)) -> usize {
         let began = monotonic();
         let seconds = (0..60).map(|second| began + Duration::from_secs(second));
@@ -337,7 +336,7 @@ mod tests {
         let called = |places: &mut Places, now| places.update(&known, [(NODE, at(2))].into(), now);
         assert!((10..20).contains(&tries(&mut places, called)));
         places.mark_translated((NODE, at(2)));
-        assert!(tries(&mut places, called) <= 1, "it answers at its stated address");
+        assert!(tries(&mut places, called) <= 1, "it responds at its address in the state");
         let found = NodeAddresses::from([(NODE, at(2))]);
         assert_eq!(tries(&mut places, |places, now| places.update(&found, [(NODE, at(2))].into(), now)), 0);
         assert_eq!(places.next_try(), None);

@@ -1,6 +1,6 @@
-//! The regular duties of a member: it reports its settings, renews its certificate at half of its lifetime,
-//! signs renewals for others, seals the CA's key for new voters and secrets for new nodes, ends drains that are over, and
-//! applies revocations.
+//! A member's routine maintenance: it reports its settings, renews its certificate halfway through its lifetime, signs
+//! other nodes' renewals, seals the CA's key for new voters and secrets for new nodes, ends expired drains, and applies
+//! revocations.
 
 use crate::cluster::signer::CertificateSigner;
 use crate::cluster::{Cluster, SecretKeeper};
@@ -20,16 +20,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// Certificates live for 30 days and are renewed after 15, so an hour more or less does not matter.
+/// Certificates are valid for 30 days and renewed after 15, so an hourly check is enough.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// New voters get the CA's key within this time.
 const SEALING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Pause after a proposal that found no quorum.
+/// The delay after a proposal fails for lack of a quorum.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// By duty and node.
+/// Keyed by operation and node.
 type Failures = FailureLog<(&'static str, NodeId)>;
 
 pub(crate) struct Upkeep {
@@ -56,7 +56,7 @@ impl Upkeep {
         );
     }
 
-    /// Reports this node's settings to the cluster once, and tries until it succeeds.
+    /// Reports this node's settings to the cluster once, retrying until it succeeds.
     async fn describe(&self) {
         let me = self.cluster.me();
         let mut states = self.cluster.states();
@@ -70,11 +70,11 @@ impl Upkeep {
             tracing::warn!(
                 node,
                 host,
-                "the host's name has changed, and the node keeps its own; see `relupctl status`"
+                "the host was renamed, but the node keeps its name; see `relupctl status`"
             );
         }
         loop {
-            // The local state may be older than what this node has reported last.
+            // The local state may predate this node's last report.
             if self.cluster.read_barrier().await.is_err() {
                 tokio::time::sleep(RETRY).await;
                 continue;
@@ -154,7 +154,7 @@ impl Upkeep {
                     if let Err(error) = self.propose(command).await
                         && failures.failed(("renew", node.id), &error.to_string(), monotonic())
                     {
-                        tracing::warn!(node = node.name, %error, "could not propose a renewed certificate");
+                        tracing::warn!(node = node.name, %error, "cannot propose a renewed certificate");
                     }
                 }
                 Err(error) => {
@@ -166,8 +166,8 @@ impl Upkeep {
         }
     }
 
-    /// Every voter holds the CA's key, so that the cluster can sign certificates as long as it can decide.
-    /// While there is a single voter, the learners hold it too: one of them may have to go on alone.
+    /// Every voter holds the CA's key, so that the cluster can sign certificates as long as it has a quorum. With a
+    /// single voter the learners hold it too, because one of them may have to recover the cluster.
     async fn seal_for_voters(&self, state: &ClusterState, failures: &mut Failures) {
         let voters = self.cluster.raft_status().membership.voters.clone();
         let sole = voters.len() == 1;
@@ -185,7 +185,7 @@ impl Upkeep {
                     if let Err(error) = self.propose(Command::SealAuthorityKey { node, sealed }).await
                         && failures.failed(("seal", node), &error.to_string(), monotonic())
                     {
-                        tracing::warn!(%node, %error, "could not propose the sealed key of the CA");
+                        tracing::warn!(%node, %error, "cannot propose the sealed CA key");
                     }
                 }
                 Ok(None) => {}
@@ -205,7 +205,7 @@ impl Upkeep {
             if let Err(error) = self.propose(Command::SealSecrets { app: app.clone(), sealed }).await
                 && failures.failed(("seal secrets", me), &error.to_string(), monotonic())
             {
-                tracing::warn!(%app, %error, "could not propose the app's sealed secrets");
+                tracing::warn!(%app, %error, "cannot propose the app's sealed secrets");
             }
         }
     }
@@ -220,12 +220,12 @@ impl Upkeep {
             if let Err(error) = done
                 && failures.failed(("certify", self.cluster.me()), &error, monotonic())
             {
-                tracing::warn!(app = %app.name(), error, "could not certify the app's VMs");
+                tracing::warn!(app = %app.name(), error, "cannot issue certificates for the app's VMs");
             }
         }
     }
 
-    /// Brings back nodes whose drain is over. Their host may be switched off still; it catches up when it returns.
+    /// Undrains nodes whose drain has expired. A host that is still down catches up when it returns.
     async fn end_drains(&self, state: &ClusterState, failures: &mut Failures) {
         let now = wall();
         for node in state.present_nodes() {
@@ -234,7 +234,7 @@ impl Upkeep {
                 && let Err(error) = self.propose(Command::UndrainNode { node: node.id, due }).await
                 && failures.failed(("undrain", node.id), &error.to_string(), monotonic())
             {
-                tracing::warn!(node = node.name, %error, "could not propose the end of the node's drain");
+                tracing::warn!(node = node.name, %error, "cannot end the node's drain");
             }
         }
     }
@@ -281,7 +281,7 @@ impl Upkeep {
             Ok(renewed) => renewed,
             Err(error) => return tracing::debug!(%error, "ignored a renewed certificate for another key"),
         };
-        // The disk comes first: after a restart the node must not use a key whose certificate was replaced.
+        // Store it first: after a restart, the node must not use a key whose certificate was replaced.
         if let Err(error) = self.directory.store(&renewed) {
             return tracing::error!(%error, "cannot store the renewed certificate");
         }
@@ -298,7 +298,7 @@ impl Upkeep {
     async fn propose(&self, command: Command) -> Result<(), ProposeError> {
         match self.cluster.propose(Actor::Agent(self.cluster.me()), command).await? {
             Ok(_) => {}
-            Err(rejection) => tracing::warn!(%rejection, "the cluster rejected an update of this node"),
+            Err(rejection) => tracing::warn!(%rejection, "the cluster rejected an update from this node"),
         }
         Ok(())
     }
@@ -309,7 +309,7 @@ impl Upkeep {
 pub fn revocations(state: &ClusterState) -> Revocations {
     let removed = state.nodes.values().filter(|node| !node.is_present()).map(|node| node.id);
     Revocations {
-        // A serial that does not parse was never on a certificate of the cluster.
+        // A serial that does not parse cannot belong to one of the cluster's certificates.
         serials: state
             .authority
             .revoked

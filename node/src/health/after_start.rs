@@ -1,4 +1,4 @@
-//! An app that relupd has started counts as healthy once its hook `after_start` has run, too.
+//! An app that relupd has started is healthy only after its `after_start` hook has also succeeded.
 
 use relupd_core::health::{Health, Verdict};
 use relupd_core::ids::BootNonce;
@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// So many failures in a row make the app unhealthy. What the hook talks to may just be restarting.
+/// The number of consecutive failures that make the app unhealthy. A service that the hook calls may be restarting.
 const FAILURES: u32 = 3;
 
-/// Pause after a failed hook.
+/// The delay after a failed hook.
 const RETRY: Duration = Duration::from_secs(3);
 
-/// Runs the hook when it is owed and the app has become healthy, and publishes the health with the hook's result.
+/// Runs a pending hook once the app is healthy, and publishes the app's health combined with the hook's result.
 #[must_use]
 pub fn after_start(hooks: Arc<AppHooks>, health: watch::Receiver<Health>) -> watch::Receiver<Health> {
     let (publish, admitted) = watch::channel(Health::UNKNOWN);
@@ -24,7 +24,7 @@ pub fn after_start(hooks: Arc<AppHooks>, health: watch::Receiver<Health>) -> wat
 }
 
 async fn follow(hooks: Arc<AppHooks>, mut health: watch::Receiver<Health>, publish: watch::Sender<Health>) {
-    // When the hook has run for this life of the VM.
+    // When the hook succeeded, and for which VM boot.
     let mut admitted: Option<(BootNonce, Monotonic)> = None;
     let (mut steps, mut failures) = (hooks.steps(), 0);
     loop {
@@ -50,7 +50,7 @@ async fn follow(hooks: Arc<AppHooks>, mut health: watch::Receiver<Health>, publi
                     Ok(())
                 };
                 let verdict = match ran {
-                    // The bake begins when the host has its share of the work again.
+                    // The bake starts when the host is receiving traffic again.
                     Ok(()) => {
                         failures = 0;
                         let at = admitted.as_ref().filter(|(known, _)| known == boot).map(|(_, at)| *at);
@@ -59,7 +59,7 @@ async fn follow(hooks: Arc<AppHooks>, mut health: watch::Receiver<Health>, publi
                     Err(reason) => {
                         failures += 1;
                         pause = Some(RETRY);
-                        tracing::warn!(reason, "the hook after_start failed; trying it again");
+                        tracing::warn!(reason, "the after_start hook failed; retrying");
                         match failures {
                             FAILURES.. => Verdict::Unhealthy { check: AFTER_START.to_owned(), reason },
                             _ => Verdict::Unknown,
@@ -78,14 +78,14 @@ async fn follow(hooks: Arc<AppHooks>, mut health: watch::Receiver<Health>, publi
         tokio::select! {
             changed = health.changed(), if pause.is_none() => if changed.is_err() { return },
             () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
-            // A step may have ended without a start, and still owe the hook.
+            // A step may finish without starting the app, and still leave the hook pending.
             _ = steps.changed(), if pause.is_none() => {}
             () = publish.closed() => return,
         }
     }
 }
 
-/// Runs the hook between two steps. A step that begins meanwhile ends it: the app is about to go down again.
+/// Runs the hook between steps. A new step cancels it, because the app is about to stop again.
 async fn run(hooks: &AppHooks) -> Result<(), String> {
     loop {
         hooks.step_is_at_work(false).await;
@@ -96,8 +96,8 @@ async fn run(hooks: &AppHooks) -> Result<(), String> {
     }
 }
 
-/// Returns when this VM has ended or is unhealthy. Unknown health does not interrupt the hook: it is also what a change of
-/// the health checks looks like, and the hook would then run twice.
+/// Waits until this VM has exited or is unhealthy. Unknown health does not interrupt the hook: changing the health
+/// checks also causes it, and the hook would then run twice.
 async fn has_ended(mut health: watch::Receiver<Health>, boot: &BootNonce) {
     let is_over =
         |now: &Health| now.flag() == Some(false) || now.boot_nonce.as_ref().is_some_and(|now| now != boot);

@@ -1,8 +1,7 @@
-//! Monitors the health of apps: `probe` runs single checks, relupd_core judges them, and a [`Monitor`]
-//! repeats both and publishes the verdict.
+//! Monitors the health of apps: `probe` runs individual checks, `relupd_core` evaluates their results, and a
+//! [`Monitor`] repeats both and publishes the outcome.
 //!
-//! The first round of a VM's life runs at once, and the checks of a round run at the same time. Without a VM
-//! nothing runs.
+//! The first round runs as soon as a VM is up, and the checks of a round run concurrently. Without a VM, none run.
 
 mod after_start;
 pub(crate) mod monitor;

@@ -13,10 +13,10 @@ use relupd_sys::clock::monotonic;
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 
-/// What a monitor judges.
+/// The app that a monitor checks.
 pub struct Judged {
     pub app: AppName,
-    /// Of an app with `[listen]`.
+    /// Set for an app with `[listen]`.
     pub listener: Option<Listener>,
 }
 
@@ -28,7 +28,7 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Starts to monitor. `policy` contains no variables any more.
+    /// Starts monitoring. The variables in `policy` must already be resolved.
     pub fn start(
         Judged { app, listener }: Judged,
         mut policy: HealthPolicy,
@@ -40,7 +40,7 @@ impl Monitor {
             policy.checks.iter().map(|check| PreparedCheck::new(check, runner)).collect::<Result<_, _>>()?;
         let slot = listener.as_ref().map(|listener| listener.slot);
         if let Some(listener) = listener {
-            // The judge must wait for rounds, also if the spec has no checks.
+            // The judge must wait for rounds even if the spec has no checks.
             policy.checks.push(listener.as_check());
             checks.push(listener.into());
         }
@@ -52,7 +52,7 @@ impl Monitor {
         Ok(Self { health, prompt })
     }
 
-    /// The verdict, pushed when it changes.
+    /// The health result, updated when it changes.
     #[must_use]
     pub fn health(&self) -> watch::Receiver<Health> {
         self.health.clone()
@@ -91,10 +91,10 @@ impl Watcher {
     /// Runs until the last receiver or the driver is gone.
     async fn run(mut self) {
         loop {
-            let slot = self.liveness.borrow_and_update().clone();
-            match &slot {
-                Liveness::Unknown => self.say(&Health::UNKNOWN),
-                Liveness::Down => self.say(&down()),
+            let liveness = self.liveness.borrow_and_update().clone();
+            match &liveness {
+                Liveness::Unknown => self.announce(&Health::UNKNOWN),
+                Liveness::Down => self.announce(&down()),
                 Liveness::Up { boot_nonce } => {
                     if self.watch_vm(boot_nonce).await.is_none() {
                         return;
@@ -109,10 +109,10 @@ impl Watcher {
         }
     }
 
-    /// Judges one life of the VM until it ends. Returns `None` if nothing is left to monitor.
+    /// Monitors one VM boot until it ends. Returns `None` if nothing is left to monitor.
     async fn watch_vm(&mut self, boot_nonce: &BootNonce) -> Option<()> {
         let mut judge = Judge::new(&self.policy, boot_nonce.clone(), monotonic());
-        self.say(judge.health());
+        self.announce(judge.health());
         let mut liveness = self.liveness.clone();
         let ended =
             liveness.wait_for(|now| !matches!(now, Liveness::Up { boot_nonce: now } if now == boot_nonce));
@@ -127,7 +127,7 @@ impl Watcher {
         loop {
             let round = self.ask().await;
             judge.observe(&round);
-            self.say(judge.health());
+            self.announce(judge.health());
             let rest = self.policy.interval.saturating_sub(monotonic().since(round.began));
             tokio::select! {
                 () = tokio::time::sleep(rest) => {}
@@ -154,7 +154,7 @@ impl Watcher {
         Round { began, failures }
     }
 
-    fn say(&self, health: &Health) {
+    fn announce(&self, health: &Health) {
         let before = self.publish.borrow().flag();
         if before != health.flag() {
             let slot = self.slot.map(tracing::field::display);
@@ -174,7 +174,7 @@ impl Watcher {
     }
 }
 
-/// Without a VM no check has to run.
+/// Without a VM the app is unhealthy, and no check needs to run.
 fn down() -> Health {
     Health {
         boot_nonce: None,
@@ -248,7 +248,7 @@ mod tests {
             self.liveness.send_replace(Liveness::Up { boot_nonce: BootNonce(nonce.to_owned()) });
         }
 
-        /// Waits for this verdict on this life of the VM.
+        /// Waits for this result on this VM boot.
         async fn until(&self, nonce: &str, healthy: bool) -> Health {
             let mut health = self.monitor.health();
             let nonce = Some(BootNonce(nonce.to_owned()));
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn follows_what_the_app_answers() {
+    async fn health_follows_the_check_results() {
         let app = App::new(Duration::from_millis(5));
         app.set_healthy(true);
         app.is_up("a");
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_new_life_is_judged_from_nothing() {
+    async fn a_new_vm_boot_is_checked_from_scratch() {
         let app = App::new(Duration::from_secs(24 * 3600));
         app.set_healthy(true);
         app.is_up("a");
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_checks_slot_is_enough() {
+    async fn without_checks_a_running_vm_is_healthy() {
         let app = App::with(tempfile::tempdir().expect("a directory"), Duration::from_secs(1), Vec::new());
         app.is_up("a");
         app.until("a", true).await;

@@ -1,5 +1,5 @@
-//! Judges an app by the health checks of the settings that it runs with. Checks that were changed since then take hold
-//! as soon as the running app passes them.
+//! Monitors an app with the health checks of the settings that it runs with. Checks that have changed since then take
+//! effect as soon as the running app passes them.
 
 use super::monitor::Monitor;
 use relupd_core::health::{Health, Verdict};
@@ -21,7 +21,7 @@ pub struct RunningHealth {
 struct Judging {
     judged: (SettingsId, Slot),
     own: Monitor,
-    /// The monitor of newer checks, which the app may not pass.
+    /// The monitor for newer checks, which the app might not pass.
     offered: watch::Sender<Option<Monitor>>,
     _forwarding: AbortOnDropHandle<()>,
 }
@@ -34,24 +34,24 @@ impl Default for RunningHealth {
 }
 
 impl RunningHealth {
-    /// The verdict, pushed when it changes.
+    /// The health result, updated when it changes.
     #[must_use]
     pub fn health(&self) -> watch::Receiver<Health> {
         self.verdicts.published.subscribe()
     }
 
-    /// Waits until nobody reads the verdict any more.
+    /// Waits until the health result has no receivers.
     pub async fn closed(&self) {
         self.verdicts.published.closed().await;
     }
 
-    /// The settings whose checks count, and the life that they ask.
+    /// The settings whose checks apply, and the slot that they probe.
     #[must_use]
     pub fn judged(&self) -> Option<(SettingsId, Slot)> {
         self.judging.borrow().as_ref().map(|judging| judging.judged)
     }
 
-    /// From now on only the checks of these settings, for this life, count. After that no verdict of earlier ones appears any more.
+    /// Switches to the checks of these settings for this slot. No result of earlier checks is published afterwards.
     pub fn judge_by(&self, judged: (SettingsId, Slot), monitor: impl FnOnce() -> Option<Monitor>) {
         self.judging.send_if_modified(|judging| {
             if judging.as_ref().is_some_and(|judging| judging.judged == judged) {
@@ -68,7 +68,7 @@ impl RunningHealth {
         });
     }
 
-    /// Judges the app by this monitor once it has passed there.
+    /// Switches to this monitor once the app passes its checks.
     pub fn offer(&self, monitor: Option<Monitor>) {
         if let Some(judging) = &*self.judging.borrow() {
             judging.offered.send_replace(monitor);
@@ -86,7 +86,7 @@ impl RunningHealth {
 
 struct Verdicts {
     published: watch::Sender<Health>,
-    /// Counts the settings so far. It changes only within the channel's lock.
+    /// Incremented on each switch of settings, always under the channel's lock.
     turn: AtomicU64,
 }
 
@@ -176,14 +176,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_checks_count_once_the_app_has_passed_them() {
+    async fn new_checks_apply_once_the_app_has_passed_them() {
         let directory = tempfile::tempdir().expect("a directory");
         let [old, new] = ["old", "new"].map(|name| directory.path().join(name));
         let liveness = watch::Sender::new(Liveness::Up { boot_nonce: BootNonce("a".to_owned()) });
         let running = RunningHealth::default();
         let mut health = running.health();
         let mut until = async |healthy: bool| {
-            health.wait_for(|health| health.flag() == Some(healthy)).await.expect("it judges").clone()
+            health.wait_for(|health| health.flag() == Some(healthy)).await.expect("the monitor runs").clone()
         };
         std::fs::write(&old, "").expect("written");
         running.judge_by((SettingsId(1), Slot::A), || Some(monitor(&old, &liveness)));
@@ -194,6 +194,6 @@ mod tests {
         std::fs::write(&new, "").expect("written");
         until(true).await;
         running.judge_by((SettingsId(2), Slot::A), || None);
-        assert_eq!(*running.health().borrow(), Health::UNKNOWN, "the checks of s1 do not count any more");
+        assert_eq!(*running.health().borrow(), Health::UNKNOWN, "the checks of s1 must not apply");
     }
 }

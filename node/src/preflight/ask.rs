@@ -1,4 +1,4 @@
-//! Asks nodes for their preflight checks, within a time budget.
+//! Requests preflight checks from nodes, within a time budget.
 
 use async_trait::async_trait;
 use relupd_core::driver::{Method, PlannedCheck};
@@ -11,11 +11,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// How long one node may take. A test boot and completing two configurations take a second or two, and ten
-/// times as long on a busy host. A node stops working on its answer after this time.
+/// How long one node may take before it gives up. A test boot and rendering two configurations take a second or two,
+/// and ten times as long on a busy host.
 pub const PATIENCE: Duration = Duration::from_secs(18);
 
-/// The planned upgrade of one node, to be checked.
+/// A request to check one node's planned upgrade.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreflightQuestion {
     pub app: AppName,
@@ -24,13 +24,13 @@ pub struct PreflightQuestion {
     /// Installed version; `None` if nothing is installed.
     pub from: Option<ReleaseVersion>,
     pub method: Method,
-    /// The settings that the node comes from, and those that it gets. `None` if relupd 0.2.0 asks.
+    /// The node's current and target settings. `None` in requests from relupd 0.2.0.
     pub settings: Option<[SettingsId; 2]>,
-    /// The `.rel` file and the relup of `to`, if the asking node has them.
+    /// The `.rel` file and the relup of `to`, if the requesting node has them.
     pub description: Option<Arc<Description>>,
 }
 
-/// Why a node gave no checks, in words: the text comes from another node, which may run another version.
+/// Why a node returned no checks. It is plain text because it comes from a node that may run another version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct NoAnswer(pub String);
@@ -47,21 +47,21 @@ pub type PreflightAnswer = Result<Vec<PlannedCheck>, NoAnswer>;
 /// Runs the checks on this node.
 #[async_trait]
 pub trait Responder: Send + Sync + 'static {
-    /// Changes nothing that runs.
+    /// Does not affect running apps.
     async fn answer(&self, question: &PreflightQuestion) -> PreflightAnswer;
 }
 
-/// Sends questions to nodes.
+/// Sends requests to nodes.
 #[async_trait]
 pub trait PreflightPeers: Send + Sync + 'static {
     /// `node` may be this one.
     async fn ask(&self, node: NodeId, question: &PreflightQuestion) -> PreflightAnswer;
 }
 
-/// Limits for asking many nodes.
+/// Limits for querying many nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
-    /// Nodes that are asked at the same time.
+    /// The number of concurrent requests.
     pub at_once: usize,
     /// Time for each node.
     pub each: Duration,
@@ -76,25 +76,25 @@ impl Default for Budget {
     }
 }
 
-/// Asks each node its question. Returns an answer for every one of them.
+/// Sends each node its request, and returns a result for every node.
 pub async fn ask_all(
     peers: Arc<dyn PreflightPeers>,
     questions: Vec<(NodeId, PreflightQuestion)>,
     budget: Budget,
 ) -> BTreeMap<NodeId, PreflightAnswer> {
     let out_of_time =
-        |what: &str| Err(NoAnswer(format!("{what}: all nodes together had {}", text(budget.all))));
+        |what: &str| Err(NoAnswer(format!("{what} within the total limit of {}", text(budget.all))));
     let mut questions = questions.into_iter();
     let mut answers = BTreeMap::new();
     let mut asked = JoinSet::new();
     let collect = async {
         loop {
             for (node, question) in questions.by_ref().take(budget.at_once - asked.len()) {
-                // Default answer for nodes that time out.
-                answers.insert(node, out_of_time("did not answer"));
+                // Remains if the total limit expires first.
+                answers.insert(node, out_of_time("no response"));
                 let peers = Arc::clone(&peers);
                 asked.spawn(async move {
-                    let late = |_| Err(NoAnswer(format!("did not answer within {}", text(budget.each))));
+                    let late = |_| Err(NoAnswer(format!("no response within {}", text(budget.each))));
                     (node, timeout(budget.each, peers.ask(node, &question)).await.unwrap_or_else(late))
                 });
             }
@@ -104,13 +104,13 @@ pub async fn ask_all(
                     answers.insert(node, answer);
                 }
                 Some(Err(error)) => {
-                    tracing::error!(%error, "asking a node for its preflight ended in a panic")
+                    tracing::error!(%error, "a preflight request panicked")
                 }
             }
         }
     };
     let _ = timeout(budget.all, collect).await;
-    answers.extend(questions.map(|(node, _)| (node, out_of_time("was not asked any more"))));
+    answers.extend(questions.map(|(node, _)| (node, out_of_time("not queried"))));
     answers
 }
 

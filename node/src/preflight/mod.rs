@@ -1,7 +1,7 @@
-//! Asks nodes for their preflight checks while a plan is made. No running app is affected.
+//! Collects preflight checks from the nodes while a plan is created. Running apps are not affected.
 //!
-//! A node that does not answer in time is reported as silent, never as healthy or failed. The result is only
-//! shown to the operator. A rollout runs the checks again when it prepares, and only those decide.
+//! A node that does not respond in time is reported as not checked, never as passed or failed. The results are only
+//! informational: a rollout runs the checks again when it prepares, and only those results are binding.
 
 pub(crate) mod ask;
 mod plan;

@@ -28,7 +28,7 @@ const COMPARE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time to fetch three small files.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Asks every node of a plan for its checks, and adds those that compare the two releases.
+/// Requests the checks from every node of a plan, and adds those that compare the two releases.
 pub(crate) async fn ask_plan(
     cluster: &Cluster,
     releases: &NodeReleases,
@@ -53,13 +53,13 @@ pub(crate) async fn ask_plan(
     let mut answers = ask_all(peers, questions, Budget::default()).await;
     let state = cluster.state();
     let Some(app) = state.apps.get(&plan.app) else { return answers };
-    // Nodes that come from the same release get the same comparison, so it is made once.
+    // Nodes that upgrade from the same release share one comparison.
     let mut by_source = BTreeMap::new();
     for step in plan.steps.iter().filter(|step| step.method == Method::Hot) {
         let from = step.from.as_ref().map(RevisionId::release);
         let (Some(from), Some(Ok(answer))) = (from, answers.get_mut(&step.node)) else { continue };
         if answer.iter().any(|found| matches!(found.outlook, Outlook::Coming)) {
-            answer.extend(not_compared("the release is on its way to the node"));
+            answer.extend(not_compared("the node is still fetching the release"));
             continue;
         }
         if !by_source.contains_key(&from) {
@@ -69,7 +69,7 @@ pub(crate) async fn ask_plan(
             let late = |_| {
                 let took = humantime::format_duration(COMPARE_TIMEOUT);
                 not_compared(&format!(
-                    "comparing the releases took longer than {took}; a rollout does it before it begins"
+                    "comparing the releases timed out after {took}; the rollout will compare them first"
                 ))
             };
             by_source.insert(from.clone(), checks.unwrap_or_else(late));
@@ -109,8 +109,7 @@ pub(crate) fn expected_method(app: &App, plan: &Plan, step: &PlanStep, checks: &
     }
 }
 
-/// The versions between which and the plan's release there is a relup that restarts the emulator. The catalog knows only
-/// hot ones.
+/// The versions whose relup to or from the plan's release restarts the emulator. The catalog lists only hot relups.
 pub(crate) async fn emulator_restarts(releases: &NodeReleases, plan: &Plan) -> BTreeSet<ReleaseVersion> {
     let without =
         plan.steps.iter().filter(|step| matches!(step.because, FactOrText::Fact(Because::NoRelup { .. })));
@@ -136,7 +135,7 @@ fn not_compared(reason: &str) -> Vec<PlannedCheck> {
     checks::COMPARISONS.iter().map(unknown).collect()
 }
 
-/// The `.rel` file and the relup of the release. Without them nodes can check less, and the plan goes on.
+/// The release's `.rel` file and relup. Without them the nodes run fewer checks, but planning continues.
 async fn describe(releases: &NodeReleases, release: &ReleaseId) -> Option<Description> {
     let described = timeout(DESCRIBE_TIMEOUT, releases.describe(release)).await;
     let reason = match described {
@@ -144,16 +143,16 @@ async fn describe(releases: &NodeReleases, release: &ReleaseId) -> Option<Descri
             if found.rel.len() + found.relup.as_ref().map_or(0, Vec::len) <= LONGEST_DESCRIPTION {
                 return Some(found);
             }
-            "its relup is too long to be sent".to_owned()
+            "its relup is too large to send".to_owned()
         }
         Ok(Err(error)) => chain(&error),
-        Err(_) => format!("it took longer than {}", humantime::format_duration(DESCRIBE_TIMEOUT)),
+        Err(_) => format!("timed out after {}", humantime::format_duration(DESCRIBE_TIMEOUT)),
     };
-    tracing::debug!(%release, reason, "preflight questions go without the release's .rel file and relup");
+    tracing::debug!(%release, reason, "sending preflight requests without the release's .rel file and relup");
     None
 }
 
-/// The check as the app's spec rates it.
+/// Applies the app's `[upgrade.checks]` policy to a check.
 pub(crate) fn with_policy(spec: &AppSpec, found: PlannedCheck) -> PlannedCheck {
     match found {
         PlannedCheck { name, outlook: Outlook::Known(result) } => {

@@ -1,5 +1,4 @@
-//! The preflight protocol over the transport between daemons: one question per stream. Any node with a
-//! certificate of the cluster may ask.
+//! The preflight protocol between daemons: one request per stream, from any node with a cluster certificate.
 
 use super::ask::{Budget, NoAnswer, PATIENCE, PreflightAnswer, PreflightPeers, PreflightQuestion, Responder};
 use super::wire;
@@ -13,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Asks other nodes over the network, and this node directly.
+/// Queries other nodes over the network, and this node directly.
 pub struct QuicPeers {
     me: NodeId,
     own: PreflightServer,
@@ -38,19 +37,19 @@ impl PreflightPeers for QuicPeers {
         let asked = self.peers.ask(node, Protocol::Preflight, &question, wire::LONGEST_REPLY, patience).await;
         let silent = |error: PeerError| match error {
             PeerError::UnknownNode => NoAnswer(error.to_string()),
-            error => NoAnswer(format!("did not answer: {}", chain(&error))),
+            error => NoAnswer(format!("no response: {}", chain(&error))),
         };
         wire::answer(&asked.map_err(silent)?)
     }
 }
 
-/// Answers that are worked on at the same time. Each may start helper VMs.
+/// The number of requests handled concurrently. Each may start helper VMs.
 const ANSWERS_AT_ONCE: usize = 2;
 
-/// Time for a question to arrive: it has a megabyte at most.
+/// The time allowed for reading a request, which is at most about a megabyte.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Answers questions for this node. Cheap to clone; all clones share one limit.
+/// Handles preflight requests on this node. Cheap to clone; all clones share one limit.
 #[derive(Clone)]
 pub struct PreflightServer {
     responder: Arc<dyn Responder>,
@@ -59,20 +58,19 @@ pub struct PreflightServer {
 }
 
 impl PreflightServer {
-    /// Answers with what `responder` finds.
     #[must_use]
     pub fn new(responder: Arc<dyn Responder>) -> Self {
         Self { responder, permits: Arc::new(Semaphore::new(ANSWERS_AT_ONCE)), patience: PATIENCE }
     }
 
-    /// Answers one question within the time limit.
+    /// Handles one request within the time limit.
     pub(super) async fn answer(&self, question: &PreflightQuestion) -> PreflightAnswer {
         let answer = async {
             let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
             self.responder.answer(question).await
         };
         let took = humantime::format_duration(self.patience);
-        let late = |_| Err(NoAnswer(format!("its checks took longer than {took}")));
+        let late = |_| Err(NoAnswer(format!("the checks timed out after {took}")));
         timeout(self.patience, answer).await.unwrap_or_else(late)
     }
 
@@ -80,7 +78,7 @@ impl PreflightServer {
         let read = timeout(QUESTION_TIMEOUT, exchange.read(wire::LONGEST_REQUEST)).await;
         let Ok(request) = read else {
             return exchange
-                .reply(&wire::reply(Err(NoAnswer("the question did not arrive in time".to_owned()))))
+                .reply(&wire::reply(Err(NoAnswer("timed out reading the request".to_owned()))))
                 .await;
         };
         let request = request?;
@@ -99,7 +97,7 @@ impl Handler for PreflightServer {
             let server = self.clone();
             async move {
                 if let Err(error) = server.serve(exchange).await {
-                    tracing::debug!(%peer, error = chain(&error), "could not answer a preflight question");
+                    tracing::debug!(%peer, error = chain(&error), "cannot answer a preflight request");
                 }
             }
         })
@@ -166,33 +164,33 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_of_a_newer_daemon_that_is_not_understood_counts_as_none() {
+    fn an_unknown_result_from_a_newer_daemon_is_treated_as_no_response() {
         use relupd_proto::peer::v1::{
             PreflightCheck, PreflightChecks, PreflightReply, preflight_reply::Outcome,
         };
         let check = PreflightCheck { result: 99, ..PreflightCheck::default() };
         let outcome = Some(Outcome::Checks(PreflightChecks { checks: vec![check] }));
         let reply = prost::Message::encode_to_vec(&PreflightReply { outcome });
-        assert!(wire::answer(&reply).unwrap_err().0.contains("not known here"));
+        assert!(wire::answer(&reply).unwrap_err().0.contains("unknown check result"));
         assert!(wire::answer(b"").is_err());
         assert!(wire::question(b"\xff").is_err());
     }
 
-    /// Node 1 answers, node 2 refuses, all others are silent.
+    /// Node 1 responds, node 2 refuses, and all others hang.
     struct ThreeNodes;
 
     #[async_trait]
     impl PreflightPeers for ThreeNodes {
         async fn ask(&self, asked: NodeId, _question: &PreflightQuestion) -> PreflightAnswer {
             match asked {
-                well if well == node(1) => Ok(found()),
+                ready if ready == node(1) => Ok(found()),
                 closed if closed == node(2) => Err(NoAnswer("the app is not open here".to_owned())),
                 _ => std::future::pending().await,
             }
         }
     }
 
-    /// Gives up silent nodes soon.
+    /// Times out quickly for each node.
     fn short() -> Budget {
         Budget { at_once: 64, each: Duration::from_millis(20), all: Duration::from_secs(60) }
     }
@@ -203,30 +201,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_node_delays_no_other_and_is_reported_as_silent() {
+    async fn an_unresponsive_node_times_out_without_delaying_others() {
         let answers = asked(3, short()).await;
         assert_eq!(answers[&node(1)], Ok(found()));
         assert_eq!(answers[&node(2)], Err(NoAnswer("the app is not open here".to_owned())));
-        assert_eq!(answers[&node(3)], Err(NoAnswer("did not answer within 20ms".to_owned())));
+        assert_eq!(answers[&node(3)], Err(NoAnswer("no response within 20ms".to_owned())));
     }
 
     #[tokio::test]
-    async fn asking_ends_with_its_budget_however_many_are_silent() {
+    async fn the_total_limit_holds_however_many_nodes_hang() {
         let budget = Budget { at_once: 2, each: Duration::from_secs(3600), all: Duration::from_millis(100) };
         let answers = asked(500, budget).await;
         assert_eq!(answers.len(), 500);
         assert_eq!(answers[&node(1)], Ok(found()));
         assert_eq!(
             answers[&node(3)],
-            Err(NoAnswer("did not answer: all nodes together had 100ms".to_owned()))
+            Err(NoAnswer("no response within the total limit of 100ms".to_owned()))
         );
         assert_eq!(
             answers[&node(500)],
-            Err(NoAnswer("was not asked any more: all nodes together had 100ms".to_owned()))
+            Err(NoAnswer("not queried within the total limit of 100ms".to_owned()))
         );
     }
 
-    /// Never answers.
+    /// Never responds.
     struct Slow;
 
     #[async_trait]
@@ -237,10 +235,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_on_an_answer_ends_with_its_time() {
+    async fn slow_checks_time_out() {
         let mut server = PreflightServer::new(Arc::new(Slow));
         server.patience = Duration::from_millis(20);
         let answer = server.answer(&question(Method::Restart)).await;
-        assert_eq!(answer, Err(NoAnswer("its checks took longer than 20ms".to_owned())));
+        assert_eq!(answer, Err(NoAnswer("the checks timed out after 20ms".to_owned())));
     }
 }

@@ -14,10 +14,10 @@ use std::fmt::Display;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The relup of thousands of modules takes some hundred kilobytes. Longer descriptions are not sent.
+/// A relup for thousands of modules is a few hundred kilobytes. Longer descriptions are not sent.
 pub(super) const LONGEST_DESCRIPTION: usize = 1 << 20;
 
-/// The rest of a question is names and a digest.
+/// The rest of a request is only names and a digest.
 pub(super) const LONGEST_REQUEST: usize = LONGEST_DESCRIPTION + (4 << 10);
 
 /// Two dozen checks with short reasons.
@@ -54,11 +54,11 @@ pub(super) fn question(request: &[u8]) -> Result<PreflightQuestion, NoAnswer> {
         PreflightMethod::Restart => Method::Restart,
         PreflightMethod::Overlap => Method::Overlap,
         PreflightMethod::First => Method::First,
-        PreflightMethod::Unspecified => return Err(unreadable(&"no method that is known here")),
+        PreflightMethod::Unspecified => return Err(unreadable(&"unknown method")),
     };
     let manifest = request.manifest.as_slice().try_into();
     let manifest =
-        manifest.map(Digest::from_bytes).map_err(|_| unreadable(&"a digest that is not 32 bytes"))?;
+        manifest.map(Digest::from_bytes).map_err(|_| unreadable(&"the digest is not 32 bytes long"))?;
     let from = if request.from.is_empty() { None } else { Some(parse(&request.from)?) };
     let to = ReleaseId { name: parse(&request.release)?, version: parse(&request.version)?, manifest };
     let app = parse(&request.app)?;
@@ -87,7 +87,7 @@ pub(super) fn answer(reply: &[u8]) -> PreflightAnswer {
 }
 
 /// For daemons that do not know the field `coming`.
-const COMING: &str = "not known yet: the release is on its way to this node";
+const COMING: &str = "not known yet: this node is still fetching the release";
 
 fn check(planned_checks: PlannedCheck) -> PreflightCheck {
     let coming = planned_checks.outlook == Outlook::Coming;
@@ -114,7 +114,7 @@ fn planned_checks(check: PreflightCheck) -> Result<PlannedCheck, NoAnswer> {
         PreflightResult::Failed => Outlook::Known(CheckResult::Failed { reason, remedy }),
         PreflightResult::Unknown if coming => Outlook::Coming,
         PreflightResult::Unknown => Outlook::Unknown { reason },
-        PreflightResult::Unspecified => return Err(unreadable(&"a result that is not known here")),
+        PreflightResult::Unspecified => return Err(unreadable(&"unknown check result")),
     };
     Ok(PlannedCheck { name, outlook })
 }
@@ -124,5 +124,5 @@ fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, NoAnswer> {
 }
 
 fn unreadable(why: &impl Display) -> NoAnswer {
-    NoAnswer(format!("the message cannot be read: {why}; do the daemons have the same version?"))
+    NoAnswer(format!("cannot decode the message: {why}; check that the daemons run the same version"))
 }

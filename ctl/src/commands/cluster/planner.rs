@@ -52,7 +52,6 @@ pub(super) struct ClusterView {
     pub(super) nodes: Vec<AskedNode>,
 }
 
-/// The texts of `because` and of a `Wait` are also in the JSON of `relupctl cluster upgrade`: do not reword them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum UpgradeStep {
     /// Install the package on this node.
@@ -85,7 +84,7 @@ pub(super) fn next_step(view: &ClusterView, new: &NewRelupd) -> UpgradeStep {
     if next.votes {
         upgrade_voter(view, new, next)
     } else {
-        UpgradeStep::Upgrade { node: next.name.clone(), because: "a learner: no vote is missed".to_owned() }
+        UpgradeStep::Upgrade { node: next.name.clone(), because: "learner; quorum unaffected".to_owned() }
     }
 }
 
@@ -134,15 +133,15 @@ fn reason_to_refuse(view: &ClusterView, new: &NewRelupd) -> Option<String> {
 /// Temporary conditions: an election, a daemon that is catching up, or a running installer.
 fn reason_to_wait(view: &ClusterView) -> Option<String> {
     if !view.nodes.iter().any(|node| node.leads) {
-        return Some("nobody leads yet".to_owned());
+        return Some("no leader has been elected yet".to_owned());
     }
     for node in &view.nodes {
         let Ok(daemon) = &node.daemon else { continue };
         if daemon.busy {
-            return Some(format!("the installer of {} is at work", node.name));
+            return Some(format!("the installer on {} is running", node.name));
         }
         if !daemon.confirmed {
-            return Some(format!("{} has not caught up: no quorum has confirmed it", node.name));
+            return Some(format!("{} is still catching up with the leader", node.name));
         }
     }
     None
@@ -154,8 +153,7 @@ fn upgrade_voter(view: &ClusterView, new: &NewRelupd, next: &AskedNode) -> Upgra
     if all == 1 {
         return UpgradeStep::Upgrade {
             node: next.name.clone(),
-            because: "the only voter: nothing can be changed for the seconds that it is away; apps run on"
-                .to_owned(),
+            because: "only voter; changes are blocked for a few seconds, but apps keep running".to_owned(),
         };
     }
     let needed = all / 2 + 1;
@@ -180,7 +178,7 @@ fn upgrade_voter(view: &ClusterView, new: &NewRelupd, next: &AskedNode) -> Upgra
         Some(to) if next.leads => UpgradeStep::HandOver { from: next.name.clone(), to: to.name.clone() },
         Some(_) | None => UpgradeStep::Upgrade {
             node: next.name.clone(),
-            because: format!("a voter: {} of {all} answer without it, {needed} are needed", answering - 1),
+            because: format!("voter; {} of {all} stay available, a quorum needs {needed}", answering - 1),
         },
     }
 }
@@ -352,7 +350,7 @@ mod tests {
         let UpgradeStep::Upgrade { because, .. } = next_step(&view, &new_relupd()) else {
             panic!("it can be upgraded")
         };
-        assert!(because.contains("the only voter"), "{because}");
+        assert!(because.contains("only voter"), "{because}");
     }
 
     #[test]
@@ -393,12 +391,12 @@ mod tests {
         };
         let mut view = five();
         view.nodes[0].leads = false;
-        waits(&view, "nobody leads");
+        waits(&view, "no leader");
         let mut view = five();
         at(&mut view, "n2").confirmed = false;
         waits(&view, "n2 has not caught up");
         let mut view = five();
         at(&mut view, "n5").busy = true;
-        waits(&view, "the installer of n5");
+        waits(&view, "the installer on n5");
     }
 }

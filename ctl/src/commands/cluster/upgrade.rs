@@ -44,7 +44,7 @@ pub(crate) struct UpgradeArgs {
     limit: Option<usize>,
 }
 
-/// One line of the output. Its text is also in the JSON: do not reword it.
+/// One line of the output. In JSON, `event` is stable and `text` is for people.
 #[derive(Serialize)]
 struct Progress<'a> {
     event: &'a str,
@@ -137,8 +137,7 @@ impl ClusterUpgrade {
                     continue;
                 }
                 UpgradeStep::Upgrade { .. } if self.limit.is_some_and(|limit| upgraded >= limit) => {
-                    let text =
-                        "the same command goes on with the rest; until then two versions run side by side";
+                    let text = "reached --limit; two versions are running until you rerun the command";
                     emit(session, "stopped", "", text.to_owned())?;
                     return Ok(Exit::GoesOn);
                 }
@@ -193,13 +192,13 @@ impl ClusterUpgrade {
         let took = human::span(Duration::from_secs((human::now() - started).get_seconds().unsigned_abs()));
         match ended.phase() {
             v1::HostUpgradePhase::Installed => {
-                let text = format!("{node}: {} -> {} in {took}, well", ended.from, ended.to);
+                let text = format!("{node}: upgraded {} -> {} in {took}, healthy", ended.from, ended.to);
                 emit(session, "upgraded", node, text)?;
                 Ok(None)
             }
             v1::HostUpgradePhase::Reverted => {
                 let text = format!(
-                    "{node}: back on {} by itself, because {}; nobody else is touched",
+                    "{node}: rolled back to {} automatically: {}; no further nodes will be upgraded",
                     ended.from, ended.reason
                 );
                 emit(session, "reverted", node, text)?;
@@ -209,7 +208,7 @@ impl ClusterUpgrade {
                 bail!("{node} refused the package and is unchanged: {}", ended.reason)
             }
             v1::HostUpgradePhase::Failed => {
-                let text = format!("{node} needs somebody: {}", ended.reason);
+                let text = format!("{node} needs an operator: {}", ended.reason);
                 emit(session, "failed", node, text)?;
                 Ok(Some(Exit::NeedsOperator))
             }
@@ -274,7 +273,7 @@ impl ClusterUpgrade {
         let (uploaded, ()) = tokio::join!(client.upload_files(ReceiverStream::new(receiver)), sending);
         answer(uploaded)?;
         let size = human::size(self.package.content.len() as u64);
-        emit(session, "uploaded", "", format!("relupd {}, {size}, sent", self.package.new.version))
+        emit(session, "uploaded", "", format!("uploaded relupd {} ({size})", self.package.new.version))
     }
 }
 
@@ -345,17 +344,17 @@ fn report(session: &Session, step: &UpgradeStep) -> anyhow::Result<()> {
             emit(session, "upgrade", node, format!("{node}: {because}"))
         }
         UpgradeStep::HandOver { from, to } => {
-            emit(session, "hand-over", from, format!("{from} leads: it hands over to {to} first"))
+            emit(session, "hand-over", from, format!("{from}: transferring leadership to {to}"))
         }
-        UpgradeStep::Wait { reason } => emit(session, "wait", "", format!("waits: {reason}")),
+        UpgradeStep::Wait { reason } => emit(session, "wait", "", format!("waiting: {reason}")),
         // The caller fails with the reason.
         UpgradeStep::Refuse { .. } => Ok(()),
         UpgradeStep::Done { silent } if silent.is_empty() => {
-            emit(session, "done", "", "every node runs this version".to_owned())
+            emit(session, "done", "", "all nodes run this version".to_owned())
         }
         UpgradeStep::Done { silent } => {
             let text = format!(
-                "every node that answers runs this version; {} did not: the same command again when they are back",
+                "all reachable nodes run this version; skipped {}: rerun the command when they are reachable",
                 silent.join(", ")
             );
             emit(session, "done", "", text)

@@ -1,5 +1,5 @@
-//! Agents on fake hosts, with the real state and the real rollout decisions. The whole cluster is one
-//! process, and its agents can be killed and started again.
+//! Tests agents on fake hosts, with the real state and rollout logic. The whole cluster runs in one process, and its
+//! agents can be killed and restarted.
 
 mod rollouts;
 
@@ -34,10 +34,10 @@ use tempfile::TempDir;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 
-/// Longer than anything here takes, even on a busy machine.
+/// Longer than any step in these tests, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// An app with short intervals, because time is real in these tests.
+/// An app with short intervals, because these tests run in real time.
 fn spec() -> AppSpec {
     let mut spec = samples::spec();
     spec.driver = DriverKind::Fake;
@@ -82,7 +82,7 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster of this many nodes, all healthy with 0.1.0 as permanent version.
+    /// A cluster of this many nodes, all healthy with 0.1.0 as the permanent version.
     async fn settled(nodes: u64, spec: AppSpec) -> Self {
         let cluster = Self::new(nodes, spec).await;
         let rollout = cluster.start("0.1.0").await;
@@ -91,7 +91,7 @@ impl Cluster {
         cluster
     }
 
-    /// As `settled`, but the bake time of `spec` only applies afterwards.
+    /// Like `settled`, but the bake time of `spec` applies only afterwards.
     async fn settled_without_bake(nodes: u64, spec: AppSpec) -> Self {
         let mut quick = spec.clone();
         quick.upgrade.bake = Duration::ZERO;
@@ -135,7 +135,7 @@ impl Cluster {
             let Applied::Plan(plan) = self.apply(draft.into_command()).await else { panic!("no plan") };
             let started =
                 self.shared.apply(Actor::Operator("test".to_owned()), Command::StartRollout { plan });
-            // An observation may have come in between. Then plan again.
+            // Plan again if a new observation made the plan stale.
             if let Ok(Applied::Rollout(rollout)) = started.await {
                 return rollout;
             }
@@ -145,7 +145,7 @@ impl Cluster {
     async fn until(&self, what: &str, holds: impl Fn(&ClusterState) -> bool) {
         let mut state = self.shared.state.subscribe();
         let ended = tokio::time::timeout(PATIENCE, state.wait_for(|state| holds(state))).await.is_ok();
-        assert!(ended, "never: {what}; {:#?}", self.shared.state.borrow().rollouts);
+        assert!(ended, "timed out waiting for: {what}; {:#?}", self.shared.state.borrow().rollouts);
     }
 
     async fn end_of(&self, rollout: RolloutId) -> Phase {
@@ -168,7 +168,7 @@ impl Cluster {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(PATIENCE, struck).await.expect("the fault never struck");
+        tokio::time::timeout(PATIENCE, struck).await.expect("the fault was never triggered");
     }
 
     fn start_agent(&mut self, number: u64) {
@@ -201,7 +201,7 @@ impl Cluster {
     async fn reads_refused(&self, times: u32) {
         let mut reads = self.shared.reads.subscribe();
         let refused = tokio::time::timeout(PATIENCE, reads.wait_for(|(_, refused)| *refused >= times));
-        assert!(refused.await.is_ok(), "nobody asked");
+        assert!(refused.await.is_ok(), "too few reads were attempted");
     }
 
     fn contact_lost_for(&self, age: Duration) {
@@ -209,7 +209,7 @@ impl Cluster {
         self.shared.contact_age.store(age, Ordering::SeqCst);
     }
 
-    /// If an agent is started on this node from now on, it may not work on the app.
+    /// Makes the app fail to open for agents that start on this node later.
     fn forbid(&self, number: u64) {
         self.shared.forbidden.send_if_modified(|forbidden| forbidden.insert(node(number)));
     }
@@ -226,7 +226,7 @@ impl Cluster {
         (running, self.host(number).permanent().await.map(|version| version.to_string()))
     }
 
-    /// How often each installation, commit and rollback was carried out.
+    /// The number of times that each installation, commit and rollback was executed.
     async fn steps(&self, number: u64) -> BTreeMap<String, u32> {
         let mut effects = self.host(number).effects().await;
         effects.retain(|name, _| name.starts_with("shop-g"));
@@ -269,15 +269,15 @@ async fn lead(shared: Arc<Shared>) {
 struct Shared {
     state: watch::Sender<Arc<ClusterState>>,
     commands: Mutex<u128>,
-    /// Whether proposals and reads get through.
+    /// Whether proposals and reads succeed.
     quorum: watch::Sender<bool>,
-    /// Whether reads get through, and how many were refused.
+    /// Whether reads succeed, and how many were refused.
     reads: watch::Sender<(bool, u32)>,
-    /// How long ago the last contact was, in milliseconds.
+    /// The time since the last contact, in milliseconds.
     contact_age: AtomicU64,
     /// Versions that fail their health check, by node.
     unhealthy: watch::Sender<BTreeSet<(NodeId, ReleaseVersion)>>,
-    /// Nodes that may not work on the app.
+    /// Nodes on which the app fails to open.
     forbidden: watch::Sender<BTreeSet<NodeId>>,
 }
 
@@ -306,7 +306,7 @@ impl FakeContext {
         if *self.shared.quorum.borrow() {
             return Ok(());
         }
-        // A real daemon also needs some time until it gives up.
+        // A real daemon also takes a while to give up.
         tokio::time::sleep(Duration::from_millis(20)).await;
         Err(ContextError::NoQuorum { reason: "cut off".to_owned() })
     }
@@ -389,16 +389,16 @@ impl AgentContext for FakeContext {
     }
 }
 
-/// Reports whatever runs as healthy, unless the test has made it sick.
+/// Reports the running version as healthy, unless the test has marked it unhealthy.
 async fn probe(node: NodeId, host: FakeHost, shared: Arc<Shared>, sender: watch::Sender<Health>) {
     let liveness = host.liveness();
     let mut since: Option<(Liveness, Monotonic)> = None;
     while !sender.is_closed() {
-        let slots = liveness.borrow().clone();
-        if since.as_ref().is_none_or(|(slot, _)| *slot != slots) {
-            since = Some((slots, monotonic()));
+        let current = liveness.borrow().clone();
+        if since.as_ref().is_none_or(|(previous, _)| *previous != current) {
+            since = Some((current, monotonic()));
         }
-        if let (Some((version, slot)), Some((_, since))) = (host.running().await, &since) {
+        if let (Some((version, boot_nonce)), Some((_, since))) = (host.running().await, &since) {
             let unhealthy = shared.unhealthy.borrow().contains(&(node, version));
             let verdict = if unhealthy {
                 Verdict::Unhealthy { check: "http".to_owned(), reason: "500".to_owned() }
@@ -406,7 +406,7 @@ async fn probe(node: NodeId, host: FakeHost, shared: Arc<Shared>, sender: watch:
                 Verdict::Healthy { since: *since }
             };
             sender.send_replace(Health {
-                boot_nonce: Some(slot),
+                boot_nonce: Some(boot_nonce),
                 judged_at: monotonic(),
                 failing_since: None,
                 verdict,

@@ -1,5 +1,5 @@
-//! Whole rollouts: what the agents do to the hosts, and how often. In some of them daemons are killed at the
-//! worst moments: between the ledger and the effect, or between the effect and its report.
+//! Runs whole rollouts and checks what the agents do to the hosts, and how often. Some tests kill daemons at the worst
+//! moments: between the ledger write and the effect, or between the effect and its report.
 
 use super::{Cluster, spec};
 use relupd_core::driver::{CheckResult, RollbackStrategy};
@@ -18,16 +18,16 @@ fn both(version: &str) -> (Option<String>, Option<String>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hot_rollout_makes_every_node_permanent_and_takes_each_step_once() {
     let cluster = Cluster::settled(3, spec()).await;
-    let mut slots = vec![];
+    let mut boots = vec![];
     for number in 1..=3 {
         assert_eq!(cluster.versions(number).await, both("0.1.0"));
-        slots.push(cluster.host(number).running().await.unwrap().1);
+        boots.push(cluster.host(number).running().await.unwrap().1);
     }
     let rollout = cluster.start("0.2.0").await;
     assert_eq!(cluster.end_of(rollout).await, Phase::Completed);
     for number in 1..=3_u64 {
         assert_eq!(cluster.versions(number).await, both("0.2.0"));
-        assert_eq!(cluster.host(number).running().await.unwrap().1, slots.remove(0), "the VM lived on");
+        assert_eq!(cluster.host(number).running().await.unwrap().1, boots.remove(0), "the same VM");
         let steps = cluster.steps(number).await;
         // Two rollouts, each with one installation and one commit.
         assert_eq!(steps.len(), 4, "{steps:?}");
@@ -36,7 +36,7 @@ async fn a_hot_rollout_makes_every_node_permanent_and_takes_each_step_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failed_health_takes_touched_nodes_back_hot_and_touches_nobody_else() {
+async fn a_failed_health_check_rolls_back_only_the_upgraded_nodes_by_relup() {
     let cluster = Cluster::settled(3, spec()).await;
     cluster.sicken(2, "0.2.0");
     let rollout = cluster.start("0.2.0").await;
@@ -57,7 +57,7 @@ async fn failed_health_takes_touched_nodes_back_hot_and_touches_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_may_not_work_on_the_app_refuses_the_rollout_with_the_reason() {
+async fn a_node_that_cannot_open_the_app_refuses_the_rollout_with_the_reason() {
     let mut cluster = Cluster::settled(2, spec()).await;
     cluster.kill_agent(2).await;
     cluster.forbid(2);
@@ -65,14 +65,14 @@ async fn a_node_that_may_not_work_on_the_app_refuses_the_rollout_with_the_reason
     let rollout = cluster.start("0.2.0").await;
     let phase = cluster.end_of(rollout).await;
     assert!(matches!(&phase, Phase::Refused { .. }), "{phase:?}");
-    assert!(format!("{phase:?}").contains("cannot work on app shop here: forbidden here"), "{phase:?}");
+    assert!(format!("{phase:?}").contains("app shop on this node: forbidden here"), "{phase:?}");
     for number in 1..=2 {
         assert_eq!(cluster.versions(number).await, both("0.1.0"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_in_code_change_is_said_with_its_reason_and_the_node_is_back() {
+async fn a_crash_in_code_change_is_reported_and_rolled_back() {
     let cluster = Cluster::settled(1, spec()).await;
     cluster.host(1).script(FakeStep::Install, Fault::Crash).await;
     let rollout = cluster.start("0.2.0").await;
@@ -101,7 +101,7 @@ async fn a_vm_that_dies_during_its_bake_is_a_failed_verdict() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gentle_rung_that_fails_leads_to_the_next() {
+async fn a_failed_rollback_strategy_falls_back_to_the_next() {
     let cluster = Cluster::settled(1, spec()).await;
     cluster.sicken(1, "0.2.0");
     cluster.host(1).script(FakeStep::RollBack(RollbackStrategy::RelupDown), Fault::Lie).await;
@@ -113,7 +113,7 @@ async fn a_gentle_rung_that_fails_leads_to_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn when_no_rung_leads_back_the_operator_is_called() {
+async fn an_operator_is_needed_if_every_rollback_strategy_fails() {
     let cluster = Cluster::settled(1, spec()).await;
     cluster.sicken(1, "0.2.0");
     let taken = [
@@ -133,7 +133,7 @@ async fn when_no_rung_leads_back_the_operator_is_called() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vm_that_dies_under_the_last_rung_needs_no_operator() {
+async fn a_vm_that_dies_during_the_last_rollback_strategy_needs_no_operator() {
     for fault in [Fault::Fail("the VM died".to_owned()), Fault::Lie] {
         let cluster = Cluster::settled(1, spec()).await;
         cluster.sicken(1, "0.2.0");
@@ -177,7 +177,7 @@ async fn preflight_turns_hot_into_restart_or_refuses_by_policy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_orphan_takes_itself_back_and_says_so_on_its_return() {
+async fn an_orphan_rolls_back_and_reports_it_when_it_reconnects() {
     let mut spec = spec();
     spec.upgrade.bake = Duration::from_secs(3600);
     spec.upgrade.orphan = Orphan::Revert { after: Duration::from_secs(60), stagger: Duration::from_secs(10) };
@@ -208,7 +208,7 @@ async fn a_dead_app_is_started_again_and_a_stopped_one_stays_down() {
     cluster.host(1).until_running("0.1.0").await;
     cluster.apply(Command::SetRunning { app: app(), running: false }).await;
     let mut liveness = cluster.host(1).liveness();
-    liveness.wait_for(|slots| *slots == relupd_core::driver::Liveness::Down).await.unwrap();
+    liveness.wait_for(|now| *now == relupd_core::driver::Liveness::Down).await.unwrap();
     cluster
         .until("seen down", |state| {
             let instance = &state.apps[&app()].instances[&node(1)];
@@ -218,7 +218,7 @@ async fn a_dead_app_is_started_again_and_a_stopped_one_stays_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_app_whose_files_were_deleted_gets_them_again_before_it_is_started_again() {
+async fn deleted_files_are_restored_before_the_app_is_restarted() {
     let cluster = Cluster::settled(1, spec()).await;
     let host = cluster.host(1);
     let version = "0.1.0".parse().unwrap();
@@ -235,7 +235,7 @@ async fn survives(step: FakeStep, fault: Fault) {
     let rollout = cluster.start("0.2.0").await;
     cluster.fault_struck(2, step).await;
     cluster.kill_agent(2).await;
-    assert!(cluster.host(2).running().await.is_some(), "the app runs on without its daemon");
+    assert!(cluster.host(2).running().await.is_some(), "the app keeps running without its daemon");
     cluster.start_agent(2);
     assert_eq!(cluster.end_of(rollout).await, Phase::Completed);
     for number in 1..=2 {
@@ -249,12 +249,12 @@ async fn survives(step: FakeStep, fault: Fault) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_daemon_killed_before_the_installation_began() {
+async fn a_daemon_killed_before_the_installation_started() {
     survives(FakeStep::Install, Fault::HangBefore).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_daemon_killed_after_the_installation_and_before_its_end_was_known() {
+async fn a_daemon_killed_after_the_installation_and_before_its_result_was_known() {
     survives(FakeStep::Install, Fault::HangAfter).await;
 }
 
@@ -279,7 +279,7 @@ async fn a_daemon_killed_after_the_commit_and_before_its_report() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_daemon_killed_on_a_rung_of_the_way_back() {
+async fn a_daemon_killed_during_a_rollback() {
     for fault in [Fault::HangBefore, Fault::HangAfter] {
         let strategy = FakeStep::RollBack(RollbackStrategy::RelupDown);
         let mut cluster = Cluster::settled(1, spec()).await;
@@ -331,7 +331,7 @@ async fn a_reboot_during_the_bake_is_a_failed_verdict_and_nothing_is_installed_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_linearizable_read_nothing_is_begun() {
+async fn without_a_linearizable_read_nothing_is_started() {
     let cluster = Cluster::settled(1, spec()).await;
     let before = cluster.steps(1).await;
     cluster.reads(false);

@@ -1,5 +1,4 @@
-//! Runs single health checks. The reason of a failure is short and exact: what was asked, what came, and what
-//! was expected.
+//! Runs individual health checks. A failure states briefly what was requested, received and expected.
 
 use regex::Regex;
 use relupd_core::driver::DriverError;
@@ -46,8 +45,8 @@ enum Kind {
     Listens(Listener),
 }
 
-/// relupd's own check of an app with `[listen]`: the VM takes what clients are sent to. A life that answers on its own
-/// port alone would pass all others, and leave its clients hanging.
+/// The built-in check for an app with `[listen]`: the VM must accept connections where clients are sent. An instance
+/// that responds only on its own port would pass every other check, yet leave its clients hanging.
 pub struct Listener {
     pub slot: Slot,
     pub listening: Listening,
@@ -88,13 +87,13 @@ impl From<Listener> for PreparedCheck {
 /// The check cannot run at all.
 #[derive(Debug, thiserror::Error)]
 pub enum PrepareCheckError {
-    #[error("health check {check}: `body` is not a regular expression")]
+    #[error("health check {check}: `body` is not a valid regular expression")]
     Body {
         check: String,
         #[source]
         source: regex::Error,
     },
-    #[error("health check {check}: no HTTP client")]
+    #[error("health check {check}: cannot create the HTTP client")]
     Client {
         check: String,
         #[source]
@@ -102,18 +101,18 @@ pub enum PrepareCheckError {
     },
 }
 
-/// Why a check has failed.
+/// Why a check failed.
 #[derive(Debug, thiserror::Error)]
-#[error("{asked}: {came}")]
+#[error("{subject}: {mismatch}")]
 pub struct FailedCheck {
-    asked: String,
-    came: Mismatch,
+    subject: String,
+    mismatch: Mismatch,
 }
 
-/// What came instead of the expected answer.
+/// What happened instead of the expected response.
 #[derive(Debug, thiserror::Error)]
 enum Mismatch {
-    #[error("no answer within {}", humantime::format_duration(*.0))]
+    #[error("no response within {}", humantime::format_duration(*.0))]
     NoAnswer(Duration),
     #[error("{0}")]
     NoConnection(io::Error),
@@ -124,10 +123,10 @@ enum Mismatch {
     #[error(transparent)]
     Vm(#[from] DriverError),
     #[error(
-        "the app does not accept on the socket in {SOCKET_VARIABLE}; give it to its server as the option `fd`"
+        "the app does not accept connections on the socket in {SOCKET_VARIABLE}; pass it to the server as the `fd` option"
     )]
     SocketNotTaken,
-    #[error("the app does not listen on its own port; give it {{{{app.port}}}} in [environment]")]
+    #[error("the app does not listen on its own port; pass it {{{{app.port}}}} in [environment]")]
     PortNotTaken,
     #[error("its address is not redirected: {0}")]
     NotRedirected(String),
@@ -159,7 +158,7 @@ impl PreparedCheck {
         &self.name
     }
 
-    /// Runs the check once. If the future is dropped, everything that it started ends.
+    /// Runs the check once. Dropping the future stops everything that it started.
     pub async fn ask(&self) -> Result<(), FailedCheck> {
         let answer = async {
             match &self.kind {
@@ -170,7 +169,7 @@ impl PreparedCheck {
                     TcpStream::connect(address).await.map(drop).map_err(Mismatch::NoConnection)
                 }
                 Kind::Listens(listener) => listener.ask().await,
-                // The limit below ends it first.
+                // The timeout below expires first.
                 Kind::Exec { command, runner } => {
                     Ok(run_program(&**runner, command, 2 * self.timeout).await?)
                 }
@@ -186,7 +185,7 @@ impl PreparedCheck {
                 .await
                 .map_or_else(|| "...".to_owned(), |masked| excerpt(masked.as_bytes()));
         }
-        answer.map_err(|came| FailedCheck { asked: self.subject(), came })
+        answer.map_err(|mismatch| FailedCheck { subject: self.subject(), mismatch })
     }
 
     fn subject(&self) -> String {
@@ -200,7 +199,7 @@ impl PreparedCheck {
     }
 }
 
-/// The beginning of an answer on one line, for a reason.
+/// The start of a response as a single line, for use in an error.
 fn excerpt(bytes: &[u8]) -> String {
     const MAX_CHARS: usize = 120;
     let text = String::from_utf8_lossy(bytes);
@@ -214,15 +213,15 @@ fn excerpt(bytes: &[u8]) -> String {
     }
 }
 
-/// How much of a body is read, in bytes.
+/// The maximum number of body bytes to read.
 const MAX_BODY: usize = 64 * 1024;
 
-/// How much of a body is masked, of which an excerpt is shown.
+/// The number of body bytes to mask. The excerpt is taken from these.
 const MAX_MASKED: usize = 4096;
 
-/// No redirects, since a check names its exact address. No proxy, whatever the daemon's environment says. A new
-/// connection each time, since accepting one belongs to the answer. As in Kubernetes, a certificate is not verified:
-/// it names the public service, and the check connects to one instance.
+/// The client follows no redirects, since a check names its exact address, and ignores the daemon's proxy variables. It
+/// reconnects each time, since accepting a connection is part of the check. As in Kubernetes, certificates are not
+/// verified: they name the public service, while the check connects to one instance.
 fn http_client(headers: &BTreeMap<String, String>) -> Result<Client, Box<dyn Error + Send + Sync>> {
     let mut sent = HeaderMap::new();
     for (name, value) in headers {
@@ -242,13 +241,13 @@ fn http_client(headers: &BTreeMap<String, String>) -> Result<Client, Box<dyn Err
 enum HttpError {
     #[error("{}", innermost(.0))]
     NoAnswer(#[from] reqwest::Error),
-    #[error("{}, expected {expected}", describe(*.came))]
-    Status { came: StatusCode, expected: u16 },
+    #[error("{}, expected {expected}", describe(*.actual))]
+    Status { actual: StatusCode, expected: u16 },
     #[error(
         "{} to https, expected {expected}; if the app forces TLS, add `headers = {{ x-forwarded-proto = \"https\" }}` to the check",
-        describe(*.came)
+        describe(*.actual)
     )]
-    ToHttps { came: StatusCode, expected: u16 },
+    ToHttps { actual: StatusCode, expected: u16 },
     #[error("body {shown:?} does not match {pattern:?}{unseen}")]
     Body { shown: String, pattern: String, unseen: String },
 }
@@ -256,11 +255,11 @@ enum HttpError {
 async fn get(client: &Client, url: &str, status: u16, pattern: Option<&Regex>) -> Result<(), HttpError> {
     let mut response = client.get(url).send().await?;
     if response.status() != status {
-        let (came, expected) = (response.status(), status);
+        let (actual, expected) = (response.status(), status);
         let location = response.headers().get(LOCATION).and_then(|to| to.to_str().ok());
-        return Err(match came.is_redirection() && location.is_some_and(is_https) {
-            true => HttpError::ToHttps { came, expected },
-            false => HttpError::Status { came, expected },
+        return Err(match actual.is_redirection() && location.is_some_and(is_https) {
+            true => HttpError::ToHttps { actual, expected },
+            false => HttpError::Status { actual, expected },
         });
     }
     let Some(pattern) = pattern else { return Ok(()) };
@@ -279,7 +278,7 @@ async fn get(client: &Client, url: &str, status: u16, pattern: Option<&Regex>) -
         }
     }
     let body = text(&body);
-    // Most servers end a body with a newline, which nobody sees in a message.
+    // Most servers end a body with a newline, which would be invisible in a message.
     let shown = body.trim_start_matches('\u{feff}').trim();
     if pattern.is_match(&body) || pattern.is_match(shown) {
         Ok(())
@@ -291,7 +290,7 @@ async fn get(client: &Client, url: &str, status: u16, pattern: Option<&Regex>) -
     }
 }
 
-/// Text that is not UTF-8 is usually Latin-1. The end may have been cut off within a character.
+/// Text that is not UTF-8 is usually Latin-1. The body may have been truncated in the middle of a character.
 fn text(body: &[u8]) -> Cow<'_, str> {
     match std::str::from_utf8(body) {
         Err(error) if error.error_len().is_some() => body.iter().copied().map(char::from).collect(),
@@ -306,7 +305,7 @@ fn describe(status: StatusCode) -> String {
     }
 }
 
-/// The HTTP client wraps its errors several times. The innermost one says what has happened.
+/// The HTTP client wraps its errors several times. The innermost one is the actual cause.
 fn innermost(error: &dyn Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
@@ -315,7 +314,7 @@ fn innermost(error: &dyn Error) -> String {
     cause.to_string()
 }
 
-/// Runs a program, and judges it by its exit.
+/// Runs a program and checks its exit status.
 async fn run_program(
     runner: &dyn ProgramRunner,
     command: &[String],
@@ -324,8 +323,8 @@ async fn run_program(
     match runner.run(command, patience).await {
         Ok(_) => Ok(()),
         Err(JobError::Ended { status, output }) => match excerpt(output.as_bytes()) {
-            said if said.is_empty() => Err(ExecError::Silent(status)),
-            said => Err(ExecError::Ended { status, said }),
+            printed if printed.is_empty() => Err(ExecError::Silent(status)),
+            printed => Err(ExecError::Ended { status, printed }),
         },
         Err(error) => Err(ExecError::NotRun(error)),
     }
@@ -335,8 +334,8 @@ async fn run_program(
 enum ExecError {
     #[error("{0}, expected exit 0")]
     Silent(String),
-    #[error("{status}, expected exit 0: {said}")]
-    Ended { status: String, said: String },
+    #[error("{status}, expected exit 0: {printed}")]
+    Ended { status: String, printed: String },
     #[error(transparent)]
     NotRun(JobError),
 }

@@ -11,12 +11,12 @@ fn runner() -> Arc<dyn ProgramRunner> {
 
 async fn ask(probe: Probe, timeout: Duration) -> Result<(), String> {
     let check = HealthCheck { name: "check".to_owned(), timeout, probe };
-    PreparedCheck::new(&check, &runner()).expect("a question").ask().await.map_err(|error| error.to_string())
+    PreparedCheck::new(&check, &runner()).expect("a check").ask().await.map_err(|error| error.to_string())
 }
 
 const LONG: Duration = Duration::from_secs(20);
 
-/// Answers every request with this text, then closes the connection.
+/// Responds to every request with this text, then closes the connection.
 async fn server(answer: impl AsRef<[u8]> + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -39,7 +39,7 @@ fn shell(script: &str) -> Probe {
 }
 
 #[tokio::test]
-async fn http_wants_the_status_and_the_body() {
+async fn http_checks_the_status_and_the_body() {
     let url = server("HTTP/1.1 200 OK\r\nContent-Length: 8\r\nConnection: close\r\n\r\nok 0.2.0").await;
     assert_eq!(ask(http(&url, None), LONG).await, Ok(()));
     assert_eq!(ask(http(&url, Some(r"^ok 0\.2")), LONG).await, Ok(()));
@@ -48,7 +48,7 @@ async fn http_wants_the_status_and_the_body() {
 }
 
 #[tokio::test]
-async fn a_body_is_read_in_its_encoding_and_names_what_nobody_sees() {
+async fn a_body_is_decoded_and_invisible_characters_are_reported() {
     let head = b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n";
     let url = server([&head[..], b"bereit f\xfcr Kunden"].concat()).await;
     assert_eq!(ask(http(&url, Some("für")), LONG).await, Ok(()));
@@ -58,7 +58,7 @@ async fn a_body_is_read_in_its_encoding_and_names_what_nobody_sees() {
 }
 
 #[tokio::test]
-async fn http_tells_what_came_instead() {
+async fn http_reports_the_actual_status() {
     let url = server("HTTP/1.1 500 Oops\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").await;
     let reason = format!("GET {url}: 500 Internal Server Error, expected 200");
     assert_eq!(ask(http(&url, None), LONG).await, Err(reason));
@@ -73,29 +73,29 @@ async fn http_does_not_follow_redirects() {
 }
 
 #[tokio::test]
-async fn http_does_not_wait_for_ever() {
+async fn http_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}/", listener.local_addr().expect("an address"));
-    let reason = format!("GET {url}: no answer within 30ms");
+    let reason = format!("GET {url}: no response within 30ms");
     assert_eq!(ask(http(&url, None), Duration::from_millis(30)).await, Err(reason));
 }
 
 #[tokio::test]
-async fn nobody_listening_is_said_plainly() {
+async fn a_refused_connection_is_reported_plainly() {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
     let address = socket.local_addr().expect("an address").to_string();
-    let reason = ask(Probe::Tcp { address: address.clone() }, LONG).await.expect_err("nobody listens");
+    let reason = ask(Probe::Tcp { address: address.clone() }, LONG).await.expect_err("nothing is listening");
     assert!(reason.starts_with(&format!("connect to {address}: Connection refused")), "{reason}");
     let url = format!("http://{address}/");
-    let reason = ask(http(&url, None), LONG).await.expect_err("nobody listens");
+    let reason = ask(http(&url, None), LONG).await.expect_err("nothing is listening");
     assert!(reason.starts_with(&format!("GET {url}: Connection refused")), "{reason}");
     let _listener = socket.listen(1).expect("it listens");
     assert_eq!(ask(Probe::Tcp { address }, LONG).await, Ok(()));
 }
 
 #[tokio::test]
-async fn a_program_is_judged_by_its_exit() {
+async fn a_program_passes_or_fails_by_its_exit_status() {
     assert_eq!(ask(shell("test \"$WHO\" = web-1"), LONG).await, Ok(()));
     let reason = "/bin/sh -c echo bad disk >&2; exit 3: exit status: 3, expected exit 0: bad disk".to_owned();
     assert_eq!(ask(shell("echo bad disk >&2; exit 3"), LONG).await, Err(reason));
@@ -115,7 +115,7 @@ async fn a_program_is_judged_by_its_exit() {
 }
 
 #[tokio::test]
-async fn a_program_that_prints_without_end_is_bounded() {
+async fn long_program_output_is_truncated() {
     let script = "i=0; while [ $i -lt 2000 ]; do echo 0123456789012345678901234567890123456789; i=$((i+1)); done; exit 1";
     let reason = ask(shell(script), LONG).await.expect_err("it exits 1");
     assert!(reason.len() < 500, "{} bytes", reason.len());
@@ -127,7 +127,7 @@ async fn a_background_process_does_not_hold_up_the_answer() {
 }
 
 #[tokio::test]
-async fn a_program_out_of_time_is_killed_with_its_children() {
+async fn a_program_that_times_out_is_killed_with_its_children() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("pid");
     let script = format!("sleep 63 & echo $! > {}; wait", path.display());
@@ -141,7 +141,7 @@ async fn a_program_out_of_time_is_killed_with_its_children() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let reason = ask(shell("sleep 63"), Duration::from_millis(30)).await.expect_err("it is too slow");
-    assert_eq!(reason, "/bin/sh -c sleep 63: no answer within 30ms");
+    assert_eq!(reason, "/bin/sh -c sleep 63: no response within 30ms");
 }
 
 async fn child_pid(path: &std::path::Path) -> u32 {
