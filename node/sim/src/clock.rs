@@ -1,5 +1,5 @@
-//! The clocks of a host. A daemon reads only its host's clock, which has its own rate and may jump ahead.
-//! Integers only, so that every machine computes the same.
+//! A host's clocks. A daemon reads only its host's clock, which has its own rate and may jump ahead. Uses only integer
+//! arithmetic, so that every machine computes the same results.
 
 use relupd_sys::clock::Monotonic;
 use std::time::Duration;
@@ -8,7 +8,7 @@ const MILLION: u128 = 1_000_000;
 
 #[derive(Clone, Debug)]
 pub struct Clock {
-    /// True time, and what the clock showed, when its rate last changed.
+    /// The true time and the clock's reading when its rate last changed.
     base: (Duration, Duration),
     /// Microseconds of this clock per second of true time.
     rate: u128,
@@ -25,7 +25,7 @@ impl Clock {
         Self { base: (Duration::ZERO, Duration::ZERO), rate, wall_ms, jumped: Duration::ZERO }
     }
 
-    /// What the monotonic clock shows at this true time.
+    /// The monotonic clock's reading at this true time.
     pub fn local(&self, now: Duration) -> Duration {
         let passed = now.saturating_sub(self.base.0).as_nanos();
         self.base.1 + nanos(passed * self.rate / MILLION)
@@ -37,7 +37,7 @@ impl Clock {
         self.base.0 + nanos((left * MILLION).div_ceil(self.rate))
     }
 
-    /// As after a host was suspended.
+    /// Jumps ahead, as if the host had been suspended.
     pub fn jump(&mut self, now: Duration, by: Duration) {
         self.base = (now, self.local(now) + by);
         self.jumped += by;
@@ -60,7 +60,7 @@ impl Clock {
 
     /// In milliseconds since the epoch.
     pub fn wall_ms(&self, now: Duration) -> i64 {
-        /// Every simulation begins on 2026-01-01.
+        /// Every simulation starts on 2026-01-01.
         const BEGIN_MS: i64 = 1_767_225_600_000;
         let passed = i64::try_from(now.as_millis()).unwrap_or(i64::MAX / 2);
         BEGIN_MS + passed + self.wall_ms
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_finds_the_time_at_which_it_shows_something() {
+    fn true_time_is_the_inverse_of_local_time() {
         for ppm in [-700, 0, 300] {
             let mut clock = Clock::new(ppm, 0);
             clock.jump(Duration::from_secs(5), Duration::from_secs(90));

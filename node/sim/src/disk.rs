@@ -1,7 +1,6 @@
-//! A state file made of records. A commit is written entirely or not at all, as with redb; `tests/disk.rs`
-//! compares the two. It is on disk once its time has passed. If the daemon dies before that, the commit may
-//! be there or not. The disk can also be slow or full, or fail right before or after a commit becomes
-//! durable.
+//! A simulated raft state file. Commits are atomic, as with redb; `tests/disk.rs` compares the two. A commit is durable
+//! once its duration has passed. If the daemon dies before that, it may or may not survive. The disk can also be slow
+//! or full, or fail right before or after a commit becomes durable.
 
 use raft::eraftpb::{Entry, HardState, Snapshot};
 use relupd_raft::{Batch, Content, Disk, Owner, StorageError, Truncated};
@@ -18,7 +17,7 @@ pub struct DiskModel {
     content: Option<Content>,
     /// Commits that the member made, oldest first, which may not have reached the disk yet.
     pending: VecDeque<Commit>,
-    /// What the member was told is on disk.
+    /// What has been acknowledged to the member as durable.
     persisted: Persisted,
     /// True time at which the member was last run.
     pub step_began: Duration,
@@ -37,7 +36,7 @@ pub struct DiskModel {
 /// A crash during a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Crash {
-    /// Commits until then.
+    /// The number of commits before the crash.
     pub after: u64,
     /// Whether the interrupted commit reaches the disk.
     pub durable: bool,
@@ -45,7 +44,7 @@ pub struct Crash {
     pub down: Duration,
 }
 
-/// Last index, term and vote on disk, counting commits that have ended.
+/// The last index, term and vote on disk, according to completed commits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Persisted {
     pub last: u64,
@@ -62,11 +61,11 @@ pub struct SimulatedDisk {
 impl SimulatedDisk {
     /// The simulation has one thread, so the lock is always free.
     pub fn model(&self) -> MutexGuard<'_, DiskModel> {
-        self.model.try_lock().expect("a simulation is one thread, and no guard outlives a statement")
+        self.model.try_lock().expect("a simulation is single-threaded, and no guard outlives a statement")
     }
 }
 
-/// A batch on its way to the disk.
+/// A batch that is being written.
 #[derive(Debug)]
 struct Commit {
     began: Duration,
@@ -118,16 +117,16 @@ impl Commit {
             content.entries.drain(..kept);
         }
         if let Some(first) = self.entries.first() {
-            // redb keeps old entries behind new ones, unless `drop_after` removes them.
+            // redb keeps old entries that follow the new ones, unless `drop_after` removes them.
             let follows = content.entries.last().is_none_or(|last| last.index < first.index);
-            assert!(follows, "entry {} replaces others, and those behind it were not dropped", first.index);
+            assert!(follows, "entry {} replaces others, but later ones were not dropped", first.index);
             content.entries.extend(self.entries);
         }
     }
 }
 
 impl Persisted {
-    fn take_in(&mut self, commit: &Commit) {
+    fn update(&mut self, commit: &Commit) {
         if let Some(last) = commit.drop_after {
             self.last = self.last.min(last);
         }
@@ -144,12 +143,12 @@ impl Persisted {
 }
 
 impl DiskModel {
-    /// What the member was told is on disk by now, and the disk time used so far.
+    /// The disk time used so far, and what has been acknowledged as durable.
     pub fn persisted(&self) -> (Duration, Persisted) {
         (self.spent, self.persisted)
     }
 
-    /// The member dies at this time. The commit in progress reaches the disk or not; later ones do not.
+    /// Crashes the member at this time. The commit in progress may reach the disk; later ones do not.
     pub fn crash_at(&mut self, now: Duration, mut is_written: impl FnMut() -> bool) {
         while let Some(commit) = self.pending.pop_front() {
             let is_over = commit.ends <= now;
@@ -181,7 +180,7 @@ impl DiskModel {
             earlier.into_iter().for_each(|commit| commit.write_to(&mut self.content));
         }
         let commit = Commit::of(batch, began, ends);
-        self.persisted.take_in(&commit);
+        self.persisted.update(&commit);
         self.pending.push_back(commit);
     }
 }
@@ -191,7 +190,7 @@ impl Disk for SimulatedDisk {
         Path::new("<simulated disk>")
     }
 
-    /// Another run of the daemon reads it than the one that wrote it.
+    /// Called after a daemon restart, to read what the previous run wrote.
     fn load(&self) -> Result<Option<Content>, StorageError> {
         let mut guard = self.model();
         let model = &mut *guard;

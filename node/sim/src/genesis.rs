@@ -1,5 +1,5 @@
-//! The beginning of a simulation: a cluster that has agreed on its nodes, apps and releases, with every app
-//! running its first release on every host.
+//! The initial state of a simulation: a cluster that has agreed on its nodes, apps and releases, with every app running
+//! its first release on every host.
 
 use crate::disk::SimulatedDisk;
 use crate::host::{Catalog, ReleaseOdds, Setting};
@@ -28,7 +28,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The versions of every app, oldest first. The first one runs everywhere at the beginning.
+/// The versions of every app, oldest first. The first one initially runs everywhere.
 pub const VERSIONS: [&str; 4] = ["1.0.0", "2.0.0", "3.0.0", "4.0.0"];
 
 /// Size and properties of a cluster.
@@ -39,9 +39,9 @@ pub struct Shape {
     pub apps: Vec<AppSpec>,
     pub odds: ReleaseOdds,
     pub options: Options,
-    /// The format that everybody reads and writes at the beginning.
+    /// The format that all nodes initially read and write.
     pub format: Format,
-    /// Replicas share their states, instead of each applying every entry by itself.
+    /// Replicas share their states, instead of each applying every entry itself.
     pub shares_states: bool,
 }
 
@@ -114,7 +114,7 @@ pub fn settings(seed: u64, shape: &Shape) -> SimSettings {
 }
 
 fn pick<T: Clone>(random: &mut Random, of: &[T]) -> T {
-    random.pick(of).cloned().expect("nothing is picked from nothing here")
+    random.pick(of).cloned().expect("the list is not empty")
 }
 
 /// An app with a random policy.
@@ -205,7 +205,7 @@ pub fn with_tasks(mut app: AppSpec, random: &mut Random) -> AppSpec {
     app
 }
 
-/// Most apps that can restart by overlap do.
+/// Configures most apps to restart by overlap.
 #[must_use]
 pub fn with_overlap(mut app: AppSpec, random: &mut Random) -> AppSpec {
     if random.chance(650) {
@@ -261,7 +261,7 @@ pub fn address(place: usize) -> SocketAddr {
     format!("10.0.{}.{}:4000", place / 250, place % 250 + 1).parse().expect("an address")
 }
 
-/// The address after another move.
+/// The host's address after its next move.
 pub fn next_address(address: SocketAddr) -> SocketAddr {
     (address.ip(), address.port() + 1).into()
 }
@@ -288,7 +288,6 @@ pub fn token(place: usize) -> TokenRecord {
     }
 }
 
-/// The state at the beginning.
 pub fn state(shape: &Shape) -> ClusterState {
     let mut state = ClusterState::new(Genesis {
         cluster: cluster(),
@@ -303,7 +302,7 @@ pub fn state(shape: &Shape) -> ClusterState {
         let id = CommandId::from_parts(0, number);
         let entry =
             Entry { id, actor: Actor::Operator("genesis".to_owned()), at: Timestamp::UNIX_EPOCH, command };
-        state.apply(&entry).expect("the beginning is lawful");
+        state.apply(&entry).expect("the initial commands are valid");
     };
     for place in 1..shape.hosts {
         let token = token(place);
@@ -377,7 +376,7 @@ pub fn release_name(app: &AppName) -> ReleaseName {
     app.as_str().parse().expect("app and release have the same name here")
 }
 
-/// Writes the state file of a member that is part of the cluster from the beginning.
+/// Writes the state file of a founding member.
 pub fn format(
     disk: &SimulatedDisk,
     settings: &SimSettings,

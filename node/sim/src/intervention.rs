@@ -1,5 +1,5 @@
-//! Everything that happens to a cluster from outside: faults, and orders of operators. Some wait for a moment
-//! of a rollout, because a time drawn in advance seldom hits a phase that lasts a few milliseconds.
+//! External events in a cluster: faults and operator orders. Some are triggered by a moment in a rollout, because a
+//! time drawn in advance rarely hits a phase that lasts a few milliseconds.
 
 use crate::genesis::node_id;
 use crate::host::HostFault;
@@ -21,13 +21,13 @@ pub enum Intervention {
     CrashInCommit { host: usize, after: u64, durable: bool, down: Duration },
     /// The host has no power for this time.
     PowerCut { host: usize, down: Duration },
-    /// All hosts lose power at once, and each gets it back after its own time.
+    /// All hosts lose power at once, each for a different time.
     PowerCutAll { down: Vec<Duration> },
     /// `kill -9` of all daemons at once.
     KillAll { down: Vec<Duration> },
-    /// A peer that has no access to this cluster speaks to a host.
+    /// An unauthorized peer contacts a host.
     UnauthorizedPeer { host: usize, poses_as: usize, flaw: CertificateFlaw },
-    /// The host is lost for good.
+    /// The host is permanently lost.
     Destroy { host: usize },
     /// Nothing gets through in this direction.
     CutLink { from: usize, to: usize, lasts: Duration },
@@ -43,7 +43,7 @@ pub enum Intervention {
     FullDisk { host: usize, lasts: Duration },
     /// Each commit takes this long.
     SlowDisk { host: usize, fsync: Duration, lasts: Duration },
-    /// On all hosts.
+    /// `SlowDisk` on all hosts.
     SlowDisks { fsync: Duration, lasts: Duration },
     /// The daemon is not scheduled.
     Stall { host: usize, lasts: Duration },
@@ -61,20 +61,20 @@ pub enum Intervention {
     Triggered(Box<Trigger>),
     /// All of them at once.
     Together(Vec<Intervention>),
-    /// No host reaches another.
+    /// No host can reach any other.
     CutAllLinks { lasts: Duration },
-    /// The ledger is damaged while the daemon is down.
+    /// The ledger is corrupted while the daemon is down.
     DamageLedger { host: usize, app: AppName },
-    /// Installs the next relupd: the daemon ends, and the newer one starts.
+    /// Upgrades relupd: the daemon exits, and the newer version starts.
     Upgrade { host: usize, down: Duration },
-    /// The hosts get other addresses, and their daemons restart.
+    /// The hosts get new addresses, and their daemons restart.
     ChangeAddresses { hosts: Vec<usize>, down: Duration },
     /// An operator's order.
     Order(OperatorOrder),
 }
 
 impl Intervention {
-    /// The same for another host, if it concerns a single one.
+    /// Redirects the intervention to this host, if it affects a single host.
     #[must_use]
     pub fn at(mut self, place: usize) -> Self {
         match &mut self {
@@ -119,13 +119,13 @@ impl Intervention {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum OperatorOrder {
-    /// Makes a plan and starts it after this time, even if it is stale by then.
+    /// Creates a plan and starts it after this delay, even if it is stale by then.
     Roll {
         app: AppName,
         goal: Goal,
         start_after: Duration,
     },
-    /// Answers for a task whose end is unknown.
+    /// Resolves a task whose result is unknown.
     SettleTask {
         app: AppName,
         again: bool,
@@ -161,12 +161,11 @@ pub enum OperatorOrder {
     Apply {
         app: AppName,
     },
-    /// Ends the app for good.
     End {
         app: AppName,
         removal: Removal,
     },
-    /// Applies this spec, if there is no such app any more.
+    /// Applies this spec, unless the app still exists.
     Create {
         spec: Box<AppSpec>,
     },
@@ -214,7 +213,6 @@ pub enum CertificateFlaw {
     NeverAdmitted,
 }
 
-/// A moment of a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RolloutMoment {
     /// There is a plan that can be started.
@@ -223,7 +221,7 @@ pub enum RolloutMoment {
     Halted,
     /// `CommitDecided` is applied.
     Decided,
-    /// This and all that follow: the step of one node.
+    /// This and the following variants are steps of a single node.
     Fetching,
     PrepareFailed,
     Prepared,
@@ -268,12 +266,12 @@ const MOMENTS: [RolloutMoment; 19] = [
 pub struct Trigger {
     pub moment: RolloutMoment,
     pub after: Duration,
-    /// If the moment is one of a single node, it happens to that node.
+    /// If the moment is a node's step, this is applied to that node.
     pub intervention: Intervention,
 }
 
 impl Trigger {
-    /// Draws a trigger for this host and app. In 5 of 16 cases it does `other`.
+    /// Draws a trigger for this host and app. Uses `other` in 5 of 16 cases.
     pub fn draw(random: &mut Random, host: usize, app: &AppName, other: Intervention) -> Self {
         let moment = random.pick(&MOMENTS).copied().expect("there are moments");
         if moment == RolloutMoment::Planned {
@@ -298,7 +296,7 @@ impl Trigger {
         Self { moment, after: Duration::from_micros(random.below(60_000)), intervention }
     }
 
-    /// The intervention, if its moment has come, directed at the node concerned.
+    /// The intervention, directed at the affected node, if its moment has come.
     pub fn due_intervention(&self, state: &ClusterState, hosts: usize) -> Option<Intervention> {
         let found = self.moment.find(state)?;
         let place = found.and_then(|node| (0..hosts).find(|place| node_id(*place) == node));
@@ -307,7 +305,7 @@ impl Trigger {
 }
 
 impl RolloutMoment {
-    /// Whether it is this moment now, and for which node if it concerns a single one.
+    /// Whether a rollout is at this moment, and on which node if it is a node's step.
     fn find(self, state: &ClusterState) -> Option<Option<NodeId>> {
         if self == Self::Planned {
             let startable = |app: &App| {

@@ -1,6 +1,6 @@
-//! A simulator for the daemon's own code, in virtual time and one thread: raft members, the replicated state,
-//! rollouts, agents and health. Network, disks, clocks, hosts and operators are simulated, with faults. The
-//! same seed gives the same trace on every machine.
+//! A deterministic simulator that runs the daemon's own code on one thread, in virtual time: raft, the replicated
+//! state, rollouts, agents and health checks. The network, disks, clocks, hosts and operators are simulated, with
+//! injected faults. The same seed produces the same trace on every machine.
 
 pub mod clock;
 pub mod coverage;

@@ -1,5 +1,4 @@
-//! The daemon's state machine. It records every entry, outcome and snapshot, so that replicas can be compared
-//! (S8, S12).
+//! Wraps the daemon's state machine to record every entry, outcome and snapshot for comparing replicas (S8, S12).
 
 use bytes::Bytes;
 use relupd::cluster::Replicated;
@@ -36,8 +35,7 @@ pub enum MachineRecord {
         index: Option<u64>,
         state: Digest,
     },
-    /// A snapshot replaced the state. Both digests, of the snapshot and of the state read from it, must be
-    /// equal.
+    /// A snapshot replaced the state. The digests of the snapshot and of the restored state must be equal.
     Restored {
         written: Digest,
         state: Digest,
@@ -45,7 +43,7 @@ pub enum MachineRecord {
 }
 
 /// States shared by a thousand replicas. The first replica at an index applies the entry; the others reuse
-/// the result. Runs with few nodes prove that all replicas would get the same (S8).
+/// the result. Runs with few nodes prove that all replicas would get the same result (S8).
 #[derive(Clone, Debug)]
 pub struct SharedStates(Arc<Mutex<History>>);
 
@@ -67,7 +65,7 @@ struct SharedStep {
     outcome: Outcome,
 }
 
-/// A replica that is further behind applies entries by itself.
+/// A replica that is further behind applies entries itself.
 const STATES_KEPT: usize = 4096;
 
 /// Replicas take snapshots at about the same indexes.
@@ -85,11 +83,10 @@ impl SharedStates {
         Self(Arc::new(Mutex::new(history)))
     }
 
-    fn with<T>(&self, look: impl FnOnce(&mut History) -> T) -> T {
-        look(&mut self.0.try_lock().expect("a simulation is one thread, and no guard outlives a statement"))
+    fn with<T>(&self, work: impl FnOnce(&mut History) -> T) -> T {
+        work(&mut self.0.try_lock().expect("single-threaded, and no guard outlives a statement"))
     }
 
-    /// The newest state of all replicas.
     pub fn newest(&self) -> Arc<ClusterState> {
         self.with(|history| Arc::clone(&history.newest.1))
     }
@@ -131,15 +128,15 @@ impl SharedStates {
             let mut state = Arc::clone(before);
             let outcome = Arc::make_mut(&mut state).apply(&entry);
             history.times.push(monotonic().since(began));
-            let is_news = index > history.newest.0;
-            if is_news {
+            let is_new = index > history.newest.0;
+            if is_new {
                 history.newest = (index, Arc::clone(&state));
                 history.states.insert(index, (Arc::clone(&state), outcome.clone()));
             }
             if history.states.len() > STATES_KEPT {
                 history.states.pop_first();
             }
-            Ok(SharedStep { entry: is_news.then_some(entry), state, outcome })
+            Ok(SharedStep { entry: is_new.then_some(entry), state, outcome })
         })
     }
 }
@@ -160,7 +157,7 @@ const DECODED_KEPT: usize = 64;
 
 impl DecodedEntries {
     fn entry(&self, index: u64, bytes: &[u8], reads: Format) -> Result<Arc<Entry>, MachineError> {
-        let mut known = self.0.try_lock().expect("a simulation is one thread, and no guard outlives a call");
+        let mut known = self.0.try_lock().expect("single-threaded, and no guard outlives a call");
         if let Some(decoded) = known.get(&index)
             && decoded.bytes == bytes
             && decoded.reads == reads
@@ -207,7 +204,7 @@ impl RecordedMachine {
     }
 
     fn send(&self, record: MachineRecord) {
-        // Fails only if the daemon was given up while it started.
+        // Fails only if the daemon was dropped during startup.
         let _ = self.records.send(record);
     }
 }

@@ -1,5 +1,5 @@
-//! `relupd-sim`: runs seeds, reports figures and coverage, and replays or shortens a single seed.
-#![expect(clippy::print_stdout, reason = "its output is what it is for")]
+//! `relupd-sim`: runs seeds, reports figures and coverage, and replays or shrinks a single seed.
+#![expect(clippy::print_stdout, reason = "the simulator reports on stdout")]
 
 use anyhow::Context as _;
 use clap::Parser;
@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The entries of a schedule that are played.
+/// The indexes of the schedule entries to run.
 #[derive(Clone, Debug)]
 struct Keep(Vec<usize>);
 
@@ -40,23 +40,23 @@ impl Display for Keep {
     }
 }
 
-/// The simulator allocates many small values. The system's allocator took a fifth of its time.
+/// The simulator allocates many small values, and spends a fifth of its time in the system allocator otherwise.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// From so many seeds on, every name of the coverage table must have been reached.
-const REACHES_EVERYTHING: u64 = 10_000;
+/// A run of at least this many seeds must reach every name in the coverage table.
+const FULL_COVERAGE_SEEDS: u64 = 10_000;
 
-/// Simulate clusters of the daemon's own code, seed by seed, and check the promises S1 to S12
+/// Simulate clusters that run the daemon's own code, one per seed, and check the promises S1 to S14
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Run only this seed, and print what happens
+    /// Run only this seed, and print its trace
     #[arg(long)]
     seed: Option<u64>,
-    /// Play only these entries of the seed's schedule
+    /// Run only these entries of the seed's schedule
     #[arg(long, value_name = "INDEX,INDEX,...|nothing", requires = "seed")]
     keep: Option<Keep>,
-    /// Shorten the seed's schedule first, as long as the same promise breaks
+    /// First reduce the seed's schedule to the entries needed to break the same promise
     #[arg(long, requires = "seed")]
     shrink: bool,
     /// Number of seeds to run
@@ -68,31 +68,31 @@ struct Arguments {
     /// Stop at the first broken promise, with exit code 3
     #[arg(long)]
     until_violation: bool,
-    /// Number of seeds with `--until-violation`
+    /// Maximum number of seeds to run with `--until-violation`
     #[arg(long, default_value_t = 1000)]
     max_seeds: u64,
-    /// Number of simulations that run in parallel
+    /// Number of simulations to run in parallel
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Only write the logs of the clusters to this folder, for a released relupd to replay
+    /// Only write the clusters' logs to this directory, for a released relupd to replay
     #[arg(long, value_name = "FOLDER")]
     logs: Option<PathBuf>,
-    /// The newest format that this released relupd reads
+    /// Newest format that the released relupd can read
     #[arg(long, default_value_t = 1, requires = "logs")]
     reads: u16,
     /// Write the report to this file, as JSON
     #[arg(long)]
     report: Option<PathBuf>,
-    /// Results of the deliberate bugs, for the report
+    /// File with the results of the deliberate bugs, for the report
     #[arg(long, default_value = "target/sim/bugs/results.tsv")]
     bugs: PathBuf,
-    /// Folder with the patches of the deliberate bugs
+    /// Directory with the patches of the deliberate bugs
     #[arg(long, default_value = "node/sim/bugs")]
     patches: PathBuf,
     /// Print how often each phase, step, decision and fault was reached
     #[arg(long)]
     table: bool,
-    /// Also fail if a target for speed is missed; needs an idle machine
+    /// Also fail if a performance target is missed; requires an idle machine
     #[arg(long)]
     measure: bool,
     /// Also measure a rollout over this many nodes; 0 to skip it
@@ -142,7 +142,7 @@ fn one(seed: u64, arguments: &Arguments) -> ExitCode {
 }
 
 fn write_entry_logs(folder: &Path, seeds: Range<u64>, reads: Format) -> anyhow::Result<ExitCode> {
-    std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     for seed in seeds {
         let entry_log = run(&Case { entry_log_for: Some(reads), ..Case::of(seed) }).entry_log;
         if !entry_log.is_empty() {
@@ -165,7 +165,7 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         println!("{}", summary.coverage.table());
     }
     let mut figures = figures(&summary, took);
-    // Only the full report needs these figures; `make sim-bugs` fails if it misses a bug.
+    // Only the full report needs these figures; `make sim-bugs` itself fails if a bug is not caught.
     if arguments.measure {
         figures.extend(bug_figures(&arguments.patches, &arguments.bugs));
     }
@@ -186,7 +186,7 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         println!("never reached: {name}");
     }
     for name in &report.unknown_changes {
-        println!("in no table: {name}");
+        println!("unlisted transition: {name}");
     }
     if let Some(path) = &arguments.report {
         write(path, &report)?;
@@ -194,14 +194,14 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let complete = report.never_reached.is_empty()
         && report.unknown_changes.is_empty()
         && report.figures.iter().all(|figure| figure.ok || figure.is_speed() && !arguments.measure);
-    let sound = summary.broken.is_empty() && (complete || summary.seeds < REACHES_EVERYTHING);
+    let sound = summary.broken.is_empty() && (complete || summary.seeds < FULL_COVERAGE_SEEDS);
     Ok(if sound { ExitCode::SUCCESS } else { ExitCode::from(3) })
 }
 
 fn figures(summary: &RunSummary, took: Duration) -> Vec<Figure> {
     let seeds = summary.seeds as f64;
     vec![
-        Figure::at_least("seeds_run", seeds, "seeds", REACHES_EVERYTHING as f64),
+        Figure::at_least("seeds_run", seeds, "seeds", FULL_COVERAGE_SEEDS as f64),
         Figure::at_most("invariant_violations", summary.broken.len() as f64, "seeds", 0.0),
         Figure::at_least("seeds_per_second", seeds / took.as_secs_f64(), "1/s", 50.0),
         Figure::reported("events_per_seed", summary.events as f64 / seeds.max(1.0), "events"),
@@ -214,14 +214,14 @@ fn print_broken(summary: &RunSummary) {
     }
 }
 
-/// The program as it was called, so that printed commands can be copied.
+/// The program name as invoked, so that printed commands can be pasted.
 fn program() -> String {
     std::env::args().next().unwrap_or_else(|| "relupd-sim".to_owned())
 }
 
 fn write(path: &Path, report: &SimReport) -> anyhow::Result<()> {
     if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     }
     let text = serde_json::to_string_pretty(report)?;
     std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))

@@ -9,7 +9,7 @@ pub struct Random {
 }
 
 impl Random {
-    /// `concern` names the stream.
+    /// `concern` is the name of the stream.
     pub fn new(seed: u64, concern: &str) -> Self {
         let mut state = seed ^ 0x9e37_79b9_7f4a_7c15;
         for byte in concern.bytes() {
@@ -18,7 +18,7 @@ impl Random {
         Self { state }
     }
 
-    /// A separate stream for one of many, e.g. for one host.
+    /// Derives an independent stream, e.g. for one host.
     pub fn split(&self, index: u64) -> Self {
         Self { state: mix(self.state ^ mix(index.wrapping_add(1))) }
     }
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_of_one_seed_are_apart_and_repeat() {
+    fn streams_of_one_seed_are_independent_and_repeatable() {
         let draw = |concern| Random::new(7, concern).next_u64();
         assert_eq!(draw("network"), draw("network"));
         assert_ne!(draw("network"), draw("disk"));

@@ -1,5 +1,5 @@
-//! Interventions for rare cases, most of them changes of a node's step. Some of these steps last a few
-//! milliseconds, others need two faults at once; random faults hit them in one of many thousand seeds.
+//! Interventions that provoke rare cases, mostly step transitions. Some of these steps last a few milliseconds and
+//! others need two faults at once, so random faults hit them in only one of many thousand seeds.
 
 use crate::genesis::Shape;
 use crate::host::{HostFault, ReleaseOdds};
@@ -13,42 +13,41 @@ use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// A node without contact in this step reverts, or finds no way back, and reports that before it gets
-    /// another order.
+    /// A node loses contact in this step, rolls back or fails to, and reports that before it gets another order.
     Isolated(RolloutMoment),
-    /// A failed node is removed before it is ordered to revert.
+    /// A failed node is removed before it is ordered to roll back.
     FailedIsRemoved,
     /// A node that cannot be upgraded is removed before the rollout is refused.
     UnpreparedIsRemoved,
-    /// A node that found no way back is removed while others still revert.
+    /// A node whose rollback failed is removed while others are still rolling back.
     StuckIsRemoved,
-    /// A halted rollout is aborted before it begins to revert.
+    /// A halted rollout is aborted before it starts to roll back.
     HaltedIsAborted,
-    /// A node's app does not stay up while its release is made permanent.
+    /// A node's app keeps crashing while its release is being made permanent.
     FailsCommitting,
     /// A node's app dies after its healthy verdict, and the node reports that only after its next order.
     LateReport,
-    /// A host is lost for good after the decision, before its release is permanent.
+    /// A host is permanently lost after the decision to commit, before its release is permanent.
     LostWhileCommitting,
-    /// Two nodes on trial are out of reach until their rollout has ended without them.
+    /// Two nodes that run a trial are unreachable until their rollout has ended without them.
     TwoAreCutOff,
     /// A trial's VM dies while the daemon is down. On some hosts it is up again before the daemon is.
     DiesUnseen,
-    /// The daemon dies at the beginning of a revert, mostly before the revert has stopped the app.
-    RevertIsCutOff,
+    /// The daemon dies at the start of a rollback, usually before the app has been stopped.
+    RollbackIsInterrupted,
     /// A host joins, and its first snapshot is lost.
     SnapshotIsLost,
-    /// A host begins a read while the answer to an earlier one is on its way, and entries are committed in between.
+    /// A host starts a read while the reply to an earlier one is in flight, and entries are committed in between.
     ReadsOverlap,
-    /// A node needs more passed rounds of checks than fit into its bake, and a lost link makes it count them again.
+    /// A node needs more passing health check rounds than fit into its bake, and a lost link resets the count.
     BakeIsShort,
     /// An operator repairs a node whose trial was held.
     HeldTrialIsRepaired,
-    /// Somebody loads code by hand on a node that waits for its turn in a paused rollout.
+    /// Code is loaded manually on a node that is waiting for its turn in a paused rollout.
     PatchedWhilePaused,
 }
 
-/// Steps in which a node may run a trial that it reverts without contact.
+/// Steps in which a node may be running a trial, which it rolls back if it loses contact.
 const HOLDS_A_TRIAL: [RolloutMoment; 9] = [
     RolloutMoment::Assigned,
     RolloutMoment::Installing,
@@ -57,12 +56,11 @@ const HOLDS_A_TRIAL: [RolloutMoment; 9] = [
     RolloutMoment::Draining,
     RolloutMoment::Ready,
     RolloutMoment::Committing,
-    // Twice, because the leader's next order usually arrives before the node's own report.
+    // Listed twice, because the leader's next order usually arrives before the node's own report.
     RolloutMoment::Failed,
     RolloutMoment::Failed,
 ];
 
-/// Some seeds have one.
 #[derive(Debug)]
 pub struct RareCase {
     kind: Kind,
@@ -85,7 +83,7 @@ impl RareCase {
             300..=339 => Kind::LostWhileCommitting,
             340..=379 => Kind::TwoAreCutOff,
             380..=419 => Kind::DiesUnseen,
-            420..=459 => Kind::RevertIsCutOff,
+            420..=459 => Kind::RollbackIsInterrupted,
             460..=499 => Kind::SnapshotIsLost,
             500..=539 => Kind::ReadsOverlap,
             540..=559 => Kind::BakeIsShort,
@@ -99,7 +97,7 @@ impl RareCase {
     /// Changes the cluster and its apps' policies so that the case can happen.
     pub fn adapt(&self, shape: &mut Shape) {
         if matches!(self.kind, Kind::LostWhileCommitting | Kind::TwoAreCutOff) {
-            // The remaining voters are a majority, and no release fails before.
+            // The remaining voters must be a majority, and no release may fail earlier.
             (shape.voters, shape.odds) = (5, ReleaseOdds::NONE);
         }
         for app in &mut shape.apps {
@@ -128,7 +126,7 @@ impl RareCase {
                 app.upgrade.progress_deadline = Duration::from_secs(30);
                 app.upgrade.revert_deadline = Duration::from_secs(60);
             }
-            Kind::DiesUnseen | Kind::RevertIsCutOff => app.upgrade.method = MethodPolicy::Restart,
+            Kind::DiesUnseen | Kind::RollbackIsInterrupted => app.upgrade.method = MethodPolicy::Restart,
             Kind::BakeIsShort => {
                 let second = Duration::from_secs(1);
                 (app.health.interval, app.health.healthy_after, app.upgrade.bake) = (second, 10, 2 * second);
@@ -150,8 +148,8 @@ impl RareCase {
             Kind::Isolated(moment) => self.isolate(moment, &apps),
             Kind::FailedIsRemoved => self.remove_node(RolloutMoment::Failed, 1_500),
             Kind::UnpreparedIsRemoved => {
-                // Another node's report arrives while the failure is written, so the first refusal is based
-                // on an old revision.
+                // Another node's report arrives while the failure is being written, so the first refusal is based on a
+                // stale sequence number.
                 let lasts = Duration::from_secs(self.random.between(10, 60));
                 let interventions =
                     vec![self.slow_disks(lasts), self.remove_node(RolloutMoment::PrepareFailed, 3_000)];
@@ -181,7 +179,7 @@ impl RareCase {
                 self.trigger(RolloutMoment::Baking, 2_000, vec![slow, dies])
             }
             Kind::LostWhileCommitting => {
-                // To make a release permanent takes some 50 ms.
+                // Making a release permanent takes about 50 ms.
                 self.trigger(RolloutMoment::Committing, 5_000, vec![Intervention::Destroy { host: 0 }])
             }
             Kind::TwoAreCutOff => {
@@ -196,7 +194,7 @@ impl RareCase {
                 let both = killed.into_iter().chain(host_faults(&apps, &HostFault::VmKilled));
                 self.trigger(RolloutMoment::Baking, 2_000, both.collect())
             }
-            Kind::RevertIsCutOff => {
+            Kind::RollbackIsInterrupted => {
                 let down = Duration::from_secs(self.random.between(1, 10));
                 let killed = vec![Intervention::KillDaemon { host: 0, down }];
                 let then = self.trigger(RolloutMoment::Reverting, 40_000, killed);
@@ -204,7 +202,7 @@ impl RareCase {
                 self.trigger(RolloutMoment::Baking, 2_000, aborted)
             }
             Kind::SnapshotIsLost => {
-                // The next leader would send another one, so it happens late, when few faults are left.
+                // A new leader would send another snapshot, so this happens late, when few faults are left.
                 let join = Intervention::Order(OperatorOrder::Join { host: shape.hosts });
                 let interventions = vec![Intervention::LoseSnapshots, join];
                 self.trigger(RolloutMoment::Preparing, 100_000_000, interventions)
@@ -258,7 +256,8 @@ impl RareCase {
         self.trigger(moment, within_us, vec![Intervention::Order(OperatorOrder::Remove { host: 0 })])
     }
 
-    /// Operators ask random daemons for some seconds, while one host's messages are slow. A plan begins with a read.
+    /// Operators query random daemons for a few seconds while one host's messages are slow. Each plan starts with a
+    /// read.
     fn read_and_write(&mut self, apps: &[AppName]) -> Intervention {
         let moment = RolloutMoment::Preparing;
         let (by, lasts) = (Duration::from_secs(1), Duration::from_secs(10));
@@ -277,8 +276,8 @@ impl RareCase {
         Intervention::SlowDisks { fsync: Duration::from_millis(self.random.between(100, 500)), lasts }
     }
 
-    /// Cuts all links for so long that orphans revert, or find no way back. An order that was about to be
-    /// sent arrives late, after the node's own report.
+    /// Cuts all links long enough for orphans to roll back, or fail to. An order that was about to be sent arrives
+    /// late, after the node's own report.
     fn isolate(&mut self, moment: RolloutMoment, apps: &[AppName]) -> Intervention {
         let lasts = Duration::from_secs(self.random.between(36, 90));
         let mut interventions = vec![Intervention::CutAllLinks { lasts }];
@@ -287,15 +286,15 @@ impl RareCase {
             interventions.push(self.slow_disks(lasts + Duration::from_secs(10)));
         }
         match self.random.below(5) {
-            // The revert has to rebuild RELEASES.
+            // The rollback has to rebuild RELEASES.
             0 => interventions.extend(host_faults(apps, &HostFault::ReleasesTorn)),
             1..=3 => interventions.extend(no_rollback(apps)),
             _ => {}
         }
         match moment {
-            // A node begins an order some milliseconds after it arrives.
+            // A node acts on an order a few milliseconds after it arrives.
             RolloutMoment::Assigned => self.trigger(moment, 12_000, interventions),
-            // The order to commit is on its way.
+            // The order to commit is in flight.
             RolloutMoment::Committing => self.trigger(RolloutMoment::Ready, 1_000, interventions),
             RolloutMoment::Failed => {
                 let then = self.trigger(moment, 300, interventions);
@@ -307,7 +306,7 @@ impl RareCase {
     }
 }
 
-/// Lets a rollout get to its end before the faults end.
+/// Shortens a rollout so that it finishes before the faults end.
 fn hurry(policy: &mut UpgradePolicy) {
     policy.promote = Promote::Auto;
     policy.max_in_flight = 2;
@@ -320,12 +319,12 @@ fn aborts(apps: &[AppName], mode: AbortMode) -> impl Iterator<Item = Interventio
     apps.iter().map(move |app| Intervention::Order(OperatorOrder::Abort { app: app.clone(), mode }))
 }
 
-/// Without RELEASES there is no relup down, and without booting no restart.
+/// A relup down needs RELEASES, and a restart needs a VM that can boot.
 fn no_rollback(apps: &[AppName]) -> impl Iterator<Item = Intervention> {
     host_faults(apps, &HostFault::ReleasesTorn).chain(host_faults(apps, &HostFault::CannotBoot))
 }
 
-/// The same fault for each app. The trigger replaces host 0 by the host concerned.
+/// The same fault for each app. The trigger replaces host 0 with the affected host.
 fn host_faults(apps: &[AppName], fault: &HostFault) -> impl Iterator<Item = Intervention> {
     apps.iter().map(|app| Intervention::HostFault { host: 0, app: app.clone(), fault: fault.clone() })
 }

@@ -1,5 +1,5 @@
-//! The report of a run: figures with their bounds, and what was reached. Beside the seeds it covers the
-//! deliberate bugs in `node/sim/bugs`, and one rollout over a thousand nodes.
+//! The report of a run: figures with their bounds, and coverage. It also includes the deliberate bugs in
+//! `node/sim/bugs`, and one rollout over a thousand nodes.
 
 use crate::coverage::Named as _;
 use crate::genesis::{self, Shape, VERSIONS};
@@ -146,7 +146,7 @@ pub fn thousand_node_figures(hosts: usize) -> Vec<Figure> {
     ]
 }
 
-/// Such a run takes a while, so this prints its progress.
+/// The thousand-node run is slow enough to need progress output.
 fn print_progress(world: &World) {
     let state = world.newest_state();
     let Some(rollout) = state.rollouts.values().next() else { return };
@@ -165,7 +165,7 @@ fn thousand_node_shape(hosts: usize) -> Shape {
     upgrade.canary = 1;
     upgrade.promote = Promote::Auto;
     upgrade.max_in_flight = 10;
-    // There are a hundred bakes one after the other, in which nothing happens but heartbeats.
+    // A hundred bakes run in sequence, and nothing but heartbeats happens during them.
     upgrade.bake = Duration::from_secs(1);
     upgrade.permanent = Permanent::AtEnd;
     upgrade.already_unhealthy = AlreadyUnhealthy::Count;
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bug_that_survives_or_was_never_run_is_counted_and_not_met() {
+    fn a_bug_that_survives_or_was_never_run_counts_as_not_caught() {
         let names = ["bake-is-skipped", "hidden", "new"].map(str::to_owned).into();
         let results = "bake-is-skipped\tS6\tseed 1\nhidden\t-\tsurvives 300 seeds\ndeleted\tS1\tseed 1\n";
         let figures = count_bugs(&names, results);

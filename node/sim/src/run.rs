@@ -1,4 +1,4 @@
-//! Runs single seeds and many of them. [`shrink`] shortens the schedule of a seed that breaks a promise.
+//! Runs one seed or a range of seeds. [`shrink`] minimizes the schedule of a seed that breaks a promise.
 
 use crate::coverage::Coverage;
 use crate::genesis::Shape;
@@ -14,23 +14,23 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Once faults have ended, everything must settle within this time. It covers a rollout's deadline, its
-/// revert, and rollouts that bring single nodes up to date meanwhile.
+/// After the last fault, everything must settle within this time. It covers a rollout's deadline, its rollback, and any
+/// catch-up rollouts for individual nodes.
 const SETTLES_WITHIN: Duration = Duration::from_secs(3600);
 
-/// The run continues for this long after everything has settled, to show that it stays so.
+/// The run continues for this long after everything has settled, to show that it stays settled.
 const STAYS_SETTLED: Duration = Duration::from_secs(60);
 
-/// Interval of checks whether everything has settled.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often to check whether everything has settled.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A run has some 20,000 events. One with this many is in an endless loop.
-const MOST_EVENTS: u64 = 3_000_000;
+/// A typical run has about 20,000 events. One that reaches this limit is in an endless loop.
+const MAX_EVENTS: u64 = 3_000_000;
 
 #[derive(Clone, Debug)]
 pub struct Case {
     pub seed: u64,
-    /// Indexes of the schedule's entries to play; `None` for all.
+    /// Indexes of the schedule entries to run; `None` for all.
     pub keep: Option<Vec<usize>>,
     pub keep_lines: bool,
     /// Record the entries that a relupd of this format can read.
@@ -76,11 +76,11 @@ pub fn run(case: &Case) -> RunResult {
     run_schedule(case, case.shape(), case.schedule())
 }
 
-/// Runs a cluster and a schedule that were written by hand. The seed still decides delays and timeouts.
+/// Runs an explicitly given cluster and schedule. The seed still determines delays and timeouts.
 pub fn run_schedule(case: &Case, shape: Shape, schedule: Schedule) -> RunResult {
     let mut world = World::new(case.seed, shape, schedule, Trace::new(case.keep_lines));
     world.witness.entry_log = case.entry_log_for.map(|reads| EntryLog::new(world.witness.state(), reads));
-    // A panic in a daemon breaks a promise, too. The lines up to then are worth reading.
+    // A panic in a daemon counts as a broken promise. Catching it preserves the trace up to that point.
     let ran = catch_unwind(AssertUnwindSafe(|| play(&mut world)));
     if let Err(panic) = ran {
         let text = panic.downcast_ref::<String>().cloned();
@@ -104,19 +104,19 @@ pub fn run_schedule(case: &Case, shape: Shape, schedule: Schedule) -> RunResult 
     }
 }
 
-/// Runs until everything has settled and stayed so, or a promise is broken.
+/// Runs until everything has settled and stayed settled, or a promise is broken.
 fn play(world: &mut World) {
     let deadline = world.schedule.faults_end_at + SETTLES_WITHIN;
     let mut settled_at = None;
-    let mut next_look = Duration::ZERO;
+    let mut next_poll = Duration::ZERO;
     while world.step() && world.witness.broken.is_none() {
-        if world.events > MOST_EVENTS {
-            world.witness.fail("S11", format!("{MOST_EVENTS} events, and no end"));
+        if world.events > MAX_EVENTS {
+            world.witness.fail("S11", format!("still running after {MAX_EVENTS} events"));
         }
-        if !world.faults_ended || world.now < next_look {
+        if !world.faults_ended || world.now < next_poll {
             continue;
         }
-        next_look = world.now + LOOK_INTERVAL;
+        next_poll = world.now + POLL_INTERVAL;
         match (is_settled(world), settled_at) {
             (true, Some(since)) if world.now >= since + STAYS_SETTLED => break,
             (true, None) => settled_at = Some(world.now),
@@ -162,7 +162,7 @@ impl RunSummary {
     }
 }
 
-/// Runs each seed on one of the threads. `until_broken`: stop after the first broken promise.
+/// Distributes the seeds over the threads. With `until_broken`, stops at the first broken promise.
 pub fn run_seeds(seeds: Range<u64>, threads: usize, until_broken: bool) -> RunSummary {
     let next = AtomicU64::new(seeds.start);
     let stop = AtomicBool::new(false);
@@ -190,10 +190,10 @@ pub fn run_seeds(seeds: Range<u64>, threads: usize, until_broken: bool) -> RunSu
     })
 }
 
-/// Limit of runs. By then the schedule is short enough to read.
+/// The maximum number of runs for shrinking. By then the schedule is short enough to read.
 const RUNS: u32 = 400;
 
-/// Returns the shortest schedule found that breaks the same promise, by delta debugging: it leaves out ever
+/// Returns the shortest schedule found that breaks the same promise. Uses delta debugging: it removes progressively
 /// smaller parts of the schedule.
 pub fn shrink(seed: u64) -> Vec<usize> {
     let whole = Case::of(seed);

@@ -1,5 +1,5 @@
-//! Draws from a seed which interventions happen to a cluster, and when, before anything runs. A schedule is a
-//! list, so that a failing one can be shortened.
+//! Derives a cluster's interventions and their times from a seed, before anything runs. A schedule is a list, so that a
+//! failing one can be shrunk.
 
 use crate::genesis::{self, Shape, VERSIONS};
 use crate::host::{HostFault, VALUES};
@@ -25,7 +25,7 @@ pub struct Schedule {
     pub faults_end_at: Duration,
 }
 
-/// Hosts that are not part of the cluster at the beginning, and may join.
+/// Hosts that are not initially part of the cluster, and may join.
 pub const SPARE_HOSTS: usize = 1;
 
 impl Schedule {
@@ -53,7 +53,7 @@ impl Schedule {
         entries.extend(address_changes(seed, shape, faults_end_at));
         entries.extend(unauthorized_peers(seed, shape, faults_end_at));
         entries.extend(triggers(&mut Random::new(seed, "ambushes"), shape, faults_end_at));
-        // Before the first rollout begins.
+        // Before the first rollout starts.
         let case = RareCase::of(seed).map(|case| case.intervention(shape));
         entries.extend(case.map(|intervention| ScheduleEntry { at: Duration::from_secs(4), intervention }));
         entries.sort_by_key(|entry| entry.at);
@@ -139,8 +139,8 @@ fn operator_orders(random: &mut Random, shape: &Shape, faults_end_at: Duration) 
     entries
 }
 
-/// In clusters of format 11 or later many plans also bring other settings. Some bring nothing else, restart the
-/// app, or lead back.
+/// From format 11 on, many plans also change the settings. Some change only the settings, restart the app, or roll
+/// back.
 fn change_settings(seed: u64, shape: &Shape, entries: &mut Vec<ScheduleEntry>) {
     let mut random = Random::new(seed, "settings");
     let random = &mut random;
@@ -172,7 +172,7 @@ fn change_settings(seed: u64, shape: &Shape, entries: &mut Vec<ScheduleEntry>) {
     entries.extend(applied);
 }
 
-/// In some clusters of format 11 or later an app ends for good, and one of the same name begins later.
+/// In some clusters of format 11 or later, an app is removed and later recreated with the same name.
 fn removals(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
     let mut random = Random::new(seed, "removals");
     let random = &mut random;
@@ -184,7 +184,7 @@ fn removals(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEn
     let at = draw_time(random, faults_end_at);
     let end = OperatorOrder::End { app: spec.name.clone(), removal };
     let mut entries = vec![ScheduleEntry { at, intervention: Intervention::Order(end) }];
-    // The app ends only when each of its hosts has been reached, so the first order may come too early.
+    // The removal completes only after it has reached every host, so the first order may come too early.
     for _ in 0..3 {
         let create = OperatorOrder::Create { spec: Box::new(spec.clone()) };
         let at = at + seconds(random, 5, 90);
@@ -193,7 +193,7 @@ fn removals(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEn
     entries
 }
 
-/// In some clusters of format 11 or later hosts are serviced, often while rollouts go on without them.
+/// In some clusters of format 11 or later, hosts are drained, often while rollouts continue without them.
 fn drains(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
     let mut random = Random::new(seed, "drains");
     let random = &mut random;
@@ -222,8 +222,8 @@ fn drains(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntr
     entries
 }
 
-/// In a cluster that begins with a released relupd, usually upgrades each host while everything else
-/// continues. Some orders that need the new format come too early.
+/// In most clusters that start with a released relupd, upgrades each host while everything else continues. Some orders
+/// that need the new format come too early.
 fn daemon_upgrades(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
     let mut random = Random::new(seed, "the next relupd");
     let random = &mut random;
@@ -337,8 +337,8 @@ fn draw_host_fault(random: &mut Random) -> HostFault {
     }
 }
 
-/// In some seeds every host loses power, or every daemon is killed, at one moment (S12). Often some disks are
-/// slow then, so that many writes are in progress.
+/// In some seeds every host loses power, or every daemon is killed, at the same moment (S12). Often some disks are slow
+/// at that time, so that many writes are in progress.
 fn blackouts(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
     let mut random = Random::new(seed, "blackouts");
     let random = &mut random;
@@ -362,7 +362,7 @@ fn blackouts(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleE
     entries
 }
 
-/// From some time before `at` until after it.
+/// Slows some disks from before `at` until after it.
 fn slow_disks(random: &mut Random, shape: &Shape, at: Duration) -> Vec<ScheduleEntry> {
     let begin = at.saturating_sub(Duration::from_millis(random.between(1_000, 20_000)));
     let mut entries = Vec::new();
@@ -379,7 +379,7 @@ fn slow_disks(random: &mut Random, shape: &Shape, at: Duration) -> Vec<ScheduleE
     entries
 }
 
-/// In some seeds one host or all of them get other addresses.
+/// In some seeds one host or all of them get new addresses.
 fn address_changes(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
     let mut random = Random::new(seed, "moves");
     let random = &mut random;
@@ -400,7 +400,7 @@ fn address_changes(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<Sch
     vec![first, one()]
 }
 
-/// In some seeds peers without access speak to a host as a member would (S10).
+/// In some seeds unauthorized peers contact a host, posing as members (S10).
 fn unauthorized_peers(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
     let mut random = Random::new(seed, "strangers");
     if !random.chance(250) {

@@ -1,4 +1,4 @@
-//! What a run records: its trace, wall times where wanted, and the entries that the released relupd replays.
+//! Records a run: its trace, optional wall times, and the entries for a released relupd to replay.
 
 use relupd_core::format::Format;
 use relupd_core::ids::Digest;
@@ -8,7 +8,7 @@ use relupd_sys::clock::monotonic;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// FNV-1a over a text that is written in pieces.
+/// An incremental FNV-1a hash.
 struct Fnv(u64);
 
 impl std::fmt::Write for Fnv {
@@ -22,7 +22,7 @@ impl std::fmt::Write for Fnv {
 #[derive(Debug, Default)]
 pub struct Trace {
     digest: u64,
-    /// `None` if nobody reads them; then the texts are not even formatted.
+    /// `None` if the trace is not printed, which also skips formatting the lines.
     lines: Option<String>,
 }
 
@@ -39,7 +39,7 @@ impl Trace {
     /// Adds a value's `Debug` text to the digest.
     pub fn mix_text(&mut self, value: &impl std::fmt::Debug) {
         let mut sum = Fnv(0xcbf2_9ce4_8422_2325);
-        // Writing to a number cannot fail.
+        // Writing to the hash cannot fail.
         let _ = write!(sum, "{value:?}");
         self.mix(sum.0);
     }
@@ -66,7 +66,7 @@ impl Trace {
 
 #[derive(Clone, Debug, Default)]
 pub struct WallTimes {
-    /// `None` if not wanted; then the clock is not even read.
+    /// `None` if disabled, which also skips reading the clock.
     pub times: Option<Vec<Duration>>,
 }
 
@@ -88,14 +88,14 @@ impl WallTimes {
     }
 }
 
-/// The digest of a whole state costs more than applying a hundred entries.
+/// Hashing a whole state costs more than applying a hundred entries.
 const DIGEST_EVERY: u32 = 50;
 
-/// The entries that a cluster applied while a released relupd could read them. `released/run.sh` has that relupd
-/// apply them, too, and the states must be equal (S8).
+/// The entries that a cluster applied while a released relupd could read them. `released/run.sh` replays them with that
+/// relupd, and the resulting states must be equal (S8).
 ///
 /// The log is a sequence of frames: a letter, the content's length in four bytes (big endian), the content. `S`
-/// is the state at the beginning, `E` an entry, and `D` the digest of the state after it, as text.
+/// is the initial state, `E` an entry, and `D` the digest of the state after it, as text.
 #[derive(Debug)]
 pub struct EntryLog {
     frames: Vec<u8>,
@@ -131,7 +131,7 @@ impl EntryLog {
         }
     }
 
-    /// The whole log; empty if the cluster began in a newer format.
+    /// The whole log; empty if the cluster started in a newer format.
     pub fn end(mut self, state: &ClusterState) -> Vec<u8> {
         if !self.closed {
             self.digest(state);

@@ -65,7 +65,7 @@ fn a_learner_that_moved_is_found_again_after_the_voters_restart() {
     }
 }
 
-/// The schedule that first showed it: `relupd-sim --seed 7111822 --keep 3,4,19,30` at b74681a.
+/// The schedule that first exposed this bug: `relupd-sim --seed 7111822 --keep 3,4,19,30` at b74681a.
 #[test]
 fn a_learner_catches_up_after_all_addresses_change() {
     let entries = [

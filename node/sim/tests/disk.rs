@@ -11,7 +11,7 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// The content as it is read now, and as it is after a loss of power.
+/// The content that reads return, and the content that survives a power loss.
 #[derive(Debug, Default)]
 struct Pages {
     seen: Vec<u8>,
@@ -26,11 +26,11 @@ struct Pages {
 struct Medium(Arc<Mutex<Pages>>);
 
 impl Medium {
-    fn with<T>(&self, look: impl FnOnce(&mut Pages) -> T) -> T {
-        look(&mut self.0.try_lock().expect("one thread"))
+    fn with<T>(&self, work: impl FnOnce(&mut Pages) -> T) -> T {
+        work(&mut self.0.try_lock().expect("one thread"))
     }
 
-    /// The content after a loss of power: of each unsynced write all, nothing or a part is there.
+    /// The content after a power loss: each unsynced write survives entirely, partly or not at all.
     fn after_power_cut(&self, random: &mut Random) -> Self {
         let (mut bytes, unsynced, len) =
             self.with(|pages| (pages.synced.clone(), pages.unsynced.clone(), pages.seen.len()));
@@ -49,7 +49,7 @@ impl Medium {
 }
 
 fn gone() -> io::Error {
-    io::Error::other("the power is gone")
+    io::Error::other("power lost")
 }
 
 impl StorageBackend for Medium {
@@ -136,7 +136,7 @@ impl Writer {
 }
 
 #[test]
-fn a_power_cut_leaves_every_acknowledged_commit_and_nothing_by_halves() {
+fn a_power_cut_keeps_every_acknowledged_commit_and_no_partial_one() {
     for seed in 0..60 {
         let medium = Medium::default();
         let mut random = Random::new(seed, "power");
@@ -147,14 +147,14 @@ fn a_power_cut_leaves_every_acknowledged_commit_and_nothing_by_halves() {
         model.clone().commit(&begin).expect("there is power");
         medium.with(|pages| pages.left = Some(random.between(1, 60)));
         let mut writer = Writer { random: Random::new(seed, "writer"), first: 0, last: 0, term: 1 };
-        let mut before = model.load().expect("it is whole");
+        let mut before = model.load().expect("readable");
         while writer.commit(&mut [&mut real, &mut model]) == [true, true] {
-            assert_eq!(real.load().expect("it is whole"), model.load().expect("it is whole"), "seed {seed}");
-            before = model.load().expect("it is whole");
+            assert_eq!(real.load().expect("readable"), model.load().expect("readable"), "seed {seed}");
+            before = model.load().expect("readable");
         }
-        let whole = model.load().expect("it is whole");
+        let whole = model.load().expect("readable");
         let left = RedbDisk::with_backend(medium.after_power_cut(&mut random)).expect("it opens again");
-        let left = left.load().expect("it is whole");
-        assert!(left == before || left == whole, "seed {seed}: something else than before or after");
+        let left = left.load().expect("readable");
+        assert!(left == before || left == whole, "seed {seed}: neither the old nor the new content");
     }
 }

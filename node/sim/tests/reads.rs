@@ -36,11 +36,11 @@ fn member(place: usize, settings: &SimSettings, shape: &Shape) -> Member {
     );
     let options = settings.options.clone();
     let mut member = SteppedMember::new(storage, machine, send, options, place as u64).expect("a member");
-    member.begin(Monotonic::default()).expect("it begins");
+    member.begin(Monotonic::default()).expect("it starts");
     Member { member, outbox }
 }
 
-/// Delivers messages until nobody sends any more. Returns all of them.
+/// Delivers messages until no member sends any more. Returns all of them.
 fn settle(members: &mut [Member], now: Monotonic) -> Vec<Message> {
     let mut sent = Vec::new();
     loop {
@@ -60,7 +60,7 @@ fn settle(members: &mut [Member], now: Monotonic) -> Vec<Message> {
 }
 
 #[test]
-fn a_read_asks_voters_only() {
+fn a_read_contacts_only_voters() {
     let mut shape = Shape::draw(1);
     (shape.hosts, shape.voters) = (HOSTS, VOTERS);
     let settings = genesis::settings(1, &shape);
@@ -78,7 +78,7 @@ fn a_read_asks_voters_only() {
         .collect();
     assert_eq!(asked, [2, 3], "4 and 5 are learners");
 
-    // The regular heartbeats still go to everybody.
+    // The regular heartbeats still go to all members.
     for _ in 0..settings.options.heartbeat_ticks {
         members[0].member.tick(ticks, now).expect("its disk works");
     }
@@ -87,8 +87,8 @@ fn a_read_asks_voters_only() {
     assert!(learners.count() >= HOSTS - VOTERS);
 }
 
-/// Seed 2335: a leader that had been paused answered a read without asking anybody. The acknowledgement
-/// belonged to an older read, whose answer had been lost and which was repeated.
+/// Seed 2335: a leader that had been paused served a read without confirming its quorum. The acknowledgement belonged
+/// to an older read, which was repeated after its reply had been lost.
 #[test]
 fn an_old_acknowledgement_does_not_answer_a_newer_read() {
     let mut shape = Shape::draw(1);
@@ -98,32 +98,32 @@ fn an_old_acknowledgement_does_not_answer_a_newer_read() {
     let mut now = lead(&mut members, &settings);
 
     let _asked = members[1].member.read(now);
-    let question = say(&mut members[1], now);
-    hear(&mut members[0], &question, now);
-    let beats = say(&mut members[0], now);
+    let question = sent_by(&mut members[1], now);
+    deliver(&mut members[0], &question, now);
+    let beats = sent_by(&mut members[0], now);
     let acknowledgements: Vec<Vec<Message>> = [1, 2]
         .map(|place: usize| {
             let to = place as u64 + 1;
             let beats: Vec<Message> = beats.iter().filter(|beat| beat.to == to).cloned().collect();
-            hear(&mut members[place], &beats, now);
-            say(&mut members[place], now)
+            deliver(&mut members[place], &beats, now);
+            sent_by(&mut members[place], now)
         })
         .into();
-    hear(&mut members[0], &acknowledgements[0], now);
-    let answer = say(&mut members[0], now);
+    deliver(&mut members[0], &acknowledgements[0], now);
+    let answer = sent_by(&mut members[0], now);
     assert!(answer.iter().any(|message| message.get_msg_type() == MessageType::MsgReadIndexResp));
 
     // The answer is lost, the other acknowledgement is late, and the old read is repeated.
     now = now + Duration::from_millis(250);
     let mut newer = members[0].member.read(now);
-    say(&mut members[0], now);
-    hear(&mut members[0], &question, now);
-    hear(&mut members[0], &acknowledgements[1], now);
-    say(&mut members[0], now);
-    assert!(newer.poll().is_none(), "nobody was asked since");
+    sent_by(&mut members[0], now);
+    deliver(&mut members[0], &question, now);
+    deliver(&mut members[0], &acknowledgements[1], now);
+    sent_by(&mut members[0], now);
+    assert!(newer.poll().is_none(), "the quorum has not been confirmed since");
 }
 
-/// So many learners get only some of the heartbeats.
+/// With this many learners, each gets only some of the heartbeats.
 #[test]
 fn idle_learners_keep_their_leader() {
     let mut shape = Shape::draw(1);
@@ -156,14 +156,14 @@ fn lead(members: &mut [Member], settings: &SimSettings) -> Monotonic {
     now
 }
 
-fn hear(member: &mut Member, messages: &[Message], now: Monotonic) {
+fn deliver(member: &mut Member, messages: &[Message], now: Monotonic) {
     for message in messages {
         member.member.receive(message.clone(), now);
     }
 }
 
-/// The messages that it sends now.
-fn say(member: &mut Member, now: Monotonic) -> Vec<Message> {
+/// The messages that the member sends now.
+fn sent_by(member: &mut Member, now: Monotonic) -> Vec<Message> {
     member.member.process_ready(now).expect("its disk works");
     member.outbox.try_iter().collect()
 }

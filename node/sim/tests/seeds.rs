@@ -1,10 +1,10 @@
 //! A few seeds in every test run; `make sim` runs thousands.
 //!
 //! `digests.txt` holds the digests of some traces, so a seed must have the same trace in every build and on every
-//! machine. If behaviour has changed on purpose, renew the file with
+//! machine. If behaviour has changed on purpose, update the file with
 //! `UPDATE_DIGESTS=1 cargo nextest run -p relupd-sim --test seeds`.
 
-#![expect(clippy::print_stdout, reason = "so few seeds only report what they did not reach")]
+#![expect(clippy::print_stdout, reason = "with so few seeds, missing coverage is only printed")]
 
 use relupd_sim::run::{Case, run, run_seeds};
 use std::fmt::Write as _;
@@ -37,7 +37,7 @@ fn a_seed_has_the_same_trace_on_every_machine() {
     for seed in WITH_DIGEST {
         let result = run(&Case::of(seed));
         writeln!(now, "{seed} {:016x} {} events", result.digest, result.events)
-            .expect("a String takes everything");
+            .expect("writing to a String cannot fail");
     }
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/digests.txt");
     if std::env::var_os("UPDATE_DIGESTS").is_some() {
@@ -46,6 +46,6 @@ fn a_seed_has_the_same_trace_on_every_machine() {
     let known = std::fs::read_to_string(&path).expect("the file of digests");
     assert_eq!(
         known, now,
-        "if behaviour has changed on purpose, renew the file as this test's first lines say"
+        "the traces changed; if that is intended, run this test again with UPDATE_DIGESTS=1"
     );
 }

@@ -1,6 +1,6 @@
-//! What a run has reached, by name: phases, steps, their changes, decisions, reasons, waits, actions and
-//! faults. The names come from exhaustive matches, so a new variant does not compile without one. Nothing is
-//! proved about a part of the daemon whose name is never reached.
+//! Counts the phases, steps, transitions, decisions, reasons, waits, actions and faults that a run reaches. The names
+//! come from exhaustive matches, so a new variant does not compile without one. A name that is never reached marks a
+//! part of the daemon that the run did not test.
 
 mod names;
 
@@ -18,7 +18,6 @@ use std::fmt::Write as _;
 /// A type whose values have names from a fixed set.
 pub trait Named {
     const GROUP: &'static str;
-    /// All names.
     const NAMES: &'static [&'static str];
     fn name(&self) -> &'static str;
 }
@@ -26,7 +25,7 @@ pub trait Named {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
     counts: BTreeMap<(&'static str, &'static str), u64>,
-    /// Changes of a phase or step that are in neither table.
+    /// Phase or step transitions that are in neither table.
     unknown: BTreeSet<String>,
 }
 
@@ -61,7 +60,7 @@ impl Coverage {
         self.unknown.extend(other.unknown.iter().cloned());
     }
 
-    /// An entry was applied. Call this once for each index.
+    /// Counts an applied entry. Call this once for each index.
     pub fn applied(&mut self, command: &Command, before: &ClusterState, after: &ClusterState) {
         self.reach(command);
         match command {
@@ -130,8 +129,7 @@ impl Coverage {
         }
     }
 
-    /// Changes that are not in the table are counted under one name. Either the table is incomplete, or the
-    /// daemon has a bug.
+    /// Unlisted transitions are counted under one name. Either the table is incomplete, or the daemon has a bug.
     fn change(&mut self, group: &'static str, from: &str, to: &str, known: &'static [&'static str]) {
         let name = format!("{from} -> {to}");
         let known = known.iter().find(|known| **known == name).copied();
@@ -156,7 +154,7 @@ impl Coverage {
         self.reach(fault);
     }
 
-    /// As `group: name`, without those that a simulation cannot reach.
+    /// Formatted as `group: name`. Omits names that a simulation cannot reach.
     #[must_use]
     pub fn never_reached(&self) -> Vec<String> {
         let missed = self.counts.iter().filter(|(_, count)| **count == 0).map(|(name, _)| *name);
@@ -165,13 +163,12 @@ impl Coverage {
         missed.map(|(group, name)| format!("{group}: {name}")).collect()
     }
 
-    /// Changes of a phase or step that are in neither table.
+    /// Phase or step transitions that are in neither table.
     #[must_use]
     pub const fn unknown_changes(&self) -> &BTreeSet<String> {
         &self.unknown
     }
 
-    /// For people.
     #[must_use]
     pub fn table(&self) -> String {
         let mut text = String::new();
@@ -205,7 +202,7 @@ mod tests {
     use relupd_core::state::rollout::Phase;
 
     #[test]
-    fn every_name_is_there_before_anything_was_reached() {
+    fn every_name_starts_as_never_reached() {
         let coverage = Coverage::default();
         let missed = coverage.never_reached();
         assert!(missed.contains(&"phase: needs operator".to_owned()), "{missed:?}");
@@ -214,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_reached_is_counted_and_runs_add_up() {
+    fn counts_add_up_across_runs() {
         let mut coverage = Coverage::default();
         coverage.reach(&Phase::Rolling);
         coverage.merge(&coverage.clone());
@@ -223,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_given_once_within_a_group() {
+    fn names_are_unique_within_a_group() {
         for table in [PHASE_CHANGES, STEP_CHANGES] {
             let mut names = table.to_vec();
             names.sort_unstable();

@@ -1,4 +1,5 @@
-//! The names. One list makes both the match and the table, so they always agree.
+//! The coverage names. One list generates both the match and the table, so they always agree. The names are keys in the
+//! JSON report, and those of attempts and effects are part of the trace digest.
 
 use super::{Coverage, Named};
 use crate::host::HostFault;
@@ -269,9 +270,9 @@ Command::RemoveRelease { .. } => "remove release",
     }
 }
 
-/// Group and name of what a simulation does not reach, and why.
+/// The group and name of each case that a simulation cannot reach, and the reason.
 pub(super) const EXCUSED: &[(&str, &str, &str)] = &[
-    ("report", "assigned", "a node says nothing before it installs; the stage is what the order begins with"),
+    ("report", "assigned", "every order starts in this stage, so nodes never report it"),
     ("command", "request certificate", "certificates are not simulated"),
     ("command", "renew certificate", "certificates are not simulated"),
     ("command", "seal authority key", "certificates are not simulated"),
@@ -280,18 +281,18 @@ pub(super) const EXCUSED: &[(&str, &str, &str)] = &[
     ("command", "record visit", "consoles are not simulated"),
     ("command", "report mishap", "it only adds an event"),
     ("command", "remove release", "the release store is not simulated"),
-    ("waiting for", "earlier task", "a simulated task ends as soon as it is told to"),
+    ("waiting for", "earlier task", "a simulated task exits as soon as it is stopped"),
     ("command", "set secret", "secrets are not simulated"),
     ("command", "remove secret", "secrets are not simulated"),
     ("command", "seal secrets", "secrets are not simulated"),
     ("waiting for", "secrets", "secrets are not simulated"),
-    ("command", "rename node", "names are for people, and nothing rests on them"),
+    ("command", "rename node", "no logic depends on node names"),
     ("command", "add operator", "certificates are not simulated"),
     ("command", "revoke operator", "certificates are not simulated"),
 ];
 
-/// Possible changes of a rollout's phase; `docs/rollouts.md` shows them. An abort is possible in every phase
-/// that is not terminal.
+/// The valid phase transitions of a rollout, as shown in `docs/rollouts.md`. An abort is possible in every phase that
+/// is not terminal.
 pub(super) const PHASE_CHANGES: &[&str] = &[
     "preparing -> rolling",
     "preparing -> refused",
@@ -303,7 +304,7 @@ pub(super) const PHASE_CHANGES: &[&str] = &[
     "commit decided -> completed",
     "commit decided -> halted",
     "commit decided -> needs operator",
-    // With another reason: an operator aborts a halted rollout.
+    // The reason changes when an operator aborts a halted rollout.
     "halted -> halted",
     "halted -> reverting",
     "halted -> reverted",
@@ -313,8 +314,8 @@ pub(super) const PHASE_CHANGES: &[&str] = &[
     "reverting -> needs operator",
 ];
 
-/// Possible changes of a node's step. A node that is removed from the cluster is skipped in any step, and an
-/// orphan may report in any step that it has reverted or is stuck.
+/// The valid step transitions of a node. A node that is removed from the cluster is skipped in any step, and an orphan
+/// may report in any step that it has rolled back or is stuck.
 pub(super) const STEP_CHANGES: &[&str] = &[
     "planned -> preparing",
     "planned -> skipped",

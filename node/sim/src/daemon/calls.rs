@@ -1,6 +1,5 @@
-//! Proposals and linearizable reads that parts of a daemon wait for. A proposal is brought to the current
-//! leader again and again, until its outcome is known or its time is up. `relupd::consensus::Handle` does the
-//! same with tasks.
+//! A daemon's pending proposals and linearizable reads. A proposal is retried against the current leader until its
+//! outcome is known or it times out. `relupd_raft::Handle` does the same asynchronously.
 
 use super::{DaemonOutput, SimMember};
 use bytes::Bytes;
@@ -15,7 +14,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Caller {
     Agent(AppName),
-    /// A report about a running installation. Nobody waits for its outcome.
+    /// A report about an installation in progress. Its outcome is ignored.
     StageReport,
     Reconciler,
     Voters,
@@ -63,7 +62,7 @@ struct ReadCall {
     asked: Monotonic,
     until: Monotonic,
     read: PendingRead,
-    /// The newest index applied on any node when the read was asked for.
+    /// The newest index applied on any node when the read was requested.
     newest: u64,
 }
 
@@ -121,7 +120,7 @@ impl Calls {
         id
     }
 
-    /// Nobody waits for the result any more. An entry that is in a log by now stays there.
+    /// Abandons the call. An entry that is already in a log stays there.
     pub fn forget(&mut self, id: CallId) {
         self.proposals.remove(&id);
         self.reads.remove(&id);
@@ -150,7 +149,7 @@ impl Calls {
         }
     }
 
-    /// Begins attempts that are due, and returns the calls that ended.
+    /// Starts attempts that are due, and returns the calls that have completed.
     pub fn step(
         &mut self,
         member: &mut SimMember,

@@ -1,4 +1,4 @@
-//! Everything that the parts of a daemon can use at one moment.
+//! The context that a daemon's components share during one step.
 
 use super::calls::{CallId, Caller, Calls};
 use super::tasks::HostTasks;
@@ -17,12 +17,11 @@ use relupd_sys::clock::Monotonic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The defaults of `relupd::consensus::Options`.
+/// The defaults of `relupd_raft::Options`.
 pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// When this daemon last heard from a leader that had proved its quorum, like `QuorumContact` in
-/// `relupd::cluster`.
+/// When this daemon last had contact with a leader that had proved its quorum. Mirrors `QuorumContact`.
 #[derive(Clone, Copy, Debug)]
 pub struct LastContact {
     pub last: Monotonic,
@@ -38,7 +37,7 @@ impl LastContact {
     }
 }
 
-/// A node's files except raft's state file. They survive the daemon.
+/// A node's files, except for raft's state file. They survive a daemon restart.
 #[derive(Debug, Default)]
 pub struct NodeFiles {
     /// As encoded on disk.
@@ -94,13 +93,13 @@ impl Context<'_> {
         self.trace.log(self.at, self.place, text);
     }
 
-    /// Counts a task that an agent carries out.
+    /// Counts an agent's task for coverage.
     pub fn count<T: Named>(&mut self, task: &T) {
         self.coverage.reach(task);
         self.trace.mix(number(task.name()));
     }
 
-    /// As this node's agent.
+    /// Proposes as this node's agent.
     pub fn propose(&mut self, caller: Caller, command: Command) -> CallId {
         self.propose_as(caller, Actor::Agent(self.me), command)
     }

@@ -1,5 +1,5 @@
-//! A simulated daemon: a real raft member, an agent for each app, the leader's loops, and the calls between
-//! them. All of it is in memory and is lost when the daemon ends.
+//! A simulated daemon: a real raft member, an agent for each app, the leader's loops, and the calls between them. All
+//! of it is in memory and is lost when the daemon exits.
 
 pub mod agent;
 pub mod calls;
@@ -45,39 +45,38 @@ use tasks::TaskLoop;
 /// The daemon's own raft member, with a state machine that records what it does.
 pub type SimMember = SteppedMember<RecordedMachine>;
 
-/// What a daemon sends, and what the promises have to know about it.
+/// A message from a daemon, or an event that the promises check.
 #[derive(Debug)]
 pub enum DaemonOutput {
-    /// Leaves once `after` has passed.
+    /// Sent once `after` has passed.
     Message { message: Message, after: Duration },
     /// A check inside the daemon failed.
     Broken(Violation),
-    /// A request to the leader. `Daemon::replied` takes the reply.
+    /// A request to the leader. Pass the reply to `Daemon::replied`.
     Forward { to: RaftId, request: Bytes, call: CallId, number: u32 },
     /// The answer to an operator's command.
     Operator { client: u64, answer: Result<Outcome, ()> },
     /// The answer to an operator's linearizable read.
     OperatorRead { client: u64, holds: bool },
-    /// An agent begins an effect.
+    /// An agent starts an effect.
     Begins { operation: OperationId, effect: Box<promises::BegunEffect> },
-    /// A task begins on this host.
+    /// A task starts on this host.
     RunsTask { app: AppName, task: CommandId },
     /// An agent is about to report to the cluster.
     Reports(Box<promises::AgentReport>),
     /// A proposer learned the outcome of its command.
     Answered { command: CommandId, outcome: Outcome },
-    /// A linearizable read returned at index `applied`. When it was asked for, `newest` had been applied
-    /// somewhere.
+    /// A linearizable read returned at index `applied`. When it was requested, some node had applied `newest`.
     Read { applied: u64, newest: u64 },
 }
 
-/// What a daemon can use of its host and of the running simulation.
+/// A daemon's access to its host and to the simulation.
 pub struct HostAccess<'a> {
     pub clock: &'a Clock,
     pub files: &'a mut NodeFiles,
     pub apps: &'a mut BTreeMap<AppName, SimulatedApp>,
     pub host_boot: &'a String,
-    /// The nodes that it was told of when it joined.
+    /// The peers that the node received when it joined.
     pub peers: &'a [KnownPeer],
     pub is_isolated: bool,
     pub newest: u64,
@@ -86,7 +85,7 @@ pub struct HostAccess<'a> {
     pub trace: &'a mut Trace,
 }
 
-/// The daemon has ended, with the reason.
+/// The reason why the daemon exited.
 #[derive(Debug)]
 pub struct DaemonDied(pub String);
 
@@ -103,7 +102,7 @@ pub struct Daemon {
     place: usize,
     settings: SimSettings,
     member: SimMember,
-    /// `None` in runs that only measure: then every node is accepted.
+    /// `None` in benchmark runs, which accept every node.
     peer_access: Option<PeerAccess>,
     disk: SimulatedDisk,
     outbox: Receiver<SentMessage>,
@@ -119,7 +118,7 @@ pub struct Daemon {
     tasks_loop: TaskLoop,
     contact: LastContact,
     contact_call: Option<CallId>,
-    /// When contact to a leader was last checked. The state defines how soon to check again.
+    /// When contact with a leader was last checked. The interval depends on the cluster state.
     contact_read_at: Option<Monotonic>,
     random: Random,
     placed_for: Option<Arc<ClusterState>>,
@@ -244,14 +243,14 @@ impl Daemon {
         context.propose_as(Caller::Operator(client), actor, command);
     }
 
-    /// Begins a linearizable read for an operator's client.
+    /// Starts a linearizable read for an operator's client.
     pub fn read_for_operator(&mut self, client: u64, now: Duration, access: &mut HostAccess<'_>) {
         let (mut context, _) = self.context(now, access);
         context.read(Caller::Operator(client));
     }
 
     /// The election timeout in ticks, drawn from the seed instead of a global source. It depends on the time:
-    /// otherwise two members with equal timeouts in one term would split the vote for ever.
+    /// otherwise two members with equal timeouts in one term would split the vote forever.
     fn election_timeout(&self, local: Monotonic) -> usize {
         let ticks = self.settings.options.election_ticks;
         let period = local.since(Monotonic::default()).as_secs() / 16;
@@ -279,7 +278,7 @@ impl Daemon {
         apps.map_or(own, |apps| apps.min(own))
     }
 
-    /// Ends the daemon. A ledger that was being written may be on disk or not.
+    /// Crashes the daemon. A ledger that was being written may or may not reach the disk.
     pub fn crash(&self, files: &mut NodeFiles, mut is_written: impl FnMut() -> bool) {
         for (app, agent) in &self.agents {
             if let Some(entry) = agent.is_writing()

@@ -1,5 +1,5 @@
-//! Decides which peers a daemon accepts, and where it reaches them: with the daemon's own address book and
-//! revocations, derived from the state that it has applied.
+//! Decides which peers a daemon accepts, and at which addresses it reaches them. Uses the daemon's own address book and
+//! revocations, derived from its applied state.
 
 use super::Daemon;
 use relupd::daemon::addresses::PeerAddresses;
@@ -21,7 +21,7 @@ pub(super) struct PeerAccess {
 }
 
 impl PeerAccess {
-    /// `peers`: the nodes that a joining node was told of.
+    /// `peers`: the peers that the node received when it joined.
     pub(super) fn new(peers: &[KnownPeer]) -> Self {
         Self { addresses: PeerAddresses::new(peers), revocations: Revocations::default(), seen: None }
     }
@@ -71,7 +71,7 @@ impl PeerAccess {
         self.addresses.book().peer(member).map(|peer| peer.address)
     }
 
-    /// Notes the address of a node that answers at another one than the state has.
+    /// Records the address of a node, if it differs from the one in the state.
     pub(super) fn learn_address(&mut self, node: NodeId, address: SocketAddr, state: &Arc<ClusterState>) {
         self.follow(state);
         let book = self.addresses.book();

@@ -1,5 +1,5 @@
-//! One round of a daemon: it asks every part for its next step, and passes results on. The loops of a leader
-//! are the daemon's own state machines, whose proposals end as events instead of futures.
+//! A daemon's main loop: each round steps every component and dispatches the results. The leader's loops are the real
+//! state machines, whose proposals complete as events instead of futures.
 
 use super::agent::Agent;
 use super::calls::{CallId, CallResult, Caller};
@@ -18,11 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl Daemon {
-    /// Does everything that can be done at this moment.
+    /// Does all the work that is due.
     pub fn run(&mut self, now: Duration, access: &mut HostAccess<'_>) -> Result<(), DaemonDied> {
         self.disk.model().step_began = now;
         let ran = self.run_until_idle(now, access);
-        // Messages sent before a commit failed have left all the same.
+        // Messages that were sent before a commit failed are still delivered.
         self.collect_messages();
         ran
     }
@@ -31,7 +31,7 @@ impl Daemon {
         let local = self.monotonic(access.clock, now);
         let died = |error: relupd_raft::MemberError| DaemonDied(format!("{error}"));
         if local >= self.next_tick {
-            // Like the real daemon: after a pause it makes up for one tick, not for all of them.
+            // Like the real daemon, catch up by only one tick after a pause.
             self.next_tick = local + self.settings.options.tick;
             let timeout = self.election_timeout(local);
             self.member.tick(timeout, local).map_err(died)?;
@@ -46,7 +46,7 @@ impl Daemon {
         self.member.process_ready(local).map_err(died)
     }
 
-    /// Asks every part once. Returns whether another round is needed.
+    /// Steps every component once. Returns whether another round is needed.
     pub(super) fn round(&mut self, now: Duration, access: &mut HostAccess<'_>) -> bool {
         let local = self.monotonic(access.clock, now);
         let answers = self.calls.step(&mut self.member, local, self.settings.options.tick, &mut self.outputs);
@@ -67,7 +67,7 @@ impl Daemon {
         if parts.contact_call.is_none() && is_due {
             *parts.contact_call = Some(context.read(Caller::Contact));
         }
-        // A call that begins in this round ends in the next one at the earliest.
+        // A call that starts in this round completes in the next one at the earliest.
         any || self.agents.values().any(Agent::has_left)
             || self.calls.next_due().is_some_and(|due| due <= local)
     }
@@ -113,7 +113,7 @@ impl Daemon {
         }
     }
 
-    /// Keeps one agent for each app that is placed here, and opens an app again after its spec has changed.
+    /// Keeps one agent for each app that is placed here, and reopens an app after its spec has changed.
     pub(super) fn open_agents(
         &mut self,
         state: &Arc<ClusterState>,
@@ -188,7 +188,7 @@ impl ReconcilerLoop {
             return;
         }
         let work = self.work.get_or_insert_with(|| {
-            context.log(|| "leads".to_owned());
+            context.log(|| "becomes leader".to_owned());
             Reconciler::default()
         });
         if !work.is_due(state, context.now) {
@@ -246,8 +246,8 @@ impl VoterLoop {
             return;
         }
         let work = self.work.get_or_insert_with(|| VoterKeeper::new(settings));
-        let has_news = self.seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, state));
-        if context.now < work.due() && !has_news {
+        let has_changed = self.seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, state));
+        if context.now < work.due() && !has_changed {
             return;
         }
         self.seen = Some(Arc::clone(state));
@@ -260,7 +260,7 @@ impl VoterLoop {
                 self.call = Some(call);
             }
             VoterAction::TransferLeadership { to } => {
-                context.log(|| format!("voters: hands leadership to {to}"));
+                context.log(|| format!("voters: transfers leadership to {to}"));
                 context.member.transfer(to, context.now);
             }
         }

@@ -1,4 +1,4 @@
-//! Runs the tasks of rollouts, like `relupd::daemon::tasks`. A task here is nothing but the time that it takes on its host.
+//! Runs the tasks of rollouts, like `relupd::apps::tasks`. A simulated task only takes time on its host.
 
 use super::DaemonOutput;
 use super::calls::{CallId, CallResult, Caller};
@@ -13,24 +13,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The tasks on a host. They go on without the daemon.
+/// The tasks on a host. They keep running without the daemon.
 #[derive(Debug, Default)]
 pub struct HostTasks {
-    /// On disk: the last task of each app that has begun, or was about to.
+    /// On disk: the last task of each app that has started, or was about to.
     notes: BTreeMap<AppName, CommandId>,
-    /// When each ends, and how.
+    /// When each task ends, and its result.
     runs: BTreeMap<CommandId, (Duration, TaskEnd)>,
 }
 
 impl HostTasks {
-    /// What was running leaves no result.
+    /// Tasks that were still running leave no result.
     pub fn power_lost(&mut self, now: Duration) {
         self.runs.retain(|_, (ends_at, _)| *ends_at <= now);
     }
 
-    /// The task of this app that runs.
     #[must_use]
     pub fn running(&self, app: &AppName, now: Duration) -> Option<CommandId> {
         let id = self.notes.get(app)?;
@@ -56,7 +55,7 @@ struct TaskWork {
     call: Option<CallId>,
     /// A leader has confirmed the order.
     is_confirmed: bool,
-    look_at: Monotonic,
+    poll_at: Monotonic,
 }
 
 impl TaskLoop {
@@ -71,9 +70,9 @@ impl TaskLoop {
             stays
         });
         for (app, id) in ordered {
-            let new = TaskWork { id, call: None, is_confirmed: false, look_at: context.now };
+            let new = TaskWork { id, call: None, is_confirmed: false, poll_at: context.now };
             let work = self.work.entry(app.clone()).or_insert(new);
-            if work.call.is_none() && work.look_at <= context.now {
+            if work.call.is_none() && work.poll_at <= context.now {
                 work.step(&app, state, context);
             }
         }
@@ -83,21 +82,21 @@ impl TaskLoop {
         let Some(work) = self.work.get_mut(app).filter(|work| work.call == Some(id)) else { return };
         work.call = None;
         match answer {
-            CallResult::Read { .. } => (work.is_confirmed, work.look_at) = (true, now),
+            CallResult::Read { .. } => (work.is_confirmed, work.poll_at) = (true, now),
             CallResult::Command(_) | CallResult::Changed | CallResult::Failed => {
-                work.look_at = now + LOOK_INTERVAL;
+                work.poll_at = now + POLL_INTERVAL;
             }
         }
     }
 
     pub(super) fn next_due(&self) -> Option<Monotonic> {
-        self.work.values().filter(|work| work.call.is_none()).map(|work| work.look_at).min()
+        self.work.values().filter(|work| work.call.is_none()).map(|work| work.poll_at).min()
     }
 }
 
 impl TaskWork {
     fn step(&mut self, app: &AppName, state: &Arc<ClusterState>, context: &mut Context<'_>) {
-        self.look_at = context.now + LOOK_INTERVAL;
+        self.poll_at = context.now + POLL_INTERVAL;
         let is_noted = context.tasks.notes.get(app) == Some(&self.id);
         let trace = context.tasks.trace(self.id, context.at);
         let step = next(is_wanted(state, app, self.id), is_noted, &trace);

@@ -1,6 +1,6 @@
-//! The files of one app on a host: RELEASES, the pointers, the placed releases, and the trial files, which a
-//! reboot removes. Files are replaced as a whole. They can contradict each other after an interrupted step, or
-//! be torn by others.
+//! The files of one app on a host: RELEASES, the pointers, the placed releases, and the trial files, which a reboot
+//! removes. Files are replaced atomically. They can contradict each other after an interrupted step, or be torn by
+//! other programs.
 
 use super::state::HostState;
 use super::{ChangeCause, ChangedVersion, OperationId, VersionChange};
@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
 
-/// The content of a small file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum FileContent<T> {
     #[default]
@@ -63,7 +62,7 @@ impl RegisteredVersions {
     }
 }
 
-/// The files that determine the permanent pair.
+/// The files that determine the permanent revision.
 #[derive(Clone, Debug)]
 pub(super) struct VersionFiles {
     releases: FileContent<RegisteredVersions>,
@@ -85,13 +84,13 @@ pub(super) struct Disk {
     pub settings: Pointers,
     /// In `/run`.
     pub settings_trial: Option<Revision>,
-    /// The mark that keeps the app stopped when its host boots.
+    /// The marker that keeps the app stopped when its host boots.
     pub is_stopped: bool,
     /// Complete releases, with the digests of their manifests.
     pub placed: BTreeMap<ReleaseVersion, Digest>,
-    /// Directories of no registered release.
+    /// Directories that belong to no registered release.
     pub debris: Vec<String>,
-    /// Writing below the release root fails with this error.
+    /// Writing under the release root fails with this error.
     pub refuses: Option<io::ErrorKind>,
     /// Whether the releases of this app have a start script that names a version.
     pub has_script: bool,
@@ -113,19 +112,19 @@ impl Disk {
         (self.releases, self.pointer, self.script, self.settings) = (releases, pointer, script, settings);
     }
 
-    /// Which settings belong to which version, with the trial.
+    /// Maps versions to their settings, including the trial.
     pub(super) fn pointers(&self) -> Pointers {
         Pointers { trial: self.settings_trial.clone(), ..self.settings.clone() }
     }
 
-    /// What the host boots when no trial is left.
+    /// The revision that the host boots when there is no trial.
     pub(super) fn permanent(&self) -> Option<Revision> {
         let version = self.pointer.whole()?.clone();
         let settings = self.settings.permanent.get(&version).copied().unwrap_or(SettingsId::FOUND);
         Some(Revision { version, settings })
     }
 
-    /// Empties the release root, and with it the mark.
+    /// Empties the release root, including the stop marker.
     pub(super) fn purge(&mut self) {
         *self = Self { refuses: self.refuses, has_script: self.has_script, ..Self::default() };
     }
@@ -186,7 +185,7 @@ impl HostState {
         self.change_files(ChangeCause::Operation(by), |disk| disk.pointer = pointer);
     }
 
-    /// Changes files, and notes if the host boots something else afterwards.
+    /// Changes files, and records whether that changes the permanent revision.
     pub(super) fn change_files(&mut self, cause: ChangeCause, change: impl FnOnce(&mut Disk)) {
         let from = self.disk.permanent();
         change(&mut self.disk);

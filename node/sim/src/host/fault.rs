@@ -1,4 +1,4 @@
-//! Faults of a host, and the start and end of its daemon and of the host itself.
+//! Host faults, daemon restarts and reboots.
 
 use super::disk::FileContent;
 use super::state::ProcessState;
@@ -9,12 +9,12 @@ use relupd_core::slots::Slots;
 use std::io;
 use std::time::Duration;
 
-/// Also contains the ends of some faults.
+/// Also includes the variants that undo some faults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HostFault {
     /// `kill -9` of the VM.
     VmKilled,
-    /// The connection between VM and daemon breaks while both live.
+    /// The connection between VM and daemon breaks while both keep running.
     LinkCut,
     /// The release root can no longer be written.
     DiskRefuses(io::ErrorKind),
@@ -22,25 +22,23 @@ pub enum HostFault {
     DiskRecovers,
     /// No VM can start, e.g. because another program uses its port or its node name.
     CannotBoot,
-    /// VMs can start again.
     CanBoot,
-    /// RELEASES is truncated by somebody else.
+    /// RELEASES is truncated by another program.
     ReleasesTorn,
     /// `start_erl.data` is truncated.
     PointerTorn,
     /// `bin/REL` is truncated.
     ScriptTorn,
-    /// The trial file is truncated.
     TrialTorn,
     /// The release handler is restarted and forgets `current`.
     HandlerRestarted,
-    /// The release handler names another permanent release than the disk.
+    /// The release handler and the disk disagree about the permanent release.
     HandlerLies(ReleaseVersion),
-    /// Somebody loads a module of another version by hand.
+    /// A module of another version is loaded manually.
     HandPatched,
     /// An installation failed before the point of no return, and left the environment of this version.
     HalfEnvironment(ReleaseVersion),
-    /// A directory of no registered release.
+    /// A directory that belongs to no registered release.
     Debris(String),
 }
 
@@ -115,7 +113,7 @@ impl SimulatedApp {
         self.poll_operations();
     }
 
-    /// The daemon ended; the app still runs.
+    /// The daemon exited; the app keeps running.
     pub fn daemon_died(&mut self, now: Duration) {
         self.advance_to(now);
         self.executor.kill();
@@ -141,7 +139,7 @@ impl SimulatedApp {
         }
     }
 
-    /// The host loses power or reboots: VM and daemon end, and `/run` is empty. Below the release root, the
+    /// The host loses power or reboots: the VM and the daemon stop, and `/run` is cleared. Under the release root, the
     /// last rename may be lost if it was not synced.
     pub fn power_lost(&mut self, now: Duration) {
         self.advance_to(now);
@@ -157,7 +155,7 @@ impl SimulatedApp {
         state.down_by_us = false;
     }
 
-    /// The host is up again. Units start by themselves; apps without a unit wait for the daemon.
+    /// The host is up again. Units start automatically; apps without a unit wait for the daemon.
     pub fn host_booted(&mut self, now: Duration) {
         self.advance_to(now);
         let mut state = self.state.borrow_mut();

@@ -1,5 +1,5 @@
-//! Health checks of a simulated app. Its answers come from the host. [`HealthMonitor`] belongs to the daemon,
-//! runs on the daemon's clock and uses the real `Judge`.
+//! Health checks of a simulated app. The host determines the results. [`HealthMonitor`] is part of the daemon: it runs
+//! on the daemon's clock and uses the real `Judge`.
 
 use super::SimulatedApp;
 use super::release::HealthBehaviour;
@@ -13,7 +13,7 @@ use relupd_sys::clock::Monotonic;
 use std::time::Duration;
 
 impl SimulatedApp {
-    /// Time until a round of checks is answered.
+    /// How long a round of checks takes.
     pub fn probe_latency(&mut self) -> Duration {
         self.state.borrow_mut().delay(1, 80)
     }
@@ -55,14 +55,14 @@ fn why_unhealthy(state: &mut HostState) -> Option<&'static str> {
     }
 }
 
-/// Asks one round after the other, like `relupd::health::Monitor`.
+/// Runs rounds of checks one at a time, like `relupd::health::Monitor`.
 #[derive(Debug)]
 pub struct HealthMonitor {
     policy: HealthPolicy,
     judge: Option<Judge>,
     health: Health,
     next: Option<Monotonic>,
-    /// When the current round began, if one is running.
+    /// When the current round started, if one is running.
     asked: Option<Monotonic>,
     prompted: bool,
 }
@@ -81,7 +81,7 @@ impl HealthMonitor {
         self.next
     }
 
-    /// Judges by this policy from now on. Returns whether it is another one than before.
+    /// Switches to this policy. Returns whether it differs from the previous one.
     pub fn judge_by(&mut self, now: Monotonic, policy: &HealthPolicy, liveness: &Liveness) -> bool {
         let is_new = self.policy != *policy;
         if is_new {
@@ -92,7 +92,7 @@ impl HealthMonitor {
         is_new
     }
 
-    /// Another boot of the VM gets a new judge.
+    /// Each VM boot gets a new `Judge`.
     pub fn liveness_changed(&mut self, now: Monotonic, liveness: &Liveness) {
         let same = matches!((liveness, &self.health.boot_nonce), (Liveness::Up { boot_nonce }, Some(judged)) if boot_nonce == judged);
         if same && self.judge.is_some() {
@@ -116,13 +116,12 @@ impl HealthMonitor {
         };
     }
 
-    /// A round begins.
     pub fn ask(&mut self, now: Monotonic) {
         self.next = None;
         self.asked = Some(now);
     }
 
-    /// The round was answered. Answers from an earlier boot of the VM are ignored.
+    /// Completes the round. Results from an earlier VM boot are ignored.
     pub fn answered(&mut self, now: Monotonic, failures: Vec<CheckFailure>) {
         let (Some(began), Some(judge)) = (self.asked.take(), &mut self.judge) else { return };
         judge.observe(&Round { began, failures });

@@ -1,8 +1,7 @@
-//! A simulated app on a host: its files, the BEAM, the service manager and its health. OTP's release handling
-//! is simulated as it was measured, with its flaws. An operation begins at a virtual time, takes the same
-//! steps as the real driver, and ends with the driver's own results, or never if the daemon dies. A daemon
-//! sees only what the real driver's `classify` concludes from the same files and answers; the promises see
-//! the truth.
+//! A simulated app on a host: its files, VM, service manager and health. OTP's release handling follows its measured
+//! behaviour, including its flaws. An operation starts at a virtual time, takes the same steps as the real driver, and
+//! returns the driver's own result types, or never completes if the daemon dies. A daemon sees only what the real
+//! driver's `classify` concludes from the same files and replies; the promises see the true state.
 
 mod disk;
 mod driver;
@@ -50,19 +49,19 @@ pub struct AppSetup {
     pub has_script: bool,
 }
 
-/// What the service manager does with the app.
+/// When the service manager starts the app.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceManager {
-    /// It starts the app only when the daemon asks for it.
+    /// Only when the daemon requests it.
     OnRequest,
-    /// It also starts the app at boot and after a crash.
+    /// Also at boot and after a crash.
     Restarts,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(pub u64);
 
-/// A call of `relupd::driver::RevisionDriver` as data.
+/// A driver call, as data.
 #[derive(Clone, Debug)]
 pub enum Operation {
     Observe,
@@ -98,14 +97,14 @@ pub enum OperationResult {
     Done(Result<(), DriverError>),
 }
 
-/// What a daemon hears from its host.
+/// An event that a daemon receives from its host.
 #[derive(Debug)]
 pub enum HostEvent {
     Ended { id: OperationId, result: OperationResult },
     Liveness(Liveness),
 }
 
-/// Another pair runs or became permanent. Only the promises see this.
+/// Another revision started running or became permanent. Only the promises see this.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VersionChange {
     pub at: Duration,
@@ -128,7 +127,7 @@ pub enum ChangedVersion {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeCause {
-    /// An operation of the driver, even if it went on after its daemon had died.
+    /// A driver operation, even if it continued after its daemon had died.
     Operation(OperationId),
     /// The relup of this operation failed, and OTP restarted the VM.
     RestartedItself(OperationId),
@@ -153,7 +152,7 @@ impl SimulatedApp {
         Self { state, executor: Executor::default(), next: 0 }
     }
 
-    /// Places this version, makes it permanent and starts it, as the state at the beginning.
+    /// Sets up the initial state: places this version, makes it permanent and starts it.
     pub fn install_first(&mut self, version: &ReleaseVersion, manifest: Digest) {
         let mut state = self.state.borrow_mut();
         state.disk.placed.insert(version.clone(), manifest);
@@ -173,7 +172,7 @@ impl SimulatedApp {
         state.settings.extend(settings.iter().map(|(id, spec)| (*id, Arc::clone(spec))));
     }
 
-    /// Begins an operation. `advance` returns its result.
+    /// Starts an operation. `advance` returns its result.
     pub fn begin(&mut self, now: Duration, operation: Operation) -> OperationId {
         let id = OperationId(self.next);
         self.next += 1;
@@ -197,18 +196,18 @@ impl SimulatedApp {
         if state.events.is_empty() { state.next_due() } else { Some(state.now) }
     }
 
-    /// Does everything that is due until now, in order.
+    /// Processes everything that is due by `now`, in order.
     pub fn advance(&mut self, now: Duration) -> Vec<HostEvent> {
         self.advance_to(now);
         std::mem::take(&mut self.state.borrow_mut().events)
     }
 
-    /// Changes of versions since the last call.
+    /// Version changes since the last call.
     pub fn take_changes(&mut self) -> Vec<VersionChange> {
         std::mem::take(&mut self.state.borrow_mut().changes)
     }
 
-    /// As the daemon knows it from its connection.
+    /// The liveness that the daemon infers from its connection.
     pub fn liveness(&self) -> Liveness {
         self.state.borrow().link.known.clone()
     }
@@ -223,7 +222,7 @@ impl SimulatedApp {
         Truth::of(&self.state.borrow())
     }
 
-    /// Whether relupd took the app down and it is not up again. Also part of `truth`, but this is asked after
+    /// Whether relupd took the app down and it is not up again. Also part of `truth`, but this is called after
     /// every event.
     pub fn is_down_by_us(&self) -> bool {
         self.state.borrow().down_by_us
@@ -244,7 +243,7 @@ impl SimulatedApp {
         state.now = state.now.max(now);
     }
 
-    /// Repeats until no operation ends, because one may wait for the end of another.
+    /// Polls until no more operations complete, because one may be waiting for another.
     fn poll_operations(&mut self) {
         while self.executor.poll(&self.state) {}
     }
@@ -255,14 +254,14 @@ impl SimulatedApp {
 pub struct Truth {
     /// The version in `start_erl.data`, with the settings that it boots with; `None` if it cannot be read.
     pub permanent: Option<Revision>,
-    /// Time since somebody truncated `start_erl.data`.
+    /// Time since `start_erl.data` was truncated.
     pub pointer_torn_for: Option<Duration>,
-    /// The time since somebody last loaded code by hand.
+    /// Time since code was last loaded manually.
     pub since_patch: Option<Duration>,
     /// RELEASES, `start_erl.data` and script name the same version.
     pub pointers_agree: bool,
     pub process: ProcessTruth,
-    /// Whether a process beside that one gets the new connections; `None` if there is none.
+    /// Whether the old instance gets the new connections; `None` if there is no old instance.
     pub old_instance: Option<bool>,
     /// relupd took it down, and it is not up again.
     pub down_by_us: bool,
@@ -281,16 +280,16 @@ pub struct VmTruth {
     /// `None` if modules of several versions are loaded.
     pub code: Option<ReleaseVersion>,
     pub environment: ReleaseVersion,
-    /// What the VM was started with. A hot upgrade keeps it.
+    /// The settings that the VM was started with. A hot upgrade keeps them.
     pub settings: SettingsId,
     pub handler_permanent: Option<ReleaseVersion>,
     /// A relup is running.
     pub changing: bool,
-    /// A process has the state of another version than its code.
+    /// A process's state belongs to a different version than its code.
     pub unmigrated: bool,
     /// True time since this code was loaded.
     pub ran_for: Duration,
-    /// Passed rounds of health checks since then.
+    /// Passing health check rounds since then.
     pub rounds_passed: u64,
     /// Failed rounds since the last one that passed.
     pub rounds_failed_in_a_row: u64,

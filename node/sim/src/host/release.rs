@@ -1,4 +1,4 @@
-//! How releases behave. A flaw may show on one host only: a canary does not find it.
+//! How simulated releases behave. A flaw may appear on only one host, where a canary may miss it.
 
 use super::settings::Setting;
 use crate::random::Random;
@@ -32,11 +32,11 @@ pub enum HealthBehaviour {
     Unhealthy,
     /// Passes at first, possibly for longer than a bake.
     UnhealthyAfter(Duration),
-    /// Single rounds fail.
+    /// Occasional rounds fail.
     Flaps {
         per_mille: u64,
     },
-    /// The VM dies this long after the version began to run.
+    /// The VM dies this long after the version started running.
     DiesAfter(Duration),
 }
 
@@ -48,7 +48,7 @@ pub enum RelupBehaviour {
     Missing,
     /// Fails before the point of no return, but has already changed the environment.
     FailsEarly,
-    /// `code_change` crashes: OTP answers, then restarts the VM.
+    /// `code_change` crashes: OTP replies, then restarts the VM.
     Crashes,
     /// `code_change` does not return. After its timeout, OTP treats it as a crash.
     Hangs,
@@ -62,9 +62,9 @@ pub enum RelupBehaviour {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BootBehaviour {
     Succeeds,
-    /// The VM ends while it boots.
+    /// The VM exits during boot.
     Fails,
-    /// The VM neither ends nor connects.
+    /// The VM neither exits nor connects.
     Hangs,
 }
 
@@ -88,7 +88,7 @@ pub struct Catalog {
 #[derive(Clone, Copy, Debug)]
 pub struct ReleaseOdds {
     pub flawed: u64,
-    /// How many of 1000 flaws show on one host only.
+    /// How many of 1000 flaws appear on only one host.
     pub on_one_host: u64,
 }
 
@@ -97,7 +97,7 @@ impl ReleaseOdds {
 }
 
 impl Catalog {
-    /// The first version, which runs everywhere at the beginning, has no flaw.
+    /// The first version, which initially runs everywhere, has no flaw.
     pub fn draw(random: &mut Random, versions: &[ReleaseVersion], hosts: usize, odds: &ReleaseOdds) -> Self {
         let releases = versions.iter().enumerate().map(|(index, version)| {
             let (mut everywhere, mut only_on) = (ReleaseBehaviour::GOOD, None);
@@ -157,13 +157,13 @@ fn draw_flaw(random: &mut Random) -> ReleaseBehaviour {
         13 => ReleaseBehaviour { relup_up: RelupBehaviour::Lies, ..good },
         9 => ReleaseBehaviour { boot: BootBehaviour::Fails, ..good },
         10 => ReleaseBehaviour { boot: BootBehaviour::Hangs, ..good },
-        // Sick, and without a relup back.
+        // Unhealthy, with no relup down.
         11 if random.chance(500) => ReleaseBehaviour {
             health: HealthBehaviour::Unhealthy,
             relup_down: RelupBehaviour::Missing,
             ..good
         },
-        // Sick, and the relup back leaves the old version sick until it is restarted.
+        // Unhealthy, and the relup down leaves the old version unhealthy until it is restarted.
         11 => {
             ReleaseBehaviour { health: HealthBehaviour::Unhealthy, relup_down: RelupBehaviour::Lies, ..good }
         }

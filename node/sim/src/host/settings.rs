@@ -1,4 +1,4 @@
-//! Settings of a simulated app: which ones its next VM starts with, and what they do to it.
+//! The settings of a simulated app: which ones its next VM starts with, and how they affect it.
 
 use super::ServiceManager;
 use super::release::ReleaseOdds;
@@ -6,10 +6,10 @@ use super::state::HostState;
 use crate::random::Random;
 use relupd_core::ids::{ReleaseVersion, SettingsId};
 
-/// The variable of an app's environment that its behaviour depends on.
+/// The environment variable that an app's behaviour depends on.
 pub const VARIABLE: &str = "MODE";
 
-/// Number of its values. The first one does no harm.
+/// The number of values of `VARIABLE`. The first one is harmless.
 pub const VALUES: u64 = 5;
 
 /// How an app behaves with one value. `only_on`: a host on which it behaves differently.
@@ -24,7 +24,7 @@ pub enum SettingsBehaviour {
     Works,
     /// The app runs, and fails its health checks.
     Unhealthy,
-    /// The VM ends while it boots.
+    /// The VM exits during boot.
     CannotBoot,
 }
 
@@ -58,8 +58,8 @@ impl Setting {
 }
 
 impl HostState {
-    /// What the next VM of this version is started with. A service manager that starts apps by itself reads
-    /// the pointers each time. With any other, the daemon passes the settings that it has prepared.
+    /// The settings for the next VM of this version. A service manager that starts apps automatically reads the
+    /// pointers each time. With any other, the daemon passes the settings that it has prepared.
     pub(super) fn next_settings(&self, version: &ReleaseVersion) -> SettingsId {
         match self.setup.manager {
             ServiceManager::Restarts => {
@@ -70,7 +70,7 @@ impl HostState {
         }
     }
 
-    /// How a VM behaves here that was started with these settings.
+    /// How a VM that was started with these settings behaves on this host.
     pub(super) fn behaviour_with(&self, settings: SettingsId) -> SettingsBehaviour {
         let value = self.settings.get(&settings).and_then(|spec| spec.environment.get(VARIABLE));
         let value = value.and_then(|value| value.parse::<usize>().ok());

@@ -1,5 +1,5 @@
-//! Two lives of an app on a simulated host. The daemon's own record says who serves; the process beside only dies or is
-//! stopped.
+//! The two slots of an app on a simulated host. The daemon's own record determines which instance serves. The old
+//! instance can only crash or be stopped.
 
 use super::state::{HostState, ProcessState};
 use super::{ChangeCause, OperationId};
@@ -8,7 +8,7 @@ use relupd_core::slots::{OldInstance, Role};
 use std::time::Duration;
 
 impl HostState {
-    /// The record, corrected by what runs.
+    /// The recorded old instance, corrected by what is actually running.
     pub(super) fn old_instance(&self) -> Option<OldInstance> {
         let has_ended = matches!(self.other, ProcessState::None);
         if has_ended {
@@ -18,7 +18,7 @@ impl HostState {
         }
     }
 
-    /// The other process becomes the current one. `running`: what this one runs.
+    /// Makes the other process the current one. `running`: the revision of the outgoing process.
     pub(super) fn swap_slots(&mut self, running: Option<Revision>, by: OperationId) {
         self.slots = self.slots.swapped(running);
         std::mem::swap(&mut self.process, &mut self.other);
@@ -36,7 +36,7 @@ impl HostState {
         }
     }
 
-    /// Asks the service manager to stop the life beside.
+    /// Asks the service manager to stop the old instance.
     pub(super) fn order_stop_old(&mut self) {
         self.slots = self.slots.with_role(Role::Ending);
         let at = Some(self.now + self.delay(100, 2500));
@@ -47,7 +47,7 @@ impl HostState {
         }
     }
 
-    /// When the process beside ends. No service manager starts it again.
+    /// When the old instance exits. No service manager restarts it.
     pub(super) fn old_ends_at(&self) -> Option<Duration> {
         match &self.other {
             ProcessState::None => None,

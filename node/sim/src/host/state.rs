@@ -1,4 +1,4 @@
-//! The true state of one app on one host, and everything that happens there by itself: VMs boot, die and are
+//! The true state of one app on one host, and everything that happens there without the daemon: VMs boot, crash and are
 //! restarted, and relups continue.
 
 use super::disk::{Disk, FileContent, VersionFiles};
@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Starts before the service manager gives up, like systemd's StartLimitBurst.
+/// The number of starts before the service manager gives up, like systemd's StartLimitBurst.
 const START_LIMIT: u32 = 5;
 
 #[derive(Debug)]
@@ -26,7 +26,6 @@ pub(super) enum ProcessState {
     Up(Box<LivingVm>),
 }
 
-/// A VM that is starting.
 #[derive(Clone, Debug)]
 pub(super) struct Booting {
     pub revision: Revision,
@@ -56,10 +55,10 @@ pub(super) struct HostState {
     pub random: Random,
     pub disk: Disk,
     pub process: ProcessState,
-    /// The daemon's record of the two lives. `process` is the current one.
+    /// The daemon's record of the two slots. `process` is the current one.
     pub slots: Slots,
     pub other: ProcessState,
-    /// When the life beside has no connections left.
+    /// When the old instance has no connections left.
     pub idle_at: Duration,
     pub link: VmLink,
     /// Whether the service manager is asked to keep it running.
@@ -71,13 +70,13 @@ pub(super) struct HostState {
     pub down_by_us: bool,
     /// relupd took it down since the last `take_crash`.
     pub crashed: bool,
-    /// Every VM ends while it boots.
+    /// Every VM exits during boot.
     pub cannot_boot: bool,
-    /// When somebody last truncated `start_erl.data`.
+    /// When `start_erl.data` was last truncated.
     pub pointer_torn_at: Duration,
-    /// When somebody last loaded code by hand.
+    /// When code was last loaded manually.
     pub patched_at: Option<Duration>,
-    /// What the daemon knows of the app's settings.
+    /// The app's settings that the daemon has read.
     pub settings: BTreeMap<SettingsId, Arc<AppSpec>>,
     /// In the daemon's memory: the settings of the next start.
     pub prepared: Option<SettingsId>,
@@ -91,7 +90,7 @@ pub(super) struct HostState {
     pub alarms: BTreeSet<Duration>,
     pub events: Vec<HostEvent>,
     pub changes: Vec<VersionChange>,
-    /// What ran last, to distinguish a change from a restart.
+    /// The revision that ran last, to distinguish a change from a restart.
     last_running: Option<Revision>,
 }
 
@@ -158,7 +157,7 @@ impl HostState {
         [process, self.old_ends_at(), alarm, self.restarts_at, self.link.dials_at].into_iter().flatten().min()
     }
 
-    /// Does what is due now.
+    /// Processes the events that are due.
     pub(super) fn tick(&mut self) {
         while self.alarms.first().is_some_and(|alarm| *alarm <= self.now) {
             self.alarms.pop_first();
@@ -232,7 +231,7 @@ impl HostState {
         Duration::from_millis(self.random.between(low_ms, high_ms))
     }
 
-    /// Starts the version that the files name. Without one, the process ends at once.
+    /// Starts the version that the files name. Without one, the process exits immediately.
     pub(super) fn boot(&mut self, cause: ChangeCause) {
         self.starts += 1;
         match self.disk.boots_into().cloned() {
@@ -257,7 +256,7 @@ impl HostState {
         self.process = ProcessState::Booting(Booting { revision, ends_at, succeeds, cause, stops_at: None });
     }
 
-    /// `init:restart`: the same process boots again. The operation that began the relup counts as the cause.
+    /// `init:restart`: the same process boots again. The operation that started the relup counts as the cause.
     fn restart_itself(&mut self, by: OperationId) {
         let Some(vm) = self.vm() else { return };
         let revision = Revision { version: vm.restarts_into.clone(), settings: vm.settings };
@@ -268,7 +267,7 @@ impl HostState {
 
     fn come_up(&mut self, revision: Revision, cause: ChangeCause) {
         self.boots += 1;
-        let nonce = BootNonce(format!("h{}-life{}", self.setup.host, self.boots));
+        let nonce = BootNonce(format!("h{}-boot{}", self.setup.host, self.boots));
         let handler = self.read_releases(&revision.version);
         let dies = self.dies_at(&revision.version);
         let vm = LivingVm::booted(nonce, revision.clone(), handler, self.now, dies);
@@ -337,11 +336,11 @@ impl HostState {
         }
     }
 
-    /// Asks the service manager to stop the app. It takes effect when the process has ended.
+    /// Asks the service manager to stop the app. It takes effect when the process has exited.
     pub(super) fn order_stop(&mut self, ours: bool) {
         self.wanted = false;
         self.restarts_at = None;
-        // If the app had died by itself or cannot boot, relupd did not take it down.
+        // If the app had already crashed or cannot boot, relupd did not take it down.
         let serves = match &self.process {
             ProcessState::None => false,
             ProcessState::Booting(boot) => boot.succeeds,
@@ -358,7 +357,7 @@ impl HostState {
         }
     }
 
-    /// Begins a relup in the VM, unless there is one already or it has ended.
+    /// Starts a relup in the VM, unless one is running or this one has already finished.
     pub(super) fn begin_job(&mut self, by: OperationId, operation: &str, to: &ReleaseVersion) {
         let (begins, quick, slow) = (self.now, self.delay(5, 60), self.delay(10, 400));
         let restarts_after = if self.random.chance(300) { Duration::ZERO } else { self.delay(5, 300) };

@@ -1,5 +1,5 @@
-//! One boot of the BEAM: its loaded code, environment and release handler, and a running relup. A relup
-//! continues if the daemon that began it dies.
+//! One VM boot: its loaded code, environment and release handler, and any relup in progress. A relup continues if the
+//! daemon that started it dies.
 
 use super::OperationId;
 use super::release::RelupBehaviour;
@@ -19,32 +19,31 @@ pub(super) struct LivingVm {
     pub code: Option<ReleaseVersion>,
     /// The version whose environment the applications have.
     pub environment: ReleaseVersion,
-    /// What it was started with, which it keeps when it restarts itself.
+    /// The settings that it was started with. They survive `init:restart`.
     pub settings: SettingsId,
     pub handler: ReleaseHandler,
-    /// A process has the state of another version than its code.
+    /// A process's state belongs to a different version than its code.
     pub unmigrated: bool,
     /// Until then processes run old code.
     pub old_code_until: Duration,
     /// When the current code was loaded.
     pub since: Duration,
-    /// Passed rounds of health checks since then.
+    /// Passing health check rounds since then.
     pub rounds_passed: u64,
     /// Failed rounds since the last one that passed.
     pub rounds_failed_in_a_row: u64,
     pub job: Option<RelupJob>,
-    /// Relups that have ended, by id, with the reason if they failed. Another call with the same id gets the
-    /// same answer.
+    /// Finished relups by id, with the reason if they failed. Another call with the same id returns the same result.
     pub done: BTreeMap<String, Option<&'static str>>,
     /// When a requested stop takes effect.
     pub stops_at: Option<Duration>,
-    /// When a flaw of the release kills the VM.
+    /// When a bug in the release kills the VM.
     pub dies_at: Option<Duration>,
     /// When OTP restarts the VM after a failed relup.
     pub restarts_at: Option<(Duration, OperationId)>,
 }
 
-/// What the release handler knows. `current` is only in its memory.
+/// The release handler's state. `current` is kept only in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ReleaseHandler {
     pub permanent: Option<ReleaseVersion>,
@@ -52,7 +51,6 @@ pub(super) struct ReleaseHandler {
     pub known: BTreeSet<ReleaseVersion>,
 }
 
-/// A running relup.
 #[derive(Clone, Debug)]
 pub(super) struct RelupJob {
     pub by: OperationId,
@@ -63,9 +61,9 @@ pub(super) struct RelupJob {
     pub environment_at: Duration,
     /// When the new code is loaded.
     pub code_at: Duration,
-    /// When the release handler answers.
+    /// When the release handler replies.
     pub ends_at: Duration,
-    /// Time between the answer and the restart after a failure. If it is zero, the answer is lost.
+    /// The time between the reply and the restart after a failure. If it is zero, the reply is lost.
     pub restarts_after: Duration,
 }
 
@@ -122,7 +120,7 @@ impl LivingVm {
         [self.stops_at, self.dies_at, restart, job].into_iter().flatten().min()
     }
 
-    /// Continues the relup until now.
+    /// Advances the relup to `now`.
     pub(super) fn work(&mut self, now: Duration) -> JobStep {
         if let Some((_, by)) = self.restarts_at.filter(|(at, _)| *at <= now) {
             return JobStep::Restarts(by);

@@ -1,5 +1,5 @@
-//! S4 to S6 for single nodes: an agent acts only on its newest order, notes in the ledger what it begins, and
-//! reports the truth.
+//! S4 to S6 for individual nodes: an agent acts only on its newest order, records effects in the ledger before it
+//! starts them, and reports accurately.
 
 use super::settings::KnownSettings;
 use super::{Violation, broken};
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An effect that an agent begins, with everything that it is based on.
+/// An effect that an agent starts, with the evidence that it is based on.
 #[derive(Debug)]
 pub struct BegunEffect {
     pub node: NodeId,
@@ -27,11 +27,11 @@ pub struct BegunEffect {
     pub action: action::Effect,
     /// The state applied on the node.
     pub applied: Arc<ClusterState>,
-    /// True time at which the linearizable read that confirmed it was asked for.
+    /// True time at which the confirming linearizable read was requested.
     pub read_asked_at: Option<Duration>,
-    /// Time without contact to a leader, measured by the node when it decided.
+    /// Time without contact with a leader, measured by the node when it decided.
     pub contact_age: Duration,
-    /// The ledger already contained this revert of an orphan before the decision.
+    /// The ledger already contained this orphan rollback before the decision.
     pub noted_before: bool,
     pub on_disk: Option<LedgerEntry>,
     pub truth: Truth,
@@ -91,9 +91,9 @@ impl OrderHistory {
     }
 }
 
-/// S4. Checked when an effect begins, because nothing can stop it afterwards. Its order must be the newest
-/// one applied on the node, and no newer order may have been committed when the linearizable read was asked
-/// for. An order committed later does not count.
+/// S4. Checked when an effect starts, because nothing can stop it afterwards. Its order must be the newest one applied
+/// on the node, and no newer order may have been committed when the linearizable read was requested. Orders committed
+/// later are ignored.
 pub(super) fn a_version_changes_only_by_the_newest_order_after_a_linearizable_read(
     effect: &BegunEffect,
     orders: &OrderHistory,
@@ -107,11 +107,11 @@ pub(super) fn a_version_changes_only_by_the_newest_order_after_a_linearizable_re
         return effect.broken("without a linearizable read".to_owned());
     };
     let newer = orders.overtaken(effect, order, asked)?;
-    effect.broken(format!("by {order}; {newer:?} was committed before its read was asked for"))
+    effect.broken(format!("by {order}; {newer:?} was committed before its read was requested"))
 }
 
-/// S4. Effects without an order must match the decisions of the cluster: a repair leads to the decided pair,
-/// not to the one that happens to run.
+/// S4. Effects without an order must match the cluster's decisions: a repair restores the decided revision, not the one
+/// that happens to be running.
 pub(super) fn a_repair_writes_what_was_decided(effect: &BegunEffect) -> Option<Violation> {
     let action::Effect::Repair { decided: Some(written), .. } = &effect.action else { return None };
     let instance = effect.applied.apps.get(&effect.app)?.instances.get(&effect.node)?;
@@ -125,11 +125,10 @@ pub(super) fn a_repair_writes_what_was_decided(effect: &BegunEffect) -> Option<V
     if decided.as_ref() == Some(written) { None } else { effect.broken(format!("{decided:?} was decided")) }
 }
 
-/// S4. An orphan may revert by itself only after its deadline, and never once the decision to commit is
-/// applied on the node. The earlier a node's position in the plan, the longer its deadline, so that orphans
-/// revert one after the other. The deadline is checked when the revert begins. A revert that is in the ledger
-/// continues even if contact returns: a half reverted node is worse than either version, and only the node
-/// itself knows how far it is.
+/// S4. An orphan may roll back without an order only after its deadline, and never once the node has applied the
+/// decision to commit. The earlier a node's position in the plan, the longer its deadline, so that orphans roll back
+/// one at a time. The deadline is checked when the rollback starts. A rollback that is in the ledger continues even if
+/// contact returns: a partial rollback is worse than either version, and only the node itself knows its progress.
 pub(super) fn only_an_orphan_goes_back_by_itself_and_never_after_the_decision(
     effect: &BegunEffect,
 ) -> Option<Violation> {
@@ -142,7 +141,7 @@ pub(super) fn only_an_orphan_goes_back_by_itself_and_never_after_the_decision(
         app.instances.get(&effect.node)?.assignment.as_ref().map(|assignment| assignment.order)
     });
     if order == Some(Order::Commit) && rollout.spec.upgrade.permanent == Permanent::AtEnd {
-        return effect.broken("commit was decided, and revoked since, which needs an order".to_owned());
+        return effect.broken("commit was decided and then revoked; only an order may undo it".to_owned());
     }
     match rollout.spec.upgrade.orphan {
         Orphan::Hold => effect.broken("its policy is to hold".to_owned()),
@@ -159,8 +158,8 @@ pub(super) fn only_an_orphan_goes_back_by_itself_and_never_after_the_decision(
     }
 }
 
-/// S4. What a crash could interrupt must be in the ledger on disk before it begins. Otherwise nobody would
-/// know afterwards that it may have begun.
+/// S4. An effect that a crash could interrupt must be in the ledger on disk before it starts. Otherwise the next daemon
+/// would not know that it may have started.
 pub(super) fn an_effect_is_in_the_ledger_before_it_begins(effect: &BegunEffect) -> Option<Violation> {
     let on_disk = effect.on_disk.as_ref();
     let noted = match &effect.action {
@@ -175,16 +174,16 @@ pub(super) fn an_effect_is_in_the_ledger_before_it_begins(effect: &BegunEffect) 
             .is_some_and(|fallback| fallback.begun == Some(*strategy)),
         _ => true,
     };
-    if noted { None } else { effect.broken(format!("the ledger on disk says {on_disk:?}")) }
+    if noted { None } else { effect.broken(format!("the ledger on disk has {on_disk:?}")) }
 }
 
-/// The boot of the VM in which each relup first began.
+/// The VM boot in which each relup first started.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BegunInstallations(BTreeMap<(NodeId, AppName, Generation, u32), BootNonce>);
 
 impl BegunInstallations {
-    /// S4. A relup that begins again in another boot of the VM would be a second installation. The first one
-    /// was interrupted, which is a failed verdict.
+    /// S4. A relup that starts again in another VM boot would be a second installation. The first one was interrupted,
+    /// which counts as a failure.
     pub(super) fn an_installation_is_begun_once(&mut self, effect: &BegunEffect) -> Option<Violation> {
         let action::Effect::Install { trial, transition } = &effect.action else { return None };
         let ProcessTruth::Up(vm) = &effect.truth.process else { return None };
@@ -192,16 +191,15 @@ impl BegunInstallations {
         let first = self.0.entry(key).or_insert_with(|| vm.nonce.clone());
         let again = transition.method == Method::Hot && *first != vm.nonce;
         let first = first.clone();
-        if again { effect.broken(format!("it was begun in {first}, now it is {}", vm.nonce)) } else { None }
+        if again { effect.broken(format!("started in {first}, and again in {}", vm.nonce)) } else { None }
     }
 }
 
-/// What an operation may change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum OperationPurpose {
-    /// It leads to this pair, or to none.
+    /// It installs this revision, or none.
     To(Option<Revision>),
-    /// It may lead to any pair that the pointers name.
+    /// It may start any revision that the pointers name.
     Anything,
 }
 
@@ -217,7 +215,7 @@ impl OperationPurpose {
         }
     }
 
-    /// `is_meant` compares a pair with what has changed.
+    /// `is_meant` compares a revision with the actual change.
     pub(super) fn allows(&self, is_meant: impl Fn(Option<&Revision>) -> bool) -> bool {
         match self {
             Self::To(meant) => is_meant(meant.as_ref()),
@@ -226,7 +224,7 @@ impl OperationPurpose {
     }
 }
 
-/// S4. Checked for every entry: a report counts only if it answers the newest order to its node.
+/// S4. Checked for every entry: a report is accepted only if it answers the newest order to its node.
 pub(super) fn a_report_counts_for_the_newest_order_only(
     entry: &Entry,
     outcome: &Outcome,
@@ -254,58 +252,57 @@ pub struct AgentReport {
     pub clock_error: Duration,
 }
 
-/// S5, S6. Compares a report with the host when it is made; later anything may have changed. A healthy
-/// verdict must be about the pair and VM boot that run, and be based on a whole bake and on passed rounds of
-/// checks. A node that reports its target must have it, and one that reports another version must have seen
-/// that since its last effect.
+/// S5, S6. Compares a report with the host at the time it is made; anything may change later. A healthy verdict must
+/// refer to the running revision and VM boot, and be based on a full bake and on passing health checks. A node that
+/// reports its target must have it, and one that reports another version must have observed it since its last effect.
 pub(super) fn what_a_node_says_of_itself_is_so(
-    said: &AgentReport,
+    sent: &AgentReport,
     settings: &KnownSettings,
 ) -> Option<Violation> {
-    let order = said.applied.apps.get(&said.app)?.instances.get(&said.node)?.assignment.as_ref()?;
-    let rollout = said.applied.rollouts.get(&order.rollout)?;
+    let order = sent.applied.apps.get(&sent.app)?.instances.get(&sent.node)?.assignment.as_ref()?;
+    let rollout = sent.applied.rollouts.get(&order.rollout)?;
     let (to, from) = (order.to.revision(), order.from.as_ref().map(RevisionId::revision));
-    let patched_just_now = said.truth.since_patch.is_some_and(|since| since < BETWEEN_LOOK_AND_REPORT);
-    // Whether a VM runs this pair, by its version and by the settings that it was started with.
+    let patched_just_now = sent.truth.since_patch.is_some_and(|since| since < MAX_REPORT_DELAY);
+    // Compares both the VM's version and the settings that it was started with.
     let runs = |revision: Option<&Revision>, vm: &VmTruth| {
         vm.code
             .as_ref()
-            .map_or(patched_just_now, |code| settings.is_run_by(&said.app, revision, code, vm.settings))
+            .map_or(patched_just_now, |code| settings.is_run_by(&sent.app, revision, code, vm.settings))
     };
     let runs_to = |vm: &VmTruth| runs(Some(&to), vm);
-    let found = match &said.report {
+    let found = match &sent.report {
         Report::Healthy { boot_nonce } => {
-            let wrong = runs_another(&said.truth, runs_to, &boot_nonce.0);
-            wrong.or_else(|| has_not_baked(said, &rollout.spec)).map(|why| ("S6", why))
+            let wrong = runs_another(&sent.truth, runs_to, &boot_nonce.0);
+            wrong.or_else(|| has_not_baked(sent, &rollout.spec)).map(|why| ("S6", why))
         }
         Report::ReadyToCommit { boot_nonce } => {
-            runs_another(&said.truth, runs_to, &boot_nonce.0).map(|why| ("S6", why))
+            runs_another(&sent.truth, runs_to, &boot_nonce.0).map(|why| ("S6", why))
         }
-        Report::Committed => stands_elsewhere(&said.truth, Some(&to), runs_to).map(|why| ("S5", why)),
+        Report::Committed => has_other_revision(&sent.truth, Some(&to), runs_to).map(|why| ("S5", why)),
         Report::Reverted { .. } => {
             let runs_from = |vm: &VmTruth| runs(from.as_ref(), vm);
-            stands_elsewhere(&said.truth, from.as_ref(), runs_from).map(|why| ("S5", why))
+            has_other_revision(&sent.truth, from.as_ref(), runs_from).map(|why| ("S5", why))
         }
-        Report::Failed { failure } => has_changed_since(failure, &said.truth).map(|why| ("S5", why)),
+        Report::Failed { failure } => has_changed_since(failure, &sent.truth).map(|why| ("S5", why)),
         _ => None,
     };
     found.map(|(promise, why)| {
-        broken(promise, format!("node {} says {:?}, but {why}", said.node, said.report))
+        broken(promise, format!("node {} reports {:?}, but {why}", sent.node, sent.report))
     })
 }
 
-/// What runs instead of the expected pair in this boot of the VM.
+/// Describes what is running, unless it is the expected revision in this VM boot.
 fn runs_another(truth: &Truth, is_it: impl Fn(&VmTruth) -> bool, nonce: &str) -> Option<String> {
     match &truth.process {
-        ProcessTruth::Up(vm) if !is_it(vm) => Some(format!("{:?} runs, with {}", vm.code, vm.settings)),
+        ProcessTruth::Up(vm) if !is_it(vm) => Some(format!("it runs {:?} with {}", vm.code, vm.settings)),
         ProcessTruth::Up(vm) if nonce != vm.nonce.0 => Some(format!("this boot is {}", vm.nonce)),
         ProcessTruth::Up(_) => None,
-        ProcessTruth::None | ProcessTruth::Booting(_) => Some("nothing runs".to_owned()),
+        ProcessTruth::None | ProcessTruth::Booting(_) => Some("nothing is running".to_owned()),
     }
 }
 
-/// What runs instead of the version that the node has seen in this boot of the VM. Within one boot only the
-/// node's own effects change the version, and it looks again after each.
+/// Describes what is running, if the node observed another version in this VM boot. Within one boot only the node's own
+/// effects change the version, and it observes the VM again after each one.
 fn has_changed_since(failure: &Failure, truth: &Truth) -> Option<String> {
     let Failure::Verify { reason: FactOrText::Fact(cause) } = failure else { return None };
     let Cause::NotRunning { seen, .. } = cause else { return None };
@@ -313,43 +310,43 @@ fn has_changed_since(failure: &Failure, truth: &Truth) -> Option<String> {
         return None;
     };
     let runs = vm.code.as_ref().filter(|runs| **runs != version.version && vm.nonce == *boot_nonce)?;
-    Some(format!("{runs} runs"))
+    Some(format!("{runs} is running"))
 }
 
-/// What is missing in the bake.
-fn has_not_baked(said: &AgentReport, spec: &AppSpec) -> Option<String> {
-    let ProcessTruth::Up(vm) = &said.truth.process else { return None };
+/// Describes why the bake is incomplete.
+fn has_not_baked(sent: &AgentReport, spec: &AppSpec) -> Option<String> {
+    let ProcessTruth::Up(vm) = &sent.truth.process else { return None };
     let (bake, health) = (spec.upgrade.bake, &spec.health);
     // Clocks may differ by a thousandth, which can end a bake that much earlier.
-    if vm.ran_for + said.clock_error + bake / 500 < bake {
-        return Some(format!("it runs for {:?} only, its bake is {bake:?}", vm.ran_for));
+    if vm.ran_for + sent.clock_error + bake / 500 < bake {
+        return Some(format!("it has run for only {:?} of its {bake:?} bake", vm.ran_for));
     }
     if health.checks.is_empty() {
         return None;
     }
     if vm.rounds_passed < u64::from(health.healthy_after) {
-        return Some(format!("{} rounds have passed since it runs", vm.rounds_passed));
+        return Some(format!("only {} rounds of checks have passed", vm.rounds_passed));
     }
     let is_unhealthy = vm.rounds_failed_in_a_row >= u64::from(health.unhealthy_after);
     is_unhealthy.then(|| format!("{} rounds in a row have failed", vm.rounds_failed_in_a_row))
 }
 
-/// Time between an observation and the report based on it. A file that is torn in between, or code that is loaded by
-/// hand, does not make the report wrong.
-const BETWEEN_LOOK_AND_REPORT: Duration = Duration::from_millis(100);
+/// The time between an observation and the report based on it. A file that is torn or code that is loaded manually
+/// within this window does not make the report wrong.
+const MAX_REPORT_DELAY: Duration = Duration::from_millis(100);
 
-/// What the host boots or runs instead of this pair.
-fn stands_elsewhere(
+/// Describes what the host boots or runs, unless it is this revision.
+fn has_other_revision(
     truth: &Truth,
     revision: Option<&Revision>,
     is_it: impl Fn(&VmTruth) -> bool,
 ) -> Option<String> {
-    let torn_just_now = truth.pointer_torn_for.is_some_and(|torn| torn < BETWEEN_LOOK_AND_REPORT);
+    let torn_just_now = truth.pointer_torn_for.is_some_and(|torn| torn < MAX_REPORT_DELAY);
     if truth.permanent.as_ref() != revision && !torn_just_now {
         return Some(format!("{:?} is permanent", truth.permanent));
     }
     match &truth.process {
-        ProcessTruth::Up(vm) if !is_it(vm) => Some(format!("{:?} runs, with {}", vm.code, vm.settings)),
+        ProcessTruth::Up(vm) if !is_it(vm) => Some(format!("it runs {:?} with {}", vm.code, vm.settings)),
         ProcessTruth::Up(_) | ProcessTruth::Booting(_) | ProcessTruth::None => None,
     }
 }

@@ -9,9 +9,9 @@ use relupd_core::state::rollout::{Phase, Rollout, Step, Turn};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Nodes whose newest effect had no order: orphans that revert, which cannot ask how many others are at work,
-/// and idle nodes that repair themselves. No leader took these apps down. If a later order finds the app
-/// down, it did not take it down either.
+/// Nodes whose newest effect had no order: orphans that roll back, which cannot know how many other nodes are in
+/// flight, and idle nodes that repair themselves. No leader took these apps down, and neither did a later order that
+/// finds the app already down.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unordered(BTreeMap<(AppName, NodeId), EffectState>);
 
@@ -40,8 +40,8 @@ impl Unordered {
         }
     }
 
-    /// Removes apps that are up again. During the effect that does not count: a service manager may start an app that
-    /// the effect is about to stop.
+    /// Forgets apps that are up again, but not during the effect: a service manager may start an app that the effect is
+    /// about to stop.
     pub(super) fn look(&mut self, hosts: &dyn GroundTruth) {
         self.0.retain(|(app, node), known| {
             *known = match (hosts.is_down_by_us(*node, app), *known) {
@@ -55,7 +55,7 @@ impl Unordered {
 }
 
 /// Nodes that an earlier rollout left down, and that are not up again. How many of them a rollout may include
-/// is checked when it begins.
+/// is checked when it starts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TakenAlong(BTreeSet<(RolloutId, NodeId)>);
 
@@ -81,14 +81,14 @@ impl TakenAlong {
     }
 }
 
-/// Whether it ends its preparation with this entry.
+/// Whether the rollout finishes preparing with this entry.
 fn is_begun(before: &ClusterState, rollout: &Rollout) -> bool {
     let was = before.rollouts.get(&rollout.id);
     matches!(rollout.phase, Phase::Rolling) && was.is_some_and(|was| was.phase == Phase::Preparing)
 }
 
-/// Nodes that lost their turn because they were silent or made no progress, and nodes that were at work but
-/// out of reach when their rollout began to revert.
+/// Nodes that lost their turn because they were silent or made no progress, and nodes that were in progress but
+/// unreachable when their rollout started to roll back.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LostTurns(BTreeSet<(RolloutId, NodeId)>);
 
@@ -105,7 +105,7 @@ impl LostTurns {
                 match (before.and_then(turn_under), turn_under(&now.step)) {
                     (_, Some((_, Turn::Given))) => self.0.remove(&key),
                     (Some((earlier, Turn::Given)), Some((now, _))) if earlier == now => self.0.insert(key),
-                    (_, Some(_)) if before.is_some_and(is_at_work) && hosts.may_be_out_of_reach(*node) => {
+                    (_, Some(_)) if before.is_some_and(is_active) && hosts.may_be_out_of_reach(*node) => {
                         self.0.insert(key)
                     }
                     _ => false,
@@ -116,7 +116,7 @@ impl LostTurns {
 }
 
 /// Includes failed nodes, because their app may be down.
-const fn is_at_work(step: &Step) -> bool {
+const fn is_active(step: &Step) -> bool {
     step.is_in_flight() || matches!(step, Step::Failed { .. })
 }
 
@@ -137,22 +137,21 @@ pub(super) struct Exceptions<'a> {
     pub(super) taken_along: &'a TakenAlong,
 }
 
-/// S2. Checked after every event, because an app can go down without an entry. A node counts while its
-/// verdict is missing, while it has its turn, and while its app is down because of an order or a relup. It no
-/// longer counts after it reported that no rung works, or after it lost its turn: it must not keep the others
-/// on a bad release.
+/// S2. Checked after every event, because an app can go down without an entry. A node counts while its verdict is
+/// missing, while it has its turn, and while its app is down because of an order or a relup. It stops counting once it
+/// has run out of rollback strategies or lost its turn, so that it does not keep the others on a bad release.
 pub(super) fn no_more_than_max_in_flight_are_down_or_unjudged_by_our_doing(
     state: &ClusterState,
     hosts: &dyn GroundTruth,
     excused: &Exceptions<'_>,
 ) -> Option<Violation> {
-    let mut on_their_way = state.rollouts.values().filter(|rollout| is_counted(&rollout.phase));
-    on_their_way.find_map(|rollout| {
+    let mut active = state.rollouts.values().filter(|rollout| is_counted(&rollout.phase));
+    active.find_map(|rollout| {
         let limit = rollout.spec.upgrade.max_in_flight;
-        let at_work = at_work(rollout, hosts, excused);
-        (u32::try_from(at_work.len()).unwrap_or(u32::MAX) > limit).then(|| {
+        let in_progress = in_progress(rollout, hosts, excused);
+        (u32::try_from(in_progress.len()).unwrap_or(u32::MAX) > limit).then(|| {
             let detail = format!(
-                "{} ({}): {at_work:?} are down or without a verdict, max_in_flight is {limit}",
+                "{} ({}): {in_progress:?} are down or without a verdict, max_in_flight is {limit}",
                 rollout.id,
                 rollout.phase.name()
             );
@@ -161,8 +160,8 @@ pub(super) fn no_more_than_max_in_flight_are_down_or_unjudged_by_our_doing(
     })
 }
 
-/// Preparation does not change running apps. After the decision to commit, apps that are down are started at
-/// once, and running ones are installed again in turn. The state's own invariants check that.
+/// Preparation does not change running apps. After the decision to commit, apps that are down are started immediately,
+/// and running ones are reinstalled in turn. The state's own invariants check that.
 const fn is_counted(phase: &Phase) -> bool {
     match phase {
         Phase::Rolling
@@ -179,7 +178,7 @@ const fn is_counted(phase: &Phase) -> bool {
     }
 }
 
-fn at_work(rollout: &Rollout, hosts: &dyn GroundTruth, excused: &Exceptions<'_>) -> BTreeSet<NodeId> {
+fn in_progress(rollout: &Rollout, hosts: &dyn GroundTruth, excused: &Exceptions<'_>) -> BTreeSet<NodeId> {
     let app = &rollout.plan.app;
     rollout
         .nodes
@@ -199,8 +198,8 @@ fn at_work(rollout: &Rollout, hosts: &dyn GroundTruth, excused: &Exceptions<'_>)
         .collect()
 }
 
-/// S2. Checked for every entry: nodes that are down before a rollout begins are sick, and its policy limits
-/// how many of them it may include.
+/// S2. Checked for every entry: nodes that are down before a rollout starts are unhealthy, and its policy limits how
+/// many of them it may include.
 pub(super) fn a_rollout_takes_along_no_more_that_are_down_than_its_policy_allows(
     before: &ClusterState,
     after: &ClusterState,
@@ -219,23 +218,23 @@ pub(super) fn a_rollout_takes_along_no_more_that_are_down_than_its_policy_allows
         (u32::try_from(down.len()).unwrap_or(u32::MAX) > limit).then(|| {
             broken(
                 "S2",
-                format!("{} begins although {down:?} are down; its policy allows {limit}", rollout.id),
+                format!("{} starts although {down:?} are down; its policy allows {limit}", rollout.id),
             )
         })
     })
 }
 
-/// Time that a running effect gets to end once a newer order has arrived, or its turn was taken away.
+/// How long a running effect has to finish after a newer order has arrived, or its turn was revoked.
 const TIME_TO_END: Duration = Duration::from_secs(30);
 
-/// S2. Checked when an agent cuts an effect off: what a node has begun is not broken off half-way.
+/// S2. Checked when an agent cancels an effect: it must first have had time to finish.
 #[must_use]
 pub fn an_effect_has_half_a_minute_to_end(node: NodeId, ran_for: Duration) -> Option<Violation> {
     (ran_for < TIME_TO_END).then(|| broken("S2", format!("node {node} drops an effect after {ran_for:?}")))
 }
 
-/// S2. Checked while an effect runs on although a newer order has arrived. `ends_after`: when it will be cut
-/// off, counted from that order; `None` is never.
+/// S2. Checked while an effect keeps running after a newer order has arrived. `ends_after`: the time from that order
+/// until the effect is cancelled; `None` means never.
 #[must_use]
 pub fn an_effect_does_not_outlast_a_newer_order(
     node: NodeId,

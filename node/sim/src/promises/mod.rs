@@ -1,6 +1,6 @@
-//! The promises S1 to S14 as checks. Each is a function whose name states the promise. They compare
-//! replicated states, the truth about hosts, and history. [`Auditor`] keeps the history and calls each check
-//! whenever the promise could have been broken.
+//! Checks for the promises S1 to S14. Each is a function whose name states the promise. They compare replicated states,
+//! the true state of hosts, and history. [`Auditor`] keeps the history and calls each check whenever its promise could
+//! have been broken.
 
 mod agents;
 mod in_flight;
@@ -64,10 +64,10 @@ use tasks::BegunTasks;
 
 /// The true state of all hosts.
 pub trait GroundTruth {
-    /// `None` if the host is lost for good.
+    /// `None` if the host is permanently lost.
     fn truth(&self, node: NodeId, app: &AppName) -> Option<Truth>;
 
-    /// Whether relupd took the app down and it is not up again. Separate, because it is asked after every
+    /// Whether the app is still down after relupd stopped it. Separate from `truth`, because it is called after every
     /// event.
     fn is_down_by_us(&self, node: NodeId, app: &AppName) -> bool {
         self.truth(node, app).is_some_and(|truth| truth.down_by_us)
@@ -76,10 +76,10 @@ pub trait GroundTruth {
     /// Whether the node's agent is in the middle of an effect.
     fn is_changing(&self, node: NodeId, app: &AppName) -> bool;
 
-    /// Whether the node's agent has time to observe, and contact to the cluster.
+    /// Whether the node's agent is free to observe the app, and can reach the cluster.
     fn could_tell(&self, node: NodeId, app: &AppName) -> bool;
 
-    /// Whether a leader may be right to count the node as unreachable.
+    /// Whether a leader could legitimately consider the node unreachable.
     fn may_be_out_of_reach(&self, node: NodeId) -> bool;
 }
 
@@ -103,7 +103,7 @@ pub struct Auditor {
     purposes: BTreeMap<(NodeId, AppName, OperationId), OperationPurpose>,
     /// The newest state that any node has applied.
     newest: Option<Arc<ClusterState>>,
-    /// Interval of indexes at which whole states are compared.
+    /// The number of indexes between comparisons of whole states.
     digest_every: u64,
     found: Vec<Violation>,
 }
@@ -135,7 +135,7 @@ impl Auditor {
         std::mem::take(&mut self.found)
     }
 
-    /// The newest index that any node has applied. A linearizable read that begins now must see it.
+    /// The newest index that any node has applied. A linearizable read that starts now must see it.
     #[must_use]
     pub fn newest_index(&self) -> u64 {
         self.log.newest()
@@ -218,7 +218,6 @@ impl Auditor {
         self.found.extend(same);
     }
 
-    /// A node restored its state from a snapshot.
     pub fn restored(&mut self, node: NodeId, written: Digest, state: Digest) {
         self.found.extend(self.log.what_is_taken_over_is_what_was_written_down(node, written, state));
     }
@@ -230,17 +229,14 @@ impl Auditor {
         }
     }
 
-    /// A proposer learned the outcome of its command.
     pub fn answered(&mut self, command: CommandId, outcome: &Outcome) {
         self.found.extend(self.acknowledged.an_answer_is_what_was_applied(command, outcome, &self.log));
     }
 
-    /// A linearizable read returned.
     pub fn read(&mut self, node: NodeId, applied: u64, newest_when_asked: u64) {
         self.found.extend(a_read_sees_everything_committed_before_it(node, applied, newest_when_asked));
     }
 
-    /// An agent begins an effect.
     pub fn begins(&mut self, operation: OperationId, effect: &BegunEffect) {
         let orders = &self.orders;
         self.found
@@ -257,22 +253,18 @@ impl Auditor {
         self.purposes.insert(key, OperationPurpose::of(&effect.action));
     }
 
-    /// A host begins a task. `beside`: another host of the cluster that runs one of this app.
-    pub fn begins_task(&mut self, app: &AppName, task: CommandId, old_instance: Option<NodeId>) {
-        self.found.extend(self.begun_tasks.a_task_begins_once_and_never_beside_another(
-            app,
-            task,
-            old_instance,
-        ));
+    /// A host starts a task. `other_host`: another cluster member that is running a task of this app.
+    pub fn begins_task(&mut self, app: &AppName, task: CommandId, other_host: Option<NodeId>) {
+        self.found
+            .extend(self.begun_tasks.a_task_begins_once_and_never_beside_another(app, task, other_host));
     }
 
-    /// An agent is about to report to the cluster.
     pub fn reports(&mut self, report: &AgentReport) {
         self.found.extend(what_a_node_says_of_itself_is_so(report, &self.settings));
         self.found.extend(slots::a_node_that_has_arrived_has_one_life(report));
     }
 
-    /// A pair changed on a host.
+    /// A revision changed on a host.
     pub fn changed(&mut self, node: NodeId, app: &AppName, change: &VersionChange) {
         let (to, is_pointer) = match &change.what {
             ChangedVersion::Runs { to, .. } => (to.as_ref(), false),
@@ -284,7 +276,7 @@ impl Auditor {
                 (Some(to), false) => self.settings.is_run_by(app, meant, &to.version, to.settings),
                 (to, _) => to == meant,
             };
-            self.found.extend(a_change_is_what_its_operation_was_for(node, is_meant, change, purpose));
+            self.found.extend(a_change_matches_its_operation(node, is_meant, change, purpose));
         }
         if let (true, Some(to), Some(state)) = (is_pointer, to, &self.newest) {
             let judged = &self.judged;
@@ -333,8 +325,8 @@ impl Auditor {
     }
 }
 
-/// S4: an operation changes only what it was begun for.
-fn a_change_is_what_its_operation_was_for(
+/// S4: an operation changes only what it was started for.
+fn a_change_matches_its_operation(
     node: NodeId,
     is_meant: impl Fn(Option<&Revision>) -> bool,
     change: &VersionChange,

@@ -1,6 +1,6 @@
-//! S8, S10 and S12: what replicas apply, remember and tell each other. Entries and outcomes are compared at
-//! every index. The digest of the whole state is compared only at some, because it costs a hundred times as
-//! much, and states that differ once stay different.
+//! S8, S10 and S12: what replicas apply, persist and send to each other. Entries and outcomes are compared at every
+//! index. The digest of the whole state is compared less often, because it costs a hundred times as much, and states
+//! that have diverged stay different.
 
 use super::{Violation, broken};
 use crate::disk::Persisted;
@@ -104,7 +104,7 @@ impl Log {
         state: Digest,
     ) -> Option<Violation> {
         if !self.snapshots.contains(&written) {
-            return Some(broken("S8", format!("node {node} restored a snapshot that nobody has taken")));
+            return Some(broken("S8", format!("node {node} restored a snapshot that no node took")));
         }
         (written != state)
             .then(|| broken("S8", format!("node {node} restored a snapshot, but its state differs from it")))
@@ -127,13 +127,12 @@ impl AnsweredCommands {
         match log.outcome_of(command) {
             Some(applied) if applied == outcome => None,
             applied => {
-                Some(broken("S12", format!("{command} was answered {outcome:?}, applied was {applied:?}")))
+                Some(broken("S12", format!("{command} returned {outcome:?}, but applied as {applied:?}")))
             }
         }
     }
 
-    /// S12. Checked at the end: the node that has applied most has applied everything acknowledged, whatever
-    /// crashed.
+    /// S12. Checked at the end: the most advanced node has applied every acknowledged command, despite any crashes.
     pub(super) fn nothing_acknowledged_is_lost(
         &self,
         node: NodeId,
@@ -158,11 +157,10 @@ pub(super) fn a_command_takes_effect_once(
     before: &ClusterState,
     after: &ClusterState,
 ) -> Option<Violation> {
-    (before != after).then(|| broken("S12", format!("{command} came again and changed something")))
+    (before != after).then(|| broken("S12", format!("{command} was repeated and changed the state")))
 }
 
-/// S12. Checked when a linearizable read returns: everything is applied that any node had applied when the
-/// read was asked for.
+/// S12. Checked when a linearizable read returns: it sees every entry that any node had applied when it was requested.
 pub(super) fn a_read_sees_everything_committed_before_it(
     node: NodeId,
     applied: u64,
@@ -170,13 +168,13 @@ pub(super) fn a_read_sees_everything_committed_before_it(
 ) -> Option<Violation> {
     (applied < newest_when_asked).then(|| {
         let detail =
-            format!("node {node} read at index {applied}; {newest_when_asked} was applied before it asked");
+            format!("node {node} read at index {applied}; {newest_when_asked} was applied before the read");
         broken("S12", detail)
     })
 }
 
-/// S12. Checked for every message of a raft member. The entries that it acknowledges, the vote that it gives,
-/// and the vote for itself must be on its disk, where a loss of power does not undo them.
+/// S12. Checked for every message of a raft member. The entries that it acknowledges and the votes that it casts,
+/// including for itself, must be on its disk, so that they survive a power loss.
 #[must_use]
 pub fn what_a_member_says_is_on_its_disk(
     node: NodeId,
@@ -186,9 +184,9 @@ pub fn what_a_member_says_is_on_its_disk(
     let votes_for = |candidate| {
         persisted.term > message.term || (persisted.term == message.term && persisted.vote == candidate)
     };
-    let is_founded = match message.get_msg_type() {
-        // The leader of a later term may have replaced entries before they were written. That is like an
-        // answer that was on its way for long: it counts only in a term in which this member no longer votes.
+    let is_durable = match message.get_msg_type() {
+        // The leader of a later term may have replaced entries before they were written. That is equivalent to a
+        // long-delayed reply: it applies only to a term in which this member no longer votes.
         MessageType::MsgAppendResponse => {
             message.reject || message.index <= persisted.last || persisted.term > message.term
         }
@@ -196,17 +194,16 @@ pub fn what_a_member_says_is_on_its_disk(
         MessageType::MsgRequestVoteResponse => message.reject || votes_for(message.to),
         _ => true,
     };
-    (!is_founded).then(|| {
+    (!is_durable).then(|| {
         let kind = message.get_msg_type();
         let detail = format!(
-            "node {node} says {kind:?} of index {} in term {}, and its disk has {persisted:?}",
+            "node {node} sent {kind:?} for index {} in term {}, but its disk has {persisted:?}",
             message.index, message.term
         );
         broken("S12", detail)
     })
 }
 
-/// A contact between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ContactAttempt {
     pub from: NodeId,
@@ -216,23 +213,23 @@ pub struct ContactAttempt {
     pub refused: bool,
     /// `to` accepted what `from` sent.
     pub heard: bool,
-    /// `to` answered, or sent something by itself.
+    /// `to` replied, or sent something on its own initiative.
     pub answered: bool,
 }
 
-/// S10. Checked for everything that arrives or leaves. Certificates are simulated without cryptography: only
-/// the names in them count, and the node's own daemon decides by them whom it accepts.
+/// S10. Checked for all incoming and outgoing traffic. Certificates are simulated without cryptography: the real daemon
+/// code accepts or refuses a peer based only on the names in them.
 #[must_use]
 pub fn a_revoked_peer_changes_nothing_and_learns_nothing(attempt: ContactAttempt) -> Option<Violation> {
     (attempt.refused && (attempt.heard || attempt.answered)).then(|| {
         let ContactAttempt { from, to, heard, answered, .. } = attempt;
-        let detail = format!("node {to} on node {from}, which is out: heard {heard}, answered {answered}");
+        let detail = format!("node {to} must refuse node {from}: accepted {heard}, answered {answered}");
         broken("S10", detail)
     })
 }
 
 /// Whether a node that has applied this state must refuse the peer. This reads the state directly, not what
-/// the daemon derives from it. A peer that the state does not have may have been admitted since.
+/// the daemon derives from it. A peer that is not in the state may have been admitted since.
 #[must_use]
 pub fn must_be_refused(peer: &PeerIdentity, state: &ClusterState) -> bool {
     let PeerIdentity::Node { cluster, node, serial } = peer else { return true };
@@ -256,13 +253,13 @@ mod tests {
     fn entries_that_a_later_leader_has_replaced_need_not_be_on_the_disk() {
         let mut answer = Message { term: 3, index: 37, ..Message::default() };
         answer.set_msg_type(MessageType::MsgAppendResponse);
-        let is_founded = |last, term| {
+        let is_durable = |last, term| {
             what_a_member_says_is_on_its_disk(node_id(4), &answer, Persisted { last, term, vote: 0 })
                 .is_none()
         };
-        assert!(is_founded(37, 3));
-        assert!(!is_founded(36, 3), "it was not written yet");
-        assert!(!is_founded(36, 2), "nor was the term");
-        assert!(is_founded(36, 4), "it was replaced");
+        assert!(is_durable(37, 3));
+        assert!(!is_durable(36, 3), "it was not written yet");
+        assert!(!is_durable(36, 2), "nor was the term");
+        assert!(is_durable(36, 4), "it was replaced");
     }
 }

@@ -1,6 +1,6 @@
-//! What a rollout may do: it begins with a fresh plan and a release that is not quarantined, does not go
-//! forward after a halt (S3, S7), and makes nothing permanent too early (S6). All of it is checked over
-//! single entries, with the states before and after.
+//! Checks that a rollout starts with a current plan and a release that is not quarantined, does not continue after a
+//! halt (S3, S7), and makes nothing permanent too early (S6). Each check compares the states before and after one
+//! entry.
 
 use super::settings::KnownSettings;
 use super::{Violation, broken, changed_instances};
@@ -30,7 +30,7 @@ pub(super) fn a_rollout_begins_on_what_its_plan_rests_on(
     begun(before, after).find_map(|rollout| {
         let is = before.apps.get(&rollout.plan.app)?.basis;
         (is != rollout.plan.basis).then(|| {
-            let detail = format!("{} was planned on {}, and began on {is}", rollout.id, rollout.plan.basis);
+            let detail = format!("{} was planned on {}, but started on {is}", rollout.id, rollout.plan.basis);
             broken("plan", detail)
         })
     })
@@ -43,13 +43,13 @@ pub(super) fn no_rollout_begins_to_a_quarantined_release(
     begun(before, after).find_map(|rollout| {
         let known = before.quarantine.get(&rollout.plan.to.manifest)?;
         let detail =
-            format!("{} began to {}, which {}", rollout.id, rollout.plan.to, known.reason.words(failure));
+            format!("{} started with {}, which {}", rollout.id, rollout.plan.to, known.reason.words(failure));
         Some(broken("quarantine", detail))
     })
 }
 
-/// A restart brings the same again. Settings that were applied since would reach only the restarted nodes, and
-/// nobody has planned them.
+/// A restart keeps the current settings. Settings applied since then were never planned, and would reach only the
+/// restarted nodes.
 pub(super) fn a_restart_brings_the_same_settings(
     before: &ClusterState,
     after: &ClusterState,
@@ -76,7 +76,7 @@ fn halted_in<'a>(before: &'a ClusterState, now: &Rollout) -> Option<&'a Rollout>
     before.rollouts.get(&now.id).map(AsRef::as_ref).filter(|was| !goes_forward(&was.phase))
 }
 
-/// S3. Orders that install or commit lead forward.
+/// S3. After a halt, the only new orders are rollbacks.
 pub(super) fn nothing_forward_is_ordered_after_a_halt(
     before: &ClusterState,
     after: &ClusterState,
@@ -107,11 +107,11 @@ pub(super) fn decisions_count_for_their_revision_only(
     let Command::Decide { rollout, sequence, .. } = &entry.command else { return None };
     let is = before.rollouts.get(rollout)?.sequence;
     (outcome.is_ok() && is != *sequence).then(|| {
-        broken("S3", format!("{rollout} was at revision {is}, and decisions for {sequence} were applied"))
+        broken("S3", format!("{rollout} was at sequence {is}, but decisions for {sequence} were applied"))
     })
 }
 
-/// S7. A halted rollout never goes forward again, and a terminal phase is final.
+/// S7. A halted rollout never continues, and a terminal phase is final.
 pub(super) fn a_way_back_is_never_turned_round(
     before: &ClusterState,
     after: &ClusterState,
@@ -153,9 +153,9 @@ const fn is_ordered(step: &Step) -> bool {
     matches!(step, Step::Committing { .. } | Step::Committed)
 }
 
-/// S6. Checked when a host's pointer changes, because from then on a reboot no longer returns to the old
-/// release. Compared with the newest state of all nodes, because the decision may not be applied on this node
-/// yet. A node that was removed during its commit had its order.
+/// S6. Checked when a host's pointer changes, because from then on a reboot does not return to the old release. Uses
+/// the newest state of all nodes, because this node may not have applied the decision yet. A node that was removed
+/// during its commit still counts as ordered to commit.
 pub(super) fn nothing_is_permanent_before_its_verdict_and_the_decision(
     node: NodeId,
     app: &AppName,
@@ -180,7 +180,7 @@ pub(super) fn nothing_is_permanent_before_its_verdict_and_the_decision(
     let healthy = judged.healthy.contains(&(rollout.id, node));
     (!decided || !healthy).then(|| {
         let detail = format!(
-            "{} ({}): {to} is permanent on node {node} at {step:?}; judged healthy: {healthy}",
+            "{} ({}): {to} is permanent on node {node} at {step:?}; was healthy: {healthy}",
             rollout.id,
             rollout.phase.name()
         );

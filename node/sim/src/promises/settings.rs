@@ -1,4 +1,4 @@
-//! The promises speak of pairs: a release, and the settings that its VM was started with.
+//! Extends the promises from versions to revisions: a release plus the settings that its VM was started with.
 
 use super::{BegunEffect, GroundTruth, Violation, broken};
 use crate::host::{ProcessTruth, Truth};
@@ -10,14 +10,14 @@ use relupd_core::state::ClusterState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// All settings that an app has had. The state forgets those that nothing refers to any more.
+/// All settings that an app has ever had. The state drops those that are no longer referenced.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KnownSettings(BTreeMap<AppName, BTreeMap<SettingsId, Arc<AppSpec>>>);
 
 impl KnownSettings {
     pub(super) fn note(&mut self, state: &ClusterState) {
         for (_, known) in self.0.iter_mut().filter(|(name, _)| !state.apps.contains_key(*name)) {
-            // Another app of the same name may be found with something else.
+            // A later app with the same name may have different initial settings.
             known.remove(&SettingsId::FOUND);
         }
         for (name, app) in state.apps.iter().filter(|(_, app)| !app.settings.is_empty()) {
@@ -28,14 +28,14 @@ impl KnownSettings {
         }
     }
 
-    /// Whether a VM gets the same from both. Nobody can tell for settings that the state never had.
+    /// Whether both start a VM the same way. Assumed true for settings that were never in the state.
     pub(super) fn start_alike(&self, app: &AppName, one: SettingsId, other: SettingsId) -> bool {
         let known = self.0.get(app);
         let spec = |settings| known.and_then(|known| known.get(&settings));
         one == other || spec(one).zip(spec(other)).is_none_or(|(one, other)| one.starts_like(other))
     }
 
-    /// Whether a VM that runs this version and was started with these settings runs the pair.
+    /// Whether a VM that runs this version and was started with these settings runs the revision.
     pub(super) fn is_run_by(
         &self,
         app: &AppName,
@@ -49,8 +49,8 @@ impl KnownSettings {
     }
 }
 
-/// S5. Checked at the end: a VM was started with the settings that the cluster knows of it, and with those of
-/// the pair that its node is settled on. A held rollout may have left a trial, which an operator decides about.
+/// S5. Checked at the end: each VM was started with the settings that the cluster has recorded for it, and with those
+/// of its node's settled revision. A held rollout may have left a trial, which is up to an operator.
 pub(super) fn every_vm_has_the_settings_of_its_pair(
     state: &ClusterState,
     hosts: &dyn GroundTruth,
@@ -71,19 +71,18 @@ pub(super) fn every_vm_has_the_settings_of_its_pair(
             });
             let known = seen.into_iter().chain(settled.map(|settled| settled.settings));
             let other = known.into_iter().find(|known| !settings.start_alike(name, *known, vm.settings))?;
-            let detail =
-                format!("{name} on node {node} was started with {}, and should have {other}", vm.settings);
+            let detail = format!("{name} on node {node} was started with {} instead of {other}", vm.settings);
             Some(broken("S5", detail))
         })
     })
 }
 
-/// S4. Checked when an effect begins: an app ends only where the cluster takes it away, because nothing brings
-/// it back.
+/// S4. Checked when an effect starts: an app is retired only on nodes that the cluster removes it from, because that
+/// cannot be undone.
 pub(super) fn an_app_ends_only_where_it_is_taken_away(effect: &BegunEffect) -> Option<Violation> {
     let action::Effect::Retire { .. } = effect.action else { return None };
     let ends = effect.applied.apps.get(&effect.app).is_some_and(|app| app.ends_on(effect.node));
     let is_confirmed = ends && effect.read_asked_at.is_some();
     (!is_confirmed)
-        .then(|| broken("S4", format!("node {} ends {}, which is to stay", effect.node, effect.app)))
+        .then(|| broken("S4", format!("node {} retires {}, which must stay", effect.node, effect.app)))
 }

@@ -1,5 +1,5 @@
-//! S5, S9 and S11: in the end every rollout has ended, every host runs what the state says, and mixed
-//! versions are known and repaired.
+//! S5, S9 and S11: eventually every rollout ends, every host runs what the state records, and mixed versions are
+//! detected and repaired.
 
 use super::settings::KnownSettings;
 use super::{GroundTruth, Violation, broken};
@@ -12,8 +12,8 @@ use relupd_core::state::rollout::{NodeProgress, Phase, Rollout, Step};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// S5. Checked when a terminal phase is first applied: it must be true on the hosts at that moment, not only
-/// in the state. A VM that is down counts with the pair that it would boot.
+/// S5. Checked when a terminal phase is first applied: it must be true on the hosts at that moment, not only in the
+/// state. A VM that is down is checked against the revision that it would boot.
 pub(super) fn terminal_means_settled_on_the_hosts(
     before: &ClusterState,
     after: &ClusterState,
@@ -28,7 +28,7 @@ pub(super) fn terminal_means_settled_on_the_hosts(
     for rollout in ended {
         let current = after.apps.get(&rollout.plan.app).and_then(|app| app.current.as_ref());
         if rollout.phase == Phase::Completed && current != Some(&rollout.plan.to) {
-            let detail = format!("{} completed, the app is committed to {current:?}", rollout.id);
+            let detail = format!("{} completed, but the app is committed to {current:?}", rollout.id);
             return Some(broken("S5", detail));
         }
         for (node, progress) in rollout.nodes.iter().filter(|(_, progress)| takes_part(progress)) {
@@ -58,7 +58,7 @@ fn contradicted_by_state(rollout: &Rollout, node: NodeId, progress: &NodeProgres
         }
         _ => false,
     };
-    contradicts.then(|| format!("is at {:?}, and is not named", progress.step))
+    contradicts.then(|| format!("is at {:?}, but is not listed", progress.step))
 }
 
 fn unsettled(
@@ -75,7 +75,7 @@ fn unsettled(
     match &rollout.phase {
         Phase::Completed => elsewhere(truth, to),
         Phase::Reverted { .. } => away_from_from(),
-        // If others changed the node meanwhile, that does not concern this rollout, which touched no node.
+        // This rollout touched no node, so it is not responsible for changes made in the meantime.
         Phase::Refused { .. } => progress.touched.map(|by| format!("was touched by {by}")),
         Phase::Held { elsewhere: named, .. } if named.contains(&node) => None,
         Phase::Held { .. } => away_from_from(),
@@ -86,7 +86,7 @@ fn unsettled(
     }
 }
 
-/// The difference between the host and the expected pair. Torn pointers do not count.
+/// The difference between the host and the expected revision. Torn pointers are ignored.
 fn elsewhere(
     truth: &Truth,
     app: &AppName,
@@ -100,7 +100,7 @@ fn elsewhere(
     let (version, started_with) = match &truth.process {
         ProcessTruth::None => return None,
         ProcessTruth::Booting(revision) => (&revision.version, revision.settings),
-        // S9 covers modules of several versions.
+        // S9 covers modules from several versions.
         ProcessTruth::Up(vm) => (vm.code.as_ref()?, vm.settings),
     };
     let is_there = settings.is_run_by(app, should.as_ref(), version, started_with);
@@ -115,8 +115,8 @@ pub struct Survivor {
     pub applied: Option<u64>,
 }
 
-/// S11. Checked at the end, when no fault is left and operators have resumed and promoted all rollouts: one
-/// that has not ended waits for something that will never happen.
+/// S11. Checked at the end, when no fault is left and operators have resumed and promoted all rollouts: a rollout that
+/// has not ended by then is stuck.
 pub(super) fn every_rollout_has_ended(state: &ClusterState) -> Option<Violation> {
     state.rollouts.values().find(|rollout| !rollout.phase.is_terminal()).map(|rollout| {
         let steps: Vec<_> =
@@ -138,14 +138,14 @@ pub(super) fn every_survivor_runs_and_has_caught_up(survivors: &[Survivor], due:
     survivors.iter().find(|survivor| survivor.applied.is_none_or(|applied| applied < due)).map(|late| {
         let detail = match late.applied {
             None => "runs no daemon".to_owned(),
-            Some(applied) => format!("has applied {applied}, and {due} was applied long ago"),
+            Some(applied) => format!("has applied {applied}, but {due} was applied long ago"),
         };
         broken("S11", format!("node {} {detail}", late.node))
     })
 }
 
-/// S11. An order to revert or commit stays when a rollout ends without the node. Once the node is back, it
-/// must carry out the order, or be named as stranded.
+/// S11. An order to roll back or commit remains when a rollout ends without the node. Once the node returns, it must
+/// carry out the order, or be listed as stranded.
 pub(super) fn no_survivor_still_has_to_go(
     state: &ClusterState,
     survivors: &[Survivor],
@@ -155,7 +155,7 @@ pub(super) fn no_survivor_still_has_to_go(
     pending_order(state, survives, hosts).map(|left| broken("S11", left))
 }
 
-/// Describes an order that one of these nodes still has to carry out, or an app that still has to end there.
+/// Describes an order that one of these nodes has yet to carry out, or an app that it has yet to retire.
 #[must_use]
 pub fn pending_order(
     state: &ClusterState,
@@ -164,19 +164,19 @@ pub fn pending_order(
 ) -> Option<String> {
     state.apps.iter().find_map(|(name, app)| {
         if let Some(node) = app.instances.keys().find(|node| app.ends_on(**node) && survives(**node)) {
-            return Some(format!("{name} still has to end on node {node}"));
+            return Some(format!("{name} is not yet retired on node {node}"));
         }
         let mut waiting = app.instances.iter().filter(|(_, instance)| instance.must_revert_or_commit());
         let (node, instance) = waiting.find(|(node, instance)| {
             survives(**node) && !is_left_to_an_operator(state, name, **node, instance, hosts)
         })?;
         let order = instance.assignment.as_ref().map(|order| (order.rollout, order.order));
-        Some(format!("{name} on node {node} still has to obey {order:?}"))
+        Some(format!("{name} on node {node} has not carried out {order:?}"))
     })
 }
 
-/// No order helps if the release's VM never comes up on that host, and a VM that does not answer is waited
-/// for. The rollout has named the node, and `cluster remove` settles it.
+/// No order helps if the release's VM never comes up on that host, because the agent waits for an unresponsive VM. The
+/// rollout has listed the node as stranded, and `cluster remove` resolves it.
 fn is_left_to_an_operator(
     state: &ClusterState,
     app: &AppName,
@@ -192,16 +192,16 @@ fn is_left_to_an_operator(
         && truth.is_some_and(|truth| matches!(truth.process, ProcessTruth::Booting(_)))
 }
 
-/// Time until the cluster must know of mixed versions on a host whose agent could report them: 30 s between
-/// observations, 10 s for the VM's answer, 10 s for the cluster's, and all of that twice.
+/// How soon the cluster must know of mixed versions on a host whose agent could report them: 30 s between observations,
+/// 10 s for the VM to respond and 10 s for the cluster, doubled.
 const KNOWN_WITHIN: Duration = Duration::from_secs(100);
 
-/// Since when each host has mixed versions that it could have reported.
+/// When each host first had mixed versions that it could have reported.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MixedHosts(BTreeMap<(AppName, NodeId), Duration>);
 
 impl MixedHosts {
-    /// S9. Checked every few seconds: mixed versions that last are known to the cluster.
+    /// S9. Checked every few seconds: the cluster knows of mixed versions that persist.
     pub(super) fn a_mix_that_lasts_is_known_and_named(
         &mut self,
         now: Duration,
@@ -230,7 +230,7 @@ impl MixedHosts {
     }
 }
 
-/// Whether the cluster knows the problem. If a relup skipped a process, only health checks show it.
+/// Whether the cluster knows of the problem. If a relup skipped a process, only health checks show it.
 fn is_known(truth: &Truth, instance: &Instance) -> bool {
     let named = instance.observed.as_ref().is_some_and(|seen| seen.condition.is_contradictory());
     (!truth.is_mixed() || named) && (!truth.is_unmigrated() || named || instance.healthy == Some(false))
@@ -244,10 +244,9 @@ fn unnoticed_mix(name: &AppName, node: NodeId, truth: &Truth, instance: &Instanc
     broken("S9", detail)
 }
 
-/// S9. Checked at the end, long after the last fault: mixed versions that remain are unknown or not being
-/// repaired. They may remain if a terminal rollout left an order for an operator, if the cluster never
-/// decided on a version, or if the VM hangs while it boots, which only an operator can stop. Even then the
-/// cluster must know of them.
+/// S9. Checked at the end, long after the last fault: mixed versions must have been repaired. They may remain if a
+/// terminal rollout left an order for an operator, if the cluster never decided on a version, or if the VM hangs during
+/// boot, which only an operator can stop. Even then the cluster must know of them.
 pub(super) fn a_mix_of_two_versions_is_known_and_repaired(
     state: &ClusterState,
     hosts: &dyn GroundTruth,
@@ -266,9 +265,9 @@ pub(super) fn a_mix_of_two_versions_is_known_and_repaired(
 }
 
 fn may_stay(app: &App, instance: &Instance) -> bool {
-    let left_standing = instance
+    let has_open_order = instance
         .assignment
         .as_ref()
         .is_some_and(|order| matches!(order.order, Order::Upgrade | Order::Drain | Order::Revert));
-    left_standing || instance.settled.is_none() || app.rollout.is_some()
+    has_open_order || instance.settled.is_none() || app.rollout.is_some()
 }

@@ -1,4 +1,4 @@
-//! S14: of two lives only a healthy one gets the connections, and exactly one is left.
+//! S14: during an overlap, only a healthy instance gets traffic, and exactly one instance remains afterwards.
 
 use super::{AgentReport, BegunEffect, GroundTruth, Survivor, Violation, broken};
 use crate::host::ProcessTruth;
@@ -13,20 +13,20 @@ pub(super) fn a_life_gets_connections_only_after_it_has_passed_its_checks(
         return None;
     };
     (vm.rounds_passed == 0).then(|| {
-        broken("S14", format!("node {} hands over to {}, which has passed no round", effect.node, vm.nonce))
+        broken("S14", format!("node {} switches to {} before any passing check", effect.node, vm.nonce))
     })
 }
 
 pub(super) fn the_life_that_serves_is_not_ended_beside_another(effect: &BegunEffect) -> Option<Violation> {
     let is_ended = effect.action == Effect::EndOld && effect.truth.old_instance == Some(true);
-    is_ended.then(|| broken("S14", format!("node {} ends the life that serves", effect.node)))
+    is_ended.then(|| broken("S14", format!("node {} stops the serving instance", effect.node)))
 }
 
-pub(super) fn a_node_that_has_arrived_has_one_life(said: &AgentReport) -> Option<Violation> {
-    let has_arrived =
-        matches!(said.report, Report::Healthy { .. } | Report::Committed | Report::Reverted { .. });
-    (has_arrived && said.truth.old_instance.is_some())
-        .then(|| broken("S14", format!("node {} says {:?}, but has two lives", said.node, said.report)))
+pub(super) fn a_node_that_has_arrived_has_one_life(sent: &AgentReport) -> Option<Violation> {
+    let has_finished =
+        matches!(sent.report, Report::Healthy { .. } | Report::Committed | Report::Reverted { .. });
+    (has_finished && sent.truth.old_instance.is_some())
+        .then(|| broken("S14", format!("node {} reports {:?} with two instances", sent.node, sent.report)))
 }
 
 /// Checked at the end.
@@ -39,5 +39,5 @@ pub(super) fn no_second_slot_is_left(
         survivors.iter().flat_map(|survivor| state.apps.keys().map(move |app| (survivor.node, app)));
     let (node, app) =
         all.find(|(node, app)| hosts.truth(*node, app).is_some_and(|truth| truth.old_instance.is_some()))?;
-    Some(broken("S14", format!("{app} still has two lives on node {node}")))
+    Some(broken("S14", format!("{app} still has two instances on node {node}")))
 }

@@ -28,16 +28,16 @@ pub enum SimEvent {
         origin: RequestOrigin,
         reply: Option<Bytes>,
     },
-    /// A node has finished what it was busy with, and takes its inbox.
+    /// A node is no longer busy, and processes its inbox.
     Idle(usize),
     /// An entry of the schedule, by index.
     Scheduled(usize),
     /// The intervention of a trigger whose moment has come.
     Intervention(Box<Intervention>),
     FaultEnds(FaultEnd),
-    /// Nodes without a leader tell others their address.
+    /// Nodes without a leader announce their address.
     AddressHints,
-    /// Operators continue with what they are waiting for.
+    /// Operators resume their pending work.
     Operators,
 }
 
@@ -57,7 +57,6 @@ pub struct Departure {
     pub at: Duration,
 }
 
-/// What ends, or returns to normal.
 #[derive(Clone, Debug)]
 pub enum FaultEnd {
     StartDaemon(usize),

@@ -133,9 +133,9 @@ impl World {
         }
     }
 
-    /// Tells the witness which hosts may be out of reach because of this, and until when.
+    /// Records which hosts this may make unreachable, and until when.
     fn disturb(&mut self, intervention: &Intervention) {
-        /// It takes a while until a leader stops to count a node as silent.
+        /// It takes a while before a leader stops treating a node as silent.
         const AFTERMATH: Duration = Duration::from_secs(15);
         let until = |lasts: Duration| self.now + lasts + AFTERMATH;
         match intervention {
@@ -156,7 +156,7 @@ impl World {
             | Intervention::SlowDisk { lasts, .. }
             | Intervention::Stall { lasts, .. } => self.witness.disturb_all(until(*lasts)),
             Intervention::PowerCutAll { down } | Intervention::KillAll { down } => {
-                // The next leader has not heard from anybody yet.
+                // The next leader has not had contact with any node yet.
                 self.witness.disturb_all(until(down.iter().copied().max().unwrap_or_default()));
             }
             Intervention::ClockJump { .. } => self.witness.disturb_all(until(Duration::ZERO)),
@@ -174,7 +174,7 @@ impl World {
         }
     }
 
-    /// The host is lost for good, if the remaining ones still have a majority.
+    /// Permanently destroys the host, if the remaining ones still have a majority.
     fn destroy(&mut self, host: usize) {
         let dead = self.nodes.iter().filter(|node| node.dead).count();
         if dead > 0 || self.shape.voters < 5 || !self.can_spare(host) {
@@ -189,7 +189,7 @@ impl World {
     /// cluster survives the loss of its majority.
     pub(super) fn can_spare(&self, host: usize) -> bool {
         let state = self.newest_state();
-        let slots = |raft: &RaftId| {
+        let remains = |raft: &RaftId| {
             let place = self.place_of(*raft).filter(|place| *place != host && !self.nodes[*place].dead);
             place
                 .and_then(|place| state.nodes.get(&self.nodes[place].id))
@@ -198,7 +198,7 @@ impl World {
         let statuses = self.nodes.iter().filter_map(|node| Some(node.daemon.as_ref()?.status()));
         statuses.max_by_key(|status| status.applied).is_none_or(|status| {
             [&status.membership.voters, &status.membership.outgoing].into_iter().all(|voters| {
-                voters.is_empty() || 2 * voters.iter().filter(|id| slots(id)).count() > voters.len()
+                voters.is_empty() || 2 * voters.iter().filter(|id| remains(id)).count() > voters.len()
             })
         })
     }
@@ -277,8 +277,8 @@ impl World {
         if known {
             return;
         }
-        let told = |node: &NodeRecord| KnownPeer { node: node.id, raft: node.raft_id, address: node.address };
-        self.nodes[place].peers = self.newest_state().present_nodes().map(told).collect();
+        let peer = |node: &NodeRecord| KnownPeer { node: node.id, raft: node.raft_id, address: node.address };
+        self.nodes[place].peers = self.newest_state().present_nodes().map(peer).collect();
         let (disk, id) = (self.nodes[place].disk.clone(), self.nodes[place].id);
         let owner = Owner { cluster: self.settings.cluster, node: id, raft };
         if disk.load().is_ok_and(|content| content.is_none())
@@ -310,13 +310,13 @@ impl World {
     }
 }
 
-/// Interval at which nodes tell others their address.
+/// How often nodes announce their address.
 const HINT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl World {
-    /// Restarts the daemons at other addresses. Messages to the old ones get lost, until other nodes learn
-    /// the new ones: from a message of the moved node, from its hints while it has no leader, or from the
-    /// state. The daemon does the same in `search.rs`.
+    /// Restarts the daemons at new addresses. Messages to the old ones are lost until other nodes learn the new ones:
+    /// from a message sent by the moved node, from its hints while it has no leader, or from the state. The daemon does
+    /// the same in `search.rs`.
     fn change_addresses(&mut self, hosts: &[usize], down: Duration) {
         let now = self.now;
         for &host in hosts {
@@ -331,8 +331,8 @@ impl World {
         }
     }
 
-    /// A node without a leader tells its address to all that it reaches; a node with a leader tells it to the
-    /// cluster.
+    /// A node without a leader announces its address to every reachable node. A node with a leader records it in the
+    /// cluster state.
     pub(super) fn exchange_addresses(&mut self) {
         for place in 0..self.nodes.len() {
             let node = &self.nodes[place];
@@ -358,8 +358,7 @@ impl World {
 }
 
 impl World {
-    /// The peer asks for this host's vote, in a term higher than all others, and then to hand over
-    /// leadership.
+    /// The peer requests this host's vote, in a term higher than all others, and then a leadership transfer.
     fn contact_as_unauthorized_peer(&mut self, host: usize, poses_as: usize, flaw: CertificateFlaw) {
         let PeerIdentity::Node { cluster, node, serial } = self.nodes[poses_as].identity else { return };
         let (Some(to), Some(from)) = (self.nodes[host].raft, self.nodes[poses_as].raft) else { return };
@@ -376,7 +375,7 @@ impl World {
         (message.to, message.from, message.term) = (to.0, from.0, 1_000_000);
         (message.index, message.log_term) = (1_000_000, 1_000_000);
         let heard = self.receive(host, &peer, genesis::address(poses_as), message);
-        // A request to hand over leadership, as encoded by `consensus::request`.
+        // A leadership transfer request, as encoded by `relupd_raft::request`.
         let request = Bytes::from(vec![4 << 3, u8::try_from(from.0).unwrap_or_default()]);
         let answered = self.answer_request(host, &peer, request).is_some();
         if heard || answered {

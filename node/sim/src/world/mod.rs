@@ -41,7 +41,7 @@ pub struct World {
     pub now: Duration,
     pub settings: SimSettings,
     pub shape: Shape,
-    /// A host is named by its index here, its `place`.
+    /// A host is identified by its index here, called its `place`.
     pub nodes: Vec<Node>,
     pub network: Network,
     pub schedule: Schedule,
@@ -174,7 +174,6 @@ impl World {
         self.places.get(&raft).copied()
     }
 
-    /// A node got its raft id.
     pub fn admitted(&mut self, place: usize, raft: RaftId) {
         self.nodes[place].raft = Some(raft);
         self.places.insert(raft, place);
@@ -233,7 +232,7 @@ impl World {
         }
     }
 
-    /// Lets a node do everything that it can do now, and handles the results.
+    /// Runs all of a node's work that is due, and handles the results.
     pub fn run_node(&mut self, place: usize) {
         let now = self.now;
         if self.nodes[place].busy_until > now && self.nodes[place].daemon.is_some() {
@@ -251,7 +250,7 @@ impl World {
         });
         let Some(running) = daemon else {
             for app in access.apps.values_mut() {
-                // Nobody listens without a daemon.
+                // Without a daemon, the host's events are discarded.
                 drop(app.advance(now));
             }
             self.record_version_changes(place);
@@ -288,14 +287,14 @@ impl World {
     }
 
     fn record_replica(&mut self, place: usize, records: Vec<MachineRecord>) {
-        let mut is_news = false;
+        let mut is_new = false;
         for record in records {
             let first = self.witness.record(self.now, place, &record, &self.nodes, &mut self.coverage);
             match &record {
                 MachineRecord::Applied(RecordedEntry { index, entry, outcome, .. }) => {
                     self.trace.mix(*index);
                     if first {
-                        is_news = true;
+                        is_new = true;
                         self.trace.mix_text(outcome);
                         self.trace.line(self.now, || format!("#{index}  {:?} -> {outcome:?}", entry.command));
                     }
@@ -306,12 +305,12 @@ impl World {
                 }
             }
         }
-        if is_news {
+        if is_new {
             self.run_triggers();
         }
     }
 
-    /// Tells the witness about apps that relupd took down.
+    /// Reports apps that relupd took down to the witness.
     fn record_crashes(&mut self, place: usize) {
         for app in self.nodes[place].apps.values_mut() {
             if app.take_crash() {
@@ -320,7 +319,7 @@ impl World {
         }
     }
 
-    /// Tells the witness which versions changed on the host.
+    /// Reports the host's version changes to the witness.
     fn record_version_changes(&mut self, place: usize) {
         self.record_crashes(place);
         let (now, node) = (self.now, &mut self.nodes[place]);
@@ -336,7 +335,6 @@ impl World {
         }
     }
 
-    /// Schedules the node's next event.
     fn schedule_wake(&mut self, place: usize) {
         let now = self.now;
         let node = &mut self.nodes[place];
@@ -366,7 +364,7 @@ impl World {
                 self.run_node(place);
             }
             Err(died) => {
-                self.trace.log(now, place, || format!("the daemon does not start: {}", died.0));
+                self.trace.log(now, place, || format!("the daemon fails to start: {}", died.0));
                 self.after(RESTART_AFTER, SimEvent::FaultEnds(FaultEnd::StartDaemon(place)));
             }
         }

@@ -1,5 +1,5 @@
 //! The network between daemons: it delays, duplicates, reorders and loses messages, requests and replies. The
-//! receiving daemon decides whom it accepts.
+//! receiving daemon decides which peers it accepts.
 
 use super::event::{Departure, RequestOrigin, SimEvent};
 use super::{NO_ANSWER, World};
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Links are named by the numbers of sender and receiver.
+/// A link is identified by the indexes of its sender and receiver.
 #[derive(Debug)]
 pub struct Network {
     pub message_faults: MessageFaults,
@@ -41,7 +41,7 @@ impl Network {
         }
     }
 
-    /// In this direction only.
+    /// Cuts only this direction.
     pub fn cut(&mut self, from: usize, to: usize) {
         self.cut.insert((from, to));
     }
@@ -174,14 +174,13 @@ impl World {
         reply
     }
 
-    /// Tells the witness how a daemon treated a peer (S10).
+    /// Reports to the witness how a daemon treated a peer (S10).
     fn record_contact(&mut self, place: usize, peer: &PeerIdentity, heard: bool, answered: bool) {
         let node = &self.nodes[place];
         let (Some(daemon), None) = (&node.daemon, &self.settings.shared) else { return };
         if let PeerIdentity::Node { node: from, .. } = *peer {
             let state = daemon.state();
-            // A peer that this daemon's state does not have yet may have been admitted since, if it is one of
-            // the simulated hosts.
+            // A simulated host that is not in this daemon's state yet may have been admitted since.
             let is_unknown =
                 || !state.nodes.contains_key(&from) && !self.nodes.iter().any(|node| node.identity == *peer);
             let refused = must_be_refused(peer, &state) || is_unknown();
@@ -206,7 +205,7 @@ impl World {
         }
     }
 
-    /// Takes a reply, or the news that none will come.
+    /// Handles a reply; `None` means that none will arrive.
     pub(super) fn receive_reply(
         &mut self,
         to: usize,
@@ -225,14 +224,14 @@ impl World {
         self.run_node(to);
     }
 
-    /// The host of this member, if the daemon knows it there and accepts it (S10).
+    /// The member's host, if the daemon knows its address and accepts it (S10).
     fn route(&mut self, place: usize, member: RaftId) -> Option<usize> {
         let to = self.place_of(member)?;
         let (peer, address) = (self.nodes[to].identity.clone(), self.nodes[to].address);
         let daemon = self.nodes[place].daemon.as_mut()?;
-        let speaks = daemon.knows_address(member, address) && daemon.accepts(&peer).is_some();
-        self.record_contact(place, &peer, false, speaks);
-        speaks.then_some(to)
+        let can_send = daemon.knows_address(member, address) && daemon.accepts(&peer).is_some();
+        self.record_contact(place, &peer, false, can_send);
+        can_send.then_some(to)
     }
 
     /// Whether no other daemon is connected in both directions.
@@ -275,12 +274,12 @@ impl World {
             DaemonOutput::Forward { to, request, call, number } => {
                 let boot = self.nodes[place].daemon.as_ref().map_or(0, |daemon| daemon.boot());
                 let origin = RequestOrigin { call, number, boot };
-                let way = self.route(place, to);
-                let copies = way.map_or([None, None], |to| self.network.send(place, to));
+                let route = self.route(place, to);
+                let copies = route.map_or([None, None], |to| self.network.send(place, to));
                 if copies == [None, None] {
                     self.after(NO_ANSWER, SimEvent::Reply { to: place, from: place, origin, reply: None });
                 }
-                for (to, latency) in way.into_iter().flat_map(|to| copies.map(|copy| (to, copy))) {
+                for (to, latency) in route.into_iter().flat_map(|to| copies.map(|copy| (to, copy))) {
                     let Some(latency) = latency else { continue };
                     let request = request.clone();
                     self.after(latency, SimEvent::Request { to, from: place, request, origin });
@@ -302,7 +301,7 @@ impl World {
         }
     }
 
-    /// Another host that runs a task of the app. One that has left the cluster may do so.
+    /// Another host that is running a task of the app. Hosts that have left the cluster are exempt.
     fn other_task_of(&self, place: usize, app: &AppName) -> Option<NodeId> {
         let state = self.newest_state();
         let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != place).map(|(_, node)| node);

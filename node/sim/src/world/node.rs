@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// What a node can use of the running simulation.
+/// A node's access to the simulation.
 pub struct RunContext<'a> {
     /// No other daemon can be reached.
     pub is_isolated: bool,
@@ -34,7 +34,7 @@ pub struct Node {
     /// From its certificate.
     pub identity: PeerIdentity,
     pub address: SocketAddr,
-    /// The nodes that it was told of when it joined.
+    /// The peers that the node received when it joined.
     pub peers: Vec<KnownPeer>,
     /// `None` until the cluster has admitted it.
     pub raft: Option<RaftId>,
@@ -44,7 +44,7 @@ pub struct Node {
     pub apps: BTreeMap<AppName, SimulatedApp>,
     pub daemon: Option<Daemon>,
     pub powered: bool,
-    /// Lost for good.
+    /// Permanently lost.
     pub dead: bool,
     pub boots: u64,
     /// The newest format that the installed relupd reads.
@@ -134,7 +134,7 @@ impl Node {
         self.kill_daemon_at(now, now);
     }
 
-    /// The same, at a time during the work that it began now.
+    /// Like `kill_daemon`, but at a later point `at` during the work that started `now`.
     pub fn kill_daemon_at(&mut self, now: Duration, at: Duration) {
         self.stop_daemon(now, at);
         for app in self.apps.values_mut() {
@@ -156,7 +156,7 @@ impl Node {
         self.starts
     }
 
-    /// Whether the daemon had ended before the message was sent.
+    /// Whether the daemon exited before the message was sent.
     pub fn is_unsent(&self, departure: Departure) -> bool {
         self.ended.get(&departure.boot).is_some_and(|ended| *ended < departure.at)
     }
@@ -182,7 +182,6 @@ impl Node {
         }
     }
 
-    /// The daemon, and what it can use.
     pub fn daemon_and_access<'a>(
         &'a mut self,
         run: RunContext<'a>,
@@ -203,7 +202,7 @@ impl Node {
         (&mut self.daemon, access)
     }
 
-    /// When something happens here without an event from outside.
+    /// When the node next has work to do without an external event.
     pub fn next_due(&self) -> Option<Duration> {
         match &self.daemon {
             Some(daemon) => Some(daemon.next_due(&self.clock, &self.apps).max(self.busy_until)),

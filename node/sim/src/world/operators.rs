@@ -1,5 +1,5 @@
-//! Operators. Each order is carried out by a client that asks some daemon, waits for the answer, and asks
-//! another one if none comes. What a client was told must hold (S12).
+//! Simulated operators. Each order is carried out by a client that calls a random daemon, and tries another one if it
+//! gets no reply. Every outcome returned to a client must hold (S12).
 
 use super::World;
 use super::event::SimEvent;
@@ -20,8 +20,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Interval of the regular event.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval of the operators' periodic event.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A client gives up after this many daemons did not answer.
 const TRIES: u32 = 4;
@@ -31,7 +31,7 @@ struct Client {
     order: OperatorOrder,
     tries: u32,
     stage: ClientStage,
-    /// The host that it asked last, and the life of its daemon.
+    /// The host that it called last, and the run of that host's daemon.
     asked: Option<(usize, u64)>,
 }
 
@@ -75,18 +75,19 @@ impl World {
         self.ask(client);
     }
 
-    /// The same, unless a client is already working on this order. One whose daemon has died never gets an answer.
+    /// Like `give_order`, unless a client is already working on this order. A client whose daemon has died never gets a
+    /// reply.
     pub(super) fn order_once(&mut self, order: OperatorOrder) {
         let nodes = &self.nodes;
-        let slots =
+        let is_up =
             |(place, boot): (usize, u64)| nodes[place].daemon.is_some() && nodes[place].boot() == boot;
-        self.operators.clients.retain(|_, client| client.order != order || client.asked.is_none_or(slots));
+        self.operators.clients.retain(|_, client| client.order != order || client.asked.is_none_or(is_up));
         if self.operators.clients.values().all(|client| client.order != order) {
             self.give_order(order);
         }
     }
 
-    /// Asks a random daemon. Any of them answers for the cluster.
+    /// Calls a random daemon. Any of them can serve the request.
     fn ask(&mut self, number: u64) {
         let up: Vec<usize> =
             (0..self.nodes.len()).filter(|place| self.nodes[*place].daemon.is_some()).collect();
@@ -96,7 +97,7 @@ impl World {
         if let OperatorOrder::Remove { host } = client.order
             && !self.can_spare(host)
         {
-            // As in `docs/operations.md`: remove lost nodes before living ones.
+            // As `docs/operations.md` advises, remove lost nodes before healthy ones.
             self.operators.clients.remove(&number);
             return;
         }
@@ -231,8 +232,7 @@ impl World {
         }
     }
 
-    /// Continues with plans whose waiting time is over. Once faults have ended, operators also resume and
-    /// promote rollouts that wait for it.
+    /// Starts plans whose delay has passed. After the last fault, operators also resume and promote waiting rollouts.
     pub(super) fn advance_operators(&mut self) {
         let now = self.now;
         let is_due =
@@ -252,23 +252,23 @@ impl World {
                 self.give_order(order);
             }
         }
-        if !self.is_regular_look() {
+        if !self.is_regular_poll() {
             return;
         }
-        self.after(LOOK_INTERVAL, SimEvent::Operators);
+        self.after(POLL_INTERVAL, SimEvent::Operators);
     }
 
     /// Each waiting plan schedules an event of its own. Only the regular one schedules the next.
-    fn is_regular_look(&mut self) -> bool {
+    fn is_regular_poll(&mut self) -> bool {
         let regular = self.operators_due <= self.now;
         if regular {
-            self.operators_due = self.now + LOOK_INTERVAL;
+            self.operators_due = self.now + POLL_INTERVAL;
         }
         regular
     }
 }
 
-/// Orders without which a rollout would wait for ever, or a node be left out.
+/// The orders needed to keep a rollout from waiting forever, or a node from staying drained.
 fn awaited_orders(state: &ClusterState) -> Vec<OperatorOrder> {
     let is_drained =
         |host: &usize| state.present(genesis::node_id(*host)).is_ok_and(|record| record.drain.is_some());
@@ -321,7 +321,7 @@ fn command_for(
             Command::SetRunning { app: app.clone(), running: *running }
         }
         OperatorOrder::Apply { app } => {
-            // `basis` rises with each change, so every spec is another one.
+            // `basis` increases with each change, so every spec is different.
             let basis = state.apps.get(app)?.basis;
             let spec = genesis::spec(app.as_str(), &mut Random::new(basis, "another policy"));
             let spec = match state.format.has(Change::Slots) {

@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval of checks for conditions that last.
+/// How often to check for conditions that persist.
 const HOSTS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Once faults have ended, every node applies an entry this long after the first one did: that covers
-/// repeated messages and a snapshot.
+/// After the last fault, every node applies an entry within this time of the first one. That covers retransmissions and
+/// a snapshot.
 const CATCHES_UP_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -35,19 +35,18 @@ pub struct Witness {
     hosts_due: Duration,
     /// Hosts on which relupd took an app down that may still be down.
     taken_down: BTreeSet<usize>,
-    /// Until when each host may be out of reach.
+    /// The time until which each host may be unreachable.
     disturbed: Vec<Duration>,
     /// Something changed since the last check.
     has_changed: bool,
     pub broken: Option<Violation>,
-    /// `None` if not wanted.
     pub entry_log: Option<EntryLog>,
 }
 
-/// Contact is checked every 30 s at least.
+/// Contact is checked at least every 30 s.
 const LOST_AFTER: Duration = Duration::from_secs(40);
 
-/// What the promises see of the hosts.
+/// The promises' view of the hosts.
 struct LiveHosts<'a> {
     nodes: &'a [Node],
     places: &'a BTreeMap<NodeId, usize>,
@@ -73,7 +72,7 @@ impl GroundTruth for LiveHosts<'_> {
     }
 
     fn is_down_by_us(&self, node: NodeId, app: &AppName) -> bool {
-        // This is asked for each of a thousand hosts, and almost none of them is down.
+        // This is called for each of a thousand hosts, and almost none of them is down.
         !self.taken_down.is_empty() && self.app(node, app).is_some_and(SimulatedApp::is_down_by_us)
     }
 
@@ -134,19 +133,19 @@ impl Witness {
         self.broken.get_or_insert(Violation { promise, detail });
     }
 
-    /// The host may be out of reach until then.
+    /// Records that the host may be unreachable until then.
     pub fn disturb(&mut self, place: usize, until: Duration) {
         self.disturbed[place] = self.disturbed[place].max(until);
     }
 
-    /// All hosts may seem out of reach, e.g. because the leader was paused and has heard from nobody.
+    /// All hosts may appear unreachable, e.g. because the leader was paused and has received no messages.
     pub fn disturb_all(&mut self, until: Duration) {
         for place in 0..self.disturbed.len() {
             self.disturb(place, until);
         }
     }
 
-    /// Takes a record of a replica. Returns whether its entry is the newest so far.
+    /// Checks a replica's record. Returns whether its entry is the newest so far.
     pub fn record(
         &mut self,
         now: Duration,
@@ -167,8 +166,8 @@ impl Witness {
                 return false;
             }
         };
-        let is_news = *index > self.applied;
-        if is_news {
+        let is_new = *index > self.applied;
+        if is_new {
             let before = Arc::clone(&self.state);
             let ours = match state.as_ref().filter(|_| self.shares_states) {
                 Some(state) => {
@@ -187,7 +186,7 @@ impl Witness {
             if ours != *outcome {
                 self.fail(
                     "S8",
-                    format!("entry {index} came to {outcome:?} on n{}, and to {ours:?} here", place + 1),
+                    format!("entry {index} returned {outcome:?} on n{}, but {ours:?} here", place + 1),
                 );
             }
         }
@@ -200,7 +199,7 @@ impl Witness {
             disturbed: &self.disturbed,
         };
         self.auditor.applied(now, node, *index, Some((entry, outcome)), state, &hosts);
-        is_news
+        is_new
     }
 
     fn note_applied(&mut self, now: Duration) {
@@ -234,8 +233,8 @@ impl Witness {
         self.auditor.begins(operation, effect);
     }
 
-    pub fn begins_task(&mut self, app: &AppName, task: CommandId, old_instance: Option<NodeId>) {
-        self.auditor.begins_task(app, task, old_instance);
+    pub fn begins_task(&mut self, app: &AppName, task: CommandId, other_host: Option<NodeId>) {
+        self.auditor.begins_task(app, task, other_host);
     }
 
     pub fn reports(&mut self, report: &AgentReport) {

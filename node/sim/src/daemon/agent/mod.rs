@@ -1,4 +1,4 @@
-//! The agent of one app on one host: the daemon's own [`Work`], whose tasks end as events instead of futures.
+//! The agent of one app on one host. Runs the daemon's own [`Work`], whose tasks complete as events instead of futures.
 
 mod tasks;
 
@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tasks::{EffectEvidence, RunningTask};
 
-/// Pause after an agent made too many steps without waiting: the shortest time that the simulator uses.
+/// The pause after an agent has taken too many steps without waiting; the shortest time that the simulator uses.
 const SPIN_PAUSE: Duration = Duration::from_millis(1);
 
 pub struct Agent {
@@ -33,7 +33,7 @@ pub struct Agent {
     work: Work,
     running: Option<RunningTask>,
     monitor: HealthMonitor,
-    /// When the current round of health checks is answered.
+    /// When the current round of health checks completes.
     probe_ends: Option<Monotonic>,
     seen: Option<(Arc<ClusterState>, Health)>,
     evidence: EffectEvidence,
@@ -76,7 +76,7 @@ impl Agent {
         }
     }
 
-    /// Whether the app has to be opened again.
+    /// Whether the app has to be reopened.
     pub fn has_left(&self) -> bool {
         self.work.has_left()
     }
@@ -89,12 +89,12 @@ impl Agent {
         }
     }
 
-    /// Whether it changes something on its host, or is about to.
+    /// Whether the agent is changing its host, or is about to.
     pub fn is_changing(&self) -> bool {
         self.work.is_changing()
     }
 
-    /// Works until it has to wait.
+    /// Runs until the agent has to wait.
     pub fn step(&mut self, state: &Arc<ClusterState>, context: &mut Context<'_>) {
         self.run_health_checks(context);
         let now = context.now;
@@ -106,7 +106,7 @@ impl Agent {
             let is_due = self.work.due().is_some_and(|due| now >= due);
             if let Some(answer) = self.elapsed_task(context) {
                 self.answer(answer, state, context);
-            } else if is_due || self.has_news(state) {
+            } else if is_due || self.has_changes(state) {
                 let snapshot = self.snapshot(state, context);
                 let next = self.work.look(&snapshot);
                 self.follow(next, state, context);
@@ -115,7 +115,7 @@ impl Agent {
                 return;
             }
         }
-        context.log(|| format!("{}: the worker spins: {:?}", self.app, self.work));
+        context.log(|| format!("{}: the worker is spinning: {:?}", self.app, self.work));
         self.paused_until = Some(now + SPIN_PAUSE);
     }
 
@@ -141,7 +141,7 @@ impl Agent {
         }
     }
 
-    /// Health checks belong to the pair that runs.
+    /// Health checks are part of the running revision's settings.
     fn judge_by(&mut self, policy: &HealthPolicy, context: &Context<'_>) {
         let liveness = context.app(&self.app).map_or(Liveness::Unknown, SimulatedApp::liveness);
         if self.monitor.judge_by(context.now, policy, &liveness) {
@@ -149,7 +149,6 @@ impl Agent {
         }
     }
 
-    /// A proposal or a read has ended.
     pub fn call_ended(
         &mut self,
         id: CallId,
@@ -164,7 +163,7 @@ impl Agent {
                 TaskResult::Confirmed(true)
             }
             (Some(RunningTask::Confirm { .. }), _) => {
-                // A read that failed has confirmed nothing.
+                // A failed read confirms nothing.
                 self.evidence = EffectEvidence::default();
                 TaskResult::Confirmed(false)
             }
@@ -191,7 +190,7 @@ impl Agent {
         self.follow(next, state, context);
     }
 
-    /// An effect that is still running after a newer order has arrived must end in time.
+    /// An effect that is still running when a newer order arrives must end in time.
     fn check_waiting(&self, context: &mut Context<'_>) {
         let (order, arrived) = self.ordered;
         let began = self.running.as_ref().and_then(RunningTask::effect_began);
@@ -218,7 +217,7 @@ impl Agent {
         }
     }
 
-    /// Drops the current task, and what it waits for.
+    /// Drops the current task, and cancels its pending call or operation.
     pub fn drop_task(&mut self, context: &mut Context<'_>) {
         match self.running.take() {
             Some(RunningTask::Operation { id, .. }) => {
@@ -240,7 +239,7 @@ impl Agent {
             health: self.monitor.health().clone(),
             liveness: context.app(&self.app).map_or(Liveness::Unknown, SimulatedApp::liveness),
             contact_age: context.contact.age(context.now),
-            // Simulated hosts have no variables of their own.
+            // Simulated hosts have no host variables.
             differs: BTreeSet::new(),
             now: context.now,
         };
@@ -252,7 +251,7 @@ impl Agent {
         snapshot
     }
 
-    fn has_news(&self, state: &Arc<ClusterState>) -> bool {
+    fn has_changes(&self, state: &Arc<ClusterState>) -> bool {
         // `host_event` has already passed liveness on to the monitor.
         self.seen
             .as_ref()
@@ -287,7 +286,7 @@ impl Agent {
     }
 }
 
-/// What the node ran when it last told the cluster, else what it was settled on.
+/// The revision that the node last reported, or else the one that it settled on.
 fn last_seen(instance: &Instance) -> Option<Revision> {
     let observed = instance.observed.as_ref().and_then(|seen| seen.revision().cloned());
     observed.or_else(|| instance.settled.as_ref().map(|settled| settled.revision()))

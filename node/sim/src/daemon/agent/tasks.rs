@@ -1,5 +1,4 @@
-//! Carries out an agent's tasks on a simulated host, and passes to the promises what an effect or a report
-//! rests on.
+//! Runs an agent's tasks on a simulated host, and passes the evidence for each effect and report to the promises.
 
 use super::Agent;
 use crate::daemon::DaemonOutput;
@@ -55,7 +54,7 @@ impl RunningTask {
         }
     }
 
-    /// When the effect began, if it is one.
+    /// When the task started, if it is an effect.
     pub(super) const fn effect_began(&self) -> Option<Monotonic> {
         match self {
             Self::Operation { action: Action::Effect(_), began, .. } => Some(*began),
@@ -63,7 +62,7 @@ impl RunningTask {
         }
     }
 
-    /// When it ends by itself.
+    /// When the task completes, if it only takes time.
     pub(super) const fn until(&self) -> Option<Monotonic> {
         match self {
             Self::Write { until, .. } | Self::Fetch { until, .. } => Some(*until),
@@ -72,12 +71,12 @@ impl RunningTask {
     }
 }
 
-/// What an effect rests on, noted before it begins, for the promises.
+/// The evidence that an effect is based on, recorded for the promises before it starts.
 #[derive(Debug, Default)]
 pub(super) struct EffectEvidence {
-    /// True time at which the linearizable read that confirmed it was asked for.
+    /// True time at which the confirming linearizable read was requested.
     read: Option<Duration>,
-    /// The ledger before the effect was noted in it, and how long contact had been lost at that time.
+    /// The ledger before the effect was recorded in it, and how long contact had been lost at that time.
     noted: Option<(LedgerEntry, Duration)>,
 }
 
@@ -258,7 +257,7 @@ impl Agent {
             applied: Arc::clone(state),
             read_asked_at: read,
             contact_age,
-            noted_before: notes_orphan_revert(&earlier, effect),
+            noted_before: has_orphan_rollback(&earlier, effect),
             on_disk,
             truth: context.app(&self.app)?.truth(),
         })
@@ -281,8 +280,8 @@ impl Agent {
     }
 }
 
-/// Whether the ledger already contains this revert of an orphan.
-fn notes_orphan_revert(ledger: &LedgerEntry, effect: &Effect) -> bool {
+/// Whether the ledger already contains this orphan rollback.
+fn has_orphan_rollback(ledger: &LedgerEntry, effect: &Effect) -> bool {
     match effect {
         Effect::RollBack { by: Authority::Orphan(rollout), .. } => ledger.orphaned(*rollout).is_some(),
         _ => false,

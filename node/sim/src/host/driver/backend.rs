@@ -26,7 +26,7 @@ impl Driver {
         Steps { overlap: Some(backend.clone()), ..Steps::new(backend.clone(), backend.clone(), backend) }
     }
 
-    /// During a step, a contradiction means nothing.
+    /// A contradiction is expected while a step is in progress, so it is reported as unknown.
     pub(super) async fn observe_revision(&self) -> Result<Observation, DriverError> {
         let is_busy = || self.with(|state| state.step_lock.is_some());
         let was_busy = is_busy();
@@ -52,7 +52,7 @@ impl SettingsStore for Backend {
         Ok(self.0.with(|state| state.disk.pointers()))
     }
 
-    /// The file is synced when this returns. A power loss before that may bring the earlier one back.
+    /// The file is synced when this returns. A power loss before that may restore the previous content.
     async fn write_pointers(&self, pointers: &Pointers) -> Result<(), DriverError> {
         SendWrapper::new(async {
             let _on_disk = self.0.blocking();

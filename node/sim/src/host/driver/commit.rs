@@ -1,6 +1,6 @@
-//! Drains old code, makes a version permanent, rolls back, repairs and ends an app, like `commit.rs` and
-//! `roll_back.rs` of the Erlang driver. RELEASES and pointers are written in an order in which every
-//! interruption shows as torn pointers.
+//! Drains old code, makes a version permanent, rolls back, repairs and retires an app, like `commit.rs` and
+//! `roll_back.rs` of the Erlang driver. RELEASES and the pointers are written in an order that makes every interruption
+//! visible as torn pointers.
 
 use super::{DRAIN, Driver, down_operation, failed, found, refused, until};
 use crate::host::ChangeCause;
@@ -58,8 +58,8 @@ impl Driver {
             Condition::Trial | Condition::TornPointers { .. } | Condition::HandlerLies { .. }
         );
         if !sound || observed.version() != Some(version) {
-            let reason = format!("{version} does not run wholly: {}", found(&observed));
-            return Err(refused(WHAT, reason, "observe, then install again or take the node back"));
+            let reason = format!("{version} is not fully running: {}", found(&observed));
+            return Err(refused(WHAT, reason, "observe, then install again or roll the node back"));
         }
         self.point_host_at(WHAT, version).await?;
         self.point_vm_at(WHAT, version).await?;
@@ -93,7 +93,7 @@ impl Driver {
         })
     }
 
-    /// Changes what `init:restart` boots, then what the release handler knows.
+    /// Changes what `init:restart` boots, then the release handler's state.
     pub(super) async fn point_vm_at(
         &self,
         what: &'static str,
@@ -141,14 +141,13 @@ impl Driver {
         match (strategy, transition.old_version()) {
             (RollbackStrategy::RelupDown, Some(from)) => self.relup_down(transition, from).await,
             (RollbackStrategy::Restart | RollbackStrategy::Overlap, Some(from)) => {
-                self.restart_as("restart back", from).await
+                self.restart_as("rollback by restart", from).await
             }
             (RollbackStrategy::Unplace, None) => self.unplace(&transition.to.version).await,
             (RollbackStrategy::RelupDown | RollbackStrategy::Restart | RollbackStrategy::Overlap, None)
             | (RollbackStrategy::Unplace, Some(_)) => {
-                let reason =
-                    format!("the rung `{strategy}` does not lead back from {}", transition.to.version);
-                Err(refused("roll back", reason, "take another rung"))
+                let reason = format!("`{strategy}` cannot roll back from {}", transition.to.version);
+                Err(refused("roll back", reason, "use another strategy"))
             }
         }
     }
@@ -158,7 +157,7 @@ impl Driver {
         let observed = self.observation().await?;
         if observed.version() != Some(from) {
             if !observed.is_whole() || observed.version() != Some(&transition.to.version) {
-                return Err(refused(WHAT, found(&observed), "go back by restart"));
+                return Err(refused(WHAT, found(&observed), "roll back by restart"));
             }
             self.install_relup(WHAT, &down_operation(transition), from).await?;
         }
@@ -170,8 +169,7 @@ impl Driver {
         self.expect_clean(WHAT, from).await
     }
 
-    /// Writes the pointers before it restarts the app, so that an interruption between the two leads to the
-    /// right version, too.
+    /// Writes the pointers before restarting the app, so that an interruption in between also boots the right version.
     async fn restart_as(&self, what: &'static str, version: &ReleaseVersion) -> Result<(), DriverError> {
         let observed = self.observation().await?;
         let there = observed.version() == Some(version) && observed.permanent_version() == Some(version);
@@ -179,7 +177,7 @@ impl Driver {
             return self.forget_trial();
         }
         if !self.with(|state| state.disk.placed.contains_key(version)) {
-            return Err(refused(what, format!("{version} does not lie there whole"), "place it again"));
+            return Err(refused(what, format!("{version} is not fully placed"), "place it again"));
         }
         self.rebuild_releases_file(what, version)?;
         self.point_host_at(what, version).await?;
@@ -246,7 +244,7 @@ impl Driver {
         let Some(decided) = decided.or(observed.permanent_version()).cloned() else {
             return match observed.condition {
                 Condition::Absent | Condition::Debris { .. } => self.remove_debris(),
-                _ => Err(refused(WHAT, "nobody says which version should run".to_owned(), "roll one out")),
+                _ => Err(refused(WHAT, "no version has been decided".to_owned(), "deploy one")),
             };
         };
         if self.rebuild_releases_file(WHAT, &decided)? {
@@ -290,7 +288,7 @@ impl Driver {
         }
     }
 
-    /// Writes RELEASES anew from the placed releases, if it is torn or missing. Returns whether it did.
+    /// Rebuilds RELEASES from the placed releases, if it is torn or missing. Returns whether it did.
     fn rebuild_releases_file(
         &self,
         what: &'static str,

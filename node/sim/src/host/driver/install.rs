@@ -33,14 +33,14 @@ impl Driver {
                 let (host, catalog) = (state.setup.host, &state.catalog);
                 let missing = |from, to| catalog.relup_behaviour(host, from, to) == RelupBehaviour::Missing;
                 if missing(from, &transition.to.version) || missing(&transition.to.version, from) {
-                    not_hot("no relup leads both ways")
+                    not_hot("no relup for both directions")
                 } else {
                     CheckResult::Passed
                 }
             });
             checks.push(check("P3 relup both ways", relup));
-            let slots = self.connected_vm().is_some();
-            let handler = if slots { CheckResult::Passed } else { not_hot("the app does not run") };
+            let is_up = self.connected_vm().is_some();
+            let handler = if is_up { CheckResult::Passed } else { not_hot("the app is not running") };
             checks.push(check("P9 release handler", handler));
         }
         Ok(checks)
@@ -61,7 +61,7 @@ impl Driver {
     pub(super) async fn place(&self, release: &StagedRelease) -> Result<(), DriverError> {
         self.pause(1, 10).await;
         if self.is_placed(release) {
-            return self.tell_handler(&release.version);
+            return self.refresh_handler(&release.version);
         }
         let versions = match self.with(|state| state.disk.releases.clone()) {
             FileContent::Whole(versions) => versions,
@@ -85,7 +85,7 @@ impl Driver {
         })?;
         drop(blocking);
         self.pause(1, 5).await;
-        self.tell_handler(&release.version)
+        self.refresh_handler(&release.version)
     }
 
     fn is_placed(&self, release: &StagedRelease) -> bool {
@@ -97,7 +97,7 @@ impl Driver {
     }
 
     /// Makes the running release handler read RELEASES, if it does not know the release yet.
-    fn tell_handler(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
+    fn refresh_handler(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
         let unknown =
             self.with(|state| state.linked_vm().is_some_and(|vm| !vm.handler.known.contains(version)));
         if !unknown {
@@ -117,7 +117,7 @@ impl Driver {
     fn expect_no_trial(&self) -> Result<(), DriverError> {
         match self.with(|state| state.linked_vm().and_then(|vm| vm.handler.current.clone())) {
             None => Ok(()),
-            Some(trial) => Err(refused(PLACE, format!("{trial} runs on trial"), "commit it or take it back")),
+            Some(trial) => Err(refused(PLACE, format!("{trial} runs on trial"), "commit it or roll it back")),
         }
     }
 }
@@ -126,7 +126,7 @@ impl Driver {
     pub(super) async fn install_hot(&self, transition: &Transition) -> Result<(), DriverError> {
         const WHAT: &str = "hot install";
         let Some(from) = transition.old_version() else {
-            return Err(refused(WHAT, "there is no version to come from".to_owned(), "use `first`"));
+            return Err(refused(WHAT, "no version to upgrade from".to_owned(), "use `first`"));
         };
         if !self.knows(WHAT, &transition.operation)? {
             let observed = self.observation().await?;
@@ -141,12 +141,12 @@ impl Driver {
         if runs(&after, &transition.to.version) { Ok(()) } else { Err(failed(WHAT, found(&after))) }
     }
 
-    /// Whether the running VM has begun an operation with this id.
+    /// Whether the running VM has started an operation with this id.
     fn knows(&self, what: &'static str, operation: &str) -> Result<bool, DriverError> {
         self.with(|state| {
             let vm = state.linked_vm().ok_or(DriverError::VmGone { what })?;
-            let at_work = vm.job.as_ref().is_some_and(|job| job.operation == operation);
-            Ok(at_work || vm.done.contains_key(operation))
+            let is_running = vm.job.as_ref().is_some_and(|job| job.operation == operation);
+            Ok(is_running || vm.done.contains_key(operation))
         })
     }
 
@@ -156,19 +156,18 @@ impl Driver {
         from: &ReleaseVersion,
         to: &ReleaseVersion,
     ) -> Result<(), DriverError> {
-        let leads = self.with(|state| {
+        let exists = self.with(|state| {
             let known = state.linked_vm().is_some_and(|vm| vm.handler.known.contains(to));
             known && state.catalog.relup_behaviour(state.setup.host, from, to) != RelupBehaviour::Missing
         });
-        if leads {
+        if exists {
             return Ok(());
         }
-        let reason = format!("no relup leads from {from} to {to}");
-        Err(refused(what, reason, "build the release with a relup for it, or go by restart"))
+        let reason = format!("no relup from {from} to {to}");
+        Err(refused(what, reason, "build the release with a relup, or upgrade by restart"))
     }
 
-    /// Installs a relup, up or down. It belongs to the VM: another call with the same id waits for the same
-    /// result.
+    /// Installs a relup, up or down. It runs in the VM, so another call with the same id waits for the same result.
     pub(super) async fn install_relup(
         &self,
         what: &'static str,
@@ -188,7 +187,7 @@ impl Driver {
             Some(None) => DriverError::VmGone { what },
             None => return Err(DriverError::TimedOut { what, after: INSTALL }),
         };
-        // If `code_change` crashes after the point of no return, OTP answers first and then restarts the VM.
+        // If `code_change` crashes after the point of no return, OTP replies first and then restarts the VM.
         if self.disconnected(Duration::from_secs(1)).await {
             self.connected().await;
         }
@@ -202,8 +201,8 @@ impl Driver {
             return Ok(());
         }
         if observed.permanent_version() != transition.old_version() {
-            let reason = format!("permanent is {:?}, not {:?}", observed.permanent, transition.from);
-            return Err(refused(WHAT, reason, "make a new plan"));
+            let reason = format!("{:?} is permanent, not {:?}", observed.permanent, transition.from);
+            return Err(refused(WHAT, reason, "create a new plan"));
         }
         if !self.registered_versions(WHAT)?.has(&transition.to.version) {
             return Err(refused(
@@ -239,5 +238,5 @@ fn expect_clean_from(
     if clean && observed.version() == Some(from) {
         return Ok(());
     }
-    Err(refused(what, format!("it comes from {from}, but {}", found(observed)), "repair the node"))
+    Err(refused(what, format!("expected {from}, but {}", found(observed)), "repair the node"))
 }

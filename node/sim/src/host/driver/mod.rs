@@ -1,6 +1,6 @@
-//! The steps of `relupd::driver::erlang` on a simulated host, in the same order. Each operation is a future.
-//! It waits wherever the real driver waits or could be interrupted, for virtual time or for a condition on
-//! the host, and can be dropped at any of these points.
+//! The steps of the Erlang driver (`relupd_otp`) on a simulated host, in the same order. Each operation is a future. It
+//! waits for virtual time or for a condition on the host wherever the real driver waits or could be interrupted, and
+//! can be dropped at any of these points.
 
 mod backend;
 mod commit;
@@ -24,13 +24,12 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// The defaults of `relupd::driver::erlang::Timeouts`, except for `ANSWER`, which limits a whole observation.
+/// The defaults of `relupd_otp::settings::Timeouts`, except for `ANSWER`, which limits a whole observation.
 const START: Duration = Duration::from_secs(60);
 const INSTALL: Duration = Duration::from_secs(300);
 const DRAIN: Duration = Duration::from_secs(1);
 const ANSWER: Duration = Duration::from_secs(10);
 
-/// An operation of the driver.
 #[derive(Clone)]
 pub(super) struct Driver {
     state: Rc<RefCell<HostState>>,
@@ -104,7 +103,7 @@ impl Driver {
             }
             Operation::Retire(root) => {
                 self.end(root).await?;
-                // An app that is to end is not down.
+                // A retired app does not count as down.
                 self.with(|state| state.down_by_us = false);
                 Ok(())
             }
@@ -125,8 +124,8 @@ impl Driver {
         self.boot("start").await.map(drop)
     }
 
-    fn with<T>(&self, look: impl FnOnce(&mut HostState) -> T) -> T {
-        look(&mut self.state.borrow_mut())
+    fn with<T>(&self, inspect: impl FnOnce(&mut HostState) -> T) -> T {
+        inspect(&mut self.state.borrow_mut())
     }
 
     async fn pause(&self, low_ms: u64, high_ms: u64) {
@@ -149,7 +148,7 @@ impl Driver {
         BlockingWork(self.clone())
     }
 
-    /// Writes below the release root, unless the host refuses. The file is synced when the next pause ends.
+    /// Writes under the release root, unless the disk is failing. The file is synced when the next pause ends.
     fn write(
         &self,
         what: &'static str,
@@ -168,7 +167,7 @@ impl Driver {
         })
     }
 
-    /// Reads the disk first, then asks the process, then the VM. The three may show different moments.
+    /// Reads the disk, then queries the process, then the VM. The three may reflect different moments.
     async fn observation(&self) -> Result<Observation, DriverError> {
         let (name, files) =
             self.with(|state| (state.setup.release.clone(), state.disk.files(&state.setup.release)));
@@ -199,7 +198,7 @@ impl Driver {
                     )]
                     .into(),
                 }),
-                Some(None) => silent("the VM hung up"),
+                Some(None) => silent("the VM disconnected"),
                 None => silent("the VM did not answer in time"),
             };
         }
@@ -209,7 +208,7 @@ impl Driver {
                 simulated::Process::None
             }
             ProcessState::Booting(_) | ProcessState::Up(_) => simulated::Process::Silent {
-                reason: "process 1 runs, but its VM has not dialled in".to_owned(),
+                reason: "process 1 is running, but its VM has not connected".to_owned(),
             },
         })
     }
@@ -237,15 +236,13 @@ impl Driver {
         });
         match connected.await {
             Some(Ok(nonce)) => Ok(nonce),
-            Some(Err(())) => {
-                Err(failed(what, "the VM ended while it booted; its own output says why".to_owned()))
-            }
+            Some(Err(())) => Err(failed(what, "the VM exited during boot".to_owned())),
             None => Err(DriverError::TimedOut { what, after: START }),
         }
     }
 
-    /// Stops the app and waits until it has ended. `ours`: relupd needs it for a change of version; it is no
-    /// order of an operator.
+    /// Stops the app and waits until it has exited. `ours`: the stop is part of a version change, not an operator's
+    /// order.
     async fn halt(&self, ours: bool) -> Result<(), DriverError> {
         self.with(|state| state.order_stop(ours));
         let gone = |state: &mut HostState| matches!(state.process, ProcessState::None).then_some(());
@@ -259,7 +256,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Waits until the VM disconnects. Returns false if `timeout` passes before.
+    /// Waits until the VM disconnects. Returns false on timeout.
     async fn disconnected(&self, timeout: Duration) -> bool {
         let gone = |state: &mut HostState| (!matches!(state.link.known, Liveness::Up { .. })).then_some(());
         until(&self.state, timeout, gone).await.is_some()
@@ -287,7 +284,7 @@ fn down_operation(transition: &Transition) -> String {
     format!("{}/down", transition.operation)
 }
 
-/// For messages.
+/// Describes the observation for an error message.
 fn found(observation: &Observation) -> String {
     format!("found {:?}, {:?}", observation.running, observation.condition)
 }
@@ -308,7 +305,7 @@ pub(super) struct Executor {
 struct Task {
     id: OperationId,
     future: Pending,
-    /// Nobody waits for it any more. Only its file work continues.
+    /// The caller no longer waits for it. Only its file work continues.
     cancelled: bool,
 }
 
@@ -317,8 +314,7 @@ impl Executor {
         self.tasks.push(Task { id, future: Box::pin(future), cancelled: false });
     }
 
-    /// Cancels an operation. Work on a blocking thread runs to its end, but no longer holds the lock for
-    /// steps.
+    /// Cancels an operation. Work on a blocking thread runs to completion, but no longer holds the step lock.
     pub(super) fn cancel(&mut self, state: &Rc<RefCell<HostState>>, id: OperationId) {
         for task in self.tasks.iter_mut().filter(|task| task.id == id) {
             task.cancelled = true;
@@ -327,12 +323,12 @@ impl Executor {
         self.sweep(state);
     }
 
-    /// The daemon ended with all of its threads.
+    /// The daemon exited, which also ends its blocking threads.
     pub(super) fn kill(&mut self) {
         self.tasks.clear();
     }
 
-    /// Polls every operation once. Returns whether any of them ended.
+    /// Polls every operation once. Returns whether any of them completed.
     pub(super) fn poll(&mut self, state: &Rc<RefCell<HostState>>) -> bool {
         self.sweep(state);
         let mut context = Context::from_waker(Waker::noop());
@@ -357,11 +353,11 @@ impl Executor {
     }
 }
 
-/// Waits until `look` returns something, at most for `timeout`.
+/// Waits until `inspect` returns something, at most for `timeout`.
 async fn until<T>(
     state: &Rc<RefCell<HostState>>,
     timeout: Duration,
-    mut look: impl FnMut(&mut HostState) -> Option<T>,
+    mut inspect: impl FnMut(&mut HostState) -> Option<T>,
 ) -> Option<T> {
     let deadline = {
         let mut state = state.borrow_mut();
@@ -371,7 +367,7 @@ async fn until<T>(
     };
     poll_fn(move |_| {
         let mut state = state.borrow_mut();
-        match look(&mut state) {
+        match inspect(&mut state) {
             Some(found) => Poll::Ready(Some(found)),
             None if state.now >= deadline => Poll::Ready(None),
             None => Poll::Pending,

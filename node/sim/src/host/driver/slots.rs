@@ -1,4 +1,4 @@
-//! The steps between two lives, like `lives.rs` of the Erlang driver.
+//! The steps of an overlap, like `overlap/steps.rs` of the Erlang driver.
 
 use super::backend::Backend;
 use super::{Driver, START, until};
@@ -10,7 +10,7 @@ use relupd_host::driver::backend::Overlap;
 use send_wrapper::SendWrapper;
 
 impl Driver {
-    /// The VM has to answer, because it holds the socket.
+    /// The VM has to respond, because it holds the socket.
     pub(super) async fn hand_over(&self) -> Result<(), DriverError> {
         self.pause(1, 20).await;
         self.connected_vm().ok_or(DriverError::VmGone { what: "steer connections" })?;

@@ -153,7 +153,7 @@ fn a_reboot_ends_every_trial() {
 }
 
 #[test]
-fn a_crashed_code_change_restarts_into_the_old_release_in_another_life() {
+fn a_crashed_code_change_reboots_the_vm_into_the_old_release() {
     for relup_up in [RelupBehaviour::Crashes, RelupBehaviour::Hangs] {
         let mut host = TestHost::new(ReleaseBehaviour { relup_up, ..ReleaseBehaviour::GOOD });
         let before = host.app.liveness();
@@ -170,7 +170,7 @@ fn a_crashed_code_change_restarts_into_the_old_release_in_another_life() {
 }
 
 #[test]
-fn an_early_failure_leaves_half_an_environment_and_a_repair_cures_it() {
+fn an_early_failure_leaves_a_partial_environment_that_a_repair_fixes() {
     let mut host =
         TestHost::new(ReleaseBehaviour { relup_up: RelupBehaviour::FailsEarly, ..ReleaseBehaviour::GOOD });
     assert!(matches!(host.install(Method::Hot), OperationResult::Done(Err(_))));
@@ -181,7 +181,7 @@ fn an_early_failure_leaves_half_an_environment_and_a_repair_cures_it() {
 }
 
 #[test]
-fn a_skipped_process_and_a_lying_code_change_are_found_by_health_alone() {
+fn only_health_checks_detect_a_skipped_process_or_a_no_op_code_change() {
     for relup_up in [RelupBehaviour::SkipsProcess, RelupBehaviour::Lies] {
         let mut host = TestHost::new(ReleaseBehaviour { relup_up, ..ReleaseBehaviour::GOOD });
         assert!(matches!(host.install(Method::Hot), OperationResult::Done(Ok(()))));
@@ -191,7 +191,7 @@ fn a_skipped_process_and_a_lying_code_change_are_found_by_health_alone() {
 }
 
 #[test]
-fn every_cut_of_a_commit_is_seen_and_healed() {
+fn a_commit_interrupted_at_any_point_can_be_completed() {
     for cut in 0..60 {
         let mut host = TestHost::new(ReleaseBehaviour::GOOD);
         assert!(matches!(host.install(Method::Hot), OperationResult::Done(Ok(()))));
@@ -212,12 +212,12 @@ fn every_cut_of_a_commit_is_seen_and_healed() {
 }
 
 #[test]
-fn the_vm_finishes_what_a_dead_daemon_began() {
+fn the_vm_finishes_a_relup_after_the_daemon_dies() {
     let mut host = TestHost::new(ReleaseBehaviour::GOOD);
     host.place();
     host.app.begin(host.now, Operation::Install(up(Method::Hot)));
     while !matches!(host.app.truth().process, ProcessTruth::Up(ref vm) if vm.changing) {
-        host.now = host.app.next_due().expect("the relup is on its way");
+        host.now = host.app.next_due().expect("the relup is pending");
         host.app.advance(host.now);
     }
     host.app.daemon_died(host.now);
@@ -251,7 +251,7 @@ fn a_missing_relup_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn what_does_not_come_up_is_said_and_the_restart_back_cures_it() {
+fn a_failed_boot_is_reported_and_rolled_back_by_restart() {
     let mut host = TestHost::with(
         ReleaseBehaviour { boot: BootBehaviour::Fails, ..ReleaseBehaviour::GOOD },
         ServiceManager::OnRequest,
@@ -265,7 +265,7 @@ fn what_does_not_come_up_is_said_and_the_restart_back_cures_it() {
 }
 
 #[test]
-fn the_relup_leads_down_and_what_was_committed_is_taken_back() {
+fn a_relup_down_rolls_back_a_committed_release() {
     let mut host = TestHost::new(ReleaseBehaviour::GOOD);
     assert!(matches!(host.install(Method::Hot), OperationResult::Done(Ok(()))));
     host.pass(10);
@@ -278,7 +278,7 @@ fn the_relup_leads_down_and_what_was_committed_is_taken_back() {
 }
 
 #[test]
-fn a_disk_that_refuses_is_told_and_leaves_the_old_pointers() {
+fn a_write_error_is_reported_and_leaves_the_old_pointers() {
     let mut host = TestHost::new(ReleaseBehaviour::GOOD);
     assert!(matches!(host.install(Method::Hot), OperationResult::Done(Ok(()))));
     host.app.inject(host.now, HostFault::DiskRefuses(std::io::ErrorKind::StorageFull));
@@ -291,7 +291,7 @@ fn a_disk_that_refuses_is_told_and_leaves_the_old_pointers() {
 }
 
 #[test]
-fn accidents_are_seen_and_repaired_towards_the_decided_version() {
+fn faults_are_detected_and_repaired_to_the_decided_version() {
     let lies = HostFault::HandlerLies(version("2.0.0"));
     for fault in
         [HostFault::ReleasesTorn, HostFault::PointerTorn, HostFault::HandPatched, lies, HostFault::VmKilled]
@@ -308,7 +308,7 @@ fn accidents_are_seen_and_repaired_towards_the_decided_version() {
 }
 
 #[test]
-fn what_died_is_started_again_by_a_manager_that_does_so() {
+fn only_a_restarting_service_manager_restarts_a_crashed_app() {
     let mut host = TestHost::new(ReleaseBehaviour::GOOD);
     host.app.inject(host.now, HostFault::VmKilled);
     host.pass(10);

@@ -1,4 +1,4 @@
-//! Settings are installed, committed and taken back with a version.
+//! Settings are installed, committed and rolled back with a version.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn renewing(to: &str) -> Transition {
     Transition { to: revision(to, 7), ..up(Method::Restart) }
 }
 
-/// What runs, with the settings that its VM was started with.
+/// The running version, with the settings that its VM was started with.
 fn running(host: &TestHost) -> Option<Revision> {
     match host.app.truth().process {
         ProcessTruth::Up(vm) => Some(Revision { version: vm.code?, settings: vm.settings }),
@@ -16,7 +16,7 @@ fn running(host: &TestHost) -> Option<Revision> {
 }
 
 #[test]
-fn settings_are_on_trial_until_they_are_committed_and_the_way_back_takes_them_along() {
+fn settings_are_on_trial_until_committed_and_are_rolled_back_with_the_release() {
     for (manager, to) in [
         (ServiceManager::Restarts, "1.0.0"),
         (ServiceManager::Restarts, "2.0.0"),
@@ -41,7 +41,7 @@ fn settings_are_on_trial_until_they_are_committed_and_the_way_back_takes_them_al
 }
 
 #[test]
-fn a_loss_of_power_at_any_point_of_a_commit_leaves_one_of_the_two_pairs() {
+fn a_power_loss_at_any_point_of_a_commit_leaves_one_of_the_two_revisions() {
     let mut left = [0, 0];
     for cut in 0..120 {
         let mut host = TestHost::new(ReleaseBehaviour::GOOD);
@@ -63,7 +63,7 @@ fn a_loss_of_power_at_any_point_of_a_commit_leaves_one_of_the_two_pairs() {
 }
 
 #[test]
-fn an_app_that_has_ended_stays_stopped_and_may_be_purged() {
+fn a_retired_app_stays_stopped_and_may_be_purged() {
     for (root, kept) in [(RootFate::Kept, true), (RootFate::Purged, false)] {
         let mut host = TestHost::new(ReleaseBehaviour::GOOD);
         host.done(Operation::Retire(root));
@@ -77,7 +77,7 @@ fn an_app_that_has_ended_stays_stopped_and_may_be_purged() {
 }
 
 #[test]
-fn a_plan_may_lead_back_to_settings_from_before_they_had_numbers() {
+fn a_plan_may_return_to_settings_that_predate_settings_ids() {
     for manager in [ServiceManager::Restarts, ServiceManager::OnRequest] {
         let mut host = TestHost::with(ReleaseBehaviour::GOOD, manager);
         host.done(Operation::Install(renewing("1.0.0")));

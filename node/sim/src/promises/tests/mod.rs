@@ -1,5 +1,5 @@
-//! Tests that each promise is really checked: a history that breaks it is found, and the same history without
-//! the fault is not.
+//! Tests that each promise is really checked: a history that breaks it is detected, and the same history without the
+//! fault passes.
 
 mod nodes;
 mod rollouts;
@@ -26,7 +26,7 @@ const AT: Duration = Duration::from_secs(100);
 const ROLLOUT: RolloutId = RolloutId(1);
 
 fn boot() -> BootNonce {
-    BootNonce("life".to_owned())
+    BootNonce("boot".to_owned())
 }
 
 /// A rollout from 1.0.0 to 2.0.0 in this phase, on three nodes that are all in this step.
@@ -92,7 +92,6 @@ fn reverting() -> Step {
     Step::Reverting { generation: Generation(5), turn: Turn::Given, tried: vec![] }
 }
 
-/// The hosts of a test.
 #[derive(Default)]
 struct Fleet {
     truths: BTreeMap<NodeId, Truth>,

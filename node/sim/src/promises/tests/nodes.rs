@@ -5,7 +5,7 @@ use relupd_core::format::FactOrText;
 use relupd_core::state::rollout::{Cause, Failure};
 
 #[test]
-fn s8_states_that_part_are_found() {
+fn s8_diverging_states_are_found() {
     let mut auditor = Auditor::new(1);
     let mut other = state(Phase::Rolling, &healthy());
     auditor.applied(AT, node(1), 1, None, &Arc::new(other.clone()), &Fleet::default());
@@ -17,17 +17,17 @@ fn s8_states_that_part_are_found() {
 }
 
 #[test]
-fn s8_a_snapshot_that_nobody_took_or_that_reads_as_another_state_is_found() {
+fn s8_an_unknown_snapshot_or_one_that_restores_another_state_is_found() {
     let digest = |text: &str| Digest::of(text.as_bytes());
-    let taken_over = |written, state| {
+    let restored_as = |written, state| {
         let mut auditor = Auditor::new(1);
         auditor.took_a_snapshot(node(1), None, digest("a"));
         auditor.restored(node(2), digest(written), digest(state));
         broken_by(auditor)
     };
-    assert_eq!(taken_over("a", "a"), BTreeSet::new());
-    assert_eq!(taken_over("a", "b"), BTreeSet::from(["S8"]));
-    assert_eq!(taken_over("b", "b"), BTreeSet::from(["S8"]));
+    assert_eq!(restored_as("a", "a"), BTreeSet::new());
+    assert_eq!(restored_as("a", "b"), BTreeSet::from(["S8"]));
+    assert_eq!(restored_as("b", "b"), BTreeSet::from(["S8"]));
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn s12_a_read_that_misses_what_was_committed_before_it_is_found() {
 }
 
 #[test]
-fn s10_a_message_of_a_removed_node_that_is_heard_is_found() {
+fn s10_an_accepted_message_from_a_removed_node_is_found() {
     let attempt = ContactAttempt { from: node(1), to: node(2), refused: true, heard: false, answered: false };
     assert!(a_revoked_peer_changes_nothing_and_learns_nothing(attempt).is_none());
     let heard = ContactAttempt { heard: true, ..attempt };
@@ -177,7 +177,7 @@ pub(super) fn begin(
 }
 
 #[test]
-fn s4_an_effect_by_an_order_that_was_overtaken_before_the_read_is_found() {
+fn s4_an_effect_whose_order_was_superseded_before_the_read_is_found() {
     let found = |generation, read| begun(&install(generation), read, true, Phase::Rolling);
     assert_eq!(found(4, Some(250)), BTreeSet::new());
     assert_eq!(found(3, Some(150)), BTreeSet::new());
@@ -191,7 +191,7 @@ fn s4_an_effect_that_is_not_in_the_ledger_is_found() {
 }
 
 #[test]
-fn s4_an_orphan_that_goes_back_too_soon_or_after_the_decision_is_found() {
+fn s4_an_orphan_that_rolls_back_too_soon_or_after_the_decision_is_found() {
     let fallback = RollbackProgress::default();
     let by = Authority::Orphan(ROLLOUT);
     let back = action::Effect::RollBack {
@@ -206,10 +206,10 @@ fn s4_an_orphan_that_goes_back_too_soon_or_after_the_decision_is_found() {
     assert!(begun(&back, None, true, Phase::Committing { decided: true }).contains("S4"));
 }
 
-/// Seed 5917: the first rung had failed when contact returned. In another seed the host had refused even the
-/// first rung.
+/// Seed 5917: the first rollback strategy had failed when contact returned. In another seed the host had refused even
+/// the first strategy.
 #[test]
-fn s4_a_way_back_that_an_orphan_has_begun_is_gone_to_its_end() {
+fn s4_an_orphan_finishes_a_rollback_that_it_has_started() {
     let found = |noted_before: bool, alone: u64| {
         let mut applied = state(Phase::Rolling, &healthy());
         let rollout = Arc::make_mut(applied.rollouts.get_mut(&ROLLOUT).expect("a rollout"));
@@ -251,7 +251,7 @@ fn s4_a_way_back_that_an_orphan_has_begun_is_gone_to_its_end() {
 }
 
 #[test]
-fn s4_a_repair_towards_what_nobody_decided_is_found() {
+fn s4_a_repair_to_an_undecided_revision_is_found() {
     let repair =
         |text| action::Effect::Repair { decided: Some(version(text).into()), ordered: None, by: None };
     let found = |text| {
@@ -279,7 +279,7 @@ fn s4_a_repair_towards_what_nobody_decided_is_found() {
 }
 
 #[test]
-fn s4_a_change_that_no_operation_was_for_is_found() {
+fn s4_a_change_that_matches_no_operation_is_found() {
     let change = |to: &str| VersionChange {
         at: AT,
         what: ChangedVersion::Runs { from: Some(version("1.0.0").into()), to: Some(version(to).into()) },
@@ -315,8 +315,8 @@ fn s4_a_report_that_answers_an_older_order_is_found() {
         let report = Report::Healthy { boot_nonce: boot() };
         let command =
             Command::Report { node: node(1), app: app(), generation: Generation(generation), report };
-        let said = Entry { command, ..entry(2) };
-        auditor.applied(AT, node(1), 2, Some((&said, &DONE)), &Arc::new(state), &Fleet::default());
+        let reported = Entry { command, ..entry(2) };
+        auditor.applied(AT, node(1), 2, Some((&reported, &DONE)), &Arc::new(state), &Fleet::default());
         broken_by(auditor)
     };
     assert_eq!(answers(3), BTreeSet::new());
@@ -324,7 +324,7 @@ fn s4_a_report_that_answers_an_older_order_is_found() {
 }
 
 /// The promises broken by this report of node 1.
-fn says(report: &Report, truth: &Truth) -> BTreeSet<&'static str> {
+fn reports(report: &Report, truth: &Truth) -> BTreeSet<&'static str> {
     let mut applied = state(Phase::Rolling, &upgrading());
     order(&mut applied, 1, 4, Order::Upgrade);
     let mut auditor = Auditor::new(1);
@@ -340,7 +340,7 @@ fn says(report: &Report, truth: &Truth) -> BTreeSet<&'static str> {
 }
 
 #[test]
-fn s6_a_verdict_on_another_life_another_version_or_half_a_bake_is_found() {
+fn s6_a_verdict_on_another_boot_another_version_or_a_partial_bake_is_found() {
     let report = Report::Healthy { boot_nonce: boot() };
     let good = truth("1.0.0", "2.0.0");
     let with = |change: &dyn Fn(&mut VmTruth)| {
@@ -348,7 +348,7 @@ fn s6_a_verdict_on_another_life_another_version_or_half_a_bake_is_found() {
         if let ProcessTruth::Up(vm) = &mut truth.process {
             change(vm);
         }
-        says(&report, &truth)
+        reports(&report, &truth)
     };
     assert_eq!(with(&|_| {}), BTreeSet::new());
     assert_eq!(with(&|vm| vm.nonce = BootNonce("another".to_owned())), BTreeSet::from(["S6"]));
@@ -357,30 +357,30 @@ fn s6_a_verdict_on_another_life_another_version_or_half_a_bake_is_found() {
 }
 
 #[test]
-fn s6_a_node_cannot_know_of_code_that_was_loaded_since_it_looked() {
+fn s6_code_loaded_since_the_last_observation_is_excused() {
     let after = |milliseconds| {
         let since_patch = Some(Duration::from_millis(milliseconds));
         let mut truth = Truth { since_patch, ..truth("1.0.0", "2.0.0") };
         if let ProcessTruth::Up(vm) = &mut truth.process {
             vm.code = None;
         }
-        says(&Report::ReadyToCommit { boot_nonce: boot() }, &truth)
+        reports(&Report::ReadyToCommit { boot_nonce: boot() }, &truth)
     };
     assert_eq!(after(2), BTreeSet::new());
     assert_eq!(after(500), BTreeSet::from(["S6"]));
 }
 
 #[test]
-fn s5_a_node_that_says_it_is_there_is_there() {
-    assert_eq!(says(&Report::Committed, &truth("2.0.0", "2.0.0")), BTreeSet::new());
-    assert_eq!(says(&Report::Committed, &truth("1.0.0", "2.0.0")), BTreeSet::from(["S5"]));
+fn s5_a_node_has_the_revision_that_it_reports() {
+    assert_eq!(reports(&Report::Committed, &truth("2.0.0", "2.0.0")), BTreeSet::new());
+    assert_eq!(reports(&Report::Committed, &truth("1.0.0", "2.0.0")), BTreeSet::from(["S5"]));
     let back = Report::Reverted { by: None, tried: vec![] };
-    assert_eq!(says(&back, &truth("1.0.0", "1.0.0")), BTreeSet::new());
-    assert_eq!(says(&back, &truth("1.0.0", "2.0.0")), BTreeSet::from(["S5"]));
+    assert_eq!(reports(&back, &truth("1.0.0", "1.0.0")), BTreeSet::new());
+    assert_eq!(reports(&back, &truth("1.0.0", "2.0.0")), BTreeSet::from(["S5"]));
 }
 
 #[test]
-fn s5_a_node_that_says_what_it_saw_before_its_last_effect_is_found() {
+fn s5_a_report_based_on_an_observation_before_the_last_effect_is_found() {
     let saw = |boot_nonce| {
         let (old, new) = (Revision::from(version("1.0.0")), Revision::from(version("2.0.0")));
         let running = Running::Up { version: old.clone(), boot_nonce };
@@ -389,8 +389,8 @@ fn s5_a_node_that_says_what_it_saw_before_its_last_effect_is_found() {
         let cause = Cause::NotRunning { to: new, seemed_well: true, seen: Box::new(seen) };
         Report::Failed { failure: Failure::Verify { reason: FactOrText::Fact(cause) } }
     };
-    assert_eq!(says(&saw(boot()), &truth("1.0.0", "1.0.0")), BTreeSet::new());
-    assert_eq!(says(&saw(boot()), &truth("1.0.0", "2.0.0")), BTreeSet::from(["S5"]));
+    assert_eq!(reports(&saw(boot()), &truth("1.0.0", "1.0.0")), BTreeSet::new());
+    assert_eq!(reports(&saw(boot()), &truth("1.0.0", "2.0.0")), BTreeSet::from(["S5"]));
     let earlier = BootNonce("earlier".to_owned());
-    assert_eq!(says(&saw(earlier), &truth("1.0.0", "2.0.0")), BTreeSet::new());
+    assert_eq!(reports(&saw(earlier), &truth("1.0.0", "2.0.0")), BTreeSet::new());
 }

@@ -23,7 +23,7 @@ fn s3_an_upgrade_that_is_ordered_after_a_halt_is_found() {
 }
 
 #[test]
-fn s3_an_order_that_nobody_has_begun_does_not_outlive_the_halt() {
+fn s3_an_unstarted_order_does_not_outlive_the_halt() {
     let assigned = Step::Upgrading { generation: Generation(1), stage: Stage::Assigned };
     let mut halted = state(Phase::Halted { reason: aborted() }, &assigned);
     assert!(!halted.violations().iter().any(|violation| violation.promise == "S3"));
@@ -32,7 +32,7 @@ fn s3_an_order_that_nobody_has_begun_does_not_outlive_the_halt() {
 }
 
 #[test]
-fn s3_decisions_for_another_revision_that_are_applied_are_found() {
+fn s3_applied_decisions_for_a_stale_sequence_are_found() {
     let rolling = Arc::new(state(Phase::Rolling, &healthy()));
     let applied = |sequence| {
         let mut auditor = Auditor::new(1);
@@ -70,7 +70,7 @@ fn a_rollout_of_a_stale_plan_or_to_a_quarantined_release_is_found() {
 }
 
 #[test]
-fn s7_a_way_back_that_is_turned_round_is_found() {
+fn s7_a_reversed_rollback_is_found() {
     let back = || state(Phase::Reverting { reason: aborted() }, &reverting());
     let found = |phase| over(back(), state(phase, &healthy()), &Fleet::default());
     assert!(found(Phase::Rolling).contains("S7"));
@@ -131,7 +131,7 @@ fn down(number: u64) -> Fleet {
 }
 
 #[test]
-fn s2_a_node_down_by_our_doing_counts_beside_one_without_a_verdict() {
+fn s2_a_node_that_relupd_took_down_counts_in_addition_to_one_without_a_verdict() {
     let rolling = with_step(state(Phase::Rolling, &healthy()), 2, upgrading());
     let found = |fleet: &Fleet| found(&rolling, fleet, |_| {});
     assert_eq!(found(&Fleet::on("1.0.0", "1.0.0")), BTreeSet::new());
@@ -139,11 +139,11 @@ fn s2_a_node_down_by_our_doing_counts_beside_one_without_a_verdict() {
     assert_eq!(found(&down(2)), BTreeSet::new());
 }
 
-/// Seed 67: an orphan cannot ask who else is at work. A node with an order can.
+/// Seed 67: an orphan cannot know which other nodes are in flight. A node with an order can.
 #[test]
-fn s2_an_orphan_on_its_way_back_does_not_count_and_anybody_else_does() {
+fn s2_an_orphan_rollback_does_not_count_but_an_ordered_one_does() {
     let rolling = with_step(state(Phase::Rolling, &healthy()), 2, upgrading());
-    let goes_back = |by: Authority| {
+    let rolls_back = |by: Authority| {
         let fallback =
             RollbackProgress { begun: Some(RollbackStrategy::Restart), ended: false, tried: vec![] };
         let action = action::Effect::RollBack {
@@ -158,9 +158,9 @@ fn s2_an_orphan_on_its_way_back_does_not_count_and_anybody_else_does() {
             auditor.take_violations();
         }
     };
-    let orphan = goes_back(Authority::Orphan(ROLLOUT));
+    let orphan = rolls_back(Authority::Orphan(ROLLOUT));
     assert_eq!(found(&rolling, &down(1), orphan), BTreeSet::new());
-    let ordered = goes_back(Authority::Order(Generation(4)));
+    let ordered = rolls_back(Authority::Order(Generation(4)));
     assert_eq!(found(&rolling, &down(1), ordered), BTreeSet::from(["S2"]));
 
     // The service manager starts the app. A stop is excused during the orphan's restart, and not after it.
@@ -168,7 +168,7 @@ fn s2_an_orphan_on_its_way_back_does_not_count_and_anybody_else_does() {
         let up = Fleet { changing, ..Fleet::on("1.0.0", "1.0.0") };
         let comes_up = |auditor: &mut Auditor| {
             auditor.applied(AT, node(1), 1, None, &Arc::new(rolling.clone()), &up);
-            goes_back(Authority::Orphan(ROLLOUT))(auditor);
+            rolls_back(Authority::Orphan(ROLLOUT))(auditor);
             auditor.after_event(&down(1));
             auditor.after_event(&Fleet { changing: [node(1)].into(), ..Fleet::on("1.0.0", "1.0.0") });
             auditor.after_event(&up);
@@ -178,7 +178,7 @@ fn s2_an_orphan_on_its_way_back_does_not_count_and_anybody_else_does() {
 }
 
 #[test]
-fn s2_on_the_way_back_a_node_counts_until_its_turn_is_taken_away() {
+fn s2_during_a_rollback_a_node_counts_until_its_turn_is_revoked() {
     let turn = |turn| Step::Reverting { generation: Generation(5), turn, tried: vec![] };
     let back = |of_node_1| {
         let back = state(Phase::Reverting { reason: aborted() }, &turn(Turn::Asked));
@@ -194,9 +194,9 @@ fn s2_on_the_way_back_a_node_counts_until_its_turn_is_taken_away() {
     assert_eq!(found(&back(Turn::NotAsked), &down(1), had_it), BTreeSet::new());
 }
 
-/// Seeds 6301 and 100078: nobody knew that a repair had left an app down.
+/// Seeds 6301 and 100078: a repair had left an app down unnoticed.
 #[test]
-fn s2_a_rollout_that_takes_along_who_is_down_against_its_policy_is_found() {
+fn s2_a_rollout_that_includes_down_nodes_against_its_policy_is_found() {
     let begins = |already_unhealthy, max_unavailable| {
         let [before, after] = [Phase::Preparing, Phase::Rolling].map(|phase| {
             let mut state = state(phase, &Step::Prepared { checks: vec![] });
@@ -212,29 +212,29 @@ fn s2_a_rollout_that_takes_along_who_is_down_against_its_policy_is_found() {
     assert_eq!(begins(AlreadyUnhealthy::Count, 1), BTreeSet::new());
 }
 
-/// Seed 4817: a node's VM hung while booting when the rollout began to revert, and could not be reached.
+/// Seed 4817: a node was unreachable, with its VM hung during boot, when the rollout started to roll back.
 #[test]
-fn s2_who_was_at_work_when_it_turned_round_counts_unless_it_is_out_of_reach() {
+fn s2_a_node_in_progress_when_the_rollback_starts_counts_unless_it_is_unreachable() {
     let turn = |turn| Step::Reverting { generation: Generation(5), turn, tried: vec![] };
     let halted = Arc::new(with_step(state(Phase::Halted { reason: aborted() }, &healthy()), 1, upgrading()));
     let back = state(Phase::Reverting { reason: aborted() }, &turn(Turn::Asked));
     let back = with_step(with_step(back, 1, turn(Turn::Asked)), 2, turn(Turn::Given));
     let mut fleet = down(1);
-    let turns_round = |fleet: &Fleet| {
+    let starts_rollback = |fleet: &Fleet| {
         found(&back, fleet, |auditor| {
             auditor.applied(AT, node(1), 1, None, &halted, fleet);
             auditor.take_violations();
         })
     };
-    assert_eq!(turns_round(&fleet), BTreeSet::from(["S2"]));
+    assert_eq!(starts_rollback(&fleet), BTreeSet::from(["S2"]));
     fleet.cut_off.insert(node(1));
-    assert_eq!(turns_round(&fleet), BTreeSet::new());
+    assert_eq!(starts_rollback(&fleet), BTreeSet::new());
 }
 
 /// Seed 3641: an earlier rollout had left an app down, and this one's policy includes it. It counts again
 /// once it has been up.
 #[test]
-fn s2_who_was_taken_along_counts_only_after_it_was_up_again() {
+fn s2_a_node_that_was_already_down_counts_only_after_it_has_been_up_again() {
     let at = |phase| {
         let mut state = state(phase, &Step::Prepared { checks: vec![] });
         let rollout = Arc::make_mut(state.rollouts.get_mut(&ROLLOUT).expect("a rollout"));
@@ -257,7 +257,7 @@ fn s2_who_was_taken_along_counts_only_after_it_was_up_again() {
 }
 
 #[test]
-fn s2_an_effect_that_is_cut_off_too_soon_or_never_is_found() {
+fn s2_an_effect_that_is_cancelled_too_soon_or_never_is_found() {
     let seconds = Duration::from_secs;
     assert!(an_effect_has_half_a_minute_to_end(node(1), seconds(30)).is_none());
     assert!(an_effect_has_half_a_minute_to_end(node(1), seconds(29)).is_some());
@@ -280,7 +280,7 @@ fn s5_completed_means_that_every_host_boots_and_runs_the_new_version() {
 }
 
 #[test]
-fn s5_whoever_is_elsewhere_at_the_end_is_named() {
+fn s5_a_node_that_ends_on_another_revision_is_listed() {
     let found = |named: Vec<NodeId>| {
         let held = Phase::Held { reason: aborted(), elsewhere: named };
         let fleet = Fleet::on("1.0.0", "1.0.0").change(2, |on| *on = truth("1.0.0", "2.0.0"));
@@ -292,11 +292,11 @@ fn s5_whoever_is_elsewhere_at_the_end_is_named() {
 }
 
 #[test]
-fn s5_a_host_that_is_gone_for_good_is_named_where_its_step_says_that_it_is_elsewhere() {
+fn s5_a_lost_host_is_listed_if_its_step_is_unfinished() {
     let found = |named: &[u64], step: &Step| {
         let stranded = |number: &u64| Stranded {
             node: node(*number),
-            reason: told("it is out of reach"),
+            reason: told("it is unreachable"),
             remedy: "bring it back".to_owned(),
         };
         let nodes = named.iter().map(stranded).collect();
@@ -311,7 +311,7 @@ fn s5_a_host_that_is_gone_for_good_is_named_where_its_step_says_that_it_is_elsew
 }
 
 #[test]
-fn s5_reverted_means_that_every_host_is_back() {
+fn s5_reverted_means_that_every_host_has_rolled_back() {
     let found = |fleet: &Fleet| {
         let back = Step::Reverted { by: None };
         let before = state(Phase::Reverting { reason: aborted() }, &back);
@@ -345,7 +345,7 @@ fn s6_a_pointer_that_moves_before_the_decision_is_found() {
 }
 
 #[test]
-fn s9_a_mix_that_lasts_is_found_unless_it_is_known_and_left_to_an_operator() {
+fn s9_a_persistent_mix_is_found_unless_it_is_known_and_left_to_an_operator() {
     let found = |known: bool, waits: bool| {
         let mut end = state(Phase::Held { reason: aborted(), elsewhere: vec![] }, &healthy());
         let instance = end.apps.get_mut(&app()).and_then(|app| app.instances.get_mut(&node(1)));
@@ -383,7 +383,7 @@ fn s9_a_mix_that_lasts_is_found_unless_it_is_known_and_left_to_an_operator() {
 }
 
 #[test]
-fn s11_an_order_that_is_left_is_found_unless_its_vm_never_comes_up_and_its_node_is_named() {
+fn s11_a_leftover_order_is_found_unless_its_vm_never_comes_up_and_its_node_is_listed() {
     let found = |named: &[u64], fleet: &Fleet| {
         let stranded = |number: &u64| Stranded {
             node: node(*number),

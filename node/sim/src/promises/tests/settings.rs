@@ -1,4 +1,4 @@
-//! S4 and S5 for settings: they belong to what a node runs.
+//! S4 and S5 for settings, which are part of a node's revision.
 
 use super::*;
 use relupd_core::agent::action::RootFate;
@@ -6,7 +6,7 @@ use relupd_core::format::FactOrText;
 use relupd_core::state::app::Removal;
 use relupd_core::state::rollout::Because;
 
-/// A rollout to 2.0.0 with s2. s1 and s3 start an app alike, and s2 does not.
+/// A rollout to 2.0.0 with s2. s1 and s3 start an app the same way; s2 differs.
 fn renewed(phase: Phase, step: &Step) -> ClusterState {
     let mut state = state(phase, step);
     let rollout = Arc::make_mut(state.rollouts.get_mut(&ROLLOUT).expect("a rollout"));
@@ -73,13 +73,13 @@ fn s5_a_vm_with_other_settings_than_the_cluster_knows_or_has_decided_on_is_found
     };
     for is_settled in [false, true] {
         assert_eq!(found(is_settled, 1), BTreeSet::new());
-        assert_eq!(found(is_settled, 3), BTreeSet::new(), "they start an app alike");
+        assert_eq!(found(is_settled, 3), BTreeSet::new(), "they are equivalent");
         assert_eq!(found(is_settled, 2), BTreeSet::from(["S5"]));
     }
 }
 
 #[test]
-fn a_restart_that_brings_other_settings_is_found() {
+fn a_restart_that_changes_settings_is_found() {
     let found = |settings| {
         let mut after = renewed(Phase::Preparing, &Step::Planned);
         let rollout = Arc::make_mut(after.rollouts.get_mut(&ROLLOUT).expect("a rollout"));
@@ -97,7 +97,7 @@ fn a_restart_that_brings_other_settings_is_found() {
 }
 
 #[test]
-fn s4_an_app_that_ends_where_it_is_to_stay_is_found() {
+fn s4_an_app_that_is_retired_without_being_removed_is_found() {
     let found = |removal, read_asked_at| {
         let mut applied = state(Phase::Completed, &Step::Committed);
         applied.apps.get_mut(&app()).expect("the app").removal = removal;
