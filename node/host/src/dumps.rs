@@ -1,4 +1,4 @@
-//! Reads an app's crash dumps, by jobs that run as its user.
+//! Reads an app's crash dumps through jobs that run as its user.
 
 use crate::launcher::dumps::CrashDump;
 use crate::redact::Redactor;
@@ -10,7 +10,7 @@ use relupd_core::chain;
 use relupd_core::driver::DriverError;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const JOB_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl TaskHost {
     /// Oldest first.
@@ -29,8 +29,8 @@ impl TaskHost {
 
     /// Empty at the end of the dump.
     pub async fn part_of_dump(&self, name: &str, from: u64) -> Result<Vec<u8>, DriverError> {
-        let told = self.examine(&["--", name, &from.to_string()]).await?;
-        BASE64.decode(told.as_bytes()).map_err(|error| failed(error.to_string()))
+        let encoded = self.examine(&["--", name, &from.to_string()]).await?;
+        BASE64.decode(encoded.as_bytes()).map_err(|error| failed(error.to_string()))
     }
 
     async fn examine(&self, own: &[&str]) -> Result<String, DriverError> {
@@ -42,7 +42,7 @@ impl TaskHost {
             user: self.user.as_ref().map(|user| (user.uid, user.gid)),
             ..Job::default()
         };
-        self.service.job(job, PATIENCE).await.map_err(|error| match error {
+        self.service.job(job, JOB_TIMEOUT).await.map_err(|error| match error {
             JobError::Ended { output, .. } => failed(output),
             error => failed(chain(&error)),
         })

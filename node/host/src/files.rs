@@ -1,4 +1,4 @@
-//! Files and trees of releases on disk, changed so that a crash at any point leaves the old or the new one, complete.
+//! Changes files and release trees atomically: a crash at any point leaves either the old or the new one, complete.
 
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
@@ -10,14 +10,14 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// An error of the operating system, with the path that it is about.
+/// An I/O error and the path that caused it.
 #[derive(Debug)]
 pub struct PathError {
     pub path: PathBuf,
     pub source: io::Error,
 }
 
-/// The inner result is what a file says; the outer error means that it could not be read.
+/// The outer error means that the file could not be read; the inner result comes from parsing it.
 pub type ReadResult<T, E> = Result<Result<T, E>, PathError>;
 
 pub trait AtPath<T> {
@@ -30,7 +30,7 @@ impl<T> AtPath<T> for io::Result<T> {
     }
 }
 
-/// Runs file work on a thread that may block.
+/// Runs file operations on a blocking thread.
 pub async fn blocking<T: Send + 'static>(
     what: &'static str,
     work: impl FnOnce() -> Result<T, PathError> + Send + 'static,
@@ -54,7 +54,7 @@ pub fn read_optional(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Makes a directory with this mode, whatever the umask. An existing one keeps its mode.
+/// Creates a directory with this mode, regardless of the umask. An existing directory keeps its mode.
 pub fn ensure_directory(path: &Path, mode: u32) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -64,14 +64,14 @@ pub fn ensure_directory(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }
 
-/// Flushes a whole tree at once. Renames come after it, so that no name ever refers to missing bytes.
+/// Flushes a whole tree at once. Call it before a rename, so that no name ever refers to unwritten data.
 pub fn sync_tree(tree: &Path) -> Result<(), PathError> {
     fail_point::file("syncfs", tree).at(tree)?;
     let file = File::open(tree).at(tree)?;
     rustix::fs::syncfs(&file).map_err(io::Error::from).at(tree)
 }
 
-/// The names of the directories in a directory, sorted, without relupd's own hidden ones.
+/// The sorted names of a directory's subdirectories, except for relupd's hidden ones.
 pub fn directories(path: &Path) -> Result<Vec<String>, PathError> {
     let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -89,7 +89,7 @@ pub fn directories(path: &Path) -> Result<Vec<String>, PathError> {
     Ok(names)
 }
 
-/// Removes a directory. Renames it first, so that a half-removed directory is never taken for a complete one.
+/// Renames a directory before removing it, so that a partly removed one is never mistaken for a complete one.
 pub fn remove_tree(path: &Path) -> Result<(), PathError> {
     let Some((parent, name)) = path.parent().zip(path.file_name()) else { return Ok(()) };
     let doomed = parent.join(format!(".{}.gone", name.to_string_lossy()));
@@ -107,22 +107,22 @@ pub fn remove_tree(path: &Path) -> Result<(), PathError> {
     Ok(())
 }
 
-/// Renames a staged tree into place, or copies it if it lies on another file system.
+/// Renames a staged tree into place, or copies it if it is on another file system.
 pub fn move_tree(staged: &Path, target: &Path) -> Result<(), PathError> {
     let parent = target.parent().unwrap_or(Path::new("/"));
     fail_point::file("move", target).at(target)?;
     match fs::rename(staged, target) {
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
             let name = target.file_name().unwrap_or_default().to_string_lossy();
-            let old_instance = parent.join(format!(".{name}.new"));
-            if exists(&old_instance)? {
-                fs::remove_dir_all(&old_instance).at(&old_instance)?;
+            let temporary = parent.join(format!(".{name}.new"));
+            if exists(&temporary)? {
+                fs::remove_dir_all(&temporary).at(&temporary)?;
             }
             fail_point::file("write", target).at(target)?;
-            copy_tree(staged, &old_instance)?;
-            sync_tree(&old_instance)?;
+            copy_tree(staged, &temporary)?;
+            sync_tree(&temporary)?;
             fail_point::file("rename", target).at(target)?;
-            fs::rename(&old_instance, target).at(target)?;
+            fs::rename(&temporary, target).at(target)?;
         }
         renamed => renamed.at(target)?,
     }
@@ -161,7 +161,7 @@ impl PlannedReleases {
         Self(versions.join(NAMES))
     }
 
-    /// Skips lines that are no version: relupd did not write them.
+    /// Skips lines that are not versions, since relupd did not write them.
     pub fn read(&self) -> Result<BTreeSet<ReleaseVersion>, PathError> {
         let text = read_optional(&self.0).at(&self.0)?.unwrap_or_default();
         Ok(String::from_utf8_lossy(&text).lines().filter_map(|line| line.parse().ok()).collect())
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_release_is_on_the_list_until_it_is_a_rollouts() {
+    fn a_release_is_listed_until_a_rollout_needs_it() {
         let versions = tempfile::tempdir().unwrap();
         let planned = PlannedReleases::of(versions.path());
         let [one, two] = ["1.0.4+15-b6f1b64", "v2"].map(|version| version.parse::<ReleaseVersion>().unwrap());

@@ -1,5 +1,5 @@
-//! Tasks on their host. A task runs as the app's user, in a process of relupd's that leaves its result on disk and
-//! outlives the daemon (`task_process.rs`). So the next daemon finds out how it has ended.
+//! Runs tasks on this host. A task runs as the app's user, under a relupd process that outlives the daemon and writes
+//! the result to disk (`launcher/task.rs`), where a restarted daemon can find it.
 
 use crate::driver::start::AppUser;
 use crate::files::{AtPath as _, blocking, ensure_directory};
@@ -17,8 +17,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longer than the processes of a task may take to end.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Longer than a task's processes may take to stop.
+const JOB_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Where and how the tasks of one app run.
 pub struct TaskHost {
@@ -29,29 +29,26 @@ pub struct TaskHost {
     pub run_directory: PathBuf,
     /// The app's working directory, where its tasks leave their results.
     pub home: PathBuf,
-    /// This program.
+    /// The path of this program.
     pub relupd: PathBuf,
     /// The user of an app that the daemon starts, if it is not the daemon's own.
     pub user: Option<AppUser>,
-    /// The host's own variables for the app; `None` if systemd adds them.
+    /// The app's host variables; `None` if systemd adds them.
     pub variables: Option<HostVariables>,
 }
 
-/// A task that is ready to begin.
+/// A task that is ready to start.
 pub struct PreparedTask(Job);
 
 impl TaskHost {
-    /// Prepares a task, with the settings that its revision will have.
-    ///
-    /// # Errors
-    /// If the host does not allow it now.
+    /// Prepares a task with the settings of its revision.
     pub async fn prepare(
         &self,
         id: CommandId,
         command: Vec<OsString>,
         settings: StartSettings,
     ) -> Result<PreparedTask, DriverError> {
-        self.make_private().await?;
+        self.create_private_directory().await?;
         let own = self.host_arguments(&settings).into_iter().chain(["--".into()]).chain(command).collect();
         let of_unit = self.service.own_variables().await?;
         let environment = with(with(settings.encoded_environment(), settings.secrets), of_unit);
@@ -60,30 +57,29 @@ impl TaskHost {
         Ok(PreparedTask(Job { is_detached: true, reads_variables: true, ..job }))
     }
 
-    /// # Errors
-    /// `Failed` if it has not begun. After any other error, a look tells whether it has.
+    /// Returns `Failed` if the task did not start. After any other error, poll the task to find out.
     pub async fn begin(&self, task: PreparedTask) -> Result<(), DriverError> {
         self.send(task.0).await.map(drop)
     }
 
-    /// How far the task is, and what it has printed from this position on, without secrets. `settings` are those that it
-    /// has begun with.
+    /// Returns the task's state and its output from this position, with secrets masked. `settings` are those that it
+    /// was started with.
     pub async fn look(&self, id: CommandId, from: u64, settings: StartSettings) -> Result<Look, DriverError> {
         let own = vec!["--from".into(), from.to_string().into()];
-        let told = self.send(self.job("look-at-task", id, own, Environment::new())).await?;
-        let mut look: Look = serde_json::from_str(&told).map_err(|error| failed(error.to_string()))?;
+        let output = self.send(self.job("look-at-task", id, own, Environment::new())).await?;
+        let mut report: Look = serde_json::from_str(&output).map_err(|error| failed(error.to_string()))?;
         let redactor = Redactor::of(self.app.as_str());
         redactor.add_variables(&self.variables(settings.host).await?);
-        look.printed.text = redactor.mask(&look.printed.text);
-        Ok(look)
+        report.printed.text = redactor.mask(&report.printed.text);
+        Ok(report)
     }
 
-    /// Asks the task to end, and ends it after a while.
+    /// Asks the task to exit, and kills it after a grace period.
     pub async fn end(&self, id: CommandId) -> Result<(), DriverError> {
         self.send(self.job("end-task", id, Vec::new(), Environment::new())).await.map(drop)
     }
 
-    /// The host's own variables, unless only the app's user can read them.
+    /// The host variables, unless only the app's user can read them.
     async fn variables(&self, host: Taken) -> Result<Environment, DriverError> {
         match &self.variables {
             Some(variables) => variables.of(host).await,
@@ -95,11 +91,11 @@ impl TaskHost {
         HostArgs::of(settings.host).filter(|_| self.variables.is_none()).collect()
     }
 
-    /// A user other than the daemon's cannot make the directory for its results in the release root.
-    async fn make_private(&self) -> Result<(), DriverError> {
+    /// A user other than the daemon's cannot create its results directory in the release root.
+    async fn create_private_directory(&self) -> Result<(), DriverError> {
         let Some(user) = self.user.clone().filter(|_| self.variables.is_some()) else { return Ok(()) };
         let path = self.home.join(PRIVATE);
-        blocking("make a directory for tasks", move || {
+        blocking("create the task directory", move || {
             ensure_directory(&path, 0o700).at(&path)?;
             std::os::unix::fs::chown(&path, Some(user.uid), Some(user.gid)).at(&path)
         })
@@ -125,11 +121,11 @@ impl TaskHost {
     }
 
     async fn send(&self, job: Job) -> Result<String, DriverError> {
-        self.service.job(job, PATIENCE).await.map_err(|error| match error {
-            // The program is relupd itself, which says what is wrong.
+        self.service.job(job, JOB_TIMEOUT).await.map_err(|error| match error {
+            // The program is relupd itself, so its output explains the error.
             JobError::Ended { output, .. } => failed(output),
             JobError::TimedOut { .. } | JobError::Lost(_) => {
-                DriverError::TimedOut { what: "run a task", after: PATIENCE }
+                DriverError::TimedOut { what: "run a task", after: JOB_TIMEOUT }
             }
             error => failed(chain(&error)),
         })

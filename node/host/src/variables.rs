@@ -1,6 +1,6 @@
-//! Environment variables that the system, a start script or relupd sets, and not the operator.
+//! Environment variables that are set by the system, a start script or relupd rather than by the operator.
 
-/// Variables that a start script sets for its own version. The script of another version must not get them.
+/// Variables that a start script sets for its own version. Another version's script must not inherit them.
 pub const START_VARIABLES: [&str; 15] = [
     "BINDIR",
     "EMU",
@@ -19,7 +19,7 @@ pub const START_VARIABLES: [&str; 15] = [
     "ROOTDIR",
 ];
 
-/// Variables that a login, systemd or a start script sets. They say where a program runs, and hide nothing.
+/// Variables set by a login, systemd or a start script. They describe where a program runs and contain no secrets.
 const ORDINARY: [&str; 21] = [
     "CREDENTIALS_DIRECTORY",
     "HOME",

@@ -1,7 +1,7 @@
 //! The traits that a kind of app implements: Erlang releases, plain programs, and the test doubles.
 //!
-//! Every method is idempotent and may be interrupted at any point; the next observation shows what it left. Implementations
-//! do not lock, because [`Driver`](super::Driver) runs one step at a time.
+//! Every method is idempotent and may be interrupted at any point; the next observation shows what it left.
+//! Implementations do not lock, because [`Driver`](super::Driver) runs one step at a time.
 
 use super::removal::{PlacedReleases, Removal};
 use crate::settings::pointers::Pointers;

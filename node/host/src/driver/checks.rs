@@ -1,5 +1,4 @@
-//! What the preflights of both drivers share: the names of checks, and their results. The first word of a name is its
-//! key in policies and documents.
+//! The check titles and results that both drivers share. The first word of a title is the check's key.
 
 use relupd_core::driver::{Check, CheckResult, Condition, Method, Observation, Transition};
 use relupd_core::ids::ReleaseVersion;
@@ -35,40 +34,40 @@ pub fn stands_on_from(observed: &Observation, transition: &Transition) -> CheckR
             match transition.method {
                 Method::Restart | Method::Overlap => CheckResult::Passed,
                 Method::Hot | Method::First => {
-                    not_hot("the app does not run", "see why with `relupctl app show APP`")
+                    not_hot("the app is not running", "run `relupctl app show APP` to see why")
                 }
             }
         }
         (_, Condition::Trial) => failed(
-            format!("{} runs on trial", observed.version().map_or("a version", ReleaseVersion::as_str)),
-            "end the rollout that it belongs to: commit it, or roll it back",
+            format!("{} is still a trial", observed.version().map_or("a version", ReleaseVersion::as_str)),
+            "finish its rollout first: commit it or roll it back",
         ),
         (from, _) => {
             let repair = "run `relupctl node repair NODE --app APP`, then plan again";
-            failed(format!("{} should run here, but {}", or_nothing(from), seen(observed)), repair)
+            failed(format!("expected {} on this node, but {}", or_nothing(from), seen(observed)), repair)
         }
     }
 }
 
 pub const PLACED: &str = "P1 release is placed";
 pub const SAME_ERTS: &str = "P2 same ERTS";
-pub const RELUP_THERE: &str = "P3 relup leads there";
-pub const RELUP_BACK: &str = "P3b relup leads back";
-pub const PROTOCOLS: &str = "P4 consolidated protocols are the same";
+pub const RELUP_THERE: &str = "P3 relup can upgrade";
+pub const RELUP_BACK: &str = "P3b relup can downgrade";
+pub const PROTOCOLS: &str = "P4 consolidated protocols are unchanged";
 pub const RELUP_COVERS: &str = "P4 relup covers every changed module";
 pub const POINTERS_AGREE: &str = "P6 pointers and release handler agree";
-pub const LIBRARIES: &str = "P7 libraries and symbol versions are on this host";
-pub const ARGUMENTS: &str = "P5 arguments of the VM";
+pub const LIBRARIES: &str = "P7 host has the required libraries and symbol versions";
+pub const ARGUMENTS: &str = "P5 VM arguments";
 pub const ONE_CONFIGURATION: &str = "P5 the VM has one configuration file";
 pub const NATIVE: &str = "P7b relup replaces no module with native code";
-pub const PERMISSIONS: &str = "P8 owner, permissions and space";
+pub const PERMISSIONS: &str = "P8 ownership, permissions and disk space";
 pub const HANDLER: &str = "P9 release handler";
-pub const WOULD_INSTALL: &str = "P10 release handler would install it";
-pub const PROCESSES_ANSWER: &str = "P11 processes to be suspended answer";
+pub const WOULD_INSTALL: &str = "P10 release handler accepts the relup";
+pub const PROCESSES_ANSWER: &str = "P11 processes can be suspended";
 pub const OLD_CODE: &str = "P12 no process runs old code";
-pub const NOT_HALF: &str = "P13 nothing is half installed";
+pub const NOT_HALF: &str = "P13 nothing is partially installed";
 pub const SMOKE_BOOT: &str = "P14 the runtime system starts on this host";
-pub const STARTS: &str = "P14 its own script starts the VM";
+pub const STARTS: &str = "P14 the start script starts the VM";
 pub const HARDENED: &str = "P15 programs and NIFs are hardened";
 
 pub const NEW_VM_NAME: &str = "P17 name and reach of the VM";
@@ -92,5 +91,5 @@ pub fn boot_files_name(version: &ReleaseVersion) -> String {
 }
 
 pub fn completed_name(version: &ReleaseVersion) -> String {
-    format!("P5 configuration of {version} is completed as at boot")
+    format!("P5 configuration of {version} can be completed as at boot")
 }

@@ -1,5 +1,5 @@
-//! A driver without an app, for tests. It changes versions in memory, at once. Tests script its faults, and count its
-//! effects by operation to prove that no step ran twice.
+//! A test driver that changes versions instantly, in memory. Tests script its faults, and count its effects by
+//! operation to prove that no step ran twice.
 
 use super::backend::{
     Installer, PlannedTransition, Preflight, Process, ReleaseFiles, ReleaseStore, SettingsSource,
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
-/// Works on a [`FakeHost`]. A restarted daemon opens another driver on the same host.
+/// Operates on a [`FakeHost`]. A restarted daemon opens a new driver on the same host.
 #[derive(Clone, Debug)]
 pub struct FakeDriver {
     host: FakeHost,
@@ -142,8 +142,8 @@ impl Preflight for FakeDriver {
         Ok(vec![fake_check(fault)])
     }
 
-    /// Returns what the next preflight will find, without using up its fault.
-    async fn dry_run(&self, _prospect: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {
+    /// Returns the result of the next preflight without consuming its fault.
+    async fn dry_run(&self, _planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {
         let inner = self.host.inner.lock().await;
         let fault = inner.script.get(&FakeStep::Preflight).and_then(VecDeque::front);
         Ok(vec![fake_check(fault.cloned()).into()])
@@ -154,7 +154,7 @@ impl Preflight for FakeDriver {
 impl Process for FakeDriver {
     async fn observe(&self) -> Result<Observation, DriverError> {
         self.step(FakeStep::Observe, "observe", "observe", |_, inner| {
-            // Looking is no effect.
+            // Observing does not count as an effect.
             inner.state.effects.remove("observe");
         })
         .await?;
@@ -219,7 +219,7 @@ impl Installer for FakeDriver {
     async fn install(&self, transition: &Transition) -> Result<(), DriverError> {
         let done = self.host.inner.lock().await.state.effects.contains_key(&transition.operation);
         if done {
-            // It attaches to the operation that has this id.
+            // Attach to the existing operation with this id.
             return Ok(());
         }
         self.step(FakeStep::Install, "install", &transition.operation, |host, inner| {
@@ -236,7 +236,7 @@ impl Installer for FakeDriver {
         match self.host.running().await {
             Some((version, _)) if version == transition.to.version => Ok(None),
             Some((version, _)) => {
-                Err(DriverError::Failed { what: "verify", reason: format!("{version} runs") })
+                Err(DriverError::Failed { what: "verify", reason: format!("{version} is running") })
             }
             None => Err(DriverError::VmGone { what: "verify" }),
         }
@@ -335,15 +335,15 @@ pub enum FakeStep {
 pub enum Fault {
     /// Fails without any effect.
     Fail(String),
-    /// Has its effect, then fails.
+    /// Takes effect, then fails.
     FailAfter(String),
     /// Succeeds without any effect.
     Lie,
     /// Hangs without any effect.
     HangBefore,
-    /// Has its effect, then hangs.
+    /// Takes effect, then hangs.
     HangAfter,
-    /// Has its effect, then reports a timeout.
+    /// Takes effect, then reports a timeout.
     TimeOut,
     /// The VM restarts as the permanent version, as after a crash in `code_change`.
     Crash,
@@ -353,7 +353,7 @@ pub enum Fault {
     Check(CheckResult),
 }
 
-/// The state of a host. With a file it survives the process.
+/// Survives the process if the host has a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct HostState {
     placed: BTreeSet<ReleaseVersion>,
@@ -365,7 +365,7 @@ struct HostState {
     effects: BTreeMap<String, u32>,
     #[serde(default)]
     pointers: Pointers,
-    /// Gone after a reboot.
+    /// Cleared by a reboot.
     #[serde(default)]
     trial: Option<Revision>,
     #[serde(default)]
@@ -398,11 +398,7 @@ impl Default for FakeHost {
 }
 
 impl FakeHost {
-    /// A host that keeps its state in this file.
-    ///
-    /// # Errors
-    ///
-    /// If the file exists and cannot be read.
+    /// A host that stores its state in this file.
     pub fn at(path: &Path) -> io::Result<Self> {
         let state: HostState = match std::fs::read(path) {
             Ok(bytes) => serde_json::from_slice(&bytes)?,
@@ -414,7 +410,7 @@ impl FakeHost {
         Ok(Self { inner: Arc::new(Mutex::new(inner)), liveness, changes: watch::Sender::new(()) })
     }
 
-    /// Opens a driver. Any number of them work on the same host.
+    /// Opens a driver. Any number of drivers can share a host.
     #[must_use]
     pub fn driver(&self) -> Arc<FakeDriver> {
         Arc::new(FakeDriver::new(self.clone()))
@@ -428,12 +424,12 @@ impl FakeHost {
         self.boot(&mut inner, version.clone());
     }
 
-    /// Makes the next call of this step fail like this. Several faults queue up.
+    /// Injects a fault into the next call of this step. Multiple faults are queued.
     pub async fn script(&self, step: FakeStep, fault: Fault) {
         self.inner.lock().await.script.entry(step).or_default().push_back(fault);
     }
 
-    /// Whether a fault of this step has not happened yet.
+    /// Whether this step has a pending fault.
     pub async fn is_scripted(&self, step: FakeStep) -> bool {
         self.inner.lock().await.script.get(&step).is_some_and(|faults| !faults.is_empty())
     }
@@ -449,7 +445,6 @@ impl FakeHost {
         }
     }
 
-    /// Reports each change of the VM's liveness.
     #[must_use]
     pub fn liveness(&self) -> watch::Receiver<Liveness> {
         self.liveness.subscribe()
@@ -461,19 +456,19 @@ impl FakeHost {
         self.down(&mut inner);
     }
 
-    /// Restarts the VM as the permanent version, as after a boot of the host.
+    /// Restarts the VM as the permanent version, as a reboot does.
     pub async fn reboot(&self) {
         let mut inner = self.inner.lock().await;
         inner.state.trial = None;
         self.restart(&mut inner);
     }
 
-    /// Removes the files of a version, as if somebody had deleted them.
+    /// Simulates an accidental deletion of a version's files.
     pub async fn lose(&self, version: &ReleaseVersion) {
         self.inner.lock().await.state.placed.remove(version);
     }
 
-    /// Whether the files of a version are there.
+    /// Whether a version's files exist.
     pub async fn has(&self, version: &ReleaseVersion) -> bool {
         self.inner.lock().await.state.placed.contains(version)
     }
@@ -519,7 +514,7 @@ impl FakeHost {
     }
 
     fn changed(&self, inner: &Inner) {
-        // A hot upgrade changes the version but not the boot nonce, so it reports no death.
+        // A hot upgrade changes the version but not the boot nonce, so it is not reported as a crash.
         self.liveness.send_if_modified(|old| {
             let new = liveness_of(&inner.state);
             std::mem::replace(old, new.clone()) != new

@@ -1,5 +1,5 @@
-//! Hooks: programs that relupd runs before it stops an app, and once an app that it has started is healthy. Typically
-//! they take the host out of a load balancer, and put it back.
+//! Runs hooks before an app stops, and once a started app is healthy. They typically remove the host from a load
+//! balancer and add it back.
 
 use crate::files::{AtPath as _, blocking, read_optional};
 use crate::service::programs::ProgramRunner;
@@ -14,17 +14,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
 
-/// Why the app goes down or comes up. The hook gets it as its last argument.
+/// Why the app stops or starts. The hook receives it as its last argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occasion {
-    /// A rollout brings another version or other settings, or an operator has ordered a restart.
+    /// A rollout deploys another revision, or an operator requested a restart.
     Restart,
-    /// The way back.
     Rollback,
     Repair,
     Start,
     Stop,
-    /// The host is about to be serviced.
+    /// The node is being drained for maintenance.
     Drain,
 }
 
@@ -46,33 +45,33 @@ pub struct AppHooks {
     runner: Arc<dyn ProgramRunner>,
     /// The release root.
     root: PathBuf,
-    /// The version that runs, or is starting.
+    /// The version that is running or starting.
     version: watch::Sender<Option<ReleaseVersion>>,
-    /// Why `before_stop` has failed, where the app was stopped all the same.
+    /// Why `before_stop` failed, if the app was stopped anyway.
     ignored: watch::Sender<Option<String>>,
-    /// Says that `after_start` is still to run, and why. On disk, because the host may reboot in between: then it would
-    /// stay out of the load balancer.
-    owed: PathBuf,
+    /// A file that records that `after_start` is pending, and why. It is on disk because a host that reboots in between
+    /// would otherwise stay out of the load balancer.
+    pending: PathBuf,
     step: watch::Sender<Step>,
     /// One hook runs at a time.
-    turn: Mutex<()>,
+    lock: Mutex<()>,
 }
 
-/// The step that is at work on the app, or was at last.
+/// The current or most recent step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
     occasion: Occasion,
-    is_at_work: bool,
+    is_running: bool,
 }
 
-/// A step that takes the app down or up. While it lasts, `after_start` does not run: the app is about to stop, although it
-/// may still be healthy.
+/// Held during a step that stops or starts the app. `after_start` does not run meanwhile, because the app may still be
+/// healthy but is about to stop.
 #[derive(Debug)]
 pub(super) struct StepGuard(Arc<AppHooks>);
 
 impl Drop for StepGuard {
     fn drop(&mut self) {
-        self.0.step.send_modify(|step| step.is_at_work = false);
+        self.0.step.send_modify(|step| step.is_running = false);
     }
 }
 
@@ -83,28 +82,28 @@ impl fmt::Debug for AppHooks {
 }
 
 impl AppHooks {
-    /// `owed`: a file that survives a reboot.
+    /// The file `pending` must survive a reboot.
     #[must_use]
-    pub fn new(hooks: Hooks, runner: Arc<dyn ProgramRunner>, root: PathBuf, owed: PathBuf) -> Self {
-        let step = watch::Sender::new(Step { occasion: Occasion::Start, is_at_work: false });
+    pub fn new(hooks: Hooks, runner: Arc<dyn ProgramRunner>, root: PathBuf, pending: PathBuf) -> Self {
+        let step = watch::Sender::new(Step { occasion: Occasion::Start, is_running: false });
         let (version, ignored) = (watch::Sender::new(None), watch::Sender::new(None));
-        Self { hooks, runner, root, version, ignored, owed, step, turn: Mutex::default() }
+        Self { hooks, runner, root, version, ignored, pending, step, lock: Mutex::default() }
     }
 
-    /// The app runs this version, or is about to.
+    /// Records that the app is running this version, or is about to.
     pub fn runs(&self, version: Option<&ReleaseVersion>) {
         if version.is_some() {
             self.version.send_replace(version.cloned());
         }
     }
 
-    /// Returns once why `before_stop` has failed on a way that went on.
+    /// Returns, once, why `before_stop` failed if the app was stopped anyway.
     pub(super) fn take_ignored_failure(&self) -> Option<String> {
         self.ignored.send_replace(None)
     }
 
-    /// A relative path leads into the release root if it exists there, and else into the version that starts or stops. So
-    /// does `current`, which itself follows only at the commit.
+    /// Resolves a relative path in the release root if it exists there, and otherwise in the version that is starting
+    /// or stopping. `current` also resolves to that version, because the link only moves at the commit.
     fn find(&self, program: &str) -> PathBuf {
         let (program, version) = (Path::new(program), self.version.borrow().clone());
         let in_root = self.root.join(program);
@@ -118,9 +117,9 @@ impl AppHooks {
         }
     }
 
-    /// A step begins, and lasts until the guard is dropped.
+    /// Starts a step, which lasts until the guard is dropped.
     pub(super) fn enter(self: &Arc<Self>, occasion: Occasion) -> StepGuard {
-        self.step.send_replace(Step { occasion, is_at_work: true });
+        self.step.send_replace(Step { occasion, is_running: true });
         StepGuard(Arc::clone(self))
     }
 
@@ -129,15 +128,14 @@ impl AppHooks {
         self.step.subscribe()
     }
 
-    /// Returns when no step is at work, or when one is.
-    pub async fn step_is_at_work(&self, is_at_work: bool) {
+    /// Waits until a step is in progress, or until none is.
+    pub async fn step_is_at_work(&self, is_running: bool) {
         let mut steps = self.steps();
-        // The sender lives as long as this.
-        let _step = steps.wait_for(|step| step.is_at_work == is_at_work).await;
+        // The sender lives as long as `self`.
+        let _step = steps.wait_for(|step| step.is_running == is_running).await;
     }
 
-    /// # Errors
-    /// If the hook fails where the app can as well stay up: on the way forward. Every way back goes on.
+    /// A failed hook aborts only a restart, where the app can stay up. Otherwise the app is stopped anyway.
     pub async fn before_stop(&self, service: &dyn Service, app: &str) -> Result<(), DriverError> {
         if self.hooks.before_stop.is_empty() || service.state(app).await? == ServiceState::Stopped {
             return Ok(());
@@ -147,51 +145,48 @@ impl AppHooks {
         match self.run(&self.hooks.before_stop, occasion.name()).await {
             Ok(()) => Ok(()),
             Err(reason) if occasion == Occasion::Restart => {
-                let remedy = "correct the hook, then plan again".to_owned();
+                let remedy = "fix the hook, then plan again".to_owned();
                 Err(DriverError::Refused { what: "running the hook before_stop", reason, remedy })
             }
             Err(reason) => {
-                tracing::warn!(app, reason, "the hook before_stop failed; the app is stopped all the same");
+                tracing::warn!(app, reason, "the hook before_stop failed; stopping the app anyway");
                 self.ignored.send_replace(Some(reason));
                 Ok(())
             }
         }
     }
 
-    /// Call this before the app is started.
+    /// Marks `after_start` as pending. Call this before starting the app.
     pub async fn owe(&self) -> Result<(), DriverError> {
         if self.hooks.after_start.is_empty() {
             return Ok(());
         }
-        let (path, occasion) = (self.owed.clone(), self.step.borrow().occasion.name());
-        blocking("note that after_start is to run", move || {
+        let (path, occasion) = (self.pending.clone(), self.step.borrow().occasion.name());
+        blocking("mark after_start as pending", move || {
             durable::replace(&path, occasion.as_bytes(), 0o600).at(&path)
         })
         .await
     }
 
-    /// Whether `after_start` is still to run.
+    /// Whether `after_start` is pending.
     #[must_use]
     pub fn is_owed(&self) -> bool {
-        !self.hooks.after_start.is_empty() && self.owed.exists()
+        !self.hooks.after_start.is_empty() && self.pending.exists()
     }
 
-    /// Runs `after_start`. Call this when the app is healthy.
-    ///
-    /// # Errors
-    /// Why it failed. It is owed then as before.
+    /// Runs `after_start`; call this when the app is healthy. If the hook fails, it stays pending.
     pub async fn after_start(&self) -> Result<(), String> {
-        let path = self.owed.clone();
-        let owed = blocking("read a note", move || read_optional(&path).at(&path)).await;
-        let Some(occasion) = owed.map_err(|error| chain(&error))? else { return Ok(()) };
+        let path = self.pending.clone();
+        let pending = blocking("read the hook's marker", move || read_optional(&path).at(&path)).await;
+        let Some(occasion) = pending.map_err(|error| chain(&error))? else { return Ok(()) };
         self.run(&self.hooks.after_start, &String::from_utf8_lossy(&occasion)).await?;
-        let path = self.owed.clone();
-        let done = blocking("remove a note", move || durable::remove(&path).at(&path)).await;
+        let path = self.pending.clone();
+        let done = blocking("remove the hook's marker", move || durable::remove(&path).at(&path)).await;
         done.map_err(|error| chain(&error))
     }
 
     async fn run(&self, command: &[String], occasion: &str) -> Result<(), String> {
-        let _turn = self.turn.lock().await;
+        let _lock = self.lock.lock().await;
         let mut command: Vec<String> = command.iter().cloned().chain([occasion.to_owned()]).collect();
         command[0] = self.find(&command[0]).to_string_lossy().into_owned();
         fail_point::step("begin", "hook").await;
@@ -211,18 +206,18 @@ mod tests {
 
     fn hooks(directory: &Path, before_stop: &str) -> AppHooks {
         let command = |script: &str| ["/bin/sh", "-c", script, "sh"].map(str::to_owned).to_vec();
-        let after = format!("echo in $1 >> {}/said", directory.display());
+        let after = format!("echo in $1 >> {}/output", directory.display());
         let hooks = Hooks {
             before_stop: command(before_stop),
             after_start: command(&after),
             timeout: Duration::from_secs(20),
         };
         let runner = Surroundings { environment: Default::default(), directory: "/".into(), user: None };
-        AppHooks::new(hooks, Arc::new(runner), directory.to_owned(), directory.join("owed"))
+        AppHooks::new(hooks, Arc::new(runner), directory.to_owned(), directory.join("pending"))
     }
 
     #[tokio::test]
-    async fn a_failed_hook_stops_the_way_forward_and_no_way_back() {
+    async fn a_failed_hook_aborts_a_restart_but_not_a_rollback() {
         let directory = tempfile::tempdir().expect("a directory");
         let service = ChildService::open(directory.path()).expect("a service");
         let sleep = Launch {
@@ -244,12 +239,12 @@ mod tests {
         drop(step);
         hooks.step_is_at_work(false).await;
         let _step = hooks.enter(Occasion::Rollback);
-        hooks.before_stop(&service, "shop").await.expect("the way back goes on");
+        hooks.before_stop(&service, "shop").await.expect("the rollback continues");
         service.stop("shop", Duration::from_secs(5)).await.expect("stopped");
         for _ in 0..2 {
             hooks.after_start().await.expect("it runs once");
         }
-        let said = std::fs::read_to_string(directory.path().join("said")).expect("it ran");
-        assert_eq!(said, "in revert\n");
+        let output = std::fs::read_to_string(directory.path().join("output")).expect("it ran");
+        assert_eq!(output, "in revert\n");
     }
 }

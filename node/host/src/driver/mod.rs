@@ -25,7 +25,7 @@ use std::sync::Arc;
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio_util::sync::DropGuard;
 
-const VARIABLES: &str = "P22 the host's variables can be read";
+const VARIABLES: &str = "P22 host variables can be read";
 
 /// Everything that changes the host is reachable only through a [`Locked`] reference.
 pub struct Driver {
@@ -105,7 +105,7 @@ impl Driver {
             self.steps.source.runs_with(running.settings);
             self.hooks.iter().for_each(|hooks| hooks.runs(Some(&running.version)));
             if lock.is_ok() {
-                // An older relupd, which does not know the mark, may have started the app.
+                // An older relupd, which does not know the marker, may have started the app.
                 self.steps.process.mark_stopped(false).await?;
             }
         }

@@ -1,4 +1,4 @@
-//! The files that say which version boots.
+//! The files that determine which version boots.
 
 use crate::files::read_optional;
 use crate::launcher::error::{LaunchError, io_error};
@@ -8,12 +8,11 @@ use std::io::{self};
 use std::path::Path;
 use std::path::PathBuf;
 
-/// The condition of a node where the permanent version runs and a trial file exists nevertheless. An interrupted step
-/// left the file, and the next start would follow it.
+/// The permanent version is running, but an interrupted step left a trial file that the next start would follow.
 pub const LEFTOVER_TRIAL: &str = "the permanent version runs, but a trial file is left";
 
-/// A file that names a version: the permanent pointer, or the trial file, which comes first until a reboot removes
-/// it. A torn pointer is not an absent one.
+/// A file that names a version: the permanent pointer, or the trial file, which takes precedence until a reboot removes
+/// it. A torn pointer is not the same as an absent one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PointerFile<T> {
     Absent,
@@ -40,8 +39,8 @@ impl<T> PointerFile<T> {
     }
 }
 
-/// Chooses what to launch: the trial version, else the permanent one. Each pointer comes with its path. A torn trial
-/// file counts as none, because the permanent version can always boot.
+/// Chooses the trial version, or else the permanent one. Each pointer is passed with its path. A torn trial file is
+/// ignored, because the permanent version can always boot.
 pub fn choose_version<T>(
     app: &AppName,
     [trial, permanent]: [(PathBuf, io::Result<PointerFile<T>>); 2],

@@ -1,6 +1,6 @@
-//! How a removed release leaves a release root. Its driver renames its directories to `versions/.removed/MANIFEST`, so
-//! that nothing takes half a release for a whole one. There the files that the manifest names are deleted. All others
-//! are somebody's data: they end up in `versions/.left`.
+//! Deletes a removed release from its release root. The driver first moves its directories to
+//! `versions/.removed/MANIFEST`, so that a partial release is never mistaken for a complete one. The files listed in
+//! the manifest are then deleted. Any others may be user data, and are moved to `versions/.left`.
 
 use crate::files::{AtPath as _, PathError, blocking, directories, ensure_directory, exists, read_optional};
 use relupd_core::driver::DriverError;
@@ -16,22 +16,22 @@ use std::path::{Path, PathBuf};
 /// Holds the digest of a placed release's manifest.
 pub const MARKER: &str = ".relupd-manifest";
 
-/// Within a release: the shipped content of the paths that the app writes.
+/// The directory in a release that holds the original content of the app's writable paths.
 pub const SHIPPED: &str = ".shipped";
 
-/// How the names of relupd's own files in a release begin.
+/// The prefix of relupd's own files in a release.
 const OWN: &str = ".relupd-";
 
 /// Manifests, by version.
 pub type PlacedReleases = BTreeMap<ReleaseVersion, Digest>;
 
-/// What came of an attempt to remove a release from a host.
+/// The result of an attempt to remove a release from a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Removal {
     Gone,
-    /// The living VM uses its files, or cannot tell.
+    /// The running VM uses its files, or it is unknown whether it does.
     InUse,
-    /// Something else is at work on the app.
+    /// Another operation on the app is in progress.
     Later,
 }
 
@@ -54,7 +54,7 @@ pub fn marker(directory: &Path) -> Result<Option<Digest>, PathError> {
     Ok(bytes.and_then(|bytes| String::from_utf8_lossy(&bytes).trim().parse().ok()))
 }
 
-/// What removed releases have left in one release root.
+/// The files that removed releases have left in one release root.
 #[derive(Clone, Debug)]
 pub struct Remains {
     removed: PathBuf,
@@ -73,25 +73,25 @@ impl Remains {
         self.removed.join(manifest.to_string())
     }
 
-    /// The manifests of the trees that wait.
+    /// The manifest digests of the trees that are waiting to be deleted.
     pub async fn waiting(&self) -> Result<Vec<Digest>, DriverError> {
         let removed = self.removed.clone();
         let names = blocking("list removed releases", move || directories(&removed)).await?;
         Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
-    /// Deletes what the manifest names. If that is lost, nothing is known to be the release's.
+    /// Deletes the files listed in the manifest. Without a manifest, no file is known to belong to the release.
     pub async fn clear(&self, digest: Digest, manifest: Option<Manifest>) -> Result<(), DriverError> {
         let (tree, left) = (self.tree(digest), self.left.clone());
         blocking("delete a removed release", move || {
-            let is_named = |path: &Path| {
+            let is_listed = |path: &Path| {
                 let below = path.strip_prefix(&tree).ok().and_then(Path::to_str);
                 manifest.as_ref().zip(below).is_some_and(|(manifest, below)| {
                     manifest.entry(below).is_some() || Path::new(below).starts_with(SHIPPED)
                 })
             };
             fail_point::file("empty", Path::new("a removed release")).at(&tree)?;
-            delete_named(&tree, &is_named)?;
+            delete_listed(&tree, &is_listed)?;
             let mut name =
                 manifest.map_or_else(|| digest.to_string(), |manifest| manifest.version().to_string());
             while exists(&left.join(&name))? {
@@ -102,10 +102,10 @@ impl Remains {
         .await
     }
 
-    /// The first of the files that no manifest has named.
+    /// Up to `at_most` of the files that were not listed in any manifest.
     pub async fn strays(&self, at_most: usize) -> Result<Vec<PathBuf>, DriverError> {
         let mut next = vec![self.left.clone()];
-        blocking("list what removed releases have left", move || {
+        blocking("list files left by removed releases", move || {
             let mut found = Vec::new();
             while let Some(path) = next.pop().filter(|_| found.len() < at_most) {
                 let Ok(kind) = path.symlink_metadata() else { continue };
@@ -121,7 +121,7 @@ impl Remains {
     }
 }
 
-/// Renames a directory or a file, if it is still there.
+/// Renames a directory or file, if it still exists.
 pub fn begin_overlap(directory: &Path, to: &Path) -> Result<(), PathError> {
     if !exists(directory)? {
         return Ok(());
@@ -132,10 +132,10 @@ pub fn begin_overlap(directory: &Path, to: &Path) -> Result<(), PathError> {
     parents.iter().try_for_each(|parent| sync_directory(parent).at(parent))
 }
 
-/// Follows no link: those of `[paths] writable` lead to the app's data.
-fn delete_named(directory: &Path, is_named: &dyn Fn(&Path) -> bool) -> Result<(), PathError> {
+/// Does not follow links, because those of `[paths] writable` point to the app's data.
+fn delete_listed(directory: &Path, is_listed: &dyn Fn(&Path) -> bool) -> Result<(), PathError> {
     let entries = match fs::read_dir(directory) {
-        // Another user has made it.
+        // Another user created it.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(()),
         entries => entries.at(directory)?,
     };
@@ -143,8 +143,8 @@ fn delete_named(directory: &Path, is_named: &dyn Fn(&Path) -> bool) -> Result<()
         let entry = entry.at(directory)?;
         let path = entry.path();
         if entry.file_type().at(&path)?.is_dir() {
-            delete_named(&path, is_named)?;
-        } else if is_named(&path) || entry.file_name().to_string_lossy().starts_with(OWN) {
+            delete_listed(&path, is_listed)?;
+        } else if is_listed(&path) || entry.file_name().to_string_lossy().starts_with(OWN) {
             fs::remove_file(&path).at(&path)?;
         }
     }
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_deleted_and_what_it_leads_to_stays() {
+    fn a_link_is_deleted_and_its_target_is_kept() {
         let root = tempfile::tempdir().unwrap();
         let (tree, data) = (root.path().join("tree"), root.path().join("data"));
         for directory in [&tree, &data] {
@@ -169,7 +169,7 @@ mod tests {
             fs::write(directory.join("rows"), "1").unwrap();
         }
         std::os::unix::fs::symlink(&data, tree.join("priv")).unwrap();
-        delete_named(&tree, &|_| true).unwrap();
+        delete_listed(&tree, &|_| true).unwrap();
         assert!(!tree.exists() && data.join("rows").exists());
     }
 

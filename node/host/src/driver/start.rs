@@ -1,7 +1,7 @@
-//! The preparations of both drivers for starting an app: its settings, its run directory, and the mark of a stopped app.
+//! Prepares an app's start for both drivers: its settings, its run directory and its stop marker.
 //!
-//! A rollback starts the previous version with the environment, user and arguments that it really ran with. What the
-//! spec says by now was meant for the version that failed.
+//! A rollback starts the previous version with the environment, user and arguments that it actually ran with, because
+//! the current spec was written for the version that failed.
 
 use crate::files::{AtPath as _, PathError, blocking, ensure_directory};
 use crate::service::foreign::{self, ForeignProcess};
@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// The version is on trial, or is the one that the host runs anyway.
+    /// The version is a trial, or the one that the host already runs.
     Forward,
-    /// The app returns to this version from a later one.
+    /// The app rolls back to this version.
     Back,
 }
 
@@ -34,8 +34,7 @@ pub(crate) async fn launch_settings(
     Ok(choose_settings(planned, earlier, version, direction))
 }
 
-/// PURE. After a rollback the previous settings stay in force, through crashes and reboots, until an operator applies
-/// others.
+/// After a rollback, the previous settings stay in effect across crashes and reboots until an operator applies others.
 fn choose_settings(
     planned: Launch,
     earlier: Option<PreviousLaunch>,
@@ -52,7 +51,6 @@ fn choose_settings(
     }
 }
 
-/// A user of this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppUser {
     pub name: String,
@@ -66,8 +64,8 @@ impl AppUser {
     }
 }
 
-/// Prepares the run directory for the user `name` (`None`: the daemon's own) and returns that user's id. A previous
-/// version may run as another user than the one in the spec, `planned`.
+/// Prepares the run directory for the user `name` (`None` for the daemon's own) and returns that user's id. A previous
+/// version may run as a different user than `planned`, the one in the spec.
 pub fn prepare_run_directory(
     path: &Path,
     planned: Option<&AppUser>,
@@ -84,25 +82,25 @@ pub fn prepare_run_directory(
         Some(_) => planned.cloned(),
         None => None,
     };
-    make_run_directory(path, user.as_ref())?;
+    create_run_directory(path, user.as_ref())?;
     Ok(user.map_or_else(|| rustix::process::geteuid().as_raw(), |user| user.uid))
 }
 
 /// Only relupd may write there. The app's group may reach the socket and read the trial file.
-fn make_run_directory(path: &Path, user: Option<&AppUser>) -> Result<(), DriverError> {
-    let io = |source| DriverError::Io { what: "make the app's run directory", path: path.to_owned(), source };
+fn create_run_directory(path: &Path, user: Option<&AppUser>) -> Result<(), DriverError> {
+    let io = |source| DriverError::Io { what: "create the run directory", path: path.to_owned(), source };
     ensure_directory(path.parent().unwrap_or(path), 0o711).map_err(io)?;
     ensure_directory(path, 0o710).map_err(io)?;
     let Some(user) = user else { return Ok(()) };
-    // A daemon without root relies on the host's set-up, which root has done.
+    // An unprivileged daemon relies on root having set up the host.
     if std::fs::metadata(path).map_err(io)?.gid() == user.gid {
         return Ok(());
     }
     std::os::unix::fs::chown(path, None, Some(user.gid)).map_err(|source| match source.kind() {
         std::io::ErrorKind::PermissionDenied => DriverError::Failed {
-            what: "give the app's run directory to its group",
+            what: "set the group of the app's run directory",
             reason: format!(
-                "{} does not belong to the group of user {}, and only root can change that; run `relupctl app setup` as root on this node",
+                "{} does not belong to the group of user {}, and only root can change that; hint: run `relupctl app setup` as root on this node",
                 path.display(),
                 user.name
             ),
@@ -111,36 +109,36 @@ fn make_run_directory(path: &Path, user: Option<&AppUser>) -> Result<(), DriverE
     })
 }
 
-/// The app's VM, if relupd has not started it.
+/// The app's VM, if relupd did not start it.
 pub async fn foreign_vm(root: &Path, state: &ServiceState) -> Result<Option<ForeignProcess>, DriverError> {
     let root = root.to_owned();
     let found =
         blocking("look for the app's VM", move || foreign::find(&root, None).at(Path::new("/proc"))).await?;
     Ok(match state {
         ServiceState::Stopped => found,
-        // An adopted unit still runs what it ran before. systemd can end it.
+        // An adopted unit still runs its original process, which systemd can stop.
         ServiceState::Running { pid, .. } => found
             .filter(|found| found.identity.pid == *pid)
             .map(|found| ForeignProcess { may_be_ended: true, ..found }),
     })
 }
 
-/// In the release root. The app's unit starts at boot, before any daemon can say that the app is to stay stopped.
+/// A marker in the release root. The app's unit starts at boot, before the daemon could keep the app stopped.
 const STOPPED: &str = ".stopped";
 
-/// The same for an app that has ended for good. Another one may run from its release root by now.
-fn ended(root: &Path, app: &AppName) -> PathBuf {
+/// The marker of a permanently stopped app. It names the app, because another one may reuse the release root.
+fn retired_marker(root: &Path, app: &AppName) -> PathBuf {
     root.join(format!("{STOPPED}-{app}"))
 }
 
 pub fn is_marked_stopped(root: &Path, app: &AppName) -> bool {
-    root.join(STOPPED).exists() || ended(root, app).exists()
+    root.join(STOPPED).exists() || retired_marker(root, app).exists()
 }
 
-/// Call it when none of the app's processes run any more.
+/// Call this after all of the app's processes have exited.
 pub async fn mark_stopped(root: &Path, app: &AppName) -> Result<(), DriverError> {
-    // Another app that starts from this root removes the first one.
-    let marks = [root.join(STOPPED), ended(root, app)];
+    // Another app that starts from this root removes the first marker.
+    let marks = [root.join(STOPPED), retired_marker(root, app)];
     blocking("stop", move || marks.iter().try_for_each(|mark| durable::replace(mark, b"", 0o644).at(mark)))
         .await
 }
@@ -149,27 +147,27 @@ pub async fn clear_stopped(root: &Path, app: &AppName) -> Result<(), DriverError
     if !is_marked_stopped(root, app) {
         return Ok(());
     }
-    let marks = [root.join(STOPPED), ended(root, app)];
+    let marks = [root.join(STOPPED), retired_marker(root, app)];
     blocking("start", move || marks.iter().try_for_each(|mark| durable::remove(mark).at(mark))).await
 }
 
 const NOT_OURS: [ErrorKind; 2] = [ErrorKind::PermissionDenied, ErrorKind::ReadOnlyFilesystem];
 
-/// What becomes of the release root of an app that was stopped for good.
+/// Marks an app as permanently stopped in its release root, and purges the root if `fate` requires it.
 pub async fn retire(root: &Path, app: &AppName, fate: RootFate) -> Result<(), DriverError> {
     if !root.exists() {
         return Ok(());
     }
-    let (root, mark) = (root.to_owned(), ended(root, app));
-    blocking("end the app in its release root", move || {
+    let (root, mark) = (root.to_owned(), retired_marker(root, app));
+    blocking("retire the app in its release root", move || {
         match durable::replace(&mark, b"", 0o644) {
-            // Where relupd may write nothing, it has installed nothing.
+            // If relupd cannot write here, it has not installed anything here.
             Err(error) if fate != RootFate::Purged && NOT_OURS.contains(&error.kind()) => return Ok(()),
             marked => marked.at(&mark)?,
         }
         if fate == RootFate::Purged {
             empty(&root.join("versions"), &[])?;
-            // The mark goes last: until then no boot starts what is left.
+            // The marker is removed last, so that a reboot cannot start the remaining files.
             empty(&root, &[&root.join("versions"), &mark])?;
             durable::remove(&mark).at(&mark)?;
         }
@@ -178,7 +176,7 @@ pub async fn retire(root: &Path, app: &AppName, fate: RootFate) -> Result<(), Dr
     .await
 }
 
-/// Deletes what is in a directory. The release root and its `versions` stay, because root has set them up.
+/// Empties a directory. The release root and its `versions` are kept, because root created them.
 fn empty(directory: &Path, kept: &[&Path]) -> Result<(), PathError> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
@@ -212,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_version_comes_back_with_its_own_settings() {
+    fn a_rollback_uses_the_old_versions_settings() {
         let [old, new]: [ReleaseVersion; 2] = ["0.1.0", "0.2.0"].map(|version| version.parse().unwrap());
         let (launch, instead_of) = (with("old"), with("new"));
         let earlier = PreviousLaunch { version: old.clone(), launch, instead_of, addresses: None };

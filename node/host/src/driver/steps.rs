@@ -1,8 +1,8 @@
 //! The order in which a step changes the version and the settings, so that both take effect and roll back together,
 //! even after a crash or power loss at any point.
 //!
-//! A version boots with the settings that [`Pointers`] records for it. They are written before the version's own pointer
-//! moves, and no boot uses them until then. A trial has a separate pointer, which a reboot removes.
+//! A version boots with the settings that [`Pointers`] records for it. They are written before the version's own
+//! pointer moves, and no boot uses them until then. A trial has a separate pointer, which a reboot removes.
 //!
 //! An overlap is a restart in the other slot: the running instance becomes the old one first, so the restart finds
 //! nothing to stop. A hot upgrade keeps the VM and its environment, which then count as the new settings.
@@ -301,7 +301,7 @@ impl Steps {
         if self.has_numbered_settings() { self.process.started_with().await } else { Ok(SettingsId::FOUND) }
     }
 
-    /// Writes even unchanged pointers, because an earlier write may not have reached the disk. Format 1 never gets a file.
+    /// Writes even unchanged pointers, because an earlier write may not have reached the disk. Format 1 has no file.
     async fn point_at(&self, revision: &Revision) -> Result<(), DriverError> {
         let pointers = self.pointers().await?;
         let pointing = pointers.with_permanent(revision);
@@ -324,8 +324,8 @@ impl Steps {
         self.settings.prepare(settings, &*self.process).await
     }
 
-    /// What a VM is started with to run these settings. After a hot upgrade it keeps the number `start_as`, and the host
-    /// variables of that time.
+    /// What a VM is started with to run these settings. After a hot upgrade it keeps the number `start_as`, and the
+    /// host variables of that time.
     fn start_settings(
         &self,
         settings: SettingsId,

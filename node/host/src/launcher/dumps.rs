@@ -1,5 +1,5 @@
-//! Crash dumps. They hold all that a VM had in memory, so they lie in a directory that only the app's user can enter. The
-//! daemon gets at them by errands, which run as that user.
+//! Crash dumps. They contain a VM's entire memory, so they are stored in a directory that only the app's user can
+//! enter. The daemon reads them through jobs.
 
 use super::environment::redactor_of_host;
 use super::error::{LaunchError, io_error};
@@ -18,16 +18,16 @@ use std::process::Command;
 /// In the app's private directory.
 const DUMPS: &str = "dumps";
 
-/// Where the running VM would write. The next start renames it.
+/// The file that the running VM writes if it crashes. The next start renames it.
 const NEXT: &str = "erl_crash.dump";
 
-/// Beside the one that the running VM may write.
+/// The number of dumps to keep, in addition to the one that the running VM may write.
 const KEPT: usize = 3;
 
-/// The VM cuts a dump off at this size, in bytes.
+/// The VM truncates a dump at this size, in bytes.
 const LARGEST: u64 = 256 << 20;
 
-/// Bytes that one errand reads.
+/// The number of bytes that one job reads.
 const PART: u64 = 2 << 20;
 
 /// The slogan is the third line.
@@ -35,10 +35,10 @@ const HEAD: u64 = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CrashDump {
-    /// When it was begun, so names sort by age.
+    /// The creation time, so that names sort by age.
     pub name: String,
     pub size: u64,
-    /// Why the VM ended.
+    /// Why the VM exited.
     pub slogan: String,
 }
 
@@ -50,36 +50,35 @@ pub struct PostmortemArgs {
     home: PathBuf,
     /// Print a part of this dump instead
     dump: Option<String>,
-    /// Where the part begins
+    /// The offset of the part
     #[arg(default_value_t = 0)]
     from: u64,
 }
 
-/// Makes room for the dump of the VM that `command` starts, and sends it there unless the app has a place of its own.
+/// Removes old dumps, and directs the new VM's dump here unless the app sets `ERL_CRASH_DUMP`.
 pub fn direct(command: &mut Command, private: &Path) {
     let directory = private.join(DUMPS);
-    // A full disk is no reason to keep the app down.
-    let _left = make_room(&directory);
+    // A full disk must not prevent the app from starting.
+    let _left = prune(&directory);
     if directory.is_dir() && std::env::var_os("ERL_CRASH_DUMP").is_none() {
         command.env("ERL_CRASH_DUMP", directory.join(NEXT));
         set_default(command, "ERL_CRASH_DUMP_BYTES", LARGEST.to_string());
     }
 }
 
-fn make_room(directory: &Path) -> io::Result<()> {
+fn prune(directory: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     let (mut paths, mut dumps): (Vec<_>, Vec<_>) = list(directory)?.into_iter().unzip();
     while dumps.len() > KEPT {
-        let at = least_telling(&dumps);
+        let at = least_useful(&dumps);
         dumps.remove(at);
         fs::remove_file(paths.remove(at))?;
     }
     paths.iter().zip(dumps).try_for_each(|(path, dump)| fs::rename(path, directory.join(dump.name + ".dump")))
 }
 
-/// PURE. An app that cannot boot any more writes the same dump each second. Those must not push out the one that tells
-/// how it began.
-fn least_telling(dumps: &[CrashDump]) -> usize {
+/// An app that cannot boot writes the same dump every second. Those must not evict the dump of the first crash.
+fn least_useful(dumps: &[CrashDump]) -> usize {
     // Pids and addresses differ each time.
     let cause = |dump: &CrashDump| dump.slogan.replace(|c: char| c.is_ascii_digit(), "");
     let is_repeat = |at: &usize| dumps[..*at].iter().any(|earlier| cause(earlier) == cause(&dumps[*at]));
@@ -98,7 +97,7 @@ fn list(directory: &Path) -> io::Result<Vec<(PathBuf, CrashDump)>> {
     Ok(dumps)
 }
 
-/// `None` for what is no dump, or not yet.
+/// `None` if the file is not a dump, or not yet.
 fn describe(path: &Path) -> Option<CrashDump> {
     let found = path.symlink_metadata().ok().filter(fs::Metadata::is_file)?;
     let head = read(path, 0, HEAD).ok()?;
@@ -120,23 +119,23 @@ fn read(path: &Path, from: u64, length: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The errand. It changes nothing.
+/// The job that lists dumps or prints part of one. Read-only.
 pub fn postmortem(args: &PostmortemArgs) -> Result<(), LaunchError> {
     let directory = args.home.join(PRIVATE).join(DUMPS);
     let unread = |source| io_error("read", &directory, source);
     let dumps = list(&directory).map_err(unread)?;
-    let told = if let Some(name) = &args.dump {
+    let output = if let Some(name) = &args.dump {
         let found = dumps.iter().find(|(_, dump)| dump.name == *name);
         let (path, _) =
-            found.ok_or_else(|| LaunchError::Ask { reason: format!("there is no dump {name:?}") })?;
+            found.ok_or_else(|| LaunchError::Ask { reason: format!("crash dump {name:?} not found") })?;
         BASE64.encode(&read(path, args.from, PART).map_err(unread)?)
     } else {
         let redactor = redactor_of_host(&args.app);
         let masked = |(_, dump): (_, CrashDump)| CrashDump { slogan: redactor.mask(&dump.slogan), ..dump };
         serde_json::to_string(&Vec::from_iter(dumps.into_iter().map(masked)))
-            .expect("it has only texts and numbers")
+            .expect("it contains only strings and numbers")
     };
-    print(&told)
+    print(&output)
 }
 
 #[cfg(test)]
@@ -156,7 +155,7 @@ mod tests {
         for (number, slogan) in slogans.iter().enumerate() {
             let text = format!("=erl_crash_dump:0.5\nMon\nSlogan: {slogan}\n");
             fs::write(directory.path().join(format!("{number}.dump")), text).unwrap();
-            make_room(directory.path()).unwrap();
+            prune(directory.path()).unwrap();
         }
         let kept: Vec<_> = list(directory.path()).unwrap().into_iter().map(|(_, dump)| dump.name).collect();
         assert_eq!(kept, ["0", "1", "4"]);

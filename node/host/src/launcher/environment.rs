@@ -1,5 +1,5 @@
-//! The environment of an app that systemd starts, at boot or after a crash, without the daemon: that of the spec, and the
-//! host's own variables. `relupd launch` starts itself again with it, because everything after that reads it.
+//! Builds the environment of an app that systemd starts without the daemon, at boot or after a crash: the spec's
+//! variables plus the host variables. `relupd launch` re-executes itself with it, because all later code reads it.
 
 use super::error::{LaunchError, io_error};
 use super::exec::{execute, this_program};
@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 /// Variables that systemd sets for every unit (systemd.exec(5)). The spec may set them, too.
 const OF_SYSTEMD: [&str; 7] = ["HOME", "LANG", "LOGNAME", "PATH", "SHELL", "TERM", "USER"];
 
-/// Variables that say something about one start only.
+/// Variables that are specific to one start.
 const OF_THIS_START: [&str; 22] = [
     "CACHE_DIRECTORY",
     "CONFIGURATION_DIRECTORY",
@@ -49,14 +49,14 @@ const OF_THIS_START: [&str; 22] = [
     "XDG_RUNTIME_DIR",
 ];
 
-/// Where the errands of an app find its directory and its credential.
+/// The variables through which a job finds the app's state directory and credential.
 pub(super) const CREDENTIAL_VARIABLES: [&str; 2] = ["STATE_DIRECTORY", "CREDENTIALS_DIRECTORY"];
 
 /// The credential that holds `/etc/relupd/apps/APP.env`.
 const CREDENTIAL: &str = "environment";
 
-/// Starts this program again with the settings that belong to the version. Returns if it has them already, if the
-/// daemon has started it, or if they have no number.
+/// Re-executes this program with the version's settings. Returns instead if it already has them, if the daemon started
+/// it, or if the settings have no number.
 pub fn start_with_settings(
     app: &AppName,
     files: &SettingsFiles,
@@ -70,24 +70,24 @@ pub fn start_with_settings(
     let mut given: Environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let file = operators_file();
+    let file = variables_file();
     let of_file = file.as_ref().map(|file| with_values_of_systemd(file, &given));
     given.extend(of_file.into_iter().flatten());
     let written = file.as_ref().map(EnvFile::variables);
     let all = own_variables(&given, written.as_ref().unwrap_or(&Environment::new()));
-    // A rollout takes the operator's file. What the unit itself sets counts as it is now.
+    // The file's variables take effect with a rollout, but those that the unit sets apply immediately.
     let is_of_file = |name: &String| written.as_ref().is_none_or(|written| written.contains_key(name));
-    // What the file says now may belong to later settings, also where systemd has a value of its own.
+    // The file's current values may belong to later settings, even for variables that systemd also sets.
     let is_replaced = |name: &&String| !is_of_unit(name) || (written.is_some() && is_of_file(name));
     let replaced: Vec<String> = given.keys().filter(is_replaced).cloned().collect();
     let (of_file, of_unit): (Environment, Environment) =
         all.into_iter().partition(|(name, _)| is_of_file(name));
     let now = Variables::of(&file.unwrap_or_default()).with_given(of_file);
-    // A unit without a state directory keeps nothing, so it starts with what its host has now.
+    // A unit without a state directory cannot save variables, so it uses the host's current ones.
     let state = state_directory(app);
     let own = if state.is_dir() { keep(&kept(&state), boot.host, now).map_err(unreadable)? } else { now };
     let mut command = this_program()?;
-    // Variables that no text can hold stay as they are.
+    // Variables that are not valid UTF-8 are left unchanged.
     for name in &replaced {
         command.env_remove(name);
     }
@@ -98,22 +98,23 @@ pub fn start_with_settings(
     Err(execute(&mut command))
 }
 
-/// Names of the host's own variables that differ from those that the running app was started with. It runs as the app's
-/// user, beside its unit, with the environment of the spec.
+/// The host variables that have changed since the running app started. Runs as a job, with the spec's environment.
 pub fn changed_variables(args: &ChangedArgs) -> Result<BTreeSet<String>, LaunchError> {
-    // Without the credential, the unit is older than this command: nothing is known then.
-    let Some(written) = operators_file().as_ref().map(EnvFile::variables) else { return Ok(BTreeSet::new()) };
+    // A unit without the credential predates this command, so the changes are unknown.
+    let Some(written) = variables_file().as_ref().map(EnvFile::variables) else {
+        return Ok(BTreeSet::new());
+    };
     let unread = |source| io_error("read", &Path::new("/proc").join(args.pid.to_string()), source);
     let started = process::variables_of(args.pid).map_err(unread)?;
     if started.is_empty() {
-        // It has ended, so nothing is known: not that it had other variables.
+        // The process has exited, so its variables are unknown rather than different.
         return Err(unread(io::ErrorKind::NotFound.into()));
     }
     let kept = kept(&state_directory(&args.app));
     if started.get(SETTINGS).is_some_and(|settings| *settings != SettingsId::FOUND.to_string()) {
         return changed_since(&kept, args.host_since, &written).map_err(unreadable);
     }
-    // Nobody else knows what the app had before settings got numbers. The way back needs it.
+    // Only the process shows what the app had before settings were numbered, and a rollback needs that.
     let of_file = |name: &String| Some((name.clone(), started.get(name)?.clone()));
     let given: Environment = written.keys().filter_map(of_file).collect();
     keep(&kept, Taken { since: args.host_since, is_first: true }, Variables::found(given))
@@ -124,17 +125,16 @@ pub fn changed_variables(args: &ChangedArgs) -> Result<BTreeSet<String>, LaunchE
     Ok(differences(&expected, &started))
 }
 
-/// What is wrong in the operator's file. It runs as the app's user, beside its unit.
+/// The problems in the file of host variables. Runs as a job.
 pub fn variable_problems(app: &AppName) -> Result<Vec<String>, LaunchError> {
     let path = PathBuf::from(format!("/etc/relupd/apps/{app}.env"));
-    problems(&kept(&state_directory(app)), &operators_file().unwrap_or_default(), &path).map_err(unreadable)
+    problems(&kept(&state_directory(app)), &variables_file().unwrap_or_default(), &path).map_err(unreadable)
 }
 
-/// The host's own variables that belong to settings, for a program that runs beside the app's unit. Only a start keeps
-/// them.
+/// The host variables of the given settings, for a job. Only a start of the app saves them.
 pub(super) fn variables_of_host(app: &AppName, taken: Taken) -> Result<Environment, LaunchError> {
-    let file = operators_file().unwrap_or_default();
-    // The process that runs errands has what systemd has read.
+    let file = variables_file().unwrap_or_default();
+    // The parent process, which runs the jobs, has the values that systemd read.
     let read = process::variables_of(std::os::unix::process::parent_id()).unwrap_or_default();
     let now = Variables::of(&file).with_given(with_values_of_systemd(&file, &read));
     known(&kept(&state_directory(app)), taken, now).map(|own| own.given).map_err(unreadable)
@@ -155,11 +155,11 @@ fn read_secrets(path: &Path) -> Result<Secrets, PathError> {
     )
 }
 
-/// For an errand: masks the host's own variables, present and earlier ones, which the daemon cannot read.
+/// Lets a job mask the current and earlier host variables, which the daemon cannot read.
 pub fn redactor_of_host(app: &AppName) -> Redactor {
     let redactor = Redactor::default();
     redactor.add_variables(all_kept(&kept(&state_directory(app))).iter().flatten());
-    redactor.add_variables(&operators_file().unwrap_or_default().variables());
+    redactor.add_variables(&variables_file().unwrap_or_default().variables());
     redactor
 }
 
@@ -180,10 +180,10 @@ fn secrets_of(
     Err(LaunchError::NoSecrets { app: app.clone(), names })
 }
 
-/// Runs as the app's user, beside its unit, with these variables as its environment.
+/// Runs as a job, with the secrets as its environment.
 pub fn keep_secrets(args: &KeepSecretsArgs) -> Result<(), LaunchError> {
     let path = kept_secrets(&args.app);
-    // A torn file is written anew: the daemon brings all that is needed before each start.
+    // A corrupt file is overwritten: the daemon sends all required secrets before each start.
     let mut kept = read_secrets(&path).unwrap_or_default();
     kept.retain(|settings, _| args.needed.contains(settings));
     let given = std::env::vars().filter(|(name, _)| !CREDENTIAL_VARIABLES.contains(&name.as_str()));
@@ -191,12 +191,12 @@ pub fn keep_secrets(args: &KeepSecretsArgs) -> Result<(), LaunchError> {
     if !given.is_empty() {
         kept.insert(args.settings, given);
     }
-    let text = serde_json::to_vec(&kept).expect("it has only texts");
+    let text = serde_json::to_vec(&kept).expect("it contains only strings");
     durable::replace(&path, &text, 0o600).at(&path).map_err(unreadable)
 }
 
 fn unreadable(PathError { path, source }: PathError) -> LaunchError {
-    io_error("keep the app's settings in", &path, source)
+    io_error("access the app's settings in", &path, source)
 }
 
 fn state_directory(app: &AppName) -> PathBuf {
@@ -212,22 +212,21 @@ fn is_of_unit(name: &str) -> bool {
     OF_SYSTEMD.contains(&name) || OF_THIS_START.contains(&name)
 }
 
-/// PURE. What the host's operator has set for the app. systemd's own defaults are none of that, unless the operator's
-/// file has them.
+/// The variables that the operator set for the app. Excludes systemd's defaults, unless the file also sets them.
 fn own_variables(given: &Environment, written: &Environment) -> Environment {
     let is_own = |name: &String| written.contains_key(name) || !is_of_unit(name);
     given.iter().filter(|(name, _)| is_own(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// The operator's file, if the unit passes it on.
-fn operators_file() -> Option<EnvFile> {
+/// The file of host variables, if the unit passes it as a credential.
+fn variables_file() -> Option<EnvFile> {
     let directory = std::env::var_os("CREDENTIALS_DIRECTORY")?;
     let bytes = read_file(&Path::new(&directory).join(CREDENTIAL)).ok()??;
-    // The unit has this word in place of a missing file.
+    // The unit substitutes this word for a missing file.
     Some(if bytes == b"none" { EnvFile::default() } else { EnvFile::parse(&bytes) })
 }
 
-/// PURE. The file's variables. Where systemd has read a line, too, its value counts: a drop-in may have overridden it.
+/// The file's variables. If systemd also read a line, its value wins, because a drop-in may have overridden it.
 fn with_values_of_systemd(file: &EnvFile, read: &Environment) -> Environment {
     let entries = file.entries.iter();
     entries
@@ -243,7 +242,7 @@ pub struct ChangedArgs {
     pub app: AppName,
     /// Its main process
     pub pid: u32,
-    /// Since when the host's own variables count that it was started with
+    /// When the host variables that it was started with took effect
     pub host_since: jiff::Timestamp,
 }
 
@@ -266,13 +265,13 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_systemd_ignores_reach_the_app_all_the_same() {
+    fn lines_that_systemd_ignores_still_reach_the_app() {
         let file = EnvFile::parse("\u{feff}A=1\nexport LANG=de\nB=2".as_bytes());
         assert_eq!(with_values_of_systemd(&file, &parse("LANG=C\nB=3")), parse("A=1\nLANG=de\nB=3"));
     }
 
     #[test]
-    fn defaults_of_systemd_count_only_if_the_operator_has_set_them() {
+    fn systemd_defaults_are_included_only_if_the_operator_set_them() {
         let given = parse("LANG=C.UTF-8\nPORT=80\nINVOCATION_ID=1");
         assert_eq!(own_variables(&given, &Environment::new()), parse("PORT=80"));
         assert_eq!(own_variables(&given, &parse("LANG=C.UTF-8")), parse("LANG=C.UTF-8\nPORT=80"));

@@ -6,21 +6,19 @@ use std::io::{self};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// Why an app could not be launched, or its configuration not be completed.
+/// Why an app could not be launched, or its configuration could not be rendered.
 #[derive(Debug, thiserror::Error)]
 pub enum LaunchError {
-    #[error("{app} is not installed: there is no {path}; roll a release out to this node first")]
+    #[error("{app} is not installed: {path} does not exist; hint: deploy a release to this node first")]
     NotInstalled { app: AppName, path: PathBuf },
-    /// Without relupd.
+    /// The app is running, but relupd did not start it.
     #[error("{reason}")]
     RunsAlready { reason: String },
     #[error(
-        "{app} is stopped here; `relupctl app start {app}` starts it, or `relupctl node undrain` if this host is drained"
+        "{app} is stopped on this node; hint: run `relupctl app start {app}`, or `relupctl node undrain` if the node is drained"
     )]
     Stopped { app: AppName },
-    #[error(
-        "{app} runs as its life {current} now; `relupctl app restart {app}` restarts it, whichever life it is"
-    )]
+    #[error("{app} runs in slot {current}; hint: run `relupctl app restart {app}` to restart it")]
     OtherSlot { app: AppName, current: Slot },
     #[error("cannot listen on {address}")]
     Listen {
@@ -29,15 +27,13 @@ pub enum LaunchError {
         source: io::Error,
     },
     #[error(
-        "the app's user may not listen on {address}; as root, add `--listen {address}` to `relupctl app setup`"
+        "the app's user may not listen on {address}; hint: run `relupctl app setup` as root with `--listen {address}`"
     )]
     LowPort { address: SocketAddr },
-    #[error(
-        "{path} does not name a version: {reason}; run `relupctl node repair NODE --app {app}` to restore it"
-    )]
+    #[error("{path} is corrupt: {reason}; hint: run `relupctl node repair NODE --app {app}`")]
     Torn { app: AppName, path: PathBuf, reason: String },
     #[error(
-        "{path} is missing: release {version} is not complete; restore it from its archive, or roll another version out to this node"
+        "release {version} is incomplete: {path} is missing; hint: restore it from its archive, or deploy another version to this node"
     )]
     Incomplete { version: String, path: PathBuf },
     #[error("{reason}")]
@@ -45,10 +41,10 @@ pub enum LaunchError {
     #[error("{reason}")]
     Task { reason: String },
     #[error(
-        "{app} needs the secrets {names}, and this host has not kept them: start relupd, which brings them"
+        "{app} needs the secrets {names}, which are not stored on this host; hint: start relupd to fetch them"
     )]
     NoSecrets { app: AppName, names: String },
-    /// The configuration is wrong, whatever the environment.
+    /// The configuration is invalid in any environment.
     #[error("{reason}")]
     Configuration { reason: String },
     /// The app can boot with this configuration, but a hot upgrade cannot load it.

@@ -8,10 +8,10 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The search path, if the app's spec has none.
+/// The search path, unless the app's spec sets one.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Becomes the program. Returns only if that fails.
+/// Replaces this process with the program. Returns only on failure.
 pub fn execute(command: &mut Command) -> LaunchError {
     let error = command.exec();
     io_error("execute", Path::new(command.get_program()), error)
@@ -28,7 +28,7 @@ pub fn set_default(command: &mut Command, name: &str, value: impl AsRef<std::ffi
     }
 }
 
-/// Sets the search path and the locale, unless the app has its own. `LC_*` overrides `LANG`, so those need no look.
+/// Sets the search path and locale, unless the app has its own. `LC_*` overrides `LANG`, so it needs no check.
 pub fn set_defaults(command: &mut Command) {
     set_default(command, "PATH", PATH);
     set_default(command, LOCALE.0, LOCALE.1);

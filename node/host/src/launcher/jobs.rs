@@ -1,4 +1,4 @@
-//! `relupd run-errand`, which `relupd-run@.service` runs: takes jobs from the daemon and runs them as the app's user.
+//! `relupd run-errand`, in `relupd-run@.service`: receives jobs from the daemon and runs them as the app's user.
 
 use crate::service::job::{self, Job, JobError};
 use crate::service::systemd::jobs::{Answer, Caller, socket};
@@ -14,19 +14,16 @@ use tokio::io::BufReader;
 use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 
-/// How long the unit waits for the next errand. Health checks usually come sooner.
+/// How long the unit waits for the next job. Health checks usually arrive sooner.
 const IDLE: Duration = Duration::from_secs(15);
 
-/// How often it calls while there is no daemon.
-const CALL_AGAIN: Duration = Duration::from_millis(200);
+/// How often to reconnect while the daemon is down.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
-/// For an errand whose time the daemon limits.
-const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
+/// The daemon enforces the timeout of these jobs.
+const NO_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
 
-/// `relupd run-errand APP`: takes errands, and runs them.
-///
-/// # Errors
-/// If the runtime of this process does not start.
+/// Runs jobs until the unit is idle. Fails only if the async runtime cannot start.
 pub fn run_jobs(app: &AppName, run_directory: &Path) -> io::Result<()> {
     let variables = PathBuf::from(format!("/etc/relupd/apps/{app}.env"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -34,38 +31,38 @@ pub fn run_jobs(app: &AppName, run_directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// `variables`: the operator's file with the host's own variables.
+/// `variables` is the file of host variables.
 pub(crate) async fn serve(socket: &Path, variables: &Path) {
     let read = changed_at(variables);
-    let mut at_work = JoinSet::new();
+    let mut running = JoinSet::new();
     loop {
-        let asked = tokio::time::timeout(IDLE, take(socket)).await;
-        while at_work.try_join_next().is_some() {}
+        let request = tokio::time::timeout(IDLE, take(socket)).await;
+        while running.try_join_next().is_some() {}
         let is_outdated = changed_at(variables) != read;
-        if is_outdated && at_work.is_empty() {
-            // The daemon starts the unit again for this errand.
+        if is_outdated && running.is_empty() {
+            // The daemon starts the unit again for this job.
             return;
         }
-        match asked {
+        match request {
             Ok(Ok((caller, job))) if !(is_outdated && job.reads_variables) => {
-                at_work.spawn(carry_out(caller, job));
+                running.spawn(run_job(caller, job));
             }
-            Ok(_) | Err(_) if at_work.is_empty() => return,
-            Ok(_) | Err(_) => tokio::time::sleep(CALL_AGAIN).await,
+            Ok(_) | Err(_) if running.is_empty() => return,
+            Ok(_) | Err(_) => tokio::time::sleep(RECONNECT_INTERVAL).await,
         }
     }
 }
 
-/// Whatever replaces a file changes this time, also a copy of an older one. `None` if there is no file.
+/// The ctime changes whenever the file is replaced, even by an older copy. `None` if there is no file.
 fn changed_at(file: &Path) -> Option<(i64, i64)> {
     file.metadata().ok().map(|found| (found.ctime(), found.ctime_nsec()))
 }
 
 pub(crate) async fn take(socket: &Path) -> io::Result<(Caller, Job)> {
     let mut caller = BufReader::new(UnixStream::connect(socket).await?);
-    let mut asked = String::new();
-    caller.read_line(&mut asked).await?;
-    Ok((caller, serde_json::from_str(&asked)?))
+    let mut request = String::new();
+    caller.read_line(&mut request).await?;
+    Ok((caller, serde_json::from_str(&request)?))
 }
 
 pub(crate) async fn answer(caller: &mut Caller, answer: &Answer) -> io::Result<()> {
@@ -74,33 +71,33 @@ pub(crate) async fn answer(caller: &mut Caller, answer: &Answer) -> io::Result<(
     caller.write_all(&line).await
 }
 
-/// Ends the errand if the daemon hangs up, unless it outlives the daemon.
-async fn carry_out(mut caller: Caller, mut job: Job) {
+/// Kills the job if the daemon disconnects, unless the job is detached.
+async fn run_job(mut caller: Caller, mut job: Job) {
     if answer(&mut caller, &Answer::Taken).await.is_err() {
         return;
     }
-    // What is completed here belongs to the app's state, and the host's own variables are a credential of the unit.
+    // Rendered configuration is part of the app's state, and the host variables are a credential of the unit.
     for name in ["STATE_DIRECTORY", "CREDENTIALS_DIRECTORY"] {
         job.environment.extend(std::env::var_os(name).map(|directory| (name.into(), directory)));
     }
     if job.is_detached {
         let begun = job::begin(job).await;
-        let told = told(begun.as_ref().map(|_| String::new()));
-        let _nobody_listens = answer(&mut caller, &told).await;
+        let reply = to_answer(begun.as_ref().map(|_| String::new()));
+        let _disconnected = answer(&mut caller, &reply).await;
         if let Ok(mut child) = begun {
-            // The unit would take it along.
+            // The job would be killed if the unit stopped.
             let _ended = child.wait().await;
         }
         return;
     }
     let ended = tokio::select! {
-        ended = job::run_here(job, FOR_EVER) => ended,
+        ended = job::run_here(job, NO_TIMEOUT) => ended,
         _ = caller.read_u8() => return,
     };
-    let _nobody_listens = answer(&mut caller, &told(ended.as_ref().map(Clone::clone))).await;
+    let _disconnected = answer(&mut caller, &to_answer(ended.as_ref().map(Clone::clone))).await;
 }
 
-fn told(ended: Result<String, &JobError>) -> Answer {
+fn to_answer(ended: Result<String, &JobError>) -> Answer {
     match ended {
         Ok(output) => Answer::Done { output },
         Err(JobError::Ended { status, output }) => {
@@ -128,12 +125,12 @@ mod tests {
     }
 
     async fn send(listener: &UnixListener, job: &Job) -> Caller {
-        let (caller, _) = listener.accept().await.expect("it calls");
-        hand_over(caller, &serde_json::to_vec(job).expect("a text")).await.expect("it takes the errand")
+        let (caller, _) = listener.accept().await.expect("it connects");
+        hand_over(caller, &serde_json::to_vec(job).expect("a text")).await.expect("it accepts the job")
     }
 
     #[tokio::test]
-    async fn an_errand_arrives_as_it_was_sent_and_others_go_beside_it() {
+    async fn jobs_arrive_unchanged_and_run_concurrently() {
         let run = tempfile::tempdir().expect("a directory");
         let path = socket(run.path());
         let listener = UnixListener::bind(&path).expect("a socket");
@@ -151,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_errand_ends_when_the_daemon_hangs_up_unless_it_is_detached() {
+    async fn a_job_is_killed_when_the_daemon_disconnects_unless_it_is_detached() {
         let run = tempfile::tempdir().expect("a directory");
         let (path, file) = (socket(run.path()), run.path().join("pid"));
         let listener = UnixListener::bind(&path).expect("a socket");
@@ -168,15 +165,15 @@ mod tests {
                 }
             };
             drop(caller);
-            let slots =
+            let is_alive =
                 || crate::service::process::stat(pid).expect("/proc").is_some_and(|stat| stat.is_alive());
             if is_detached {
                 tokio::time::sleep(Duration::from_millis(50)).await;
-                assert!(slots(), "nobody ends it");
+                assert!(is_alive(), "it is not killed");
                 let pid = rustix::process::Pid::from_raw(i32::try_from(pid).expect("a pid")).expect("a pid");
                 rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("ours");
             }
-            while slots() {
+            while is_alive() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         }

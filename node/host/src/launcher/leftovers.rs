@@ -1,4 +1,4 @@
-//! What systemd runs after an app, beside the app's own unit.
+//! Kills the processes that remain in an app's unit after the app has stopped.
 
 use crate::service::process::{self, Process, Stat};
 use rustix::process::Signal;
@@ -7,21 +7,17 @@ use std::os::unix::process::parent_id;
 use std::thread;
 use std::time::Duration;
 
-/// A killed process ends at once, unless it waits for a broken disk.
-const LOOKS: u32 = 100;
-const LOOK: Duration = Duration::from_millis(20);
+/// A killed process exits immediately, unless it is blocked on a broken disk.
+const ATTEMPTS: u32 = 100;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// `relupd end-leftovers`: kills what an app has left running in this process's control group. The unit's
-/// `ExecStopPost=` starts this command there. systemd would end every process of the unit, Erlang's port
-/// mapper too. Then a VM of another app that boots in that moment could not register, and would end.
-///
-/// # Errors
-/// If systemd has not started this as a unit's last command, if processes cannot be read, or if one of them
-/// does not end.
+/// `relupd end-leftovers`, the unit's `ExecStopPost=`: kills the app's remaining processes in this control group.
+/// systemd would kill every process in the unit, including epmd, and another app's VM that was booting at that moment
+/// would then fail to register and exit.
 pub fn end_leftovers() -> io::Result<()> {
     let me = std::process::id();
     let unit = own_unit()?;
-    for _ in 0..LOOKS {
+    for _ in 0..ATTEMPTS {
         let is_left = |stat: &Stat| {
             stat.is_alive()
                 && stat.pid != me
@@ -37,19 +33,17 @@ pub fn end_leftovers() -> io::Result<()> {
                 process.signal(Signal::KILL)?;
             }
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
-    Err(io::Error::other("a program that the app has started does not end, although it was killed"))
+    Err(io::Error::other("a process started by the app is still running after SIGKILL"))
 }
 
-/// The control group of the unit that is being stopped. systemd has started this process and is outside that
-/// group. A shell would be in the same group, together with its operator's whole session.
+/// The control group of the stopping unit. systemd, which started this process, is outside that group. A shell would be
+/// inside it, along with the operator's whole session.
 fn own_unit() -> io::Result<Option<Vec<u8>>> {
     let unit = process::control_group(std::process::id())?;
     if process::control_group(parent_id())? == unit {
-        return Err(io::Error::other(
-            "only systemd runs this, after an app's unit: it ends whatever is left in it",
-        ));
+        return Err(io::Error::other("only systemd may run this command, which kills a unit's processes"));
     }
     Ok(unit)
 }
@@ -59,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_started_by_another_program_has_no_unit_of_its_own() {
+    fn a_process_not_started_by_systemd_has_no_unit() {
         assert!(own_unit().is_err());
     }
 }

@@ -1,8 +1,8 @@
-//! The code that runs as the app's user, not as the daemon.
+//! The code that runs as the app's user rather than as the daemon.
 //!
-//! The daemon never runs a release's programs or reads the app's private files itself. It starts `relupd SUBCOMMAND` through
-//! the service manager, and reads what that prints. Units of older versions call these subcommands, so their names and
-//! arguments never change.
+//! The daemon never runs a release's programs or reads the app's private files itself. It starts `relupd SUBCOMMAND`
+//! through the service manager and reads the output. Units installed by older versions call these subcommands, so their
+//! names and arguments never change.
 
 pub mod dumps;
 pub mod environment;

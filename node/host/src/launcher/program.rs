@@ -11,10 +11,10 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::process::Command;
 
-/// Tells the program its version, and tells relupd as which version a process was launched.
+/// Holds the version that a process was launched as, for both the program and relupd.
 pub(crate) const VERSION: &str = "RELUPD_VERSION";
 
-/// Becomes the app's program, in the version's directory. Returns only if that fails.
+/// Replaces this process with the app's program, in the version's directory. Returns only on failure.
 pub fn launch(
     layout: &RestartLayout,
     app: &AppName,

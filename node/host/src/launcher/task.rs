@@ -1,7 +1,5 @@
-//! The process that runs a task. It outlives the daemon, and leaves the task's output and end on disk. While the task runs,
-//! it and its own children hold a lock: so a later look tells a running task from one that was interrupted.
-//!
-//! All of this happens as the app's user.
+//! Runs a task as the app's user, outlives the daemon, and writes the task's output and result to disk. This process
+//! and its children hold a lock while the task runs, which distinguishes a running task from an interrupted one.
 
 use super::environment::{self, CREDENTIAL_VARIABLES};
 use super::error::{LaunchError, io_error};
@@ -27,25 +25,25 @@ use std::process::{Command, ExitStatus};
 use std::thread;
 use std::time::Duration;
 
-/// For files that only the app may read, in its working directory.
+/// The subdirectory of the app's working directory for files that only the app may read.
 pub const PRIVATE: &str = ".release";
 
-/// How often to look whether the task has ended.
-const LOOK: Duration = Duration::from_millis(50);
+/// How often to check whether the task has finished.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How often to try to get the lock.
-const LOCK_LOOKS: u32 = 40;
+/// The number of attempts to acquire the lock.
+const LOCK_ATTEMPTS: u32 = 40;
 
-/// The log of a task begins again when it is longer, in bytes.
+/// A task's log is emptied when it exceeds this size, in bytes.
 const MAX_LOG: u64 = 16 << 20;
 
-/// At most this much of the output is told at once, in bytes.
-const TOLD: u64 = 16 << 10;
+/// The maximum output returned by one poll, in bytes.
+const MAX_OUTPUT: u64 = 16 << 10;
 
-/// Tasks whose files are kept.
+/// The number of tasks whose files are kept.
 const KEPT: usize = 20;
 
-/// The processes of a task have this long to end by themselves.
+/// How long a task's processes have to exit before they are killed.
 const GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, clap::Args)]
@@ -55,24 +53,24 @@ pub struct TaskArgs {
     /// Its working directory
     #[arg(long, value_name = "DIR")]
     pub home: PathBuf,
-    /// The order to run it
+    /// The ID of the request to run the task
     #[arg(long)]
     pub id: CommandId,
 }
 
-/// Which of the host's own variables the task has, if the daemon cannot read them.
+/// Selects the task's host variables, if the daemon cannot read them.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct HostArgs {
-    /// Since when they count
+    /// When the host variables took effect
     #[arg(long, value_name = "TIME")]
     pub host_since: Option<jiff::Timestamp>,
-    /// The settings came with these variables
+    /// The settings were deployed together with these variables
     #[arg(long)]
     pub is_first: bool,
 }
 
 impl HostArgs {
-    /// The arguments that ask for these variables.
+    /// The arguments that select these variables.
     pub fn of(Taken { since, is_first }: Taken) -> impl Iterator<Item = OsString> {
         ["--host-since".into(), since.to_string().into()]
             .into_iter()
@@ -105,16 +103,16 @@ pub struct LookArgs {
     pub from: u64,
 }
 
-/// What is left of a task.
+/// A task's state and output, as found on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Look {
     pub trace: Trace,
-    /// Whole lines, unless the task has ended.
+    /// Only complete lines, unless the task has finished.
     pub printed: Printed,
 }
 
 impl Look {
-    /// Of a task that has not begun.
+    /// The report for a task that has not started.
     #[must_use]
     pub fn nothing() -> Self {
         Self { trace: Trace::None, printed: Printed::default() }
@@ -158,7 +156,7 @@ impl Files {
     fn remove_old(&self) -> io::Result<()> {
         let mut files: BTreeMap<CommandId, Vec<PathBuf>> = BTreeMap::new();
         for path in std::fs::read_dir(&self.directory)?.flatten().map(|entry| entry.path()) {
-            // Ids rise with time.
+            // Ids increase over time.
             let id = path.file_stem().and_then(|name| name.to_str()?.parse().ok());
             if let Some(id) = id.filter(|id| *id != self.id) {
                 files.entry(id).or_default().push(path);
@@ -171,69 +169,66 @@ impl Files {
 }
 
 fn unreadable(PathError { path, source }: PathError) -> LaunchError {
-    io_error("use", &path, source)
+    io_error("access", &path, source)
 }
 
 fn refused(reason: &str) -> LaunchError {
     LaunchError::Task { reason: reason.to_owned() }
 }
 
-/// `relupd run-task`: runs the program, and waits for it.
-///
-/// # Errors
-/// If the program has run before, or if it cannot be started.
+/// `relupd run-task`: runs the program and waits for it. Fails if the task has already run or is running.
 pub fn run(args: &RunTaskArgs) -> Result<(), LaunchError> {
     let files = Files::of(&args.task);
     make_directory(&files.directory)?;
     let lock = files.open("lock").map_err(unreadable)?;
     take_lock(&lock, &files)?;
     if files.end().map_err(unreadable)?.is_some() {
-        return Err(refused("the task has run already"));
+        return Err(refused("the task has already run"));
     }
-    // The daemon waits for this line. Then it may be gone.
-    let _told = writeln!(io::stdout(), "begun");
+    // The daemon waits for this line, and may disconnect afterwards.
+    let _written = writeln!(io::stdout(), "begun");
     let temporary = files.path("tmp");
     let ended = make_directory(&temporary).and_then(|()| start(args, &files, &lock, &temporary));
-    // It may have completed configurations, with their passwords.
+    // It may contain rendered configuration with passwords.
     let _left = std::fs::remove_dir_all(&temporary);
     let end = ended.unwrap_or_else(|error| TaskEnd::Failed { reason: relupd_core::chain(&error) });
-    let text = serde_json::to_vec(&end).expect("an end is a text");
+    let text = serde_json::to_vec(&end).expect("it contains only strings");
     let path = files.path("end");
     durable::replace(&path, &text, 0o600).map_err(|source| io_error("write", &path, source))?;
     drop(lock);
-    // What stays only takes room.
+    // A failure only wastes disk space.
     let _old = files.remove_old();
     Ok(())
 }
 
 fn make_directory(path: &Path) -> Result<(), LaunchError> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.map_err(|source| io_error("make", path, source))
+    made.map_err(|source| io_error("create", path, source))
 }
 
-/// Whoever looks has the lock for a moment.
+/// Retries, because a poll holds the lock briefly.
 fn take_lock(lock: &File, files: &Files) -> Result<(), LaunchError> {
-    for _ in 0..LOCK_LOOKS {
+    for _ in 0..LOCK_ATTEMPTS {
         match lock.try_lock() {
             Ok(()) => return Ok(()),
-            Err(TryLockError::WouldBlock) => thread::sleep(LOOK),
+            Err(TryLockError::WouldBlock) => thread::sleep(POLL_INTERVAL),
             Err(TryLockError::Error(source)) => return Err(io_error("lock", &files.path("lock"), source)),
         }
     }
-    Err(refused("the task is running already"))
+    Err(refused("the task is already running"))
 }
 
 fn start(args: &RunTaskArgs, files: &Files, lock: &File, temporary: &Path) -> Result<TaskEnd, LaunchError> {
     let log = files.open("log").map_err(unreadable)?;
-    let twin = |file: &File| file.try_clone().map_err(|source| io_error("open", &files.path("log"), source));
-    let inherited = twin(lock)?;
-    // The task's own processes hold the lock, too, should this process be killed.
+    let dup = |file: &File| file.try_clone().map_err(|source| io_error("open", &files.path("log"), source));
+    let inherited = dup(lock)?;
+    // The task's processes inherit the lock, in case this process is killed.
     rustix::io::fcntl_setfd(&inherited, FdFlags::empty())
         .map_err(|error| io_error("lock", &files.path("lock"), error.into()))?;
     let Some((program, arguments)) = args.command.split_first() else { return Err(refused("no program")) };
     let mut command = Command::new(program);
     command.args(arguments).current_dir(&files.home).stdin(std::process::Stdio::null());
-    command.stdout(twin(&log)?).stderr(twin(&log)?).process_group(0);
+    command.stdout(dup(&log)?).stderr(dup(&log)?).process_group(0);
     command.envs(args.host.variables(&args.task.app)?);
     for name in CREDENTIAL_VARIABLES {
         command.env_remove(name);
@@ -259,16 +254,16 @@ fn start(args: &RunTaskArgs, files: &Files, lock: &File, temporary: &Path) -> Re
             child.try_wait().map_err(|source| io_error("wait for", Path::new(program), source))?
         {
             if !status.success() {
-                // What a failed task has left in the background would run beside the next attempt.
+                // A failed task's background processes would otherwise run during the next attempt.
                 let _none_left = kill_process_group(Pid::from_child(&child), Signal::KILL);
             }
             return Ok(judge(status));
         }
         if log.metadata().is_ok_and(|log| log.len() > MAX_LOG) {
-            // The task appends to it, so it goes on at the beginning.
+            // The task appends, so its output continues at the start of the file.
             let _longer = log.set_len(0);
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -280,21 +275,18 @@ fn judge(status: ExitStatus) -> TaskEnd {
     }
 }
 
-/// `relupd look-at-task`: tells the daemon how far the task is.
-///
-/// # Errors
-/// If its files cannot be read.
+/// `relupd look-at-task`: reports the task's state and output to the daemon.
 pub fn look(args: &LookArgs) -> Result<(), LaunchError> {
     let files = Files::of(&args.task);
-    let mut look = look_at(&files, args.from).map_err(unreadable)?;
-    look.printed.text = environment::redactor_of_host(&args.task.app).mask(&look.printed.text);
-    let text = serde_json::to_string(&look).expect("a look has only texts and numbers");
-    let told = writeln!(io::stdout(), "{text}");
-    told.map_err(|source| io_error("write to", Path::new("stdout"), source))
+    let mut report = inspect(&files, args.from).map_err(unreadable)?;
+    report.printed.text = environment::redactor_of_host(&args.task.app).mask(&report.printed.text);
+    let text = serde_json::to_string(&report).expect("it contains only strings and numbers");
+    let written = writeln!(io::stdout(), "{text}");
+    written.map_err(|source| io_error("write to", Path::new("stdout"), source))
 }
 
-fn look_at(files: &Files, from: u64) -> Result<Look, PathError> {
-    // The end is read last: a task that ends in between is looked at again.
+fn inspect(files: &Files, from: u64) -> Result<Look, PathError> {
+    // The result is read last, so that a task that finishes in between is not reported as interrupted.
     let is_running = is_locked(&files.path("lock"))?;
     let trace = match files.end()? {
         Some(end) => Trace::Ended { end },
@@ -305,13 +297,13 @@ fn look_at(files: &Files, from: u64) -> Result<Look, PathError> {
     let (mut output, mut begins) = (Vec::new(), from);
     if let Some(mut log) = opened(&path)? {
         let length = log.metadata().at(&path)?.len();
-        // A log that became too long has begun again.
+        // The log was emptied because it grew too long.
         begins = if from > length { 0 } else { from };
-        let start = begins.max(length.saturating_sub(TOLD));
+        let start = begins.max(length.saturating_sub(MAX_OUTPUT));
         log.seek(SeekFrom::Start(start)).at(&path)?;
-        log.take(TOLD).read_to_end(&mut output).at(&path)?;
+        log.take(MAX_OUTPUT).read_to_end(&mut output).at(&path)?;
         if start > begins {
-            // Half a secret could not be recognized.
+            // Skip the partial line, in which a truncated secret might not be recognized.
             let line = output.iter().position(|byte| *byte == b'\n').map_or(output.len(), |end| end + 1);
             output.drain(..line);
             begins = start + line as u64;
@@ -342,14 +334,11 @@ fn is_locked(path: &Path) -> Result<bool, PathError> {
     }
 }
 
-/// `relupd end-task`: asks the task's processes to end, and kills them after a while.
-///
-/// # Errors
-/// If they do not end.
+/// `relupd end-task`: asks the task's processes to exit, and kills them after a grace period.
 pub fn end(args: &TaskArgs) -> Result<(), LaunchError> {
     let files = Files::of(args);
     let (lock, path) = (files.path("lock"), files.path("group"));
-    let rounds = |time: Duration| time.as_millis() / LOOK.as_millis();
+    let rounds = |time: Duration| time.as_millis() / POLL_INTERVAL.as_millis();
     for round in 0..2 * rounds(GRACE) {
         if !is_locked(&lock).map_err(unreadable)? || files.end().map_err(unreadable)?.is_some() {
             return Ok(());
@@ -358,15 +347,15 @@ pub fn end(args: &TaskArgs) -> Result<(), LaunchError> {
         if round % rounds(Duration::from_secs(1)) == 0
             && let Some(group) = group_in(&path)
         {
-            // ESRCH: it has ended by itself.
+            // ESRCH means that it has already exited.
             let _ended = kill_process_group(group, signal);
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
-    Err(refused("the task does not end, although it was killed"))
+    Err(refused("the task is still running after SIGKILL"))
 }
 
-/// The task's process group. `None` if its number belongs to somebody else by now.
+/// The task's process group, or `None` if its id has been reused.
 fn group_in(path: &Path) -> Option<Pid> {
     let text = std::fs::read_to_string(path).ok()?;
     let (pid, start_time) = text.split_once(' ')?;
@@ -399,59 +388,59 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let args = args(root.path(), "pwd; echo no >&2; printf half; exit 3");
         let files = Files::of(&args.task);
-        assert_eq!(look_at(&files, 0).unwrap().trace, Trace::None);
+        assert_eq!(inspect(&files, 0).unwrap().trace, Trace::None);
         run(&args).unwrap();
-        let Look { trace, printed } = look_at(&files, 0).unwrap();
+        let Look { trace, printed } = inspect(&files, 0).unwrap();
         let end = TaskEnd::Failed { reason: "it ended with exit status: 3".to_owned() };
         assert_eq!(trace, Trace::Ended { end });
         assert_eq!(printed.text, format!("{}\nno\nhalf", root.path().canonicalize().unwrap().display()));
-        assert_eq!(look_at(&files, printed.next).unwrap().printed.text, "");
+        assert_eq!(inspect(&files, printed.next).unwrap().printed.text, "");
         assert!(!files.path("tmp").exists());
         let again = run(&args).unwrap_err().to_string();
-        assert!(again.contains("has run already"), "{again}");
+        assert!(again.contains("has already run"), "{again}");
     }
 
     #[test]
-    fn too_much_output_is_told_from_a_whole_line_on() {
+    fn long_output_is_truncated_at_a_line_boundary() {
         let root = tempfile::tempdir().unwrap();
         let args = args(root.path(), "yes 0123456 | head -c 100000");
         run(&args).unwrap();
-        let printed = look_at(&Files::of(&args.task), 8).unwrap().printed;
-        assert!(printed.text.starts_with("0123456\n") && printed.text.len() as u64 <= TOLD);
+        let printed = inspect(&Files::of(&args.task), 8).unwrap().printed;
+        assert!(printed.text.starts_with("0123456\n") && printed.text.len() as u64 <= MAX_OUTPUT);
         assert_eq!((printed.next, printed.skipped + printed.text.len() as u64), (100_000, 100_000 - 8));
     }
 
     #[test]
-    fn the_results_of_the_newest_tasks_stay_whatever_else_lies_there() {
+    fn the_newest_results_are_kept_despite_other_files() {
         let root = tempfile::tempdir().unwrap();
         let mut args = args(root.path(), "touch $RELEASE_TMP/shop-1.runtime.config");
         for number in 1..KEPT as u64 + 5 {
             args.task.id = CommandId::from_parts(number, 1);
             run(&args).unwrap();
             assert_eq!(
-                look_at(&Files::of(&args.task), 0).unwrap().trace,
+                inspect(&Files::of(&args.task), 0).unwrap().trace,
                 Trace::Ended { end: TaskEnd::Done }
             );
         }
         let first = TaskArgs { id: CommandId::from_parts(1, 1), ..args.task };
-        assert_eq!(look_at(&Files::of(&first), 0).unwrap().trace, Trace::None);
+        assert_eq!(inspect(&Files::of(&first), 0).unwrap().trace, Trace::None);
     }
 
     #[test]
-    fn a_running_task_is_told_from_an_interrupted_one_and_ends_when_asked() {
+    fn a_running_task_differs_from_an_interrupted_one_and_can_be_stopped() {
         let root = tempfile::tempdir().unwrap();
         let args = args(root.path(), "echo begun; exec sleep 60");
         let (files, task) = (Files::of(&args.task), args.task.clone());
         let running = thread::spawn(move || run(&args));
-        while look_at(&files, 0).unwrap().printed.text != "begun\n" {
-            thread::sleep(LOOK);
+        while inspect(&files, 0).unwrap().printed.text != "begun\n" {
+            thread::sleep(POLL_INTERVAL);
         }
-        assert_eq!(look_at(&files, 0).unwrap().trace, Trace::Running);
+        assert_eq!(inspect(&files, 0).unwrap().trace, Trace::Running);
         end(&task).unwrap();
         running.join().unwrap().unwrap();
-        assert!(matches!(look_at(&files, 0).unwrap().trace, Trace::Ended { end: TaskEnd::Failed { .. } }));
+        assert!(matches!(inspect(&files, 0).unwrap().trace, Trace::Ended { end: TaskEnd::Failed { .. } }));
         // As after a power cut.
         std::fs::remove_file(files.path("end")).unwrap();
-        assert_eq!(look_at(&files, 0).unwrap().trace, Trace::None);
+        assert_eq!(inspect(&files, 0).unwrap().trace, Trace::None);
     }
 }

@@ -1,5 +1,5 @@
-//! PURE. Undoes the ways in which programs print a text: backslash escapes, percent-encoding, and Erlang's lists of
-//! numbers. Each decoded character remembers the bytes that it came from.
+//! Decodes the forms in which programs print text: backslash escapes, percent-encoding and Erlang's integer lists. Each
+//! decoded character keeps the range of bytes that it came from.
 
 use std::ops::Range;
 
@@ -10,15 +10,15 @@ pub(super) struct Decoded {
     sources: Vec<Range<usize>>,
 }
 
-/// Decodes the beginning of its input. Returns the unit, and how many units it has used.
+/// Decodes the start of its input. Returns the decoded unit and the number of units consumed.
 type Decoder = fn(&[u32]) -> Option<(u32, usize)>;
 
-/// The text as it is, and each reading of it that differs.
+/// The original text, and each distinct decoding of it.
 pub(super) fn readings(text: &str) -> Vec<Decoded> {
     let (units, sources) = text.char_indices().map(|(at, c)| (u32::from(c), at..at + c.len_utf8())).unzip();
     let plain = Decoded { units, sources };
     let unescaped = plain.decode(escape);
-    // A crash report may print a text that was printed before.
+    // A crash report may escape text that was already escaped.
     let others = [unescaped.decode(escape), plain.decode(percent), plain.decode(number), unescaped];
     let mut readings = vec![plain];
     for other in others {

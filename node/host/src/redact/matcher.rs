@@ -1,30 +1,30 @@
-//! PURE. Finds values, and pieces of them, in every reading of a text, and replaces them by their names.
+//! Finds values and their substrings in every decoding of a text, and replaces them with their names.
 
 use super::decode::{Decoded, readings};
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-/// Shorter values are numbers and switches: masking them would hide nothing, and spoil other words.
+/// Shorter values are numbers and flags. Masking them would hide nothing and garble other words.
 const SHORTEST: usize = 4;
 
-/// A word of a value, such as the password of a URL, is masked by itself from this length on.
+/// The minimum length at which a word in a value, such as a URL's password, is masked on its own.
 const SHORTEST_WORD: usize = 6;
 const WORD_SEPARATORS: &str = "\\\"',;:/@?&=";
 
-/// What follows the beginning of a text that Erlang or Elixir has cut off.
+/// What Erlang and Elixir append to a truncated string.
 const ELLIPSES: [&str; 4] = ["...", "\"...", "|...", "\" <> ..."];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Secret,
-    /// It may be a password, but more often it is a word or a path that other text shares by chance.
+    /// May be a password, but is more often a word or path that also appears in unrelated text.
     Variable,
     /// A URL with a password is masked only as a whole, because its user, host and database are ordinary words.
     Url,
 }
 
 impl Kind {
-    /// Every piece of a value with this many characters is masked, wherever it stands.
+    /// Any substring of a value with this many characters is masked wherever it appears.
     const fn piece(self) -> usize {
         match self {
             Self::Secret => 8,
@@ -41,13 +41,13 @@ pub(super) struct Value<'a> {
 }
 
 /// One form of a value, or of a part of it.
-struct Sought<'a> {
+struct Pattern<'a> {
     name: &'a str,
     units: Vec<u32>,
     kind: Kind,
 }
 
-impl<'a> Sought<'a> {
+impl<'a> Pattern<'a> {
     fn all_of(Value { name, value, kind }: Value<'a>) -> Vec<Self> {
         let of = |text: &str, kind| forms(text).into_iter().map(move |units| Self { name, units, kind });
         let Some(credentials) = credentials(value) else { return of(value, kind).collect() };
@@ -64,7 +64,7 @@ impl<'a> Sought<'a> {
     }
 }
 
-/// The password of a URL, and parameters that look like credentials. `None` if this is no URL with a password.
+/// A URL's password and any parameters that look like credentials. `None` unless this is a URL with a password.
 fn credentials(value: &str) -> Option<Vec<&str>> {
     let (_, rest) = value
         .split_once("://")
@@ -78,16 +78,16 @@ fn credentials(value: &str) -> Option<Vec<&str>> {
     Some([password].into_iter().chain(private.map(|(_, value)| value)).collect())
 }
 
-/// Where two values overlap, the earlier one gives the name.
+/// If two values overlap, the name of the earlier one is used.
 pub(super) fn mask<'a>(text: &str, values: impl Iterator<Item = Value<'a>>) -> String {
-    let sought: Vec<Sought<'a>> = values.flat_map(Sought::all_of).collect();
-    if sought.is_empty() {
+    let patterns: Vec<Pattern<'a>> = values.flat_map(Pattern::all_of).collect();
+    if patterns.is_empty() {
         return text.to_owned();
     }
-    let keys: HashSet<&[u32]> = sought.iter().flat_map(|it| it.units.windows(SHORTEST)).collect();
+    let keys: HashSet<&[u32]> = patterns.iter().flat_map(|it| it.units.windows(SHORTEST)).collect();
     let readings: Vec<Reading> = readings(text).into_iter().map(|text| Reading::new(text, &keys)).collect();
     let mut names: Vec<Option<&str>> = vec![None; text.len()];
-    for it in &sought {
+    for it in &patterns {
         for bytes in readings.iter().flat_map(|reading| reading.find(&it.units, it.kind)) {
             names[bytes].iter_mut().for_each(|name| *name = name.or(Some(it.name)));
         }
@@ -104,7 +104,7 @@ pub(super) fn mask<'a>(text: &str, values: impl Iterator<Item = Value<'a>>) -> S
     masked
 }
 
-/// A value as characters, as the bytes of UTF-8, and as it looks after it was printed in Latin-1.
+/// A value as characters, as UTF-8 bytes, and as it appears when printed in Latin-1.
 fn forms(value: &str) -> Vec<Vec<u32>> {
     let mut forms = vec![value.chars().map(u32::from).map(normal).collect()];
     if !value.is_ascii() {
@@ -117,14 +117,14 @@ fn forms(value: &str) -> Vec<Vec<u32>> {
     forms
 }
 
-/// A query string has `+` for a space.
+/// Query strings encode a space as `+`.
 fn normal(unit: u32) -> u32 {
     if unit == u32::from(' ') { u32::from('+') } else { unit }
 }
 
 struct Reading {
     text: Decoded,
-    /// The positions of each sequence of units, to look up the beginning of a piece.
+    /// The positions of each sequence of units, for finding where a substring starts.
     index: HashMap<[u32; SHORTEST], Vec<usize>>,
 }
 
@@ -141,7 +141,7 @@ impl Reading {
         Self { text, index }
     }
 
-    /// The bytes of the text that reveal something of this value.
+    /// The byte ranges of the text that reveal part of this value.
     fn find(&self, value: &[u32], kind: Kind) -> Vec<Range<usize>> {
         if kind == Kind::Url {
             return self.all(value).map(|units| self.text.source(units)).collect();

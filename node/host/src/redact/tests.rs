@@ -1,13 +1,13 @@
 use super::*;
 use proptest::prelude::*;
 
-fn revisions(revisions: &[(&str, &str)]) -> BTreeMap<String, String> {
-    revisions.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+fn pairs(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
 fn masked(secret: &str, text: &str) -> String {
     let redactor = Redactor::default();
-    redactor.add_secrets(revisions(&[("PW", secret)]));
+    redactor.add_secrets(pairs(&[("PW", secret)]));
     redactor.mask(text)
 }
 
@@ -51,7 +51,7 @@ proptest! {
         let head: String = secret.chars().take(shown).collect();
         let cut = if head == secret { "" } else { "..." };
         let text = masked(&secret, &format!("<{before}{}{cut}{after}>", print(&head)));
-        // A neighbour may go with it, if it happens to continue the secret.
+        // An adjacent character may be masked too, if it happens to continue the secret.
         let (left, right) = text.split_once("$PW").expect("it was found");
         prop_assert!(format!("<{before}").starts_with(left), "{text}");
         prop_assert!(format!("{cut}{after}>").ends_with(right), "{text}");
@@ -76,13 +76,12 @@ fn any_long_piece_and_the_password_of_a_url_are_masked() {
 }
 
 #[test]
-fn variables_of_the_spec_stay_and_those_of_the_host_go_as_whole_words() {
-    let spec =
-        revisions(&[("MIX_ENV", "prod"), ("PORT", "4000"), ("URL", "ecto://shop:kT9x@database.internal")]);
+fn spec_variables_are_kept_and_host_variables_are_masked_as_whole_words() {
+    let spec = pairs(&[("MIX_ENV", "prod"), ("PORT", "4000"), ("URL", "ecto://shop:kT9x@database.internal")]);
     let redactor = Redactor::default();
-    redactor.add_variables(spec.iter().chain(&revisions(&[("PIN", "7319"), ("HOME", "/opt/shop")])));
+    redactor.add_variables(spec.iter().chain(&pairs(&[("PIN", "7319"), ("HOME", "/opt/shop")])));
     redactor.declare(&spec);
-    redactor.add_secrets(revisions(&[("DB", "kT9x")]));
+    redactor.add_secrets(pairs(&[("DB", "kT9x")]));
     assert_eq!(
         redactor
             .mask("prod: no products at ecto://shop:kT9x@database.internal:4000 in /opt/shop, 7319, 73190"),

@@ -7,7 +7,6 @@ use relupd_core::ids::{AppName, ReleaseVersion};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The paths of one app on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestartLayout {
     root: PathBuf,
@@ -33,12 +32,12 @@ impl RestartLayout {
         self.root.join("versions")
     }
 
-    /// The complete tree of a version. It appears and disappears in one step.
+    /// The complete tree of a version. It is added and removed atomically.
     pub fn version(&self, version: &ReleaseVersion) -> PathBuf {
         self.versions().join(version.as_str())
     }
 
-    /// Holds the digest of the version's manifest. It is on disk before the version's directory has its name.
+    /// Holds the digest of the version's manifest. It is written before the directory is renamed into place.
     pub(super) fn marker(&self, version: &ReleaseVersion) -> PathBuf {
         self.version(version).join(MARKER)
     }
@@ -66,7 +65,7 @@ pub(crate) fn read_pointer(path: &Path) -> io::Result<PointerFile> {
     })
 }
 
-/// Directories of versions that are not complete.
+/// The directories of incomplete versions.
 pub(super) fn debris(layout: &RestartLayout) -> Result<Vec<String>, PathError> {
     let versions = layout.versions();
     let mut found = Vec::new();

@@ -1,5 +1,5 @@
-//! Drives any program by restarts. Complete versions lie side by side under the release root. A file of one line
-//! names the permanent one, and during a trial a second file, which a reboot removes, comes first.
+//! Upgrades any program by restarting it. Complete versions are stored side by side under the release root. A one-line
+//! file names the permanent one. During a trial, a second file takes precedence until a reboot removes it.
 
 pub mod layout;
 mod observe;
@@ -37,15 +37,14 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-/// The settings of the driver of one app.
 #[derive(Clone, Debug)]
 pub struct RestartSettings {
     pub app: AppName,
-    /// The release root, absolute.
+    /// The absolute path of the release root.
     pub root: PathBuf,
-    /// The absolute directory below which the app gets its own one, for the trial file.
+    /// The absolute parent of the app's own run directory, which holds the trial file.
     pub run_directory: PathBuf,
-    /// The program that has the command `launch`: relupd itself.
+    /// The path of relupd, for its `launch` command.
     pub relupd: PathBuf,
     /// The app's program, relative to a version's directory.
     pub command: PathBuf,
@@ -55,9 +54,9 @@ pub struct RestartSettings {
     pub user: Option<AppUser>,
     /// How long the app may take to stop before it is killed.
     pub stop_grace: Duration,
-    /// How long the service manager may take until the app's program runs.
+    /// How long the service manager may take to start the app's program.
     pub start_timeout: Duration,
-    /// The host's own variables for the app; `None` if systemd adds them.
+    /// The app's host variables; `None` if systemd adds them.
     pub variables: Option<HostVariables>,
     pub hooks: Option<Arc<AppHooks>>,
 }
@@ -88,7 +87,6 @@ impl RestartSettings {
     }
 }
 
-/// The driver of one app.
 pub struct RestartDriver {
     settings: RestartSettings,
     layout: RestartLayout,
@@ -101,11 +99,7 @@ pub struct RestartDriver {
 }
 
 impl RestartDriver {
-    /// Makes the app's run directory. The first observation finds out whether the app runs.
-    ///
-    /// # Errors
-    ///
-    /// If the operating system refuses the directory.
+    /// Creates the app's run directory. The first observation determines whether the app is running.
     pub fn open(settings: RestartSettings, service: Arc<dyn Service>) -> Result<Self, DriverError> {
         let layout = RestartLayout::new(&settings.root, &settings.run_directory, &settings.app);
         let planned = settings.user.as_ref();
@@ -113,7 +107,7 @@ impl RestartDriver {
         let runs_as = runs_as.unwrap_or_else(|| planned.map(|user| user.name.clone()));
         prepare_run_directory(layout.run(), planned, runs_as.as_deref())?;
         let host_boot = service::process::boot_id().map_err(|source| DriverError::Io {
-            what: "tell this boot of the host",
+            what: "read the host's boot ID",
             path: "/proc/sys/kernel/random/boot_id".into(),
             source,
         })?;
@@ -137,7 +131,7 @@ impl RestartDriver {
         self.settings.app.as_str()
     }
 
-    /// The name of the process until it becomes the app's program.
+    /// The name of the process until it executes the app's program.
     fn launcher(&self) -> Vec<u8> {
         service::process::kernel_name(self.settings.relupd.file_name().unwrap_or_default())
     }
@@ -159,7 +153,7 @@ impl ReleaseFiles for RestartDriver {
 
     async fn is_deleted(&self, version: &ReleaseVersion) -> Result<bool, DriverError> {
         let directory = self.layout.version(version);
-        blocking("look at the placed release", move || Ok(!exists(&directory)?)).await
+        blocking("inspect the placed release", move || Ok(!exists(&directory)?)).await
     }
 }
 
@@ -176,7 +170,7 @@ impl ReleaseStore for RestartDriver {
     async fn place_for_plan(&self, release: &StagedRelease) -> Result<(), DriverError> {
         let (layout, version) = (self.layout.clone(), release.version.clone());
         blocking("place", move || {
-            // A release that is there already was placed for more than a plan.
+            // An existing release was not placed only for a plan.
             if exists(&layout.version(&version))? {
                 return Ok(());
             }
@@ -218,11 +212,11 @@ impl Process for RestartDriver {
         self.liveness.subscribe()
     }
 
-    /// The environment of another user's process is hidden, and some programs overwrite their own. There the pointers
-    /// tell: every start follows them, and the app is stopped before they change for its version.
+    /// Another user's environment is unreadable, and some programs overwrite their own. In those cases the pointers are
+    /// reliable: every start follows them, and the app is stopped before they change for its version.
     async fn started_with(&self) -> Result<SettingsId, DriverError> {
         let ServiceState::Running { pid, .. } = self.service.state(self.instance()).await? else {
-            return Err(DriverError::VmGone { what: "ask for the settings" });
+            return Err(DriverError::VmGone { what: "settings lookup" });
         };
         let environment = service::process::variables_of(pid).unwrap_or_default();
         if environment.contains_key(VERSION) {
@@ -293,7 +287,7 @@ impl Installer for RestartDriver {
     }
 }
 
-/// Waits for the end of the app's process.
+/// Waits for the app's process to exit.
 pub(super) struct ExitWatch {
     boot_nonce: BootNonce,
     waiting: AbortOnDropHandle<()>,

@@ -1,4 +1,4 @@
-//! Reads the app's files and process, judges their condition, and runs the checks before a transition.
+//! Inspects the app's files and process, determines their condition, and runs the preflight checks.
 
 use super::RestartDriver;
 use super::layout::{PointerFile, RestartLayout, debris, read_pointer};
@@ -21,14 +21,14 @@ use std::path::{Path, PathBuf};
 struct Disk {
     permanent: PointerFile,
     trial: PointerFile,
-    /// Directories that are no complete versions.
+    /// The directories of incomplete versions.
     debris: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum AppProcess {
     None,
-    /// It runs, but nothing says as which version.
+    /// It is running, but its version is unknown.
     UnknownVersion {
         reason: String,
     },
@@ -36,7 +36,7 @@ pub(super) enum AppProcess {
         version: ReleaseVersion,
         boot_nonce: BootNonce,
     },
-    /// It runs without relupd.
+    /// It is running, but relupd did not start it.
     Foreign {
         reason: String,
     },
@@ -49,9 +49,9 @@ impl RestartDriver {
         let mut process = self.process().await?;
         if disk.permanent == PointerFile::Absent && process == AppProcess::None {
             let root = self.layout.root().to_owned();
-            let look = move || foreign::find_program(&root, None).at(Path::new("/proc"));
-            if let Some(found) = blocking("look for the app's process", look).await? {
-                let reason = format!("{}; end it, then roll a release out", found.reason(self.layout.root()));
+            let find = move || foreign::find_program(&root, None).at(Path::new("/proc"));
+            if let Some(found) = blocking("look for the app's process", find).await? {
+                let reason = format!("{}; stop it, then deploy a release", found.reason(self.layout.root()));
                 process = AppProcess::Foreign { reason };
             }
         }
@@ -60,25 +60,25 @@ impl RestartDriver {
 
     pub(super) async fn preflight_checks(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
         let mut checks = Vec::new();
-        // The version to return to must be complete before the upgrade begins.
+        // The version to roll back to must be complete before the upgrade starts.
         for version in transition.old_version().into_iter().chain([&transition.to.version]) {
             let (layout, program) = (self.layout.clone(), self.settings.command.clone());
             let name = placed_name(version);
             let version = version.clone();
-            let result = blocking("preflight", move || whole(&layout, &version, &program)).await?;
+            let result = blocking("preflight", move || usable(&layout, &version, &program)).await?;
             checks.push(check(&name, result));
         }
         let observed = self.observation().await?;
         checks.push(check(
-            "P6 the node stands where the plan comes from",
+            "P6 the node runs the version that the plan starts from",
             stands_on_from(&observed, transition),
         ));
         if transition.method == Method::Hot {
             let result = not_hot(
-                "the driver `restart` changes versions by restart only",
-                "set the method of the app's upgrades to auto or restart",
+                "the `restart` driver does not support hot upgrades",
+                "set `upgrade.method` to \"auto\" or \"restart\"",
             );
-            checks.push(check("P3 relup both ways", result));
+            checks.push(check("P3 relup can upgrade and downgrade", result));
         }
         Ok(checks)
     }
@@ -110,7 +110,7 @@ fn read(layout: &RestartLayout) -> Result<Disk, PathError> {
     })
 }
 
-/// PURE: compares the pointers with the process.
+/// Compares the pointers with the process.
 fn classify(disk: Disk, process: AppProcess) -> Observation {
     let permanent = disk.permanent.target().cloned();
     let (running, condition) = match process {
@@ -142,11 +142,15 @@ fn classify(disk: Disk, process: AppProcess) -> Observation {
 }
 
 fn placed_name(version: &ReleaseVersion) -> String {
-    format!("P1 {version} is placed, with its program")
+    format!("P1 {version} is placed and contains its program")
 }
 
-fn whole(layout: &RestartLayout, version: &ReleaseVersion, program: &Path) -> Result<CheckResult, PathError> {
-    let remedy = "plan again: the preparation of a rollout places what is missing";
+fn usable(
+    layout: &RestartLayout,
+    version: &ReleaseVersion,
+    program: &Path,
+) -> Result<CheckResult, PathError> {
+    let remedy = "plan again; a rollout places missing releases first";
     if marker(&layout.version(version))?.is_none() {
         return Ok(failed(format!("{version} is not placed"), remedy));
     }
@@ -156,7 +160,7 @@ fn whole(layout: &RestartLayout, version: &ReleaseVersion, program: &Path) -> Re
             return Ok(CheckResult::Passed);
         }
         Ok(_) => "is not an executable file",
-        Err(error) if error.kind() == io::ErrorKind::NotFound => "is not there",
+        Err(error) if error.kind() == io::ErrorKind::NotFound => "does not exist",
         Err(error) => return Err(error).at(&path),
     };
     let remedy = "correct `restart.command` in the app's spec, or build the release with that program";
@@ -169,7 +173,7 @@ mod tests {
     use relupd_sys::durable;
 
     #[test]
-    fn a_torn_pointer_is_told_apart_from_an_absent_one() {
+    fn a_torn_pointer_differs_from_an_absent_one() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("permanent");
         assert_eq!(read_pointer(&path).unwrap(), PointerFile::Absent);
@@ -194,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_without_being_permanent_is_a_trial() {
+    fn a_running_version_that_is_not_permanent_is_a_trial() {
         let points = PointerFile::Points(vsn("0.1.0"));
         let condition = |process| classify(disk(points.clone()), process).condition;
         assert_eq!(condition(runs("0.1.0")), Condition::Clean);
@@ -206,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trial_file_beside_what_is_permanent_is_torn() {
+    fn a_trial_file_for_the_permanent_version_is_torn() {
         for trial in [PointerFile::Points(vsn("0.1.0")), PointerFile::Torn { reason: "empty".to_owned() }] {
             let disk = Disk { trial, ..disk(PointerFile::Points(vsn("0.1.0"))) };
             let observed = classify(disk, runs("0.1.0"));
@@ -216,14 +220,14 @@ mod tests {
 
     #[test]
     fn a_process_of_no_known_version_is_neither_up_nor_down() {
-        let nameless = AppProcess::UnknownVersion { reason: "it does not say".to_owned() };
+        let nameless = AppProcess::UnknownVersion { reason: "unknown version".to_owned() };
         let observed = classify(disk(PointerFile::Points(vsn("0.1.0"))), nameless);
         assert!(matches!(observed.running, Running::Unknown { .. }), "{observed:?}");
         assert!(matches!(observed.condition, Condition::Unknown { .. }), "{observed:?}");
     }
 
     #[test]
-    fn a_torn_pointer_comes_before_everything_that_runs() {
+    fn a_torn_pointer_takes_precedence_over_the_running_version() {
         let torn = PointerFile::Torn { reason: "it is empty".to_owned() };
         let observed = classify(disk(torn), runs("0.1.0"));
         assert!(matches!(observed.condition, Condition::TornPointers { .. }), "{observed:?}");

@@ -1,7 +1,7 @@
-//! The app's process: how it is launched, as which version, and when it ends.
+//! Launches the app's process, determines its version, and detects when it exits.
 //!
 //! The driver records the version of each process that it starts. A process that the service manager started, at boot
-//! or after a crash, carries its version in its environment, unless the program has overwritten that.
+//! or after a crash, has its version in its environment, unless the program has overwritten it.
 
 use super::layout::{RestartLayout, read_pointer};
 use super::observe::AppProcess;
@@ -20,11 +20,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
-/// How often to check whether `relupd launch` has become the program, which takes milliseconds.
-const LAUNCH_LOOK: Duration = Duration::from_millis(10);
+/// How often to check whether `relupd launch` has executed the program, which takes milliseconds.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl RestartDriver {
-    /// Asks the service manager and `/proc` for the process, and reports its liveness.
+    /// Queries the service manager and `/proc` for the process, and updates its liveness.
     pub(super) async fn process(&self) -> Result<AppProcess, DriverError> {
         let ServiceState::Running { pid, start_time } = self.service.state(self.instance()).await? else {
             self.set_down();
@@ -33,14 +33,14 @@ impl RestartDriver {
         let identity = Identity { pid, start_time };
         let (layout, launcher) = (self.layout.clone(), self.launcher());
         let version =
-            blocking("look at the process", move || version_of(&layout, identity, &launcher)).await?;
+            blocking("inspect the process", move || version_of(&layout, identity, &launcher)).await?;
         Ok(match version {
             Launched::As(version) => AppProcess::Runs { version, boot_nonce: self.watch(identity).await? },
-            Launched::Unexplained { reason } => AppProcess::UnknownVersion { reason },
+            Launched::Unknown { reason } => AppProcess::UnknownVersion { reason },
         })
     }
 
-    /// Starts the app and waits until its own program runs.
+    /// Starts the app, and waits until the launcher has executed its program.
     pub(super) async fn boot(
         &self,
         what: &'static str,
@@ -60,7 +60,7 @@ impl RestartDriver {
         let identity = tokio::time::timeout(limit, self.launched(what))
             .await
             .map_err(|_| DriverError::TimedOut { what, after: limit })??;
-        // No pointer moves during a step, so the pointers still say what was launched.
+        // No pointer moves during a step, so the pointers still show what was launched.
         let layout = self.layout.clone();
         blocking(what, move || record(&layout, identity)).await?;
         self.watch(identity).await.map(drop)
@@ -69,8 +69,8 @@ impl RestartDriver {
     async fn launched(&self, what: &'static str) -> Result<Identity, DriverError> {
         loop {
             let ServiceState::Running { pid, start_time } = self.service.state(self.instance()).await? else {
-                let words = self.service.last_output(self.instance()).await;
-                let reason = format!("the program ended at once; its own output says why: {words}");
+                let output = self.service.last_output(self.instance()).await;
+                let reason = format!("the program exited immediately: {output}");
                 return Err(DriverError::Failed { what, reason });
             };
             let name = process::name(pid);
@@ -78,7 +78,7 @@ impl RestartDriver {
             if name.is_some_and(|name| name != self.launcher()) {
                 return Ok(Identity { pid, start_time });
             }
-            tokio::time::sleep(LAUNCH_LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -95,7 +95,7 @@ impl RestartDriver {
         self.liveness.send_if_modified(|liveness| set_if_changed(liveness, Liveness::Down));
     }
 
-    /// Reports that this process lives, and reports its end as soon as it comes.
+    /// Marks this process as up, and as down as soon as it exits.
     async fn watch(&self, identity: Identity) -> Result<BootNonce, DriverError> {
         let boot_nonce = BootNonce(format!("{}:{}@{}", identity.pid, identity.start_time, self.host_boot));
         let mut exit_watch = self.exit_watch.lock().await;
@@ -121,11 +121,11 @@ impl RestartDriver {
 
 async fn wait(process: process::Process, boot_nonce: BootNonce, liveness: Arc<watch::Sender<Liveness>>) {
     if let Err(error) = process.exited().await {
-        tracing::debug!(%error, "cannot watch the app's process: the next observation will notice its end");
+        tracing::debug!(%error, "cannot watch the app's process; the next observation will detect its exit");
         return;
     }
     let ended = Liveness::Up { boot_nonce };
-    // Another process may have been started by now.
+    // Another process may have started in the meantime.
     liveness.send_if_modified(|liveness| *liveness == ended && set_if_changed(liveness, Liveness::Down));
 }
 
@@ -135,7 +135,7 @@ fn set_if_changed(liveness: &mut Liveness, to: Liveness) -> bool {
     changed
 }
 
-/// Records as which version this process was launched.
+/// Records which version this process was launched as.
 fn record(layout: &RestartLayout, identity: Identity) -> Result<(), PathError> {
     let read = |path: &Path| read_pointer(path).at(path);
     let (trial, permanent) = (read(&layout.trial())?, read(&layout.permanent())?);
@@ -147,7 +147,7 @@ fn record(layout: &RestartLayout, identity: Identity) -> Result<(), PathError> {
 
 enum Launched {
     As(ReleaseVersion),
-    Unexplained { reason: String },
+    Unknown { reason: String },
 }
 
 fn version_of(layout: &RestartLayout, identity: Identity, launcher: &[u8]) -> Result<Launched, PathError> {
@@ -158,17 +158,17 @@ fn version_of(layout: &RestartLayout, identity: Identity, launcher: &[u8]) -> Re
     }
     let pid = identity.pid;
     if process::name(pid).at(Path::new("/proc"))?.is_some_and(|name| name == launcher) {
-        return Ok(Launched::Unexplained { reason: format!("process {pid} is still being launched") });
+        return Ok(Launched::Unknown { reason: format!("process {pid} is still being launched") });
     }
     let reason = match process::variable(pid, VERSION) {
         Ok(Some(text)) => match text.parse() {
             Ok(version) => return Ok(Launched::As(version)),
-            Err(error) => format!("process {pid} says {VERSION}={text:?}: {error}"),
+            Err(error) => format!("process {pid} has an invalid {VERSION}={text:?}: {error}"),
         },
-        Ok(None) => format!("process {pid} does not say as which version it was launched"),
-        Err(error) => format!("process {pid} cannot be asked as which version it was launched: {error}"),
+        Ok(None) => format!("the version of process {pid} is unknown: {VERSION} is not set"),
+        Err(error) => format!("cannot read the version of process {pid}: {error}"),
     };
-    Ok(Launched::Unexplained { reason })
+    Ok(Launched::Unknown { reason })
 }
 
 fn recorded_version(line: &[u8], identity: Identity) -> Option<ReleaseVersion> {
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_holds_for_its_own_life_only() {
+    fn a_record_applies_only_to_its_own_process() {
         let identity = Identity { pid: 7, start_time: 900 };
         assert_eq!(recorded_version(b"7 900 0.4.0\n", identity), Some("0.4.0".parse().unwrap()));
         for other in ["8 900 0.4.0\n", "7 901 0.4.0\n", "7 900\n", ""] {

@@ -1,4 +1,4 @@
-//! The steps of the restart driver that change something: placing, trial, commit, rollback and repair.
+//! The restart driver's steps that change the host: placement, trial, commit, rollback and repair.
 
 use super::RestartDriver;
 use super::layout::{PointerFile, RestartLayout, debris, read_pointer};
@@ -25,7 +25,7 @@ impl RestartDriver {
             Err(DriverError::Refused { what: WHAT, reason, remedy: remedy.to_owned() })
         };
         if transition.method == Method::Hot {
-            return refused("this driver has no hot upgrades".to_owned(), "use the method `restart`");
+            return refused("this driver cannot hot upgrade".to_owned(), "use the method `restart`");
         }
         let observed = self.observation().await?;
         if observed.is_whole() && observed.version() == Some(&transition.to.version) {
@@ -33,12 +33,12 @@ impl RestartDriver {
         }
         if observed.permanent_version() != transition.old_version() {
             let [permanent, from] = [observed.permanent_version(), transition.old_version()].map(or_nothing);
-            let reason = format!("{permanent} is permanent, not {from}");
-            return refused(reason, "make a new plan");
+            let reason = format!("{permanent} is permanent instead of {from}");
+            return refused(reason, "create a new plan");
         }
         self.expect_placed(WHAT, &transition.to.version).await?;
         if let Some(reason) = observed.without_relupd() {
-            return refused(reason.to_owned(), "then plan again");
+            return refused(reason.to_owned(), "plan again once that process has stopped");
         }
         let is_numbered = self.start_settings.are_numbered().await;
         if let Some(from) = observed.version().filter(|running| Some(*running) == transition.old_version())
@@ -67,14 +67,14 @@ impl RestartDriver {
         }
     }
 
-    /// Makes `version` permanent if it runs. Otherwise it moves nothing.
+    /// Makes `version` permanent if it is running, and otherwise changes nothing.
     pub(super) async fn make_permanent(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
         const WHAT: &str = "commit";
         let observed = self.observation().await?;
         if observed.version() != Some(version) {
             return Err(DriverError::Refused {
                 what: WHAT,
-                reason: format!("{version} does not run: {}", seen(&observed)),
+                reason: format!("{version} is not running: {}", seen(&observed)),
                 remedy: "install it again, or roll the node back".to_owned(),
             });
         }
@@ -88,7 +88,7 @@ impl RestartDriver {
     ) -> Result<(), DriverError> {
         match (strategy, transition.old_version()) {
             (RollbackStrategy::Restart, Some(from)) => {
-                self.restart_as("restart back", from, Direction::Back).await
+                self.restart_as("roll back by restart", from, Direction::Back).await
             }
             (RollbackStrategy::Unplace, None) => self.unplace(&transition.to.version).await,
             (RollbackStrategy::RelupDown | RollbackStrategy::Overlap, _)
@@ -96,17 +96,16 @@ impl RestartDriver {
             | (RollbackStrategy::Unplace, Some(_)) => Err(DriverError::Refused {
                 what: "roll back",
                 reason: format!(
-                    "the rung `{strategy}` does not lead from {} to {} with this driver",
+                    "this driver cannot roll back from {} to {} with the strategy `{strategy}`",
                     transition.to.version,
                     or_nothing(transition.old_version())
                 ),
-                remedy: "use another rung".to_owned(),
+                remedy: "use another rollback strategy".to_owned(),
             }),
         }
     }
 
-    /// Moves the pointer before the restart, so that an interruption between the two ends in the right version as
-    /// well.
+    /// Moves the pointer before the restart, so that an interruption between the two still ends on the right version.
     async fn restart_as(
         &self,
         what: &'static str,
@@ -116,7 +115,7 @@ impl RestartDriver {
         self.expect_placed(what, version).await?;
         let observed = self.observation().await?;
         self.point_at(what, version).await?;
-        // A version that runs already goes on, whatever was wrong with the pointer.
+        // A version that is already running keeps running, whatever was wrong with the pointer.
         if observed.version() != Some(version) {
             self.halt().await?;
             self.boot(what, Some(version), direction).await?;
@@ -131,16 +130,16 @@ impl RestartDriver {
 
     /// Undoes a first installation.
     async fn unplace(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
-        const WHAT: &str = "unplace";
+        const WHAT: &str = "undo the first installation";
         self.halt().await?;
         self.forget_trial(WHAT).await?;
         let (layout, version) = (self.layout.clone(), version.clone());
         blocking(WHAT, move || unplace(&layout, &version)).await
     }
 
-    /// Removes releases that were placed only for plans, except those that run or are permanent.
+    /// Removes releases that were placed only for plans, except those that are running or permanent.
     pub(super) async fn remove_unplanned_releases(&self, is_wanted: &Wanted) -> Result<bool, DriverError> {
-        const WHAT: &str = "take away what was placed for a plan";
+        const WHAT: &str = "remove releases placed for a plan";
         let planned = PlannedReleases::of(&self.layout.versions());
         let read = planned.clone();
         let placed = blocking(WHAT, move || read.read()).await?;
@@ -148,7 +147,7 @@ impl RestartDriver {
         for version in others {
             let observed = self.observation().await?;
             let in_use = [observed.permanent_version(), observed.version()].contains(&Some(&version));
-            // A rollout may have begun meanwhile.
+            // A rollout may have started in the meantime.
             if is_wanted(&version) {
                 return Ok(true);
             }
@@ -180,13 +179,13 @@ impl RestartDriver {
         Ok(Removal::Gone)
     }
 
-    /// Repairs towards the version that the cluster decided on, else towards the permanent one.
+    /// Repairs the host so that it has the version that the cluster decided on, or else the permanent one.
     pub(super) async fn repair_towards(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {
         const WHAT: &str = "repair";
         let observed = self.observation().await?;
         let decided = decided.or(observed.permanent_version());
         match (&observed.condition, decided) {
-            // A trial that an ended rollout left, of a version that the cluster did not decide on.
+            // A finished rollout left a trial of a version that the cluster did not decide on.
             (Condition::Trial, Some(decided)) if observed.version() != Some(decided) => {
                 self.restart_as(WHAT, decided, Direction::Back).await
             }
@@ -199,10 +198,10 @@ impl RestartDriver {
             (Condition::Debris { .. }, _) => self.remove_debris().await,
             (_, None) => Err(DriverError::Refused {
                 what: WHAT,
-                reason: "neither the cluster nor this host says which version should run".to_owned(),
-                remedy: "roll a release out to this node".to_owned(),
+                reason: "neither the cluster nor this host knows which version should run".to_owned(),
+                remedy: "deploy a release to this node".to_owned(),
             }),
-            // Pointers alone do not start an app that is down.
+            // Repairing the pointers does not start an app that is down.
             (Condition::TornPointers { .. }, Some(decided)) if observed.running == Running::Down => {
                 self.expect_placed(WHAT, decided).await?;
                 self.point_at(WHAT, decided).await
@@ -220,8 +219,10 @@ impl RestartDriver {
 
     async fn remove_debris(&self) -> Result<(), DriverError> {
         let layout = self.layout.clone();
-        blocking("remove debris", move || debris(&layout)?.iter().map(Path::new).try_for_each(remove_tree))
-            .await
+        blocking("remove incomplete versions", move || {
+            debris(&layout)?.iter().map(Path::new).try_for_each(remove_tree)
+        })
+        .await
     }
 
     /// Moves the permanent pointer, which ends a trial.
@@ -253,7 +254,7 @@ impl RestartDriver {
         Err(DriverError::Refused {
             what,
             reason: format!("{version} is not placed"),
-            remedy: "plan again: the preparation of a rollout places what is missing".to_owned(),
+            remedy: "plan again; a rollout places missing releases first".to_owned(),
         })
     }
 
@@ -263,7 +264,7 @@ impl RestartDriver {
         manifest: &Digest,
     ) -> Result<bool, DriverError> {
         let (layout, version, manifest) = (self.layout.clone(), version.clone(), *manifest);
-        blocking("look at the placed release", move || {
+        blocking("inspect the placed release", move || {
             Ok(marker(&layout.version(&version))? == Some(manifest))
         })
         .await
@@ -276,12 +277,12 @@ impl RestartDriver {
         }
         let observed = self.observation().await?;
         let in_use = [observed.permanent_version(), observed.version()];
-        // One that was deleted has no content to lose.
+        // A deleted release has no content to lose.
         if in_use.contains(&Some(&release.version)) && !self.is_deleted(&release.version).await? {
             return Err(DriverError::Refused {
                 what: WHAT,
-                reason: format!("{} is placed with other content, and in use", release.version),
-                remedy: "release it under another version".to_owned(),
+                reason: format!("{} is already in use with different content", release.version),
+                remedy: "give the release a different version".to_owned(),
             });
         }
         let (layout, release) = (self.layout.clone(), release.clone());
@@ -290,10 +291,10 @@ impl RestartDriver {
 }
 
 fn unexpected(what: &'static str, version: &ReleaseVersion, observed: &Observation) -> DriverError {
-    DriverError::Failed { what, reason: format!("{version} should run, but {}", seen(observed)) }
+    DriverError::Failed { what, reason: format!("expected {version}, but {}", seen(observed)) }
 }
 
-/// Writes the marker into the staged tree, so that both appear in one step.
+/// Writes the marker into the staged tree, so that both appear atomically.
 fn place(layout: &RestartLayout, release: &StagedRelease) -> Result<(), PathError> {
     let versions = layout.versions();
     fs::create_dir_all(&versions).at(&versions)?;
@@ -309,7 +310,7 @@ fn place(layout: &RestartLayout, release: &StagedRelease) -> Result<(), PathErro
 pub(super) fn unplace(layout: &RestartLayout, version: &ReleaseVersion) -> Result<(), PathError> {
     let path = layout.permanent();
     if read_pointer(&path).at(&path)? == PointerFile::Points(version.clone()) {
-        // The pointer goes first: it must never name a version that cannot boot.
+        // Remove the pointer first: it must never name a version that cannot boot.
         durable::remove(&path).at(&path)?;
     }
     let directory = layout.version(version);

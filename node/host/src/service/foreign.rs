@@ -1,8 +1,8 @@
-//! Finds an app that runs from a release root without relupd: somebody has unpacked a release there, and
-//! started it by its own script or unit. A second VM beside it would get neither its name nor its ports.
+//! Finds an app that is running from a release root but was not started by relupd, for example a release that an
+//! operator unpacked and started with its own script or unit. A second VM could not get its node name or ports.
 //!
-//! Everybody may read command lines, so this needs no rights. That of a VM names the tree and the boot file
-//! of its release, and if relupd has started it, also the link.
+//! Any user can read command lines, so this needs no privileges. A VM's command line names its release's tree and boot
+//! file, and also the link if relupd started it.
 
 use super::process::{self, Identity, Process, Stat};
 use futures::future::join_all;
@@ -20,44 +20,44 @@ use std::{fs, io, iter};
 /// Boot files of VMs that run no app: shells, scripts, and relupd's own helpers.
 const WITHOUT_APP: [&str; 3] = ["no_dot_erlang", "start_clean", "start_sasl"];
 
-/// On the command line of every VM that relupd has started, also by its first version.
+/// Appears on the command line of every VM that any version of relupd starts.
 const LINK: &[u8] = b"relupd_link";
 
-/// How long port programs have to notice the end of their VM.
+/// How long port programs have to notice that their VM has exited.
 const NOTICE: Duration = Duration::from_millis(500);
 
 /// How long to wait after SIGKILL.
-const KILL_PATIENCE: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The main process of an app that runs without relupd.
+/// The main process of an app that relupd did not start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForeignProcess {
     pub identity: Identity,
     pub uid: u32,
-    /// The version that it was started as, if it says so.
+    /// The version that it was started as, if known.
     pub version: Option<ReleaseVersion>,
-    /// Whether relupd has the right to end it.
+    /// Whether relupd has permission to stop it.
     pub may_be_ended: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum StopError {
-    #[error("relupd may not end process {pid}, which belongs to another user (uid {uid})")]
+    #[error("relupd may not stop process {pid}, which belongs to another user (uid {uid})")]
     NotAllowed { pid: u32, uid: u32 },
-    #[error("process {pid} still runs {after:?} after SIGKILL")]
+    #[error("process {pid} is still running {after:?} after SIGKILL")]
     StillRuns { pid: u32, after: Duration },
-    #[error("cannot look at processes")]
+    #[error("cannot inspect processes")]
     Io(#[from] io::Error),
 }
 
-/// Finds the VM of a release that runs from this root without relupd. `own` is the process that relupd's
-/// service has started for the app, if it runs.
+/// Finds a VM that runs a release from this root and was not started by relupd. `own` is the process that relupd's
+/// service started for the app, if it is running.
 pub fn find(root: &Path, own: Option<Identity>) -> io::Result<Option<ForeignProcess>> {
     search(root, own, |root, _, line| root.has_vm(line))
 }
 
-/// The same for any program. Ask only before relupd has installed anything there. Later, an operator may run
-/// the app's program for another purpose, and that must not keep the app from starting.
+/// Like [`find`], but for any program. Call it only before relupd has installed anything in the root: later, an
+/// operator may run the app's program for another purpose, which must not keep the app from starting.
 pub(crate) fn find_program(root: &Path, own: Option<Identity>) -> io::Result<Option<ForeignProcess>> {
     let vm = find(root, own)?;
     if vm.is_some() {
@@ -77,20 +77,20 @@ fn search(
     let Some(root) = Root::open(root)? else { return Ok(None) };
     let mut others = others(own)?.into_iter();
     let found = others.find(|(stat, line)| is_it(&root, stat.pid, line) && root.is_that_of(stat.pid));
-    Ok(found.and_then(|(stat, line)| ForeignProcess::look(&stat, &line)))
+    Ok(found.and_then(|(stat, line)| ForeignProcess::inspect(&stat, &line)))
 }
 
-/// Processes that relupd has not started, with their command lines. Those that started others come first.
+/// The processes that relupd did not start, with their command lines. Parents come before their children.
 fn others(own: Option<Identity>) -> io::Result<Vec<(Stat, Vec<u8>)>> {
     let all = process::all()?;
     let parents = parents(&all);
-    // Its number may belong to another process by now.
+    // Its pid may have been reused.
     let own = own.filter(|own| all.iter().any(|stat| stat.identity() == *own));
     let is_own = |stat: &Stat| own.is_some_and(|own| descends(stat.pid, own.pid, &parents));
     let mut others: Vec<(Stat, Vec<u8>)> = all
         .iter()
         .filter(|stat| stat.is_alive() && !is_own(stat))
-        // Processes may end while others are examined.
+        // Processes may exit while others are examined.
         .filter_map(|stat| Some((*stat, fs::read(format!("/proc/{}/cmdline", stat.pid)).ok()?)))
         .filter(|(_, line)| !has_link(line))
         .collect();
@@ -98,7 +98,7 @@ fn others(own: Option<Identity>) -> io::Result<Vec<(Stat, Vec<u8>)>> {
     Ok(others)
 }
 
-/// PURE. Whether relupd has started the VM with this command line, for whichever app.
+/// Whether relupd started the VM with this command line, for any app.
 fn has_link(line: &[u8]) -> bool {
     line.windows(LINK.len()).any(|part| part == LINK)
 }
@@ -107,18 +107,18 @@ fn parents(all: &[Stat]) -> BTreeMap<u32, u32> {
     all.iter().map(|stat| (stat.pid, stat.parent)).collect()
 }
 
-/// PURE. Whether the process is `ancestor`, or was started by it, directly or not.
+/// Whether the process is `ancestor` or one of its descendants.
 fn descends(pid: u32, ancestor: u32, parents: &BTreeMap<u32, u32>) -> bool {
     let line = iter::successors(Some(pid), |pid| parents.get(pid).copied());
-    // Numbers may be used again while processes are read, so a line of parents may lead back to itself.
+    // Pids may be reused while processes are read, so the chain of parents may contain a cycle.
     line.take(parents.len() + 1).any(|pid| pid == ancestor)
 }
 
-/// A release root, as processes may name it.
+/// The paths by which processes may refer to a release root.
 #[derive(Debug)]
 struct Root {
     given: PathBuf,
-    /// Without links. Start scripts resolve them.
+    /// With symlinks resolved, as start scripts do.
     resolved: PathBuf,
     /// Device and inode.
     directory: (u64, u64),
@@ -135,31 +135,30 @@ impl Root {
         Ok(Some(Self { given: root.to_owned(), resolved, directory: (found.dev(), found.ino()) }))
     }
 
-    /// PURE.
     fn holds(&self, path: &Path) -> bool {
         path.starts_with(&self.given) || path.starts_with(&self.resolved)
     }
 
-    /// PURE. Whether this is the command line of a VM that runs a release from here. A release without a
-    /// runtime system of its own has only its boot file here.
+    /// Whether this is the command line of a VM that runs a release from this root. For a release without its own
+    /// runtime system, only the boot file is in this root.
     fn has_vm(&self, line: &[u8]) -> bool {
         let (Some(tree), Some(boot)) = (value(line, "-root"), value(line, "-boot")) else { return false };
         let runs_app = boot.file_name().is_none_or(|name| WITHOUT_APP.iter().all(|without| name != *without));
         runs_app && (self.holds(tree) || self.holds(boot))
     }
 
-    /// PURE. Whether a program lies here. Shells and editors only have its path among their arguments.
+    /// Whether the program is stored in this root. Shells and editors only have its path as an argument.
     fn has_program(&self, line: &[u8], executable: Option<&Path>) -> bool {
         let name = arguments(line).next().map(Path::new);
         [name, executable].into_iter().flatten().any(|path| self.holds(path))
     }
 
-    /// Whether the process finds the same directory at this path. In a container it may be another one.
+    /// Whether the process sees the same directory at this path. In a container it may not.
     fn is_that_of(&self, pid: u32) -> bool {
         let path = self.resolved.strip_prefix("/").unwrap_or(&self.resolved);
         match fs::metadata(Path::new("/proc").join(pid.to_string()).join("root").join(path)) {
             Ok(found) => (found.dev(), found.ino()) == self.directory,
-            // Only root can look there for other users' processes.
+            // Only root can check this for other users' processes.
             Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
         }
     }
@@ -169,14 +168,14 @@ fn arguments(line: &[u8]) -> impl Iterator<Item = &OsStr> {
     line.split(|byte| *byte == 0).map(OsStr::from_bytes)
 }
 
-/// The argument that follows a flag of the VM. What follows `-extra` is the app's.
+/// The argument after a VM flag. Arguments after `-extra` belong to the app.
 fn value<'a>(line: &'a [u8], flag: &str) -> Option<&'a Path> {
     let mut own = arguments(line).take_while(|argument| *argument != "-extra");
     own.find(|argument| *argument == flag)?;
     own.next().map(Path::new)
 }
 
-/// PURE. The version in `releases/VSN/start`.
+/// The version in `releases/VSN/start`.
 fn version(line: &[u8]) -> Option<ReleaseVersion> {
     let release = value(line, "-boot")?.parent()?;
     let is_release = release.parent()?.file_name()? == "releases";
@@ -184,8 +183,8 @@ fn version(line: &[u8]) -> Option<ReleaseVersion> {
 }
 
 impl ForeignProcess {
-    /// Returns `None` if it has ended meanwhile.
-    fn look(stat: &Stat, line: &[u8]) -> Option<Self> {
+    /// Returns `None` if the process has exited in the meantime.
+    fn inspect(stat: &Stat, line: &[u8]) -> Option<Self> {
         let uid = fs::metadata(format!("/proc/{}", stat.pid)).ok()?.uid();
         let of_script = || process::variable(stat.pid, "RELEASE_VSN").ok()??.parse().ok();
         let pid = Pid::from_raw(i32::try_from(stat.pid).ok()?)?;
@@ -197,30 +196,30 @@ impl ForeignProcess {
         })
     }
 
-    /// What runs, for people.
+    /// Describes the process for messages.
     pub fn reason(&self, root: &Path) -> String {
         let version = self.version.as_ref().map(|version| format!(", started as {version},"));
         format!(
-            "process {}{} runs from {} without relupd",
+            "process {}{} is running from {} without relupd",
             self.identity.pid,
             version.unwrap_or_default(),
             root.display()
         )
     }
 
-    /// What to do about it on a host that boots a version of the app.
+    /// The remedy on a host that has a permanent version of the app.
     pub fn remedy(&self, app: &str) -> String {
         if self.may_be_ended {
-            return format!("to take it over, run `relupctl app adopt {app}`");
+            return format!("run `relupctl app adopt {app}` to take it over");
         }
         let Self { identity: Identity { pid, .. }, uid, .. } = self;
         format!(
-            "it belongs to another user (uid {uid}), so end it yourself: run `kill {pid}` as root on this \
-             node, or stop and disable the unit that it belongs to. Then relupd starts {app}"
+            "it belongs to another user (uid {uid}), so run `kill {pid}` as root on this node, \
+             or stop and disable its unit; relupd then starts {app}"
         )
     }
 
-    /// The environment that it was started with, without what is no UTF-8. It may hold secrets.
+    /// The environment that it was started with, except for invalid UTF-8. It may contain secrets.
     pub fn environment(&self) -> io::Result<BTreeMap<String, String>> {
         let variables = process::environment(self.identity.pid)?.unwrap_or_default();
         let pair = |variable: Vec<u8>| {
@@ -231,7 +230,7 @@ impl ForeignProcess {
     }
 }
 
-/// Ends the process, and all that it has started: with SIGTERM, and after `grace` with SIGKILL.
+/// Stops the process and its descendants with SIGTERM, then with SIGKILL after `grace`.
 pub async fn stop(found: &ForeignProcess, grace: Duration) -> Result<(), StopError> {
     let (Identity { pid, .. }, uid) = (found.identity, found.uid);
     let Some(main) = Process::open(found.identity)? else { return Ok(()) };
@@ -243,16 +242,16 @@ pub async fn stop(found: &ForeignProcess, grace: Duration) -> Result<(), StopErr
     match tokio::time::timeout(grace, main.exited()).await {
         Ok(exited) => {
             exited?;
-            // Those that stay are killed below.
+            // Any that remain are killed below.
             let _ = tokio::time::timeout(NOTICE, join_all(started.iter().map(Process::exited))).await;
         }
         Err(_) => tracing::warn!(pid, ?grace, "did not stop in time; killing it"),
     }
     let mut killed = Vec::new();
-    // `heart` comes before its VM, which it would start again.
+    // `heart` is killed before its VM, which it would otherwise restart.
     for process in started.iter().chain([&main]) {
         match process.signal(Signal::KILL) {
-            // A program that `sudo` runs goes on.
+            // A program started through `sudo` keeps running.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             sent => {
                 sent?;
@@ -260,13 +259,13 @@ pub async fn stop(found: &ForeignProcess, grace: Duration) -> Result<(), StopErr
             }
         }
     }
-    match tokio::time::timeout(KILL_PATIENCE, join_all(killed)).await {
+    match tokio::time::timeout(KILL_TIMEOUT, join_all(killed)).await {
         Ok(exited) => exited.into_iter().collect::<io::Result<()>>().map_err(StopError::Io),
-        Err(_) => Err(StopError::StillRuns { pid, after: KILL_PATIENCE }),
+        Err(_) => Err(StopError::StillRuns { pid, after: KILL_TIMEOUT }),
     }
 }
 
-/// Port programs and the like. Erlang's port mapper serves other VMs, too.
+/// The descendants, such as port programs. Excludes epmd, which also serves other VMs.
 fn started_by(pid: u32) -> io::Result<Vec<Process>> {
     let all = process::all()?;
     let parents = parents(&all);
@@ -312,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn shells_helpers_and_other_apps_are_none() {
+    fn shells_helpers_and_other_apps_are_ignored() {
         let shell = format!("{ERL} -pa /opt/shop/lib");
         let remote = RELX.replace("0.1.0/start", "0.1.0/start_clean");
         let neighbour = RELX.replace("/opt/shop", "/opt/shop2");
@@ -326,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_lies_below_the_root_and_an_editor_only_names_it() {
+    fn a_program_in_the_root_is_found_but_an_editor_is_not() {
         let is_program =
             |text: &str, executable: &str| root().has_program(&line(text), Some(Path::new(executable)));
         assert!(is_program("/opt/shop/bin/server --port 80", "/srv/shop/bin/server"));
@@ -336,18 +335,18 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_parents_ends_even_if_it_leads_back() {
+    fn a_cycle_of_parents_terminates() {
         let parents = BTreeMap::from([(2, 1), (3, 2), (4, 5), (5, 4)]);
         assert!(descends(3, 2, &parents) && descends(3, 3, &parents) && descends(3, 1, &parents));
         assert!(!descends(2, 3, &parents) && !descends(4, 1, &parents));
     }
 
     #[test]
-    fn what_relupd_may_not_end_is_left_to_the_operator() {
+    fn a_process_that_relupd_may_not_stop_is_left_to_the_operator() {
         let version = Some("0.1.0".parse().unwrap());
         let identity = Identity { pid: 42, start_time: 1 };
         let mut found = ForeignProcess { identity, uid: 1000, version, may_be_ended: true };
-        let reason = "process 42, started as 0.1.0, runs from /opt/shop without relupd";
+        let reason = "process 42, started as 0.1.0, is running from /opt/shop without relupd";
         assert_eq!(found.reason(Path::new("/opt/shop")), reason);
         assert!(found.remedy("shop").contains("`relupctl app adopt shop`"));
         found.may_be_ended = false;

@@ -1,6 +1,6 @@
-//! Errands are short programs that run beside an app, as its user. They try a release's runtime system, complete its
-//! configuration, make a relup, or are health checks and hooks. They see nothing of the daemon's environment, and are
-//! killed with all that they have started if they take too long.
+//! Jobs are short programs that run as an app's user. They test a release's runtime system, render its configuration,
+//! generate a relup, or run health checks and hooks. They inherit nothing from the daemon's environment, and are killed
+//! along with their descendants if they time out.
 
 use super::process::{self, ProcessGroup};
 use crate::redact::Redactor;
@@ -19,55 +19,55 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, Command};
 
-/// How much of an errand's output is kept, in bytes. The rest is read and dropped, so that the program does not block.
+/// The maximum output kept from a job, in bytes. The rest is read and discarded, so that the program does not block.
 const MAX_OUTPUT: usize = 4 << 20;
 
-/// How much of the output of a failed errand is in the error, in characters.
-const TOLD: usize = 600;
+/// The number of characters of a failed job's output to include in the error.
+const MAX_ERROR_OUTPUT: usize = 600;
 
-/// How long to wait for the rest of the output. A background process may keep it open after the program has ended.
-const OUTPUT_PATIENCE: Duration = Duration::from_millis(100);
+/// How long to wait for the rest of the output. A background process may keep it open after the program has exited.
+const OUTPUT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A program to run. It has no `Debug`, because its environment may contain secrets.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Job {
     /// An absolute path.
     pub program: PathBuf,
-    /// They must not contain secrets: everybody on the host can read them.
+    /// Must not contain secrets, because every user on the host can read them.
     pub arguments: Vec<OsString>,
     /// The whole environment.
     pub environment: Vec<(OsString, OsString)>,
-    /// `None`: the root directory.
+    /// Defaults to the root directory.
     #[serde(default)]
     pub directory: Option<PathBuf>,
-    /// Takes environment and directory from this process of the same user.
+    /// A process of the same user whose environment and working directory the job copies.
     #[serde(default)]
     #[serde(rename = "beside")]
     pub app_process: Option<u32>,
-    /// User and group, if they are not the daemon's own. Only root can change to others.
+    /// The user and group, if they are not the daemon's own. Only root can switch to others.
     pub user: Option<(u32, u32)>,
-    /// It has begun once it prints something, and then outlives the daemon.
+    /// The job outlives the daemon, and counts as started once it prints something.
     #[serde(default)]
     pub is_detached: bool,
-    /// It reads the host's own variables, and needs them as they are now.
+    /// The job needs the current host variables.
     #[serde(default)]
     pub reads_variables: bool,
-    /// The error does not show values of the environment, because everybody can read it.
+    /// Masks the values of environment variables in the error, which any operator can read.
     #[serde(default)]
     pub hides_values: bool,
-    /// With `hides_values`: the variables that it may show.
+    /// With `hides_values`, the variables that are not masked.
     #[serde(default)]
     pub declared: BTreeSet<Digest>,
 }
 
 impl Job {
-    /// With the environment and the directory of the process that it runs beside.
+    /// Copies the environment and working directory of `app_process`.
     fn placed(self) -> Result<Self, JobError> {
         let Some(pid) = self.app_process else { return Ok(self) };
-        let nobody = |reason: String| JobError::Nobody { reason };
-        let mut environment = process::variables_of(pid).map_err(|error| nobody(error.to_string()))?;
+        let not_run = |reason: String| JobError::Nobody { reason };
+        let mut environment = process::variables_of(pid).map_err(|error| not_run(error.to_string()))?;
         if environment.is_empty() {
-            return Err(nobody("the app has ended".to_owned()));
+            return Err(not_run("the app has exited".to_owned()));
         }
         environment.retain(|name, _| !START_VARIABLES.contains(&name.as_str()));
         let environment = environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
@@ -75,7 +75,7 @@ impl Job {
         Ok(Self { environment, directory, ..self })
     }
 
-    /// What its error must not show.
+    /// The values to mask in the job's error.
     fn hidden(&self) -> Redactor {
         let text = |text: &OsString| text.to_string_lossy().into_owned();
         let variables = self.environment.iter().filter(|_| self.hides_values);
@@ -90,63 +90,60 @@ impl Job {
 pub enum JobError {
     #[error("{source}{}", why_not_found(program, source))]
     Start { program: PathBuf, source: io::Error },
-    #[error("it ended with {status}: {output}")]
+    #[error("it exited with {status}: {output}")]
     Ended { status: String, output: String },
-    #[error("it did not end within {}", humantime::format_duration(*after))]
+    #[error("it timed out after {}", humantime::format_duration(*after))]
     TimedOut { after: Duration },
-    /// It had begun, and may go on.
-    #[error("nobody can tell how it has ended: {0}")]
+    /// The job started, and may still be running.
+    #[error("its result is unknown: {0}")]
     Lost(io::Error),
-    /// Nothing is there that could run it.
+    /// The job could not be run.
     #[error("{reason}")]
     Nobody { reason: String },
 }
 
-/// The system has the same error for three mistakes. This tells which one it is.
+/// Three different mistakes cause the same error. This explains which one applies.
 fn why_not_found(program: &Path, error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::NotFound if std::fs::read(program).is_ok_and(|text| text.starts_with(b"#!")) => {
-            ": the program in its first line is not there; a script must have the line ends of Unix"
+            ": the interpreter in its `#!` line was not found; scripts must use Unix line endings"
         }
         io::ErrorKind::NotFound if program.to_string_lossy().contains(' ') => {
-            ": write the program and each argument as a text of its own"
+            ": write the program and each argument as separate strings"
         }
         _ => "",
     }
 }
 
-/// Runs an errand as a child of this process, and returns its output.
-///
-/// # Errors
-/// If it cannot be started, if its exit status is not 0, or if it takes too long.
-pub async fn run_here(job: Job, patience: Duration) -> Result<String, JobError> {
+/// Runs a job as a child of this process, and returns its output. A non-zero exit status is an error.
+pub async fn run_here(job: Job, limit: Duration) -> Result<String, JobError> {
     let job = job.placed()?;
     let running = async {
         if job.is_detached {
-            // Dropped, it runs on.
+            // It keeps running when dropped.
             return begin(job).await.map(|_child| String::new());
         }
         let hidden = job.hidden();
         output(start(job)?, &hidden).await
     };
-    tokio::time::timeout(patience, running).await.unwrap_or(Err(JobError::TimedOut { after: patience }))
+    tokio::time::timeout(limit, running).await.unwrap_or(Err(JobError::TimedOut { after: limit }))
 }
 
-/// Starts a detached errand, and waits until it has begun.
+/// Starts a detached job, and waits for its first output.
 pub(crate) async fn begin(job: Job) -> Result<Child, JobError> {
     let hidden = job.hidden();
     let mut child = start(job)?;
-    let mut said = [0];
+    let mut first_byte = [0];
     if let Some(stdout) = &mut child.stdout
-        && stdout.read_exact(&mut said).await.is_ok()
+        && stdout.read_exact(&mut first_byte).await.is_ok()
     {
         return Ok(child);
     }
     let ended = output(child, &hidden).await;
-    Err(ended.err().unwrap_or_else(|| JobError::Nobody { reason: "it ended too early".to_owned() }))
+    Err(ended.err().unwrap_or_else(|| JobError::Nobody { reason: "it exited too early".to_owned() }))
 }
 
-/// Starts an errand in a process group of its own.
+/// Starts a job in its own process group.
 fn start(job: Job) -> Result<Child, JobError> {
     let Job { program, arguments, environment, directory, user, is_detached, .. } = job;
     let mut command = Command::new(&program);
@@ -166,8 +163,7 @@ fn start(job: Job) -> Result<Child, JobError> {
     command.spawn().map_err(|source| JobError::Start { program, source })
 }
 
-/// Waits for the end. If this is dropped before, the whole process group is killed. The error does not show the values of
-/// `hidden`.
+/// Waits for the job to exit, and kills its process group if dropped earlier. The error masks the values in `hidden`.
 async fn output(mut child: Child, hidden: &Redactor) -> Result<String, JobError> {
     let mut group = ProcessGroup::of(&child);
     let (mut output, mut errors) = (Vec::new(), Vec::new());
@@ -183,8 +179,8 @@ async fn output(mut child: Child, hidden: &Redactor) -> Result<String, JobError>
         };
         group.has_ended();
         if !reading.is_terminated() {
-            // Late output is worth little, and its absence is no failure.
-            let _late = tokio::time::timeout(OUTPUT_PATIENCE, &mut reading).await;
+            // Late output is rarely useful, so missing it is not an error.
+            let _late = tokio::time::timeout(OUTPUT_TIMEOUT, &mut reading).await;
         }
         status.map_err(|error| JobError::Nobody { reason: error.to_string() })?
     };
@@ -192,23 +188,23 @@ async fn output(mut child: Child, hidden: &Redactor) -> Result<String, JobError>
     if status.success() {
         return Ok(text);
     }
-    let said = format!("{} {}", text.trim(), String::from_utf8_lossy(&errors).trim());
-    let output = hidden.mask(end_of(said.trim()));
+    let printed = format!("{} {}", text.trim(), String::from_utf8_lossy(&errors).trim());
+    let output = hidden.mask(end_of(printed.trim()));
     Err(JobError::Ended { status: status.to_string(), output })
 }
 
-/// The end of the output tells why it failed. A word that is cut is left out, because a short rest of a secret could not be
-/// recognized.
-fn end_of(said: &str) -> &str {
-    let Some((begins, _)) = said.char_indices().rev().nth(TOLD) else { return said };
-    said[begins..].split_once(char::is_whitespace).map_or(&said[begins..], |(_, rest)| rest)
+/// The end of the output, which explains a failure. A partial first word is dropped, because a short fragment of a
+/// secret would not be recognized.
+fn end_of(printed: &str) -> &str {
+    let Some((begins, _)) = printed.char_indices().rev().nth(MAX_ERROR_OUTPUT) else { return printed };
+    printed[begins..].split_once(char::is_whitespace).map_or(&printed[begins..], |(_, rest)| rest)
 }
 
 /// Reads to the end, and keeps the beginning.
 async fn drain(stream: Option<impl AsyncRead + Unpin>, kept: &mut Vec<u8>) {
     let Some(mut stream) = stream else { return };
     let mut buffer = vec![0; 8192];
-    // A broken pipe ends the output like a closed one: only the exit status counts.
+    // A broken pipe is treated like a closed one: only the exit status matters.
     while let Ok(length @ 1..) = stream.read(&mut buffer).await {
         kept.extend_from_slice(&buffer[..length.min(MAX_OUTPUT - kept.len())]);
     }

@@ -25,10 +25,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Without a locale a VM reads and writes Latin-1, and Elixir encodes every other character twice.
+/// Without a locale, a VM reads and writes Latin-1, and Elixir double-encodes all other characters.
 pub(crate) const LOCALE: (&str, &str) = ("LANG", "C.UTF-8");
 
-/// The parent of the state directories that systemd makes for apps: `StateDirectory=relupd-app/APP`.
+/// The parent of the state directories that systemd creates for apps: `StateDirectory=relupd-app/APP`.
 pub const STATE_DIRECTORIES: &str = "/var/lib/relupd-app";
 
 /// The working directory of an app with this release root.
@@ -39,14 +39,14 @@ pub fn home(service: &ServiceKind, app: &AppName, root: &Path) -> PathBuf {
     }
 }
 
-/// The settings to start an app with, made from its spec for this node. The environment may contain secrets.
+/// The settings to start an app with, resolved from its spec for this node. The environment may contain secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Launch {
     /// The name of the app.
     pub instance: String,
     /// An absolute path.
     pub program: PathBuf,
-    /// They must not contain secrets: everybody on the host can read them.
+    /// Must not contain secrets, because every user on the host can read them.
     pub arguments: Vec<String>,
     /// The whole environment: nothing is inherited from the daemon.
     pub environment: BTreeMap<String, String>,
@@ -61,14 +61,14 @@ pub struct PreviousLaunch {
     pub version: ReleaseVersion,
     /// The settings that it was started with.
     pub launch: Launch,
-    /// The settings in the spec at the time when the other version was tried.
+    /// The spec's settings when the other version was tried.
     pub instead_of: Launch,
-    /// This host's addresses: when the former version was started, and when the other one was tried.
+    /// This host's address when the previous version was started, and when the other one was tried.
     #[serde(default)]
     pub addresses: Option<(IpAddr, IpAddr)>,
 }
 
-/// What the service manager says about an instance.
+/// An instance's state, as reported by the service manager.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServiceState {
     /// No main process is running.
@@ -81,25 +81,24 @@ pub enum ServiceState {
 /// Starts and stops apps.
 #[async_trait]
 pub trait Service: Send + Sync {
-    /// Starts the instance, unless it runs already.
+    /// Starts the instance, unless it is already running.
     async fn start(&self, launch: &Launch) -> Result<(), ServiceError>;
 
-    /// Sends SIGTERM to the instance, waits for `grace`, then kills it. All processes that it has started end
-    /// with it.
+    /// Sends SIGTERM to the instance, waits for `grace`, then kills it and every process that it started.
     async fn stop(&self, instance: &str, grace: Duration) -> Result<(), ServiceError>;
 
-    /// Saves the settings that `version` runs with, before another version is tried with `planned`. A service
-    /// manager that keeps the settings itself has nothing to save: no spec changes the unit of systemd.
+    /// Saves the settings that `version` runs with, before another version is tried with `planned`. systemd has nothing
+    /// to save, because a spec never changes the unit.
     async fn save_previous(&self, _version: &ReleaseVersion, _planned: &Launch) -> Result<(), ServiceError> {
         Ok(())
     }
 
-    /// Saves what ran without relupd, for the way back.
+    /// Saves the settings of an app that relupd did not start, for a rollback.
     async fn save_found(&self, _found: PreviousLaunch) -> Result<(), ServiceError> {
         Ok(())
     }
 
-    /// The settings that were saved last.
+    /// The most recently saved settings.
     async fn previous(&self, _instance: &str) -> Result<Option<PreviousLaunch>, ServiceError> {
         Ok(None)
     }
@@ -109,46 +108,43 @@ pub trait Service: Send + Sync {
         Ok(None)
     }
 
-    /// Deletes the saved settings, because the other version stays.
+    /// Deletes the saved settings once the other version is permanent.
     async fn forget_previous(&self, _instance: &str) -> Result<(), ServiceError> {
         Ok(())
     }
 
-    /// This host's address at the time when the instance was started. `None` if that is still its address, or
-    /// if the settings do not contain it.
+    /// This host's address when the instance was started. `None` if it is unchanged or not in the settings.
     async fn former_address(&self, _instance: &str) -> Result<Option<IpAddr>, ServiceError> {
         Ok(None)
     }
 
-    /// The user that the instance was last started as, if that is known. `Some(None)` is the daemon's own
-    /// user.
+    /// The user that the instance was last started as, if known. `Some(None)` is the daemon's own user.
     fn user(&self, _instance: &str) -> Option<Option<String>> {
         None
     }
 
-    /// Variables that the service manager itself gives the app.
+    /// The variables that the service manager itself sets for the app.
     async fn own_variables(&self) -> Result<BTreeMap<String, String>, ServiceError> {
         Ok(BTreeMap::new())
     }
 
-    /// Runs a short program beside the app, and returns its output.
-    async fn job(&self, job: Job, patience: Duration) -> Result<String, JobError> {
-        job::run_here(job, patience).await
+    /// Runs a job for the app and returns its output.
+    async fn job(&self, job: Job, timeout: Duration) -> Result<String, JobError> {
+        job::run_here(job, timeout).await
     }
 
-    /// Has root's step redirect the app's address, as the daemon's wish in the run directory says.
+    /// Runs the privileged unit that redirects the app's address, as requested by a file in the run directory.
     async fn redirect(&self, instance: &str) -> Result<(), ServiceError> {
-        let reason = "only systemd can have root redirect a port".to_owned();
+        let reason = "redirecting a port requires systemd".to_owned();
         Err(ServiceError::Manager { instance: instance.to_owned(), reason })
     }
 
-    /// Masks a text of the app with all that this host knows of its variables. `None` if that is not possible now.
+    /// Masks all of the app's variables known to this host in `text`. `None` if that is currently impossible.
     async fn mask(&self, app: &str, text: &str) -> Option<String> {
         Some(Redactor::of(app).mask(text))
     }
 
-    /// The last output of the instance, or where to find it. It completes a sentence that says that the
-    /// instance has ended.
+    /// The instance's last output, or where to find it. Intended to follow a message that the instance has exited.
     async fn last_output(&self, instance: &str) -> String;
 
     async fn state(&self, instance: &str) -> Result<ServiceState, ServiceError>;

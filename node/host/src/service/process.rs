@@ -1,6 +1,5 @@
-//! Processes of this host. The start time distinguishes a process from a later one with the same pid. All
-//! signals go through a pidfd that was opened before the start time was compared, so they never reach another
-//! process.
+//! Inspects and signals processes. The start time distinguishes a process from a later one with the same pid. Signals
+//! go through a pidfd that was opened before the start time was compared, so they never reach another process.
 
 use relupd_sys::fail_point;
 use rustix::io::Errno;
@@ -15,12 +14,11 @@ use std::time::Duration;
 use tokio::net::unix::pipe;
 use tokio::process::Child;
 
-/// How often, and how long apart, to look at a process that has no environment. A process has none in the
-/// instant in which it starts to execute another program. That takes well under a millisecond, but longer if
-/// the program must be read from disk, or if no core is free. Zombies, kernel threads, and processes that
-/// were started without any variable never have one.
-const EXEC_LOOKS: u32 = 50;
-const EXEC_LOOK: Duration = Duration::from_millis(2);
+/// Retries for reading an empty environment. A process briefly has none during exec: usually for well under a
+/// millisecond, but longer if the program must be read from disk or no core is free. Zombies, kernel threads and
+/// processes started without variables never have one.
+const EXEC_ATTEMPTS: u32 = 50;
+const EXEC_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Distinguishes a process from all others of this boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,19 +35,19 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Opens the process, if it still is the same one.
+    /// Opens the process, unless it has exited or its pid has been reused.
     pub(crate) fn open(identity: Identity) -> io::Result<Option<Self>> {
         let Some(pid) = raw_pid(identity.pid) else { return Ok(None) };
         let pidfd = match pidfd_open(pid, PidfdFlags::empty()) {
             Ok(pidfd) => pidfd,
-            // EINVAL: the number belongs to a thread by now.
+            // EINVAL means that the pid has been reused for a thread.
             Err(Errno::SRCH | Errno::INVAL) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
         Ok(is_alive(identity)?.then_some(Self { pidfd }))
     }
 
-    /// Sends a signal. It is no error if the process has ended.
+    /// Sends a signal. Succeeds if the process has already exited.
     pub(crate) fn signal(&self, signal: Signal) -> io::Result<()> {
         match pidfd_send_signal(&self.pidfd, signal) {
             Ok(()) | Err(Errno::SRCH) => Ok(()),
@@ -57,10 +55,9 @@ impl Process {
         }
     }
 
-    /// Waits until the process has exited, whoever reaps it. A pidfd becomes readable then.
+    /// Waits until the process exits, which makes its pidfd readable regardless of which process reaps it.
     pub(crate) async fn exited(&self) -> io::Result<()> {
-        // tokio can wait for any descriptor only with `unsafe`, but for an unchecked pipe without it. Nothing
-        // is ever read from this one.
+        // tokio needs `unsafe` to wait on an arbitrary descriptor, but not on an unchecked pipe. It is never read.
         pipe::Receiver::from_owned_fd_unchecked(self.pidfd.try_clone()?)?.readable().await
     }
 }
@@ -77,7 +74,7 @@ pub(crate) struct Stat {
 }
 
 impl Stat {
-    /// A zombie no longer runs, whether or not somebody reaps it.
+    /// A zombie counts as dead, even before it is reaped.
     pub(crate) fn is_alive(&self) -> bool {
         !matches!(self.state, b'Z' | b'X')
     }
@@ -86,8 +83,8 @@ impl Stat {
         Identity { pid: self.pid, start_time: self.start_time }
     }
 
-    /// The second field is the program's name in parentheses. It may contain any bytes, parentheses too, and
-    /// the kernel may cut it off within a character. Only numbers follow its last parenthesis.
+    /// The second field is the program's name in parentheses. It may contain any bytes, including parentheses, and the
+    /// kernel may truncate it in the middle of a character. Only numbers follow the last parenthesis.
     fn parse(line: &[u8]) -> Option<Self> {
         let end_of_name = line.iter().rposition(|byte| *byte == b')')?;
         let number = |field: &[u8]| std::str::from_utf8(field).ok()?.parse::<u64>().ok();
@@ -106,7 +103,6 @@ impl Stat {
     }
 }
 
-/// Whether this process is still alive.
 pub(super) fn is_alive(identity: Identity) -> io::Result<bool> {
     Ok(stat(identity.pid)?.is_some_and(|stat| stat.is_alive() && stat.start_time == identity.start_time))
 }
@@ -120,14 +116,13 @@ pub(crate) fn stat(pid: u32) -> io::Result<Option<Stat>> {
     })
 }
 
-/// All processes of the host that can be read. This reads a file for each of them, so use it only to start or
-/// stop something.
+/// All readable processes. This reads one file per process, so use it only to start or stop something.
 pub(crate) fn all() -> io::Result<Vec<Stat>> {
     let mut processes = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let name = entry?.file_name();
         if let Some(pid) = name.to_str().and_then(|name| name.parse().ok()) {
-            // If another program's process cannot be read, that does not matter here.
+            // Unreadable processes belong to other programs, and can be skipped.
             processes.extend(stat(pid).ok().flatten());
         }
     }
@@ -137,9 +132,9 @@ pub(crate) fn all() -> io::Result<Vec<Stat>> {
 /// The environment that the process was started with, as `NAME=value`. `None` if the process is gone. Only
 /// root can read those of other users.
 pub(super) fn environment(pid: u32) -> io::Result<Option<Vec<Vec<u8>>>> {
-    for _ in 0..EXEC_LOOKS {
+    for _ in 0..EXEC_ATTEMPTS {
         match read(pid, "environ")? {
-            Some(environment) if environment.is_empty() => std::thread::sleep(EXEC_LOOK),
+            Some(environment) if environment.is_empty() => std::thread::sleep(EXEC_INTERVAL),
             Some(environment) => return Ok(Some(variables(&environment).map(<[u8]>::to_vec).collect())),
             None => return Ok(None),
         }
@@ -152,13 +147,13 @@ pub(crate) fn variable(pid: u32, name: &str) -> io::Result<Option<String>> {
     Ok(environment(pid)?.unwrap_or_default().iter().find_map(|variable| value(variable, name)))
 }
 
-/// The command line; empty if the process has ended.
+/// The command line; empty if the process has exited.
 pub fn arguments(pid: u32) -> Vec<std::ffi::OsString> {
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned().into()).collect()
 }
 
-/// All of them that are text.
+/// The process's environment variables that are valid UTF-8.
 pub fn variables_of(pid: u32) -> io::Result<BTreeMap<String, String>> {
     let text = |variable: Vec<u8>| {
         let variable = String::from_utf8(variable).ok()?;
@@ -167,10 +162,10 @@ pub fn variables_of(pid: u32) -> io::Result<BTreeMap<String, String>> {
     Ok(environment(pid)?.unwrap_or_default().into_iter().filter_map(text).collect())
 }
 
-/// The same variable of many processes. Those that do not have it, or that cannot be read, are left out.
+/// Reads one variable from many processes. Skips those that do not have it or cannot be read.
 pub(super) fn with_variable(mut pids: Vec<u32>, name: &str) -> BTreeMap<u32, String> {
     let mut found = BTreeMap::new();
-    for _ in 0..EXEC_LOOKS {
+    for _ in 0..EXEC_ATTEMPTS {
         pids.retain(|pid| {
             let Ok(Some(environment)) = read(*pid, "environ") else { return false };
             found.extend(
@@ -181,7 +176,7 @@ pub(super) fn with_variable(mut pids: Vec<u32>, name: &str) -> BTreeMap<u32, Str
         if pids.is_empty() {
             break;
         }
-        std::thread::sleep(EXEC_LOOK);
+        std::thread::sleep(EXEC_INTERVAL);
     }
     found
 }
@@ -195,13 +190,12 @@ fn value(variable: &[u8], name: &str) -> Option<String> {
     Some(String::from_utf8_lossy(value).into_owned())
 }
 
-/// The kernel's name for the process: the name of the file that it executes, cut off.
+/// The kernel's name for the process: the truncated file name of its executable.
 pub(crate) fn name(pid: u32) -> io::Result<Option<Vec<u8>>> {
     Ok(read(pid, "comm")?.map(|name| name.trim_ascii_end().to_vec()))
 }
 
-/// Whether this is epmd, Erlang's port mapper. It serves all VMs of the host, whichever of them has started
-/// it.
+/// Whether this is epmd, Erlang's port mapper. It serves all VMs on the host, whichever one started it.
 pub(crate) fn is_epmd(pid: u32) -> bool {
     name(pid).is_ok_and(|name| name.as_deref() == Some(b"epmd"))
 }
@@ -211,7 +205,7 @@ pub(crate) fn control_group(pid: u32) -> io::Result<Option<Vec<u8>>> {
     read(pid, "cgroup")
 }
 
-/// A file's name as the kernel cuts it off: TASK_COMM_LEN is 16, with a zero at the end.
+/// A file name as the kernel truncates it: TASK_COMM_LEN is 16, including the final NUL.
 pub(crate) fn kernel_name(file: &OsStr) -> Vec<u8> {
     file.as_encoded_bytes().iter().take(15).copied().collect()
 }
@@ -222,7 +216,7 @@ fn read(pid: u32, file: &str) -> io::Result<Option<Vec<u8>>> {
     match fs::read(format!("/proc/{pid}/{file}")) {
         Ok(content) if content.is_empty() && file == "stat" => Ok(None),
         Ok(content) => Ok(Some(content)),
-        // The process may end between the opening of its file and the reading.
+        // The process may exit between the open and the read.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) if Errno::from_io_error(&error) == Some(Errno::SRCH) => Ok(None),
         Err(error) => Err(error),
@@ -241,8 +235,8 @@ fn raw_pid(pid: u32) -> Option<Pid> {
     i32::try_from(pid).ok().and_then(Pid::from_raw)
 }
 
-/// The process group of a program, which is killed when this is dropped before the program has ended. Until
-/// then nobody has waited for its leader, so no other group can have its number.
+/// Kills a program's process group if dropped before the program exits. Until then its leader has not been reaped, so
+/// the group's id cannot have been reused.
 pub(crate) struct ProcessGroup(Option<Pid>);
 
 impl ProcessGroup {
@@ -259,7 +253,7 @@ impl ProcessGroup {
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if let Some(pid) = self.0 {
-            // ESRCH: it has ended by itself.
+            // ESRCH means that it has already exited.
             let _ended = kill_process_group(pid, Signal::KILL);
         }
     }
@@ -273,7 +267,7 @@ mod tests {
     fn a_program_may_be_called_anything() {
         let numbers = b" S 1 40 39 0 -1 4194560 10 0 0 0 1 2 0 0 20 0 1 0 777 1000 10 1844\n";
         let stat = Stat { pid: 42, state: b'S', parent: 1, group: 40, session: 39, start_time: 777 };
-        // The third name is "\u{dc}berwachungsz\u{e4}hler" as the kernel cuts it off.
+        // The third name is "\u{dc}berwachungsz\u{e4}hler" as the kernel truncates it.
         for name in [&b"a) R (b"[..], b"", b"\xc3\x9cberwachungsz\xc3", b"\n) (\xff"] {
             assert_eq!(Stat::parse(&[b"42 (", name, b")", numbers].concat()), Some(stat), "{name:?}");
         }
@@ -290,7 +284,7 @@ mod tests {
         let early = tokio::time::timeout(Duration::from_millis(50), process.exited()).await;
         assert!(early.is_err(), "it still runs");
         process.signal(Signal::KILL).expect("ours");
-        // It stays as a zombie, because nobody has waited for it yet.
+        // It remains a zombie, because it has not been reaped yet.
         tokio::time::timeout(Duration::from_secs(60), process.exited())
             .await
             .expect("it ended")
@@ -300,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_later_holder_of_the_pid_is_somebody_else() {
+    async fn a_reused_pid_is_a_different_process() {
         let own = stat(std::process::id()).expect("/proc").expect("this process runs");
         let identity = Identity { pid: own.pid, start_time: own.start_time };
         assert!(Process::open(identity).expect("/proc").is_some());

@@ -1,4 +1,4 @@
-//! Programs of an operator's that run beside an app, as its user and in its environment: health checks and hooks.
+//! Runs health checks and hooks as the app's user, in the app's environment.
 
 use super::job::{self, Job, JobError};
 use super::slots::slot_of;
@@ -18,13 +18,13 @@ use std::time::Duration;
 #[async_trait]
 pub trait ProgramRunner: fmt::Debug + Send + Sync {
     /// Runs a program with its arguments, and returns its output.
-    async fn run(&self, command: &[String], patience: Duration) -> Result<String, JobError>;
+    async fn run(&self, command: &[String], timeout: Duration) -> Result<String, JobError>;
 
-    /// Masks a text of the app. `None` if that is not possible now.
+    /// Masks text that came from the app. `None` if that is currently impossible.
     async fn mask(&self, text: &str) -> Option<String>;
 }
 
-/// Runs programs where the app is running.
+/// Runs programs in the environment of the running app.
 pub struct AppProgramRunner {
     pub service: Arc<dyn Service>,
     pub app: String,
@@ -32,26 +32,26 @@ pub struct AppProgramRunner {
 
 impl fmt::Debug for AppProgramRunner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "BesideApp({})", self.app)
+        write!(f, "AppProgramRunner({})", self.app)
     }
 }
 
 impl AppProgramRunner {
     async fn job(&self, command: &[String]) -> Result<Job, JobError> {
-        let nobody = |reason: String| JobError::Nobody { reason };
+        let not_run = |reason: String| JobError::Nobody { reason };
         let launched =
-            self.service.last_launch(&self.app).await.map_err(|error| nobody(error.to_string()))?;
+            self.service.last_launch(&self.app).await.map_err(|error| not_run(error.to_string()))?;
         if let Some(Launch { instance, mut environment, directory, user, .. }) = launched {
             let listening = Listening::of(&environment).filter(|_| slot_of(&instance) == Slot::B);
             environment.extend(listening.into_iter().flat_map(|listening| listening.of_b));
             return Surroundings { environment, directory, user }.job(command);
         }
-        // systemd has started the app. Only its own user can read its environment.
-        let state = self.service.state(&self.app).await.map_err(|error| nobody(error.to_string()))?;
+        // systemd started the app, so only the app's user can read its environment.
+        let state = self.service.state(&self.app).await.map_err(|error| not_run(error.to_string()))?;
         let ServiceState::Running { pid, .. } = state else {
-            return Err(nobody(format!("{} does not run", self.app)));
+            return Err(not_run(format!("{} is not running", self.app)));
         };
-        let (program, arguments) = command.split_first().ok_or_else(|| nobody("no program".to_owned()))?;
+        let (program, arguments) = command.split_first().ok_or_else(|| not_run("no program".to_owned()))?;
         let arguments = arguments.iter().map(OsString::from).collect();
         Ok(Job {
             program: program.into(),
@@ -65,8 +65,8 @@ impl AppProgramRunner {
 
 #[async_trait]
 impl ProgramRunner for AppProgramRunner {
-    async fn run(&self, command: &[String], patience: Duration) -> Result<String, JobError> {
-        self.service.job(self.job(command).await?, patience).await
+    async fn run(&self, command: &[String], timeout: Duration) -> Result<String, JobError> {
+        self.service.job(self.job(command).await?, timeout).await
     }
 
     async fn mask(&self, text: &str) -> Option<String> {
@@ -74,7 +74,7 @@ impl ProgramRunner for AppProgramRunner {
     }
 }
 
-/// What a program needs to run like an app that the daemon has started.
+/// The context in which to run a program for an app that the daemon started.
 #[derive(Clone)]
 pub struct Surroundings {
     pub environment: BTreeMap<String, String>,
@@ -92,9 +92,9 @@ impl fmt::Debug for Surroundings {
 impl Surroundings {
     fn job(mut self, command: &[String]) -> Result<Job, JobError> {
         self.environment.entry(LOCALE.0.to_owned()).or_insert_with(|| LOCALE.1.to_owned());
-        let nobody = |reason: String| JobError::Nobody { reason };
-        let (program, arguments) = command.split_first().ok_or_else(|| nobody("no program".to_owned()))?;
-        let user = user::to_change_to(self.user.as_deref()).map_err(|error| nobody(error.to_string()))?;
+        let not_run = |reason: String| JobError::Nobody { reason };
+        let (program, arguments) = command.split_first().ok_or_else(|| not_run("no program".to_owned()))?;
+        let user = user::to_change_to(self.user.as_deref()).map_err(|error| not_run(error.to_string()))?;
         Ok(Job {
             program: program.into(),
             arguments: arguments.iter().map(OsString::from).collect(),
@@ -113,8 +113,8 @@ impl Surroundings {
 
 #[async_trait]
 impl ProgramRunner for Surroundings {
-    async fn run(&self, command: &[String], patience: Duration) -> Result<String, JobError> {
-        job::run_here(self.clone().job(command)?, patience).await
+    async fn run(&self, command: &[String], timeout: Duration) -> Result<String, JobError> {
+        job::run_here(self.clone().job(command)?, timeout).await
     }
 
     async fn mask(&self, text: &str) -> Option<String> {

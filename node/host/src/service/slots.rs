@@ -1,4 +1,4 @@
-//! The two lives of an app as a service manager sees them: two instances, and the record that says which is current.
+//! An app's two slots as the service manager sees them: two instances, and a record of which one is current.
 
 use super::job::{Job, JobError};
 use super::{Launch, PreviousLaunch, Service, ServiceState};
@@ -15,13 +15,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Tells a process which life it is. Life a may be without it.
+/// Holds a process's slot. May be unset in slot a.
 pub const SLOT_VARIABLE: &str = "RELUPD_LIFE";
 
-/// Ends the name of life b's instance. No app has a dot in its name.
+/// The suffix of the instance name in slot b. App names cannot contain dots.
 const OF_B: &str = ".b";
 
-/// The instance that runs this life of an app.
+/// The name of the app's instance in this slot.
 pub fn instance(app: &str, slot: Slot) -> String {
     match slot {
         Slot::A => app.to_owned(),
@@ -37,7 +37,7 @@ pub(super) fn slot_of(instance: &str) -> Slot {
     if instance.ends_with(OF_B) { Slot::B } else { Slot::A }
 }
 
-/// The record, in the app's run directory. An app that has only ever had life a has no file.
+/// The record in the app's run directory. An app that has only ever used slot a has no file.
 #[derive(Clone, Debug)]
 pub struct SlotsFile(PathBuf);
 
@@ -51,7 +51,7 @@ impl SlotsFile {
         Self(run.join("lives"))
     }
 
-    /// A damaged record counts as none. If life b runs then, it connects and is ended.
+    /// A corrupt record is ignored. If an instance is running in slot b, it is stopped when it connects.
     pub fn read(&self) -> Result<Slots, ServiceError> {
         match std::fs::read(&self.0) {
             Ok(text) => Ok(serde_json::from_slice(&text).unwrap_or_default()),
@@ -60,13 +60,13 @@ impl SlotsFile {
         }
     }
 
-    /// For those who only look.
+    /// For read-only callers: ignores errors.
     pub fn current(&self) -> Slot {
         self.read().unwrap_or_default().current
     }
 
     pub fn write(&self, slots: &Slots) -> Result<(), ServiceError> {
-        let text = serde_json::to_vec(slots).expect("it has only texts");
+        let text = serde_json::to_vec(slots).expect("it contains only strings");
         let written = match *slots == Slots::default() {
             true => durable::remove(&self.0),
             false => durable::replace(&self.0, &text, 0o644),
@@ -75,7 +75,7 @@ impl SlotsFile {
     }
 }
 
-/// A service whose instance is the app's current life. What ran before settings had numbers was always life a.
+/// A service that acts on the app's current slot. Instances that predate numbered settings always ran in slot a.
 pub struct CurrentSlot {
     both: Arc<dyn Service>,
     record: SlotsFile,
@@ -139,9 +139,9 @@ impl Service for CurrentSlot {
         self.both.own_variables().await
     }
 
-    async fn job(&self, job: Job, patience: Duration) -> Result<String, JobError> {
+    async fn job(&self, job: Job, timeout: Duration) -> Result<String, JobError> {
         let declared = if job.hides_values { self.redactor.declared() } else { job.declared };
-        self.both.job(Job { declared, ..job }, patience).await.map_err(|error| match error {
+        self.both.job(Job { declared, ..job }, timeout).await.map_err(|error| match error {
             JobError::Ended { status, output } => {
                 JobError::Ended { status, output: self.redactor.mask(&output) }
             }
@@ -168,13 +168,13 @@ impl Service for CurrentSlot {
     }
 }
 
-/// How the names of the package's own units for apps begin.
+/// The prefix of the app units that the package installs.
 pub(crate) const APP_UNITS: &str = "relupd-app@";
 
-/// The same for their second lives.
+/// The prefix of the units for slot b.
 pub(crate) const SECOND_UNITS: &str = "relupd-app-b@";
 
-/// The unit of an app's life b.
+/// The app's unit for slot b.
 pub(crate) fn second_unit(app: &AppName) -> String {
     format!("{SECOND_UNITS}{app}.service")
 }

@@ -1,4 +1,4 @@
-//! Looks up users of this host.
+//! Looks up users on this host.
 
 use rustix::process::geteuid;
 use std::ffi::OsString;
@@ -17,20 +17,19 @@ pub(crate) struct User {
 pub enum UserError {
     #[error("cannot read /etc/passwd: {0}")]
     Passwd(io::Error),
-    #[error("this host has no user {0:?}; create it, or correct `user` in the spec")]
+    #[error("user {0:?} does not exist on this host; hint: create it, or correct `user` in the spec")]
     Unknown(String),
-    #[error("only root can start it as {0:?}; run relupd as root, or take `user` out of the spec")]
+    #[error("only root can switch to user {0:?}; hint: run relupd as root, or remove `user` from the spec")]
     NotRoot(String),
 }
 
-/// Looks a user up in /etc/passwd only. Apps run as local system users, and a lookup that depends on the
-/// network must not keep an app from starting.
+/// Reads only /etc/passwd. Apps run as local system users, and a network lookup must not keep an app from starting.
 pub(crate) fn lookup(name: &str) -> Result<User, UserError> {
     let passwd = fs::read("/etc/passwd").map_err(UserError::Passwd)?;
     find_in(&passwd, name).ok_or_else(|| UserError::Unknown(name.to_owned()))
 }
 
-/// The user to change to before a program is run as `name`. `None` if that is the daemon's own user.
+/// The user to switch to in order to run a program as `name`. `None` if that is the daemon's own user.
 pub(crate) fn to_change_to(name: Option<&str>) -> Result<Option<User>, UserError> {
     let Some(name) = name else { return Ok(None) };
     let user = lookup(name)?;
@@ -49,7 +48,7 @@ pub fn own_home() -> Option<OsString> {
     name_and_home(geteuid().as_raw()).map(|(_, home)| home)
 }
 
-/// The number itself if /etc/passwd has no such user.
+/// Falls back to the number if /etc/passwd has no such user.
 pub fn name_of(uid: u32) -> String {
     name_and_home(uid).map_or_else(|| uid.to_string(), |(name, _)| name)
 }

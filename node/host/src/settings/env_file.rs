@@ -1,5 +1,5 @@
-//! PURE. Reads `APP.env` with the grammar of systemd's `EnvironmentFile=` (systemd.exec(5)), and also accepts `export` and a
-//! byte-order mark. A problem names its line and never quotes it, because the line may be a part of a key.
+//! Parses `APP.env` like systemd's `EnvironmentFile=` (systemd.exec(5)), but also accepts `export` and a byte-order
+//! mark. Problems give the line number and never quote the line, because it may be part of a key.
 
 use super::start::Environment;
 use relupd_core::spec::check_variable_size;
@@ -16,9 +16,9 @@ const LINE_ENDS: [u8; 2] = [b'\n', b'\r'];
 #[derive(Clone, Default)]
 pub(crate) struct EnvFile {
     pub entries: BTreeMap<String, Entry>,
-    /// Line numbers, and what is wrong there.
+    /// Each problem, with its line number.
     pub problems: Vec<(usize, String)>,
-    /// What relupd 0.2.0 makes of the file.
+    /// The file as relupd 0.2.0 parses it.
     pub(super) line_by_line: Environment,
 }
 
@@ -35,7 +35,7 @@ impl EnvFile {
         let mut file =
             Self { line_by_line: line_by_line(&String::from_utf8_lossy(bytes)), ..Self::default() };
         if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-            file.problems.push((1, "the file is UTF-16, and is ignored; save it as UTF-8".to_owned()));
+            file.problems.push((1, "ignored because the file is UTF-16; save it as UTF-8".to_owned()));
             return file;
         }
         let unmarked = bytes.strip_prefix(b"\xef\xbb\xbf");
@@ -71,8 +71,7 @@ fn is_name(name: &str) -> bool {
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
-/// Whether the name may leave the host. Without quotes around a key, its last line of base64 reads as a name whose value
-/// is the padding.
+/// Whether the name may leave the host. An unquoted key's last base64 line parses as a name with the padding as value.
 pub(super) fn is_safe_to_show(name: &str, value: &str) -> bool {
     let is_padding = value.trim_matches(['=', '"', '\'']).is_empty();
     is_name(name) && !(is_padding && name.contains(|c: char| c.is_ascii_lowercase()))
@@ -81,7 +80,7 @@ pub(super) fn is_safe_to_show(name: &str, value: &str) -> bool {
 struct Reader<I: Iterator<Item = u8>> {
     bytes: Peekable<I>,
     line: usize,
-    /// Of the current value, which systemd accepts all the same.
+    /// A problem with the current value, which systemd accepts anyway.
     problem: Option<&'static str>,
 }
 
@@ -100,20 +99,20 @@ impl<I: Iterator<Item = u8>> Reader<I> {
         std::iter::from_fn(|| self.next_if(&is_wanted)).collect()
     }
 
-    /// Name, value, and whether `export` stands before them.
+    /// Returns the name, the value, and whether the line starts with `export`.
     fn assignment(&mut self) -> Result<(String, String, bool), String> {
         let key = self.take_while(|byte| byte != b'=' && !LINE_ENDS.contains(&byte));
         self.next_if(|byte| byte == b'=')
-            .ok_or("it has no `=`, and is ignored; put a value of several lines in quotes")?;
-        let value = String::from_utf8(self.value()).map_err(|_| "it is not UTF-8, and is ignored")?;
+            .ok_or("ignored because it has no `=`; put multi-line values in quotes")?;
+        let value = String::from_utf8(self.value()).map_err(|_| "ignored because it is not UTF-8")?;
         let key = String::from_utf8_lossy(key.trim_ascii_end()).into_owned();
         let exported = key.strip_prefix("export").filter(|rest| rest.starts_with([' ', '\t']));
         let name = exported.map_or(key.as_str(), str::trim_start);
         if !is_name(name) {
-            return Err("what stands before `=` is no name of a variable, so it is ignored".to_owned());
+            return Err("ignored because the variable name is invalid".to_owned());
         }
         if value.contains('\0') {
-            return Err("it holds a zero byte, and is ignored".to_owned());
+            return Err("ignored because it contains a NUL byte".to_owned());
         }
         check_variable_size(name, &value).map_err(|error| error.to_string())?;
         Ok((name.to_owned(), value, exported.is_some()))
@@ -126,12 +125,12 @@ impl<I: Iterator<Item = u8>> Reader<I> {
             let has_gap = !self.take_while(|byte| BLANKS.contains(&byte)).is_empty();
             if was_quoted && has_gap && self.bytes.peek().is_some_and(|byte| !LINE_ENDS.contains(byte)) {
                 self.problem = Some(
-                    "what follows the closing quote becomes part of the value; a comment needs its own line",
+                    "text after the closing quote becomes part of the value; put comments on their own line",
                 );
             }
             let Some(quote) = self.next_if(|byte| byte == b'"' || byte == b'\'') else { break };
             if self.quoted(quote, &mut value).is_none() {
-                self.problem = Some("its quote is never closed, so the value takes the rest of the file");
+                self.problem = Some("the quote is never closed, so the value runs to the end of the file");
             }
             was_quoted = true;
         }
@@ -208,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_named_by_its_line_and_not_quoted() {
+    fn problems_give_the_line_number_but_not_the_content() {
         let file = EnvFile::parse(
             b"A='1\n2'\nhunter2\nB=\"a b\" # hunter2\nC=gr\xfc\nhunter-2=x\nD='hunter2\nE=1\n",
         );

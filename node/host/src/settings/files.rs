@@ -1,5 +1,5 @@
-//! The files that hold an app's settings. They are below the release root, so that a boot without the daemon has them.
-//! Only relupd and the app's group can read them.
+//! The files that hold an app's settings. They are stored under the release root, so that the app can boot without the
+//! daemon. Only relupd and the app's group can read them.
 
 use super::pointers::Pointers;
 use super::start::{Environment, StartSettings, Taken};
@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// The file below the release root.
+/// The contents of `versions/.settings`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Stored {
     pointers: Pointers,
-    /// For starts without the daemon. Everything that a pointer leads to has one.
+    /// For starts without the daemon. Has an entry for all settings that a pointer refers to.
     boots: BTreeMap<SettingsId, BootSettings>,
-    /// Those whose secrets the app's user keeps. It has to delete what is not needed any more.
+    /// The settings whose secrets the app's user stores. That user must delete them when they are no longer needed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     with_secrets: BTreeSet<SettingsId>,
 }
@@ -28,21 +28,21 @@ struct Stored {
 /// What a unit needs to start an app without the daemon.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BootSettings {
-    /// Of the spec, without those that hold secrets.
+    /// The spec's variables, except for those that hold secrets.
     pub environment: Environment,
     pub host: Taken,
-    /// Names of the variables that hold secrets. The app's user keeps their values.
+    /// The names of the variables that hold secrets. The app's user stores their values.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub secrets: BTreeSet<String>,
 }
 
-/// Where the settings of one app are.
+/// The paths of one app's settings.
 #[derive(Clone, Debug)]
 pub struct SettingsFiles {
     stored: PathBuf,
     /// In the run directory, which a reboot empties.
     trial: PathBuf,
-    /// The daemon also writes when it first looks at an app, while a step may be at work.
+    /// Serializes writes: the daemon also writes when it first inspects an app, possibly during a step.
     changing: Arc<Mutex<()>>,
 }
 
@@ -66,7 +66,7 @@ impl SettingsFiles {
             None => Stored::default(),
         };
         let trial = read_optional(&self.trial).at(&self.trial)?;
-        // A torn trial counts as none, because the permanent pair can always boot.
+        // A torn trial file is ignored, because the permanent revision can always boot.
         stored.pointers.trial = trial.and_then(|text| serde_json::from_slice(&text).ok());
         Ok(stored)
     }
@@ -74,11 +74,11 @@ impl SettingsFiles {
     fn write(&self, stored: &Stored) -> Result<(), PathError> {
         let directory = self.stored.parent().unwrap_or(Path::new("/"));
         crate::files::ensure_directory(directory, 0o755).at(directory)?;
-        let text = serde_json::to_vec(stored).expect("it has only texts and numbers");
+        let text = serde_json::to_vec(stored).expect("it contains only strings and numbers");
         durable::replace(&self.stored, &text, 0o640).at(&self.stored)
     }
 
-    /// Keeps the settings for a boot without the daemon.
+    /// Stores the settings for a boot without the daemon.
     pub async fn keep(&self, settings: &StartSettings) -> Result<(), DriverError> {
         let (files, id) = (self.clone(), settings.id);
         let boot = BootSettings {
@@ -98,7 +98,7 @@ impl SettingsFiles {
         .await
     }
 
-    /// The settings here that need secrets, and those whose secrets the app's user keeps.
+    /// The stored settings that need secrets, and those whose secrets the app's user has stored.
     pub(super) async fn with_secrets(
         &self,
     ) -> Result<(BTreeSet<SettingsId>, BTreeSet<SettingsId>), DriverError> {
@@ -120,7 +120,7 @@ impl SettingsFiles {
         .await
     }
 
-    /// Forgets with which settings a removed version boots.
+    /// Removes the settings pointer of a removed version.
     pub async fn forget(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
         let (files, version) = (self.clone(), version.clone());
         let _changing = self.changing.lock().await;
@@ -131,7 +131,7 @@ impl SettingsFiles {
         .await
     }
 
-    /// What this version starts with now; `None` if its settings have no number.
+    /// The settings of this version's next start; `None` if they have no number.
     pub(crate) fn next_start(
         &self,
         version: &ReleaseVersion,
@@ -146,7 +146,7 @@ impl SettingsFiles {
         blocking("read the app's settings", move || Ok(files.read()?.pointers)).await
     }
 
-    /// Also drops environments that nothing leads to any more.
+    /// Also removes environments that no pointer refers to.
     pub(super) async fn write_pointers(&self, pointers: &Pointers) -> Result<(), DriverError> {
         let (files, pointers) = (self.clone(), pointers.clone());
         let _changing = self.changing.lock().await;
@@ -164,9 +164,9 @@ impl SettingsFiles {
 
     pub async fn write_trial(&self, trial: Option<&Revision>) -> Result<(), DriverError> {
         let (path, trial) = (self.trial.clone(), trial.cloned());
-        blocking("write the settings on trial", move || match trial {
+        blocking("write the trial's settings", move || match trial {
             Some(trial) => {
-                let text = serde_json::to_vec(&trial).expect("a pair is a text");
+                let text = serde_json::to_vec(&trial).expect("a revision is a string");
                 durable::replace(&path, &text, 0o644).at(&path)
             }
             None => durable::remove(&path).at(&path),

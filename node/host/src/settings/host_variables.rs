@@ -1,8 +1,7 @@
-//! The variables that an operator has set for an app on its host, in `/etc/relupd/apps/APP.env`. They come before those of
-//! the spec, and their values never leave the host. A rollout that finds changed ones takes them, and the host keeps those
-//! of before for the way back.
+//! Host variables, which an operator sets for an app in `/etc/relupd/apps/APP.env`. They override the spec's, and their
+//! values never leave the host. A rollout picks up changes, and the host keeps the earlier values for a rollback.
 //!
-//! systemd adds them to the apps that it starts. For the others the daemon does.
+//! systemd adds them to the apps that it starts, and the daemon to all others.
 
 use super::env_file::{EnvFile, MAX_BYTES, is_safe_to_show};
 use super::start::{Environment, StartSettings, Taken};
@@ -17,23 +16,23 @@ use std::io::Read as _;
 use std::io::{self};
 use std::path::{Path, PathBuf};
 
-/// How many sets of variables a host keeps for each app.
+/// The number of sets of variables that a host keeps for each app.
 const KEPT: usize = 32;
 
-const READING: &str = "read the host's own variables";
+const READING: &str = "read the host variables";
 
-/// Stands for a changed variable whose name may be a part of a key.
+/// Shown in place of a changed variable whose name may be part of a key.
 const UNNAMED: &str = "APP.env";
 
-/// How many problems of a file are listed.
+/// The maximum number of problems listed for a file.
 const LISTED: usize = 5;
 
-/// Where the variables of an app are that the daemon starts.
+/// The files that hold the host variables of an app that the daemon starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostVariables {
-    /// The operator's file.
+    /// The file that the operator edits.
     pub file: PathBuf,
-    /// Those of earlier settings.
+    /// The saved variables of earlier settings.
     pub kept: PathBuf,
 }
 
@@ -42,13 +41,13 @@ impl HostVariables {
         read_file(&self.file).map(|bytes| EnvFile::parse(&bytes.unwrap_or_default()))
     }
 
-    /// Those that belong to settings. They are kept for the next start.
+    /// Returns the variables of the given settings, and saves them for the next start.
     pub async fn of(&self, taken: Taken) -> Result<Environment, DriverError> {
         let host = self.clone();
         blocking(READING, move || Ok(keep(&host.kept, taken, Variables::of(&host.now()?))?.given)).await
     }
 
-    /// The same, and keeps nothing.
+    /// Like [`Self::of`], but saves nothing.
     pub async fn known(&self, taken: Taken) -> Result<Environment, DriverError> {
         let host = self.clone();
         blocking(READING, move || Ok(known(&host.kept, taken, Variables::of(&host.now()?))?.given)).await
@@ -59,8 +58,7 @@ impl HostVariables {
         blocking(READING, move || problems(&host.kept, &host.now()?, &host.file)).await
     }
 
-    /// Names of what the next plan would change, because the host has other variables now. `started` is what the daemon
-    /// has started the app with.
+    /// The host variables that the next plan would change. `started` is the environment that the app was started with.
     pub async fn changed(
         &self,
         spec: &StartSettings,
@@ -83,11 +81,11 @@ impl HostVariables {
 /// The variables that settings were first started with.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Variables {
-    /// What the app gets.
+    /// The variables that the app receives.
     pub given: Environment,
-    /// What relupd 0.2.0 makes of the operator's file. It compares this, if it is put back.
+    /// The file as relupd 0.2.0 parses it. That version compares this field after a downgrade.
     written: Environment,
-    /// What the operator's file says. `None` if relupd 0.2.0 has kept these.
+    /// The parsed file. `None` if relupd 0.2.0 saved these variables.
     #[serde(default)]
     parsed: Option<Environment>,
 }
@@ -120,13 +118,13 @@ pub(crate) fn read_file(path: &Path) -> Result<Option<Vec<u8>>, PathError> {
     }
 }
 
-/// The lines of the file that are wrong, and those that the running app has as relupd 0.2.0 read them.
+/// Lists invalid lines, and lines for which the running app has a value that relupd 0.2.0 misread.
 pub(crate) fn problems(kept: &Path, file: &EnvFile, path: &Path) -> Result<Vec<String>, PathError> {
     let mut problems = file.problems.clone();
     let newest = read(kept)?.pop_last().map(|(_, newest)| newest);
     if let Some(old) = newest.filter(|old| old.parsed.is_none() && old.written == file.line_by_line) {
         let misread = file.entries.iter().filter(|(name, entry)| old.given.get(*name) != Some(&entry.value));
-        let what = "the app has this line as relupd 0.2.0 read it; the next rollout brings the correct value";
+        let what = "relupd 0.2.0 misread this line; the next rollout gives the app the correct value";
         problems.extend(misread.map(|(_, entry)| (entry.line, what.to_owned())));
     }
     problems.sort();
@@ -137,30 +135,30 @@ pub(crate) fn problems(kept: &Path, file: &EnvFile, path: &Path) -> Result<Vec<S
         .collect())
 }
 
-/// By the time since when they count.
+/// Keyed by the time at which they took effect.
 pub(crate) type Kept = BTreeMap<Timestamp, Variables>;
 
-/// A broken file counts as none: the host's variables of today are the best that is left.
+/// A corrupt file is treated as empty, since the current host variables are the best fallback.
 fn read(path: &Path) -> Result<Kept, PathError> {
     let text = read_optional(path).at(path)?;
     Ok(text.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default())
 }
 
-/// Every set that the app has got.
+/// Every set that the app has received.
 pub(crate) fn all_kept(path: &Path) -> Vec<Environment> {
     read(path).unwrap_or_default().into_values().map(|variables| variables.given).collect()
 }
 
-/// Returns the variables that belong to settings, and keeps nothing.
+/// Returns the variables of the given settings without saving them.
 pub(crate) fn known(path: &Path, taken: Taken, now: Variables) -> Result<Variables, PathError> {
     let is_known = taken.since != Timestamp::UNIX_EPOCH;
     Ok(if is_known { taken.of(&read(path)?, now) } else { now })
 }
 
-/// Returns the variables that belong to settings, and keeps them for the next start. Only its owner can read the file.
+/// Returns the variables of the given settings, and saves them for the next start in an owner-only file.
 pub(crate) fn keep(path: &Path, taken: Taken, now: Variables) -> Result<Variables, PathError> {
     let since = taken.since;
-    // The cluster does not know these settings. The next ones that it does not know must not get the same variables.
+    // The cluster does not know these settings. Saving the variables would apply them to the next unknown settings too.
     if since == Timestamp::UNIX_EPOCH {
         return Ok(now);
     }
@@ -174,12 +172,12 @@ pub(crate) fn keep(path: &Path, taken: Taken, now: Variables) -> Result<Variable
     while kept.len() > KEPT {
         kept.pop_first();
     }
-    let text = serde_json::to_vec(&kept).expect("it has only texts and numbers");
+    let text = serde_json::to_vec(&kept).expect("it contains only strings and numbers");
     durable::replace(path, &text, 0o600).at(path)?;
     Ok(now)
 }
 
-/// Names of the variables that the operator has changed since then.
+/// The names of the variables that the operator has changed after `since`.
 pub(crate) fn changed_since(
     path: &Path,
     since: Timestamp,
@@ -189,13 +187,13 @@ pub(crate) fn changed_since(
     Ok(known.map(|known| differences(&known.parsed.unwrap_or(known.given), written)).unwrap_or_default())
 }
 
-/// PURE. Variables of a spec, with those of the host before them.
+/// A spec's variables, overridden by the host variables.
 pub(crate) fn with(mut of_spec: Environment, own: Environment) -> Environment {
     of_spec.extend(own);
     of_spec
 }
 
-/// PURE. Names of variables that only one of them has, or that have another value.
+/// The names of the variables that differ, or that only one environment has.
 pub(crate) fn differences(one: &Environment, other: &Environment) -> BTreeSet<String> {
     let changed = one.iter().chain(other).filter(|(name, _)| one.get(*name) != other.get(*name));
     changed
@@ -204,8 +202,8 @@ pub(crate) fn differences(one: &Environment, other: &Environment) -> BTreeSet<St
 }
 
 impl Taken {
-    /// The variables that are kept since then. If there are none, those of before if they stayed the same here, else those of
-    /// `now`.
+    /// The variables saved for this time. If there are none, falls back to the previous set if it still applies on this
+    /// host, and otherwise to `now`.
     fn of(self, kept: &Kept, now: Variables) -> Variables {
         if let Some(known) = kept.get(&self.since) {
             return known.clone();
@@ -265,7 +263,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_0_2_0_has_misread_stays_and_is_named_until_a_rollout() {
+    async fn values_misread_by_0_2_0_are_kept_and_reported_until_a_rollout() {
         let directory = tempfile::tempdir().expect("a directory");
         let host = host(directory.path());
         std::fs::write(&host.file, "PORT=80\nDIR=C:\\\\tmp\n").expect("written");
@@ -286,7 +284,7 @@ mod tests {
         let host = host(directory.path());
         assert!(host.of(at(1)).await.expect("no file").is_empty());
         std::fs::write(&host.file, "PASSWORD=new\n").expect("written");
-        assert!(host.of(at(1)).await.expect("kept").is_empty(), "a crash brings nothing new");
+        assert!(host.of(at(1)).await.expect("kept").is_empty(), "a crash changes nothing");
         assert_eq!(host.of(at(2)).await.expect("new"), parse("PASSWORD=new"));
         let changed = host.changed(&settings(1, "LANG=C"), None).await.expect("readable");
         assert_eq!(changed, ["PASSWORD".to_owned()].into());
@@ -296,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_host_that_sat_out_a_change_keeps_what_it_had() {
+    async fn a_host_that_a_change_skipped_keeps_its_variables() {
         let directory = tempfile::tempdir().expect("a directory");
         let host = host(directory.path());
         std::fs::write(&host.file, "PASSWORD=old\n").expect("written");
@@ -305,7 +303,7 @@ mod tests {
         let restarted = Taken { is_first: false, ..at(2) };
         assert_eq!(host.of(restarted).await.expect("as before"), parse("PASSWORD=old"));
         assert_eq!(host.of(at(4)).await.expect("new"), parse("PASSWORD=new"));
-        assert_eq!(host.of(at(3)).await.expect("the way back"), parse("PASSWORD=old"));
+        assert_eq!(host.of(at(3)).await.expect("a rollback"), parse("PASSWORD=old"));
     }
 
     #[tokio::test]
@@ -316,6 +314,6 @@ mod tests {
         let started = Some(parse("LANG=C\nOLD=1\nPORT=4001"));
         let changed = host.changed(&settings(0, "LANG=C\nPORT=1"), started).await.expect("readable");
         assert_eq!(changed, ["OLD".to_owned()].into());
-        assert!(!host.kept.exists(), "looking writes nothing");
+        assert!(!host.kept.exists(), "comparing writes nothing");
     }
 }

@@ -6,24 +6,22 @@ use relupd_core::spec::Network;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Tells a process with which settings it was started.
+/// Holds the number of the settings that a process was started with.
 pub const SETTINGS: &str = "RELUPD_SETTINGS";
 
-/// Variables of an app.
 pub type Environment = BTreeMap<String, String>;
 
 /// What an app is started with. It has no `Debug`, because the environment may contain secrets.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct StartSettings {
     pub id: SettingsId,
-    /// Without the host's own variables, if systemd adds these.
+    /// Excludes the host variables if systemd adds them.
     pub environment: Environment,
     /// The variables that hold secrets.
     pub secrets: Environment,
-    /// Of the program, for the restart driver.
+    /// The program's arguments, for the restart driver.
     pub arguments: Vec<String>,
     pub user: Option<String>,
-    /// Which of the host's own variables belong to them.
     pub network: Network,
     pub host: Taken,
 }
@@ -36,11 +34,11 @@ impl StartSettings {
     }
 }
 
-/// Which of the host's own variables belong to settings.
+/// Identifies the host variables that belong to a set of settings.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Taken {
-    /// When a rollout took them.
+    /// When a rollout picked them up.
     pub since: Timestamp,
-    /// Whether these settings came with that rollout. Later ones change nothing on a host that sat it out.
+    /// Whether that rollout deployed these settings. Later ones change no variables on a host that it skipped.
     pub is_first: bool,
 }

@@ -1,6 +1,5 @@
-//! Apps as plain child processes that outlive the daemon. Each of them has its own process group, writes its
-//! output to a file, and has records on disk by which the daemon finds it after a restart. If the daemon
-//! itself runs as a systemd unit, that unit needs `KillMode=process`.
+//! Runs apps as child processes that outlive the daemon. Each has its own process group, a log file, and records on
+//! disk that let a restarted daemon find it. If the daemon runs under systemd, its unit needs `KillMode=process`.
 
 mod processes;
 mod records;
@@ -36,24 +35,24 @@ use std::time::Duration;
 use tokio::process::{Child, Command};
 use tokio::sync::Mutex;
 
-/// How long to wait after SIGKILL. A process in uninterruptible sleep does not end.
-const KILL_PATIENCE: Duration = Duration::from_secs(5);
+/// How long to wait after SIGKILL. A process in uninterruptible sleep does not exit.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How much of the end of a log is read, in bytes. A single line of Erlang's may be long.
+/// The number of bytes to read from the end of a log. A single line of Erlang output may be long.
 const LAST_LINES: u64 = 16 * 1024;
 
 /// Starts apps as child processes, and finds those that it started before the daemon was restarted.
 #[derive(Debug)]
 pub struct ChildService {
     directory: PathBuf,
-    /// Tells the directory from all others on this host.
+    /// Uniquely identifies the directory on this host.
     id: String,
     records: Records,
     boot_id: String,
     /// This host's address, for apps that have it in their settings.
     address: Option<IpAddr>,
     /// Allows one start or stop of an instance at a time.
-    turns: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
+    locks: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
 }
 
 impl ChildService {
@@ -76,11 +75,11 @@ impl ChildService {
             id,
             boot_id,
             address: None,
-            turns: Mutex::default(),
+            locks: Mutex::default(),
         })
     }
 
-    /// Sets this host's address. Apps may have been started when it was another one.
+    /// Sets this host's address, which may have changed since the apps were started.
     #[must_use]
     pub fn at(self, address: IpAddr) -> Self {
         Self { address: Some(address), ..self }
@@ -92,17 +91,17 @@ impl ChildService {
         self.directory.join(format!("{instance}.log"))
     }
 
-    /// How the marks of an instance's processes begin. A host may also see the processes of its containers,
-    /// and one of these may run a relupd with the same paths and apps. But its directory is another one.
+    /// The prefix of the marks of an instance's processes. It identifies the directory, because a host also sees the
+    /// processes of its containers, which may run relupd with the same paths and apps.
     fn marks(&self, instance: &str) -> String {
         format!("{}/{instance}:", self.id)
     }
 
-    async fn turn(&self, instance: &str) -> Arc<Mutex<()>> {
-        Arc::clone(self.turns.lock().await.entry(instance.to_owned()).or_default())
+    async fn lock_of(&self, instance: &str) -> Arc<Mutex<()>> {
+        Arc::clone(self.locks.lock().await.entry(instance.to_owned()).or_default())
     }
 
-    /// The process in the record, even if it has ended.
+    /// The recorded process, even if it has exited.
     async fn recorded(&self, instance: &str) -> Result<Option<Identity>, ServiceError> {
         match self.read(instance).await? {
             Some(ProcessRecord { boot_id, stage }) if boot_id == self.boot_id => match stage {
@@ -139,16 +138,16 @@ impl ChildService {
         blocking(move || AppProcesses::of(leader, marks).map_err(proc_error)).await
     }
 
-    /// Ends all processes that the app has left.
+    /// Stops all of the app's remaining processes.
     async fn end(&self, instance: &str, processes: AppProcesses) -> Result<(), ServiceError> {
-        match processes.end(KILL_PATIENCE).await.map_err(proc_error)? {
+        match processes.end(KILL_TIMEOUT).await.map_err(proc_error)? {
             true => Ok(()),
-            false => Err(ServiceError::Stop { instance: instance.to_owned(), after: KILL_PATIENCE }),
+            false => Err(ServiceError::Stop { instance: instance.to_owned(), after: KILL_TIMEOUT }),
         }
     }
 
-    /// The settings that this process was started with. If there is no record of them, an older relupd has
-    /// started it. Then the environment is that of the process, and the rest is taken from `planned`.
+    /// The settings that this process was started with. An older relupd did not record them; in that case the
+    /// environment is read from the process, and the rest is taken from `planned`.
     async fn launched(&self, leader: Identity, planned: &Launch) -> Result<Launch, ServiceError> {
         let launched: Option<LaunchRecord> = self.read(&planned.instance).await?;
         let started = match blocking(move || Ok(process::environment(leader.pid))).await? {
@@ -204,13 +203,13 @@ impl ChildService {
 impl Service for ChildService {
     async fn start(&self, launch: &Launch) -> Result<(), ServiceError> {
         let instance = launch.instance.as_str();
-        let turn = self.turn(instance).await;
-        let _turn = turn.lock().await;
+        let lock = self.lock_of(instance).await;
+        let _guard = lock.lock().await;
         if let Some(identity) = self.recorded(instance).await? {
             if process::is_alive(identity).map_err(proc_error)? {
                 return Ok(());
             }
-            // The main process has ended, but processes that it left may still hold its port.
+            // The main process has exited, but its leftover processes may still hold its port.
             self.end(instance, self.processes(instance, identity).await?).await?;
         }
         let mark = format!("{}{:032x}", self.marks(instance), rand::random::<u128>());
@@ -234,13 +233,13 @@ impl Service for ChildService {
         let stat = process::stat(pid).map_err(proc_error)?;
         reap(instance.to_owned(), pid, child);
         fail_point::step("spawned", instance).await;
-        let Some(stat) = stat else { return Err(gone_at_once(instance)) };
+        let Some(stat) = stat else { return Err(exited_immediately(instance)) };
         self.note(instance, StartStage::Started { pid, start_time: stat.start_time }).await
     }
 
     async fn stop(&self, instance: &str, grace: Duration) -> Result<(), ServiceError> {
-        let turn = self.turn(instance).await;
-        let _turn = turn.lock().await;
+        let lock = self.lock_of(instance).await;
+        let _guard = lock.lock().await;
         if let Some(identity) = self.recorded(instance).await? {
             let processes = self.processes(instance, identity).await?;
             if let Some(process) = Process::open(identity).map_err(proc_error)? {
@@ -262,7 +261,7 @@ impl Service for ChildService {
             self.end(instance, processes).await?;
             fail_point::step("stopped", instance).await;
         }
-        // The process has ended. If the record stays, it names a process that does not exist.
+        // Not an error: a leftover record only refers to a process that has exited.
         if let Err(error) = self.forget(instance).await {
             tracing::warn!(instance, error = %error, "cannot remove the record of a stopped process");
         }
@@ -285,8 +284,7 @@ impl Service for ChildService {
         self.write(&instance, found).await
     }
 
-    /// Replaces the host's former address by the current one, so that the way back does not lead to another
-    /// host.
+    /// Replaces the host's former address with the current one, so that a rollback does not use another host's address.
     async fn previous(&self, instance: &str) -> Result<Option<PreviousLaunch>, ServiceError> {
         let earlier: Option<PreviousLaunch> = self.read(instance).await?;
         Ok(earlier.map(|earlier| match (earlier.addresses, self.address) {
@@ -314,7 +312,7 @@ impl Service for ChildService {
 
     async fn former_address(&self, instance: &str) -> Result<Option<IpAddr>, ServiceError> {
         let Some(mut launched) = self.read::<LaunchRecord>(instance).await? else { return Ok(None) };
-        // An older relupd has started this app on this host, and did not record the address.
+        // An older relupd started this app on this host without recording the address.
         if let (None, Some(own)) = (launched.address, self.address)
             && contains_address(&launched.launch, own)
         {
@@ -340,8 +338,8 @@ impl Service for ChildService {
         let tail = blocking(move || log::tail(&path, log_begins, LAST_LINES)).await;
         let redactor = Redactor::of(app_of(instance));
         redactor.add_variables(&launch.environment);
-        let words = tail.ok().and_then(|tail| last_lines(&redactor.mask(&String::from_utf8_lossy(&tail))));
-        words.unwrap_or(elsewhere)
+        let summary = tail.ok().and_then(|tail| last_lines(&redactor.mask(&String::from_utf8_lossy(&tail))));
+        summary.unwrap_or(elsewhere)
     }
 
     async fn state(&self, instance: &str) -> Result<ServiceState, ServiceError> {
@@ -353,18 +351,18 @@ impl Service for ChildService {
     }
 }
 
-/// Waits for the child, so that it does not stay as a zombie. After a restart of the daemon, init does this.
+/// Reaps the child, so that it does not remain a zombie. After the daemon restarts, init does this.
 fn reap(instance: String, pid: u32, mut child: Child) {
     tokio::spawn(async move {
         match child.wait().await {
-            Ok(status) => tracing::info!(instance, pid, %status, "app process ended"),
+            Ok(status) => tracing::info!(instance, pid, %status, "app process exited"),
             Err(error) => tracing::warn!(instance, pid, %error, "cannot wait for the app process"),
         }
     });
 }
 
-fn gone_at_once(instance: &str) -> ServiceError {
-    ServiceError::Start { instance: instance.to_owned(), reason: "it ended at once".to_owned() }
+fn exited_immediately(instance: &str) -> ServiceError {
+    ServiceError::Start { instance: instance.to_owned(), reason: "it exited immediately".to_owned() }
 }
 
 fn proc_error(source: io::Error) -> ServiceError {

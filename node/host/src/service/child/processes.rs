@@ -1,5 +1,5 @@
-//! Ends all processes that an app has started. A port program has a session of its own. If it does not read
-//! its standard input, it outlives its VM, and then holds the port that the next VM needs.
+//! Stops all processes that an app has started. A port program has its own session. If it does not read its standard
+//! input, it outlives its VM and holds the port that the next VM needs.
 
 use crate::service::process::{self, Identity, Process, Stat};
 use relupd_sys::clock::monotonic;
@@ -8,25 +8,24 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-/// The environment variable that marks the app's process. All processes that it starts inherit the variable.
+/// The environment variable that marks the app's process. Its descendants inherit it.
 pub const MARK: &str = "RELUPD_START";
 
-/// How long processes have between SIGTERM and SIGKILL, and how often relupd looks whether they have ended.
-const ASKED: Duration = Duration::from_millis(500);
-const LOOK: Duration = Duration::from_millis(10);
+/// The time between SIGTERM and SIGKILL.
+const GRACE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How to recognize the processes of an app.
 #[derive(Clone, Debug)]
 pub(super) struct AppProcesses {
     leader: Identity,
-    /// How the marks of all starts of this app begin.
+    /// The prefix of the marks of all of this app's starts.
     marks: String,
-    /// The mark of this start. Those of an older relupd look different.
+    /// The mark of this start. An older relupd's marks have a different format.
     mark: Option<String>,
-    /// Descendants of the leader that were seen while it lived. A program may have overwritten its
-    /// environment.
+    /// Descendants seen while the leader was alive, since a program may overwrite its environment.
     seen: BTreeSet<Identity>,
-    /// Processes that do not belong to the app, or that relupd may not end.
+    /// Processes that do not belong to the app, or that relupd may not signal.
     others: BTreeSet<Identity>,
 }
 
@@ -39,38 +38,36 @@ impl AppProcesses {
         Ok(Self { leader, marks, mark, seen, others: BTreeSet::new() })
     }
 
-    /// Ends all processes that are left, first with SIGTERM, then with SIGKILL. Returns whether they have
-    /// ended in time.
-    pub(super) async fn end(mut self, patience: Duration) -> io::Result<bool> {
+    /// Stops the remaining processes with SIGTERM, then SIGKILL. Returns whether they exited in time.
+    pub(super) async fn end(mut self, timeout: Duration) -> io::Result<bool> {
         let began = monotonic();
-        let mut asked = BTreeSet::new();
+        let mut terminated = BTreeSet::new();
         loop {
-            let looking = tokio::task::spawn_blocking(move || self.left().map(|left| (self, left)));
-            let (processes, left) = looking.await.map_err(io::Error::other)??;
+            let listing = tokio::task::spawn_blocking(move || self.left().map(|left| (self, left)));
+            let (processes, left) = listing.await.map_err(io::Error::other)??;
             self = processes;
             let waited = monotonic().since(began);
-            if left.is_empty() || waited >= patience {
+            if left.is_empty() || waited >= timeout {
                 return Ok(left.is_empty());
             }
             for identity in left {
-                let signal = if waited >= ASKED { Signal::KILL } else { Signal::TERM };
-                if (signal == Signal::KILL || asked.insert(identity)) && !send(identity, signal)? {
+                let signal = if waited >= GRACE { Signal::KILL } else { Signal::TERM };
+                if (signal == Signal::KILL || terminated.insert(identity)) && !send(identity, signal)? {
                     self.others.insert(identity);
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     fn left(&mut self) -> io::Result<Vec<Identity>> {
         let all = process::all()?;
-        // The kernel does not reuse the number of a group that still has a member. So if the leader's pid
-        // belongs to a process with another start time, our group is empty, and a new group may have its
-        // number.
+        // The kernel does not reuse the id of a group that still has members. So if the leader's pid belongs to a
+        // process with another start time, our group is empty, and its id may belong to a new group.
         let is_reused =
             |stat: &Stat| stat.pid == self.leader.pid && stat.start_time != self.leader.start_time;
         let group = (!all.iter().any(is_reused)).then_some(self.leader.pid);
-        // A process is never older than the one that started it. The kernel's own threads have no group.
+        // A process is never older than its parent. Kernel threads have no group.
         let may_be = |stat: &&Stat| {
             stat.is_alive()
                 && stat.start_time >= self.leader.start_time
@@ -104,7 +101,7 @@ fn send(identity: Identity, signal: Signal) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             tracing::warn!(
                 pid = identity.pid,
-                "cannot end a program that the app has started: it runs as another user"
+                "cannot stop a process started by the app: it runs as another user"
             );
             Ok(false)
         }
@@ -112,8 +109,8 @@ fn send(identity: Identity, signal: Signal) -> io::Result<bool> {
     }
 }
 
-/// The process that was started with this mark. It leads its group and is in the daemon's session. The
-/// processes that it started carry the mark, too, but are younger.
+/// The process that was started with this mark. It leads its group and is in the daemon's session. Its descendants also
+/// carry the mark, but are younger.
 pub(super) fn leader(mark: &str) -> io::Result<Option<Identity>> {
     let leads = |stat: &Stat| stat.is_alive() && stat.group == stat.pid && stat.session != stat.pid;
     let leaders: Vec<Stat> = process::all()?.into_iter().filter(leads).collect();

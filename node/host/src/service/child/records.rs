@@ -1,6 +1,5 @@
-//! Records of started apps: small files for each instance. They are on disk before relupd relies on the
-//! process, so that the daemon finds the process after a restart. If the host's address has changed since
-//! then, it is replaced in the recorded settings.
+//! Small files that record each started instance. They are written before relupd relies on the process, so that a
+//! restarted daemon can find it. If the host's address has changed since, it is replaced in the recorded settings.
 
 use crate::service::{Launch, PreviousLaunch};
 use relupd_core::driver::ServiceError;
@@ -15,7 +14,7 @@ use std::path::PathBuf;
 /// The process of an instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ProcessRecord {
-    /// The host's boot in which it was started.
+    /// The host boot during which it was started.
     pub(super) boot_id: String,
     pub(super) stage: StartStage,
 }
@@ -32,8 +31,7 @@ pub(super) struct LaunchRecord {
     pub(super) address: Option<IpAddr>,
 }
 
-/// A record that has a file of its own for each instance. An older relupd only knows [`ProcessRecord`], and
-/// leaves the other files alone.
+/// A record with one file per instance. An older relupd knows only [`ProcessRecord`] and ignores the other files.
 pub(super) trait Record: Serialize + DeserializeOwned {
     const EXTENSION: &str;
 }
@@ -50,17 +48,16 @@ impl Record for PreviousLaunch {
     const EXTENSION: &str = "earlier";
 }
 
-/// How far a start has come.
+/// The progress of a start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum StartStage {
-    /// The process may have been started or not. If it was, its environment contains the mark.
+    /// The process may or may not have started. If it did, its environment contains the mark.
     Starting { mark: String },
-    /// The process was started.
+    /// The process has started, and its pid is known.
     Started { pid: u32, start_time: u64 },
 }
 
-/// Reads and writes the records.
 #[derive(Clone, Debug)]
 pub(super) struct Records {
     directory: PathBuf,
@@ -85,7 +82,7 @@ impl Records {
 
     pub(super) fn write<T: Record>(&self, instance: &str, record: &T) -> Result<(), ServiceError> {
         let path = self.path::<T>(instance);
-        let text = serde_json::to_vec(record).expect("it has only texts and numbers");
+        let text = serde_json::to_vec(record).expect("it contains only strings and numbers");
         durable::replace(&path, &text, 0o600).map_err(|source| ServiceError::Io { path, source })
     }
 
@@ -104,7 +101,7 @@ pub(super) fn contains_address(launch: &Launch, address: IpAddr) -> bool {
     with_address(launch.clone(), address, IpAddr::from([0, 0, 0, 0])) != *launch
 }
 
-/// The same settings with another address in its place.
+/// The same settings, with `from` replaced by `to`.
 pub(super) fn with_address(mut launch: Launch, from: IpAddr, to: IpAddr) -> Launch {
     let (from, to) = (from.to_string(), to.to_string());
     for text in launch.environment.values_mut().chain(&mut launch.arguments) {
@@ -113,12 +110,11 @@ pub(super) fn with_address(mut launch: Launch, from: IpAddr, to: IpAddr) -> Laun
     launch
 }
 
-/// Only replaces whole addresses: `10.0.0.1` is not in `10.0.0.15`, nor `fd00::1` in `fd00::15` or
-/// `fd00::1:5`.
+/// Replaces only whole addresses: `10.0.0.1` does not match in `10.0.0.15`, nor `fd00::1` in `fd00::15` or `fd00::1:5`.
 fn replaced(text: &str, from: &str, to: &str) -> String {
     let is_v6 = from.contains(':');
     let part_before = |before: &str| match before.strip_suffix(':').filter(|_| is_v6) {
-        // `fd00:` is a part of an address, and `node:` is not.
+        // `fd00:` is part of an address, but `node:` is not.
         Some(group) => {
             let word = group.rsplit(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default();
             group.ends_with(':') || (!word.is_empty() && word.bytes().all(|byte| byte.is_ascii_hexdigit()))
@@ -132,12 +128,12 @@ fn replaced(text: &str, from: &str, to: &str) -> String {
             .unwrap_or(after)
             .starts_with(|c: char| c.is_ascii_hexdigit())
     };
-    let (mut made, mut rest) = (String::new(), text);
+    let (mut result, mut rest) = (String::new(), text);
     while let Some((before, after)) = rest.split_once(from) {
-        made.extend([before, if part_before(before) || part_after(after) { from } else { to }]);
+        result.extend([before, if part_before(before) || part_after(after) { from } else { to }]);
         rest = after;
     }
-    made + rest
+    result + rest
 }
 
 #[cfg(test)]
@@ -145,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_replaced_where_it_stands_as_a_whole() {
+    fn only_whole_addresses_are_replaced() {
         let at = |text| replaced(text, "10.0.0.1", "10.0.0.7");
         assert_eq!(at("10.0.0.1:80 shop@10.0.0.1"), "10.0.0.7:80 shop@10.0.0.7");
         assert_eq!(at("http://10.0.0.1/."), "http://10.0.0.7/.");

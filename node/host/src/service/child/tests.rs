@@ -29,14 +29,14 @@ async fn running(service: &ChildService) -> Option<Identity> {
     }
 }
 
-/// Waits for a condition. If it never comes, the test runner ends the test.
+/// Waits for a condition. If it never holds, the test runner's timeout fails the test.
 async fn until(mut condition: impl AsyncFnMut() -> bool) {
     while !condition().await {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-async fn log_says(service: &ChildService, text: &str) {
+async fn wait_for_log(service: &ChildService, text: &str) {
     let path = service.log_path("shop");
     until(async || std::fs::read_to_string(&path).unwrap_or_default().contains(text)).await;
 }
@@ -47,7 +47,7 @@ const GRACE: Duration = Duration::from_secs(20);
 async fn gives_the_app_its_environment_and_nothing_else() {
     let (_directory, service) = service();
     service.start(&shell("env; echo to stderr >&2; exec sleep 60")).await.expect("started");
-    log_says(&service, "to stderr").await;
+    wait_for_log(&service, "to stderr").await;
     let log = std::fs::read_to_string(service.log_path("shop")).expect("a log");
     assert!(log.contains("WHO=web-1\n"), "{log}");
     assert!(!log.contains("CARGO"), "{log}");
@@ -67,19 +67,19 @@ async fn a_running_instance_is_left_as_it_is() {
 }
 
 #[tokio::test]
-async fn the_next_life_of_the_daemon_finds_the_app() {
-    let (directory, first_slot) = service();
-    first_slot.start(&shell("exec sleep 60")).await.expect("started");
-    let identity = running(&first_slot).await.expect("it runs");
-    drop(first_slot);
-    let second_instance = ChildService::open(directory.path()).expect("a service");
-    assert_eq!(running(&second_instance).await, Some(identity));
-    second_instance.stop("shop", GRACE).await.expect("stopped");
+async fn a_restarted_daemon_finds_the_app() {
+    let (directory, first_daemon) = service();
+    first_daemon.start(&shell("exec sleep 60")).await.expect("started");
+    let identity = running(&first_daemon).await.expect("it runs");
+    drop(first_daemon);
+    let second_daemon = ChildService::open(directory.path()).expect("a service");
+    assert_eq!(running(&second_daemon).await, Some(identity));
+    second_daemon.stop("shop", GRACE).await.expect("stopped");
     assert!(!process::is_alive(identity).expect("/proc"));
 }
 
 #[tokio::test]
-async fn a_daemon_killed_between_starting_and_writing_it_down_finds_the_app() {
+async fn a_daemon_killed_before_recording_the_pid_finds_the_app() {
     let (_directory, service) = service();
     let mark = "0123456789".to_owned();
     service.note("shop", StartStage::Starting { mark: mark.clone() }).await.expect("written");
@@ -96,14 +96,14 @@ async fn a_daemon_killed_between_starting_and_writing_it_down_finds_the_app() {
 }
 
 #[tokio::test]
-async fn a_book_of_another_boot_or_of_another_process_says_stopped() {
+async fn a_record_of_another_boot_or_process_means_stopped() {
     let (_directory, service) = service();
     let own = process::stat(std::process::id()).expect("/proc").expect("this test runs");
     let stage = StartStage::Started { pid: own.pid, start_time: own.start_time };
     let record = ProcessRecord { boot_id: "another".to_owned(), stage };
     service.records.write("shop", &record).expect("written");
     assert_eq!(running(&service).await, None);
-    // The pid is the same, but its process has ended since then. Nothing is signalled.
+    // The pid has been reused, so no signal is sent.
     let stage = StartStage::Started { pid: own.pid, start_time: own.start_time - 1 };
     service.note("shop", stage).await.expect("written");
     assert_eq!(running(&service).await, None);
@@ -111,11 +111,11 @@ async fn a_book_of_another_boot_or_of_another_process_says_stopped() {
 }
 
 #[tokio::test]
-async fn what_ignores_sigterm_is_killed_with_its_children() {
+async fn an_app_that_ignores_sigterm_is_killed_with_its_children() {
     let (_directory, service) = service();
     let script = "trap '' TERM; sleep 61 & echo child $!; while :; do sleep 1; done";
     service.start(&shell(script)).await.expect("started");
-    log_says(&service, "child ").await;
+    wait_for_log(&service, "child ").await;
     let log = std::fs::read_to_string(service.log_path("shop")).expect("a log");
     let child: u32 = log.trim().trim_start_matches("child ").parse().expect("a pid");
     service.stop("shop", Duration::from_millis(50)).await.expect("killed");
@@ -128,7 +128,7 @@ async fn an_app_that_ends_is_noticed_and_its_leftovers_do_not_outlive_the_next_s
     let (_directory, service) = service();
     service.start(&shell("sleep 62 & echo child $!; exit 3")).await.expect("started");
     until(async || running(&service).await.is_none()).await;
-    log_says(&service, "child ").await;
+    wait_for_log(&service, "child ").await;
     let log = std::fs::read_to_string(service.log_path("shop")).expect("a log");
     let child: u32 = log.trim().trim_start_matches("child ").parse().expect("a pid");
     assert!(process::stat(child).expect("/proc").is_some_and(|stat| stat.is_alive()));
@@ -138,19 +138,19 @@ async fn an_app_that_ends_is_noticed_and_its_leftovers_do_not_outlive_the_next_s
 }
 
 #[tokio::test]
-async fn says_what_cannot_be_started() {
+async fn reports_why_a_start_failed() {
     let (_directory, service) = service();
     let nothing = Launch { program: "/no/such/program".into(), ..shell("") };
     let error = service.start(&nothing).await.expect_err("there is no such program").to_string();
     assert!(error.contains("cannot start shop: /no/such/program in /: No such file"), "{error}");
     assert_eq!(running(&service).await, None);
-    let stranger = Launch { user: Some("no-such-user".to_owned()), ..shell("") };
-    let error = service.start(&stranger).await.expect_err("there is no such user").to_string();
+    let unknown_user = Launch { user: Some("no-such-user".to_owned()), ..shell("") };
+    let error = service.start(&unknown_user).await.expect_err("there is no such user").to_string();
     assert!(error.contains("no-such-user"), "{error}");
 }
 
 #[tokio::test]
-async fn the_book_is_private_to_the_daemon() {
+async fn the_records_are_private_to_the_daemon() {
     use std::os::unix::fs::PermissionsExt;
     let (directory, _service) = service();
     let mode =
@@ -158,7 +158,7 @@ async fn the_book_is_private_to_the_daemon() {
     assert_eq!(mode & 0o777, 0o700);
 }
 
-/// A waiting program with this name. The kernel cuts the name off within its last character.
+/// A sleeping program with this name, which the kernel may truncate in the middle of a character.
 fn named(directory: &TempDir, name: &str) -> std::path::PathBuf {
     let program = directory.path().join(name);
     std::fs::copy("/bin/sleep", &program).expect("a copy");
@@ -166,17 +166,16 @@ fn named(directory: &TempDir, name: &str) -> std::path::PathBuf {
 }
 
 #[tokio::test]
-async fn whatever_the_app_has_started_ends_with_it_but_for_epmd() {
+async fn stopping_the_app_kills_its_descendants_except_epmd() {
     let (directory, service) = service();
     let epmd = named(&directory, "epmd");
-    // They behave like port programs and epmd: each has a session of its own, and no parent once the app has
-    // ended.
+    // Like port programs and epmd, each has its own session, and no parent once the app has exited.
     let script = format!(
         "setsid sleep 63 & setsid sh -c 'exec sleep 64 & exec sleep 65' & setsid {} 66 & sleep 0.2; echo ready; wait",
         epmd.display()
     );
     service.start(&shell(&script)).await.expect("started");
-    log_says(&service, "ready").await;
+    wait_for_log(&service, "ready").await;
     let of_this_test = |name: &[u8], argument: &str| {
         let running = process::all().expect("/proc").into_iter().filter(|stat| stat.is_alive());
         let mut found = running.filter(|stat| {
@@ -203,19 +202,19 @@ async fn programs_of_others_may_have_any_name() {
     let names = ["\u{dc}berwachungsz\u{e4}hler", ") R (", "a\nb c"].map(|name| named(&directory, name));
     let mut others: Vec<_> = names
         .iter()
-        .map(|program| std::process::Command::new(program).arg("67").spawn().expect("a stranger"))
+        .map(|program| std::process::Command::new(program).arg("67").spawn().expect("another program"))
         .collect();
     service.start(&shell("exec sleep 60")).await.expect("started");
     assert!(running(&service).await.is_some());
     service.stop("shop", GRACE).await.expect("stopped");
     for other in &mut others {
-        assert_eq!(other.try_wait().expect("ours"), None, "nobody else is ended");
+        assert_eq!(other.try_wait().expect("ours"), None, "no other process is killed");
         other.kill().and_then(|()| other.wait()).expect("ours");
     }
 }
 
 #[tokio::test]
-async fn what_ran_before_a_trial_is_remembered_whoever_started_it() {
+async fn settings_before_a_trial_are_saved_even_without_a_launch_record() {
     let (_directory, service) = service();
     let version: ReleaseVersion = "0.1.0".parse().expect("a version");
     let planned =
@@ -225,7 +224,7 @@ async fn what_ran_before_a_trial_is_remembered_whoever_started_it() {
     let earlier = service.previous("shop").await.expect("readable").expect("there");
     assert_eq!((earlier.version, earlier.launch), (version.clone(), shell("exec sleep 60")));
     assert_eq!(earlier.instead_of, planned);
-    // An older relupd only records the process. That still has its environment.
+    // An older relupd records only the process, which still has its environment.
     service.records.remove::<LaunchRecord>("shop").expect("removed");
     service.save_previous(&version, &planned).await.expect("remembered");
     let earlier = service.previous("shop").await.expect("readable").expect("there").launch;

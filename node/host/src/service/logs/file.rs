@@ -1,7 +1,7 @@
-//! The log of an app that the daemon starts. It is a file, so that it does not end with the daemon.
+//! The log of an app that the daemon starts. It is a file so that it outlives the daemon.
 //!
-//! A long log moves to `NAME.log.1`. Readers see both files as one text, whose positions count from the first byte that
-//! the app has ever printed. `NAME.log.dropped` holds the position at which the older file begins.
+//! A long log is rotated to `NAME.log.1`. Readers see both files as one stream, with positions counted from the first
+//! byte that the app ever printed. `NAME.log.dropped` holds the position at which the older file starts.
 
 #![expect(
     clippy::disallowed_types,
@@ -23,7 +23,7 @@ const MAX_BYTES: u64 = 16 * 1024 * 1024;
 /// A multiple of the block size of every file system.
 const BLOCK: u64 = 64 << 10;
 
-/// How often to look at the logs of running apps.
+/// How often to check the size of running apps' logs.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 const LOSSY_ROTATION: &str = "relupd: this log was rotated; output from that instant may be missing\n";
@@ -34,18 +34,18 @@ fn lock() -> MutexGuard<'static, ()> {
     ROTATION.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keeps the logs in this directory short. Runs until it is dropped.
+/// Rotates the logs in this directory. Runs until it is dropped.
 pub async fn keep_logs_short(directory: PathBuf) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let logs = directory.clone();
         if let Err(error) = blocking(move || rotate_all(&logs)).await {
-            tracing::warn!(directory = %directory.display(), %error, "cannot rotate the log of an app");
+            tracing::warn!(directory = %directory.display(), %error, "cannot rotate an app's log");
         }
     }
 }
 
-/// Returns the first error after all logs were looked at.
+/// Tries every log, then returns the first error.
 fn rotate_all(directory: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -83,8 +83,8 @@ fn drop_older(path: &Path) {
     }
 }
 
-/// A running app keeps the file open, so the log is copied and not renamed. ext4 and XFS then cut the copied blocks out
-/// while the app appends. Other file systems can only empty the file.
+/// A running app keeps the file open, so the log is copied rather than renamed. ext4 and XFS can then remove the copied
+/// blocks while the app appends. On other file systems the file must be emptied.
 pub(super) fn rotate(path: &Path) -> io::Result<()> {
     let _lock = lock();
     drop_older(path);
@@ -100,7 +100,7 @@ pub(super) fn rotate(path: &Path) -> io::Result<()> {
         }
         Ok(())
     };
-    // The log is emptied all the same: it may be what has filled the disk.
+    // Empty the log even if the copy fails, because it may be what filled the disk.
     moved().inspect_err(|_| {
         let (_partial, bytes) = (fs::remove_file(older(path)), length(path));
         if log.set_len(0).is_ok() {
@@ -161,7 +161,7 @@ impl Log {
         Ok(bytes)
     }
 
-    /// Where the newest lines begin, and how many of the wanted ones are missing.
+    /// Returns where the newest `wanted` lines start, and how many of them are missing.
     pub(super) fn find_newest(&self, mut wanted: u32) -> io::Result<(u64, u32)> {
         if wanted == 0 || self.start == self.end {
             return Ok((self.end, wanted));
@@ -182,12 +182,12 @@ impl Log {
     }
 }
 
-/// The end of a log: at most `bytes`, and nothing before the offset `begins`. A line whose beginning is cut
-/// off is left out, because half a secret could not be recognized.
+/// The last `bytes` of a log, starting no earlier than `begins`. A partial first line is dropped, because a truncated
+/// secret might not be recognized.
 pub(crate) fn tail(path: &Path, begins: u64, bytes: u64) -> io::Result<Vec<u8>> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
-    // The log was emptied since.
+    // The log may have been emptied since then.
     let begins = if begins > length { 0 } else { begins };
     let from = length.saturating_sub(bytes).max(begins);
     file.seek(SeekFrom::Start(from))?;
@@ -211,7 +211,7 @@ mod tests {
         let app = open(&path).expect("a log");
         for (bytes, is_rotated) in [(MAX_BYTES, false), (MAX_BYTES + 1, true)] {
             app.set_len(bytes).expect("longer");
-            rotate_all(directory.path()).expect("looked at");
+            rotate_all(directory.path()).expect("checked");
             assert_eq!((older(&path).exists(), length(&path) < BLOCK), (is_rotated, is_rotated));
         }
     }

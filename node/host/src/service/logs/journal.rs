@@ -1,6 +1,6 @@
 //! The output of apps that systemd starts.
 
-use super::part::{LogError, PART, PATIENCE, text};
+use super::part::{JOURNAL_TIMEOUT, LogError, PART, text};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use relupd_proto::peer::v1::LogPart;
@@ -55,7 +55,7 @@ impl Entry {
         }
     }
 
-    /// As `--output=short-iso` has it.
+    /// Formatted like `--output=short-iso`.
     fn line(&self, zone: &TimeZone) -> String {
         let at = self.microseconds.parse().ok().and_then(|at| Timestamp::from_microsecond(at).ok());
         let at = at.unwrap_or_default().to_zoned(zone.clone());
@@ -91,7 +91,7 @@ pub(super) async fn read(units: &[&str], lines: u32, after: &str) -> Result<LogP
     Ok(part)
 }
 
-/// The end of what the unit's latest process has printed, without systemd's own messages.
+/// The last output of the unit's latest process, without systemd's own messages.
 pub(crate) async fn last_run(unit: &str) -> Result<String, LogError> {
     tokio::time::sleep(LAG).await;
     let (mut printed, mut invocation) = (String::new(), None);
@@ -134,7 +134,7 @@ async fn entries(
             false => Err(LogError::Ended(format!("{}: {}", ended.status, text(&ended.stderr).trim()))),
         }
     };
-    tokio::time::timeout(PATIENCE, reading).await.map_err(|_| LogError::Late)?
+    tokio::time::timeout(JOURNAL_TIMEOUT, reading).await.map_err(|_| LogError::TimedOut)?
 }
 
 /// A program may send a field twice, which makes it a list. Such an entry is shown as journalctl prints it.
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_that_is_no_utf_8_or_has_a_field_twice_is_shown() {
+    fn an_entry_with_invalid_utf_8_or_a_repeated_field_is_shown() {
         let entry = r#"{"__CURSOR":"s=1","__REALTIME_TIMESTAMP":"60000000","_HOSTNAME":"web-1","_PID":"7",
             "SYSLOG_IDENTIFIER":"relupd","MESSAGE":[102,252,114]}"#;
         assert_eq!(parse(entry).line(&TimeZone::UTC), "1970-01-01T00:01:00+0000 web-1 relupd[7]: für\n");

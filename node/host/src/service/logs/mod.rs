@@ -1,5 +1,5 @@
-//! What apps have printed on this host, in parts that fit a message. The daemon's own apps print into a log file; systemd
-//! keeps the output of the others in its journal.
+//! Reads the output of apps on this host, in parts that fit in a message. Apps that the daemon starts write to a log
+//! file; the others write to systemd's journal.
 
 pub(super) mod file;
 pub(super) mod journal;
@@ -37,7 +37,7 @@ pub async fn read(state_dir: &Path, app: &AppSpec, lines: u32, after: &str) -> R
     blocking(move || Ok(LogPart { text: redactor.mask_secrets(&part.text), ..part })).await
 }
 
-/// What is left to read of one log. The end is fixed until it is reached, so that a busy app cannot keep a reader forever.
+/// The unread range of one log. The end stays fixed until it is reached, so that a reader of a busy app can finish.
 #[derive(Clone, Copy, Default)]
 struct Cursor {
     at: u64,
@@ -55,7 +55,7 @@ impl Cursor {
     }
 }
 
-/// The logs of both lives, the one that was written last at the end. Lines say whose they are, if there are two.
+/// Reads both slots' logs, the most recently written one last. If there are two, each line is prefixed with its slot.
 fn read_slots(paths: &[PathBuf; 2], mut lines: u32, after: &str) -> Result<LogPart, LogError> {
     let unread = |slot: Slot| move |source| LogError::File { path: paths[slot as usize].clone(), source };
     let mut slots = Slot::BOTH;
@@ -70,20 +70,20 @@ fn read_slots(paths: &[PathBuf; 2], mut lines: u32, after: &str) -> Result<LogPa
             if known.is_none() {
                 (cursor.at, lines) = log.find_newest(lines).map_err(unread(slot))?;
                 if lines > 0 && log.start > 0 {
-                    "older lines are gone, because the log was rotated".clone_into(&mut part.notice);
+                    "older lines were removed by log rotation".clone_into(&mut part.notice);
                 }
             } else if cursor.at > log.end {
-                "lines may be missing, because the log was emptied".clone_into(&mut part.notice);
+                "lines may be missing because the log was emptied".clone_into(&mut part.notice);
                 cursor.at = log.start;
             }
         }
     }
     if let Some(slot) = slots.into_iter().find(|slot| cursors[*slot as usize].has_more()) {
-        let text = read_on(&paths[slot as usize], &mut cursors[slot as usize], &mut part.notice)
+        let text = read_next(&paths[slot as usize], &mut cursors[slot as usize], &mut part.notice)
             .map_err(unread(slot))?;
         part.text = match paths[Slot::B as usize].exists() {
             true => {
-                text.lines().flat_map(|line| ["life ", ["a", "b"][slot as usize], ": ", line, "\n"]).collect()
+                text.lines().flat_map(|line| ["slot ", ["a", "b"][slot as usize], ": ", line, "\n"]).collect()
             }
             false => text,
         };
@@ -93,11 +93,10 @@ fn read_slots(paths: &[PathBuf; 2], mut lines: u32, after: &str) -> Result<LogPa
 }
 
 /// The next whole lines. A line that is longer than a part is split.
-fn read_on(path: &Path, cursor: &mut Cursor, notice: &mut String) -> io::Result<String> {
+fn read_next(path: &Path, cursor: &mut Cursor, notice: &mut String) -> io::Result<String> {
     let log = Log::open(path)?;
     if cursor.at < log.start {
-        *notice =
-            format!("{} bytes of output were rotated away before they could be read", log.start - cursor.at);
+        *notice = format!("{} bytes of output were lost to log rotation", log.start - cursor.at);
         cursor.at = log.start;
     }
     cursor.end = cursor.end.clamp(cursor.at, log.end.max(cursor.at));
@@ -114,7 +113,7 @@ fn read_on(path: &Path, cursor: &mut Cursor, notice: &mut String) -> io::Result<
         _ if is_last && is_settled() => bytes.len(),
         Some(whole) => whole,
         None if is_last => 0,
-        // Not within a character.
+        // Do not split a character.
         None => {
             bytes.iter().rposition(|byte| byte & 0xc0 != 0x80).filter(|at| *at > 0).unwrap_or(bytes.len())
         }
@@ -134,15 +133,15 @@ mod tests {
     use std::io::Write as _;
     use std::ops::Range;
 
-    /// A running app, and somebody who reads its log.
-    struct Scene {
+    /// A running app and a reader of its log.
+    struct Fixture {
         _directory: tempfile::TempDir,
         paths: [PathBuf; 2],
         app: File,
         next: String,
     }
 
-    impl Scene {
+    impl Fixture {
         fn new() -> Self {
             let directory = tempfile::tempdir().unwrap();
             let paths = ["shop.log", "shop.b.log"].map(|name| directory.path().join(name));
@@ -175,37 +174,37 @@ mod tests {
 
     #[test]
     fn every_line_arrives_once_across_parts_and_rotations() {
-        let mut scene = Scene::new();
-        scene.print(0..6000);
-        assert_eq!(scene.numbers(4000), ((2000..6000).collect(), String::new()));
+        let mut fixture = Fixture::new();
+        fixture.print(0..6000);
+        assert_eq!(fixture.numbers(4000), ((2000..6000).collect(), String::new()));
         for numbers in [6000..9000, 9000..12000] {
-            scene.print(numbers.clone());
-            file::rotate(&scene.paths[0]).unwrap();
-            assert_eq!(scene.numbers(4000), (numbers.collect(), String::new()));
+            fixture.print(numbers.clone());
+            file::rotate(&fixture.paths[0]).unwrap();
+            assert_eq!(fixture.numbers(4000), (numbers.collect(), String::new()));
         }
-        scene.next.clear();
-        assert_eq!(scene.numbers(2500), ((9500..12000).collect(), String::new()));
+        fixture.next.clear();
+        assert_eq!(fixture.numbers(2500), ((9500..12000).collect(), String::new()));
     }
 
     #[test]
     fn lines_that_were_rotated_away_are_reported() {
-        let mut scene = Scene::new();
-        assert_eq!(scene.read(10), (String::new(), String::new()));
+        let mut fixture = Fixture::new();
+        assert_eq!(fixture.read(10), (String::new(), String::new()));
         for numbers in [0..2000, 2000..4000] {
-            scene.print(numbers);
-            file::rotate(&scene.paths[0]).unwrap();
+            fixture.print(numbers);
+            file::rotate(&fixture.paths[0]).unwrap();
         }
-        assert!(scene.read(10).1.contains("bytes of output were rotated away"));
-        scene.next.clear();
-        assert!(scene.read(9000).1.contains("older lines are gone"));
+        assert!(fixture.read(10).1.contains("bytes of output were lost"));
+        fixture.next.clear();
+        assert!(fixture.read(9000).1.contains("older lines were removed"));
     }
 
     #[test]
-    fn a_huge_line_and_last_words_without_a_newline_are_shown_whole() {
-        let mut scene = Scene::new();
+    fn a_huge_line_and_a_last_line_without_a_newline_are_shown_in_full() {
+        let mut fixture = Fixture::new();
         let printed = format!("before\na{}\n", "ü".repeat(PART));
-        scene.app.write_all(&[printed.as_bytes(), b"gr\xfc\xdfe"].concat()).unwrap();
-        scene.app.set_modified(std::time::UNIX_EPOCH).unwrap();
-        assert!(scene.read(3).0 == printed + "grüße");
+        fixture.app.write_all(&[printed.as_bytes(), b"gr\xfc\xdfe"].concat()).unwrap();
+        fixture.app.set_modified(std::time::UNIX_EPOCH).unwrap();
+        assert!(fixture.read(3).0 == printed + "grüße");
     }
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 /// The size of a part, in bytes.
 pub(crate) const PART: usize = 256 << 10;
 
-/// Why there is no output to show.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error("cannot read {path}")]
@@ -18,13 +17,13 @@ pub enum LogError {
     },
     #[error("cannot run journalctl")]
     Journal(#[from] io::Error),
-    #[error("journalctl ended with {0}")]
+    #[error("journalctl exited with {0}")]
     Ended(String),
-    #[error("journalctl did not end within {}", humantime::format_duration(PATIENCE))]
-    Late,
+    #[error("journalctl timed out after {}", humantime::format_duration(JOURNAL_TIMEOUT))]
+    TimedOut,
 }
 
-/// OTP's logger writes Latin-1 unless it is told otherwise.
+/// Invalid UTF-8 is read as Latin-1, which OTP's logger writes by default.
 pub(crate) fn text(bytes: &[u8]) -> String {
     let chunks = bytes.utf8_chunks();
     chunks
@@ -32,4 +31,4 @@ pub(crate) fn text(bytes: &[u8]) -> String {
         .collect()
 }
 
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const JOURNAL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,9 +1,9 @@
-//! Errands where systemd starts the app. The daemon itself runs nothing of a release there.
+//! Runs jobs for apps that systemd starts. The daemon itself never runs the release's code for these apps.
 //!
-//! The daemon starts an instance of `relupd-run@.service`, whose user only root can set. That calls at the app's own
-//! socket and takes an errand; then it calls again, to take another one beside it. It ends when no errand has come for a
-//! while, and when the host's own variables have changed, which systemd reads at its start. What outlives the daemon keeps
-//! the unit, and the next daemon finds it there.
+//! The daemon starts an instance of `relupd-run@.service`, whose user only root can set. The unit connects to the app's
+//! socket and receives a job, then connects again for the next one, which runs concurrently. It exits when it is idle,
+//! or when the host variables have changed, because systemd reads them only at startup. A job that outlives the daemon
+//! keeps the unit running, and the restarted daemon finds it there.
 
 use super::SystemdService;
 use crate::service::STATE_DIRECTORIES;
@@ -18,21 +18,21 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
-/// How long the unit may take to start, and to take an errand.
-const TAKEN_WITHIN: Duration = Duration::from_secs(20);
+/// How long the unit may take to start and accept a job.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A unit that ends in the moment in which it is needed is started once more after this time.
-const START_AGAIN: Duration = Duration::from_millis(200);
+/// The delay before starting the unit again, in case it exited just as it was needed.
+const RESTART_DELAY: Duration = Duration::from_millis(200);
 
 /// The socket in the app's run directory. Only relupd can write there, and only the app can enter.
 pub(crate) fn socket(run: &Path) -> PathBuf {
     run.join("errands.sock")
 }
 
-/// What the unit answers, one on each line.
+/// The unit's responses, one per line.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Answer {
-    /// It begins. Without this, another call may take the errand.
+    /// The job is starting. Without this response, the job may be sent to another connection.
     Taken,
     Done {
         output: String,
@@ -47,23 +47,23 @@ pub(crate) enum Answer {
 }
 
 impl SystemdService {
-    pub(super) async fn run_job(&self, job: Job, patience: Duration) -> Result<String, JobError> {
+    pub(super) async fn run_job(&self, job: Job, limit: Duration) -> Result<String, JobError> {
         let failed = |source| JobError::Start { program: socket(&self.run), source };
-        let asked = serde_json::to_vec(&job).map_err(|error| failed(error.into()))?;
+        let request = serde_json::to_vec(&job).map_err(|error| failed(error.into()))?;
         let handing_over = async {
             loop {
-                // One that waited may have left meanwhile.
-                if let Some(caller) = hand_over(self.caller().await?, &asked).await {
+                // A queued connection may have closed in the meantime.
+                if let Some(caller) = hand_over(self.caller().await?, &request).await {
                     return Ok(caller);
                 }
             }
         };
-        let taken = tokio::time::timeout(TAKEN_WITHIN, handing_over).await;
+        let taken = tokio::time::timeout(ACCEPT_TIMEOUT, handing_over).await;
         let mut caller = taken.map_err(|_| JobError::Nobody {
-            reason: format!("relupd-run@{0} takes nothing; see `journalctl -u relupd-run@{0}`", self.app),
+            reason: format!("relupd-run@{0} accepts no jobs; see `journalctl -u relupd-run@{0}`", self.app),
         })??;
-        let answer = tokio::time::timeout(patience, next(&mut caller)).await;
-        match answer.map_err(|_| JobError::TimedOut { after: patience })?.map_err(JobError::Lost)? {
+        let answer = tokio::time::timeout(limit, next(&mut caller)).await;
+        match answer.map_err(|_| JobError::TimedOut { after: limit })?.map_err(JobError::Lost)? {
             Answer::Done { output } => Ok(output),
             Answer::Ended { status, output } => Err(JobError::Ended { status, output }),
             Answer::NotRun { reason } => Err(JobError::Nobody { reason }),
@@ -71,13 +71,13 @@ impl SystemdService {
         }
     }
 
-    /// The next call from the app's unit, which is started if it does not run.
+    /// The next connection from the app's job unit, which is started if it is not running.
     async fn caller(&self) -> Result<UnixStream, JobError> {
         let listening = Arc::clone(self.bus.jobs.lock().await.entry(self.app.clone()).or_default());
         let mut listening = listening.lock().await;
         let path = socket(&self.run);
         let failed = |source| JobError::Start { program: path.clone(), source };
-        // The directory may have been made anew.
+        // The directory may have been recreated.
         let listener = match listening.take().filter(|_| path.exists()) {
             Some(listener) => listener,
             None => {
@@ -95,17 +95,17 @@ impl SystemdService {
         loop {
             self.start_unit(&unit).await.map_err(|error| JobError::Nobody {
                 reason: format!(
-                    "{unit} does not start ({error}): run `relupctl app setup {}` as root on this node",
+                    "cannot start {unit} ({error}); run `relupctl app setup {}` as root on this node",
                     self.app
                 ),
             })?;
-            if let Ok(called) = tokio::time::timeout(START_AGAIN, self.accept(listener)).await {
+            if let Ok(called) = tokio::time::timeout(RESTART_DELAY, self.accept(listener)).await {
                 return called.map_err(failed);
             }
         }
     }
 
-    /// The next call from the app's user. Its group may reach the socket, too, and errands have secrets.
+    /// Accepts only the app's user, because its group can also reach the socket and jobs contain secrets.
     async fn accept(&self, listener: &UnixListener) -> io::Result<UnixStream> {
         loop {
             let (caller, _) = listener.accept().await?;
@@ -119,7 +119,7 @@ impl SystemdService {
 
 pub(crate) type Caller = BufReader<UnixStream>;
 
-/// Returns the caller once it has taken the errand.
+/// Returns the connection once the unit has accepted the job.
 pub(crate) async fn hand_over(caller: UnixStream, job: &[u8]) -> Option<Caller> {
     let mut caller = BufReader::new(caller);
     caller.write_all(job).await.ok()?;

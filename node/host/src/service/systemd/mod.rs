@@ -1,6 +1,6 @@
-//! Apps as systemd units, over D-Bus. The unit itself defines what runs, as which user and in which
-//! environment, and only the host's privileged setup writes units. So this ignores the settings in
-//! [`Launch`]: the daemon only starts units, stops them, and asks for their state.
+//! Runs apps as systemd units, over D-Bus. The unit defines the program, user and environment, and only the host's
+//! privileged setup writes units. The settings in [`Launch`] are therefore ignored: the daemon only starts, stops and
+//! queries units.
 
 pub mod jobs;
 
@@ -29,29 +29,28 @@ use tokio::sync::Mutex;
 use zbus::proxy::CacheProperties;
 use zbus::{Connection, OwnedObjectPath, proxy};
 
-/// Hands a text to `relupd mask`. Arguments are public.
+/// Passes text to `relupd mask`, because any user can read command-line arguments.
 pub const TEXT_VARIABLE: &str = "RELUPD_TEXT";
 
-const MASK_PATIENCE: Duration = Duration::from_secs(5);
+const MASK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Units have timeouts of their own. This one only ends the wait for a signal that was lost.
-const START_PATIENCE: Duration = Duration::from_secs(300);
+/// Units have their own timeouts. This one only limits the wait for a lost signal.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long the bus may take to answer one call. D-Bus has the same default.
-const CALL_PATIENCE: Duration = Duration::from_secs(25);
+const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// How long to wait after SIGKILL.
-const KILL_PATIENCE: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// `None` before the first errand.
+/// `None` before the first job.
 type Listening = Arc<Mutex<Option<UnixListener>>>;
 
-/// The system bus. It connects when it is first needed, and its clones share the connection until that
-/// breaks.
+/// The system bus. Connects on first use, and clones share the connection until it breaks.
 #[derive(Clone, Debug, Default)]
 pub struct SystemBus {
     connection: Arc<Mutex<Option<Connection>>>,
-    /// Where the units for errands call, by app.
+    /// The sockets that the job units connect to, by app.
     jobs: Arc<Mutex<BTreeMap<AppName, Listening>>>,
 }
 
@@ -64,8 +63,7 @@ impl SystemBus {
         Ok(current.insert(Connection::system().await?).clone())
     }
 
-    /// Drops the connection, which usually breaks because the bus was restarted. The next call connects
-    /// again.
+    /// Drops a broken connection, usually after a restart of the bus. The next call reconnects.
     async fn forget(&self) {
         *self.connection.lock().await = None;
     }
@@ -80,7 +78,7 @@ fn is_broken(error: &zbus::Error) -> bool {
     }
 }
 
-/// Whether systemd says that this connection has subscribed to its signals before.
+/// Whether systemd reports that this connection is already subscribed to its signals.
 fn is_subscribed(error: &zbus::Error) -> bool {
     matches!(error, zbus::Error::MethodError(name, _, _) if name.as_str() == "org.freedesktop.systemd1.AlreadySubscribed")
 }
@@ -95,14 +93,14 @@ pub struct SystemdService {
 }
 
 impl SystemdService {
-    /// The service of an app. `unit` is the full name of its unit.
+    /// `unit` is the full name of the app's unit.
     #[must_use]
     pub fn new(bus: SystemBus, unit: String, app: AppName, run_directory: &Path) -> Self {
         let run = run_directory.join(app.as_str());
         Self { bus, unit, app, run }
     }
 
-    /// The service of the life that this instance runs.
+    /// The service for this instance's slot.
     fn of(&self, instance: &str) -> Self {
         match slot_of(instance) {
             Slot::A => self.clone(),
@@ -121,7 +119,7 @@ impl SystemdService {
         what: &str,
         call: impl Future<Output = zbus::Result<T>>,
     ) -> Result<T, ServiceError> {
-        match tokio::time::timeout(CALL_PATIENCE, call).await {
+        match tokio::time::timeout(CALL_TIMEOUT, call).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(error)) => {
                 if is_broken(&error) {
@@ -131,13 +129,12 @@ impl SystemdService {
             }
             Err(_) => {
                 self.bus.forget().await;
-                Err(self.failed(what, format!("no answer within {CALL_PATIENCE:?}")))
+                Err(self.failed(what, format!("no response within {CALL_TIMEOUT:?}")))
             }
         }
     }
 
-    /// The stream of jobs that have ended. Open it before queueing a job, or the end of that job may be
-    /// missed.
+    /// The stream of finished systemd jobs. Open it before queueing a job, or its result may be missed.
     async fn ended_jobs(&self, manager: &ManagerProxy<'static>) -> Result<JobRemovedStream, ServiceError> {
         let subscribing = async {
             match manager.subscribe().await {
@@ -152,16 +149,16 @@ impl SystemdService {
 
     async fn job_result(&self, ended: &mut JobRemovedStream, job: &str) -> Result<String, ServiceError> {
         while let Some(signal) = ended.next().await {
-            let arguments = signal.args().map_err(|error| self.failed("read the end of a job", error))?;
+            let arguments = signal.args().map_err(|error| self.failed("read a job's result", error))?;
             if arguments.job().as_str() == job {
                 return Ok(arguments.result().clone());
             }
         }
         self.bus.forget().await;
-        Err(self.failed("wait for the job", "the bus went away"))
+        Err(self.failed("wait for the job", "the bus disconnected"))
     }
 
-    /// Starts a unit, unless it runs.
+    /// Starts a unit, unless it is already running.
     async fn start_unit(&self, unit: &str) -> Result<(), ServiceError> {
         let manager = self.manager().await?;
         let mut ended = self.ended_jobs(&manager).await?;
@@ -170,11 +167,11 @@ impl SystemdService {
     }
 
     async fn started(&self, unit: &str, ended: &mut JobRemovedStream, job: &str) -> Result<(), ServiceError> {
-        match tokio::time::timeout(START_PATIENCE, self.job_result(ended, job)).await {
+        match tokio::time::timeout(START_TIMEOUT, self.job_result(ended, job)).await {
             Ok(result) => judge_job(unit, &result?),
             Err(_) => Err(ServiceError::Start {
                 instance: unit.to_owned(),
-                reason: format!("not started within {START_PATIENCE:?}"),
+                reason: format!("not started within {START_TIMEOUT:?}"),
             }),
         }
     }
@@ -207,11 +204,11 @@ impl SystemdService {
 
     async fn start_app(&self) -> Result<(), ServiceError> {
         let manager = self.manager().await?;
-        // If a release died at every start, the unit has reached its start limit, which would also block the
-        // way back. Resetting fails for a unit that is not loaded yet, and that can be ignored.
+        // A release that crashed at every start has reached the unit's start limit, which would also block the
+        // rollback. The reset fails harmlessly if the unit is not loaded yet.
         let reset = self.call("reset its start limit", manager.reset_failed_unit(&self.unit)).await;
         if let Err(error) = reset {
-            tracing::debug!(unit = self.unit, %error, "the start limit was not reset");
+            tracing::debug!(unit = self.unit, %error, "cannot reset the start limit");
         }
         self.start_unit(&self.unit).await
     }
@@ -225,7 +222,7 @@ impl SystemdService {
             Ok(result) => result?,
             Err(_) => {
                 tracing::warn!(unit = self.unit, ?grace, "did not stop in time; killing it");
-                // relupd's own units end leftover processes themselves, and spare epmd.
+                // relupd's own units kill leftover processes themselves, except for epmd.
                 let whom = if [APP_UNITS, SECOND_UNITS].iter().any(|own| self.unit.starts_with(own)) {
                     "main"
                 } else {
@@ -233,12 +230,12 @@ impl SystemdService {
                 };
                 let killing = manager.kill_unit(&self.unit, whom, Signal::KILL.as_raw());
                 let killed = self.call("kill it", killing).await;
-                match tokio::time::timeout(KILL_PATIENCE, self.job_result(&mut ended, job.as_str())).await {
+                match tokio::time::timeout(KILL_TIMEOUT, self.job_result(&mut ended, job.as_str())).await {
                     // The job also ends if there was nothing left to kill.
                     Ok(result) => result?,
                     Err(_) => {
                         killed?;
-                        return Err(ServiceError::Stop { instance: self.unit.clone(), after: KILL_PATIENCE });
+                        return Err(ServiceError::Stop { instance: self.unit.clone(), after: KILL_TIMEOUT });
                     }
                 }
             }
@@ -247,8 +244,7 @@ impl SystemdService {
     }
 
     async fn state_of_app(&self) -> Result<ServiceState, ServiceError> {
-        let (active_state, main_pid) =
-            self.call("ask for its state", self.active_state_and_main_pid()).await?;
+        let (active_state, main_pid) = self.call("query its state", self.active_state_and_main_pid()).await?;
         let stat = match main_pid {
             0 => None,
             pid => process::stat(pid)
@@ -266,16 +262,16 @@ impl Service for SystemdService {
     }
 
     async fn own_variables(&self) -> Result<BTreeMap<String, String>, ServiceError> {
-        let variables = self.call("ask for its environment", self.unit_environment()).await?;
+        let variables = self.call("query its environment", self.unit_environment()).await?;
         let variables = variables.iter().filter_map(|variable| variable.split_once('='));
         Ok(variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
-    async fn job(&self, job: Job, patience: Duration) -> Result<String, JobError> {
-        self.run_job(job, patience).await
+    async fn job(&self, job: Job, timeout: Duration) -> Result<String, JobError> {
+        self.run_job(job, timeout).await
     }
 
-    /// A restart, because a run that is under way may have read an earlier wish.
+    /// Restarts the unit, because a run in progress may have read an earlier request.
     async fn redirect(&self, _instance: &str) -> Result<(), ServiceError> {
         let (manager, unit) = (self.manager().await?, format!("relupd-redirect@{}.service", self.app));
         let mut ended = self.ended_jobs(&manager).await?;
@@ -287,7 +283,7 @@ impl Service for SystemdService {
         self.of(instance).stop_app(grace).await
     }
 
-    /// Only the app's user can read the host's own variables.
+    /// Only the app's user can read the host variables.
     async fn mask(&self, app: &str, text: &str) -> Option<String> {
         let job = Job {
             program: program::path().to_owned(),
@@ -295,7 +291,7 @@ impl Service for SystemdService {
             environment: vec![(TEXT_VARIABLE.into(), Redactor::of(app).mask(text).replace('\0', "").into())],
             ..Job::default()
         };
-        self.run_job(job, MASK_PATIENCE).await.ok()
+        self.run_job(job, MASK_TIMEOUT).await.ok()
     }
 
     async fn last_output(&self, instance: &str) -> String {
@@ -317,13 +313,13 @@ async fn service_unit(
     ServiceUnitProxy::builder(connection).path(path).cache_properties(CacheProperties::No).build().await
 }
 
-/// Interprets the result of a job, in systemd's words.
+/// Interprets the result string of a systemd job.
 fn judge_job(unit: &str, result: &str) -> Result<(), ServiceError> {
     match result {
         "done" | "skipped" => Ok(()),
         other => Err(ServiceError::Manager {
             instance: unit.to_owned(),
-            reason: format!("the job ended with {other:?}; see `systemctl status {unit}`"),
+            reason: format!("the job's result is {other:?}; see `systemctl status {unit}`"),
         }),
     }
 }
@@ -334,13 +330,13 @@ fn judge_state(unit: &str, active_state: &str, main: Option<Stat>) -> Result<Ser
         (Some(stat), _) => Ok(ServiceState::Running { pid: stat.pid, start_time: stat.start_time }),
         (None, "active" | "reloading") => Err(ServiceError::Manager {
             instance: unit.to_owned(),
-            reason: "active without a main process; its unit needs `Type=exec`".to_owned(),
+            reason: "active without a main process; hint: set `Type=exec` in its unit".to_owned(),
         }),
         (None, _) => Ok(ServiceState::Stopped),
     }
 }
 
-// The part of systemd's interface on the bus that relupd uses (org.freedesktop.systemd1(5)).
+// The parts of systemd's D-Bus interface that relupd uses (org.freedesktop.systemd1(5)).
 
 #[proxy(
     interface = "org.freedesktop.systemd1.Manager",
@@ -369,7 +365,7 @@ pub(crate) trait Unit {
 pub(crate) trait ServiceUnit {
     #[zbus(property, name = "MainPID")]
     fn main_pid(&self) -> zbus::Result<u32>;
-    /// As `NAME=value`. Not what stands in files.
+    /// As `NAME=value`. Excludes variables from environment files.
     #[zbus(property)]
     fn environment(&self) -> zbus::Result<Vec<String>>;
 }
@@ -411,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_broken_bus_is_connected_to_anew() {
+    fn only_a_broken_connection_causes_a_reconnect() {
         let io = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
         assert!(is_broken(&zbus::Error::from(io)));
         assert!(is_broken(&zbus::Error::from(zbus::fdo::Error::Disconnected(String::new()))));
