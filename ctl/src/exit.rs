@@ -21,7 +21,7 @@ pub(crate) enum Exit {
     Incomplete,
     NeedsOperator,
     /// relupctl stopped waiting while the rollout continues, or some hosts are not upgraded yet.
-    GoesOn,
+    InProgress,
 }
 
 impl Exit {
@@ -47,7 +47,7 @@ impl Exit {
             Self::Refused | Self::Incomplete => 1,
             Self::Halted | Self::Open => 3,
             Self::NeedsOperator => 4,
-            Self::GoesOn => 5,
+            Self::InProgress => 5,
         }
     }
 }
@@ -147,7 +147,7 @@ pub(crate) fn text(error: &anyhow::Error) -> String {
             links.push(link);
         }
     }
-    relupd_core::hint::join(links)
+    relupd_core::hint::join(links, ": ")
 }
 
 /// Formats an error as JSON.
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn codes_are_as_documented() {
-        let codes = [Exit::Done, Exit::Refused, Exit::Halted, Exit::NeedsOperator, Exit::GoesOn];
+        let codes = [Exit::Done, Exit::Refused, Exit::Halted, Exit::NeedsOperator, Exit::InProgress];
         assert_eq!(codes.map(Exit::code), [0, 1, 3, 4, 5]);
     }
 

@@ -71,7 +71,7 @@ pub enum Command {
     RunTask(task::RunTaskArgs),
     /// Print a task's state and output
     #[command(hide = true)]
-    LookAtTask(task::LookArgs),
+    LookAtTask(task::PollArgs),
     /// Stop a task
     #[command(hide = true)]
     EndTask(task::TaskArgs),
@@ -142,7 +142,7 @@ fn launch(
     }
     if let Ok(Some(found)) = foreign::find(&root, None) {
         let reason = format!("{}; hint: {}", found.reason(&root), found.remedy(app.as_str()));
-        return Err(LaunchError::RunsAlready { reason });
+        return Err(LaunchError::AlreadyRunning { reason });
     }
     boot::launch(&Layout::new(&root, &run, app), app)
 }

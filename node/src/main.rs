@@ -4,10 +4,12 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use relupd::config::{self, ConfigError, Overrides};
 use relupd::{daemon, launcher, telemetry, upgrade};
 use relupd_core::format::Format;
+use relupd_core::hint;
 use relupd_core::ids::AppName;
 use relupd_host::launcher::error::LaunchError;
 use relupd_otp::overlap::redirect;
 use std::error::Error;
+use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::LazyLock;
@@ -67,7 +69,12 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("relupd: {}", relupd_core::chain(&*error));
+            // The daemon and the journal take an error as one line.
+            let text = relupd_core::chain(&*error);
+            eprintln!(
+                "relupd: {}",
+                if io::stderr().is_terminal() { hint::on_own_lines(&text, "") } else { text }
+            );
             exit_code(&*error)
         }
     }
@@ -84,7 +91,7 @@ fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
                 LaunchError::NotInstalled { .. }
                     | LaunchError::Stopped { .. }
                     | LaunchError::OtherSlot { .. }
-                    | LaunchError::RunsAlready { .. }
+                    | LaunchError::AlreadyRunning { .. }
             )
         );
     if is_configuration { ExitCode::from(EX_CONFIG) } else { ExitCode::FAILURE }

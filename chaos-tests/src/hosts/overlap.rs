@@ -217,8 +217,8 @@ async fn survives_a_firewall_reload(hosts: &ContainerHosts) -> anyhow::Result<()
 async fn redirects_only_as_allowed(host: &ContainerHost) -> anyhow::Result<()> {
     let rules = async || host.run(&["nft", "list", "table", "inet", &format!("relupd-app-{APP}")]).await;
     let before = rules().await?;
-    let wish = format!("echo -n 0.0.0.0:{PUBLIC_PORT} 22 22 >/var/lib/relupd/{APP}.redirect");
-    host.run(&["sh", "-c", &wish]).await?;
+    let redirect_request = format!("echo -n 0.0.0.0:{PUBLIC_PORT} 22 22 >/var/lib/relupd/{APP}.redirect");
+    host.run(&["sh", "-c", &redirect_request]).await?;
     let step = host.try_run(&["systemctl", "restart", &format!("relupd-redirect@{APP}")]).await?;
     ensure!(step.code != 0 && rules().await? == before, "a wish for port 22 has changed the rules");
     Ok(())

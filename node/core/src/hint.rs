@@ -3,8 +3,8 @@
 
 const MARKER: &str = "; hint: ";
 
-/// Joins an error with its causes, outermost first, and moves their hints to the end.
-pub fn join<T: AsRef<str>>(messages: impl IntoIterator<Item = T>) -> String {
+/// Joins messages, such as an error and its causes, and moves their hints to the end.
+pub fn join<T: AsRef<str>>(messages: impl IntoIterator<Item = T>, separator: &str) -> String {
     let (mut causes, mut hints) = (Vec::new(), Vec::new());
     for message in messages {
         let mut parts = message.as_ref().split(MARKER).map(str::to_owned);
@@ -12,7 +12,7 @@ pub fn join<T: AsRef<str>>(messages: impl IntoIterator<Item = T>) -> String {
         hints.extend(parts);
     }
     hints.dedup();
-    hints.iter().fold(causes.join(": "), |text, hint| format!("{text}{MARKER}{hint}"))
+    hints.iter().fold(causes.join(separator), |text, hint| format!("{text}{MARKER}{hint}"))
 }
 
 /// Puts each hint on its own line, after `indent`.
@@ -27,12 +27,13 @@ mod tests {
 
     #[test]
     fn hints_follow_all_causes_and_get_their_own_lines() {
-        let joined = join(["cannot push; hint: try again", "cannot write; hint: free space", "disk full"]);
+        let joined =
+            join(["cannot push; hint: try again", "cannot write; hint: free space", "disk full"], ": ");
         assert_eq!(joined, "cannot push: cannot write: disk full; hint: try again; hint: free space");
         assert_eq!(
             on_own_lines(&joined, "  "),
             "cannot push: cannot write: disk full\n  hint: try again\n  hint: free space"
         );
-        assert_eq!(join(["a; hint: b", "c; hint: b"]), "a: c; hint: b");
+        assert_eq!(join(["a; hint: b", "c; hint: b"], ": "), "a: c; hint: b");
     }
 }

@@ -23,7 +23,7 @@ use std::error::Error;
 /// Formats an error and its sources as one string, outermost first.
 #[must_use]
 pub fn chain(error: &(dyn Error + 'static)) -> String {
-    hint::join(std::iter::successors(Some(error), |error| (*error).source()).map(ToString::to_string))
+    hint::join(std::iter::successors(Some(error), |error| (*error).source()).map(ToString::to_string), ": ")
 }
 
 #[cfg(test)]

@@ -3,12 +3,12 @@
 
 use crate::driver::start::AppUser;
 use crate::files::{AtPath as _, blocking, ensure_directory};
-use crate::launcher::task::{HostArgs, Look, PRIVATE};
+use crate::launcher::task::{HostArgs, PRIVATE, TaskSnapshot};
 use crate::redact::Redactor;
 use crate::service::Service;
 use crate::service::job::{Job, JobError};
 use crate::settings::host_variables::{HostVariables, with};
-use crate::settings::start::{Environment, StartSettings, Taken};
+use crate::settings::start::{Environment, HostSnapshot, StartSettings};
 use relupd_core::chain;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{AppName, CommandId};
@@ -64,10 +64,16 @@ impl TaskHost {
 
     /// Returns the task's state and its output from this position, with secrets masked. `settings` are those that it
     /// was started with.
-    pub async fn look(&self, id: CommandId, from: u64, settings: StartSettings) -> Result<Look, DriverError> {
+    pub async fn look(
+        &self,
+        id: CommandId,
+        from: u64,
+        settings: StartSettings,
+    ) -> Result<TaskSnapshot, DriverError> {
         let own = vec!["--from".into(), from.to_string().into()];
         let output = self.send(self.job("look-at-task", id, own, Environment::new())).await?;
-        let mut report: Look = serde_json::from_str(&output).map_err(|error| failed(error.to_string()))?;
+        let mut report: TaskSnapshot =
+            serde_json::from_str(&output).map_err(|error| failed(error.to_string()))?;
         let redactor = Redactor::of(self.app.as_str());
         redactor.add_variables(&self.variables(settings.host).await?);
         report.printed.text = redactor.mask(&report.printed.text);
@@ -80,7 +86,7 @@ impl TaskHost {
     }
 
     /// The host variables, unless only the app's user can read them.
-    async fn variables(&self, host: Taken) -> Result<Environment, DriverError> {
+    async fn variables(&self, host: HostSnapshot) -> Result<Environment, DriverError> {
         match &self.variables {
             Some(variables) => variables.of(host).await,
             None => Ok(Environment::new()),

@@ -7,7 +7,7 @@
 
 use crate::driver::ErlangDriver;
 use crate::launcher::erlexec::SCRIPT_VARIABLES;
-use crate::launcher::render::{ONLY_AT_BOOT, STARTS, STARTS_NOT};
+use crate::launcher::render::{ONLY_AT_BOOT, STARTS, VM_START_FAILED};
 use crate::launcher::script::{SITE_FILES, given_as};
 use crate::layout::{Layout, SHIPPED, boot_stem};
 use crate::link::LinkError;
@@ -256,7 +256,7 @@ impl StartAttempt {
     /// Parses the output of `relupd render --try`.
     fn read(output: &str) -> Self {
         let after = |mark: &str| output.lines().find_map(|line| line.strip_prefix(mark)).map(str::to_owned);
-        let starts = match (after(STARTS_NOT), after(STARTS)) {
+        let starts = match (after(VM_START_FAILED), after(STARTS)) {
             (Some(reason), _) => StartOutcome::Fails(reason),
             (None, Some(_)) => StartOutcome::Starts,
             (None, None) => StartOutcome::Unknown,
@@ -328,7 +328,7 @@ mod tests {
             read(format!("Exec: x\n{STARTS}\n")),
             StartAttempt { incomplete: None, starts: StartOutcome::Starts }
         );
-        let both = read(format!("{ONLY_AT_BOOT}a fun\nmore\n{STARTS_NOT}a flag\n"));
+        let both = read(format!("{ONLY_AT_BOOT}a fun\nmore\n{VM_START_FAILED}a flag\n"));
         let expected = StartAttempt {
             incomplete: Some("a fun".to_owned()),
             starts: StartOutcome::Fails("a flag".to_owned()),

@@ -255,10 +255,10 @@ impl Process for ErlangDriver {
 
     async fn retire(&self, root: RootFate) -> Result<(), DriverError> {
         if root == RootFate::Purged
-            && let VmState::Foreign { told, .. } = self.sources().await?.process
+            && let VmState::Foreign { description, .. } = self.sources().await?.process
         {
             let remedy = "stop that process; the app's files are then purged".to_owned();
-            return Err(DriverError::Refused { what: "purge", reason: told, remedy });
+            return Err(DriverError::Refused { what: "purge", reason: description, remedy });
         }
         self.halt().await?;
         // Another app may need the address.

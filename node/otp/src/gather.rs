@@ -82,8 +82,8 @@ impl ErlangDriver {
                 Some(_) => found.remedy(self.instance()),
                 None => "its version is unknown, so stop it and then roll out a release".to_owned(),
             };
-            let told = format!("{}; {remedy}", found.reason(self.layout.root()));
-            return Ok(VmState::Foreign { found, told });
+            let description = format!("{}; {remedy}", found.reason(self.layout.root()));
+            return Ok(VmState::Foreign { found, description });
         }
         Ok(match state {
             ServiceState::Stopped => {

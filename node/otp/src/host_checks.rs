@@ -257,7 +257,7 @@ pub(super) async fn smoke_boot(service: &dyn Service, helper: &Helper, release: 
             format!("the runtime system reports version {other:?}, expected {}", helper.erts),
             "rebuild the release from a clean directory",
         ),
-        Err(error @ JobError::Nobody { .. }) => {
+        Err(error @ JobError::NotRun { .. }) => {
             CheckResult::Warning { reason: format!("cannot be checked: {error}") }
         }
         Err(error) => failed(

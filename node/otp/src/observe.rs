@@ -27,7 +27,7 @@ pub(super) enum VmState {
     /// A process that relupd did not start. `told` describes it and the remedy.
     Foreign {
         found: ForeignProcess,
-        told: String,
+        description: String,
     },
 }
 
@@ -61,7 +61,9 @@ pub(super) fn classify(sources: &Sources) -> Observation {
             let unknown = Condition::Unknown { reason: reason.clone() };
             (Running::Unknown { reason: reason.clone() }, disk.unwrap_or(unknown))
         }
-        VmState::Foreign { told, .. } => (Running::Unknown { reason: told.clone() }, at_rest(&sources.disk)),
+        VmState::Foreign { description, .. } => {
+            (Running::Unknown { reason: description.clone() }, at_rest(&sources.disk))
+        }
         VmState::Answers(vm) => {
             let (version, condition) = running(&sources.disk, vm, permanent.as_ref());
             let running = match version {

@@ -40,7 +40,7 @@ impl ErlangDriver {
         clear_stopped(self.layout.root(), &self.settings.app).await?;
         if let Some(hooks) = &self.settings.hooks {
             hooks.runs(version);
-            hooks.owe().await?;
+            hooks.mark_pending().await?;
         }
         self.service.start(&launch).await?;
         self.wait_until_connected(what).await

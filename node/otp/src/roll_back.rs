@@ -127,10 +127,10 @@ impl ErlangDriver {
     pub(super) async fn repair_towards(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {
         const WHAT: &str = "repair";
         let mut sources = self.sources().await?;
-        if let VmState::Foreign { told, .. } = &sources.process {
+        if let VmState::Foreign { description, .. } = &sources.process {
             // Its release may not be registered yet, and its files must not be removed as debris.
             let remedy = "adopt or stop that process, then repair the node again".to_owned();
-            return Err(DriverError::Refused { what: WHAT, reason: told.clone(), remedy });
+            return Err(DriverError::Refused { what: WHAT, reason: description.clone(), remedy });
         }
         let mut observed = classify(&sources);
         let Some(decided) = decided.or(observed.permanent_version()).cloned() else {

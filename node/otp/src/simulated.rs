@@ -107,6 +107,6 @@ fn script_file(bytes: Option<&[u8]>) -> ScriptFile {
 
 /// The preflight check that the node runs the version that the transition starts from.
 #[must_use]
-pub fn stands_on_from(observed: &Observation, transition: &Transition) -> CheckResult {
-    checks::stands_on_from(observed, transition)
+pub fn check_current_version(observed: &Observation, transition: &Transition) -> CheckResult {
+    checks::check_current_version(observed, transition)
 }

@@ -52,7 +52,7 @@ impl ActionExecutor {
 /// Restores a release's missing files, then lists the remaining damage. Restoring changes no existing file, so it is
 /// also done for the running version, which must be complete for the next boot.
 async fn damage_after_restoring(executor: &ActionExecutor, release: &ReleaseId) -> DamageResult {
-    if let Err(error) = executor.put_back(release).await {
+    if let Err(error) = executor.restore_if_deleted(release).await {
         tracing::warn!(app = %executor.app, %release, %error, "cannot restore a deleted release");
     }
     let found = damage(executor, release).await;

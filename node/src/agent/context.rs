@@ -70,7 +70,7 @@ pub trait AgentContext: Send + Sync + 'static {
     fn prompt_health(&self, _app: &AppName) {}
 
     /// Reports or clears a problem with an app on this host.
-    fn tell_trouble(&self, _app: &AppName, _trouble: Trouble) {}
+    fn report_problem(&self, _app: &AppName, _trouble: Trouble) {}
 
     /// The metrics in which the agent counts its steps. The default ones are not exported.
     fn metrics(&self) -> Metrics {

@@ -141,7 +141,7 @@ impl ActionExecutor {
     /// A repair may stop a VM that is still serving, so it requires a version that can boot.
     async fn repair(&self, decided: Option<&Revision>) -> Result<(), DriverError> {
         if let Some(release) = decided.and_then(|decided| self.in_catalog(&decided.version)) {
-            self.put_back(&release).await.map_err(|error| DriverError::Refused {
+            self.restore_if_deleted(&release).await.map_err(|error| DriverError::Refused {
                 what: "repair",
                 reason: format!("{release} was deleted and cannot be restored: {}", chain(&error)),
                 remedy: "fix the cause; if no node has the release, push the same build again".to_owned(),
@@ -151,7 +151,7 @@ impl ActionExecutor {
     }
 
     /// Places the release again if it was deleted.
-    pub(super) async fn put_back(&self, release: &ReleaseId) -> Result<(), PlaceError> {
+    pub(super) async fn restore_if_deleted(&self, release: &ReleaseId) -> Result<(), PlaceError> {
         let is_deleted = self.driver.files.is_deleted(&release.version).await.unwrap_or(false);
         if is_deleted { self.place_again(release).await } else { Ok(()) }
     }

@@ -58,17 +58,17 @@ impl Worker {
             match Self::open(&context, &app) {
                 Ok(Some(mut worker)) => {
                     if logged.take().is_some() {
-                        context.tell_trouble(&app, Trouble::Step(None));
+                        context.report_problem(&app, Trouble::Step(None));
                     }
                     worker.run_open().await;
                 }
-                Ok(None) => return context.tell_trouble(&app, Trouble::Step(None)),
+                Ok(None) => return context.report_problem(&app, Trouble::Step(None)),
                 Err(error) => {
                     let why = chain(&*error);
                     // This may last for days, so log only when the reason changes.
                     if logged.as_ref() != Some(&why) {
                         tracing::error!(%app, error = why, "cannot manage the app; retrying");
-                        context.tell_trouble(&app, Trouble::Step(Some(why.clone())));
+                        context.report_problem(&app, Trouble::Step(Some(why.clone())));
                         logged = Some(why.clone());
                     }
                     decline(&*context, &app, why, &mut declined).await;
@@ -171,7 +171,7 @@ impl Worker {
             Liveness::Unknown => return,
         };
         if self.last_boot.is_some() && self.last_boot != boot && !self.work.is_changing() {
-            self.context.tell_trouble(&self.app, Trouble::Crashed);
+            self.context.report_problem(&self.app, Trouble::Crashed);
         }
         self.last_boot = boot;
     }
@@ -179,9 +179,9 @@ impl Worker {
     /// An idle agent is either waiting to retry a step, or has recovered from its last failure.
     fn report_retry(&self, snapshot: &Snapshot) {
         let retry = self.work.core().delayed_until(snapshot).map(|at| at.since(snapshot.now));
-        self.context.tell_trouble(&self.app, Trouble::Retry(retry));
+        self.context.report_problem(&self.app, Trouble::Retry(retry));
         if retry.is_none() {
-            self.context.tell_trouble(&self.app, Trouble::Step(None));
+            self.context.report_problem(&self.app, Trouble::Step(None));
         }
     }
 
@@ -196,7 +196,7 @@ impl Worker {
             differs: self.differs.borrow_and_update().clone(),
             now,
         };
-        self.context.tell_trouble(&self.app, Trouble::Health(health_failure(&snapshot.health)));
+        self.context.report_problem(&self.app, Trouble::Health(health_failure(&snapshot.health)));
         let order = self.work.core().order(&snapshot.state);
         let generation = order.map(|order| order.generation);
         if std::mem::replace(&mut self.generation, generation) != generation {
@@ -267,7 +267,7 @@ impl Worker {
             count(&metrics, &app, &action, &ended, monotonic().since(began));
             let failure = ended.failure().map(|failure| format!("{}: {failure}", action.name()));
             if failure.is_some() || matches!(ended, Ended::Done(_) | Ended::Placed(_)) {
-                context.tell_trouble(&app, Trouble::Step(failure));
+                context.report_problem(&app, Trouble::Step(failure));
             }
             TaskResult::Ended(ended)
         };

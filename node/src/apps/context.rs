@@ -4,7 +4,7 @@ use super::drivers::{Drivers, OpenedDriver};
 use super::incidents::IncidentReporter;
 use super::open::{OpenApp, OpenDrivers};
 use super::peer_lists::keep_peer_list;
-use super::problems::{self, Troubles};
+use super::problems::{self, HostProblems};
 use super::settings::{LocalSettings, NodeSettings, VariablesWatch, follow_checks};
 use super::variables::{until_reported, watch_variables};
 use crate::agent::{AgentContext, ContextError, OpenedApp, Trouble};
@@ -54,7 +54,7 @@ pub(crate) struct HostContext {
     open: OpenDrivers,
     /// The settings of open apps.
     local: watch::Sender<BTreeMap<AppName, Weak<LocalSettings>>>,
-    troubles: watch::Sender<Troubles>,
+    troubles: watch::Sender<HostProblems>,
 }
 
 impl HostContext {
@@ -65,7 +65,7 @@ impl HostContext {
         contact: QuorumContact,
         metrics: Metrics,
         open: OpenDrivers,
-        troubles: watch::Sender<Troubles>,
+        troubles: watch::Sender<HostProblems>,
     ) -> Self {
         let (settings, cluster) = (Arc::clone(&node.node), node.cluster.clone());
         let drivers = Drivers::new(Arc::clone(&settings), bus);
@@ -159,7 +159,7 @@ impl HostContext {
         app: &AppName,
     ) -> Result<(), relupd_core::driver::DriverError> {
         match self.open.erlang(app) {
-            Some(erlang) if erlang.has_redirect() => erlang.steer_anew().await,
+            Some(erlang) if erlang.has_redirect() => erlang.force_steer().await,
             _ => Ok(()),
         }
     }
@@ -252,7 +252,7 @@ impl AgentContext for HostContext {
         }
     }
 
-    fn tell_trouble(&self, app: &AppName, trouble: Trouble) {
+    fn report_problem(&self, app: &AppName, trouble: Trouble) {
         problems::note(&self.troubles, app, trouble);
     }
 

@@ -9,7 +9,7 @@ use relupd_host::driver::hooks::AppHooks;
 use relupd_host::driver::start::AppUser;
 use relupd_host::restart::{RestartDriver, RestartSettings};
 use relupd_host::service::child::ChildService;
-use relupd_host::service::programs::{AppProgramRunner, ProgramRunner, Surroundings};
+use relupd_host::service::programs::{AppProgramRunner, ProgramContext, ProgramRunner};
 use relupd_host::service::slots::{CurrentSlot, SlotsFile};
 use relupd_host::service::systemd::{SystemBus, SystemdService};
 use relupd_host::service::user::UserError;
@@ -59,7 +59,7 @@ impl Drivers {
     pub(super) fn open(&self, app: &ResolvedSpec) -> Result<OpenedDriver, Box<dyn Error + Send + Sync>> {
         if app.driver == DriverKind::Fake {
             let ResolvedSpec { environment, root: directory, user, .. } = app.clone();
-            let runner = Arc::new(Surroundings { environment, directory, user });
+            let runner = Arc::new(ProgramContext { environment, directory, user });
             return Ok(OpenedDriver { backend: self.fake(app)?, erlang: None, runner, hooks: None });
         }
         let service = self.service(app)?;

@@ -1,6 +1,6 @@
 //! Collects an app's last output and crash dumps when it crashes, and records its problems as events.
 
-use super::problems::{AppTroubles, Troubles, change};
+use super::problems::{AppProblems, HostProblems, change};
 use crate::cluster::Cluster;
 use relupd_core::format::Change;
 use relupd_core::spec::AppSpec;
@@ -26,7 +26,7 @@ pub(super) struct IncidentReporter {
     pub(super) host: Option<TaskHost>,
     /// The file that stores the name of the last crash dump reported as an event.
     pub(super) told: PathBuf,
-    pub(super) troubles: watch::Sender<Troubles>,
+    pub(super) troubles: watch::Sender<HostProblems>,
 }
 
 impl IncidentReporter {
@@ -35,12 +35,12 @@ impl IncidentReporter {
         tokio::join!(self.follow_crashes(), self.report_events());
     }
 
-    fn now(&self) -> AppTroubles {
+    fn now(&self) -> AppProblems {
         self.troubles.borrow().get(&self.spec.name).cloned().unwrap_or_default()
     }
 
     /// Waits until the app's problems get worse, keeping `seen` up to date.
-    async fn until(&self, seen: &mut AppTroubles, is_worse: impl Fn(&AppTroubles, &AppTroubles) -> bool) {
+    async fn until(&self, seen: &mut AppProblems, is_worse: impl Fn(&AppProblems, &AppProblems) -> bool) {
         let mut changes = self.troubles.subscribe();
         loop {
             let before = std::mem::replace(seen, self.now());
@@ -51,7 +51,7 @@ impl IncidentReporter {
     }
 
     async fn follow_crashes(&self) {
-        let is_down_again = |now: &AppTroubles, before: &AppTroubles| {
+        let is_down_again = |now: &AppProblems, before: &AppProblems| {
             // Failed starts are ignored: their error already includes the output.
             now.counts().0 > before.counts().0
         };
@@ -61,7 +61,7 @@ impl IncidentReporter {
                 let lines = self.last_lines().await;
                 change(&self.troubles, &self.spec.name, |own| own.last_lines = lines);
             } else {
-                change(&self.troubles, &self.spec.name, AppTroubles::forget_crashes);
+                change(&self.troubles, &self.spec.name, AppProblems::forget_crashes);
             }
         }
     }
@@ -79,7 +79,7 @@ impl IncidentReporter {
         loop {
             // The first pass finds dumps that were written while the daemon was down.
             self.report_dumps().await;
-            while timeout(QUIET_PERIOD, self.until(&mut seen, AppTroubles::is_worse_than)).await.is_err() {
+            while timeout(QUIET_PERIOD, self.until(&mut seen, AppProblems::is_worse_than)).await.is_err() {
                 pause = SETTLE_TIME;
             }
             let first = seen.text();

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use relupd_core::agent::Trouble;
+use relupd_core::hint;
 use relupd_core::ids::AppName;
 use relupd_sys::clock::wall;
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use tokio::sync::watch;
 const MAX_QUOTED: usize = 400;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct AppTroubles {
+pub(crate) struct AppProblems {
     /// The failed health check.
     health: Option<String>,
     /// The last failed step, and the number of consecutive failures.
@@ -26,17 +27,17 @@ pub(crate) struct AppTroubles {
 }
 
 /// The problems on this host, by app.
-pub(crate) type Troubles = BTreeMap<AppName, AppTroubles>;
+pub(crate) type HostProblems = BTreeMap<AppName, AppProblems>;
 
 /// Records a report from the agent.
-pub(super) fn note(troubles: &watch::Sender<Troubles>, app: &AppName, trouble: Trouble) {
+pub(super) fn note(troubles: &watch::Sender<HostProblems>, app: &AppName, trouble: Trouble) {
     change(troubles, app, |own| own.take(trouble, wall()));
 }
 
 pub(super) fn change(
-    troubles: &watch::Sender<Troubles>,
+    troubles: &watch::Sender<HostProblems>,
     app: &AppName,
-    change: impl FnOnce(&mut AppTroubles),
+    change: impl FnOnce(&mut AppProblems),
 ) {
     troubles.send_if_modified(|all| {
         let before = all.remove(app).unwrap_or_default();
@@ -51,7 +52,7 @@ pub(super) fn change(
     });
 }
 
-impl AppTroubles {
+impl AppProblems {
     fn take(&mut self, trouble: Trouble, now: Timestamp) {
         let (crashes, failures) = self.counts();
         match trouble {
@@ -94,7 +95,7 @@ impl AppTroubles {
         let time = |at: Timestamp| at.strftime("%H:%M:%S UTC").to_string();
         let step = self.step.as_ref().map(|(failure, times)| match times {
             1 => head(failure),
-            times => format!("{} ({times} times)", head(failure)),
+            times => hint::join([head(failure), format!("({times} times)")], " "),
         });
         let crashes = self.crashes.map(|(at, times)| match times {
             1 => format!("crashed at {}", time(at)),
@@ -103,11 +104,8 @@ impl AppTroubles {
         let retry = self.retry.map(|at| format!("retrying at {}", time(at)));
         let output = self.last_lines.as_ref().map(|lines| format!("last output: {lines}"));
         let parts = [self.health.as_ref().map(head), crashes, step, retry, output];
-        parts
-            .into_iter()
-            .flatten()
-            .chain(self.variables.clone())
-            .reduce(|text, part| format!("{text}; {part}"))
+        let text = hint::join(parts.into_iter().flatten().chain(self.variables.clone()), "; ");
+        (!text.is_empty()).then_some(text)
     }
 }
 
@@ -118,7 +116,7 @@ mod tests {
 
     #[test]
     fn an_app_that_fails_to_start_is_reported_with_counts_and_times() {
-        let mut troubles = AppTroubles::default();
+        let mut troubles = AppProblems::default();
         let failed = Trouble::Step(Some("start: port taken".to_owned()));
         let retry = Trouble::Retry(Some(Duration::from_secs(8)));
         for trouble in [Trouble::Crashed, Trouble::Crashed, failed.clone(), failed, retry] {
@@ -135,7 +133,7 @@ mod tests {
         let (troubles, app) = (watch::Sender::default(), "shop".parse().unwrap());
         note(&troubles, &app, Trouble::Health(Some("500".to_owned())));
         note(&troubles, &app, Trouble::Retry(Some(Duration::ZERO)));
-        assert!(troubles.borrow()[&app].is_worse_than(&AppTroubles::default()));
+        assert!(troubles.borrow()[&app].is_worse_than(&AppProblems::default()));
         note(&troubles, &app, Trouble::Health(None));
         assert!(troubles.borrow().is_empty());
     }

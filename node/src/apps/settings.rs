@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, SecretKeeper, node_variables};
 use crate::config::Settings;
-use crate::health::{Judged, Listener, Monitor, RunningHealth};
+use crate::health::{Listener, Monitor, MonitorTarget, RunningHealth};
 use crate::telemetry::Metrics;
 use jiff::Timestamp;
 use relupd_core::chain;
@@ -15,7 +15,7 @@ use relupd_core::state::rejection::Rejection;
 use relupd_host::driver::backend::SettingsSource;
 use relupd_host::redact::Redactor;
 use relupd_host::service::programs::ProgramRunner;
-use relupd_host::settings::start::{StartSettings, Taken};
+use relupd_host::settings::start::{HostSnapshot, StartSettings};
 use relupd_otp::app_vm::AppVm;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -80,9 +80,9 @@ impl NodeSettings {
         redactor.declare(network.listening.iter().flat_map(|listening| &listening.of_b));
         environment.retain(|name, _| !secrets.contains_key(name));
         let host = match known.and_then(|app| app.variables.get(&settings)) {
-            Some(known) => Taken { since: known.since, is_first: known.by == settings },
+            Some(known) => HostSnapshot { since: known.since, is_first: known.by == settings },
             // An earlier app with the same name may have left settings that this one does not know.
-            None => Taken { since: Timestamp::UNIX_EPOCH, is_first: true },
+            None => HostSnapshot { since: Timestamp::UNIX_EPOCH, is_first: true },
         };
         Ok(StartSettings { id: settings, environment, secrets, arguments, user, host, network })
     }
@@ -143,8 +143,14 @@ impl LocalSettings {
             let listener = app.network.listening.zip(self.vm.clone());
             let listener = listener.map(|(listening, vm)| Listener { slot, listening, vm });
             let (liveness, metrics) = (self.liveness.clone(), self.metrics.clone());
-            Monitor::start(Judged { app: app.name, listener }, app.health, &self.runner, liveness, metrics)
-                .map_err(|error| chain(&error))
+            Monitor::start(
+                MonitorTarget { app: app.name, listener },
+                app.health,
+                &self.runner,
+                liveness,
+                metrics,
+            )
+            .map_err(|error| chain(&error))
         });
         started
             .inspect_err(|error| tracing::error!(app = %spec.name, error, "cannot check the app's health"))

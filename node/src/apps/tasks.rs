@@ -10,7 +10,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
 use relupd_core::state::rollout::Rollout;
 use relupd_core::state::task::{Printed, TaskEnd, TaskReport, TaskRun};
-use relupd_host::launcher::task::Look;
+use relupd_host::launcher::task::TaskSnapshot;
 use relupd_host::settings::start::StartSettings;
 use relupd_host::tasks::TaskHost;
 use relupd_otp::start_files::task_command;
@@ -104,7 +104,7 @@ impl TaskWorker {
         let is_noted = self.is_noted().await?;
         let status = match is_noted {
             true => tasks.look(self.id, run.output.next, settings.clone()).await?,
-            false => Look::nothing(),
+            false => TaskSnapshot::nothing(),
         };
         if is_noted && status.trace == Trace::None && monotonic().since(self.since) < START_TIMEOUT {
             return Ok(false);

@@ -1,6 +1,6 @@
 //! Detects edits to an app's host variables.
 
-use super::problems::{Troubles, change};
+use super::problems::{HostProblems, change};
 use super::settings::{LocalSettings, Stamp};
 use relupd_core::chain;
 use relupd_core::driver::Liveness;
@@ -24,7 +24,7 @@ pub(super) async fn watch_variables(
     settings: Arc<LocalSettings>,
     driver: Weak<Driver>,
     changed: watch::Sender<BTreeSet<String>>,
-    troubles: watch::Sender<Troubles>,
+    troubles: watch::Sender<HostProblems>,
 ) {
     let mut liveness = settings.liveness.clone();
     let mut checked_at = None;

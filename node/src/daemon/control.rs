@@ -4,7 +4,7 @@
 use super::bootstrap::FIRST_RAFT_ID;
 use super::context::DaemonContext;
 use super::member::{RunningMember, StartError};
-use super::recovery::{self, Backup, CannotRecover, RecoveryRequest, Situation};
+use super::recovery::{self, Backup, CannotRecover, RecoveryInput, RecoveryRequest};
 use super::troubles;
 use crate::api::control::{ControlError, ControlPlane, MemberHandles};
 use async_trait::async_trait;
@@ -101,7 +101,7 @@ impl ControlPlane for Control {
         let answers = |node: &NodeId| {
             view.members.get(node).is_some_and(|seen| matches!(seen.liveness, PeerLiveness::Alive))
         };
-        recovery::check(&Situation {
+        recovery::check(&RecoveryInput {
             me: self.me(),
             state: &state,
             membership: &cluster.raft_status().membership,

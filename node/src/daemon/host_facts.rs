@@ -1,7 +1,7 @@
 //! Gossips this host's status to the other nodes, for display.
 
 use super::disk;
-use crate::apps::problems::{AppTroubles, Troubles};
+use crate::apps::problems::{AppProblems, HostProblems};
 use crate::cluster::Cluster;
 use relupd_core::driver::Running;
 use relupd_core::state::ClusterState;
@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct HostFacts {
     pub(super) cluster: Cluster,
     pub(super) state_dir: PathBuf,
-    pub(super) ailing: watch::Receiver<Troubles>,
+    pub(super) app_problems: watch::Receiver<HostProblems>,
     /// A note about the leftovers of removed releases.
     pub(super) remains: watch::Receiver<Option<String>>,
 }
@@ -43,7 +43,7 @@ impl HostFacts {
             tokio::time::sleep(PAUSE).await;
             tokio::select! {
                 changed = states.changed() => if changed.is_err() { return },
-                Ok(()) = self.ailing.changed() => {}
+                Ok(()) = self.app_problems.changed() => {}
                 Ok(()) = self.remains.changed() => {}
                 () = tokio::time::sleep(DISK_INTERVAL) => {}
             }
@@ -51,9 +51,9 @@ impl HostFacts {
     }
 
     fn facts(&mut self, state: &ClusterState, disk: Option<String>) -> NodeFacts {
-        let (me, ailing) = (self.cluster.me(), self.ailing.borrow_and_update());
+        let (me, app_problems) = (self.cluster.me(), self.app_problems.borrow_and_update());
         let apps = state.apps.iter().filter_map(|(name, app)| {
-            let trouble = ailing.get(name).and_then(AppTroubles::text);
+            let trouble = app_problems.get(name).and_then(AppProblems::text);
             Some((name.clone(), AppGossip { trouble, ..app_gossip(app.instances.get(&me)?) }))
         });
         NodeFacts { daemon_version: Some(program().version.clone()), apps: apps.collect(), disk }

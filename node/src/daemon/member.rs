@@ -14,7 +14,7 @@ use crate::apps::context::HostContext;
 use crate::apps::open::OpenDrivers;
 use crate::apps::plan_placement::PlanPlacement;
 use crate::apps::preflight::LocalResponder;
-use crate::apps::problems::Troubles;
+use crate::apps::problems::HostProblems;
 use crate::apps::settings::NodeSettings;
 use crate::apps::tasks::run_tasks;
 use crate::cluster::signer::{CertificateSigner, IssueError};
@@ -34,7 +34,7 @@ use futures::future;
 use relupd_core::ids::NodeId;
 use relupd_core::rollout::reconciler::Waits;
 use relupd_core::state::ClusterState;
-use relupd_host::service::child::keep_logs_short;
+use relupd_host::service::child::rotate_logs;
 use relupd_host::service::systemd::SystemBus;
 use relupd_net::identity::{DirectoryError, InvalidMembership, KeyError, NodeIdentity, Revocations, random};
 use relupd_net::membership::{
@@ -180,7 +180,7 @@ impl RunningMember {
             let _ended = until_removed.run_until_cancelled(hinting).await;
         });
         tasks.spawn(watch_removal(cluster.clone(), transport.clone(), removed.clone()));
-        let (troubles, ailing) = watch::channel(Troubles::new());
+        let (troubles, app_problems) = watch::channel(HostProblems::new());
         let (told, remains) = watch::channel(None);
         let cleaner = ReleaseCleaner {
             cluster: cluster.clone(),
@@ -189,10 +189,14 @@ impl RunningMember {
             told,
         };
         tasks.spawn(cleaner.run());
-        let facts =
-            HostFacts { cluster: cluster.clone(), state_dir: settings.state_dir.clone(), ailing, remains };
+        let facts = HostFacts {
+            cluster: cluster.clone(),
+            state_dir: settings.state_dir.clone(),
+            app_problems,
+            remains,
+        };
         tasks.spawn(facts.publish(Arc::clone(&gossip)));
-        tasks.spawn(keep_logs_short(settings.state_dir.join("apps")));
+        tasks.spawn(rotate_logs(settings.state_dir.join("apps")));
         let history = EventHistory::new(&settings.state_dir);
         tasks.spawn(history.clone().keep(cluster.states()));
         tasks.spawn(keep_voters(consensus.clone(), raft_members, voter_settings(settings)));

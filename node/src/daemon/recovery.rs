@@ -37,7 +37,7 @@ pub(crate) struct RecoveryRequest {
 }
 
 /// The facts that decide whether a node may recover.
-pub(crate) struct Situation<'a> {
+pub(crate) struct RecoveryInput<'a> {
     pub(crate) me: NodeId,
     pub(crate) state: &'a ClusterState,
     pub(crate) membership: &'a RaftMembership,
@@ -56,11 +56,11 @@ pub(crate) struct CannotRecover(String);
 
 /// Checks whether this node may become the only voter. A split brain is worse than waiting, and the other half could be
 /// an unreachable voter that was not declared lost, or a majority that has not elected a leader yet.
-pub(crate) fn check(situation: &Situation<'_>) -> Result<(), CannotRecover> {
-    let Situation { me, state, membership, has_quorum, answers, lost } = *situation;
+pub(crate) fn check(situation: &RecoveryInput<'_>) -> Result<(), CannotRecover> {
+    let RecoveryInput { me, state, membership, has_quorum, answers, lost } = *situation;
     let refuse = |text: String| Err(CannotRecover(text));
     if has_quorum {
-        let remedy = "remove lost nodes with `relupctl cluster remove`, and join new ones";
+        let remedy = "remove lost nodes with `relupctl node remove`, and join new ones";
         return refuse(format!("the cluster still has a quorum; hint: {remedy}"));
     }
     if lost.contains(&me) {
@@ -341,7 +341,7 @@ mod tests {
         answering: &[u64],
         lost: &[u64],
     ) -> Result<(), String> {
-        let result = check(&Situation {
+        let result = check(&RecoveryInput {
             me: node(me),
             state: &state(),
             membership,

@@ -97,7 +97,7 @@ fn validity_problem(validity: Validity, now: Timestamp, name: &str, rejoin: &str
     (now > validity.until).then(|| {
         let until = validity.until;
         format!(
-            "this host's certificate expired at {until} (its clock reads {now:.0}); hint: if the clock is wrong, set it. Otherwise run `relupctl cluster remove {name}` on another host; then, on this one, {rejoin}. If all hosts were down for that long, first run `relupctl cluster recover --lost NODE` on one of them, naming each of the others"
+            "this host's certificate expired at {until} (its clock reads {now:.0}); hint: if the clock is wrong, set it. Otherwise run `relupctl node remove {name}` on another host; then, on this one, {rejoin}. If all hosts were down for that long, first run `relupctl cluster recover --lost NODE` on one of them, naming each of the others"
         )
     })
 }
@@ -112,7 +112,7 @@ async fn diagnose(transport: &Transport, node: NodeId, name: &str, address: Sock
             "{name} is reachable at {ip} over TCP, but not over UDP; hint: open UDP port {port} in both directions"
         )),
         Err(ConnectError::TheirsOutOfTime { .. }) => Some(format!(
-            "the certificate of {name} is not valid according to this host's clock; hint: compare `date` on both hosts. If both are correct, run `relupctl cluster remove {name}` and join it as a new node"
+            "the certificate of {name} is not valid according to this host's clock; hint: compare `date` on both hosts. If both are correct, run `relupctl node remove {name}` and join it as a new node"
         )),
         Err(ConnectError::OursOutOfTime { .. }) => Some(format!(
             "this host's certificate is not valid according to the clock of {name}; hint: compare `date` on both hosts"
@@ -134,6 +134,6 @@ mod tests {
         let early = problem("2021-01-01T00:00:00Z").unwrap();
         assert!(early.contains("2021-01-01") && early.contains("set the clock"), "{early}");
         let late = problem("2026-03-01T00:00:00Z").unwrap();
-        assert!(late.contains("2026-01-31") && late.contains("cluster remove web-1"), "{late}");
+        assert!(late.contains("2026-01-31") && late.contains("node remove web-1"), "{late}");
     }
 }

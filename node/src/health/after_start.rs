@@ -33,7 +33,7 @@ async fn follow(hooks: Arc<AppHooks>, mut health: watch::Receiver<Health>, publi
         let mut pause = None;
         let shown = match (&now.verdict, &now.boot_nonce) {
             (Verdict::Healthy { since }, Some(boot)) => {
-                let ran = if hooks.is_owed() {
+                let ran = if hooks.is_pending() {
                     tokio::select! {
                         ran = run(&hooks) => match ran {
                             // The health may have changed meanwhile.
@@ -88,10 +88,10 @@ async fn follow(hooks: Arc<AppHooks>, mut health: watch::Receiver<Health>, publi
 /// Runs the hook between steps. A new step cancels it, because the app is about to stop again.
 async fn run(hooks: &AppHooks) -> Result<(), String> {
     loop {
-        hooks.step_is_at_work(false).await;
+        hooks.wait_for_step(false).await;
         tokio::select! {
             ran = hooks.after_start() => return ran,
-            () = hooks.step_is_at_work(true) => {}
+            () = hooks.wait_for_step(true) => {}
         }
     }
 }

@@ -13,4 +13,4 @@ pub use probe::Listener;
 pub use relupd_core::health::{Health, Verdict};
 pub use running::RunningHealth;
 
-pub use monitor::{Judged, Monitor, Prompt};
+pub use monitor::{Monitor, MonitorTarget, Prompt};

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 
 /// The app that a monitor checks.
-pub struct Judged {
+pub struct MonitorTarget {
     pub app: AppName,
     /// Set for an app with `[listen]`.
     pub listener: Option<Listener>,
@@ -30,7 +30,7 @@ pub struct Monitor {
 impl Monitor {
     /// Starts monitoring. The variables in `policy` must already be resolved.
     pub fn start(
-        Judged { app, listener }: Judged,
+        MonitorTarget { app, listener }: MonitorTarget,
         mut policy: HealthPolicy,
         runner: &Arc<dyn ProgramRunner>,
         liveness: watch::Receiver<Liveness>,
@@ -188,7 +188,7 @@ fn down() -> Health {
 mod tests {
     use super::*;
     use relupd_core::spec::{HealthCheck, Probe};
-    use relupd_host::service::programs::Surroundings;
+    use relupd_host::service::programs::ProgramContext;
     use std::time::Duration;
     use tempfile::TempDir;
 
@@ -220,12 +220,15 @@ mod tests {
                 start_grace: Duration::ZERO,
                 checks,
             };
-            let runner: Arc<dyn ProgramRunner> =
-                Arc::new(Surroundings { environment: Default::default(), directory: "/".into(), user: None });
+            let runner: Arc<dyn ProgramRunner> = Arc::new(ProgramContext {
+                environment: Default::default(),
+                directory: "/".into(),
+                user: None,
+            });
             let (liveness, receiver) = watch::channel(Liveness::Unknown);
             let name = "shop".parse().expect("a name");
             let monitor = Monitor::start(
-                Judged { app: name, listener: None },
+                MonitorTarget { app: name, listener: None },
                 policy,
                 &runner,
                 receiver,

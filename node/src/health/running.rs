@@ -148,12 +148,12 @@ async fn change_of(offered: &mut Option<watch::Receiver<Health>>) -> Result<(), 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::monitor::Judged;
+    use crate::health::monitor::MonitorTarget;
     use crate::telemetry::Metrics;
     use relupd_core::driver::Liveness;
     use relupd_core::ids::BootNonce;
     use relupd_core::spec::{HealthCheck, HealthPolicy, Probe};
-    use relupd_host::service::programs::{ProgramRunner, Surroundings};
+    use relupd_host::service::programs::{ProgramContext, ProgramRunner};
     use std::path::Path;
     use std::time::Duration;
 
@@ -170,8 +170,8 @@ mod tests {
             checks: vec![check],
         };
         let runner: Arc<dyn ProgramRunner> =
-            Arc::new(Surroundings { environment: Default::default(), directory: "/".into(), user: None });
-        let judged = Judged { app: "shop".parse().expect("a name"), listener: None };
+            Arc::new(ProgramContext { environment: Default::default(), directory: "/".into(), user: None });
+        let judged = MonitorTarget { app: "shop".parse().expect("a name"), listener: None };
         Monitor::start(judged, policy, &runner, liveness.subscribe(), Metrics::new()).expect("a monitor")
     }
 

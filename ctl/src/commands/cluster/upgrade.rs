@@ -139,7 +139,7 @@ impl ClusterUpgrade {
                 UpgradeStep::Upgrade { .. } if self.limit.is_some_and(|limit| upgraded >= limit) => {
                     let text = "reached --limit; two versions are running until you rerun the command";
                     emit(session, "stopped", "", text.to_owned())?;
-                    return Ok(Exit::GoesOn);
+                    return Ok(Exit::InProgress);
                 }
                 UpgradeStep::Upgrade { node, .. } => {
                     report(session, &step)?;
@@ -160,7 +160,7 @@ impl ClusterUpgrade {
                 UpgradeStep::Refuse { reason } => bail!("{reason}"),
                 UpgradeStep::Done { silent } => {
                     report(session, &step)?;
-                    return Ok(if silent.is_empty() { Exit::Done } else { Exit::GoesOn });
+                    return Ok(if silent.is_empty() { Exit::Done } else { Exit::InProgress });
                 }
             }
             wait = Wait::default();

@@ -47,7 +47,7 @@ pub(super) async fn run(mut session: Session, rollout: String) -> anyhow::Result
     format.hint(&format!(
         "{why}; the rollout continues\nhint: run `relupctl rollout watch {id}` or `relupctl rollout abort {id}`"
     ));
-    Ok(Exit::GoesOn)
+    Ok(Exit::InProgress)
 }
 
 async fn time_is_up(limit: Option<Duration>) -> Duration {

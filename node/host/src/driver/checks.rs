@@ -22,7 +22,7 @@ pub fn or_nothing(version: Option<&ReleaseVersion>) -> &str {
 }
 
 /// Whether the node runs the version that the transition starts from, in a clean condition.
-pub fn stands_on_from(observed: &Observation, transition: &Transition) -> CheckResult {
+pub fn check_current_version(observed: &Observation, transition: &Transition) -> CheckResult {
     match (transition.old_version(), &observed.condition) {
         (None, Condition::Absent | Condition::Debris { .. }) => CheckResult::Passed,
         (Some(from), Condition::Clean | Condition::Debris { .. }) if observed.version() == Some(from) => {
@@ -51,8 +51,8 @@ pub fn stands_on_from(observed: &Observation, transition: &Transition) -> CheckR
 
 pub const PLACED: &str = "P1 release is placed";
 pub const SAME_ERTS: &str = "P2 same ERTS";
-pub const RELUP_THERE: &str = "P3 relup can upgrade";
-pub const RELUP_BACK: &str = "P3b relup can downgrade";
+pub const RELUP_UP: &str = "P3 relup can upgrade";
+pub const RELUP_DOWN: &str = "P3b relup can downgrade";
 pub const PROTOCOLS: &str = "P4 consolidated protocols are unchanged";
 pub const RELUP_COVERS: &str = "P4 relup covers every changed module";
 pub const POINTERS_AGREE: &str = "P6 pointers and release handler agree";
@@ -63,9 +63,9 @@ pub const NATIVE: &str = "P7b relup replaces no module with native code";
 pub const PERMISSIONS: &str = "P8 ownership, permissions and disk space";
 pub const HANDLER: &str = "P9 release handler";
 pub const WOULD_INSTALL: &str = "P10 release handler accepts the relup";
-pub const PROCESSES_ANSWER: &str = "P11 processes can be suspended";
+pub const SUSPENDABLE: &str = "P11 processes can be suspended";
 pub const OLD_CODE: &str = "P12 no process runs old code";
-pub const NOT_HALF: &str = "P13 nothing is partially installed";
+pub const CLEAN_STATE: &str = "P13 nothing is partially installed";
 pub const SMOKE_BOOT: &str = "P14 the runtime system starts on this host";
 pub const STARTS: &str = "P14 the start script starts the VM";
 pub const HARDENED: &str = "P15 programs and NIFs are hardened";
@@ -74,17 +74,8 @@ pub const NEW_VM_NAME: &str = "P17 name and reach of the VM";
 pub const PRIVATE: &str = "P16 secrets are closed to other users";
 
 /// The checks of every hot upgrade.
-pub const HOT: [&str; 9] = [
-    SAME_ERTS,
-    RELUP_THERE,
-    RELUP_BACK,
-    NATIVE,
-    RELUP_COVERS,
-    HANDLER,
-    WOULD_INSTALL,
-    PROCESSES_ANSWER,
-    OLD_CODE,
-];
+pub const HOT: [&str; 9] =
+    [SAME_ERTS, RELUP_UP, RELUP_DOWN, NATIVE, RELUP_COVERS, HANDLER, WOULD_INSTALL, SUSPENDABLE, OLD_CODE];
 
 pub fn boot_files_name(version: &ReleaseVersion) -> String {
     format!("P5 boot files and configuration of {version}")

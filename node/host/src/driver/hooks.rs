@@ -129,7 +129,7 @@ impl AppHooks {
     }
 
     /// Waits until a step is in progress, or until none is.
-    pub async fn step_is_at_work(&self, is_running: bool) {
+    pub async fn wait_for_step(&self, is_running: bool) {
         let mut steps = self.steps();
         // The sender lives as long as `self`.
         let _step = steps.wait_for(|step| step.is_running == is_running).await;
@@ -140,7 +140,7 @@ impl AppHooks {
         if self.hooks.before_stop.is_empty() || service.state(app).await? == ServiceState::Stopped {
             return Ok(());
         }
-        self.owe().await?;
+        self.mark_pending().await?;
         let occasion = self.step.borrow().occasion;
         match self.run(&self.hooks.before_stop, occasion.name()).await {
             Ok(()) => Ok(()),
@@ -157,7 +157,7 @@ impl AppHooks {
     }
 
     /// Marks `after_start` as pending. Call this before starting the app.
-    pub async fn owe(&self) -> Result<(), DriverError> {
+    pub async fn mark_pending(&self) -> Result<(), DriverError> {
         if self.hooks.after_start.is_empty() {
             return Ok(());
         }
@@ -170,7 +170,7 @@ impl AppHooks {
 
     /// Whether `after_start` is pending.
     #[must_use]
-    pub fn is_owed(&self) -> bool {
+    pub fn is_pending(&self) -> bool {
         !self.hooks.after_start.is_empty() && self.pending.exists()
     }
 
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
     use crate::service::Launch;
     use crate::service::child::ChildService;
-    use crate::service::programs::Surroundings;
+    use crate::service::programs::ProgramContext;
     use std::time::Duration;
 
     fn hooks(directory: &Path, before_stop: &str) -> AppHooks {
@@ -212,7 +212,7 @@ mod tests {
             after_start: command(&after),
             timeout: Duration::from_secs(20),
         };
-        let runner = Surroundings { environment: Default::default(), directory: "/".into(), user: None };
+        let runner = ProgramContext { environment: Default::default(), directory: "/".into(), user: None };
         AppHooks::new(hooks, Arc::new(runner), directory.to_owned(), directory.join("pending"))
     }
 
@@ -231,13 +231,13 @@ mod tests {
         let hooks = Arc::new(hooks(directory.path(), "echo $1; exit 3"));
         let step = hooks.enter(Occasion::Restart);
         hooks.before_stop(&service, "shop").await.expect("there is nothing to stop");
-        assert!(!hooks.is_owed());
+        assert!(!hooks.is_pending());
         service.start(&sleep).await.expect("started");
         let error = hooks.before_stop(&service, "shop").await.expect_err("it exits 3").to_string();
         assert!(error.contains("exit status: 3: restart"), "{error}");
-        assert!(hooks.is_owed(), "it may have done half of its work");
+        assert!(hooks.is_pending(), "it may have done half of its work");
         drop(step);
-        hooks.step_is_at_work(false).await;
+        hooks.wait_for_step(false).await;
         let _step = hooks.enter(Occasion::Rollback);
         hooks.before_stop(&service, "shop").await.expect("the rollback continues");
         service.stop("shop", Duration::from_secs(5)).await.expect("stopped");

@@ -97,7 +97,7 @@ impl Remains {
             while exists(&left.join(&name))? {
                 name.push('+');
             }
-            begin_overlap(&tree, &left.join(name))
+            move_aside(&tree, &left.join(name))
         })
         .await
     }
@@ -122,7 +122,7 @@ impl Remains {
 }
 
 /// Renames a directory or file, if it still exists.
-pub fn begin_overlap(directory: &Path, to: &Path) -> Result<(), PathError> {
+pub fn move_aside(directory: &Path, to: &Path) -> Result<(), PathError> {
     if !exists(directory)? {
         return Ok(());
     }

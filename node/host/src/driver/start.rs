@@ -119,7 +119,7 @@ pub async fn foreign_vm(root: &Path, state: &ServiceState) -> Result<Option<Fore
         // An adopted unit still runs its original process, which systemd can stop.
         ServiceState::Running { pid, .. } => found
             .filter(|found| found.identity.pid == *pid)
-            .map(|found| ForeignProcess { may_be_ended: true, ..found }),
+            .map(|found| ForeignProcess { may_be_stopped: true, ..found }),
     })
 }
 

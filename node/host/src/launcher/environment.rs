@@ -13,7 +13,7 @@ use crate::settings::files::SettingsFiles;
 use crate::settings::host_variables::{
     Variables, all_kept, changed_since, differences, keep, known, problems, read_file, with,
 };
-use crate::settings::start::{Environment, SETTINGS, Taken};
+use crate::settings::start::{Environment, HostSnapshot, SETTINGS};
 use relupd_core::ids::{AppName, ReleaseVersion, SettingsId};
 use relupd_sys::durable;
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,7 +117,7 @@ pub fn changed_variables(args: &ChangedArgs) -> Result<BTreeSet<String>, LaunchE
     // Only the process shows what the app had before settings were numbered, and a rollback needs that.
     let of_file = |name: &String| Some((name.clone(), started.get(name)?.clone()));
     let given: Environment = written.keys().filter_map(of_file).collect();
-    keep(&kept, Taken { since: args.host_since, is_first: true }, Variables::found(given))
+    keep(&kept, HostSnapshot { since: args.host_since, is_first: true }, Variables::found(given))
         .map_err(unreadable)?;
     let of_spec = std::env::vars().filter(|(name, _)| !OF_THIS_START.contains(&name.as_str())).collect();
     let expected = with(of_spec, written);
@@ -132,7 +132,7 @@ pub fn variable_problems(app: &AppName) -> Result<Vec<String>, LaunchError> {
 }
 
 /// The host variables of the given settings, for a job. Only a start of the app saves them.
-pub(super) fn variables_of_host(app: &AppName, taken: Taken) -> Result<Environment, LaunchError> {
+pub(super) fn variables_of_host(app: &AppName, taken: HostSnapshot) -> Result<Environment, LaunchError> {
     let file = variables_file().unwrap_or_default();
     // The parent process, which runs the jobs, has the values that systemd read.
     let read = process::variables_of(std::os::unix::process::parent_id()).unwrap_or_default();

@@ -13,7 +13,7 @@ pub enum LaunchError {
     NotInstalled { app: AppName, path: PathBuf },
     /// The app is running, but relupd did not start it.
     #[error("{reason}")]
-    RunsAlready { reason: String },
+    AlreadyRunning { reason: String },
     #[error(
         "{app} is stopped on this node; hint: run `relupctl app start {app}`, or `relupctl node undrain` if the node is drained"
     )]

@@ -6,7 +6,7 @@ use super::error::{LaunchError, io_error};
 use super::exec::{set_default, set_defaults};
 use crate::files::{AtPath as _, PathError, read_optional};
 use crate::service::process::{self, Identity};
-use crate::settings::start::{Environment, Taken};
+use crate::settings::start::{Environment, HostSnapshot};
 use relupd_core::agent::task::Trace;
 use relupd_core::ids::{AppName, CommandId};
 use relupd_core::state::task::{Printed, TaskEnd};
@@ -71,7 +71,7 @@ pub struct HostArgs {
 
 impl HostArgs {
     /// The arguments that select these variables.
-    pub fn of(Taken { since, is_first }: Taken) -> impl Iterator<Item = OsString> {
+    pub fn of(HostSnapshot { since, is_first }: HostSnapshot) -> impl Iterator<Item = OsString> {
         ["--host-since".into(), since.to_string().into()]
             .into_iter()
             .chain(is_first.then(|| "--is-first".into()))
@@ -79,7 +79,7 @@ impl HostArgs {
 
     pub fn variables(&self, app: &AppName) -> Result<Environment, LaunchError> {
         let Some(since) = self.host_since else { return Ok(Environment::new()) };
-        environment::variables_of_host(app, Taken { since, is_first: self.is_first })
+        environment::variables_of_host(app, HostSnapshot { since, is_first: self.is_first })
     }
 }
 
@@ -95,7 +95,7 @@ pub struct RunTaskArgs {
 }
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct LookArgs {
+pub struct PollArgs {
     #[command(flatten)]
     pub task: TaskArgs,
     /// Position in the output to read from
@@ -105,13 +105,13 @@ pub struct LookArgs {
 
 /// A task's state and output, as found on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Look {
+pub struct TaskSnapshot {
     pub trace: Trace,
     /// Only complete lines, unless the task has finished.
     pub printed: Printed,
 }
 
-impl Look {
+impl TaskSnapshot {
     /// The report for a task that has not started.
     #[must_use]
     pub fn nothing() -> Self {
@@ -276,7 +276,7 @@ fn judge(status: ExitStatus) -> TaskEnd {
 }
 
 /// `relupd look-at-task`: reports the task's state and output to the daemon.
-pub fn look(args: &LookArgs) -> Result<(), LaunchError> {
+pub fn look(args: &PollArgs) -> Result<(), LaunchError> {
     let files = Files::of(&args.task);
     let mut report = inspect(&files, args.from).map_err(unreadable)?;
     report.printed.text = environment::redactor_of_host(&args.task.app).mask(&report.printed.text);
@@ -285,7 +285,7 @@ pub fn look(args: &LookArgs) -> Result<(), LaunchError> {
     written.map_err(|source| io_error("write to", Path::new("stdout"), source))
 }
 
-fn inspect(files: &Files, from: u64) -> Result<Look, PathError> {
+fn inspect(files: &Files, from: u64) -> Result<TaskSnapshot, PathError> {
     // The result is read last, so that a task that finishes in between is not reported as interrupted.
     let is_running = is_locked(&files.path("lock"))?;
     let trace = match files.end()? {
@@ -314,7 +314,7 @@ fn inspect(files: &Files, from: u64) -> Result<Look, PathError> {
         output.truncate(lines);
     }
     let (next, text) = (begins + output.len() as u64, String::from_utf8_lossy(&output).into_owned());
-    Ok(Look { trace, printed: Printed { from, skipped: begins.saturating_sub(from), text, next } })
+    Ok(TaskSnapshot { trace, printed: Printed { from, skipped: begins.saturating_sub(from), text, next } })
 }
 
 fn opened(path: &Path) -> Result<Option<File>, PathError> {
@@ -390,7 +390,7 @@ mod tests {
         let files = Files::of(&args.task);
         assert_eq!(inspect(&files, 0).unwrap().trace, Trace::None);
         run(&args).unwrap();
-        let Look { trace, printed } = inspect(&files, 0).unwrap();
+        let TaskSnapshot { trace, printed } = inspect(&files, 0).unwrap();
         let end = TaskEnd::Failed { reason: "it ended with exit status: 3".to_owned() };
         assert_eq!(trace, Trace::Ended { end });
         assert_eq!(printed.text, format!("{}\nno\nhalf", root.path().canonicalize().unwrap().display()));

@@ -3,7 +3,7 @@
 use super::RestartDriver;
 use super::layout::{PointerFile, RestartLayout, debris, read_pointer};
 use crate::driver::backend::PlannedTransition;
-use crate::driver::checks::{check, failed, not_hot, stands_on_from};
+use crate::driver::checks::{check, check_current_version, failed, not_hot};
 use crate::driver::pointer::LEFTOVER_TRIAL;
 use crate::driver::removal::marker;
 use crate::files::{AtPath, PathError, blocking};
@@ -71,7 +71,7 @@ impl RestartDriver {
         let observed = self.observation().await?;
         checks.push(check(
             "P6 the node runs the version that the plan starts from",
-            stands_on_from(&observed, transition),
+            check_current_version(&observed, transition),
         ));
         if transition.method == Method::Hot {
             let result = not_hot(

@@ -53,7 +53,7 @@ impl RestartDriver {
         clear_stopped(self.layout.root(), &self.settings.app).await?;
         if let Some(hooks) = &self.settings.hooks {
             hooks.runs(version);
-            hooks.owe().await?;
+            hooks.mark_pending().await?;
         }
         self.service.start(&launch).await?;
         let limit = self.settings.start_timeout;

@@ -4,7 +4,7 @@ use super::RestartDriver;
 use super::layout::{PointerFile, RestartLayout, debris, read_pointer};
 use crate::driver::backend::{ReleaseFiles as _, StagedRelease, Wanted};
 use crate::driver::checks::or_nothing;
-use crate::driver::removal::{MARKER, Remains, Removal, begin_overlap, marker};
+use crate::driver::removal::{MARKER, Remains, Removal, marker, move_aside};
 use crate::driver::start::Direction;
 use crate::files::{AtPath, PathError, PlannedReleases, blocking, exists, move_tree, remove_tree, sync_tree};
 use relupd_core::driver::{
@@ -175,7 +175,7 @@ impl RestartDriver {
         }
         self.start_settings.files.forget(version).await?;
         let (tree, aside) = (self.layout.version(version), Remains::of(self.layout.root()).tree(manifest));
-        blocking("remove a release", move || begin_overlap(&tree, &aside)).await?;
+        blocking("remove a release", move || move_aside(&tree, &aside)).await?;
         Ok(Removal::Gone)
     }
 

@@ -37,7 +37,7 @@ pub struct ForeignProcess {
     /// The version that it was started as, if known.
     pub version: Option<ReleaseVersion>,
     /// Whether relupd has permission to stop it.
-    pub may_be_ended: bool,
+    pub may_be_stopped: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +45,7 @@ pub enum StopError {
     #[error("relupd may not stop process {pid}, which belongs to another user (uid {uid})")]
     NotAllowed { pid: u32, uid: u32 },
     #[error("process {pid} is still running {after:?} after SIGKILL")]
-    StillRuns { pid: u32, after: Duration },
+    StillRunning { pid: u32, after: Duration },
     #[error("cannot inspect processes")]
     Io(#[from] io::Error),
 }
@@ -192,7 +192,7 @@ impl ForeignProcess {
             identity: stat.identity(),
             uid,
             version: version(line).or_else(of_script),
-            may_be_ended: test_kill_process(pid).is_ok(),
+            may_be_stopped: test_kill_process(pid).is_ok(),
         })
     }
 
@@ -209,7 +209,7 @@ impl ForeignProcess {
 
     /// The remedy on a host that has a permanent version of the app.
     pub fn remedy(&self, app: &str) -> String {
-        if self.may_be_ended {
+        if self.may_be_stopped {
             return format!("run `relupctl app adopt {app}` to take it over");
         }
         let Self { identity: Identity { pid, .. }, uid, .. } = self;
@@ -261,7 +261,7 @@ pub async fn stop(found: &ForeignProcess, grace: Duration) -> Result<(), StopErr
     }
     match tokio::time::timeout(KILL_TIMEOUT, join_all(killed)).await {
         Ok(exited) => exited.into_iter().collect::<io::Result<()>>().map_err(StopError::Io),
-        Err(_) => Err(StopError::StillRuns { pid, after: KILL_TIMEOUT }),
+        Err(_) => Err(StopError::StillRunning { pid, after: KILL_TIMEOUT }),
     }
 }
 
@@ -345,11 +345,11 @@ mod tests {
     fn a_process_that_relupd_may_not_stop_is_left_to_the_operator() {
         let version = Some("0.1.0".parse().unwrap());
         let identity = Identity { pid: 42, start_time: 1 };
-        let mut found = ForeignProcess { identity, uid: 1000, version, may_be_ended: true };
+        let mut found = ForeignProcess { identity, uid: 1000, version, may_be_stopped: true };
         let reason = "process 42, started as 0.1.0, is running from /opt/shop without relupd";
         assert_eq!(found.reason(Path::new("/opt/shop")), reason);
         assert!(found.remedy("shop").contains("`relupctl app adopt shop`"));
-        found.may_be_ended = false;
+        found.may_be_stopped = false;
         assert!(found.remedy("shop").contains("`kill 42` as root"));
     }
 
@@ -369,7 +369,7 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(5)).await;
         };
         let found = find_program(root.path(), None).unwrap().expect("it runs");
-        assert_eq!((found.identity.pid, found.may_be_ended), (server.id(), true));
+        assert_eq!((found.identity.pid, found.may_be_stopped), (server.id(), true));
         assert_eq!(find_program(root.path(), Some(found.identity)).unwrap(), None, "relupd's own");
         stop(&found, Duration::from_millis(50)).await.unwrap();
         assert!(!process::is_alive(started).unwrap());

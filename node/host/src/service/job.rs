@@ -64,7 +64,7 @@ impl Job {
     /// Copies the environment and working directory of `app_process`.
     fn placed(self) -> Result<Self, JobError> {
         let Some(pid) = self.app_process else { return Ok(self) };
-        let not_run = |reason: String| JobError::Nobody { reason };
+        let not_run = |reason: String| JobError::NotRun { reason };
         let mut environment = process::variables_of(pid).map_err(|error| not_run(error.to_string()))?;
         if environment.is_empty() {
             return Err(not_run("the app has exited".to_owned()));
@@ -99,7 +99,7 @@ pub enum JobError {
     Lost(io::Error),
     /// The job could not be run.
     #[error("{reason}")]
-    Nobody { reason: String },
+    NotRun { reason: String },
 }
 
 /// Three different mistakes cause the same error. This explains which one applies.
@@ -140,7 +140,7 @@ pub(crate) async fn begin(job: Job) -> Result<Child, JobError> {
         return Ok(child);
     }
     let ended = output(child, &hidden).await;
-    Err(ended.err().unwrap_or_else(|| JobError::Nobody { reason: "it exited too early".to_owned() }))
+    Err(ended.err().unwrap_or_else(|| JobError::NotRun { reason: "it exited too early".to_owned() }))
 }
 
 /// Starts a job in its own process group.
@@ -182,7 +182,7 @@ async fn output(mut child: Child, hidden: &Redactor) -> Result<String, JobError>
             // Late output is rarely useful, so missing it is not an error.
             let _late = tokio::time::timeout(OUTPUT_TIMEOUT, &mut reading).await;
         }
-        status.map_err(|error| JobError::Nobody { reason: error.to_string() })?
+        status.map_err(|error| JobError::NotRun { reason: error.to_string() })?
     };
     let text = String::from_utf8_lossy(&output).into_owned();
     if status.success() {

@@ -38,13 +38,13 @@ impl fmt::Debug for AppProgramRunner {
 
 impl AppProgramRunner {
     async fn job(&self, command: &[String]) -> Result<Job, JobError> {
-        let not_run = |reason: String| JobError::Nobody { reason };
+        let not_run = |reason: String| JobError::NotRun { reason };
         let launched =
             self.service.last_launch(&self.app).await.map_err(|error| not_run(error.to_string()))?;
         if let Some(Launch { instance, mut environment, directory, user, .. }) = launched {
             let listening = Listening::of(&environment).filter(|_| slot_of(&instance) == Slot::B);
             environment.extend(listening.into_iter().flat_map(|listening| listening.of_b));
-            return Surroundings { environment, directory, user }.job(command);
+            return ProgramContext { environment, directory, user }.job(command);
         }
         // systemd started the app, so only the app's user can read its environment.
         let state = self.service.state(&self.app).await.map_err(|error| not_run(error.to_string()))?;
@@ -76,25 +76,25 @@ impl ProgramRunner for AppProgramRunner {
 
 /// The context in which to run a program for an app that the daemon started.
 #[derive(Clone)]
-pub struct Surroundings {
+pub struct ProgramContext {
     pub environment: BTreeMap<String, String>,
     pub directory: PathBuf,
     /// The app's user, if that is not the daemon's own.
     pub user: Option<String>,
 }
 
-impl fmt::Debug for Surroundings {
+impl fmt::Debug for ProgramContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Surroundings({})", self.directory.display())
     }
 }
 
-impl Surroundings {
+impl ProgramContext {
     fn job(mut self, command: &[String]) -> Result<Job, JobError> {
         self.environment.entry(LOCALE.0.to_owned()).or_insert_with(|| LOCALE.1.to_owned());
-        let not_run = |reason: String| JobError::Nobody { reason };
+        let not_run = |reason: String| JobError::NotRun { reason };
         let (program, arguments) = command.split_first().ok_or_else(|| not_run("no program".to_owned()))?;
-        let user = user::to_change_to(self.user.as_deref()).map_err(|error| not_run(error.to_string()))?;
+        let user = user::to_switch_to(self.user.as_deref()).map_err(|error| not_run(error.to_string()))?;
         Ok(Job {
             program: program.into(),
             arguments: arguments.iter().map(OsString::from).collect(),
@@ -112,7 +112,7 @@ impl Surroundings {
 }
 
 #[async_trait]
-impl ProgramRunner for Surroundings {
+impl ProgramRunner for ProgramContext {
     async fn run(&self, command: &[String], timeout: Duration) -> Result<String, JobError> {
         job::run_here(self.clone().job(command)?, timeout).await
     }

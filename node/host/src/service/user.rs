@@ -30,7 +30,7 @@ pub(crate) fn lookup(name: &str) -> Result<User, UserError> {
 }
 
 /// The user to switch to in order to run a program as `name`. `None` if that is the daemon's own user.
-pub(crate) fn to_change_to(name: Option<&str>) -> Result<Option<User>, UserError> {
+pub(crate) fn to_switch_to(name: Option<&str>) -> Result<Option<User>, UserError> {
     let Some(name) = name else { return Ok(None) };
     let user = lookup(name)?;
     let own = geteuid();

@@ -3,7 +3,7 @@
 use super::files::SettingsFiles;
 use super::host_variables::HostVariables;
 use super::pointers::Pointers;
-use super::start::{Environment, SETTINGS, StartSettings, Taken};
+use super::start::{Environment, HostSnapshot, SETTINGS, StartSettings};
 use crate::driver::backend::{Process, SettingsStore};
 use crate::driver::start::{Direction, launch_settings};
 use crate::service::job::Job;
@@ -64,7 +64,7 @@ impl AppSettings {
     }
 
     /// The host variables that these settings would get, or `None` if only the app's user can read them.
-    pub async fn host_variables(&self, taken: Taken) -> Result<Option<Environment>, DriverError> {
+    pub async fn host_variables(&self, taken: HostSnapshot) -> Result<Option<Environment>, DriverError> {
         let Some(host) = &self.host else { return Ok(None) };
         host.known(taken).await.map(Some)
     }

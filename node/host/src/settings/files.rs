@@ -2,7 +2,7 @@
 //! daemon. Only relupd and the app's group can read them.
 
 use super::pointers::Pointers;
-use super::start::{Environment, StartSettings, Taken};
+use super::start::{Environment, HostSnapshot, StartSettings};
 use crate::files::{AtPath as _, PathError, blocking, read_optional};
 use relupd_core::driver::{DriverError, Revision};
 use relupd_core::ids::{ReleaseVersion, SettingsId};
@@ -30,7 +30,7 @@ struct Stored {
 pub(crate) struct BootSettings {
     /// The spec's variables, except for those that hold secrets.
     pub environment: Environment,
-    pub host: Taken,
+    pub host: HostSnapshot,
     /// The names of the variables that hold secrets. The app's user stores their values.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub secrets: BTreeSet<String>,

@@ -4,7 +4,7 @@
 //! systemd adds them to the apps that it starts, and the daemon to all others.
 
 use super::env_file::{EnvFile, MAX_BYTES, is_safe_to_show};
-use super::start::{Environment, StartSettings, Taken};
+use super::start::{Environment, HostSnapshot, StartSettings};
 use crate::files::{AtPath as _, PathError, blocking, read_optional};
 use jiff::Timestamp;
 use relupd_core::driver::DriverError;
@@ -42,13 +42,13 @@ impl HostVariables {
     }
 
     /// Returns the variables of the given settings, and saves them for the next start.
-    pub async fn of(&self, taken: Taken) -> Result<Environment, DriverError> {
+    pub async fn of(&self, taken: HostSnapshot) -> Result<Environment, DriverError> {
         let host = self.clone();
         blocking(READING, move || Ok(keep(&host.kept, taken, Variables::of(&host.now()?))?.given)).await
     }
 
     /// Like [`Self::of`], but saves nothing.
-    pub async fn known(&self, taken: Taken) -> Result<Environment, DriverError> {
+    pub async fn known(&self, taken: HostSnapshot) -> Result<Environment, DriverError> {
         let host = self.clone();
         blocking(READING, move || Ok(known(&host.kept, taken, Variables::of(&host.now()?))?.given)).await
     }
@@ -150,13 +150,13 @@ pub(crate) fn all_kept(path: &Path) -> Vec<Environment> {
 }
 
 /// Returns the variables of the given settings without saving them.
-pub(crate) fn known(path: &Path, taken: Taken, now: Variables) -> Result<Variables, PathError> {
+pub(crate) fn known(path: &Path, taken: HostSnapshot, now: Variables) -> Result<Variables, PathError> {
     let is_known = taken.since != Timestamp::UNIX_EPOCH;
     Ok(if is_known { taken.of(&read(path)?, now) } else { now })
 }
 
 /// Returns the variables of the given settings, and saves them for the next start in an owner-only file.
-pub(crate) fn keep(path: &Path, taken: Taken, now: Variables) -> Result<Variables, PathError> {
+pub(crate) fn keep(path: &Path, taken: HostSnapshot, now: Variables) -> Result<Variables, PathError> {
     let since = taken.since;
     // The cluster does not know these settings. Saving the variables would apply them to the next unknown settings too.
     if since == Timestamp::UNIX_EPOCH {
@@ -201,7 +201,7 @@ pub(crate) fn differences(one: &Environment, other: &Environment) -> BTreeSet<St
         .collect()
 }
 
-impl Taken {
+impl HostSnapshot {
     /// The variables saved for this time. If there are none, falls back to the previous set if it still applies on this
     /// host, and otherwise to `now`.
     fn of(self, kept: &Kept, now: Variables) -> Variables {
@@ -224,8 +224,8 @@ mod tests {
         EnvFile::parse(text.as_bytes()).variables()
     }
 
-    fn at(second: i64) -> Taken {
-        Taken { since: Timestamp::from_second(second).expect("a time"), is_first: true }
+    fn at(second: i64) -> HostSnapshot {
+        HostSnapshot { since: Timestamp::from_second(second).expect("a time"), is_first: true }
     }
 
     fn settings(id: u64, environment: &str) -> StartSettings {
@@ -300,7 +300,7 @@ mod tests {
         std::fs::write(&host.file, "PASSWORD=old\n").expect("written");
         host.of(at(1)).await.expect("new");
         std::fs::write(&host.file, "PASSWORD=new\n").expect("written");
-        let restarted = Taken { is_first: false, ..at(2) };
+        let restarted = HostSnapshot { is_first: false, ..at(2) };
         assert_eq!(host.of(restarted).await.expect("as before"), parse("PASSWORD=old"));
         assert_eq!(host.of(at(4)).await.expect("new"), parse("PASSWORD=new"));
         assert_eq!(host.of(at(3)).await.expect("a rollback"), parse("PASSWORD=old"));

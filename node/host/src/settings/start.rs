@@ -23,7 +23,7 @@ pub struct StartSettings {
     pub arguments: Vec<String>,
     pub user: Option<String>,
     pub network: Network,
-    pub host: Taken,
+    pub host: HostSnapshot,
 }
 
 impl StartSettings {
@@ -36,7 +36,7 @@ impl StartSettings {
 
 /// Identifies the host variables that belong to a set of settings.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Taken {
+pub struct HostSnapshot {
     /// When a rollout picked them up.
     pub since: Timestamp,
     /// Whether that rollout deployed these settings. Later ones change no variables on a host that it skipped.

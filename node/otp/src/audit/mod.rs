@@ -42,14 +42,14 @@ pub enum CookieStrength {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Opening {
+pub struct Exposure {
     /// A machine-readable identifier.
     pub code: &'static str,
     pub text: String,
     pub remedy: String,
 }
 
-impl Opening {
+impl Exposure {
     fn new(code: &'static str, text: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { code, text: text.into(), remedy: remedy.into() }
     }
@@ -58,13 +58,13 @@ impl Opening {
 impl VmFacts {
     /// Findings that let an attacker run code in the VM, or make that easier.
     #[must_use]
-    pub fn open_distribution(&self) -> Vec<Opening> {
+    pub fn open_distribution(&self) -> Vec<Exposure> {
         let known = self.distribution.as_ref().ok();
         if !known.map_or(self.process.is_named, |known| !known.plain.is_empty() || !known.tls.is_empty()) {
             return Vec::new();
         }
         let mut found = Vec::new();
-        let mut add = |code, text: String| found.push(Opening::new(code, text, CLOSE_DISTRIBUTION));
+        let mut add = |code, text: String| found.push(Exposure::new(code, text, CLOSE_DISTRIBUTION));
         if let Some(known) = known {
             for socket in &self.process.sockets {
                 let (address, is_of) =
@@ -96,7 +96,7 @@ impl VmFacts {
 
     /// Files that other users on the host can read.
     #[must_use]
-    pub fn open_files(&self) -> Vec<Opening> {
+    pub fn open_files(&self) -> Vec<Exposure> {
         let finding = |code, what: &str, paths: &BTreeSet<PathBuf>| {
             let named: Vec<_> = paths.iter().take(MAX_LISTED).map(|path| path.to_string_lossy()).collect();
             let more = if paths.len() > MAX_LISTED {
@@ -107,7 +107,7 @@ impl VmFacts {
             let text = format!("any user on the host can read {what}: {}{more}", named.join(", "));
             let remedy =
                 "assign the files to the app's group, run `chmod o-r` on them, and rotate their secrets";
-            (!paths.is_empty()).then(|| Opening::new(code, text, remedy))
+            (!paths.is_empty()).then(|| Exposure::new(code, text, remedy))
         };
         let dumps = finding("readable-dump", "crash dumps", &self.process.public_dumps);
         dumps
@@ -119,9 +119,9 @@ impl VmFacts {
 
 /// `sockets` are epmd's sockets.
 #[must_use]
-pub fn open_epmd(sockets: &[ListeningSocket]) -> Option<Opening> {
+pub fn open_epmd(sockets: &[ListeningSocket]) -> Option<Exposure> {
     let open = sockets.iter().find(|socket| socket.is_open_on(socket.address.port()))?.address;
     let remedy =
         "stop it with `pkill -x epmd` once no app needs it, or start it with ERL_EPMD_ADDRESS=127.0.0.1";
-    Some(Opening::new("open-epmd", format!("epmd exposes node names and ports on {open}"), remedy))
+    Some(Exposure::new("open-epmd", format!("epmd exposes node names and ports on {open}"), remedy))
 }

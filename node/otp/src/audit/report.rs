@@ -1,7 +1,7 @@
 //! One host's part of `relupctl audit`.
 
 use super::sockets::{EPMD_PORT, ListeningSocket};
-use super::{Opening, VmFacts, open_epmd, runtime};
+use super::{Exposure, VmFacts, open_epmd, runtime};
 use crate::overlap::redirect::Firewall;
 use relupd_core::ids::AppName;
 use relupd_host::service::user;
@@ -41,7 +41,7 @@ fn of_vm(app: &str, facts: &Result<VmFacts, String>) -> Vec<v1::AuditFinding> {
         finding(
             app,
             FindingKind::Unknown,
-            Opening::new("unknown", why, format!("check `relupctl app show {app}`, then audit again")),
+            Exposure::new("unknown", why, format!("check `relupctl app show {app}`, then audit again")),
         )
     };
     let facts = match facts {
@@ -67,15 +67,15 @@ fn of_redirect(app: &AppName) -> Vec<v1::AuditFinding> {
     let open = bypassed_in.map(|chain| {
         let text = format!("the redirect exposes port {port}: chain `{chain}` accepts redirected connections from any source");
         let remedy = format!("accept only the intended sources: `ip saddr ADDRESS meta l4proto tcp ct original proto-dst {port} accept`");
-        finding(app.as_str(), FindingKind::Open, Opening::new("open-redirect", text, remedy))
+        finding(app.as_str(), FindingKind::Open, Exposure::new("open-redirect", text, remedy))
     });
     let lost = (!survives_reload).then(|| {
         let text = "reloading nftables removes the redirect and resets open connections";
         let remedy = r#"add `include "/run/relupd-redirect/*.nft"` to the end of /etc/nftables.conf"#;
-        finding(app.as_str(), FindingKind::Advice, Opening::new("redirect-not-included", text, remedy))
+        finding(app.as_str(), FindingKind::Advice, Exposure::new("redirect-not-included", text, remedy))
     });
     let unknown = (!is_listed).then(|| {
-        let why = Opening::new(
+        let why = Exposure::new(
             "unknown",
             "cannot list the firewall's rules",
             "run `nft --json list ruleset` as root to see why",
@@ -85,7 +85,7 @@ fn of_redirect(app: &AppName) -> Vec<v1::AuditFinding> {
     open.into_iter().chain(lost).chain(unknown).collect()
 }
 
-fn finding(app: &str, kind: FindingKind, Opening { code, text, remedy }: Opening) -> v1::AuditFinding {
+fn finding(app: &str, kind: FindingKind, Exposure { code, text, remedy }: Exposure) -> v1::AuditFinding {
     v1::AuditFinding { app: app.to_owned(), kind: kind.into(), code: code.to_owned(), text, remedy }
 }
 

@@ -1,6 +1,6 @@
 //! Advice about a VM's runtime system: its age and how it was compiled.
 
-use super::Opening;
+use super::Exposure;
 use relupd_release::elf::{ElfFile, Finding};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ struct Patch {
 }
 
 /// `programs` is `erts-VERSION/bin`. An error describes what could not be determined.
-pub(super) fn advice(programs: &Path) -> Result<Vec<Opening>, String> {
+pub(super) fn advice(programs: &Path) -> Result<Vec<Exposure>, String> {
     let table = toml::from_str(include_str!("otp.toml")).map_err(|error| error.to_string())?;
     let erts = programs.iter().rev().find_map(|part| part.to_str()?.strip_prefix("erts-"));
     let erts = erts.ok_or_else(|| format!("no ERTS version in the path {}", programs.display()))?;
@@ -63,7 +63,7 @@ fn lacks(path: &Path) -> Option<Vec<&'static str>> {
     Some(lacked.filter(|kind| cfg!(target_arch = "x86_64") || *kind != "control-flow").collect())
 }
 
-fn unhardened(programs: &[&str], kinds: &[&str]) -> Opening {
+fn unhardened(programs: &[&str], kinds: &[&str]) -> Exposure {
     let (compiler, linker): (Vec<_>, Vec<_>) = FLAGS
         .iter()
         .filter(|(kind, ..)| kinds.contains(kind))
@@ -76,16 +76,20 @@ fn unhardened(programs: &[&str], kinds: &[&str]) -> Opening {
         },
     );
     let remedy = format!("build OTP with {}", places.collect::<Vec<_>>().join(", and "));
-    Opening::new("unhardened", format!("{}: built without {}", programs.join(", "), kinds.join(", ")), remedy)
+    Exposure::new(
+        "unhardened",
+        format!("{}: built without {}", programs.join(", "), kinds.join(", ")),
+        remedy,
+    )
 }
 
-fn age(erts: &str, OtpTable { as_of, supported }: &OtpTable) -> Option<Opening> {
+fn age(erts: &str, OtpTable { as_of, supported }: &OtpTable) -> Option<Exposure> {
     let numbers =
         |version: &str| version.split('.').map(|part| part.parse().unwrap_or(0)).collect::<Vec<u32>>();
     let own = numbers(erts);
     let runs = format!("OTP {} (ERTS {erts})", own[0].saturating_add(OTP_AHEAD_OF_ERTS));
     let Some(patch) = supported.iter().find(|patch| numbers(&patch.erts)[0] >= own[0]) else {
-        return Some(Opening::new(
+        return Some(Exposure::new(
             "otp-unlisted",
             format!("{runs} is newer than relupd's list from {as_of}"),
             "upgrade relupd",
@@ -94,14 +98,14 @@ fn age(erts: &str, OtpTable { as_of, supported }: &OtpTable) -> Option<Opening> 
     let (wanted, remedy) =
         (numbers(&patch.erts), format!("build the release with OTP {} or later", patch.otp));
     if own[0] < wanted[0] {
-        return Some(Opening::new(
+        return Some(Exposure::new(
             "otp-unsupported",
             format!("{runs} receives no upstream patches as of {as_of}"),
             remedy,
         ));
     }
     (own < wanted)
-        .then(|| Opening::new("otp-unpatched", format!("{runs} is missing patches as of {as_of}"), remedy))
+        .then(|| Exposure::new("otp-unpatched", format!("{runs} is missing patches as of {as_of}"), remedy))
 }
 
 #[cfg(test)]

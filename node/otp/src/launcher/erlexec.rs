@@ -58,9 +58,7 @@ pub fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError> {
             let (all, _) = with_distribution(&given, &handover, |_| false)?;
             identity::report(all, &handover.peer_list, &handover.home)
         }
-        ErlexecTask::Evaluate { expressions } => {
-            evaluate::become_vm(given, command(), &handover, expressions)
-        }
+        ErlexecTask::Evaluate { expressions } => evaluate::exec_vm(given, command(), &handover, expressions),
         ErlexecTask::Render { into } => render::write(&given, command(), into),
         ErlexecTask::Rehearse => {
             render::attempt(&given, command())?;

@@ -3,7 +3,7 @@
 
 use super::arguments;
 use super::rehearsal::ScriptArgs;
-use super::render::{all_arguments, without_the_app};
+use super::render::{all_arguments, remove_app_flags};
 use super::script::{ErlexecTask, Handover};
 use crate::helper::clean_boot;
 use relupd_host::launcher::error::{LaunchError, io_error};
@@ -35,7 +35,7 @@ pub fn evaluate(EvaluateArgs { script, expressions }: &EvaluateArgs) -> Result<(
 }
 
 /// Runs at the end of the start script. `given` holds the arguments for `erlexec`, which `command` starts.
-pub(super) fn become_vm(
+pub(super) fn exec_vm(
     given: Vec<OsString>,
     mut command: Command,
     handover: &Handover,
@@ -46,7 +46,7 @@ pub(super) fn become_vm(
         reason: format!("release {} has no start_clean.boot", handover.release),
     })?;
     let mut all = all_arguments(given, &mut command)?;
-    without_the_app(&mut all);
+    remove_app_flags(&mut all);
     // The kernel application would wait for other nodes, which an unnamed VM cannot reach.
     for parameter in ["sync_nodes_mandatory", "sync_nodes_optional"] {
         command.args(["-kernel", parameter, "[]"]);

@@ -66,7 +66,7 @@ impl Home {
     }
 
     /// Deletes the completed configurations of versions removed from this host. Failures are retried on the next call.
-    pub(crate) fn forget_removed(&self, layout: &Layout) {
+    pub(crate) fn prune_removed(&self, layout: &Layout) {
         for entry in fs::read_dir(self.private()).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             let version =

@@ -50,7 +50,7 @@ pub(crate) fn update_shared_files(
     version: &ReleaseVersion,
     home: &Home,
 ) -> Result<(), LaunchError> {
-    home.forget_removed(layout);
+    home.prune_removed(layout);
     writable::update_shared(layout, version, home.data())
         .map_err(|PathError { path, source }| io_error("update", &path, source))
 }

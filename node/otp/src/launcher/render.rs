@@ -128,7 +128,7 @@ pub fn render(
 /// starts, or why it does not.
 pub(crate) const ONLY_AT_BOOT: &str = "only at boot: ";
 pub(crate) const STARTS: &str = "the VM starts";
-pub(crate) const STARTS_NOT: &str = "the VM does not start: ";
+pub(crate) const VM_START_FAILED: &str = "the VM does not start: ";
 
 /// Reports a configuration that only a boot can use, instead of failing.
 fn report_only_at_boot(completed: Result<Vec<u8>, LaunchError>) -> Result<(), LaunchError> {
@@ -272,7 +272,7 @@ pub(super) fn all_arguments(given: Vec<OsString>, command: &mut Command) -> Resu
 }
 
 /// Keeps only the flags for a VM that runs alongside the app without starting it.
-pub(super) fn without_the_app(all: &mut VmArguments) {
+pub(super) fn remove_app_flags(all: &mut VmArguments) {
     LEFT_OUT.into_iter().for_each(|flag| all.remove(flag));
     LEFT_OUT_WITH_ALL.into_iter().for_each(|flag| all.remove_all(flag));
 }
@@ -283,7 +283,7 @@ pub(super) fn without_the_app(all: &mut VmArguments) {
 pub(super) fn try_vm(given: Vec<OsString>, mut command: Command, home: &Path) -> Result<(), LaunchError> {
     let release = arguments::value(&given, "-boot").map(Path::new).and_then(Path::parent);
     let Some(boot) = release.and_then(clean_boot) else { return Ok(()) };
-    let fails = |reason: &str| print_result(STARTS_NOT, reason);
+    let fails = |reason: &str| print_result(VM_START_FAILED, reason);
     let mut all = all_arguments(given, &mut command)?;
     let names = ["-name", "-sname"].into_iter().filter_map(|flag| all.value(flag));
     if let Some(name) = names.map(OsStr::to_string_lossy).find(|name| name.contains("${")) {
@@ -292,7 +292,7 @@ pub(super) fn try_vm(given: Vec<OsString>, mut command: Command, home: &Path) ->
         );
         return Err(LaunchError::Configuration { reason });
     }
-    without_the_app(&mut all);
+    remove_app_flags(&mut all);
     for (application, name, value) in PARAMETERS {
         all.remove(name);
         command.args([application, name, value]);

@@ -50,12 +50,12 @@ pub(crate) struct Vms {
 
 /// Holds the [`Vms`], and publishes the current VM's liveness whenever it changes.
 #[derive(Clone, Debug)]
-pub(crate) struct Switchboard {
+pub(crate) struct VmRegistry {
     pub(crate) vms: watch::Sender<Vms>,
     pub(super) liveness: watch::Sender<Liveness>,
 }
 
-impl Switchboard {
+impl VmRegistry {
     pub(super) fn change(&self, change: impl FnOnce(&mut Vms)) {
         self.vms.send_modify(|vms| {
             change(vms);

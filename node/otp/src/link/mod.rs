@@ -5,7 +5,7 @@ mod connections;
 mod socket;
 
 pub use connections::LinkError;
-use connections::{Connection, Request, Switchboard, Vms, name_of};
+use connections::{Connection, Request, VmRegistry, Vms, name_of};
 use relupd_core::driver::Liveness;
 use relupd_core::ids::BootNonce;
 use relupd_core::slots::Slot;
@@ -26,7 +26,7 @@ const END_TIMEOUT: Duration = Duration::from_secs(5);
 /// Sends requests to the VM in the current slot. Cheap to clone. The sockets close when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Link {
-    board: Switchboard,
+    board: VmRegistry,
     /// The slot to use instead of the current one.
     pinned: Option<Slot>,
     uid: Arc<AtomicU32>,
@@ -40,7 +40,7 @@ impl Link {
     pub fn listen(sockets: &[(Slot, PathBuf)], uid: u32) -> Result<Self, LinkError> {
         let vms = Vms { current: Slot::A, each: Slot::BOTH.map(|_| (None, Liveness::Unknown)) };
         let board =
-            Switchboard { vms: watch::Sender::new(vms), liveness: watch::Sender::new(Liveness::Unknown) };
+            VmRegistry { vms: watch::Sender::new(vms), liveness: watch::Sender::new(Liveness::Unknown) };
         let closed = CancellationToken::new();
         let _open = Arc::new(closed.clone().drop_guard());
         let uid = Arc::new(AtomicU32::new(uid));

@@ -1,6 +1,6 @@
 //! The link's socket: accepts the app's VM, and carries requests and answers in frames.
 
-use super::connections::{Connection, LinkError, Request, Switchboard, name_of};
+use super::connections::{Connection, LinkError, Request, VmRegistry, name_of};
 use crate::vm::answers::{Facts, as_text, tagged};
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
@@ -49,7 +49,7 @@ pub(super) fn bind(path: &Path) -> io::Result<UnixListener> {
 pub(super) struct Acceptor {
     pub(super) slot: Slot,
     pub(super) uid: Arc<AtomicU32>,
-    pub(super) board: Switchboard,
+    pub(super) board: VmRegistry,
     /// Why the last connection was refused.
     pub(super) refused: watch::Sender<Option<String>>,
     pub(super) closed: CancellationToken,

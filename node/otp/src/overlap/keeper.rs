@@ -25,7 +25,7 @@ pub async fn keep_redirect(
         let has_redirect = erlang.has_redirect();
         let is_up = matches!(vm, Liveness::Up { .. });
         if has_redirect && is_up && (steered_for.as_ref() != Some(&vm) || erlang.has_lost_redirect().await) {
-            let failure = erlang.steer_anew().await.err().map(|error| chain(&error));
+            let failure = erlang.force_steer().await.err().map(|error| chain(&error));
             if failure.is_some() && failure != logged {
                 tracing::warn!(%app, error = failure, "cannot redirect the app's address; retrying");
             }

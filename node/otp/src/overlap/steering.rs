@@ -67,7 +67,7 @@ impl ErlangDriver {
     }
 
     /// Steers unconditionally, because the VM or the kernel's rules may have changed.
-    pub async fn steer_anew(&self) -> Result<(), DriverError> {
+    pub async fn force_steer(&self) -> Result<(), DriverError> {
         *self.steered.lock().await = None;
         self.steer().await
     }
@@ -76,7 +76,7 @@ impl ErlangDriver {
     #[must_use]
     pub fn has_redirect(&self) -> bool {
         let app = &self.settings.app;
-        redirect::is_wished(app) || !Permit::all(app).is_ok_and(|allowed| allowed.is_empty())
+        redirect::is_redirect_requested(app) || !Permit::all(app).is_ok_and(|allowed| allowed.is_empty())
     }
 
     /// Whether the last attempt failed, or the serving instance accepts connections on its own port while the app's
@@ -116,7 +116,7 @@ impl ErlangDriver {
                 remedy,
             });
         }
-        for (path, content) in redirect::wish(app, to) {
+        for (path, content) in redirect::redirect_request(app, to) {
             // Skip unchanged files, so that a full disk cannot stop a handover from writing the one that is in memory.
             let write = move || match fs::read(&path) {
                 Ok(found) if found == content.as_bytes() => Ok(()),

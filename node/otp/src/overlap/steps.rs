@@ -69,7 +69,7 @@ impl Overlap for ErlangDriver {
 
     async fn begin_overlap(&self, running: &Revision) -> Result<(), DriverError> {
         // The kernel must prefer this instance before the other one listens.
-        self.steer_anew().await?;
+        self.force_steer().await?;
         self.write_slots(self.slots().await?.swapped(Some(running.clone()))).await
     }
 

@@ -9,7 +9,7 @@ use crate::writable;
 use relupd_core::driver::{Condition, DriverError, Running};
 use relupd_core::ids::{Digest, ReleaseVersion};
 use relupd_host::driver::backend::{StagedRelease, Wanted};
-use relupd_host::driver::removal::{Remains, Removal, begin_overlap};
+use relupd_host::driver::removal::{Remains, Removal, move_aside};
 use relupd_host::files::{AtPath as _, PathError, PlannedReleases, blocking, remove_tree};
 use relupd_sys::durable;
 use std::collections::BTreeSet;
@@ -186,7 +186,7 @@ impl Parts {
     fn unregister(&self, registered: &RegisteredReleases, script: &Path) -> Result<(), PathError> {
         for directory in &self.directories {
             let to = if self.is_whole { self.aside.clone() } else { self.aside.join(directory) };
-            begin_overlap(&self.layout.root().join(directory), &to)?;
+            move_aside(&self.layout.root().join(directory), &to)?;
         }
         if self.is_whole {
             writable::unlink_from_shared(&self.aside, &self.layout.release(&self.version))?;
@@ -207,7 +207,7 @@ impl Parts {
             rescue(&directory, &self.aside.join("written"))?;
             remove_tree(&directory)
         } else {
-            begin_overlap(&directory, &self.aside.join(self.handler_directory()))
+            move_aside(&directory, &self.aside.join(self.handler_directory()))
         }
     }
 }
@@ -219,7 +219,7 @@ fn rescue(directory: &Path, to: &Path) -> Result<(), PathError> {
         if path.is_dir() {
             rescue(&path, &to.join(name))?;
         } else if !whole::is_made_by_relupd(&path)? {
-            begin_overlap(&path, &to.join(name))?;
+            move_aside(&path, &to.join(name))?;
         }
     }
     Ok(())

@@ -125,11 +125,11 @@ impl ErlangDriver {
         let [there, back] = relup_checks::relup_results(&read);
         found.push(match there {
             // Only the release's files show whether every module that the relup loads exists.
-            CheckResult::Passed => unknown(checks::RELUP_THERE),
-            fault => check(checks::RELUP_THERE, fault).into(),
+            CheckResult::Passed => unknown(checks::RELUP_UP),
+            fault => check(checks::RELUP_UP, fault).into(),
         });
         if read.is_ok() {
-            found.push(check(checks::RELUP_BACK, back).into());
+            found.push(check(checks::RELUP_DOWN, back).into());
         }
         found.push(unknown(checks::NATIVE));
         found.push(unknown(checks::RELUP_COVERS));
@@ -144,7 +144,7 @@ impl ErlangDriver {
                 found.push(self.check_old_code(&known(relup.replaced())).await?.into());
             }
             (Err(_), _) | (Ok(_), VmState::None | VmState::Silent { .. } | VmState::Foreign { .. }) => {
-                found.extend([checks::PROCESSES_ANSWER, checks::OLD_CODE].map(unknown));
+                found.extend([checks::SUSPENDABLE, checks::OLD_CODE].map(unknown));
             }
         }
         Ok(found)
@@ -177,15 +177,10 @@ impl ErlangDriver {
         &self,
         sources: &Sources,
     ) -> Result<Vec<PlannedCheck>, DriverError> {
-        let of_both = [
-            checks::SAME_ERTS,
-            checks::RELUP_THERE,
-            checks::RELUP_BACK,
-            checks::NATIVE,
-            checks::RELUP_COVERS,
-        ];
+        let of_both =
+            [checks::SAME_ERTS, checks::RELUP_UP, checks::RELUP_DOWN, checks::NATIVE, checks::RELUP_COVERS];
         let handler = check(checks::HANDLER, self.release_handler(sources).await?).into();
-        let of_relup = [checks::WOULD_INSTALL, checks::PROCESSES_ANSWER, checks::OLD_CODE];
+        let of_relup = [checks::WOULD_INSTALL, checks::SUSPENDABLE, checks::OLD_CODE];
         Ok(of_both.map(unknown).into_iter().chain([handler]).chain(of_relup.map(unknown)).collect())
     }
 
@@ -224,7 +219,7 @@ impl ErlangDriver {
 fn dry_run_position(sources: &Sources, transition: &Transition) -> Vec<PlannedCheck> {
     match classify(sources).condition {
         Condition::Unknown { reason } => {
-            [checks::POINTERS_AGREE, checks::NOT_HALF].map(|name| unknown_because(name, &reason)).into()
+            [checks::POINTERS_AGREE, checks::CLEAN_STATE].map(|name| unknown_because(name, &reason)).into()
         }
         _ => check_position(sources, transition).into_iter().map(PlannedCheck::from).collect(),
     }

@@ -1,7 +1,7 @@
 //! The `exposure` checks: who can reach the VM and read its secrets.
 
 use super::WHAT;
-use crate::audit::{CLOSE_DISTRIBUTION, Opening, open_epmd};
+use crate::audit::{CLOSE_DISTRIBUTION, Exposure, open_epmd};
 use crate::driver::ErlangDriver;
 use crate::peer_list::OwnAppIdentity;
 use crate::start_files;
@@ -55,7 +55,7 @@ impl ErlangDriver {
     }
 }
 
-fn result_of(open: &[Opening]) -> CheckResult {
+fn result_of(open: &[Exposure]) -> CheckResult {
     let texts: Vec<&str> = open.iter().map(|opening| opening.text.as_str()).collect();
     open.first().map_or(CheckResult::Passed, |first| failed(texts.join("; "), &first.remedy))
 }

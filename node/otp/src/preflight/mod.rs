@@ -14,7 +14,7 @@ use crate::relup_checks::{self, ReleasePair};
 use crate::{host_checks, start_files};
 use relupd_core::driver::{Check, CheckResult, Condition, DriverError, Method, Observation, Transition};
 use relupd_core::ids::ReleaseVersion;
-use relupd_host::driver::checks::{self, check, failed, not_hot, stands_on_from};
+use relupd_host::driver::checks::{self, check, check_current_version, failed, not_hot};
 use relupd_host::files::blocking;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -295,9 +295,9 @@ impl ErlangDriver {
         })
         .await?;
         let [there, back] = relup_checks::relup_results(&read);
-        checks.push(check(checks::RELUP_THERE, there));
+        checks.push(check(checks::RELUP_UP, there));
         checks.extend(native.map(|native| check(checks::NATIVE, native)));
-        checks.push(check(checks::RELUP_BACK, back));
+        checks.push(check(checks::RELUP_DOWN, back));
         let handler = self.release_handler(sources).await?;
         let Ok(relup) = read else {
             checks.push(check(checks::HANDLER, handler));
@@ -361,7 +361,7 @@ impl ErlangDriver {
             }
             None => CheckResult::Warning { reason: LINK_TOO_OLD.to_owned() },
         };
-        Ok(check(checks::PROCESSES_ANSWER, result))
+        Ok(check(checks::SUSPENDABLE, result))
     }
 
     /// `old-code`: no process runs code that the installation would purge.
@@ -393,16 +393,16 @@ fn registered_releases(sources: &Sources) -> RegisteredReleases {
 
 /// `current-version` and `clean-state`: the node runs the version that the transition starts from, and is clean.
 fn check_position(sources: &Sources, transition: &Transition) -> Vec<Check> {
-    if let VmState::Foreign { found, told } = &sources.process
-        && !found.may_be_ended
+    if let VmState::Foreign { found, description } = &sources.process
+        && !found.may_be_stopped
     {
-        return vec![check(checks::POINTERS_AGREE, failed(told.clone(), "stop it, then plan again"))];
+        return vec![check(checks::POINTERS_AGREE, failed(description.clone(), "stop it, then plan again"))];
     }
     let observed = classify(sources);
     let half = half_installed(&observed);
     let agree = (half == CheckResult::Passed)
-        .then(|| check(checks::POINTERS_AGREE, stands_on_from(&observed, transition)));
-    agree.into_iter().chain([check(checks::NOT_HALF, half)]).collect()
+        .then(|| check(checks::POINTERS_AGREE, check_current_version(&observed, transition)));
+    agree.into_iter().chain([check(checks::CLEAN_STATE, half)]).collect()
 }
 
 /// `clean-state`: no earlier step left a trial or a half-finished installation.

@@ -14,7 +14,7 @@ use crate::disk::SimulatedDisk;
 use crate::genesis::{SimSettings, node_id};
 use crate::host::{OperationId, SimulatedApp};
 use crate::machine::{MachineRecord, RecordedMachine};
-use crate::promises::{self, Violation, what_a_member_says_is_on_its_disk};
+use crate::promises::{self, Violation, acks_and_votes_are_on_disk};
 use crate::random::Random;
 use crate::trace::{Trace, WallTimes};
 use agent::Agent;
@@ -148,7 +148,7 @@ impl Daemon {
         let stamp = disk.clone();
         let send = Box::new(move |message| {
             let (after, persisted) = stamp.model().persisted();
-            let violation = what_a_member_says_is_on_its_disk(me, &message, persisted);
+            let violation = acks_and_votes_are_on_disk(me, &message, persisted);
             // Fails only if the daemon is gone.
             let _ = messages.send(SentMessage { after, message, violation });
         });

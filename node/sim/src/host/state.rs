@@ -4,7 +4,7 @@
 use super::disk::{Disk, FileContent, VersionFiles};
 use super::release::{BootBehaviour, Catalog, HealthBehaviour, RelupBehaviour};
 use super::settings::SettingsBehaviour;
-use super::vm::{JobStep, LivingVm, ReleaseHandler, RelupJob};
+use super::vm::{BootedVm, JobStep, ReleaseHandler, RelupJob};
 use super::{AppSetup, ChangeCause, ChangedVersion, HostEvent, OperationId, ServiceManager, VersionChange};
 use crate::random::Random;
 use relupd_core::driver::{Liveness, Revision};
@@ -23,7 +23,7 @@ const START_LIMIT: u32 = 5;
 pub(super) enum ProcessState {
     None,
     Booting(Booting),
-    Up(Box<LivingVm>),
+    Up(Box<BootedVm>),
 }
 
 #[derive(Clone, Debug)]
@@ -128,14 +128,14 @@ impl HostState {
         }
     }
 
-    pub(super) fn vm(&self) -> Option<&LivingVm> {
+    pub(super) fn vm(&self) -> Option<&BootedVm> {
         match &self.process {
             ProcessState::Up(vm) => Some(vm),
             ProcessState::None | ProcessState::Booting(_) => None,
         }
     }
 
-    pub(super) fn vm_mut(&mut self) -> Option<&mut LivingVm> {
+    pub(super) fn vm_mut(&mut self) -> Option<&mut BootedVm> {
         match &mut self.process {
             ProcessState::Up(vm) => Some(vm),
             ProcessState::None | ProcessState::Booting(_) => None,
@@ -143,7 +143,7 @@ impl HostState {
     }
 
     /// The VM that is connected to the daemon.
-    pub(super) fn linked_vm(&self) -> Option<&LivingVm> {
+    pub(super) fn linked_vm(&self) -> Option<&BootedVm> {
         self.vm().filter(|vm| self.link.connected.as_ref() == Some(&vm.nonce))
     }
 
@@ -270,7 +270,7 @@ impl HostState {
         let nonce = BootNonce(format!("h{}-boot{}", self.setup.host, self.boots));
         let handler = self.read_releases(&revision.version);
         let dies = self.dies_at(&revision.version);
-        let vm = LivingVm::booted(nonce, revision.clone(), handler, self.now, dies);
+        let vm = BootedVm::booted(nonce, revision.clone(), handler, self.now, dies);
         self.process = ProcessState::Up(Box::new(vm));
         self.down_by_us = false;
         self.note_running(revision, cause);

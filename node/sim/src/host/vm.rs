@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
-pub(super) struct LivingVm {
+pub(super) struct BootedVm {
     pub nonce: BootNonce,
     pub booted: ReleaseVersion,
     /// The version that `init:restart` boots. Initially from the command line, later from
@@ -76,7 +76,7 @@ pub(super) enum JobStep {
     Restarts(OperationId),
 }
 
-impl LivingVm {
+impl BootedVm {
     pub(super) fn booted(
         nonce: BootNonce,
         revision: Revision,

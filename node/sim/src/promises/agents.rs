@@ -129,7 +129,7 @@ pub(super) fn a_repair_writes_what_was_decided(effect: &BegunEffect) -> Option<V
 /// decision to commit. The earlier a node's position in the plan, the longer its deadline, so that orphans roll back
 /// one at a time. The deadline is checked when the rollback starts. A rollback that is in the ledger continues even if
 /// contact returns: a partial rollback is worse than either version, and only the node itself knows its progress.
-pub(super) fn only_an_orphan_goes_back_by_itself_and_never_after_the_decision(
+pub(super) fn an_orphan_rolls_back_only_after_its_deadline_and_before_the_decision(
     effect: &BegunEffect,
 ) -> Option<Violation> {
     let action::Effect::RollBack { by: Authority::Orphan(id), .. } = &effect.action else { return None };
@@ -184,7 +184,7 @@ pub(super) struct BegunInstallations(BTreeMap<(NodeId, AppName, Generation, u32)
 impl BegunInstallations {
     /// S4. A relup that starts again in another VM boot would be a second installation. The first one was interrupted,
     /// which counts as a failure.
-    pub(super) fn an_installation_is_begun_once(&mut self, effect: &BegunEffect) -> Option<Violation> {
+    pub(super) fn an_installation_starts_once(&mut self, effect: &BegunEffect) -> Option<Violation> {
         let action::Effect::Install { trial, transition } = &effect.action else { return None };
         let ProcessTruth::Up(vm) = &effect.truth.process else { return None };
         let key = (effect.node, effect.app.clone(), trial.generation, trial.attempt);
@@ -225,7 +225,7 @@ impl OperationPurpose {
 }
 
 /// S4. Checked for every entry: a report is accepted only if it answers the newest order to its node.
-pub(super) fn a_report_counts_for_the_newest_order_only(
+pub(super) fn a_report_applies_only_to_the_newest_order(
     entry: &Entry,
     outcome: &Outcome,
     before: &ClusterState,
@@ -255,10 +255,7 @@ pub struct AgentReport {
 /// S5, S6. Compares a report with the host at the time it is made; anything may change later. A healthy verdict must
 /// refer to the running revision and VM boot, and be based on a full bake and on passing health checks. A node that
 /// reports its target must have it, and one that reports another version must have observed it since its last effect.
-pub(super) fn what_a_node_says_of_itself_is_so(
-    sent: &AgentReport,
-    settings: &KnownSettings,
-) -> Option<Violation> {
+pub(super) fn a_report_matches_the_host(sent: &AgentReport, settings: &KnownSettings) -> Option<Violation> {
     let order = sent.applied.apps.get(&sent.app)?.instances.get(&sent.node)?.assignment.as_ref()?;
     let rollout = sent.applied.rollouts.get(&order.rollout)?;
     let (to, from) = (order.to.revision(), order.from.as_ref().map(RevisionId::revision));

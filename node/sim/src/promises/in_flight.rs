@@ -57,9 +57,9 @@ impl Unordered {
 /// Nodes that an earlier rollout left down, and that are not up again. How many of them a rollout may include
 /// is checked when it starts.
 #[derive(Clone, Debug, Default)]
-pub(super) struct TakenAlong(BTreeSet<(RolloutId, NodeId)>);
+pub(super) struct AlreadyDown(BTreeSet<(RolloutId, NodeId)>);
 
-impl TakenAlong {
+impl AlreadyDown {
     pub(super) fn note(&mut self, before: &ClusterState, after: &ClusterState, hosts: &dyn GroundTruth) {
         let begun = changed_rollouts(Some(before), after).filter(|rollout| is_begun(before, rollout));
         for rollout in begun {
@@ -105,7 +105,7 @@ impl LostTurns {
                 match (before.and_then(turn_under), turn_under(&now.step)) {
                     (_, Some((_, Turn::Given))) => self.0.remove(&key),
                     (Some((earlier, Turn::Given)), Some((now, _))) if earlier == now => self.0.insert(key),
-                    (_, Some(_)) if before.is_some_and(is_active) && hosts.may_be_out_of_reach(*node) => {
+                    (_, Some(_)) if before.is_some_and(is_active) && hosts.may_be_unreachable(*node) => {
                         self.0.insert(key)
                     }
                     _ => false,
@@ -134,13 +134,13 @@ const fn turn_under(step: &Step) -> Option<(Generation, Turn)> {
 pub(super) struct Exceptions<'a> {
     pub(super) unordered: &'a Unordered,
     pub(super) lost_turns: &'a LostTurns,
-    pub(super) taken_along: &'a TakenAlong,
+    pub(super) already_down: &'a AlreadyDown,
 }
 
 /// S2. Checked after every event, because an app can go down without an entry. A node counts while its verdict is
 /// missing, while it has its turn, and while its app is down because of an order or a relup. It stops counting once it
 /// has run out of rollback strategies or lost its turn, so that it does not keep the others on a bad release.
-pub(super) fn no_more_than_max_in_flight_are_down_or_unjudged_by_our_doing(
+pub(super) fn at_most_max_in_flight_nodes_are_disrupted(
     state: &ClusterState,
     hosts: &dyn GroundTruth,
     excused: &Exceptions<'_>,
@@ -189,8 +189,8 @@ fn in_progress(rollout: &Rollout, hosts: &dyn GroundTruth, excused: &Exceptions<
             let given_up = lost_turns || matches!(progress.step, Step::RevertFailed { .. });
             let down = || {
                 let ordered = !excused.unordered.0.contains_key(&(app.clone(), **node));
-                let taken_along = excused.taken_along.0.contains(&(rollout.id, **node));
-                ordered && !taken_along && hosts.is_down_by_us(**node, app)
+                let already_down = excused.already_down.0.contains(&(rollout.id, **node));
+                ordered && !already_down && hosts.is_down_by_us(**node, app)
             };
             progress.step.is_in_flight() || (!given_up && down())
         })
@@ -200,7 +200,7 @@ fn in_progress(rollout: &Rollout, hosts: &dyn GroundTruth, excused: &Exceptions<
 
 /// S2. Checked for every entry: nodes that are down before a rollout starts are unhealthy, and its policy limits how
 /// many of them it may include.
-pub(super) fn a_rollout_takes_along_no_more_that_are_down_than_its_policy_allows(
+pub(super) fn a_rollout_includes_no_more_down_nodes_than_its_policy_allows(
     before: &ClusterState,
     after: &ClusterState,
     hosts: &dyn GroundTruth,

@@ -17,23 +17,22 @@ pub use agents::{AgentReport, BegunEffect};
 pub use in_flight::{an_effect_does_not_outlast_a_newer_order, an_effect_has_half_a_minute_to_end};
 pub use relupd_core::state::invariants::Violation;
 pub use replicas::{
-    ContactAttempt, a_revoked_peer_changes_nothing_and_learns_nothing, must_be_refused,
-    what_a_member_says_is_on_its_disk,
+    ContactAttempt, a_revoked_peer_changes_nothing_and_learns_nothing, acks_and_votes_are_on_disk,
+    must_be_refused,
 };
 pub use settled::{Survivor, pending_order};
 
 use crate::host::{ChangeCause, ChangedVersion, OperationId, Truth, VersionChange};
 use agents::{
     BegunInstallations, OperationPurpose, OrderHistory, a_repair_writes_what_was_decided,
-    a_report_counts_for_the_newest_order_only,
+    a_report_applies_only_to_the_newest_order, a_report_matches_the_host,
     a_version_changes_only_by_the_newest_order_after_a_linearizable_read,
     an_effect_is_in_the_ledger_before_it_begins,
-    only_an_orphan_goes_back_by_itself_and_never_after_the_decision, what_a_node_says_of_itself_is_so,
+    an_orphan_rolls_back_only_after_its_deadline_and_before_the_decision,
 };
 use in_flight::{
-    Exceptions, LostTurns, TakenAlong, Unordered,
-    a_rollout_takes_along_no_more_that_are_down_than_its_policy_allows,
-    no_more_than_max_in_flight_are_down_or_unjudged_by_our_doing,
+    AlreadyDown, Exceptions, LostTurns, Unordered,
+    a_rollout_includes_no_more_down_nodes_than_its_policy_allows, at_most_max_in_flight_nodes_are_disrupted,
 };
 use relupd_core::driver::Revision;
 use relupd_core::ids::{AppName, CommandId, Digest, NodeId};
@@ -45,17 +44,16 @@ use replicas::{
     AnsweredCommands, Log, a_command_takes_effect_once, a_read_sees_everything_committed_before_it,
 };
 use rollouts::{
-    Verdicts, a_restart_brings_the_same_settings, a_rollout_begins_on_what_its_plan_rests_on,
-    a_way_back_is_never_turned_round, decisions_count_for_their_revision_only,
-    no_rollout_begins_to_a_quarantined_release, nothing_forward_is_ordered_after_a_halt,
+    Verdicts, a_restart_keeps_the_settings, a_rollback_is_never_reversed,
+    a_rollout_starts_from_a_current_plan, decisions_apply_only_to_their_sequence,
+    no_rollout_deploys_a_quarantined_release, nothing_forward_is_ordered_after_a_halt,
     nothing_is_permanent_before_its_verdict_and_the_decision,
 };
-use settings::{
-    KnownSettings, an_app_ends_only_where_it_is_taken_away, every_vm_has_the_settings_of_its_pair,
-};
+use settings::{KnownSettings, every_vm_has_the_settings_of_its_revision, only_a_removed_app_is_retired};
 use settled::{
     MixedHosts, a_mix_of_two_versions_is_known_and_repaired, every_rollout_has_ended,
-    every_survivor_runs_and_has_caught_up, no_survivor_still_has_to_go, terminal_means_settled_on_the_hosts,
+    every_survivor_runs_and_has_caught_up, no_survivor_has_a_pending_order,
+    terminal_means_settled_on_the_hosts,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,10 +75,10 @@ pub trait GroundTruth {
     fn is_changing(&self, node: NodeId, app: &AppName) -> bool;
 
     /// Whether the node's agent is free to observe the app, and can reach the cluster.
-    fn could_tell(&self, node: NodeId, app: &AppName) -> bool;
+    fn could_report(&self, node: NodeId, app: &AppName) -> bool;
 
     /// Whether a leader could legitimately consider the node unreachable.
-    fn may_be_out_of_reach(&self, node: NodeId) -> bool;
+    fn may_be_unreachable(&self, node: NodeId) -> bool;
 }
 
 fn broken(promise: &'static str, detail: String) -> Violation {
@@ -97,7 +95,7 @@ pub struct Auditor {
     begun_tasks: BegunTasks,
     unordered: Unordered,
     lost_turns: LostTurns,
-    taken_along: TakenAlong,
+    already_down: AlreadyDown,
     mixes: MixedHosts,
     settings: KnownSettings,
     purposes: BTreeMap<(NodeId, AppName, OperationId), OperationPurpose>,
@@ -120,7 +118,7 @@ impl Auditor {
             begun_tasks: BegunTasks::default(),
             unordered: Unordered::default(),
             lost_turns: LostTurns::default(),
-            taken_along: TakenAlong::default(),
+            already_down: AlreadyDown::default(),
             mixes: MixedHosts::default(),
             settings: KnownSettings::default(),
             purposes: BTreeMap::new(),
@@ -173,20 +171,19 @@ impl Auditor {
         self.found.extend(state.violations());
         // A repeated command gets its first outcome again.
         if let (false, Some(before), Some((entry, outcome))) = (again, &before, entry) {
-            self.found.extend(a_report_counts_for_the_newest_order_only(entry, outcome, before));
-            self.found.extend(decisions_count_for_their_revision_only(entry, outcome, before));
+            self.found.extend(a_report_applies_only_to_the_newest_order(entry, outcome, before));
+            self.found.extend(decisions_apply_only_to_their_sequence(entry, outcome, before));
         }
         if let Some(before) = before {
             self.lost_turns.note(&before, state, hosts);
-            self.taken_along.note(&before, state, hosts);
+            self.already_down.note(&before, state, hosts);
             self.found.extend(nothing_forward_is_ordered_after_a_halt(&before, state));
-            self.found.extend(a_way_back_is_never_turned_round(&before, state));
-            self.found.extend(a_rollout_begins_on_what_its_plan_rests_on(&before, state));
-            self.found.extend(no_rollout_begins_to_a_quarantined_release(&before, state));
-            self.found.extend(a_rollout_takes_along_no_more_that_are_down_than_its_policy_allows(
-                &before, state, hosts,
-            ));
-            self.found.extend(a_restart_brings_the_same_settings(&before, state, &self.settings));
+            self.found.extend(a_rollback_is_never_reversed(&before, state));
+            self.found.extend(a_rollout_starts_from_a_current_plan(&before, state));
+            self.found.extend(no_rollout_deploys_a_quarantined_release(&before, state));
+            self.found
+                .extend(a_rollout_includes_no_more_down_nodes_than_its_policy_allows(&before, state, hosts));
+            self.found.extend(a_restart_keeps_the_settings(&before, state, &self.settings));
             self.found.extend(terminal_means_settled_on_the_hosts(&before, state, hosts, &self.settings));
         }
     }
@@ -219,13 +216,13 @@ impl Auditor {
     }
 
     pub fn restored(&mut self, node: NodeId, written: Digest, state: Digest) {
-        self.found.extend(self.log.what_is_taken_over_is_what_was_written_down(node, written, state));
+        self.found.extend(self.log.a_restored_state_equals_its_snapshot(node, written, state));
     }
 
     /// Call this every few seconds.
     pub fn check_hosts(&mut self, now: Duration, hosts: &dyn GroundTruth) {
         if let Some(state) = &self.newest {
-            self.found.extend(self.mixes.a_mix_that_lasts_is_known_and_named(now, state, hosts));
+            self.found.extend(self.mixes.a_persistent_mix_is_reported(now, state, hosts));
         }
     }
 
@@ -243,11 +240,11 @@ impl Auditor {
             .extend(a_version_changes_only_by_the_newest_order_after_a_linearizable_read(effect, orders));
         self.found.extend(an_effect_is_in_the_ledger_before_it_begins(effect));
         self.found.extend(a_repair_writes_what_was_decided(effect));
-        self.found.extend(an_app_ends_only_where_it_is_taken_away(effect));
-        self.found.extend(only_an_orphan_goes_back_by_itself_and_never_after_the_decision(effect));
-        self.found.extend(self.begun.an_installation_is_begun_once(effect));
-        self.found.extend(slots::a_life_gets_connections_only_after_it_has_passed_its_checks(effect));
-        self.found.extend(slots::the_life_that_serves_is_not_ended_beside_another(effect));
+        self.found.extend(only_a_removed_app_is_retired(effect));
+        self.found.extend(an_orphan_rolls_back_only_after_its_deadline_and_before_the_decision(effect));
+        self.found.extend(self.begun.an_installation_starts_once(effect));
+        self.found.extend(slots::only_a_healthy_instance_gets_traffic(effect));
+        self.found.extend(slots::the_serving_instance_is_not_stopped(effect));
         self.unordered.note(&effect.app, effect.node, &effect.action, effect.truth.down_by_us);
         let key = (effect.node, effect.app.clone(), operation);
         self.purposes.insert(key, OperationPurpose::of(&effect.action));
@@ -255,13 +252,12 @@ impl Auditor {
 
     /// A host starts a task. `other_host`: another cluster member that is running a task of this app.
     pub fn begins_task(&mut self, app: &AppName, task: CommandId, other_host: Option<NodeId>) {
-        self.found
-            .extend(self.begun_tasks.a_task_begins_once_and_never_beside_another(app, task, other_host));
+        self.found.extend(self.begun_tasks.a_task_starts_once_and_runs_alone(app, task, other_host));
     }
 
     pub fn reports(&mut self, report: &AgentReport) {
-        self.found.extend(what_a_node_says_of_itself_is_so(report, &self.settings));
-        self.found.extend(slots::a_node_that_has_arrived_has_one_life(report));
+        self.found.extend(a_report_matches_the_host(report, &self.settings));
+        self.found.extend(slots::a_finished_node_has_one_instance(report));
     }
 
     /// A revision changed on a host.
@@ -290,14 +286,13 @@ impl Auditor {
     pub fn after_event(&mut self, hosts: &dyn GroundTruth) {
         if let Some(state) = &self.newest {
             self.unordered.look(hosts);
-            self.taken_along.look(state, hosts);
+            self.already_down.look(state, hosts);
             let excused = Exceptions {
                 unordered: &self.unordered,
                 lost_turns: &self.lost_turns,
-                taken_along: &self.taken_along,
+                already_down: &self.already_down,
             };
-            self.found
-                .extend(no_more_than_max_in_flight_are_down_or_unjudged_by_our_doing(state, hosts, &excused));
+            self.found.extend(at_most_max_in_flight_nodes_are_disrupted(state, hosts, &excused));
         }
     }
 
@@ -317,10 +312,10 @@ impl Auditor {
         if let Some((node, applied, state)) = nodes.iter().max_by_key(|(_, applied, _)| *applied) {
             self.found.extend(self.acknowledged.nothing_acknowledged_is_lost(*node, *applied, &self.log));
             self.found.extend(every_rollout_has_ended(state));
-            self.found.extend(no_survivor_still_has_to_go(state, survivors, hosts));
+            self.found.extend(no_survivor_has_a_pending_order(state, survivors, hosts));
             self.found.extend(slots::no_second_slot_is_left(state, survivors, hosts));
             self.found.extend(a_mix_of_two_versions_is_known_and_repaired(state, hosts));
-            self.found.extend(every_vm_has_the_settings_of_its_pair(state, hosts, &self.settings));
+            self.found.extend(every_vm_has_the_settings_of_its_revision(state, hosts, &self.settings));
         }
     }
 }

@@ -97,7 +97,7 @@ impl Log {
 
     /// S8. Checked when a node restores a snapshot, its own after a restart or the leader's. Some node must
     /// have taken that snapshot, and the restored state must be equal to it.
-    pub(super) fn what_is_taken_over_is_what_was_written_down(
+    pub(super) fn a_restored_state_equals_its_snapshot(
         &self,
         node: NodeId,
         written: Digest,
@@ -176,7 +176,7 @@ pub(super) fn a_read_sees_everything_committed_before_it(
 /// S12. Checked for every message of a raft member. The entries that it acknowledges and the votes that it casts,
 /// including for itself, must be on its disk, so that they survive a power loss.
 #[must_use]
-pub fn what_a_member_says_is_on_its_disk(
+pub fn acks_and_votes_are_on_disk(
     node: NodeId,
     message: &Message,
     persisted: Persisted,
@@ -254,8 +254,7 @@ mod tests {
         let mut answer = Message { term: 3, index: 37, ..Message::default() };
         answer.set_msg_type(MessageType::MsgAppendResponse);
         let is_durable = |last, term| {
-            what_a_member_says_is_on_its_disk(node_id(4), &answer, Persisted { last, term, vote: 0 })
-                .is_none()
+            acks_and_votes_are_on_disk(node_id(4), &answer, Persisted { last, term, vote: 0 }).is_none()
         };
         assert!(is_durable(37, 3));
         assert!(!is_durable(36, 3), "it was not written yet");

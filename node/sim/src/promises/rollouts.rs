@@ -23,7 +23,7 @@ fn begun<'a>(before: &ClusterState, after: &'a ClusterState) -> impl Iterator<It
 }
 
 /// A plan is stale if the app has changed since.
-pub(super) fn a_rollout_begins_on_what_its_plan_rests_on(
+pub(super) fn a_rollout_starts_from_a_current_plan(
     before: &ClusterState,
     after: &ClusterState,
 ) -> Option<Violation> {
@@ -36,7 +36,7 @@ pub(super) fn a_rollout_begins_on_what_its_plan_rests_on(
     })
 }
 
-pub(super) fn no_rollout_begins_to_a_quarantined_release(
+pub(super) fn no_rollout_deploys_a_quarantined_release(
     before: &ClusterState,
     after: &ClusterState,
 ) -> Option<Violation> {
@@ -50,7 +50,7 @@ pub(super) fn no_rollout_begins_to_a_quarantined_release(
 
 /// A restart keeps the current settings. Settings applied since then were never planned, and would reach only the
 /// restarted nodes.
-pub(super) fn a_restart_brings_the_same_settings(
+pub(super) fn a_restart_keeps_the_settings(
     before: &ClusterState,
     after: &ClusterState,
     settings: &KnownSettings,
@@ -99,7 +99,7 @@ pub(super) fn nothing_forward_is_ordered_after_a_halt(
 
 /// S3. Checked for every entry: a leader's decisions are void if the rollout has changed since. It may have
 /// been paused or aborted, or a node may have failed.
-pub(super) fn decisions_count_for_their_revision_only(
+pub(super) fn decisions_apply_only_to_their_sequence(
     entry: &Entry,
     outcome: &Outcome,
     before: &ClusterState,
@@ -112,10 +112,7 @@ pub(super) fn decisions_count_for_their_revision_only(
 }
 
 /// S7. A halted rollout never continues, and a terminal phase is final.
-pub(super) fn a_way_back_is_never_turned_round(
-    before: &ClusterState,
-    after: &ClusterState,
-) -> Option<Violation> {
+pub(super) fn a_rollback_is_never_reversed(before: &ClusterState, after: &ClusterState) -> Option<Violation> {
     after.rollouts.values().find_map(|now| {
         let was = halted_in(before, now)?;
         let ended = was.phase.is_terminal() && was.phase != now.phase;

@@ -51,7 +51,7 @@ impl KnownSettings {
 
 /// S5. Checked at the end: each VM was started with the settings that the cluster has recorded for it, and with those
 /// of its node's settled revision. A held rollout may have left a trial, which is up to an operator.
-pub(super) fn every_vm_has_the_settings_of_its_pair(
+pub(super) fn every_vm_has_the_settings_of_its_revision(
     state: &ClusterState,
     hosts: &dyn GroundTruth,
     settings: &KnownSettings,
@@ -79,7 +79,7 @@ pub(super) fn every_vm_has_the_settings_of_its_pair(
 
 /// S4. Checked when an effect starts: an app is retired only on nodes that the cluster removes it from, because that
 /// cannot be undone.
-pub(super) fn an_app_ends_only_where_it_is_taken_away(effect: &BegunEffect) -> Option<Violation> {
+pub(super) fn only_a_removed_app_is_retired(effect: &BegunEffect) -> Option<Violation> {
     let action::Effect::Retire { .. } = effect.action else { return None };
     let ends = effect.applied.apps.get(&effect.app).is_some_and(|app| app.ends_on(effect.node));
     let is_confirmed = ends && effect.read_asked_at.is_some();

@@ -146,7 +146,7 @@ pub(super) fn every_survivor_runs_and_has_caught_up(survivors: &[Survivor], due:
 
 /// S11. An order to roll back or commit remains when a rollout ends without the node. Once the node returns, it must
 /// carry out the order, or be listed as stranded.
-pub(super) fn no_survivor_still_has_to_go(
+pub(super) fn no_survivor_has_a_pending_order(
     state: &ClusterState,
     survivors: &[Survivor],
     hosts: &dyn GroundTruth,
@@ -202,7 +202,7 @@ pub(super) struct MixedHosts(BTreeMap<(AppName, NodeId), Duration>);
 
 impl MixedHosts {
     /// S9. Checked every few seconds: the cluster knows of mixed versions that persist.
-    pub(super) fn a_mix_that_lasts_is_known_and_named(
+    pub(super) fn a_persistent_mix_is_reported(
         &mut self,
         now: Duration,
         state: &ClusterState,
@@ -211,7 +211,7 @@ impl MixedHosts {
         let mut since = BTreeMap::new();
         for (name, app) in &state.apps {
             for (node, instance) in &app.instances {
-                if !hosts.could_tell(*node, name) {
+                if !hosts.could_report(*node, name) {
                     continue;
                 }
                 let Some(truth) = hosts.truth(*node, name).filter(|truth| !is_known(truth, instance)) else {

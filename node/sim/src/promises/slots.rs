@@ -6,9 +6,7 @@ use relupd_core::agent::action::Effect;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Report;
 
-pub(super) fn a_life_gets_connections_only_after_it_has_passed_its_checks(
-    effect: &BegunEffect,
-) -> Option<Violation> {
+pub(super) fn only_a_healthy_instance_gets_traffic(effect: &BegunEffect) -> Option<Violation> {
     let (Effect::HandOver { .. }, ProcessTruth::Up(vm)) = (&effect.action, &effect.truth.process) else {
         return None;
     };
@@ -17,12 +15,12 @@ pub(super) fn a_life_gets_connections_only_after_it_has_passed_its_checks(
     })
 }
 
-pub(super) fn the_life_that_serves_is_not_ended_beside_another(effect: &BegunEffect) -> Option<Violation> {
+pub(super) fn the_serving_instance_is_not_stopped(effect: &BegunEffect) -> Option<Violation> {
     let is_ended = effect.action == Effect::EndOld && effect.truth.old_instance == Some(true);
     is_ended.then(|| broken("S14", format!("node {} stops the serving instance", effect.node)))
 }
 
-pub(super) fn a_node_that_has_arrived_has_one_life(sent: &AgentReport) -> Option<Violation> {
+pub(super) fn a_finished_node_has_one_instance(sent: &AgentReport) -> Option<Violation> {
     let has_finished =
         matches!(sent.report, Report::Healthy { .. } | Report::Committed | Report::Reverted { .. });
     (has_finished && sent.truth.old_instance.is_some())

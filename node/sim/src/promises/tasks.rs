@@ -10,7 +10,7 @@ pub(super) struct BegunTasks(BTreeSet<CommandId>);
 
 impl BegunTasks {
     /// S13. Checked when a task starts. `other_host`: a host that is running another task of the app.
-    pub(super) fn a_task_begins_once_and_never_beside_another(
+    pub(super) fn a_task_starts_once_and_runs_alone(
         &mut self,
         app: &AppName,
         task: CommandId,

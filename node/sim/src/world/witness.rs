@@ -81,7 +81,7 @@ impl GroundTruth for LiveHosts<'_> {
         daemon.and_then(|daemon| daemon.agent(app)).is_some_and(|agent| agent.is_changing())
     }
 
-    fn could_tell(&self, node: NodeId, app: &AppName) -> bool {
+    fn could_report(&self, node: NodeId, app: &AppName) -> bool {
         let Some(place) = self.place(node).filter(|place| self.disturbed[*place] < self.now) else {
             return false;
         };
@@ -91,7 +91,7 @@ impl GroundTruth for LiveHosts<'_> {
         in_contact.and_then(|daemon| daemon.agent(app)).is_some_and(|agent| !agent.is_changing())
     }
 
-    fn may_be_out_of_reach(&self, node: NodeId) -> bool {
+    fn may_be_unreachable(&self, node: NodeId) -> bool {
         let Some(place) = self.place(node) else { return true };
         self.nodes[place].daemon.is_none() || self.disturbed[place] >= self.now
     }

@@ -23,7 +23,7 @@ use relupd_core::state::{ClusterState, Outcome};
 use relupd_host::driver::Backend as _;
 use relupd_host::driver::backend::{SettingsSource, StagedRelease};
 use relupd_host::driver::fake::{FakeHost, FakeStep};
-use relupd_host::settings::start::{StartSettings, Taken};
+use relupd_host::settings::start::{HostSnapshot, StartSettings};
 use relupd_sys::clock::{Monotonic, monotonic};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -314,7 +314,7 @@ impl FakeContext {
 
 impl SettingsSource for Shared {
     fn start_settings(&self, id: SettingsId) -> Result<Option<StartSettings>, DriverError> {
-        let host = Taken { since: Timestamp::UNIX_EPOCH, is_first: true };
+        let host = HostSnapshot { since: Timestamp::UNIX_EPOCH, is_first: true };
         let (environment, secrets) = (BTreeMap::new(), BTreeMap::new());
         Ok(Some(StartSettings {
             id,

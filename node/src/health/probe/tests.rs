@@ -1,12 +1,12 @@
 use super::*;
-use relupd_host::service::programs::Surroundings;
+use relupd_host::service::programs::ProgramContext;
 use std::os::unix::fs::PermissionsExt as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket};
 
 fn runner() -> Arc<dyn ProgramRunner> {
     let environment = [("WHO".to_owned(), "web-1".to_owned())].into();
-    Arc::new(Surroundings { environment, directory: "/".into(), user: None })
+    Arc::new(ProgramContext { environment, directory: "/".into(), user: None })
 }
 
 async fn ask(probe: Probe, timeout: Duration) -> Result<(), String> {

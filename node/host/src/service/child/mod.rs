@@ -6,7 +6,7 @@ mod records;
 
 pub use processes::MARK;
 
-pub use log::keep_logs_short;
+pub use log::rotate_logs;
 
 use super::logs::file as log;
 
@@ -188,7 +188,7 @@ impl ChildService {
             .stderr(errors)
             .process_group(0);
         if let Some(user) =
-            user::to_change_to(launch.user.as_deref()).map_err(|error| failed(error.to_string()))?
+            user::to_switch_to(launch.user.as_deref()).map_err(|error| failed(error.to_string()))?
         {
             command.uid(user.uid).gid(user.gid);
         }

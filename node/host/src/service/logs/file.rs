@@ -35,7 +35,7 @@ fn lock() -> MutexGuard<'static, ()> {
 }
 
 /// Rotates the logs in this directory. Runs until it is dropped.
-pub async fn keep_logs_short(directory: PathBuf) {
+pub async fn rotate_logs(directory: PathBuf) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let logs = directory.clone();

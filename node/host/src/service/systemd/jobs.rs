@@ -59,14 +59,14 @@ impl SystemdService {
             }
         };
         let taken = tokio::time::timeout(ACCEPT_TIMEOUT, handing_over).await;
-        let mut caller = taken.map_err(|_| JobError::Nobody {
+        let mut caller = taken.map_err(|_| JobError::NotRun {
             reason: format!("relupd-run@{0} accepts no jobs; see `journalctl -u relupd-run@{0}`", self.app),
         })??;
         let answer = tokio::time::timeout(limit, next(&mut caller)).await;
         match answer.map_err(|_| JobError::TimedOut { after: limit })?.map_err(JobError::Lost)? {
             Answer::Done { output } => Ok(output),
             Answer::Ended { status, output } => Err(JobError::Ended { status, output }),
-            Answer::NotRun { reason } => Err(JobError::Nobody { reason }),
+            Answer::NotRun { reason } => Err(JobError::NotRun { reason }),
             Answer::Taken => Err(failed(io::ErrorKind::InvalidData.into())),
         }
     }
@@ -93,7 +93,7 @@ impl SystemdService {
             return called.map_err(failed);
         }
         loop {
-            self.start_unit(&unit).await.map_err(|error| JobError::Nobody {
+            self.start_unit(&unit).await.map_err(|error| JobError::NotRun {
                 reason: format!(
                     "cannot start {unit} ({error}); run `relupctl app setup {}` as root on this node",
                     self.app

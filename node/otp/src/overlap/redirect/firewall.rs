@@ -1,7 +1,7 @@
 //! Checks how the host's firewall affects a redirect. Only root can list the rules, so `relupd redirect` inspects them
 //! and stores the result for `relupctl audit`.
 
-use super::permit::{KEPT, NFT, Permit, kept_file};
+use super::permit::{KEPT, NFT, Permit, redirect_state_file};
 use relupd_core::ids::AppName;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -38,7 +38,7 @@ impl Firewall {
 
     /// The result of the last `relupd redirect`. `None` if the app has no redirect.
     pub(crate) fn last_seen(app: &AppName) -> Option<Self> {
-        serde_json::from_slice(&fs::read(kept_file(app, "firewall")).ok()?).ok()?
+        serde_json::from_slice(&fs::read(redirect_state_file(app, "firewall")).ok()?).ok()?
     }
 }
 

@@ -9,7 +9,7 @@ pub(crate) mod permit;
 pub(crate) use firewall::Firewall;
 
 pub use permit::RedirectError;
-use permit::{NFT, Permit, kept_file, read};
+use permit::{NFT, Permit, read, redirect_state_file};
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_sys::durable;
@@ -25,13 +25,16 @@ fn request_files(app: &AppName) -> [PathBuf; 2] {
 }
 
 /// Whether the daemon last requested a redirect. Its rule may still exist, regardless of what root currently allows.
-pub(crate) fn is_wished(app: &AppName) -> bool {
+pub(crate) fn is_redirect_requested(app: &AppName) -> bool {
     let [permit, _slot] = request_files(app);
     permit.metadata().is_ok_and(|file| file.len() > 0)
 }
 
 /// The files of a request, with their content.
-pub(crate) fn wish(app: &AppName, to: Option<(Permit, Slot)>) -> impl Iterator<Item = (PathBuf, String)> {
+pub(crate) fn redirect_request(
+    app: &AppName,
+    to: Option<(Permit, Slot)>,
+) -> impl Iterator<Item = (PathBuf, String)> {
     let permit = to.map(|(Permit { address, ports: [a, b] }, _)| format!("{address} {a} {b}"));
     let slot = to.map(|(_, slot)| slot).unwrap_or_default();
     request_files(app).into_iter().zip([permit.unwrap_or_default(), slot.to_string()])
@@ -41,18 +44,18 @@ pub(crate) fn wish(app: &AppName, to: Option<(Permit, Slot)>) -> impl Iterator<I
 pub fn run(app: &AppName) -> Result<(), RedirectError> {
     let [permit, slot] = request_files(app).map(|path| read(&path));
     let to = grant(&Permit::all(app)?, &permit?.unwrap_or_default(), slot?.as_deref());
-    let to = to.map_err(|NotAllowed| RedirectError::Wish(app.clone()))?;
+    let to = to.map_err(|NotAllowed| RedirectError::NotPermitted(app.clone()))?;
     let rules = rules(app, to);
     // Store the rules first: a reload between the two steps must not restore the old rule.
-    let kept = durable::replace(&kept_file(app, "nft"), rules.as_bytes(), 0o644);
+    let kept = durable::replace(&redirect_state_file(app, "nft"), rules.as_bytes(), 0o644);
     load(&rules).inspect_err(|_| {
         // Rules that nftables rejects would fail every reload of the firewall that includes them.
-        let _gone = durable::remove(&kept_file(app, "nft"));
+        let _gone = durable::remove(&redirect_state_file(app, "nft"));
     })?;
     let seen = to.map(|(permit, _)| Firewall::inspect(permit));
     let seen = serde_json::to_vec(&seen).map_err(io::Error::other);
     kept.and(seen)
-        .and_then(|seen| durable::replace(&kept_file(app, "firewall"), &seen, 0o644))
+        .and_then(|seen| durable::replace(&redirect_state_file(app, "firewall"), &seen, 0o644))
         .map_err(RedirectError::Keep)
 }
 

@@ -20,7 +20,7 @@ pub enum RedirectError {
     #[error(
         "root has not allowed the requested redirect; hint: run `relupctl app setup {0}` with `--listen` and `--redirect-to` matching the spec"
     )]
-    Wish(AppName),
+    NotPermitted(AppName),
     #[error("cannot read {path}")]
     Read {
         path: PathBuf,
@@ -62,7 +62,7 @@ impl From<&Listening> for Permit {
     }
 }
 
-pub(crate) fn kept_file(app: &AppName, extension: &str) -> PathBuf {
+pub(crate) fn redirect_state_file(app: &AppName, extension: &str) -> PathBuf {
     Path::new(KEPT).join(format!("{app}.{extension}"))
 }
 

@@ -22,7 +22,7 @@ impl Driver {
             };
             return Ok(vec![check("P1 release is placed", result)]);
         }
-        let agree = simulated::stands_on_from(&observed, transition);
+        let agree = simulated::check_current_version(&observed, transition);
         let mut checks = vec![
             check("P1 release is placed", CheckResult::Passed),
             check("P6 pointers and release handler agree", agree),

@@ -121,11 +121,11 @@ impl GroundTruth for Fleet {
         self.changing.contains(&node)
     }
 
-    fn could_tell(&self, node: NodeId, _app: &AppName) -> bool {
+    fn could_report(&self, node: NodeId, _app: &AppName) -> bool {
         !self.cut_off.contains(&node)
     }
 
-    fn may_be_out_of_reach(&self, node: NodeId) -> bool {
+    fn may_be_unreachable(&self, node: NodeId) -> bool {
         self.cut_off.contains(&node)
     }
 }

@@ -112,7 +112,7 @@ fn s4_an_app_that_is_retired_without_being_removed_is_found() {
             on_disk: None,
             truth: truth("2.0.0", "2.0.0"),
         };
-        an_app_ends_only_where_it_is_taken_away(&effect).is_some()
+        only_a_removed_app_is_retired(&effect).is_some()
     };
     assert!(!found(Some(Removal::KeepFiles), Some(AT)));
     assert!(found(Some(Removal::KeepFiles), None));
