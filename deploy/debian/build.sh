@@ -48,8 +48,8 @@ file "$deploy/systemd/relupd.service" usr/lib/systemd/system/relupd.service
 file "$deploy/systemd/relupd-upgrade.service" usr/lib/systemd/system/relupd-upgrade.service
 file "$deploy/systemd/relupd-upgrade-resume.service" usr/lib/systemd/system/relupd-upgrade-resume.service
 file "$deploy/systemd/relupd-app@.service" usr/lib/systemd/system/relupd-app@.service
-# An app's second life has the same unit, but for its name in the journal. `relupctl app setup` gives it the same drop-ins.
-sed -e 's/^Description=.*/&, in its life b/' -e '/^\[Install\]/,$d' -e '/^AssertPathExists/s/app@/app-b@/' \
+# Slot b has the same unit, except for its name in the journal. `relupctl app setup` gives it the same drop-ins.
+sed -e 's/^Description=.*/&, in slot b/' -e '/^\[Install\]/,$d' -e '/^AssertPathExists/s/app@/app-b@/' \
     -e 's/^ExecStart=.*/&\nEnvironment=RELUPD_LIFE=b\nSyslogIdentifier=life-b/' \
     "$deploy/systemd/relupd-app@.service" >"$work/relupd-app-b@.service"
 file "$work/relupd-app-b@.service" usr/lib/systemd/system/relupd-app-b@.service

@@ -1,5 +1,5 @@
 name: Prepare the container
-description: Provides what the Makefile cannot install by itself.
+description: Provides what the Makefile cannot install.
 
 runs:
   using: composite

@@ -394,7 +394,7 @@ mod tests {
         waits(&view, "no leader");
         let mut view = five();
         at(&mut view, "n2").confirmed = false;
-        waits(&view, "n2 has not caught up");
+        waits(&view, "n2 is still catching up");
         let mut view = five();
         at(&mut view, "n5").busy = true;
         waits(&view, "the installer on n5");

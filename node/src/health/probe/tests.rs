@@ -111,7 +111,7 @@ async fn a_program_passes_or_fails_by_its_exit_status() {
     std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).expect("an executable");
     let of_windows = Probe::Exec { command: vec![script.display().to_string()] };
     let reason = ask(of_windows, LONG).await.expect_err("no shell has this name");
-    assert!(reason.contains("line ends of Unix"), "{reason}");
+    assert!(reason.contains("Unix line endings"), "{reason}");
 }
 
 #[tokio::test]
