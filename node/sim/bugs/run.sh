@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Deliberate bugs: applies each patch beside this script to a copy of the sources, builds the simulator of it and
-# runs seeds until a promise is broken. A bug that survives them is a hole in the model, the faults or the checks.
-# The sources as they are run first: a seed that fails there would prove nothing about a bug.
+# Applies each patch in this directory to a copy of the sources, builds the simulator from it, and runs seeds until a
+# promise is broken. A bug that is not caught shows a gap in the model, the faults or the checks.
+# The unpatched sources run first, because a seed that fails without a bug proves nothing about one.
 #
-#   node/sim/bugs/run.sh [NAME ...]      only these bugs
-#   SEEDS=300                            so many seeds for each at most
-#   PATIENCE=600                         so many seconds for each at most
-#   ONLY_BUGS=1                          the sources themselves are known to hold
+#   node/sim/bugs/run.sh [NAME ...]      run only these bugs
+#   SEEDS=300                            maximum number of seeds for each bug
+#   PATIENCE=600                         maximum number of seconds for each bug
+#   ONLY_BUGS=1                          skip the run of the unpatched sources
 #
-# Writes target/sim/bugs/results.tsv, from which `relupd-sim` takes the two figures of its report; a run of some bugs
-# renews their lines alone.
+# Writes target/sim/bugs/results.tsv, which `relupd-sim` reads for two figures in its report. Running only some bugs
+# updates only their lines.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 root=$PWD
@@ -18,16 +18,17 @@ work=$root/target/sim/bugs
 tree=$work/tree
 seeds=${SEEDS:-300}
 patience=${PATIENCE:-600}
-# One for all bugs, and apart from the workspace's: cargo takes a copy's crates for the workspace's own, stale ones included.
+# Shared by all bugs, but not with the workspace: cargo would mistake the copy's crates, even stale ones, for its own.
 export CARGO_TARGET_DIR=$work/target
-# Seeds spend most of their time in relupd-core. To optimise the daemon too would add two minutes to each build.
+# Seeds spend most of their time in relupd-core. Optimizing the daemon too would add two minutes to each build.
+# Its debug assertion on the state's invariants is off, as in `make sim`: it would panic before a promise catches the bug.
 quick=(--config profile.dev.incremental=true --config profile.dev.package.relupd-core.opt-level=1
-    --config 'profile.dev.package."*".opt-level=2')
+    --config profile.dev.package.relupd-core.debug-assertions=false --config 'profile.dev.package."*".opt-level=2')
 
 mkdir -p "$tree"
-# After an interrupted build, what rustc has cached may no longer link.
+# An interrupted build can leave an incremental cache that fails to link.
 rm -rf "$CARGO_TARGET_DIR/debug/incremental"
-# Only what differs is written, so that cargo builds what a patch touches and nothing else.
+# Copies only the files that differ, so that cargo rebuilds only what a patch touches.
 refresh() {
     find Cargo.toml Cargo.lock proto node ctl chaos-tests -type f -print0 | while IFS= read -r -d '' file; do
         cmp --silent "$file" "$tree/$file" || install -D --mode 644 "$file" "$tree/$file"
@@ -41,7 +42,7 @@ build() {
     (cd "$tree" && cargo build --quiet "${quick[@]}" -p relupd-sim --bin relupd-sim) && cp "$CARGO_TARGET_DIR/debug/relupd-sim" "$work/relupd-sim"
 }
 
-# One line: PROMISE SEED, or nothing where all seeds have passed.
+# Prints `PROMISE SEED`, or nothing if all seeds pass.
 first_broken() {
     timeout "$patience" "$work/relupd-sim" --until-violation --max-seeds "$seeds" --from "${1:-1}" >"$work/output" 2>&1 || true
     awk '/^S[0-9]+:|^[a-z]+:/ { promise = $1; sub(":", "", promise) } /replay: .* --seed/ { print promise, $NF; exit }' "$work/output"
@@ -57,12 +58,12 @@ if [ -z "${ONLY_BUGS:-}" ]; then
     build
     read -r promise seed _ <<<"$(first_broken) - -"
     if [ "$promise" != - ]; then
-        echo "the sources themselves break $promise at seed $seed: mend that first" >&2
+        echo "the unpatched sources break $promise at seed $seed; fix that first" >&2
         exit 1
     fi
 fi
 
-# The line of one bug, in the place of the one it had. A line whose patch is gone goes with it.
+# Replaces one bug's line in the results, and drops the lines of deleted patches.
 record() {
     { while IFS=$'\t' read -r known promise seed; do
         [ "$known" != "$1" ] && [ -e "$bugs/$known.patch" ] && printf '%s\t%s\t%s\n' "$known" "$promise" "$seed"
