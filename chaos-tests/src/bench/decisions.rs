@@ -260,7 +260,7 @@ async fn fail_health(
     };
     logs.wait_for("the node bakes", bakes).await?;
     *health_port = None;
-    let judged = |entry: &LogLine| here(entry) && entry.has_message("the verdict on this node is: failed");
+    let judged = |entry: &LogLine| here(entry) && entry.has_message("the rollout failed on this node");
     let verdict = logs.wait_for("a verdict", judged).await?;
     let of_rollout = |entry: &LogLine| entry.field("rollout") == id;
     let halted = logs.wait_for("a halt", |entry| of_rollout(entry) && entry.decided("Halt {")).await?;

@@ -124,7 +124,7 @@ async fn time_vm_death(cluster: &LocalCluster, logs: &mut DaemonLogs) -> anyhow:
     let killed_at = wall();
     vm.signal(Signal::KILL, false);
     let verdict = logs.wait_for("a verdict", |entry| {
-        entry.node == VICTIM && entry.has_message("the verdict on this node is: failed")
+        entry.node == VICTIM && entry.has_message("the rollout failed on this node")
     });
     let ms = ms_between(killed_at, verdict.await?.at);
     let end = ctl.watch_to_end(&id).await?;

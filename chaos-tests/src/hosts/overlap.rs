@@ -158,7 +158,7 @@ async fn survive(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
     host.run(&["systemctl", "restart", &a]).await?;
     wait::until("life a has declined", PATIENCE, async || Ok((!is_active(host, &a).await?).then_some(())))
         .await?;
-    ensure!(host.journal(&a).await.contains("runs as its life b now"), "life a does not say why it ends");
+    ensure!(host.journal(&a).await.contains("runs in slot b"), "slot a does not log why it exits");
 
     let (before, _) = hosts.app_info(last).await?;
     host.run(&["systemctl", "kill", "--signal=KILL", "--kill-whom=main", &b]).await?;

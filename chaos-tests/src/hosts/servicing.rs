@@ -73,7 +73,7 @@ pub(super) async fn crash(hosts: &ContainerHosts, show: Show) -> anyhow::Result<
     let (ctl, file) = (hosts.ctl(1)?, hosts.directory().join("fetched.dump"));
     ensure!(http::get(hosts.apps()[0].1, "/crash/SHOP_SICK_FILE").await.is_err(), "the app lives on");
     let named = async || {
-        Ok(Some(ctl.run(&["events"]).await?.stdout).filter(|shown| shown.contains("wrote the crash dump")))
+        Ok(Some(ctl.run(&["events"]).await?.stdout).filter(|shown| shown.contains("wrote crash dump")))
     };
     let events = wait::until("the dump is named", PATIENCE, named).await?;
     ensure!(

@@ -22,6 +22,10 @@ const PROGRESS: &str = "/var/lib/relupd-upgrade/progress.json";
 const OLD: &str = "0.1.0-2";
 const NEXT: &str = "0.1.0-3";
 const BROKEN: &str = "0.1.0-4";
+/// The relupctl in `--programs` drives the whole scene. Its wording in 0.1.0 and 0.2.0, then in this version.
+const UNTRUSTED_KEY: [&str; 2] =
+    ["does not take packages signed by this key", "does not trust the signing key"];
+const HAND_OVER: [&str; 2] = ["hands over", "transferring leadership"];
 
 /// dpkg, a minute in which the new daemon is checked, the way back, and a busy machine.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -136,7 +140,7 @@ async fn trust(hosts: &ContainerHosts, packages: &Packages) -> anyhow::Result<()
     ctl.run(&["upgrade", "new-key", &other]).await?;
     let refused = ctl.expect_refusal(&["cluster", "upgrade", &packages.path(OLD), "--key", &other]).await?;
     ensure!(
-        refused.contains("does not take packages signed by this key"),
+        UNTRUSTED_KEY.iter().any(|text| refused.contains(text)),
         "unexpected answer to a foreign key: {refused}"
     );
     Ok(())
@@ -159,7 +163,7 @@ async fn roll(
         ensure!(node.daemon_version == version, "{} runs {}", node.name, node.daemon_version);
     }
     let lines: Vec<&str> = ended.stdout.lines().collect();
-    let handed = lines.iter().position(|line| line.contains("hands over"));
+    let handed = lines.iter().position(|line| HAND_OVER.iter().any(|text| line.contains(text)));
     let handed = handed.context("the leader did not hand over")?;
     ensure!(
         lines[handed..].iter().filter(|line| line.contains(" -> ")).count() == 1,

@@ -217,7 +217,7 @@ bake = "1s"
         // Releases share the host, so a busy node is asked again.
         let output = wait::until("the node answers in time", PATIENCE, async || {
             let output = self.setup.ctl.run(&["plan", self.name(), newer]).await?.stdout;
-            Ok((!output.contains("not checked now")).then_some(output))
+            Ok((!output.contains("not checked:")).then_some(output))
         })
         .await?;
         self.expect_output(&output)?;

@@ -26,7 +26,7 @@ impl TestNode {
         wait::until("the release is gone, and the file is not", SETTLE, async || {
             self.cluster.ensure_daemon(0)?;
             let status = self.ctl().run(&["status"]).await?.stdout;
-            ensure!(status.contains("/upload") && !status.contains("for now"), "{status}");
+            ensure!(status.contains("/upload") && !status.contains("cannot delete"), "{status}");
             ensure!(status.matches(".left/").count() == 1, "more than the file is left: {status}");
             ensure!(
                 !fs::read_to_string(root.join("releases/RELEASES"))?.contains(&format!("\"{version}\"")),
