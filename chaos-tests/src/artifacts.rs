@@ -27,15 +27,13 @@ impl Binaries {
         Ok(found)
     }
 
-    /// The build of the running program. Tests lie one directory deeper, in `deps`.
+    /// The build of the running program. Tests are one directory deeper, in `deps`.
     pub fn of_this_build() -> anyhow::Result<Self> {
         let this = env::current_exe()?;
-        let directory = this.parent().context("a program lies in a directory")?;
+        let directory = this.parent().context("the program has no directory")?;
         match Self::in_directory(directory) {
             Ok(found) => Ok(found),
-            Err(_) => {
-                Self::in_directory(directory.parent().context("a test lies below its target directory")?)
-            }
+            Err(_) => Self::in_directory(directory.parent().context("the test has no target directory")?),
         }
     }
 }
@@ -95,7 +93,7 @@ impl ElixirSamples {
         self.0.join(format!("greeter-{version}.tar.gz"))
     }
 
-    /// As mix builds it by itself, for upgrades by restart.
+    /// As mix builds it by default, for upgrades by restart.
     #[must_use]
     pub fn without_sasl(&self, version: &str) -> PathBuf {
         self.0.join(format!("plain-{version}.tar.gz"))
@@ -157,8 +155,8 @@ pub fn stub_release(directory: &Path, name: &str, version: &str) -> anyhow::Resu
     Ok(archive)
 }
 
-/// As many releases of the sample app as a test needs: 1.1, 1.2 and so on, each a hot upgrade of the one before. They differ
-/// in their version and in one file.
+/// As many releases of the sample app as a test needs: 1.1, 1.2 and so on, each a hot upgrade of the one before. They
+/// differ in their version and in one file.
 #[derive(Debug)]
 pub struct ReleaseSeries {
     tree: tempfile::TempDir,
@@ -167,7 +165,7 @@ pub struct ReleaseSeries {
 }
 
 impl ReleaseSeries {
-    /// It begins after 0.1.0.
+    /// The series starts after 0.1.0.
     pub async fn new(samples: &Samples) -> anyhow::Result<Self> {
         let tree = tempfile::tempdir()?;
         let unpacked =
@@ -208,7 +206,7 @@ impl ReleaseSeries {
     }
 }
 
-/// Apps whose nodes count on each other's messages.
+/// Apps whose nodes depend on each other's messages.
 pub(crate) const CHOIR_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sample/choir");
 
 /// The directory with their archives, built by the Erlang in `PATH`, or by that of the system below `root`.

@@ -1,4 +1,5 @@
-//! Drives the sample apps `choir` and `radio`, and judges their Erlang cluster by what their nodes hear of each other.
+//! Drives the sample apps `choir` and `radio`, and checks their Erlang cluster by the messages that their nodes
+//! exchange.
 
 use crate::artifacts::CHOIR_SOURCES;
 use crate::cluster::{LocalCluster, listen_by_socket};
@@ -15,7 +16,7 @@ use tokio::process::Command;
 /// Longer than OTP takes to give up a silent connection.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
-/// What a node says about itself.
+/// A node's report about itself.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Voice {
     pub node: String,
@@ -39,7 +40,7 @@ pub struct Choir {
     pub directory: PathBuf,
     /// The spec's first lines, which end within `[environment]`.
     pub head: String,
-    /// Ports of two lives, if it takes its socket from relupd.
+    /// Ports of the two slots, if it takes its socket from relupd.
     pub slots: Option<[u16; 2]>,
 }
 
@@ -133,7 +134,7 @@ impl Choir {
     /// Waits until each node sees exactly the others, and has got a new message from each.
     pub async fn in_tune(&self) -> anyhow::Result<Vec<Voice>> {
         let mut before: Option<Vec<Voice>> = None;
-        wait::until(&format!("all nodes of {} hear each other", self.app), PATIENCE, async || {
+        wait::until(&format!("all nodes of {} are connected", self.app), PATIENCE, async || {
             let now = self.voices().await?;
             let before = before.get_or_insert_with(|| now.clone());
             let hears_all = |(ear, earlier): (&Voice, &Voice)| {
@@ -146,7 +147,7 @@ impl Choir {
         .await
     }
 
-    /// Hot up and back without losing a message, and then through a restart. It begins and ends on 1.0.0.
+    /// Hot up and back without losing a message, and then through a restart. Starts and ends on 1.0.0.
     pub async fn roll_around(&self) -> anyhow::Result<()> {
         let kept = |voices: &[Voice]| voices.iter().map(|voice| (voice.pid, voice.lost)).collect::<Vec<_>>();
         let before = self.in_tune().await?;
@@ -168,7 +169,7 @@ impl Choir {
         Ok(())
     }
 
-    /// Waits until the certificates that the VMs have now have expired, and has them connect anew.
+    /// Waits until the certificates that the VMs have now have expired, and has them reconnect.
     pub async fn outlive_certificates(&self) -> anyhow::Result<()> {
         let listed: serde_json::Value = self.ctl.json(&["app", "peers", self.app]).await?;
         let end =
@@ -188,7 +189,7 @@ impl Choir {
     }
 }
 
-/// At how many of these ports somebody gets in who knows the cookie in `roster`. See `knock.escript` for `how`.
+/// The number of these ports that admit a client with the cookie in `peer_list`. See `knock.escript` for `how`.
 pub async fn let_in(how: impl AsRef<Path>, peer_list: &Path, ports: &[SocketAddr]) -> anyhow::Result<u64> {
     let mut command = Command::new("escript");
     command.arg(Path::new(CHOIR_SOURCES).join("knock.escript")).arg(how.as_ref()).arg(peer_list);

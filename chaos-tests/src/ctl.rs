@@ -198,7 +198,7 @@ impl Ctl {
     pub async fn watch_to_end(&self, id: &str) -> anyhow::Result<RolloutJson> {
         let ended = self.try_run(&["rollout", "watch", id, "--timeout", "150s"]).await?;
         let rollout = self.rollout(id).await?;
-        // 1 stands for a refused rollout, and for an error.
+        // 1 means a refused rollout, and for an error.
         if ended.code == 5 || ended.code == 1 && rollout.summary.phase != "refused" {
             bail!("rollout {id} does not end:\n{}{}", ended.stdout, ended.stderr);
         }

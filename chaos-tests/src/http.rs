@@ -34,7 +34,7 @@ pub async fn get_within(address: SocketAddr, path: &str, patience: Duration) -> 
     }
 }
 
-/// Whether nobody has seen the request, because nobody listens at the address.
+/// Whether the connection was refused, so that no server has seen the request.
 pub(crate) fn is_refused(error: &anyhow::Error) -> bool {
     let is_refusal = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
     error.chain().any(|cause| cause.downcast_ref::<io::Error>().is_some_and(is_refusal))
@@ -73,7 +73,7 @@ fn parse(text: &str) -> Option<HttpResponse> {
     Some(HttpResponse { status, body: body.to_owned() })
 }
 
-/// A client that keeps its connection until the server's answer says that it closes. It never asks twice, so a connection
+/// A client that keeps its connection until the server's answer says that it closes. It never retries, so a connection
 /// that is closed without warning costs a request.
 #[derive(Debug, Default)]
 pub(crate) struct KeptAlive(Option<BufReader<TcpStream>>);

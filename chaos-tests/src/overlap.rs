@@ -1,4 +1,4 @@
-//! Overlapping restarts under load, on any cluster: up and back, and a release that is ill on the second node.
+//! Overlapping restarts under load, on any cluster: up and back, and a release that is unhealthy on the second node.
 
 use crate::cluster::APP;
 use crate::ctl::Ctl;
@@ -10,7 +10,7 @@ use std::path::PathBuf;
 /// No relup connects them.
 pub const VERSIONS: [&str; 2] = ["0.1.0", "0.4.0"];
 
-/// Answers 500 to health checks where the host's file says so. No relup leads there from the others.
+/// Answers 500 to health checks on hosts that have the marker file. The other versions have no relup to it.
 pub const UNHEALTHY: &str = "0.3.0";
 
 /// The sample app with `restart = "overlap"`, on the first of [`VERSIONS`].
@@ -42,13 +42,15 @@ impl Overlapping {
         self.roll(VERSIONS[0], "completed").await
     }
 
-    /// Rolls [`UNHEALTHY`] out, which must be ill on the second node. The first node goes there and back. The second one keeps
-    /// its VM, and no client of it meets the new version.
+    /// Rolls [`UNHEALTHY`] out, which must fail its health checks on the second node. The first node upgrades and rolls
+    /// back. The second one keeps its VM, and none of its clients sees the new version.
     pub async fn rollback(&self) -> anyhow::Result<LoadRecord> {
         let load = self.load()?;
         self.roll(UNHEALTHY, "reverted").await?;
         let record = load.stop().await?;
-        let [(first, _), (second, _), ..] = &self.apps[..] else { return None.context("it takes two nodes") };
+        let [(first, _), (second, _), ..] = &self.apps[..] else {
+            return None.context("needs two nodes");
+        };
         ensure!(
             record.versions(first) == [VERSIONS[0], UNHEALTHY],
             "{first} ran {:?}",

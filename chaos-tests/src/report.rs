@@ -314,7 +314,7 @@ impl Show {
 
     fn line(self, text: &str) {
         match self {
-            // Goes on if stdout is closed: the exit code counts, too.
+            // Continues if stdout is closed, because the exit code still matters.
             Self::Stdout => drop(writeln!(std::io::stdout().lock(), "{text}")),
             Self::Silent => {}
         }

@@ -1,4 +1,4 @@
-//! Variables as people write them into a spec, and what an app must find of them, whoever starts it.
+//! Variables as people write them into a spec, and the values that an app must see, however it is started.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ TWO_LINES = "one\ntwo"
 UMLAUT = "grün"
 "#;
 
-/// Everything that is wrong with the variables of a VM on this node. `colour` is the value that counts there.
+/// Everything that is wrong with the variables of a VM on this node. `colour` is the value that applies there.
 #[must_use]
 pub fn mistakes(found: &BTreeMap<String, String>, node: &str, colour: &str) -> Vec<String> {
     let expected = [

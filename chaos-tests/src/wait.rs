@@ -8,40 +8,39 @@ use std::time::Duration;
 /// Between two polls. Most start a process, so long waits poll less often.
 const INTERVAL: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_millis(200);
 
-/// For cheap looks, if the next step must not be late.
+/// For cheap polls, if the next step must not be late.
 const SHORT_INTERVAL: RangeInclusive<Duration> = Duration::from_millis(3)..=Duration::from_millis(3);
 
 /// The pause grows to this fraction of the time waited, which bounds its share of a measured time.
 const PAUSE_DIVISOR: u32 = 20;
 
-/// Waits until `look` returns something. After `patience` it fails with `what`, and with the error of the
-/// last look.
+/// Waits until `poll` returns something. After `patience` it fails with `what`, and with the error of the last poll.
 pub async fn until<T>(
     what: &str,
     patience: Duration,
-    look: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
+    poll: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
 ) -> anyhow::Result<T> {
-    every(INTERVAL, what, patience, look).await
+    every(INTERVAL, what, patience, poll).await
 }
 
-/// Like [`until`], with more frequent looks.
+/// Like [`until`], with more frequent polls.
 pub async fn closely<T>(
     what: &str,
     patience: Duration,
-    look: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
+    poll: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
 ) -> anyhow::Result<T> {
-    every(SHORT_INTERVAL, what, patience, look).await
+    every(SHORT_INTERVAL, what, patience, poll).await
 }
 
 async fn every<T>(
     interval: RangeInclusive<Duration>,
     what: &str,
     patience: Duration,
-    mut look: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
+    mut poll: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
 ) -> anyhow::Result<T> {
     let start = monotonic();
     loop {
-        let last = look().await;
+        let last = poll().await;
         if let Ok(Some(found)) = last {
             return Ok(found);
         }

@@ -1,4 +1,4 @@
-//! What can be known of an app without asking relupd: its own answers, and its processes in /proc.
+//! Evidence about an app that does not come from relupd: its own answers, and its processes in /proc.
 
 use crate::{http, wait};
 use anyhow::{Context as _, bail};
@@ -28,7 +28,7 @@ pub struct AppInfo {
     pub greeting: String,
 }
 
-/// What the app and the kernel say about a VM.
+/// A VM as the app and the kernel report it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppSnapshot {
     pub info: AppInfo,
@@ -105,7 +105,7 @@ impl ProcessId {
         fields.first().is_some_and(|state| state != "Z") && start_time(self.pid) == Some(self.start_time)
     }
 
-    /// The variables that the program was started with. Empty if it has ended.
+    /// The variables that the program was started with. Empty if it has exited.
     #[must_use]
     pub fn environment(self) -> BTreeMap<String, String> {
         parse_environment(&fs::read(format!("/proc/{}/environ", self.pid)).unwrap_or_default())

@@ -1,4 +1,4 @@
-//! How long somebody waits for a console or an answer, from the start of relupctl to its end.
+//! The latency of `app console` and `app rpc`, from the start of relupctl to its exit.
 
 use super::{Benchmarks, Timings};
 use crate::artifacts::choirs;
@@ -17,7 +17,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     let radio = Choir::on(&cluster, "radio", "")?;
     radio.prepare(&choirs(None).await?, "mode = \"off\"").await?;
     radio.roll(Some("1.0.0")).await?;
-    // Without input a console ends at its first prompt.
+    // Without input a console exits at its first prompt.
     let console = ["app", "console", "radio", "--node", "n3"];
     for (figure, words, percentile, bound) in
         [(PROMPT, console, 100, 300.0), (RPC, ["app", "rpc", "radio", "1 + 1", "--all"], 50, 20.0)]

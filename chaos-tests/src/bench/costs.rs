@@ -203,7 +203,7 @@ struct ReflinkDisk {
 }
 
 impl ReflinkDisk {
-    /// None if nothing can be mounted, which takes root.
+    /// None if nothing can be mounted, which requires root.
     async fn mount(at: &Path) -> Option<Self> {
         let image = at.with_extension("image");
         let mounted = async {

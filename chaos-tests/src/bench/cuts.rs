@@ -160,8 +160,8 @@ async fn bump(app: SocketAddr) -> anyhow::Result<Bumped> {
 }
 
 impl Answers {
-    /// Counts missing between the first and the last, counts given twice, and one for each VM after the
-    /// first, since a new VM has lost them all. A failed request may have been counted all the same.
+    /// Counts missing between the first and the last, counts given twice, and one for each VM after the first, since a
+    /// new VM has lost them all. A failed request may have been counted anyway.
     fn lost(&self) -> u64 {
         let mut sorted = self.counts.clone();
         sorted.sort_unstable();

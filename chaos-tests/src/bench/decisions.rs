@@ -1,5 +1,5 @@
-//! How long the cluster needs to decide: to commit a command, to carry out a rollout, to go on without its
-//! leader, and to turn a failed rollout back. The apps are fakes.
+//! How long the cluster needs to decide: to commit a command, to carry out a rollout, to continue without its leader,
+//! and to roll back a failed rollout. The apps are fakes.
 
 use super::fake::{ApiClient, FakeCluster, VERSIONS};
 use super::hot::lift_quarantines;
@@ -242,8 +242,7 @@ fn health(port: u16) -> String {
     )
 }
 
-/// Returns the log lines of the verdict, the halt and the way back of a rollout in which this node becomes
-/// unhealthy.
+/// Returns the log lines of the failure, the halt and the rollback of a rollout in which this node becomes unhealthy.
 async fn fail_health(
     fakes: &mut FakeCluster,
     failing: usize,
@@ -264,9 +263,9 @@ async fn fail_health(
     let verdict = logs.wait_for("a verdict", judged).await?;
     let of_rollout = |entry: &LogLine| entry.field("rollout") == id;
     let halted = logs.wait_for("a halt", |entry| of_rollout(entry) && entry.decided("Halt {")).await?;
-    let turns =
+    let acts =
         |entry: &LogLine| here(entry) && entry.has_message("acting") && entry.field("action") == "roll_back";
-    let back = logs.wait_for("the node rolls back", turns).await?;
+    let back = logs.wait_for("the node rolls back", acts).await?;
     logs.wait_for("the rollout ends", |entry| of_rollout(entry) && entry.decided("FinishReverting")).await?;
     Ok([verdict, halted, back])
 }

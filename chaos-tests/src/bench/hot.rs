@@ -1,5 +1,5 @@
-//! Hot upgrades of the sample app in real VMs: how long it is silent, how soon the death of a VM becomes a
-//! verdict, and how long the driver needs without a cluster.
+//! Hot upgrades of the sample app in real VMs: how long it is silent, how soon the agent reports a killed VM, and how
+//! long the driver needs without a cluster.
 
 use super::fake::path_str;
 use super::logs::{self, DaemonLogs};
@@ -232,7 +232,7 @@ async fn time_host(bench: &Benchmarks, releases: &Samples, directory: &Path) -> 
     let turned = monotonic();
     ensure!(
         driver.is_placed(&down.to.version, &Digest::of(OLD.as_bytes())).await?,
-        "{OLD} is not there any more"
+        "{OLD} is no longer on the host"
     );
     driver.install(&down).await?;
     driver.verify(&down).await?;

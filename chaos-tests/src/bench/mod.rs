@@ -1,6 +1,6 @@
-//! Measures what relupd promises in figures, mostly on three real daemons on this machine, with QUIC, mutual
-//! TLS and fsync. Times are taken where things happen: from the daemons' logs, or right before this program
-//! kills something.
+//! Measures relupd against its performance targets, mostly on three real daemons on this machine, with QUIC, mutual TLS
+//! and fsync. Times are taken where things happen: from the daemons' logs, or right before this program kills
+//! something.
 
 mod console;
 mod costs;

@@ -24,7 +24,7 @@ struct Arguments {
     /// Measure only this figure; may be repeated
     #[arg(long, value_name = "NAME", value_parser = FIGURES)]
     only: Vec<String>,
-    /// Directory of relupd and relupctl, built with the feature relupd/testing [default: beside this program]
+    /// Directory of relupd and relupctl, built with the feature relupd/testing [default: this program's directory]
     #[arg(long, value_name = "DIR")]
     bin_dir: Option<PathBuf>,
 }
@@ -34,7 +34,7 @@ async fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let ended = tokio::select! {
         ended = run(&arguments) => ended,
-        signal = interrupted() => signal.and_then(|()| bail!("interrupted; everything started has been ended")),
+        signal = interrupted() => signal.and_then(|()| bail!("interrupted; all child processes were stopped")),
     };
     match ended {
         Ok(true) => ExitCode::SUCCESS,
@@ -82,7 +82,7 @@ async fn interrupted() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Ends the daemons of an earlier run and removes its files.
+/// Stops the daemons of an earlier run and removes its files.
 fn remove_earlier_run(directory: &Path) -> anyhow::Result<()> {
     for name in CLUSTERS {
         let cluster = directory.join(name);

@@ -1,4 +1,4 @@
-//! Measures relupd beside other tools, and prints the tables of README.md.
+//! Measures relupd against other tools, and prints the tables of README.md.
 
 use anyhow::{Context as _, bail, ensure};
 use chaos_tests::artifacts::{Binaries, Samples};
@@ -19,7 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 const HOSTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/hosts");
 
 #[derive(Debug, Parser)]
-#[command(about = "Measures relupd beside Ansible, a script, etcd and serf; hosts need root")]
+#[command(about = "Measures relupd against Ansible, a script, etcd and serf; hosts need root")]
 struct Arguments {
     /// Directory for report.json and all other files
     #[arg(long, value_name = "DIR", default_value = "target/compare")]
@@ -27,10 +27,10 @@ struct Arguments {
     /// Measure only this part, and keep the other figures of the last run; may be repeated
     #[arg(long, value_name = "PART")]
     only: Vec<Part>,
-    /// Directory of relupd and relupctl [default: beside this program]
+    /// Directory of relupd and relupctl [default: this program's directory]
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Play this part on hosts. The program calls itself so, to have fresh namespaces for each
+    /// Play this part on hosts. The program calls itself with this flag, to get fresh namespaces for each part
     #[arg(long, hide = true)]
     on_hosts: Option<Part>,
 }

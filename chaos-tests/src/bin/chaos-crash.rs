@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 #[derive(Debug, Parser)]
 #[command(name = "chaos-crash", about = "Breaks a node at every point of an upgrade, in every possible way")]
 struct Arguments {
-    /// Directory for all files; removed and made anew at the start
+    /// Directory for all files; recreated at the start
     #[arg(long, value_name = "DIR", default_value = "target/crash-matrix")]
     directory: PathBuf,
     /// Play only cells whose description contains this, e.g. "hot-up: power-cut"
@@ -33,7 +33,7 @@ struct Arguments {
     /// Also fail if a target for time is missed; needs an idle machine
     #[arg(long)]
     measure: bool,
-    /// Directory of relupd and relupctl, built with the feature relupd/testing [default: beside this program]
+    /// Directory of relupd and relupctl, built with the feature relupd/testing [default: this program's directory]
     #[arg(long, value_name = "DIR")]
     bin_dir: Option<PathBuf>,
 }
@@ -43,7 +43,7 @@ async fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let ended = tokio::select! {
         ended = run(&arguments) => ended,
-        signal = interrupted() => signal.and_then(|()| bail!("interrupted; everything started has been ended")),
+        signal = interrupted() => signal.and_then(|()| bail!("interrupted; all child processes were stopped")),
     };
     match ended {
         Ok(true) => ExitCode::SUCCESS,
@@ -84,7 +84,7 @@ async fn interrupted() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Ends the daemons of an earlier run and removes its files.
+/// Stops the daemons of an earlier run and removes its files.
 fn remove_earlier_run(directory: &Path) -> anyhow::Result<()> {
     let node = directory.join("node");
     cluster::clean_up(&node);

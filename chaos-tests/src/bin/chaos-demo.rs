@@ -1,5 +1,5 @@
-//! Shows relupd at work on one machine: three daemons, a real release under load, and several failures. Exits
-//! with 0 only if everything that is promised was observed.
+//! Demonstrates relupd on one machine: three daemons, a real release under load, and several failures. Exits with 0
+//! only if everything that is promised was observed.
 
 use anyhow::{Context as _, bail};
 use chaos_tests::artifacts::{Binaries, Samples};
@@ -20,7 +20,7 @@ const VERSIONS: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0"];
 const MARKER: &str = "made-by-chaos-demo";
 
 #[derive(Debug, Parser)]
-#[command(name = "chaos-demo", about = "Shows relupd at work on this machine, and checks what it promises")]
+#[command(name = "chaos-demo", about = "Demonstrates relupd on this machine, and checks what it promises")]
 struct Arguments {
     /// Directory for all files; files of an earlier run there are removed
     #[arg(long, value_name = "DIR", default_value = "target/demo")]
@@ -28,10 +28,10 @@ struct Arguments {
     /// Leave the cluster running
     #[arg(long)]
     keep: bool,
-    /// End what an earlier run has left running, then exit
+    /// Stop what an earlier run has left running, then exit
     #[arg(long, conflicts_with = "keep")]
     stop: bool,
-    /// Directory of relupd and relupctl [default: beside this program]
+    /// Directory of relupd and relupctl [default: this program's directory]
     #[arg(long, value_name = "DIR")]
     bin_dir: Option<PathBuf>,
 }
@@ -41,7 +41,7 @@ async fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let ended = tokio::select! {
         ended = run(&arguments) => ended,
-        signal = interrupted() => signal.and_then(|()| bail!("interrupted; everything started has been ended")),
+        signal = interrupted() => signal.and_then(|()| bail!("interrupted; all child processes were stopped")),
     };
     match ended {
         Ok(true) => ExitCode::SUCCESS,
@@ -74,7 +74,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
         None => Binaries::of_this_build()?,
     };
     remove_earlier_run(&directory)?;
-    show.say("building five versions of the sample app with rebar3, unless they are there already");
+    show.say("building five versions of the sample app with rebar3, unless they are cached");
     let samples = Samples::shared().await?;
     let cluster = LocalCluster::prepare(&directory, binaries, 3)?;
     let mut context = SceneContext { cluster, samples, show };
@@ -123,14 +123,14 @@ async fn play(context: &mut SceneContext, report: &mut RunReport) -> anyhow::Res
     Ok(())
 }
 
-/// Ends an earlier run and removes its files. Refuses a directory that no demo has made.
+/// Stops an earlier run and removes its files. Refuses a directory that the demo did not create.
 fn remove_earlier_run(directory: &Path) -> anyhow::Result<()> {
-    fs::create_dir_all(directory).with_context(|| format!("cannot make {}", directory.display()))?;
+    fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let marker = directory.join(MARKER);
     let entries: Vec<DirEntry> = fs::read_dir(directory)?.collect::<Result<_, _>>()?;
     if !marker.exists() && !entries.is_empty() {
         bail!(
-            "{} is neither empty nor made by the demo: choose another directory with --directory",
+            "{} is neither empty nor created by the demo: choose another directory with --directory",
             directory.display()
         );
     }
@@ -155,5 +155,5 @@ fn keep(context: &mut SceneContext, show: Show) {
             ctl.socket().display()
         ));
     }
-    show.say("`make clean-demo` ends it, as does the next run");
+    show.say("`make clean-demo` stops it, as does the next run");
 }

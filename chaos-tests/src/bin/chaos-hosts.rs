@@ -41,7 +41,7 @@ struct Arguments {
     /// Write the figures to this file
     #[arg(long, global = true, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Directory of relupd and relupctl [default: beside this program]
+    /// Directory of relupd and relupctl [default: this program's directory]
     #[arg(long, global = true, value_name = "DIRECTORY")]
     programs: Option<PathBuf>,
 }
@@ -60,10 +60,10 @@ enum Scene {
     Ansible,
     /// Recover from a lost quorum and a lost cluster, as documented; works with two hosts, too
     Recovery,
-    /// Roll relupd itself from the released version (--programs) to today's and back; also a broken one, and
-    /// one with a power cut in the middle
+    /// Upgrade relupd itself from a released version (--programs) to this one and back; also with a broken package, and
+    /// with a power cut
     Upgrade {
-        /// Directory of today's relupd and relupctl
+        /// Directory of the relupd and relupctl to upgrade to
         #[arg(long, value_name = "DIRECTORY")]
         to: PathBuf,
     },
@@ -75,8 +75,7 @@ enum Scene {
         /// Play only this fault, and skip what is measured without faults; may be repeated
         #[arg(long)]
         fault: Vec<HostFault>,
-        /// Continue the whole matrix where an earlier run of this build stopped, from the file beside
-        /// --report
+        /// Continue the whole matrix where an earlier run of this build stopped, from the file next to --report
         #[arg(long, requires = "full", conflicts_with = "fault")]
         go_on: bool,
         /// Start no more cells after this many minutes
@@ -100,7 +99,7 @@ enum Scene {
         #[arg(long, default_value_t = 100_000)]
         requests: u64,
     },
-    /// Plant openings on one host, and have the audit find them
+    /// Misconfigure one host, and check that the audit finds each exposure
     Audit,
     /// Fetch a crash dump, drain the leader, and measure the disks after a hundred rollouts
     Servicing,
@@ -194,7 +193,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         ContainerHosts::boot(sandbox, &image, &package, binaries, arguments.hosts, Disks::Small).await?;
     let played = play(arguments, &mut hosts, &samples).await;
     if let Err(error) = &played {
-        // Also before the logs: a reader who gets only their beginning must see why.
+        // Also before the logs: the output may be truncated.
         eprintln!("failed: {error:#}\n{}", hosts.consoles());
         eprintln!("{}", hosts.journals().await);
         if arguments.keep {

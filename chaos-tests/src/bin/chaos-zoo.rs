@@ -41,7 +41,7 @@ struct Arguments {
     /// Write the figures to this file
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Directory of relupd and relupctl [default: beside this program]
+    /// Directory of relupd and relupctl [default: this program's directory]
     #[arg(long, value_name = "DIRECTORY")]
     programs: Option<PathBuf>,
 }

@@ -51,7 +51,7 @@ pub struct SpecConfig {
     pub environment: &'static str,
     /// Port of the app, if it is another one than the cluster's.
     pub port: Option<u16>,
-    /// Ports of two lives: the app takes its socket from relupd, and its restarts overlap.
+    /// Ports of the two slots: the app takes its socket from relupd, and its restarts overlap.
     pub slots: Option<[u16; 2]>,
     pub start_grace: Duration,
     /// `revert` or `hold`.
@@ -160,8 +160,8 @@ const PROCESS_OFFSET: u32 = 16;
 
 const PORT_TRIES: u32 = 1000;
 
-/// Finds a port that is free for TCP and UDP on each address. The kernel does not hand it out by itself,
-/// since daemons and apps bind it some time later, and again after each restart.
+/// Finds a port that is free for TCP and UDP on each address. The kernel does not assign it automatically, since
+/// daemons and apps bind it some time later, and again after each restart.
 pub fn free_port(addresses: &[Ipv4Addr]) -> anyhow::Result<u16> {
     for _ in 0..PORT_TRIES {
         let port = next_port();

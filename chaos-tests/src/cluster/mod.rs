@@ -1,5 +1,5 @@
-//! A cluster of real daemons as child processes, each with its own directories and log, on loopback
-//! addresses. Dropping it ends all daemons and app VMs, unless it is kept.
+//! A cluster of real daemons as child processes, each with its own directories and log, on loopback addresses. Dropping
+//! it stops all daemons and app VMs, unless it is kept.
 
 mod config;
 
@@ -102,9 +102,9 @@ impl LocalNode {
 }
 
 impl LocalCluster {
-    /// Makes directories and configurations, and starts nothing.
+    /// Creates directories and configurations, and starts nothing.
     pub fn prepare(directory: &Path, binaries: Binaries, size: u8) -> anyhow::Result<Self> {
-        fs::create_dir_all(directory).with_context(|| format!("cannot make {}", directory.display()))?;
+        fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
         let directory = directory.canonicalize()?;
         let (run, short) = run_directory(&directory)?;
         let addresses: Vec<Ipv4Addr> = (1..=size).map(|last| Ipv4Addr::new(127, 0, 0, last)).collect();
@@ -167,7 +167,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Release roots may lie anywhere in the cluster's directory.
+    /// Release roots may be anywhere in the cluster's directory.
     pub fn allow_roots_everywhere(&mut self) -> anyhow::Result<()> {
         for member in &mut self.members {
             member.config.roots.clone_from(&self.directory);
@@ -261,7 +261,7 @@ impl LocalCluster {
         command.arg("--config").arg(member.config());
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        // Ctrl-C in a terminal reaches the whole group: the harness, not the terminal, ends daemons.
+        // Ctrl-C in a terminal reaches the whole group: the harness, not the terminal, stops daemons.
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         let child = command.spawn().with_context(|| format!("cannot start {}", relupd.display()))?;
         if let Some(identity) = ProcessId::of(child.id()) {
@@ -281,7 +281,7 @@ impl LocalCluster {
         self.spawn_daemon(index)
     }
 
-    /// Waits until a daemon exits by itself. Returns whether it failed, and its last log line.
+    /// Waits until a daemon exits on its own. Returns whether it failed, and its last log line.
     pub async fn wait_for_exit(&mut self, index: usize) -> anyhow::Result<(bool, String)> {
         let member = &mut self.members[index];
         let log = member.log();
@@ -346,7 +346,7 @@ impl Drop for LocalCluster {
         // Daemons first: a running one would start its app again.
         for member in &mut self.members {
             if let Some(mut daemon) = member.daemon.take() {
-                // It may have exited by itself.
+                // It may have exited already.
                 let _ended = daemon.kill();
                 let _reaped = daemon.wait();
             }
@@ -355,7 +355,7 @@ impl Drop for LocalCluster {
     }
 }
 
-/// Ends the daemons and app VMs that an earlier run has left below a directory.
+/// Stops the daemons and app VMs that an earlier run has left below a directory.
 pub fn clean_up(directory: &Path) {
     let Ok(entries) = fs::read_dir(directory) else { return };
     let nodes: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();

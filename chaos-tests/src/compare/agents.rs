@@ -14,7 +14,7 @@ pub(super) struct Agent {
 
 impl Agent {
     pub(super) fn start(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
-        let file = File::create(log).with_context(|| format!("cannot make {}", log.display()))?;
+        let file = File::create(log).with_context(|| format!("cannot create {}", log.display()))?;
         // Variables of the user's could configure it, or name a proxy.
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);

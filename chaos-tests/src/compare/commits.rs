@@ -18,7 +18,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
-/// The two take turns, so that whatever else the machine does meets both.
+/// The two take turns, so that whatever else the machine does affects both.
 const TURNS: usize = 30;
 const WRITES_IN_A_TURN: usize = 100;
 
@@ -95,7 +95,7 @@ impl Etcd {
         let all: Vec<_> = peers.iter().map(|(name, url)| format!("{name}={url}")).collect();
         let mut members = Vec::new();
         for (name, url) in &peers {
-            // etcd wants a host and a port, and makes a socket of that name where it runs.
+            // etcd wants a host and a port, and creates a socket of that name where it runs.
             let socket = format!("{name}:0");
             let clients = format!("unix://{socket}");
             let mut command = Command::new("etcd");

@@ -1,6 +1,6 @@
-//! Fifty daemons of relupd, then fifty agents of serf with its defaults for a LAN: what they take while idle,
-//! and how long it takes until all of them have logged that one was killed. serf only gossips; relupd also
-//! keeps its raft cluster.
+//! Fifty daemons of relupd, then fifty agents of serf with its defaults for a LAN: what they use while idle, and how
+//! long it takes until all of them have logged that one was killed. serf only gossips; relupd also keeps its raft
+//! cluster.
 
 use super::agents::Agent;
 use super::percentile;
@@ -41,7 +41,7 @@ struct Member {
     mention: String,
 }
 
-/// How a tool is known in the report, and by which words its log tells of a death.
+/// A tool's name in the report, and the text with which it logs a dead node.
 struct Tool {
     name: &'static str,
     death: &'static str,
@@ -152,7 +152,7 @@ async fn idle(members: &[Member]) -> anyhow::Result<(Vec<f64>, Vec<f64>)> {
     Ok(usages()?.into_iter().zip(before).map(share).unzip())
 }
 
-/// Returns the seconds until all that are alive have logged the death. Each comes with where its log counts.
+/// Returns the seconds until all that are alive have logged the death. Each comes with the offset to read its log from.
 async fn kill(tool: &Tool, victim: &Member, alive: &[(&Member, usize)]) -> anyhow::Result<f64> {
     let mut unaware = alive.to_vec();
     let began = monotonic();

@@ -1,4 +1,4 @@
-//! relupd beside the tools that a team would use instead, on the same work and the same machine. Each part
+//! Compares relupd with the tools that a team would use instead, on the same work and the same machine. Each part
 //! measures all its contestants by the same code, and from outside.
 
 mod agents;
@@ -31,9 +31,9 @@ pub enum Part {
     Ansible,
     /// A shell script over ssh
     Script,
-    /// The latency of a commit, beside etcd
+    /// The latency of a commit, compared with etcd
     Commits,
-    /// Fifty idle daemons and the death of some, beside serf
+    /// Fifty idle daemons and the death of some, compared with serf
     Members,
 }
 

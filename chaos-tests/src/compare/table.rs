@@ -1,4 +1,4 @@
-//! The figures of a run as the two tables that README.md has. Pure.
+//! The figures of a run as the two tables that README.md has.
 
 use crate::report::RunReport;
 
@@ -12,7 +12,7 @@ const UPGRADERS: [(&str, &str); 5] = [
 ];
 
 const UPGRADES: &str = "| three hosts, 200 requests/s each | time per host | requests lost per host | \
-                        a release that is sick on the second host |\n|---|---|---|---|\n";
+                        a release that is unhealthy on the second host |\n|---|---|---|---|\n";
 
 const PEERS: &str = "| | relupd | the other | ratio |\n|---|---|---|---|\n";
 
@@ -54,7 +54,7 @@ fn upgrade(report: &RunReport, part: &str, title: &str) -> Option<String> {
     let left = match (value("bad_release_hosts_left_on_it")?, value("bad_release_hosts_left_sick")?) {
         (0.0, 0.0) => "all hosts are back".to_owned(),
         (on_it, 0.0) => format!("{on_it} of 3 left on it"),
-        (on_it, unhealthy) => format!("{on_it} of 3 left on it, {unhealthy} sick"),
+        (on_it, unhealthy) => format!("{on_it} of 3 left on it, {unhealthy} unhealthy"),
     };
     Some(format!(
         "| {title} | {seconds:.1} s{ratio} | {lost} | {left} after {ended:.1} s; {lost_by_it} requests lost |\n"
@@ -95,7 +95,7 @@ mod tests {
             ("script_bad_release_hosts_left_sick", 1.0),
         ]);
         let row = "| shell script | 2.0 s (0.25 of Ansible's) | 1 | \
-                   2 of 3 left on it, 1 sick after 14.0 s; 700 requests lost |\n";
+                   2 of 3 left on it, 1 unhealthy after 14.0 s; 700 requests lost |\n";
         assert_eq!(markdown(&report), format!("{UPGRADES}{row}"));
     }
 }

@@ -16,16 +16,16 @@ use std::time::Duration;
 /// What runs when the work begins.
 pub(super) const FIRST: &str = "0.1.0";
 
-/// Only the first of these has to be brought to the hosts.
+/// Only the first of these has to be copied to the hosts.
 pub(super) const GOOD: [&str; 3] = ["0.2.0", FIRST, "0.2.0"];
 
-/// It is sick where the file exists that `SHOP_SICK_FILE` names.
+/// Unhealthy on hosts that have the file named by `SHOP_SICK_FILE`.
 pub(super) const BAD: &str = "0.3.0";
 
 /// Index of the host on which that file exists.
 pub(super) const UNHEALTHY_HOST: usize = 1;
 
-/// A tool may end while the app still starts.
+/// A tool may exit while the app is still starting.
 const START_PATIENCE: Duration = Duration::from_secs(30);
 
 /// A tool that has installed [`FIRST`] on three hosts.

@@ -25,14 +25,14 @@ impl fmt::Display for CrashCell {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CellVerdict {
-    /// The node is entirely on the pair that the cluster decided.
+    /// The node is entirely on the revision that the cluster decided.
     Ok {
         /// None if nothing is installed.
-        on: Option<CellPair>,
+        on: Option<CellRevision>,
         /// Phase in which the rollout ended.
         phase: String,
     },
-    /// relupd says what is wrong and which command to run.
+    /// relupd reports what is wrong and which command to run.
     NeedsOperator {
         /// Output of `relupctl rollout show`.
         shown: String,
@@ -53,7 +53,7 @@ pub struct CellOutcome {
     pub hang: bool,
 }
 
-/// How releases lie on the node's disk.
+/// How releases are stored on the node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum ReleaseLayout {
     /// Each release on its own
@@ -66,7 +66,7 @@ pub enum ReleaseLayout {
 
 /// A version, with the settings that its VM was started with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct CellPair {
+pub struct CellRevision {
     pub version: &'static str,
     pub settings: CellSettings,
 }
@@ -105,7 +105,7 @@ pub struct CellTransition {
     /// None if nothing is installed.
     pub from: Option<&'static str>,
     pub to: &'static str,
-    /// Settings that the rollout brings.
+    /// Settings that the rollout applies.
     pub settings: CellSettings,
     /// Method that the plan must choose.
     pub method: &'static str,
@@ -117,7 +117,7 @@ pub struct CellTransition {
 pub enum Direction {
     /// To the new version.
     Forward,
-    /// Back to the old version. Faults strike on the way back.
+    /// Back to the old version. Faults strike during the rollback.
     Backward(RevertedBy),
     /// To the new version, after its push was broken and repeated.
     AfterPush,
@@ -125,14 +125,14 @@ pub enum Direction {
     AfterRemoval,
 }
 
-/// What turns the rollout back.
+/// The cause of the rollback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RevertedBy {
     /// Health checks, which passed before.
     Health,
     /// An operator: after a start, health checks would first wait for `start_grace`.
     Operator,
-    /// An operator, once the new life is the only one.
+    /// An operator, once the new instance is the only one.
     LateOperator,
 }
 
@@ -152,7 +152,7 @@ pub(super) const TRANSITIONS: [CellTransition; 17] = [
     with_new_settings(forward("pair-up", Some("0.1.0"), "0.2.0", "restart")),
     with_new_settings(backward("pair-back", Some("0.2.0"), "restart", RevertedBy::Operator)),
     with_new_settings(forward("settings", Some("0.1.0"), "0.1.0", "restart")),
-    // With two lives: a new version, new settings, a second life that never serves, and the way back after it has.
+    // Overlaps: a new version, new settings, a new instance that never serves, and a rollback after it has served.
     forward("overlap-up", Some("0.2.0"), "0.4.0", OVERLAP),
     with_new_settings(forward("overlap-settings", Some("0.1.0"), "0.1.0", OVERLAP)),
     backward("overlap-given-up", Some("0.4.0"), OVERLAP, RevertedBy::Operator),
@@ -204,7 +204,7 @@ impl CellTransition {
         TRANSITIONS.into_iter().find(|transition| transition.name == name)
     }
 
-    /// Releases that share a `lib/` lie in a cluster of format 1, where settings have no numbers and releases stay.
+    /// Releases that share a `lib/` belong to a cluster of format 1, where settings have no numbers and releases stay.
     pub(super) fn is_possible_with(&self, layout: ReleaseLayout) -> bool {
         (self.settings == CellSettings::Old
             && self.direction != Direction::AfterRemoval
@@ -213,19 +213,21 @@ impl CellTransition {
     }
 
     /// None if nothing is installed.
-    pub(super) fn pair_before(&self) -> Option<CellPair> {
-        self.from.map(|version| CellPair { version, settings: CellSettings::Old })
+    pub(super) fn revision_before(&self) -> Option<CellRevision> {
+        self.from.map(|version| CellRevision { version, settings: CellSettings::Old })
     }
 
-    pub(super) const fn pair_after(&self) -> CellPair {
-        CellPair { version: self.to, settings: self.settings }
+    pub(super) const fn revision_after(&self) -> CellRevision {
+        CellRevision { version: self.to, settings: self.settings }
     }
 
-    /// The pair that the node ends on if nothing breaks.
-    pub(super) fn ends_on(&self) -> Option<CellPair> {
+    /// The revision that the node ends on if nothing breaks.
+    pub(super) fn ends_on(&self) -> Option<CellRevision> {
         match self.direction {
-            Direction::Forward | Direction::AfterPush | Direction::AfterRemoval => Some(self.pair_after()),
-            Direction::Backward(_) => self.pair_before(),
+            Direction::Forward | Direction::AfterPush | Direction::AfterRemoval => {
+                Some(self.revision_after())
+            }
+            Direction::Backward(_) => self.revision_before(),
         }
     }
 
@@ -238,7 +240,7 @@ impl CellTransition {
     }
 }
 
-/// Fails its health checks on this node, so that every rollout to it turns back.
+/// Fails its health checks on this node, so that every rollout to it is rolled back.
 const UNHEALTHY: &str = "0.3.0";
 
 /// Not in the node's store until a cell pushes it.
@@ -247,14 +249,14 @@ pub(super) const PUSHED_LATER: &str = "0.3.1";
 /// In the node's store.
 pub(super) const VERSIONS: [&str; 4] = ["0.1.0", "0.2.0", UNHEALTHY, "0.4.0"];
 
-/// The node is brought through these versions in order, with a snapshot at each.
+/// The node is upgraded through these versions in order, with a snapshot at each.
 pub(super) const SNAPSHOTS: [Option<&str>; 4] = [None, Some("0.1.0"), Some("0.2.0"), Some("0.4.0")];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CrashFault {
     KillDaemon,
     KillVm,
-    /// Of two lives, the one that was started first, or last.
+    /// Of two instances, the one that was started first, or last.
     KillElder,
     KillYounger,
     KillBoth,
@@ -356,7 +358,7 @@ impl CrashFault {
                 .contains(&operation);
         match self {
             Self::KillDaemon | Self::KillVm | Self::KillBoth | Self::PowerCut => operation != "lose",
-            // A life learns of the other one's end from no file.
+            // No file operation is involved when one instance notices the other's exit.
             Self::KillElder | Self::KillYounger => operation != "lose" && !on_disk,
             Self::DiskFull | Self::NoPermission | Self::ReadOnly => on_disk,
             // `DiskFull` is tried everywhere. These points show that it behaves like a full disk.
@@ -364,8 +366,8 @@ impl CrashFault {
             // The store is not below the release root.
             Self::ReadOnlyRoot => Self::FullFileSystem.fits(point) && !point.contains(" store/"),
             Self::LostReply => operation == "lose",
-            // Takes as long as the timeouts, so only where something waits for the VM: for its answer, its
-            // connection or its end.
+            // Takes as long as the timeouts, so only where something waits for the VM: for its answer, its connection
+            // or its exit.
             Self::Hang => ["ask", "spawned", "terminate"].contains(&operation),
         }
     }

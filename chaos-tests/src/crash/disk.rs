@@ -1,6 +1,6 @@
-//! The node's disk: a file system in an image, so that its power can be cut. A cut copies the image as it is,
-//! without what the kernel has not written yet, and mounts the copy. If nothing can be mounted, which takes
-//! root, the disk is a plain directory without power cuts.
+//! The node's disk: a file system in an image, so that its power can be cut. A cut copies the image as it is, without
+//! what the kernel has not written yet, and mounts the copy. If nothing can be mounted, which requires root, the disk
+//! is a plain directory without power cuts.
 
 use crate::witness::read_lossy;
 use anyhow::{Context as _, bail};
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 /// More than a node with four releases needs. The image is sparse.
 const SIZE: &str = "768M";
 
-/// ext4 must not cover up a missing fsync: it commits seldom, and does not flush renamed files by itself.
+/// ext4 must not cover up a missing fsync: it commits seldom, and does not flush renamed files automatically.
 const OPTIONS: &str = "loop,noatime,commit=60,noauto_da_alloc";
 
 /// Steps in which the disk is filled.

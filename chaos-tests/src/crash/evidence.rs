@@ -1,7 +1,7 @@
 //! Which version and settings a node is on, by witnesses other than relupd: the files below the release root,
 //! the app's answers about its VM, and the VM's environment.
 
-use super::cell::{CellPair, CellSettings};
+use super::cell::{CellRevision, CellSettings};
 use crate::artifacts::Samples;
 use crate::http;
 use crate::witness::AppSnapshot;
@@ -41,7 +41,7 @@ impl RunningCode {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Expected<'a> {
     /// None if nothing may be installed.
-    pub(super) pair: Option<CellPair>,
+    pub(super) revision: Option<CellRevision>,
     /// Recorded right after a boot of this version.
     pub(super) code: Option<&'a RunningCode>,
     /// Another version that the VM may have booted, since a hot upgrade does not change that.
@@ -55,7 +55,7 @@ struct Files {
     permanent: Vec<String>,
     /// Version in the release's own script. None for relupd's script, which serves every version.
     script: Option<String>,
-    /// Whether a version or a pair is on trial.
+    /// Whether a version or a revision is on trial.
     on_trial: bool,
 }
 
@@ -67,14 +67,14 @@ pub(super) async fn mismatches(
     expected: Expected<'_>,
 ) -> Vec<String> {
     let mut found = match Files::read(root, trial) {
-        Ok(files) => files.against(expected.pair.map(|pair| pair.version)),
+        Ok(files) => files.against(expected.revision.map(|revision| revision.version)),
         Err(error) => vec![format!("{error:#}")],
     };
-    match (expected.pair, AppSnapshot::take(app).await) {
+    match (expected.revision, AppSnapshot::take(app).await) {
         (None, Err(_)) => {}
         (None, Ok(snapshot)) => found.push(format!("{} answers", snapshot.info.version)),
         (Some(_), Err(error)) => found.push(format!("{error:#}")),
-        (Some(CellPair { version, settings }), Ok(snapshot)) => {
+        (Some(CellRevision { version, settings }), Ok(snapshot)) => {
             if snapshot.info.version != version {
                 found.push(format!("{} answers instead of {version}", snapshot.info.version));
             }
@@ -91,7 +91,7 @@ pub(super) async fn mismatches(
     found
 }
 
-/// What tasks and hooks have left in the app's working directory.
+/// Checks the files that tasks and hooks have left in the app's working directory.
 pub(super) fn mistakes_of_programs(root: &Path, version: &str) -> Vec<String> {
     let lines = |name| fs::read_to_string(root.join(name)).unwrap_or_default();
     let mut found = Vec::new();
@@ -148,14 +148,14 @@ impl Files {
             }
         };
         let script = read(&root.join("bin/shop"))?.filter(|text| !text.contains("# Written by relupd"));
-        // A pair of another version waits for the next step, which replaces it.
-        let pair_on_trial = read(&trial.with_file_name("settings"))?;
+        // A revision with another version waits for the next step, which replaces it.
+        let settings = read(&trial.with_file_name("settings"))?;
         let version = format!("\"{}@", pointer.as_deref().unwrap_or_default());
         Ok(Self {
             pointer,
             permanent,
             script: script.map(|text| script_version(&text).to_owned()),
-            on_trial: trial.exists() || pair_on_trial.is_some_and(|pair| pair.starts_with(&version)),
+            on_trial: trial.exists() || settings.is_some_and(|text| text.starts_with(&version)),
         })
     }
 

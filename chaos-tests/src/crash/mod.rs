@@ -1,7 +1,6 @@
-//! The crash matrix: one node with the real daemon, driver and VM goes to another version or other settings,
-//! and something breaks at a point on the way. Afterwards the node must be entirely on the pair of both that
-//! the cluster decided, or say what it needs. Witnesses are the files below the release root, the app and the
-//! kernel.
+//! The crash matrix: one node with the real daemon, driver and VM goes to another version or other settings, and
+//! something breaks at a point on the way. Afterwards the node must be entirely on the revision that the cluster
+//! decided, or report what it needs. Witnesses are the files below the release root, the app and the kernel.
 
 mod cell;
 mod disk;
@@ -10,7 +9,8 @@ mod node;
 mod points;
 
 pub use cell::{
-    CellOutcome, CellPair, CellSettings, CellTransition, CellVerdict, CrashCell, CrashFault, ReleaseLayout,
+    CellOutcome, CellRevision, CellSettings, CellTransition, CellVerdict, CrashCell, CrashFault,
+    ReleaseLayout,
 };
 pub(crate) use disk::cannot_mount;
 pub use disk::unmount;
@@ -189,7 +189,7 @@ impl Matrix {
                 CrashFault::ALL.iter().filter(|fault| fault.needs_mount()).map(|fault| fault.name());
             let left_out: Vec<_> = left_out.collect();
             report.note(format!(
-                "SKIPPED: {}, because no file system can be mounted, which takes root",
+                "SKIPPED: {}, because no file system can be mounted, which requires root",
                 left_out.join(", ")
             ));
         }

@@ -1,5 +1,4 @@
-//! Splits a history by register, and checks each one with the algorithm of Wing and Gong, as extended by
-//! Lowe. Pure.
+//! Splits a history by register, and checks each one with the algorithm of Wing and Gong, as extended by Lowe.
 
 use super::model::{CommandResult, Register, RegisterOperation, Registers};
 use super::{Call, interpret};
@@ -19,7 +18,7 @@ struct Timed {
 #[derive(Clone, Debug, Default)]
 pub struct HistoryVerdict {
     pub operations: u64,
-    /// Operations of which nobody knows whether they took effect.
+    /// Operations that may or may not have taken effect.
     pub unknown: u64,
     pub registers: u64,
     /// Registers whose answers no order explains.
@@ -46,7 +45,7 @@ pub fn check(calls: &[Call]) -> HistoryVerdict {
     verdict
 }
 
-/// Sorts operations by register. Lists tell of many registers at once, and are returned separately.
+/// Sorts operations by register. Lists cover many registers at once, and are returned separately.
 fn by_register(calls: &[Call]) -> (BTreeMap<Register, Vec<Timed>>, Vec<Timed>) {
     let mut registers: BTreeMap<Register, Vec<Timed>> = BTreeMap::new();
     let mut lists = Vec::new();
@@ -77,7 +76,7 @@ fn by_register(calls: &[Call]) -> (BTreeMap<Register, Vec<Timed>>, Vec<Timed>) {
 }
 
 impl Timed {
-    /// What a list says about one register.
+    /// A list's entry for one register.
     fn entry_for(&self, key: &Register) -> Option<Self> {
         let operation = match (&self.operation, key) {
             (RegisterOperation::SeeOperators(names), Register::Operator(name)) => {
@@ -275,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revert_may_be_stopped_but_not_turned_round() {
+    fn a_rollback_may_be_stopped_but_not_reversed() {
         let (reverting, stopped) =
             (seen(26, "reverting", false), RegisterOperation::Abort(CommandResult::Done));
         let history =

@@ -1,5 +1,5 @@
-//! Records what clients have asked of the cluster and what it has answered while faults lasted, and checks
-//! that one order of all operations explains every answer.
+//! Records the requests of clients and the cluster's answers during faults, and checks that one order of all operations
+//! explains every answer.
 
 mod check;
 mod model;
@@ -79,7 +79,7 @@ pub fn figures(calls: &[Call], of: &str, show: Show) -> Vec<Figure> {
 
 /// Writes one call a line, with the operations that it stands for.
 pub fn write(calls: &[Call], path: &Path) -> anyhow::Result<()> {
-    let file = std::fs::File::create(path).with_context(|| format!("cannot make {}", path.display()))?;
+    let file = std::fs::File::create(path).with_context(|| format!("cannot create {}", path.display()))?;
     let mut file = BufWriter::new(file);
     let begin = calls.iter().map(|call| call.asked).min();
     for call in calls {
@@ -101,8 +101,8 @@ pub fn write(calls: &[Call], path: &Path) -> anyhow::Result<()> {
 /// Error codes of commands that the cluster has decided against.
 const REFUSALS: [&str; 4] = ["rejected", "not-found", "invalid", "forbidden"];
 
-/// Returns the operations that a call stands for: none for commands that are not modelled, and for questions
-/// without an answer.
+/// Returns the operations that a call stands for: none for commands that are not modelled, and for queries without an
+/// answer.
 #[must_use]
 pub fn interpret(call: &Call) -> Vec<(Register, RegisterOperation)> {
     let words = words(&call.arguments);

@@ -1,6 +1,6 @@
-//! The cluster as its clients see it: registers, with the operations on each. Some changes the cluster makes
-//! by itself, such as the progress of a rollout. Of these only a lower bound is known, the last state that
-//! was seen. Pure.
+//! The cluster as its clients see it: registers, with the operations on each. The cluster makes some changes
+//! automatically, such as the progress of a rollout. For these only a lower bound is known, the last state that was
+//! seen.
 
 use std::collections::BTreeSet;
 use todc_utils::specifications::Specification;
@@ -25,7 +25,7 @@ pub enum CommandResult {
     Done,
     /// The cluster has decided against it.
     Refused,
-    /// Nobody knows whether it took effect.
+    /// It may or may not have taken effect.
     Unknown,
 }
 
@@ -118,7 +118,7 @@ impl Specification for Registers {
                 after.rollout = *rollout;
                 *rollout > before.rollout
             }
-            // The cluster starts some rollouts by itself.
+            // The cluster starts some rollouts automatically.
             RegisterOperation::SeeOnItsWay(rollout) => {
                 after.rollout = *rollout;
                 *rollout >= before.rollout
@@ -232,7 +232,7 @@ fn rank(phase: &str) -> u8 {
         "preparing" => 0,
         "rolling" => 1,
         "committing" => 2,
-        // `abort --hold` stops a revert where it is.
+        // `abort --hold` stops a rollback where it is.
         "halted" | "reverting" => 3,
         _ => 4,
     }

@@ -55,7 +55,7 @@ pub async fn play(hosts: &ContainerHosts, samples: &Samples, show: Show) -> anyh
     ])
 }
 
-/// Makes a key, and lets root in with it on every host.
+/// Creates a key, and lets root in with it on every host.
 pub(crate) async fn open_ssh(hosts: &ContainerHosts, key: &Path) -> anyhow::Result<()> {
     sandbox::run_tool("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f", &key.to_string_lossy()])?;
     let public = fs::read_to_string(key.with_extension("pub"))?;

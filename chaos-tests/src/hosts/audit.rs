@@ -1,4 +1,4 @@
-//! Plants openings on a host with two networks, one by one, and sees whether `relupctl audit` finds them.
+//! Adds exposures to a host with two networks, one by one, and checks that `relupctl audit` finds them.
 
 use super::distribution::set_up;
 use super::host::ContainerHost;
@@ -21,7 +21,7 @@ pub async fn play(hosts: &mut ContainerHosts, archives: &Path, show: Show) -> an
     let clean = openings(&choir).await?;
     ensure!(clean.is_empty(), "on a clean host: {clean:?}");
     only_root_and_the_apps_user(host).await?;
-    show.confirmed("a clean host has no opening, and only root and the app's user get into its VM");
+    show.confirmed("a clean host has no exposure, and only root and the app's user get into its VM");
     let found = plant_by_hand(&choir, host).await? + plant_by_release(choir, host).await?;
     Ok(vec![Figure::exactly("planted_openings_found", found, 11)])
 }

@@ -22,7 +22,7 @@ pub enum RolloutMoment {
     Baking,
     /// Every node is healthy. The decision is near, or was just made.
     Committing,
-    /// An operator has ordered a revert.
+    /// An operator has ordered a rollback.
     Reverting,
 }
 
@@ -30,7 +30,7 @@ impl RolloutMoment {
     pub const ALL: [Self; 6] =
         [Self::Preparing, Self::Migrating, Self::Installing, Self::Baking, Self::Committing, Self::Reverting];
 
-    /// Also true if the rollout is past this moment: a phase of milliseconds may be over between two looks.
+    /// Also true if the rollout is past this moment: a phase of milliseconds may be over between two polls.
     #[must_use]
     pub fn is_reached(self, rollout: &RolloutJson) -> bool {
         let phase = rollout.summary.phase.as_str();
@@ -115,8 +115,8 @@ impl Cell {
         HostFault::ALL.into_iter().enumerate().map(cell).collect()
     }
 
-    /// Whether the rollout may end in this phase. Every fault is healed after seconds, so no operator is
-    /// needed. What was ordered back goes back, and a network or daemon fault on a bystander changes nothing.
+    /// Whether the rollout may end in this phase. Every fault is healed after seconds, so no operator is needed. An
+    /// ordered rollback completes, and a network or daemon fault on a bystander changes nothing.
     #[must_use]
     pub fn may_end_in(self, phase: &str) -> bool {
         let passes_by = self.role == HostRole::Bystander && self.fault.spares_app_and_disks();
@@ -160,7 +160,7 @@ const WHOLE_MATRIX: u64 = 150;
 /// can be played in parts.
 #[derive(Debug)]
 pub(super) struct CellResults {
-    /// The report. Results of the whole matrix are saved beside it.
+    /// The report. Results of the whole matrix are saved next to it.
     path: Option<PathBuf>,
     is_whole: bool,
     skipped: u64,
@@ -211,7 +211,7 @@ impl CellResults {
     /// Continues the whole matrix where an earlier part stopped.
     pub(super) fn resume(path: Option<PathBuf>, relupd: &Path) -> anyhow::Result<Self> {
         let fresh = Self::empty(path, true, relupd)?;
-        let file = fresh.file().context("earlier results are kept beside --report, which is missing")?;
+        let file = fresh.file().context("earlier results are kept next to --report, which is missing")?;
         let text = fs::read(&file).with_context(|| format!("cannot continue from {}", file.display()))?;
         let saved: SavedResults = serde_json::from_slice(&text)
             .with_context(|| format!("{} has no results to continue from", file.display()))?;
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bystander_is_neither_at_work_nor_the_leader() {
+    fn a_bystander_is_neither_the_first_host_nor_the_leader() {
         let order = ["n2", "n3", "n1"];
         assert_eq!(HostRole::AtWork.of(&order, "n1"), Some("n2"));
         assert_eq!(HostRole::Bystander.of(&order, "n1"), Some("n3"));

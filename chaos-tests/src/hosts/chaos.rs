@@ -31,7 +31,7 @@ pub struct ChaosOptions {
     pub cells: Vec<Cell>,
     /// These are all cells there are. Measurements without a fault then take longer, too.
     pub is_whole: bool,
-    /// Results are saved beside it.
+    /// Results are saved next to it.
     pub report: Option<PathBuf>,
     /// Continue where an earlier run stopped.
     pub goes_on: bool,

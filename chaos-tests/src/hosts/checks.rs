@@ -1,4 +1,4 @@
-//! What must hold during faults and after them, and how hosts are healed.
+//! Checks the invariants during and after faults, and heals hosts.
 
 use super::install::{MAX_IN_FLIGHT, PORT};
 use super::{ContainerHosts, faults};
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Steps in which the rollout has taken a node down, or waits for its verdict.
+/// Steps in which the rollout has taken a node down, or waits for its health result.
 const AT_WORK: [&str; 3] = ["assigned", "installing", "baking"];
 
 /// Checks S1 and S2, if the daemon answers. Returns the newest rollout.
@@ -31,7 +31,7 @@ pub(super) async fn check_rollouts(ctl: &Ctl) -> anyhow::Result<Option<SummaryJs
             .filter(|node| AT_WORK.contains(&node.step.as_str()))
             .map(|node| node.node_name.as_str())
             .collect();
-        ensure!(at_work.len() <= MAX_IN_FLIGHT, "S2: {} are at work in {id}", at_work.join(", "));
+        ensure!(at_work.len() <= MAX_IN_FLIGHT, "S2: {} are in progress in {id}", at_work.join(", "));
     }
     Ok((!list.is_empty()).then(|| list.swap_remove(0)))
 }
@@ -79,7 +79,7 @@ pub(super) async fn wait_until_serving_one_of<'a>(
         for (index, host) in hosts.all().iter().enumerate() {
             let (info, _) = hosts.app_info(index).await?;
             ensure!(info.version == version, "{} serves {}", host.name(), info.version);
-            // relupd notices a deleted release at its next look, which may be half a minute away.
+            // relupd notices a deleted release at its next poll, which may be half a minute away.
             let has_files = host.path(&format!("/opt/{APP}/releases/{version}"))?.exists();
             ensure!(has_files, "{} lacks the files of {version}", host.name());
             let instance = status.instance(host.name(), APP)?;
@@ -244,7 +244,7 @@ impl AcknowledgedCommands {
         self.lost_at(&hosts.ctl(0)?).await
     }
 
-    /// The same, as one host says.
+    /// The same, according to one host.
     pub async fn lost_at(&self, ctl: &Ctl) -> anyhow::Result<Vec<String>> {
         let list: Value = ctl.json(&["operator", "list"]).await?;
         let there = list.as_array().context("no list of operators")?;
@@ -262,7 +262,7 @@ const REVOCATION_PATIENCE: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct RevokedOperator {
     identity: String,
-    /// Not revoked. Tells a refusal from a host that answers nobody.
+    /// Not revoked. Distinguishes a refusal from a host that does not answer at all.
     other: String,
 }
 
@@ -279,7 +279,7 @@ impl RevokedOperator {
             wait::until("every host accepts the operator", REVOCATION_PATIENCE, async || {
                 for index in 0..hosts.all().len() {
                     let ended = ask_remotely(hosts, index, identity, &["status"]).await?;
-                    ensure!(ended.code == 0, "{} says {}", hosts.all()[index].name(), ended.stderr);
+                    ensure!(ended.code == 0, "{} answers {}", hosts.all()[index].name(), ended.stderr);
                 }
                 Ok(Some(()))
             })
@@ -305,8 +305,7 @@ impl RevokedOperator {
         Ok(())
     }
 
-    /// Repeats the question until the host gives a reason: a refused client may only see its connection
-    /// break.
+    /// Repeats the request until the host gives a reason: a refused client may only see its connection break.
     async fn expect_refused(
         &self,
         hosts: &ContainerHosts,
@@ -331,7 +330,7 @@ fn identity_name(identity: &str) -> &str {
     Path::new(identity).file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
-/// Asks over the cluster network.
+/// Sends the request over the cluster network.
 async fn ask_remotely(
     hosts: &ContainerHosts,
     index: usize,

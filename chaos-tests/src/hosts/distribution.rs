@@ -1,4 +1,5 @@
-//! Erlang clusters on real hosts: from plain distribution to TLS, through faults, and against strangers. No firewall helps.
+//! Erlang clusters on real hosts: from plain distribution to TLS, through faults, and against unauthorized clients. No
+//! firewall helps.
 
 use super::faults::HostFault;
 use super::host::ContainerHost;
@@ -50,8 +51,8 @@ pub async fn play(
     );
     figures.extend(measure_returns(hosts, &choir).await?);
     storm(hosts, [&choir, &radio]).await?;
-    show.confirmed("after partitions, renewals and rollouts at the same time everybody hears everybody");
-    figures.push(strangers(hosts, choir).await?);
+    show.confirmed("after partitions, renewals and rollouts at the same time all VMs are connected");
+    figures.push(unauthorized(hosts, choir).await?);
     Ok(figures)
 }
 
@@ -74,7 +75,7 @@ pub(super) async fn set_up(hosts: &ContainerHosts, app: &'static str, port: u16)
     })
 }
 
-/// The way of docs/distribution.md. Each rollout waits after its canary, when the cluster has nodes of both modes.
+/// Follows docs/distribution.md. Each rollout waits after its canary, when the cluster has nodes of both modes.
 pub(super) async fn close(
     hosts: &ContainerHosts,
     archives: &Path,
@@ -125,7 +126,8 @@ async fn flood(choir: &Choir) -> anyhow::Result<u64> {
     Ok(rates[ROUNDS / 2])
 }
 
-/// The longest times until all hear each other: from the first answer of a restarted app, and from the end of a host's boot.
+/// The longest times until all VMs are connected: from the first answer of a restarted app, and from the end of a
+/// host's boot.
 async fn measure_returns(hosts: &mut ContainerHosts, choir: &Choir) -> anyhow::Result<[Figure; 2]> {
     let until_in_tune = async || {
         let began = monotonic();
@@ -146,7 +148,8 @@ async fn measure_returns(hosts: &mut ContainerHosts, choir: &Choir) -> anyhow::R
     ])
 }
 
-/// One app goes hot and the other by restart while hosts are cut off, one of them for longer than its certificates live.
+/// One app goes hot and the other by restart while hosts are cut off, one of them for longer than its certificates are
+/// valid.
 async fn storm(hosts: &mut ContainerHosts, [choir, radio]: [&Choir; 2]) -> anyhow::Result<()> {
     hosts.wait_until_settled().await?;
     radio.in_tune().await?;
@@ -168,7 +171,7 @@ async fn storm(hosts: &mut ContainerHosts, [choir, radio]: [&Choir; 2]) -> anyho
 }
 
 /// From outside, on every address of every host that is left, always with the right cookie.
-async fn strangers(hosts: &ContainerHosts, mut choir: Choir) -> anyhow::Result<Figure> {
+async fn unauthorized(hosts: &ContainerHosts, mut choir: Choir) -> anyhow::Result<Figure> {
     hosts.wait_until_settled().await?;
     choir.apply("mode = \"tls\"").await?;
     let (staying, leaving) = (&hosts.all()[..2], &hosts.all()[2]);

@@ -1,5 +1,5 @@
-//! A second app beside the first, built by `mix release`. Without sasl it goes by restart, in an adopted unit
-//! that was written by hand. With sasl it goes hot, in relupd's own unit.
+//! A second app, built by `mix release`. Without sasl it is upgraded by restart, in an adopted unit that was written by
+//! hand. With sasl it is upgraded hot, in relupd's own unit.
 
 use super::ContainerHosts;
 use super::install::{MAX_IN_FLIGHT, WINDOW};
@@ -66,8 +66,8 @@ pub(super) async fn play(hosts: &ContainerHosts, show: Show) -> anyhow::Result<V
     ])
 }
 
-/// Installs the app in relupd's own unit, and rolls it hot. The node evaluates `runtime.exs` and makes the
-/// relup, as the app's user. The app's own command must keep working.
+/// Installs the app in relupd's own unit, and rolls it hot. The node evaluates `runtime.exs` and generates the relup,
+/// as the app's user. The app's own command must keep working.
 pub(super) async fn hot(hosts: &ContainerHosts, show: Show) -> anyhow::Result<()> {
     let samples = ElixirSamples::shared().await?;
     for host in hosts.all() {

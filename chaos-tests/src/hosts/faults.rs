@@ -51,8 +51,8 @@ pub enum HostFault {
     RestartUnit,
     /// The directory of the target version is deleted by hand.
     DeleteRelease,
-    /// The host gets a variable with which the app cannot start, and the app is killed. Only a plan may bring
-    /// the variable.
+    /// The host gets a variable with which the app cannot start, and the app is killed. Only a plan may apply the
+    /// variable.
     DeadlySetting,
     /// An operator drains the host, if the cluster allows it.
     Drain,
@@ -147,7 +147,7 @@ impl HostFault {
         }
     }
 
-    /// Returns why this machine cannot make the fault, if so.
+    /// Returns why this machine cannot inject the fault, if so.
     #[must_use]
     pub fn missing(self) -> Option<String> {
         match self {
@@ -201,7 +201,7 @@ impl HostFault {
         }
     }
 
-    /// Undoes what does not end by itself.
+    /// Undoes a fault that does not end on its own.
     pub async fn heal(self, hosts: &mut ContainerHosts, index: usize) -> anyhow::Result<()> {
         match self {
             Self::PowerCut | Self::BrokenState => {
@@ -273,7 +273,7 @@ async fn systemctl(host: &ContainerHost, arguments: &[&str]) -> anyhow::Result<(
 /// namespaces have no wall clock, so libfaketime answers in its place. The monotonic clock is left alone.
 const CLOCK_DROP_IN: &str = "/run/systemd/system/relupd.service.d/clock.conf";
 
-/// Read at every look at the clock.
+/// Read whenever the daemon reads the clock.
 const CLOCK_OFFSET: &str = "/run/relupd-clock";
 
 /// Clocks must be kept within an hour of each other.
@@ -325,7 +325,7 @@ async fn set_clock(host: &ContainerHost, offset: &str) -> anyhow::Result<()> {
 const STATE_DISK: &str = "/var/lib/relupd";
 const RELEASE_DISK: &str = "/opt";
 
-/// Undamaged copies are kept beside the damaged files.
+/// Undamaged copies are kept next to the damaged files.
 const GOOD_STORE: &str = "/var/lib/relupd/store.good";
 const STORE: &str = "/var/lib/relupd/store";
 const GOOD_STATE_FILE: &str = "/var/lib/relupd/raft.redb.good";

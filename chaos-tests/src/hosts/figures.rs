@@ -119,7 +119,7 @@ pub(super) async fn cut_leaders(
         hosts.host_mut(leader).cut_power();
         let begin = monotonic();
         let missed = async {
-            wait::closely(&format!("{name} counts as dead"), PATIENCE, async || {
+            wait::closely(&format!("{name} is reported dead"), PATIENCE, async || {
                 let status = hosts.ctl(other)?.status().await?;
                 let lost = status.cluster.nodes.iter().find(|node| node.name == name).context("a node")?;
                 Ok((lost.liveness == "dead").then(|| monotonic().since(begin)))
@@ -174,8 +174,8 @@ const NOISE_TIME: Duration = Duration::from_secs(30 * 60);
 /// On every host.
 const LOSS_PERCENT: u8 = 5;
 
-/// Counts how often gossip takes a node for dead on a lossy network with busy cores, although all of them are
-/// alive. The terms of raft show whether the leader was always heard.
+/// Counts how often gossip takes a node for dead on a lossy network with busy cores, although all of them are alive.
+/// The terms of raft show whether the leader was always reachable.
 pub(super) async fn false_deaths(hosts: &ContainerHosts) -> anyhow::Result<Vec<Figure>> {
     let terms = hosts.wait_until_settled().await?.cluster.term;
     let before = logged_deaths(hosts).await?;
@@ -199,7 +199,7 @@ pub(super) async fn false_deaths(hosts: &ContainerHosts) -> anyhow::Result<Vec<F
     ])
 }
 
-/// One busy loop for each core, ended on drop.
+/// One busy loop for each core, killed on drop.
 fn busy_loops() -> io::Result<Vec<Child>> {
     let restless = || {
         let mut shell = Command::new("sh");
@@ -214,8 +214,8 @@ async fn logged_deaths(hosts: &ContainerHosts) -> anyhow::Result<u64> {
     let mut deaths = 0;
     for host in hosts.all() {
         let journal = host.run(&["journalctl", "--no-pager", "--output=cat", "--unit=relupd"]).await?;
-        let tells = |line: &&str| line.contains("liveness by gossip") && line.contains("liveness=dead");
-        deaths += journal.lines().filter(tells).count() as u64;
+        let is_death = |line: &&str| line.contains("liveness by gossip") && line.contains("liveness=dead");
+        deaths += journal.lines().filter(is_death).count() as u64;
     }
     Ok(deaths)
 }

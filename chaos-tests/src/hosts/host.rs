@@ -27,9 +27,9 @@ const RELEASE_DISK: &str = "releases";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disks {
-    /// Room for some releases of 20 MB, and quickly filled.
+    /// Space for some releases of 20 MB, and quickly filled.
     Small,
-    /// Room for a hundred releases.
+    /// Space for a hundred releases.
     Large,
 }
 
@@ -182,7 +182,7 @@ impl ContainerHost {
                 if let Some(ended) = container.try_wait()? {
                     bail!("the container ended: {ended}");
                 }
-                // The link exists as soon as the container has made it, shortly before its init.
+                // The link exists as soon as the container has created it, shortly before its init.
                 network::connect_to_public(&link)?;
                 let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
                 Ok(children.split_whitespace().next().and_then(|child| child.parse().ok()))
@@ -207,7 +207,7 @@ impl ContainerHost {
         // All processes in one step: a container outlives its manager.
         if let Err(error) = self.cgroup().and_then(|group| sandbox::kill_cgroup(&group)) {
             eprintln!("{}: {error:#}", self.name);
-            // It may have exited by itself.
+            // It may have exited already.
             let _ended = container.kill();
         }
         let _reaped = container.wait();
@@ -352,7 +352,7 @@ impl Drop for ContainerHost {
     }
 }
 
-/// Makes a small disk and mounts it. No blocks are reserved for root, since the daemon is not root.
+/// Creates a small disk and mounts it. No blocks are reserved for root, since the daemon is not root.
 fn make_disk(directory: &Path, name: &str, disks: Disks) -> anyhow::Result<()> {
     let image = directory.join(format!("{name}.img")).to_string_lossy().into_owned();
     let at = directory.join(name);

@@ -1,5 +1,5 @@
-//! Debian systems below a directory: the small one that every host boots, made once and never changed, and
-//! those with another Erlang to build releases with.
+//! Debian systems below a directory: the small one that every host boots, created once and never changed, and those
+//! with another Erlang to build releases with.
 
 use super::sandbox;
 use anyhow::{Context as _, bail, ensure};
@@ -82,7 +82,7 @@ const BUILD_PACKAGES: [&str; 11] = [
 pub struct Image(PathBuf);
 
 impl Image {
-    /// The image for hosts. Making it the first time takes a minute, and the network.
+    /// The image for hosts. Creating it the first time takes a minute, and the network.
     pub fn ensure(suite: Suite, hosts: &Path) -> anyhow::Result<Self> {
         install_debian(suite, &PACKAGES, hosts, |root| {
             let path = root.to_str().context("the image's path is not UTF-8")?;
@@ -91,7 +91,7 @@ impl Image {
             sandbox::run_tool("chroot", &[path, "systemctl", "disable", "ssh.service"])?;
             // Keeps logs over a power cut.
             fs::create_dir_all(root.join("var/log/journal"))?;
-            // Nobody logs in there.
+            // The console needs no login.
             sandbox::run_tool("chroot", &[path, "systemctl", "mask", "console-getty.service"])?;
             Ok(())
         })

@@ -23,7 +23,7 @@ pub(super) const MAX_IN_FLIGHT: usize = 1;
 /// Failures within one window count as simultaneous. Clients send 200 requests a second.
 pub(super) const WINDOW: Duration = Duration::from_millis(500);
 
-/// Between health checks. Every cell waits for a verdict, so this is short.
+/// Between health checks. Every cell waits for a health result, so this is short.
 pub(super) const SHORT_INTERVAL: &str = "300ms";
 
 /// The default of a spec.
@@ -133,7 +133,7 @@ impl ContainerHosts {
         self.ctl(0)?.run(&["app", "apply", &path.to_string_lossy()]).await.map(drop)
     }
 
-    /// What the app says about itself, and the start time of its process.
+    /// The app's report about itself, and the start time of its process.
     pub async fn app_info(&self, index: usize) -> anyhow::Result<(AppInfo, u64)> {
         let (name, app) = &self.apps()[index];
         let answer = http::get(*app, "/info").await.with_context(|| format!("on {name}"))?;

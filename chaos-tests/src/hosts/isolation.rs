@@ -1,4 +1,4 @@
-//! What relupd must not expose to the public network, and what units must keep relupd and its apps from.
+//! Checks that relupd exposes nothing to the public network, and that units restrict relupd and its apps.
 
 use super::host::ContainerHost;
 use super::install::PORT;
@@ -25,18 +25,18 @@ const AT_ONCE: usize = 512;
 
 /// Tries every port of every host from the public network. Only the app may answer.
 pub async fn check_public_ports(hosts: &ContainerHosts) -> anyhow::Result<Figure> {
-    let mut strangers = 0;
+    let mut exposed = 0;
     for host in hosts.all() {
         let open = open_ports(host.public_address()).await?;
         let foreign = |port: &u16| ![PUBLIC_PORT, APP_PORT].contains(port);
         let found: Vec<u16> = open.into_iter().filter(foreign).collect();
         ensure!(found.is_empty(), "{} answers on its public address, on ports {found:?}", host.name());
-        strangers += found.len() as u64;
+        exposed += found.len() as u64;
         check_listeners(host).await?;
         check_firewall(host).await?;
     }
     check_distribution(hosts.all().first().context("a host")?).await?;
-    Ok(Figure::exactly("ports_of_relupd_on_the_public_network", strangers, 0))
+    Ok(Figure::exactly("ports_of_relupd_on_the_public_network", exposed, 0))
 }
 
 async fn open_ports(address: Ipv4Addr) -> anyhow::Result<Vec<u16>> {
@@ -168,9 +168,9 @@ async fn check_child_refused(hosts: &ContainerHosts) -> anyhow::Result<()> {
     let ctl = hosts.ctl(0)?;
     ctl.run(&["app", "apply", &path.to_string_lossy()]).await?;
     let rollout = ctl.roll("child", "0.1.0").await?.summary;
-    let is_told_why = rollout.reason.contains("relupctl app setup child");
+    let has_remedy = rollout.reason.contains("relupctl app setup child");
     ensure!(
-        rollout.phase == "refused" && is_told_why,
+        rollout.phase == "refused" && has_remedy,
         "an app with a child service is {}: {}",
         rollout.phase,
         rollout.reason

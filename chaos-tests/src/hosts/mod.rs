@@ -195,7 +195,7 @@ impl ContainerHosts {
         self.hosts.iter().map(last).collect()
     }
 
-    /// Ends every host and removes its files.
+    /// Stops every host and removes its files.
     pub fn end(mut self) -> anyhow::Result<()> {
         for host in &mut self.hosts {
             host.cut_power();

@@ -40,8 +40,8 @@ pub async fn play(hosts: &mut ContainerHosts, samples: &Samples, show: Show) -> 
         let took = move_hosts(hosts, &[index]).await.with_context(|| format!("a {role:?} moves"))?;
         slowest = slowest.max(took);
     }
-    let everybody: Vec<usize> = (0..hosts.all().len()).collect();
-    let together = move_hosts(hosts, &everybody).await.context("all hosts move")?;
+    let all: Vec<usize> = (0..hosts.all().len()).collect();
+    let together = move_hosts(hosts, &all).await.context("all hosts move")?;
     show.confirmed(&format!(
         "{MOVES} hosts with other addresses returned to the cluster, the slowest after {:.1} s; \
          all at once after {:.1} s",

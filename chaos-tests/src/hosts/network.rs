@@ -41,7 +41,7 @@ pub(super) fn interface_unit(interface: &str, address: Ipv4Addr) -> String {
     )
 }
 
-/// Makes the bridges. They end with the namespace.
+/// Creates the bridges. They end with the namespace.
 pub(super) fn make_networks() -> anyhow::Result<()> {
     ip(&["link", "set", "lo", "up"])?;
     for (bridge, address) in

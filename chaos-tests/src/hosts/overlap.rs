@@ -65,11 +65,11 @@ pub async fn play(
         }
         survive(hosts).await?;
         show.confirmed(&format!(
-            "by {by}: life b outlives a crash and a reloaded firewall, and the host boots as life a"
+            "by {by}: slot b survives a crash and a firewall reload, and the host boots into slot a"
         ));
     }
     redirects_only_as_allowed(&hosts.all()[0]).await?;
-    show.confirmed("root's step accepts only the ports that root has written down");
+    show.confirmed("the redirect unit accepts only the ports that root has allowed");
     let mut figures = vec![
         Figure::at_least("overlap_requests", asked, requests),
         Figure::exactly("overlap_requests_lost", lost, 0),
@@ -90,7 +90,7 @@ pub async fn play(
     Ok(figures)
 }
 
-/// The commands of the manual. The new `[listen]` comes by an ordinary restart.
+/// The commands of the manual. The new `[listen]` takes effect with an ordinary restart.
 async fn install(hosts: &ContainerHosts, by: &str) -> anyhow::Result<()> {
     let address = format!("0.0.0.0:{PUBLIC_PORT}");
     for host in hosts.all() {
@@ -140,7 +140,7 @@ async fn measure(app: &Overlapping, requests: u64) -> anyhow::Result<(LoadRecord
     Ok((load.stop().await?, before))
 }
 
-/// What happens to hosts, to the last one while it runs life b.
+/// Injects faults on the last host while its app runs in slot b.
 async fn survive(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
     let (last, [a, b]) =
         (hosts.all().len() - 1, ["relupd-app", "relupd-app-b"].map(|unit| format!("{unit}@{APP}")));
@@ -150,20 +150,20 @@ async fn survive(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
     if is_active(host, &a).await? {
         hosts.ctl(0)?.roll_by(&["app", "restart", APP, "--node", host.name()]).await?;
     }
-    ensure!(is_active(host, &b).await? && !is_active(host, &a).await?, "life b is not the only one");
+    ensure!(is_active(host, &b).await? && !is_active(host, &a).await?, "slot b is not the only active one");
     host.write(&format!("/etc/systemd/system/{a}.service.d/override.conf"), "[Service]\nTasksMax=4321\n")?;
     host.run(&["systemctl", "daemon-reload"]).await?;
-    ensure!(host.unit(&b, "TasksMax").await? == "4321", "life b lacks what was set for the app's unit");
-    // Out of habit.
+    ensure!(host.unit(&b, "TasksMax").await? == "4321", "slot b lacks the override of the app's unit");
+    // As an administrator would, out of habit.
     host.run(&["systemctl", "restart", &a]).await?;
-    wait::until("life a has declined", PATIENCE, async || Ok((!is_active(host, &a).await?).then_some(())))
+    wait::until("slot a has exited", PATIENCE, async || Ok((!is_active(host, &a).await?).then_some(())))
         .await?;
     ensure!(host.journal(&a).await.contains("runs in slot b"), "slot a does not log why it exits");
 
     let (before, _) = hosts.app_info(last).await?;
     host.run(&["systemctl", "kill", "--signal=KILL", "--kill-whom=main", &b]).await?;
     let is_back = async || Ok(hosts.app_info(last).await.ok().filter(|(now, _)| now.boot != before.boot));
-    wait::until("life b is back", PATIENCE, is_back).await?;
+    wait::until("slot b is back", PATIENCE, is_back).await?;
 
     host.run(&["nft", "flush", "ruleset"]).await?;
     wait::until("clients get through again", PATIENCE, async || Ok(hosts.app_info(last).await.ok())).await?;
@@ -176,10 +176,10 @@ async fn survive(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
     wait::until("the app answers without a daemon", PATIENCE, async || Ok(hosts.app_info(last).await.ok()))
         .await?;
     let host = &hosts.all()[last];
-    ensure!(is_active(host, &a).await? && !is_active(host, &b).await?, "life a is not the only one");
+    ensure!(is_active(host, &a).await? && !is_active(host, &b).await?, "slot a is not the only active one");
     host.run(&["systemctl", "stop", &a]).await?;
     let refused =
-        http::get(hosts.apps()[last].1, "/info").await.err().context("it answers without a life")?;
+        http::get(hosts.apps()[last].1, "/info").await.err().context("it answers without an instance")?;
     ensure!(http::is_refused(&refused), "a client is not refused: {refused:#}");
     host.run(&["systemctl", "unmask", "--quiet", "relupd"]).await?;
     host.run(&["systemctl", "start", "relupd"]).await?;
@@ -187,7 +187,7 @@ async fn survive(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
     checks::wait_until_serving(hosts, VERSIONS[0]).await
 }
 
-/// With the daemon frozen, so that it cannot be what puts the rule back.
+/// With the daemon frozen, so that it cannot restore the rule.
 async fn survives_a_firewall_reload(hosts: &ContainerHosts) -> anyhow::Result<()> {
     let (host, address) = (&hosts.all()[0], hosts.apps()[0].1);
     let mut open = TcpStream::connect(address).await?;
@@ -220,6 +220,6 @@ async fn redirects_only_as_allowed(host: &ContainerHost) -> anyhow::Result<()> {
     let redirect_request = format!("echo -n 0.0.0.0:{PUBLIC_PORT} 22 22 >/var/lib/relupd/{APP}.redirect");
     host.run(&["sh", "-c", &redirect_request]).await?;
     let step = host.try_run(&["systemctl", "restart", &format!("relupd-redirect@{APP}")]).await?;
-    ensure!(step.code != 0 && rules().await? == before, "a wish for port 22 has changed the rules");
+    ensure!(step.code != 0 && rules().await? == before, "a request for port 22 has changed the rules");
     Ok(())
 }

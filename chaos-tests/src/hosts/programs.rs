@@ -1,5 +1,4 @@
-//! What runs beside an app that systemd starts: tasks, hooks and `exec` health checks, as the app's user and with its
-//! secrets.
+//! Tasks, hooks and `exec` health checks of an app under systemd. They run as the app's user, with its secrets.
 
 use super::{ContainerHosts, elixir, install};
 use crate::cluster::APP;
@@ -12,7 +11,7 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What the programs have written, in the app's working directory.
+/// The programs write this file, in the app's working directory.
 const NOTES: &str = "/var/lib/relupd-app/greeter/notes";
 
 /// The sample app in Elixir.
@@ -73,7 +72,7 @@ pub(super) async fn play(hosts: &ContainerHosts, show: Show) -> anyhow::Result<(
     check_secret(hosts, GREETER, OLD).await?;
     show.confirmed("hooks and `exec` checks run as the app's user, with its variables and its secret");
 
-    ensure!(ctl.roll("greeter", "0.1.0").await?.tasks.is_empty(), "a task has run on a way back");
+    ensure!(ctl.roll("greeter", "0.1.0").await?.tasks.is_empty(), "a task has run on a downgrade");
     let forward = ctl.roll("greeter", "0.2.0").await?;
     completed(&forward)?;
     let [task] = &forward.tasks[..] else { anyhow::bail!("not one task: {:?}", forward.tasks) };
@@ -94,7 +93,7 @@ pub(super) async fn play(hosts: &ContainerHosts, show: Show) -> anyhow::Result<(
     check_secret(hosts, GREETER, NEW).await?;
     completed(&ctl.roll_by(&["rollback", "greeter"]).await?)?;
     check_secret(hosts, GREETER, OLD).await?;
-    show.confirmed("a new secret waits for a plan, and a rollback brings the old one");
+    show.confirmed("a new secret waits for a plan, and a rollback restores the old one");
     Ok(())
 }
 
@@ -118,7 +117,7 @@ async fn expect_notes(hosts: &ContainerHosts, host: &str, expected: &str) -> any
     Ok(fs::remove_file(&path)?)
 }
 
-/// Checks what every VM was started with, and that nobody but the app's user can read what its host keeps.
+/// Checks what every VM was started with, and that only the app's user can read the secrets on its host.
 async fn check_secret(hosts: &ContainerHosts, app: &str, expected: &str) -> anyhow::Result<()> {
     for index in 0..hosts.all().len() {
         check_secret_on(hosts, index, app, expected).await?;

@@ -60,7 +60,7 @@ async fn lost_quorum(
     }
     let begin = monotonic();
     expect_no_quorum(&hosts.ctl(left[0])?).await?;
-    show.confirmed(&format!("{} are lost for good: the cluster decides nothing any more", names.join(", ")));
+    show.confirmed(&format!("{} are permanently lost: the cluster has no quorum", names.join(", ")));
 
     let survivor = newest(hosts, &left).await?;
     let host = &hosts.all()[survivor];
@@ -103,7 +103,7 @@ async fn lost_quorum(
     hosts.wait_until_settled().await?;
     checks::wait_until_serving(hosts, VERSIONS[1]).await?;
     checks::wait_until_caught_up(&ctl, VERSIONS[1]).await?;
-    show.confirmed("hosts with empty disks replace the lost ones, the first by a token made before");
+    show.confirmed("hosts with empty disks replace the lost ones, the first by a token created earlier");
     Ok(vec![
         Figure::seconds("lost_quorum_to_decisions_s", took, None),
         Figure::exactly("acknowledged_commands_lost_in_recovery", gone.len() as u64, 0),
@@ -167,7 +167,7 @@ async fn lost_cluster(
 
 async fn expect_no_quorum(ctl: &Ctl) -> anyhow::Result<()> {
     let ended = ctl.try_run(&["--timeout", "15s", "--output", "json", "cluster", "token"]).await?;
-    ensure!(ended.code == 1, "a token was made without a quorum");
+    ensure!(ended.code == 1, "a token was created without a quorum");
     Ok(())
 }
 
@@ -195,7 +195,7 @@ async fn newest(hosts: &ContainerHosts, left: &[usize]) -> anyhow::Result<usize>
     found.map(|(_, index)| index.0).context("no host is left")
 }
 
-/// Makes a backup, and keeps it outside the hosts.
+/// Creates a backup, and keeps it outside the hosts.
 async fn make_backup(hosts: &ContainerHosts, index: usize) -> anyhow::Result<PathBuf> {
     let host = &hosts.all()[index];
     host.run(&["relupctl", "cluster", "backup", BACKUP]).await?;
@@ -233,11 +233,11 @@ async fn replace(
     .map(drop)
 }
 
-/// Two seconds until the host counts as dead, a boot, a join, and a busy machine.
+/// Two seconds until the host is reported dead, a boot, a join, and a busy machine.
 const LOST_HOST_PATIENCE: Duration = Duration::from_secs(60);
 
-/// A host loses its power and is removed, but comes back. It must stay out, keep its app running, and join
-/// again under a new id when told to. Types what operations.md says.
+/// A host loses its power and is removed, but comes back. It must stay out, keep its app running, and join again under
+/// a new id when told to. Follows operations.md.
 async fn replace_lost_host(hosts: &mut ContainerHosts, version: &str, show: Show) -> anyhow::Result<()> {
     let status = hosts.wait_until_settled().await?;
     let leader = hosts.index_of(status.leader()?)?;
@@ -269,8 +269,8 @@ async fn replace_lost_host(hosts: &mut ContainerHosts, version: &str, show: Show
     })
     .await?;
     let output = alone.try_run(&["--timeout", "15s", "cluster", "token"]).await?;
-    ensure!(output.code == 1, "a removed host can make a token: {output:?}");
-    ensure!(id_of(&ctl.status().await?).is_none(), "{name} has joined again by itself");
+    ensure!(output.code == 1, "a removed host can create a token: {output:?}");
+    ensure!(id_of(&ctl.status().await?).is_none(), "{name} has rejoined automatically");
     show.confirmed(&format!("{name}, removed and booted again, stays out of the cluster, and its app runs"));
 
     let host = &hosts.all()[lost];
@@ -288,6 +288,6 @@ async fn replace_lost_host(hosts: &mut ContainerHosts, version: &str, show: Show
     ensure!(new != old, "{name} still has its old id");
     checks::wait_until_serving(hosts, version).await?;
     checks::wait_until_caught_up(&ctl, version).await?;
-    show.confirmed(&format!("{name} joins as a new node, and is brought to {version}"));
+    show.confirmed(&format!("{name} joins as a new node, and catches up to {version}"));
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! Isolates a run. The program executes itself again in new namespaces for mounts, network and processes, as
-//! their first process. When that process ends, for whatever reason, the kernel ends every host, unmounts
-//! everything and removes the networks. Only files are left, which the next run removes.
+//! Isolates a run. The program executes itself again in new namespaces for mounts, network and processes, as their
+//! first process. When that process exits, for whatever reason, the kernel stops every host, unmounts everything and
+//! removes the networks. Only files are left, which the next run removes.
 
 use crate::witness::read_lossy;
 use anyhow::{Context as _, bail};
@@ -45,7 +45,7 @@ pub fn missing() -> Option<String> {
     // Root in a container often lacks this right.
     let tried = Command::new("unshare").args(["--mount", "--net", "--pid", "--fork", "true"]).output();
     let may = tried.is_ok_and(|output| output.status.success());
-    (!may).then(|| "hosts need new namespaces, which root may not make here".to_owned())
+    (!may).then(|| "hosts need new namespaces, which root may not create here".to_owned())
 }
 
 #[must_use]
@@ -78,9 +78,9 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
-    /// Makes a directory below `hosts`, and removes leftovers of earlier runs.
+    /// Creates a directory below `hosts`, and removes leftovers of earlier runs.
     pub fn new(hosts: &Path) -> anyhow::Result<Self> {
-        fs::create_dir_all(hosts).with_context(|| format!("cannot make {}", hosts.display()))?;
+        fs::create_dir_all(hosts).with_context(|| format!("cannot create {}", hosts.display()))?;
         let hosts = &hosts.canonicalize()?;
         for entry in fs::read_dir(hosts)?.flatten() {
             if entry.file_name().to_string_lossy().starts_with(RUN) && lock(&entry.path()).is_ok() {
@@ -129,7 +129,7 @@ const REMOVAL_PAUSE: Duration = Duration::from_millis(10);
 /// groups belong to the machine, and outlive the namespaces.
 pub(super) fn make_cgroup(run: &str, host: &str) -> anyhow::Result<PathBuf> {
     let group = cgroup_root()?.join(CGROUP).join(run).join(host);
-    fs::create_dir_all(&group).with_context(|| format!("cannot make {}", group.display()))?;
+    fs::create_dir_all(&group).with_context(|| format!("cannot create {}", group.display()))?;
     Ok(group)
 }
 

@@ -1,4 +1,4 @@
-//! The upkeep of hosts: drains, crash dumps, and room on their disks.
+//! Host maintenance: drains, crash dumps and disk space.
 
 use super::host::ContainerHost;
 use super::{ContainerHosts, checks, install};
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What a drain may take beside the app's own stop.
+/// The time that a drain may take in addition to the app's own stop.
 const OVERHEAD_S: f64 = 5.0;
 
 /// Rollouts after which the disks are measured, with `keep = 5`, and the releases' worth that each host may hold then.
@@ -49,7 +49,7 @@ pub(super) async fn drain(hosts: &mut ContainerHosts, show: Show) -> anyhow::Res
     let figure = Figure::at_most("drain_beside_stop_s", overhead, "s", OVERHEAD_S);
     show.confirmed(&format!("{leader} led the cluster and was drained in {drained:.1} s"));
 
-    // Nobody but the host's own files can say that the app stays down.
+    // Without the daemon, only the host's own files can keep the app down.
     host.run(&["systemctl", "mask", "--quiet", "relupd"]).await?;
     let host = hosts.host_mut(index);
     host.cut_power();
@@ -68,10 +68,10 @@ pub(super) async fn drain(hosts: &mut ContainerHosts, show: Show) -> anyhow::Res
     Ok(vec![figure])
 }
 
-/// The daemon can read neither the dump nor the host's variables, and tells of the one without the others.
+/// The daemon can read neither the dump nor the host's variables, yet it reports the dump with their values redacted.
 pub(super) async fn crash(hosts: &ContainerHosts, show: Show) -> anyhow::Result<()> {
     let (ctl, file) = (hosts.ctl(1)?, hosts.directory().join("fetched.dump"));
-    ensure!(http::get(hosts.apps()[0].1, "/crash/SHOP_SICK_FILE").await.is_err(), "the app lives on");
+    ensure!(http::get(hosts.apps()[0].1, "/crash/SHOP_SICK_FILE").await.is_err(), "the app did not crash");
     let named = async || {
         Ok(Some(ctl.run(&["events"]).await?.stdout).filter(|shown| shown.contains("wrote crash dump")))
     };
@@ -110,12 +110,12 @@ async fn fill(hosts: &ContainerHosts, samples: &Samples, show: Show) -> anyhow::
     }
     let mut most = 0.0_f64;
     for host in hosts.all() {
-        let look = format!(
+        let test = format!(
             "test ! -e /opt/shop/releases/1.{} && test -z \"$(ls /opt/shop/versions/.removed)\"",
             ROLLOUTS - 5
         );
         wait::until("the last removal is over", PATIENCE, async || {
-            host.run(&["sh", "-c", &look]).await.map(Some)
+            host.run(&["sh", "-c", &test]).await.map(Some)
         })
         .await?;
         most = most.max(used(host, "/opt/shop /var/lib/relupd /var/lib/relupd-app").await?);
@@ -126,7 +126,7 @@ async fn fill(hosts: &ContainerHosts, samples: &Samples, show: Show) -> anyhow::
     Ok(Figure::at_most("disk_after_100_rollouts", most / one, "releases", WORTH))
 }
 
-/// It is refused while the host takes part in a rollout. It ends by itself, because no quorum may be there to end it.
+/// It is refused while the host takes part in a rollout. It expires, because there may be no quorum to end it.
 pub(super) async fn try_to_drain(host: &ContainerHost) -> anyhow::Result<()> {
     host.try_run(&["relupctl", "--timeout", "5s", "node", "drain", host.name(), "--for", "10s"])
         .await

@@ -1,5 +1,5 @@
-//! Settings of an app that systemd starts. It gets the variables of its spec, as without systemd. Those of its
-//! host win over them, wait for a plan, and go back with it.
+//! Settings of an app that systemd starts. It gets the variables of its spec, as without systemd. Those of its host win
+//! over them, wait for a plan, and are rolled back with it.
 
 use super::install::{COLOUR, HOST_VARIABLES, host_variables};
 use super::{ContainerHosts, checks};
@@ -44,8 +44,8 @@ pub(super) async fn play(hosts: &ContainerHosts, version: &str, show: Show) -> a
 
     let before = checks::app_vms(hosts).await?;
     let plan = ctl.plan_settings(APP).await?;
-    let everybody: Vec<&str> = hosts.all().iter().map(|host| host.name()).collect();
-    ensure!(plan.order() == everybody, "the plan has other hosts, or another order: {plan:?}");
+    let names: Vec<&str> = hosts.all().iter().map(|host| host.name()).collect();
+    ensure!(plan.order() == names, "the plan has other hosts, or another order: {plan:?}");
     let load = LoadClient::start(&hosts.apps(), &hosts.directory().join("settings.log"))?;
     let ended = ctl.carry_out(&plan).await?;
     checks::wait_until_serving(hosts, version).await?;
@@ -57,25 +57,24 @@ pub(super) async fn play(hosts: &ContainerHosts, version: &str, show: Show) -> a
         checks::app_vms(hosts).await?[untouched.clone()] == before[untouched.clone()],
         "a VM was restarted that the rollout had not reached"
     );
-    let lost =
-        record.failures().iter().filter(|(node, _)| everybody[untouched.clone()].contains(node)).count();
+    let lost = record.failures().iter().filter(|(node, _)| names[untouched.clone()].contains(node)).count();
     show.confirmed(&format!(
         "a variable killed the app on {}: every host has its old ones again, and {lost} requests failed \
          elsewhere",
-        everybody[SECOND]
+        names[SECOND]
     ));
 
     write_variables(hosts, NEW_COLOUR, None)?;
     wait_until_noticed(hosts, |_| vec!["COLOUR"]).await?;
     let ended = ctl.carry_out(&ctl.plan_settings(APP).await?).await?;
     ensure!(ended.summary.phase == "completed", "new settings: {}", ended.summary.reason);
-    // A rollout begins only with healthy apps.
+    // A rollout starts only with healthy apps.
     checks::wait_until_serving(hosts, version).await?;
     check_environments(hosts, NEW_COLOUR).await?;
     let ended = ctl.roll_by(&["rollback", APP]).await?;
     ensure!(ended.summary.phase == "completed", "the rollback: {}", ended.summary.reason);
     check_environments(hosts, COLOUR).await?;
-    show.confirmed("once corrected, the variables reach every host; a rollback brings the earlier values");
+    show.confirmed("once corrected, the variables reach every host; a rollback restores the earlier values");
     write_variables(hosts, COLOUR, None)?;
     wait_until_current(hosts).await?;
     checks::wait_until_serving(hosts, version).await?;

@@ -164,7 +164,7 @@ async fn upgraded(hosts: &ContainerHosts) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A daemon whose loop hangs on a disk must be restarted, although its runtime goes on.
+/// A daemon whose loop hangs on a disk must be restarted, although its runtime keeps running.
 async fn watched(hosts: &ContainerHosts) -> anyhow::Result<()> {
     let host = hosts.all().last().context("a host")?;
     host.run(&["mkdir", "-p", "/run/systemd/system/relupd.service.d"]).await?;

@@ -1,5 +1,5 @@
-//! Rolls relupd itself over hosts that serve an app: from a released version to today's and back, also
-//! during a rollout, with a daemon that does not start, and with a power cut. Finally raises the format.
+//! Rolls relupd itself over hosts that serve an app: from a released version to this one and back, also during a
+//! rollout, with a daemon that does not start, and with a power cut. Finally raises the format.
 
 use super::{ContainerHosts, checks, figures, install, sandbox};
 use crate::artifacts::{Binaries, Samples};
@@ -27,10 +27,10 @@ const UNTRUSTED_KEY: [&str; 2] =
     ["does not take packages signed by this key", "does not trust the signing key"];
 const HAND_OVER: [&str; 2] = ["hands over", "transferring leadership"];
 
-/// dpkg, a minute in which the new daemon is checked, the way back, and a busy machine.
+/// dpkg, a minute in which the new daemon is checked, the rollback, and a busy machine.
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// The hosts have the released programs, `next` are today's.
+/// The hosts have the released programs, `next` are the current ones.
 pub async fn play(
     hosts: &mut ContainerHosts,
     samples: &Samples,
@@ -118,7 +118,7 @@ impl Packages {
     }
 }
 
-/// Hosts that trust no key must refuse, and say what to do.
+/// Hosts that trust no key must refuse, and name the remedy.
 async fn refuse_without_trust(hosts: &ContainerHosts, packages: &Packages, show: Show) -> anyhow::Result<()> {
     let ctl = hosts.ctl(0)?;
     ctl.run(&["upgrade", "new-key", &packages.key]).await?;
@@ -197,7 +197,7 @@ async fn stop_after_one_host(hosts: &ContainerHosts, packages: &Packages, show: 
     Ok(())
 }
 
-/// A host goes back by itself if the new daemon does not start, and the upgrade ends there.
+/// A host rolls back automatically if the new daemon does not start, and the upgrade ends there.
 async fn roll_broken(hosts: &ContainerHosts, packages: &Packages, show: Show) -> anyhow::Result<Figure> {
     let before = checks::app_vms(hosts).await?;
     let begin = monotonic();
@@ -223,11 +223,11 @@ async fn roll_broken(hosts: &ContainerHosts, packages: &Packages, show: Show) ->
     }
     ensure!(touched == 1, "{touched} hosts had the broken package");
     ensure!(checks::app_vms(hosts).await? == before, "a VM restarted with its daemon");
-    show.confirmed(&format!("a relupd that does not start was taken back after {:.0} s", took.as_secs_f64()));
+    show.confirmed(&format!("a broken relupd was rolled back after {:.0} s", took.as_secs_f64()));
     Ok(Figure::seconds("broken_upgrade_back_s", took, None))
 }
 
-/// The power fails while the new daemon is being checked. The next boot must go back.
+/// The power fails while the new daemon is being checked. The next boot must roll back.
 async fn cut_power_during_check(
     hosts: &mut ContainerHosts,
     packages: &Packages,
@@ -253,7 +253,7 @@ async fn cut_power_during_check(
     host.power_on()?;
     host.wait_until_booted().await?;
     let host = &hosts.all()[index];
-    wait::until("the host goes back by itself", PATIENCE, async || {
+    wait::until("the host rolls back automatically", PATIENCE, async || {
         Ok((progress(host.path(PROGRESS)?)?["phase"] == "reverted").then_some(()))
     })
     .await?;
@@ -286,8 +286,8 @@ async fn try_what_needs_the_new_format(hosts: &ContainerHosts) -> anyhow::Result
     Ok(())
 }
 
-/// Installs the released relupd by hand, host by host, while a rollout waits for its promotion. It must read
-/// today's state and complete the rollout.
+/// Installs the released relupd by hand, host by host, while a rollout waits for its promotion. It must read this
+/// version's state and complete the rollout.
 async fn back_during_a_rollout(
     hosts: &ContainerHosts,
     samples: &Samples,

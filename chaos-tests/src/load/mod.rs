@@ -1,5 +1,4 @@
-//! A steady load on every node. Everything said about requests follows from
-//! the log of their answers.
+//! A steady load on every node. All figures about requests are derived from the log of their answers.
 
 mod record;
 
@@ -67,8 +66,8 @@ impl LoadClient {
         Self::follow(&at_one_address(apps), log, patience)
     }
 
-    /// For apps that may move to another port. A client asks where its node answered last, and if nobody
-    /// listens there, at the node's next address. No request is lost by that.
+    /// For apps that may move to another port. A client tries the address at which its node last answered, and if the
+    /// connection is refused, the node's next address. That loses no request.
     pub fn follow(
         apps: &[(String, Vec<SocketAddr>)],
         log: &Path,
@@ -98,14 +97,14 @@ impl LoadClient {
         log: &Path,
         patience: Duration,
     ) -> anyhow::Result<Self> {
-        let file = File::create(log).with_context(|| format!("cannot make {}", log.display()))?;
+        let file = File::create(log).with_context(|| format!("cannot create {}", log.display()))?;
         let (answers, answered) = mpsc::unbounded_channel();
         let (stop, stopped) = watch::channel(false);
         for (node, addresses) in apps {
             for client in 0..pace.clients {
                 let offset = pace.each * client / pace.clients;
                 let kept = (pace.connections == Connections::KeptAlive).then(http::KeptAlive::default);
-                let addresses = NodeAddresses { all: addresses.clone(), last: 0, kept };
+                let addresses = AppAddresses { all: addresses.clone(), last: 0, kept };
                 let (answers, stopped) = (answers.clone(), stopped.clone());
                 tokio::spawn(ask(node.clone(), addresses, [offset, pace.each], patience, answers, stopped));
             }
@@ -125,14 +124,14 @@ fn at_one_address(apps: &[(String, SocketAddr)]) -> Vec<(String, Vec<SocketAddr>
 }
 
 /// Where the app of one node may listen.
-struct NodeAddresses {
+struct AppAddresses {
     all: Vec<SocketAddr>,
     /// Index of the one that answered last.
     last: usize,
     kept: Option<http::KeptAlive>,
 }
 
-impl NodeAddresses {
+impl AppAddresses {
     async fn bump(&mut self, patience: Duration) -> RequestOutcome {
         let mut failed = RequestOutcome::Failed("there is no address to ask".to_owned());
         for _ in 0..self.all.len() {
@@ -159,7 +158,7 @@ impl NodeAddresses {
 
 async fn ask(
     node: String,
-    mut addresses: NodeAddresses,
+    mut addresses: AppAddresses,
     [offset, each]: [Duration; 2],
     patience: Duration,
     answers: mpsc::UnboundedSender<LoggedRequest>,

@@ -1,4 +1,4 @@
-//! What follows from the logged requests. Pure.
+//! Figures derived from the logged requests.
 
 use relupd_sys::clock::Monotonic;
 use std::collections::{BTreeMap, BTreeSet};

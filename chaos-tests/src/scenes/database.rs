@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 const APP: &str = "guestbook";
 
-/// Not a word of this may be shown anywhere.
+/// Must not appear in any output.
 const PASSWORD: &str = "correct-horse-battery";
 
 const HEALTH_PATIENCE: Duration = Duration::from_secs(60);
@@ -106,8 +106,8 @@ async fn set_secret(context: &SceneContext, ctl: &Ctl, name: &str) -> anyhow::Re
     Ok(())
 }
 
-/// Installs 1.0.0, rolls out 2.0.0 with its migration, and then 3.0.0, whose migration fails: no node changes, and no entry
-/// is lost.
+/// Installs 1.0.0, rolls out 2.0.0 with its migration, and then 3.0.0, whose migration fails: no node changes, and no
+/// entry is lost.
 pub async fn migrate_database(context: &SceneContext) -> anyhow::Result<Vec<Figure>> {
     let (cluster, show) = (&context.cluster, context.show);
     let (name, ctl) = context.node(0);
@@ -115,9 +115,7 @@ pub async fn migrate_database(context: &SceneContext) -> anyhow::Result<Vec<Figu
         cluster.members().iter().filter_map(|member| ipv4(member.listen())).collect();
     let port = free_port(&addresses)?;
     let apps: Vec<SocketAddr> = addresses.iter().map(|address| SocketAddr::from((*address, port))).collect();
-    show.say(
-        "building three versions of an Elixir app with an SQLite database, unless they are there already",
-    );
+    show.say("building three versions of an Elixir app with an SQLite database, unless they are cached");
     let archives = context.samples.guestbooks().await?;
     for version in ["1.0.0", "2.0.0", "3.0.0"] {
         let archive = archives.join(format!("guestbook-{version}.tar.gz"));
@@ -173,7 +171,7 @@ fn files_with_password(directory: &Path) -> anyhow::Result<u64> {
     use std::os::unix::fs::PermissionsExt as _;
     let (mut found, mut directories) = (0, vec![directory.to_owned()]);
     while let Some(directory) = directories.pop() {
-        // The daemons go on, so whatever was listed may be gone by now.
+        // The daemons keep running, so whatever was listed may be gone by now.
         let Some(entries) = unless_gone(fs::read_dir(&directory))? else { continue };
         for entry in entries {
             let path = entry?.path();

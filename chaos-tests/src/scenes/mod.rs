@@ -33,7 +33,7 @@ pub struct SceneContext {
 }
 
 impl SceneContext {
-    /// Makes a plan and shows it. The details come from a second plan, which differs only in its id.
+    /// Creates a plan and shows it. The details come from a second plan, which differs only in its id.
     async fn plan(&self, at: usize, version: &str) -> anyhow::Result<PlanJson> {
         let (name, ctl) = self.node(at);
         let shown = self.show.run(name, &ctl, &["plan", APP, version]).await?.stdout;
@@ -240,11 +240,11 @@ pub async fn upgrade_hot(context: &SceneContext) -> anyhow::Result<Vec<Figure>> 
     ])
 }
 
-/// Rolls out 0.3.0, which fails its health checks on the second node. Both nodes go back to 0.2.0.
+/// Rolls out 0.3.0, which fails its health checks on the second node. Both nodes roll back to 0.2.0.
 pub async fn revert_unhealthy_release(context: &SceneContext) -> anyhow::Result<Vec<Figure>> {
     let show = context.show;
     let before = context.snapshots().await?;
-    let load = context.load("falls-ill")?;
+    let load = context.load("unhealthy")?;
     let plan = context.plan(0, "0.3.0").await?;
     let order = in_order(context, &plan)?;
     let [first, second, third] = order[..] else {
@@ -278,7 +278,7 @@ pub async fn revert_unhealthy_release(context: &SceneContext) -> anyhow::Result<
         && versions == ["0.2.0"];
     let halted = untouched && record.versions(name(second)) == ["0.2.0", "0.3.0"];
     let back = |index| record.last_of(name(index), "0.3.0").context("0.3.0 never answered there");
-    ensure!(back(second)? < back(first)?, "{} went back before {}", name(first), name(second));
+    ensure!(back(second)? < back(first)?, "{} rolled back before {}", name(first), name(second));
     context.wait_until_all_run("0.2.0").await?;
     show.confirmed(&format!("the app: {hot} VMs went to 0.3.0 and back to 0.2.0 without a restart"));
     show.confirmed(&format!("load client: {} was back before {}", name(second), name(first)));
@@ -345,8 +345,8 @@ pub async fn kill_leader(context: &mut SceneContext) -> anyhow::Result<Vec<Figur
         |rollout: &RolloutJson| rollout.nodes.get(1).is_some_and(|second| second.step == "baking");
     ctl.wait_for_rollout(&id, "the second node bakes", second_bakes).await?;
 
-    let at_work = plan.order()[1].to_owned();
-    show.say(&format!("{old} leads the cluster, {at_work} bakes: kill -9 of the daemon on {old}"));
+    let baking = plan.order()[1].to_owned();
+    show.say(&format!("{old} leads the cluster, {baking} bakes: kill -9 of the daemon on {old}"));
     context.cluster.kill_daemon(leader)?;
     let new = wait::until("another node leads", ELECTION, async || {
         let status = ctl.status().await?;
@@ -354,8 +354,8 @@ pub async fn kill_leader(context: &mut SceneContext) -> anyhow::Result<Vec<Figur
     })
     .await?;
     show.say(&format!("{new} leads now"));
-    // If the killed daemon is the one at work, nobody else can judge that node.
-    if at_work != old {
+    // If the killed daemon is on the node that bakes, no other daemon can report that node's health.
+    if baking != old {
         ctl.wait_for_rollout(&id, "the second node is done", |rollout| !second_bakes(rollout)).await?;
         show.confirmed(&format!("the rollout continues without {old}"));
     }

@@ -1,4 +1,4 @@
-//! A new version comes with a new port, and one node cannot live with both.
+//! A new version comes with a new port, and one node cannot run with both.
 
 use super::{REQUEST_PATIENCE, SceneContext, expect_phase, in_order};
 use crate::cluster::SpecConfig;
@@ -7,8 +7,8 @@ use crate::load::LoadClient;
 use crate::report::Figure;
 use anyhow::{Context as _, bail, ensure};
 
-/// Rolls 0.2.0 out over 0.1.0, together with another port. Something else has that port on the second node,
-/// so every node goes back to its version and its port. `spec` is the one that was applied last.
+/// Rolls 0.2.0 out over 0.1.0, together with another port. Something else has that port on the second node, so every
+/// node rolls back to its version and its port. `spec` is the one that was applied last.
 pub async fn revert_version_and_port(
     context: &SceneContext,
     spec: &SpecConfig,

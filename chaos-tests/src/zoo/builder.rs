@@ -110,7 +110,7 @@ impl ReleaseBuilder {
             lay_out(release, version, is_newer, &work)?;
             let built = self.run(&format!("/{name}"), &commands(release, is_newer))?;
             fs::copy(work.join(built), self.archive(release, version))
-                .context("the build has made no archive")?;
+                .context("the build produced no archive")?;
         }
         copy(&work, &sources)?;
         fs::remove_dir_all(&work)?;

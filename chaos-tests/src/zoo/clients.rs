@@ -1,4 +1,4 @@
-//! What surrounds an app during its test: a health check that can be made to fail, and clients.
+//! The fixtures of an app's test: a health check that can be made to fail, and clients.
 
 use crate::http::{self, Websockets};
 use crate::load::LoadClient;

@@ -1,5 +1,5 @@
-//! Ordinary releases, each with one trait that releases out there have. Each goes through everything that
-//! relupd does, on a real systemd host, while clients use it.
+//! Ordinary releases, each with one trait found in real releases. Each goes through everything that relupd does, on a
+//! real systemd host, while clients use it.
 
 pub mod builder;
 mod clients;

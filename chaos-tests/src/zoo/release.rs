@@ -1,4 +1,4 @@
-//! The description of a release of the zoo: what is special about it, and what relupd must make of it.
+//! The description of a release of the zoo: what is special about it, and how relupd must handle it.
 
 use anyhow::{Context as _, bail, ensure};
 use serde::Deserialize;
@@ -73,7 +73,7 @@ pub enum Language {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RelupSource {
-    /// `rebar3 relup` for Erlang. Elixir has no such command, so the cluster makes it.
+    /// `rebar3 relup` for Erlang. Elixir has no such command, so the cluster generates it.
     #[default]
     Usual,
     /// `relupctl release relup`.

@@ -94,9 +94,9 @@ impl ReleaseTest<'_> {
         let log = self.setup.directory.join(format!("{}.log", self.name()));
         let clients = is_hot.then(|| AppClients::start(self.name(), self.app(), &log)).transpose()?;
         let before = self.app_answer().await?;
-        self.run_read_only_commands().await.context("looking")?;
+        self.run_read_only_commands().await.context("the read-only commands")?;
         seen.ended_by_commands = u64::from(self.app_answer().await? != before);
-        self.revert_by_health().await.context("the revert by health")?;
+        self.revert_by_health().await.context("the automatic rollback")?;
         self.roll(self.release.newer(), is_hot).await.context("the upgrade")?;
         self.roll(self.release.older(), is_hot).await.context("the planned downgrade")?;
         if let Some(clients) = clients {
@@ -115,7 +115,7 @@ impl ReleaseTest<'_> {
         let output = self.setup.ctl.expect_refusal(&["release", "push", &archive.to_string_lossy()]).await?;
         self.expect_output(&output)?;
         let known = self.setup.ctl.run(&["release", "list"]).await?.stdout;
-        ensure!(!known.contains(self.name()), "the cluster keeps something of a refused release: {known}");
+        ensure!(!known.contains(self.name()), "the cluster lists a refused release: {known}");
         Ok(())
     }
 
@@ -148,7 +148,7 @@ impl ReleaseTest<'_> {
         self.make_relup().await
     }
 
-    /// The cluster makes the relup on a node that runs the app, as the app's user.
+    /// The cluster generates the relup on a node that runs the app, as the app's user.
     async fn make_relup(&self) -> anyhow::Result<()> {
         let by_cluster = match self.release.relup {
             RelupSource::Usual => self.release.language == Language::Elixir,
@@ -162,7 +162,7 @@ impl ReleaseTest<'_> {
         let make = ["release", "relup", "--name", self.name(), "--from", older, "--to", newer];
         let project = self.setup.builder.project(self.release);
         let made = self.setup.ctl.command(&make).current_dir(project).output().await?;
-        ensure!(made.status.success(), "no relup was made: {made:?}");
+        ensure!(made.status.success(), "no relup was generated: {made:?}");
         Ok(())
     }
 
@@ -241,12 +241,12 @@ bake = "1s"
         let touched = |rollout: &RolloutJson| {
             rollout.summary.is_over() || rollout.nodes.iter().any(|node| node.touched)
         };
-        self.setup.ctl.wait_for_rollout(&id, "the node is at work", touched).await?;
+        self.setup.ctl.wait_for_rollout(&id, "the node has started", touched).await?;
         self.setup.health_server.set_unhealthy(self.name(), true);
         let judged =
             |rollout: &RolloutJson| !["preparing", "rolling"].contains(&rollout.summary.phase.as_str());
-        let judged = self.setup.ctl.wait_for_rollout(&id, "the verdict is there", judged).await;
-        // The old version must be healthy again, or the way back would not end with a relup.
+        let judged = self.setup.ctl.wait_for_rollout(&id, "the rollout has halted", judged).await;
+        // The old version must be healthy again, or the rollback would not end with the relup.
         self.setup.health_server.set_unhealthy(self.name(), false);
         judged?;
         let ended = self.setup.ctl.watch_to_end(&id).await?;

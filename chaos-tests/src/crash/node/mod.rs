@@ -4,7 +4,7 @@ mod play;
 mod removal;
 
 use super::cell::{
-    CellPair, CellSettings, CellTransition, CellVerdict, CrashCell, Direction, OVERLAP, PUSHED_LATER,
+    CellRevision, CellSettings, CellTransition, CellVerdict, CrashCell, Direction, OVERLAP, PUSHED_LATER,
     ReleaseLayout, RevertedBy, SNAPSHOTS, VERSIONS,
 };
 use super::disk::NodeDisk;
@@ -25,7 +25,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A task that tells if it runs twice at once, and hooks that tell whether the node was put back.
+/// A task that records whether it runs twice at once, and hooks that record whether the node was put back.
 const PROGRAMS: &str = r#"
 [[task]]
 run = ["bin/migrate"]
@@ -49,9 +49,9 @@ pub(super) struct TestNode {
     disk: NodeDisk,
     points: FailPoints,
     boots: u64,
-    /// Ports of the app's two lives, for the transitions that have them.
+    /// Ports of the app's two slots, for the transitions that have them.
     slots: [u16; 2],
-    /// Releases that share a `lib/` lie in a cluster of format 1, which has no tasks and hooks.
+    /// Releases that share a `lib/` belong to a cluster of format 1, which has no tasks and hooks.
     has_programs: bool,
     running_code: BTreeMap<&'static str, RunningCode>,
     samples: Samples,
@@ -216,9 +216,9 @@ impl TestNode {
         self.cluster.start_daemon(0).await?;
         if let Some(version) = snapshot {
             let what = format!("the app runs {version}, and everything matches");
-            let pair = CellPair { version, settings: CellSettings::Old };
+            let revision = CellRevision { version, settings: CellSettings::Old };
             wait::until(&what, PEACE, async || {
-                let wrong = self.mismatches(Some(pair), None).await;
+                let wrong = self.mismatches(Some(revision), None).await;
                 ensure!(wrong.is_empty(), "{}", wrong.join("; "));
                 Ok(Some(()))
             })
@@ -261,7 +261,7 @@ impl TestNode {
         Ok(plan)
     }
 
-    /// Starts the rollout, and aborts it if an operator has to turn it back.
+    /// Starts the rollout, and aborts it if an operator has to roll it back.
     async fn start(&self, transition: &CellTransition, plan: &PlanJson) -> anyhow::Result<String> {
         let ctl = self.ctl();
         let id = ctl.start(plan).await?;
@@ -270,7 +270,7 @@ impl TestNode {
         {
             let is_on_trial = |rollout: &RolloutJson| {
                 rollout.nodes.iter().all(|node| node.step == "baking")
-                    && (by == RevertedBy::Operator || self.slots().len() == 1)
+                    && (by == RevertedBy::Operator || self.instances().len() == 1)
             };
             ctl.wait_for_rollout(&id, "a trial", is_on_trial).await?;
             ctl.run(&["rollout", "abort", &id, "--revert"]).await?;
@@ -299,13 +299,13 @@ impl TestNode {
     }
 
     /// The app's VMs, the oldest first. Their command lines name relupd's link.
-    fn slots(&self) -> Vec<ProcessId> {
+    fn instances(&self) -> Vec<ProcessId> {
         let line =
             |vm: &ProcessId| witness::read_lossy(format!("/proc/{}/cmdline", vm.pid)).unwrap_or_default();
-        let mut slots: Vec<ProcessId> =
+        let mut vms: Vec<ProcessId> =
             self.vms().into_iter().filter(|vm| line(vm).contains("relupd_link")).collect();
-        slots.sort_by_key(|vm| vm.start_time);
-        slots
+        vms.sort_by_key(|vm| vm.start_time);
+        vms
     }
 
     fn roots(&self) -> PathBuf {
@@ -316,8 +316,8 @@ impl TestNode {
         self.cluster.members()[0].run_dir().to_owned()
     }
 
-    fn damage(&self, on: Option<CellPair>) -> anyhow::Result<Option<String>> {
-        on.map_or(Ok(None), |pair| self.shipped.damage(&self.roots().join(APP), pair.version))
+    fn damage(&self, on: Option<CellRevision>) -> anyhow::Result<Option<String>> {
+        on.map_or(Ok(None), |revision| self.shipped.damage(&self.roots().join(APP), revision.version))
     }
 
     fn app(&self) -> SocketAddr {

@@ -2,7 +2,7 @@
 
 use super::{PEACE, SETTLE, TestNode, end};
 use crate::cluster::APP;
-use crate::crash::cell::{CellPair, CellTransition, CellVerdict, CrashCell, CrashFault};
+use crate::crash::cell::{CellRevision, CellTransition, CellVerdict, CrashCell, CrashFault};
 use crate::crash::evidence::{Expected, mismatches, mistakes_of_programs};
 use crate::ctl::{CommandOutput, Ctl, RolloutJson};
 use crate::wait;
@@ -27,21 +27,21 @@ const HANG: Duration = Duration::from_secs(600);
 const STOP: Duration = Duration::from_secs(60);
 
 /// The disk fails at most this long.
-const DISK_TROUBLE: Duration = Duration::from_millis(1500);
+const DISK_FAILURE: Duration = Duration::from_millis(1500);
 
-/// Looks at the fail point between two questions to the cluster.
+/// The number of polls of the fail point between two queries to the cluster.
 const ASK_EVERY: u32 = 100;
 
 impl TestNode {
     /// Returns whether the point is reached before the rollout ends.
     pub(super) async fn reach(&self, id: &str) -> anyhow::Result<bool> {
-        let (ctl, mut looks) = (self.ctl(), 0_u32);
+        let (ctl, mut polls) = (self.ctl(), 0_u32);
         wait::closely("the point is reached", REACH, async || {
             if self.points.is_hit() {
                 return Ok(Some(true));
             }
-            looks += 1;
-            if !looks.is_multiple_of(ASK_EVERY) {
+            polls += 1;
+            if !polls.is_multiple_of(ASK_EVERY) {
                 return Ok(None);
             }
             let ended = is_over(&ctl.rollout(id).await?);
@@ -65,9 +65,9 @@ impl TestNode {
             CrashFault::KillDaemon => self.cluster.kill_daemon(0)?,
             CrashFault::KillVm => end(&vms).await?,
             CrashFault::KillElder | CrashFault::KillYounger => {
-                let [elder, younger] = self.slots()[..] else {
+                let [elder, younger] = self.instances()[..] else {
                     self.points.disarm()?;
-                    return Ok(FaultResult::NothingToBreak("the app has no two lives"));
+                    return Ok(FaultResult::NothingToBreak("the app has fewer than two VMs"));
                 };
                 end(&[if fault == CrashFault::KillElder { elder } else { younger }]).await?;
             }
@@ -77,19 +77,19 @@ impl TestNode {
             }
             CrashFault::PowerCut => self.cut_power(&vms).await?,
             CrashFault::DiskFull | CrashFault::NoPermission | CrashFault::ReadOnly => {
-                self.trouble(id).await?
+                self.let_disk_fail(id).await?
             }
             CrashFault::FullFileSystem => {
                 self.disk.fill()?;
                 self.points.disarm()?;
-                self.trouble(id).await?;
+                self.let_disk_fail(id).await?;
                 self.disk.empty()?;
             }
             CrashFault::ReadOnlyRoot => {
                 let root = self.roots();
                 self.disk.protect(&root)?;
                 self.points.disarm()?;
-                self.trouble(id).await?;
+                self.let_disk_fail(id).await?;
                 self.disk.unprotect(&root)?;
             }
             CrashFault::LostReply => {}
@@ -105,7 +105,7 @@ impl TestNode {
         vms.iter().for_each(|vm| vm.signal(Signal::STOP, false));
         self.points.disarm()?;
         if id.is_none() {
-            self.trouble(None).await?;
+            self.let_disk_fail(None).await?;
         }
         let ctl = self.ctl();
         wait::until("the rollout ends, or the VM is killed", HANG, async || {
@@ -119,20 +119,20 @@ impl TestNode {
 
     async fn cut_power(&mut self, vms: &[ProcessId]) -> anyhow::Result<()> {
         let daemon = self.cluster.members()[0].pid().and_then(ProcessId::of);
-        let everybody: Vec<ProcessId> = vms.iter().copied().chain(daemon).collect();
-        everybody.iter().for_each(|process| process.signal(Signal::STOP, false));
-        let stopped = async || Ok(everybody.iter().all(|process| process.is_stopped()).then_some(()));
-        wait::closely("nobody uses the disk", STOP, stopped).await?;
+        let all: Vec<ProcessId> = vms.iter().copied().chain(daemon).collect();
+        all.iter().for_each(|process| process.signal(Signal::STOP, false));
+        let stopped = async || Ok(all.iter().all(|process| process.is_stopped()).then_some(()));
+        wait::closely("no process uses the disk", STOP, stopped).await?;
         self.disk.capture()?;
         self.end_everything().await?;
         self.disk.lose_power()?;
         self.boot_host()
     }
 
-    /// Lets the disk fail until the rollout has ended, or for [`DISK_TROUBLE`].
-    async fn trouble(&mut self, id: Option<&str>) -> anyhow::Result<()> {
+    /// Lets the disk fail until the rollout has ended, or for [`DISK_FAILURE`].
+    async fn let_disk_fail(&mut self, id: Option<&str>) -> anyhow::Result<()> {
         let (ctl, began) = (self.ctl(), monotonic());
-        while monotonic().since(began) < DISK_TROUBLE {
+        while monotonic().since(began) < DISK_FAILURE {
             // A daemon that cannot write may have exited.
             if let Ok(true) = has_ended(&ctl, id).await {
                 break;
@@ -162,11 +162,11 @@ impl TestNode {
         let (ctl, began) = (self.ctl(), monotonic());
         loop {
             // A service manager would restart the daemon, too.
-            let look = match self.cluster.ensure_daemon(0) {
-                Ok(()) => self.look(transition, &ctl, id).await,
+            let polled = match self.cluster.ensure_daemon(0) {
+                Ok(()) => self.poll(transition, &ctl, id).await,
                 Err(error) => Err(error),
             };
-            match look {
+            match polled {
                 Ok(Some(verdict)) => return verdict,
                 Ok(None) => {}
                 Err(error) if monotonic().since(began) > patience => {
@@ -181,7 +181,7 @@ impl TestNode {
         }
     }
 
-    async fn look(
+    async fn poll(
         &self,
         transition: &CellTransition,
         ctl: &Ctl,
@@ -189,10 +189,10 @@ impl TestNode {
     ) -> anyhow::Result<Option<CellVerdict>> {
         let rollout = ctl.rollout(id).await?;
         let on = match rollout.summary.phase.as_str() {
-            "completed" => Some(transition.pair_after()),
-            "refused" | "reverted" => transition.pair_before(),
+            "completed" => Some(transition.revision_after()),
+            "refused" | "reverted" => transition.revision_before(),
             "needs_operator" => return self.needs_operator(ctl, &rollout).await.map(Some),
-            "held" => bail!("the rollout is held, although nobody has asked for that"),
+            "held" => bail!("the rollout is held, although no hold was requested"),
             _ => return Ok(None),
         };
         let wrong = self.mismatches(on, transition.from.filter(|_| transition.method == "hot")).await;
@@ -211,24 +211,24 @@ impl TestNode {
         })
     }
 
-    /// Everything that does not match this pair, according to all witnesses and to relupd itself.
-    pub(super) async fn mismatches(&self, pair: Option<CellPair>, booted: Option<&str>) -> Vec<String> {
+    /// Everything that does not match this revision, according to all witnesses and to relupd itself.
+    pub(super) async fn mismatches(&self, on: Option<CellRevision>, booted: Option<&str>) -> Vec<String> {
         let member = &self.cluster.members()[0];
         let root = self.roots().join(APP);
         let trial = self.run_directory().join(APP).join("trial");
-        let code = pair.and_then(|pair| self.running_code.get(pair.version));
-        let mut wrong = mismatches(&root, &trial, self.app(), Expected { pair, code, booted }).await;
-        let Some(CellPair { version, .. }) = pair else { return wrong };
-        wrong.extend((self.slots().len() > 1).then(|| "the app has two lives".to_owned()));
+        let code = on.and_then(|revision| self.running_code.get(revision.version));
+        let mut wrong = mismatches(&root, &trial, self.app(), Expected { revision: on, code, booted }).await;
+        let Some(CellRevision { version, .. }) = on else { return wrong };
+        wrong.extend((self.instances().len() > 1).then(|| "the app has two instances".to_owned()));
         if self.has_programs {
             wrong.extend(mistakes_of_programs(&root, version));
         }
-        let told = self.ctl().status().await;
-        match told.and_then(|status| status.instance(member.name(), APP).cloned()) {
+        let reported = self.ctl().status().await;
+        match reported.and_then(|status| status.instance(member.name(), APP).cloned()) {
             Ok(instance) => {
-                let told = [&instance.permanent, &instance.running, &instance.health];
-                if told != [version, version, "healthy"] {
-                    wrong.push(format!("relupd says {instance:?}"));
+                let reported = [&instance.permanent, &instance.running, &instance.health];
+                if reported != [version, version, "healthy"] {
+                    wrong.push(format!("relupd reports {instance:?}"));
                 }
             }
             Err(error) => wrong.push(format!("{error:#}")),
@@ -236,11 +236,11 @@ impl TestNode {
         wrong
     }
 
-    /// Kills daemon and VM, and expects both back on the same pair.
+    /// Kills daemon and VM, and expects both back on the same revision.
     pub(super) async fn survives_a_cold_start(
         &mut self,
         transition: &CellTransition,
-        on: Option<CellPair>,
+        on: Option<CellRevision>,
         phase: String,
     ) -> anyhow::Result<CellVerdict> {
         self.end_everything().await?;
@@ -301,7 +301,7 @@ impl TestNode {
         let over = monotonic();
         let ended = pushing.await??;
         if ended.code != 0 && ended.stderr.trim().is_empty() {
-            let why = format!("the push exits with {} and does not say why", ended.code);
+            let why = format!("the push exits with {} and prints no error", ended.code);
             return Ok((CellVerdict::Wrong { why }, Duration::ZERO));
         }
         wait::until("the repeated push", SETTLE, async || self.push(transition.to).await.map(Some)).await?;

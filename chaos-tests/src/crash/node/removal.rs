@@ -1,4 +1,4 @@
-//! Breaks a node while it deletes a removed release that holds somebody's file.
+//! Breaks a node while it deletes a removed release that contains an unknown file.
 
 use super::{FaultResult, SETTLE, TestNode};
 use crate::cluster::APP;
@@ -14,7 +14,7 @@ impl TestNode {
         let root = self.roots().join(APP);
         let tree = Some(root.join("versions").join(version)).filter(|whole| whole.exists()).unwrap_or(root);
         rustix::fs::syncfs(File::create(tree.join(format!("lib/{APP}-{version}/upload")))?)?;
-        // The daemon may stand at its point before it has answered.
+        // The daemon may be held at its fail point before it has answered.
         let (ctl, version) = (self.ctl(), version.to_owned());
         tokio::spawn(async move { ctl.try_run(&["release", "rm", &version]).await });
         Ok(())
@@ -67,9 +67,9 @@ impl TestNode {
             return Ok((CellVerdict::Wrong { why: format!("{error:#}") }, Duration::ZERO));
         }
         let recovery = monotonic().since(over);
-        let is_well =
-            async || Ok(self.mismatches(transition.pair_before(), None).await.is_empty().then_some(()));
-        wait::until("the app is as before", SETTLE, is_well).await?;
+        let is_healthy =
+            async || Ok(self.mismatches(transition.revision_before(), None).await.is_empty().then_some(()));
+        wait::until("the app is as before", SETTLE, is_healthy).await?;
         self.push(transition.to).await?;
         Ok((self.roll_undisturbed(transition).await?, recovery))
     }

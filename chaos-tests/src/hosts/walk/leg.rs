@@ -55,7 +55,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Asks a host without a fault.
+    /// Queries a host without a fault.
     async fn leader(&self) -> Option<String> {
         let status = self.ctl_without_fault()?.status().await.ok()?;
         status.leader().ok().map(str::to_owned)

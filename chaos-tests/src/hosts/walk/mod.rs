@@ -31,7 +31,7 @@ const WALKED: Duration = Duration::from_secs(120 * 60);
 #[derive(Clone, Debug)]
 pub struct WalkOptions {
     pub seed: u64,
-    /// For so long.
+    /// The length of the walk.
     pub limit: Duration,
     /// Play only this leg.
     pub only: Option<u64>,

@@ -1,5 +1,5 @@
-//! Draws the legs of a random walk. Pure: the same seed gives the same legs, and the target of a fault
-//! follows from what is known at the time.
+//! Draws the legs of a random walk. The same seed gives the same legs, and the target of a fault follows from what is
+//! known at the time.
 
 use crate::hosts::cells::HostRole;
 use crate::hosts::faults::HostFault;
@@ -39,7 +39,7 @@ pub enum FaultTarget {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OperatorOrder {
-    /// Makes a plan, whether there is one or not.
+    /// Creates a plan, whether there is one or not.
     Plan,
     /// Starts the newest plan.
     Start,
@@ -87,8 +87,8 @@ impl FaultTarget {
     }
 }
 
-/// Faults usually hit at most a minority of the hosts at the same time. Now and then they hit a majority, and
-/// the cluster must recover from standing still.
+/// Faults usually hit at most a minority of the hosts at the same time. Now and then they hit a majority, and the
+/// cluster must recover from losing its quorum.
 const MINORITY: usize = 2;
 const MAJORITY_LOST_ONE_IN: u32 = 8;
 
