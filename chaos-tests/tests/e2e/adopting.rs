@@ -1,4 +1,4 @@
-//! The first day: the app runs already, unpacked from its archive and started by its own script.
+//! Adopting an app that is already running, unpacked from its archive and started by its own script.
 
 use crate::support::{TestCluster, assert_says, crash, quick};
 use chaos_tests::cluster::APP;
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The machine may be busy.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What somebody has started from a release root. It ends with the test, also if that fails.
+/// An app started manually from a release root. It is killed when the test ends, even on failure.
 struct ByHand {
     root: PathBuf,
     script: Child,
@@ -32,7 +32,7 @@ fn start_by_hand(archive: &Path, root: &Path, environment: &[(&str, &str)]) -> B
     fs::create_dir_all(root).unwrap();
     let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(root).status().unwrap();
     assert!(unpacked.success());
-    // The script wants a name for its VM, which this release leaves to relupd.
+    // The script requires a name for its VM, which this release leaves to relupd.
     let arguments = root.with_extension("args");
     fs::write(&arguments, "-sname shop-by-hand\n-setcookie by-hand\n").unwrap();
     let mut script = Command::new(root.join("bin/shop"));
@@ -43,7 +43,7 @@ fn start_by_hand(archive: &Path, root: &Path, environment: &[(&str, &str)]) -> B
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_app_that_runs_already_is_named_and_taken_over() {
+async fn an_app_that_is_already_running_is_reported_and_adopted() {
     let test = TestCluster::formed(1).await;
     let (ctl, (_, address)) = (test.ctl(), test.cluster.apps().remove(0));
     let root = test.cluster.directory().join("n1/opt/shop");
@@ -58,7 +58,7 @@ async fn an_app_that_runs_already_is_named_and_taken_over() {
         let notes = ctl.status().await?.cluster.notes;
         Ok(notes.into_iter().find(|note| note.contains("without relupd")))
     };
-    let note = wait::until("the status names the app", PATIENCE, named).await.unwrap();
+    let note = wait::until("the status reports the app", PATIENCE, named).await.unwrap();
     assert_says(&note, &["shop on n1", "relupctl app adopt shop"]);
     assert!(AppSnapshot::take(address).await.unwrap().is_same_vm(&by_hand));
     let output = ctl.expect_refusal(&["app", "adopt", APP]).await.unwrap();

@@ -1,4 +1,4 @@
-//! What an operator is told about hosts that are off, and apps that are ill.
+//! What relupctl reports about hosts that are down and apps that are unhealthy.
 
 use crate::support::{TestCluster, assert_says, quick};
 use chaos_tests::cluster::{APP, SpecConfig};
@@ -13,20 +13,20 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_that_is_off_counts_as_lost_and_its_app_as_unknown() {
+async fn a_host_that_is_down_is_reported_as_unreachable_and_its_app_as_unknown() {
     let mut test = TestCluster::installed(3, &["0.1.0"]).await;
     let ctl = test.ctl();
     let off = AppSnapshot::take_all(&test.cluster.apps()).await.unwrap().remove(1);
     test.cluster.kill_daemon(1).unwrap();
     off.process.signal(Signal::KILL, false);
     let noticed = async || Ok((ctl.status().await?.instance("n2", APP)?.health == "unknown").then_some(()));
-    wait::until("nobody knows how the app on n2 is", PATIENCE, noticed).await.unwrap();
+    wait::until("the health of the app on n2 is unknown", PATIENCE, noticed).await.unwrap();
     let list = ctl.run(&["app", "list"]).await.unwrap().stdout;
     assert_says(&list, &["2 of 3", "0.1.0 on 2, unknown on 1"]);
     let status = ctl.run(&["status"]).await.unwrap().stdout;
-    assert_says(&status, &["3 voters, of which n2 is lost: no other can be lost"]);
+    assert_says(&status, &["3 voters, n2 unreachable: one more failure would lose the quorum"]);
 
-    // The wrong one: it lives, and without it nothing could be decided.
+    // The wrong node: it is alive, and the quorum depends on it.
     let refused = ctl.expect_refusal(&["cluster", "remove", "n3", "--yes"]).await.unwrap();
     assert_says(&refused, &["only 1 of 3 voters", "n2"]);
     ctl.run(&["cluster", "remove", "n2", "--yes"]).await.unwrap();
@@ -34,22 +34,22 @@ async fn a_host_that_is_off_counts_as_lost_and_its_app_as_unknown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_ill_app_is_explained_from_every_host() {
+async fn an_unhealthy_app_is_explained_from_every_host() {
     let test = TestCluster::installed(2, &["0.3.0"]).await;
     fs::write(test.cluster.unhealthy_file(0), "").unwrap();
     let other = test.cluster.ctl(1);
     for command in [&["app", "show", APP][..], &["node", "show", "n1"], &["status"]] {
-        let told = async || {
+        let explained = async || {
             let shown = other.run(command).await?.stdout;
             Ok((shown.contains("health check ready failed") && shown.contains("500")).then_some(()))
         };
-        wait::until(&format!("{command:?} says why"), PATIENCE, told).await.unwrap();
+        wait::until(&format!("{command:?} shows why"), PATIENCE, explained).await.unwrap();
     }
     let logs = other.run(&["app", "logs", APP, "--node", "n1", "--lines", "3"]).await.unwrap().stdout;
     assert!((1..=3).contains(&logs.lines().count()), "{logs}");
     fs::remove_file(test.cluster.unhealthy_file(0)).unwrap();
-    let well = async || Ok((!other.run(&["status"]).await?.stdout.contains("health check")).then_some(()));
-    wait::until("nothing is wrong any more", PATIENCE, well).await.unwrap();
+    let clear = async || Ok((!other.run(&["status"]).await?.stdout.contains("health check")).then_some(()));
+    wait::until("the failure is cleared", PATIENCE, clear).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,11 +64,11 @@ async fn events_are_kept_and_found() {
     test.cluster.stop_daemon(0).await.unwrap();
     test.cluster.start_daemon(0).await.unwrap();
     let again = ctl.run(&["events", "--last", "0"]).await.unwrap().stdout;
-    assert!(again.starts_with(&all), "none twice, and none lost: {again}");
+    assert!(again.starts_with(&all), "events were duplicated or lost: {again}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_crash_is_told_without_secrets_and_its_dump_is_fetched_from_another_host() {
+async fn a_crash_is_reported_without_secrets_and_its_dump_is_fetched_from_another_host() {
     let spec = SpecConfig { environment: "TOKEN = \"{{secret.TOKEN}}\"", ..quick() };
     let test = TestCluster::formed(2).await;
     test.apply(&spec).await;
@@ -82,8 +82,8 @@ async fn a_crash_is_told_without_secrets_and_its_dump_is_fetched_from_another_ho
         assert!(!shown.contains("hunter2"), "{shown}");
         shown
     };
-    let events = shows(&["events", "--node", "n1"], "wrote the crash dump").await;
-    assert_says(&events, &["went down at", "Z: gave up with $TOKEN"]);
+    let events = shows(&["events", "--node", "n1"], "wrote crash dump").await;
+    assert_says(&events, &["crashed at", "Z: gave up with $TOKEN"]);
     shows(&["node", "show", "n1"], "last output").await;
 
     let list = shows(&["app", "dumps", APP], "gave up with $TOKEN").await;

@@ -1,4 +1,4 @@
-//! Apps that are upgraded, crash, and do what ordinary apps do beside their work (`shop_traits.erl`).
+//! Apps that are upgraded, crash, and have the quirks of real apps (`shop_traits.erl`).
 
 use crate::support::{TestCluster, assert_says, bakes_for_long, crash, quick};
 use chaos_tests::cluster::{APP, SpecConfig};
@@ -9,7 +9,7 @@ use std::fs;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_of_one_installs_upgrades_hot_restarts_and_goes_back() {
+async fn a_cluster_of_one_installs_upgrades_hot_restarts_and_rolls_back() {
     let test = TestCluster::installed(1, &["0.1.0", "0.2.0", "0.3.0", "0.4.0"]).await;
     let (_, app) = test.cluster.apps().remove(0);
     let first = AppSnapshot::take(app).await.unwrap();
@@ -32,9 +32,9 @@ async fn a_cluster_of_one_installs_upgrades_hot_restarts_and_goes_back() {
     test.wait_until_healthy(0).await.unwrap();
     let restart = test.ctl().roll(APP, "0.4.0").await.unwrap();
     assert_eq!(restart.summary.phase, "completed", "{}", restart.summary.reason);
-    let anew = AppSnapshot::take(app).await.unwrap();
-    assert!(!anew.is_same_vm(&first));
-    assert_eq!(anew.info.version, "0.4.0");
+    let restarted = AppSnapshot::take(app).await.unwrap();
+    assert!(!restarted.is_same_vm(&first));
+    assert_eq!(restarted.info.version, "0.4.0");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,7 +51,7 @@ async fn killing_or_stopping_a_daemon_never_stops_its_app() {
     test.wait_until_healthy(0).await.unwrap();
     assert!(AppSnapshot::take(app).await.unwrap().is_same_vm(&before));
 
-    // The connection to the VM is back, too: the same one is upgraded.
+    // The daemon has also reconnected, so it upgrades the same VM.
     let up = test.ctl().roll(APP, "0.2.0").await.unwrap();
     assert_eq!(up.summary.phase, "completed", "{}", up.summary.reason);
     let after = AppSnapshot::take(app).await.unwrap();
@@ -100,7 +100,7 @@ async fn a_vm_that_dies_on_its_own_is_started_again() {
     let (_, app) = test.cluster.apps().remove(0);
     let before = AppSnapshot::take(app).await.unwrap();
     before.process.signal(Signal::KILL, false);
-    let after = wait::until("another VM answers", PATIENCE, async || {
+    let after = wait::until("another VM responds", PATIENCE, async || {
         let found = AppSnapshot::take(app).await?;
         Ok((!found.is_same_vm(&before)).then_some(found))
     })
@@ -143,14 +143,14 @@ async fn an_app_without_a_top_supervisor_survives_a_plan_and_is_upgraded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revert_restores_the_old_settings_and_its_reason_has_the_output_of_the_app() {
+async fn a_rollback_restores_the_old_settings_and_its_reason_has_the_output_of_the_app() {
     let test = TestCluster::installed_as(1, &["0.1.0", "0.4.0"], &quick()).await;
     test.apply(&with_traits("dies-as-0.1.0,0.4.0")).await;
     let ended = test.ctl().roll(APP, "0.4.0").await.unwrap();
     assert_eq!(ended.summary.phase, "reverted", "{}", ended.summary.reason);
     assert_says(
         &ended.summary.reason,
-        &["its own output says why", "why: version 0.4.0 cannot live with dies-as-0.1.0,0.4.0"],
+        &["the VM exited during boot", "why: version 0.4.0 cannot live with dies-as-0.1.0,0.4.0"],
     );
     test.wait_until_all_run("0.1.0").await.unwrap();
 
@@ -159,7 +159,7 @@ async fn a_revert_restores_the_old_settings_and_its_reason_has_the_output_of_the
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_app_that_loses_a_parameter_in_a_hot_upgrade_is_healthy_after_the_revert() {
+async fn an_app_that_loses_a_parameter_in_a_hot_upgrade_is_healthy_after_the_rollback() {
     let test = TestCluster::installed_as(1, &["0.1.0", "0.2.0"], &with_traits("own-parameter")).await;
     let ended = test.ctl().roll(APP, "0.2.0").await.unwrap();
     assert_eq!(ended.summary.phase, "reverted", "{}", ended.summary.reason);
@@ -169,7 +169,7 @@ async fn an_app_that_loses_a_parameter_in_a_hot_upgrade_is_healthy_after_the_rev
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_beside_the_vm_ends_with_it() {
+async fn a_program_started_by_the_vm_exits_with_it() {
     let test = TestCluster::installed_as(1, &["0.1.0", "0.4.0"], &with_traits("side-program")).await;
     let ended = test.ctl().roll(APP, "0.4.0").await.unwrap();
     assert_eq!(ended.summary.phase, "completed", "{}", ended.summary.reason);

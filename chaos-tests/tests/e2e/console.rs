@@ -33,16 +33,16 @@ async fn script(choir: &Choir, words: &[&str]) -> String {
 }
 
 /// Waits until relupctl prints all of this.
-async fn until_it_says(choir: &Choir, words: &[&str], parts: &[&str]) {
-    let says = async || {
-        let said = choir.ctl.run(words).await?.stdout;
-        ensure!(parts.iter().all(|part| said.contains(part)), "{said}");
+async fn until_it_prints(choir: &Choir, words: &[&str], parts: &[&str]) {
+    let prints = async || {
+        let output = choir.ctl.run(words).await?.stdout;
+        ensure!(parts.iter().all(|part| output.contains(part)), "{output}");
         Ok(Some(()))
     };
-    wait::until(&format!("{words:?} says {parts:?}"), PATIENCE, says).await.unwrap();
+    wait::until(&format!("{words:?} prints {parts:?}"), PATIENCE, prints).await.unwrap();
 }
 
-/// A tmux server of the test's own, with a shell.
+/// The test's own tmux server, running a shell.
 struct Screen(PathBuf);
 
 impl Screen {
@@ -121,25 +121,23 @@ async fn a_shell_in_a_terminal_survives_loops_floods_and_pastes_and_ends_with_it
     screen.shows("is $((6 * 7))").await;
     assert_eq!(script(&choir, &["rpc", "lists", "seq", "[1, 3]"]).await, "[1,2,3]\n", "without a quorum");
     test.cluster.start_daemon(0).await.unwrap();
-    until_it_says(&choir, &["app", "rpc", "choir", "whereis(my_shell)", "--node", "n2"], &["undefined"])
+    until_it_prints(&choir, &["app", "rpc", "choir", "whereis(my_shell)", "--node", "n2"], &["undefined"])
         .await;
 
     let late = ["app", "rpc", "choir", "timer:sleep(infinity)", "--timeout", "1s"];
-    assert_says(&choir.ctl.expect_refusal(&late).await.unwrap(), &["ended after 1s"]);
+    assert_says(&choir.ctl.expect_refusal(&late).await.unwrap(), &["timed out after 1s"]);
     let greedy =
         "spawn_link(fun() -> L = lists:seq(1, 20000000), receive _ -> L end end), timer:sleep(infinity)";
-    assert_says(
-        &choir.ctl.try_run(&["app", "rpc", "choir", greedy]).await.unwrap().stdout,
-        &["too much memory"],
-    );
+    let killed = choir.ctl.try_run(&["app", "rpc", "choir", greedy]).await.unwrap().stdout;
+    assert_says(&killed, &["too much memory"]);
     let sleeper = choir
         .ctl
         .command(&["app", "rpc", "choir", "register(left, self()), timer:sleep(infinity)", "--timeout", "1h"])
         .spawn()
         .unwrap();
-    until_it_says(&choir, &["app", "rpc", "choir", "whereis(left)"], &["<0."]).await;
+    until_it_prints(&choir, &["app", "rpc", "choir", "whereis(left)"], &["<0."]).await;
     drop(sleeper);
-    until_it_says(&choir, &["app", "rpc", "choir", "whereis(left)"], &["undefined"]).await;
+    until_it_prints(&choir, &["app", "rpc", "choir", "whereis(left)"], &["undefined"]).await;
 
     assert_eq!(script(&choir, &["pid"]).await, format!("{pid}\n"));
     assert_eq!(script(&choir, &["eval", "1 + 1. % a note"]).await, "2\n");
@@ -152,7 +150,7 @@ async fn a_shell_in_a_terminal_survives_loops_floods_and_pastes_and_ends_with_it
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_operator_needs_the_right_and_leaves_a_record_without_what_was_typed() {
+async fn an_operator_needs_console_access_and_sessions_are_logged_without_their_input() {
     let (test, radio) = running("radio", "tls").await;
     let (ctl, ada) = (&radio.ctl, radio.directory.join("ada").display().to_string());
     ctl.run(&["operator", "add", "ada", "--role", "admin", "--out", &ada]).await.unwrap();
@@ -172,22 +170,20 @@ async fn an_operator_needs_the_right_and_leaves_a_record_without_what_was_typed(
     screen.enter("(\"hush\")", "HUSH").await;
     screen.enter("hush + 1", "CompileError").await;
     ctl.run(&["operator", "deny", "ada", "console"]).await.unwrap();
-    screen.shows("lacks the console right").await;
-    until_it_says(
+    screen.shows("has no console access").await;
+    until_it_prints(
         &radio,
         &["events"],
         &[
-            "ada got the console right",
+            "ada gained console access",
             "rpc in app radio on all nodes ended",
             "console in app radio ended after",
         ],
     )
     .await;
 
-    assert_says(
-        &ctl.expect_refusal(&["app", "rpc", "radio", "raise \"hush\""]).await.unwrap(),
-        &["RuntimeError"],
-    );
+    let raised = ctl.expect_refusal(&["app", "rpc", "radio", "raise \"hush\""]).await.unwrap();
+    assert_says(&raised, &["RuntimeError"]);
     assert_eq!(script(&radio, &["rpc", "IO.puts(node())"]).await, "radio@n2\n");
     assert_eq!(script(&radio, &["eval", "IO.puts(node())"]).await, "nonode@nohost\n");
     let mut idle = ctl
@@ -197,10 +193,8 @@ async fn an_operator_needs_the_right_and_leaves_a_record_without_what_was_typed(
         .spawn()
         .unwrap();
     let _open = idle.stdin.take();
-    assert_says(
-        &String::from_utf8_lossy(&idle.wait_with_output().await.unwrap().stderr),
-        &["after 1s without input"],
-    );
+    let closed = idle.wait_with_output().await.unwrap();
+    assert_says(&String::from_utf8_lossy(&closed.stderr), &["after 1s without input"]);
 
     let mut logs: Vec<_> =
         test.cluster.members().iter().map(|node| fs::read_to_string(node.log()).unwrap()).collect();

@@ -1,10 +1,10 @@
-//! A few cells of the crash matrix, chosen by hand. `make crash-matrix` derives and plays the others.
+//! Selected cells of the crash matrix. `make crash-matrix` derives and runs the others.
 
 use chaos_tests::artifacts::Binaries;
 use chaos_tests::crash::{CellTransition, CellVerdict, CrashCell, CrashFault, Matrix, ReleaseLayout};
 use chaos_tests::report::Show;
 
-async fn play_cells(layout: ReleaseLayout, cells: &[(&str, CrashFault, &str, usize)]) {
+async fn run_cells(layout: ReleaseLayout, cells: &[(&str, CrashFault, &str, usize)]) {
     let directory = tempfile::Builder::new().prefix("relupd-e2e-").tempdir().unwrap();
     let binaries = Binaries::of_this_build().unwrap();
     let mut matrix = Matrix::prepare(directory.path(), binaries, layout, Show::Silent).await.unwrap();
@@ -25,7 +25,7 @@ mod needs_mounts {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_node_recovers_from_kills_power_cuts_and_full_disks() {
-        play_cells(
+        run_cells(
             ReleaseLayout::Whole,
             &[
                 ("first", CrashFault::DiskFull, "write releases/RELEASES", 1),
@@ -34,7 +34,7 @@ mod needs_mounts {
                 ("hot-down", CrashFault::LostReply, "lose run", 1),
                 ("restart-up", CrashFault::KillBoth, "create releases/RELEASES", 1),
                 ("overlap-up", CrashFault::KillDaemon, "spawned shop.b", 1),
-                // The version's own pointer and that of its settings cannot move in one step.
+                // The pointers to the version and to its settings cannot be updated atomically.
                 ("pair-up", CrashFault::PowerCut, "rename versions/.settings", 1),
                 ("push", CrashFault::DiskFull, "write store/incoming", 2),
             ],
@@ -44,8 +44,8 @@ mod needs_mounts {
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow: make test-all runs it"]
-    async fn a_node_broken_between_two_lives_keeps_exactly_one() {
-        play_cells(
+    async fn a_fault_during_an_overlap_leaves_exactly_one_instance() {
+        run_cells(
             ReleaseLayout::Whole,
             &[
                 ("overlap-up", CrashFault::KillElder, "begin hand_over", 1),
@@ -60,8 +60,8 @@ mod needs_mounts {
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow: make test-all runs it"]
-    async fn a_node_broken_during_an_upgrade_ends_on_one_version() {
-        play_cells(
+    async fn a_fault_during_an_upgrade_leaves_the_node_on_one_version() {
+        run_cells(
             ReleaseLayout::Whole,
             &[
                 ("first", CrashFault::KillDaemon, "spawned shop", 1),
@@ -70,7 +70,7 @@ mod needs_mounts {
                 ("first-back", CrashFault::KillDaemon, "remove releases/RELEASES", 1),
                 ("hot-back", CrashFault::PowerCut, "rename releases/RELEASES", 1),
                 ("restart-back", CrashFault::KillVm, "begin observe", 1),
-                // The version's own pointer and that of its settings cannot move in one step.
+                // The pointers to the version and to its settings cannot be updated atomically.
                 ("pair-up", CrashFault::PowerCut, "rename shop/current", 1),
                 ("pair-back", CrashFault::KillDaemon, "remove shop/settings", 1),
                 ("settings", CrashFault::PowerCut, "rename shop/settings", 1),
@@ -83,8 +83,8 @@ mod needs_mounts {
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow: make test-all runs it"]
-    async fn a_node_broken_between_two_layouts_ends_on_one_version() {
-        play_cells(
+    async fn a_fault_between_two_layouts_leaves_the_node_on_one_version() {
+        run_cells(
             ReleaseLayout::Mixed,
             &[
                 ("hot-up", CrashFault::PowerCut, "rename shop/current", 1),

@@ -6,10 +6,10 @@ use chaos_tests::crowd::{APP, Crowd, completed};
 use chaos_tests::ctl::PlanJson;
 
 #[track_caller]
-fn assert_check(plan: &PlanJson, key: &str, result: &str, says: &[&str]) {
+fn assert_check(plan: &PlanJson, key: &str, result: &str, parts: &[&str]) {
     let check = plan.steps[0].preflight_check(key).unwrap_or_else(|| panic!("no {key} in {plan:?}"));
     assert_eq!(check.result, result, "{check:?}");
-    assert_says(&check.reason, says);
+    assert_says(&check.reason, parts);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -27,7 +27,7 @@ pub(crate) fn root_of(pid: u32) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn erlang_nodes_stay_one_cluster_through_rollouts_and_renewals_and_let_nobody_else_in() {
+async fn erlang_nodes_stay_one_cluster_through_rollouts_and_renewals_and_reject_non_members() {
     let test = cluster(3).await;
     let (port, epmd) = (test.cluster.another_app_port().unwrap(), test.cluster.another_app_port().unwrap());
     let mut choir = Choir::on(&test.cluster, "choir", &format!("ERL_EPMD_PORT = \"{epmd}\"")).unwrap();
@@ -44,24 +44,22 @@ async fn erlang_nodes_stay_one_cluster_through_rollouts_and_renewals_and_let_nob
     assert_eq!([choir.ask(0, "/world").await.unwrap(), choir.ask(0, "/mnesia").await.unwrap()], ["3", "3"]);
     choir.outlive_certificates().await.unwrap();
     choir.apply(&tls).await.unwrap();
-    assert_says(
-        &choir.ctl.run(&["app", "peers", "choir"]).await.unwrap().stdout,
-        &["3 of 3", "choir@n2, choir@n3 by TLS"],
-    );
+    let peers = choir.ctl.run(&["app", "peers", "choir"]).await.unwrap().stdout;
+    assert_says(&peers, &["3 of 3", "choir@n2, choir@n3 over TLS"]);
 
     let pid = choir.in_tune().await.unwrap()[2].pid;
-    let (peer_list, doors) = (root_of(pid).join("versions/.roster"), ports(&test, port));
+    let (peer_list, addresses) = (root_of(pid).join("versions/.roster"), ports(&test, port));
     assert!(!fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap().contains("-setcookie"));
     assert_eq!(peer_list.metadata().unwrap().mode() & 0o077, 0);
     assert!(TcpStream::connect((Ipv4Addr::LOCALHOST, epmd)).is_err(), "an epmd runs");
     assert!(TcpStream::connect(("127.0.0.9", port)).is_err(), "it listens on other addresses");
-    assert_eq!(let_in(&peer_list, &peer_list, &doors).await.unwrap(), 3, "a member gets in");
+    assert_eq!(let_in(&peer_list, &peer_list, &addresses).await.unwrap(), 3, "a member is accepted");
 
     choir.ctl.run(&["cluster", "remove", "n3", "--yes"]).await.unwrap();
     choir.nodes.pop();
     choir.in_tune().await.unwrap();
     for how in [Path::new("plain"), Path::new("anonymous"), &peer_list] {
-        assert_eq!(let_in(how, &peer_list, &doors[..2]).await.unwrap(), 0, "{how:?}");
+        assert_eq!(let_in(how, &peer_list, &addresses[..2]).await.unwrap(), 0, "{how:?}");
     }
 }
 
@@ -81,14 +79,12 @@ async fn elixir_nodes_keep_their_names_when_a_host_is_renamed_and_moves() {
     test.cluster.spawn_daemon(1).unwrap();
     radio.nodes = ports(&test, radio.nodes[0].port());
     assert_eq!(radio.in_tune().await.unwrap()[1].node, "radio@n2");
-    assert_says(
-        &radio.ctl.run(&["app", "peers", "radio"]).await.unwrap().stdout,
-        &[&format!("127.0.5.2:{port}")],
-    );
+    let peers = radio.ctl.run(&["app", "peers", "radio"]).await.unwrap().stdout;
+    assert_says(&peers, &[&format!("127.0.5.2:{port}")]);
 }
 
 /// Three hosts stay while others join and are removed. The daemon of the third is down for every other round, so its VM
-/// has an outdated list of members.
+/// has an outdated peer list.
 async fn remaining_nodes_stay_connected(rounds: u8) {
     const STAYING: usize = 3;
     let mut test = TestCluster::prepared(3 + rounds).await;
@@ -155,12 +151,10 @@ async fn remaining_nodes_stay_connected(rounds: u8) {
     }
 
     let peers = async || anyhow::Ok(ctl.run(&["app", "peers", crowd::APP]).await?.stdout);
-    let calm = peers().await.unwrap();
-    assert!(!calm.contains("regained"), "{calm}");
+    let before = peers().await.unwrap();
+    assert!(!before.contains("reconnected"), "{before}");
     assert_eq!(ask("n1", "disconnect_node(crowd@n2).").await.unwrap(), "true");
-    let reported = async || {
-        Ok(peers().await?.contains("crowd@n1 lost and regained its connection to crowd@n2").then_some(()))
-    };
+    let reported = async || Ok(peers().await?.contains("crowd@n1 reconnected to crowd@n2").then_some(()));
     wait::until("the lost connection is reported", PATIENCE, reported).await.unwrap();
 }
 

@@ -1,4 +1,4 @@
-//! Hosts that are serviced: others do their work, and they catch up when they are back.
+//! Draining hosts for maintenance: other nodes take over, and the drained ones catch up when they return.
 
 use crate::support::{TestCluster, assert_says};
 use chaos_tests::cluster::APP;
@@ -15,7 +15,7 @@ async fn a_leader_is_drained_misses_a_rollout_and_catches_up() {
     let index = test.cluster.index_of(&node).unwrap();
     let ctl = test.cluster.ctl((index + 1) % 3);
     let drained = ctl.run(&["node", "drain", &node]).await.unwrap().stdout;
-    assert_says(&drained, &[&node, "may be switched off"]);
+    assert_says(&drained, &[&node, "safe to shut down"]);
     let status = ctl.status().await.unwrap();
     assert_ne!(status.leader().unwrap(), node);
     assert_eq!(status.instance(&node, APP).unwrap().condition, "stopped");
@@ -23,7 +23,7 @@ async fn a_leader_is_drained_misses_a_rollout_and_catches_up() {
     assert_says(&refused, &["only 1 of 3 voters"]);
 
     let plan = ctl.run(&["plan", APP, "0.2.0"]).await.unwrap().stdout;
-    assert_says(&plan, &["on 2 nodes", &format!("left out, because drained: {node}")]);
+    assert_says(&plan, &["on 2 nodes", &format!("skipping drained nodes: {node}")]);
     assert_eq!(ctl.roll(APP, "0.2.0").await.unwrap().summary.phase, "completed");
     test.cluster.stop_daemon(index).await.unwrap();
     test.cluster.start_daemon(index).await.unwrap();
@@ -46,7 +46,7 @@ async fn a_leader_is_drained_misses_a_rollout_and_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_hosts_the_voter_can_be_switched_off_and_a_drain_ends_by_itself() {
+async fn of_two_hosts_the_voter_can_be_shut_down_and_a_timed_drain_expires() {
     let mut test = TestCluster::formed(2).await;
     let ctl = test.cluster.ctl(1);
     ctl.run(&["node", "drain", "n1", "--keep-apps"]).await.unwrap();

@@ -19,16 +19,16 @@ async fn start_long_requests(test: &TestCluster) -> Vec<JoinHandle<anyhow::Resul
     let ask = |(_, app): (String, SocketAddr)| {
         tokio::spawn(async move { http::get_within(app, "/slow/long", LONG).await })
     };
-    let asked = test.cluster.apps().into_iter().map(ask).collect();
+    let requests = test.cluster.apps().into_iter().map(ask).collect();
     for (node, app) in test.cluster.apps() {
-        let what = format!("{node} works on the long request");
-        let works = wait::until(&what, PATIENCE, async || {
+        let what = format!("{node} is handling the long request");
+        let handling = wait::until(&what, PATIENCE, async || {
             let answer = http::get(app, "/slow").await?;
             Ok(answer.body.contains("\"at_work\":1").then_some(()))
         });
-        works.await.unwrap();
+        handling.await.unwrap();
     }
-    asked
+    requests
 }
 
 async fn wake(test: &TestCluster) {
@@ -79,7 +79,7 @@ async fn long_requests_survive_hot_upgrades_up_and_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_request_survives_a_reverted_rollout() {
+async fn a_long_request_survives_a_rollback() {
     let test = TestCluster::installed(1, &["0.1.0", "0.2.0"]).await;
     test.apply(&bakes_for_long()).await;
     let ctl = test.ctl();
@@ -89,9 +89,9 @@ async fn a_long_request_survives_a_reverted_rollout() {
     let bakes = ctl.wait_for_rollout(&rollout, "the node bakes", |rollout| rollout.nodes[0].step == "baking");
     bakes.await.unwrap();
     ctl.run(&["rollout", "abort", &rollout]).await.unwrap();
-    let turns =
+    let reverts =
         ctl.wait_for_rollout(&rollout, "the node reverts", |rollout| rollout.nodes[0].step == "reverting");
-    turns.await.unwrap();
+    reverts.await.unwrap();
     assert!(requests.iter().all(|request| !request.is_finished()));
     wake(&test).await;
     let ended = ctl.watch_to_end(&rollout).await.unwrap();
@@ -100,7 +100,7 @@ async fn a_long_request_survives_a_reverted_rollout() {
     expect_answers_by(requests, "0.1.0").await;
 }
 
-/// Sends a request to the app, then rolls from 0.1.0 to 0.2.0, which must be reverted. Returns the reason.
+/// Sends a request to the app, then rolls from 0.1.0 to 0.2.0, which must be rolled back. Returns the reason.
 async fn reverted_rollout(upgrade: &'static str, page: &str) -> String {
     let test = TestCluster::installed_as(1, &["0.1.0", "0.2.0"], &SpecConfig { upgrade, ..quick() }).await;
     let (_, app) = test.cluster.apps().remove(0);
@@ -114,12 +114,10 @@ async fn reverted_rollout(upgrade: &'static str, page: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_process_lingering_in_old_code_reverts_the_rollout_if_the_policy_says_so() {
+async fn a_process_lingering_in_old_code_causes_a_rollback_if_the_policy_says_so() {
     let upgrade = "old_code = \"revert\"\nold_code_wait = \"2s\"";
-    assert_says(
-        &reverted_rollout(upgrade, "/linger").await,
-        &["old code after 2s", "shop_lingering", "shop_routes"],
-    );
+    let reason = reverted_rollout(upgrade, "/linger").await;
+    assert_says(&reason, &["old code still in use after 2s", "shop_lingering", "shop_routes"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -133,15 +131,13 @@ async fn a_process_lingering_in_old_code_is_killed_if_the_policy_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_suspended_a_process_for_too_long_is_reverted() {
+async fn a_node_that_suspended_a_process_for_too_long_is_rolled_back() {
     let reason = reverted_rollout("max_suspend = \"50ms\"", "/drowsy/200").await;
     assert_says(&reason, &["verification failed", "suspended for ", "`max_suspend` (50ms)"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_cannot_say_how_long_processes_were_suspended_is_not_committed_under_max_suspend() {
-    assert_says(
-        &reverted_rollout("max_suspend = \"1s\"", "/trace").await,
-        &["`max_suspend` is 1s", "not be measured"],
-    );
+async fn a_node_that_cannot_measure_suspensions_is_not_committed_under_max_suspend() {
+    let reason = reverted_rollout("max_suspend = \"1s\"", "/trace").await;
+    assert_says(&reason, &["`max_suspend` is 1s", "not be measured"]);
 }

@@ -1,4 +1,4 @@
-//! Holds relupd to its promises, with real daemons, the real command line and a real BEAM.
+//! End-to-end tests, with real daemons, the real command line and a real BEAM.
 
 #![allow(clippy::unwrap_used, reason = "helpers may fail the test")]
 

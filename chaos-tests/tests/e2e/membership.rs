@@ -12,7 +12,7 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_joins_is_brought_to_the_apps_release() {
+async fn a_node_that_joins_installs_the_apps_release() {
     let mut test = TestCluster::prepared(2).await;
     test.cluster.start_daemon(0).await.unwrap();
     test.ctl().run(&["cluster", "init"]).await.unwrap();
@@ -22,13 +22,13 @@ async fn a_node_that_joins_is_brought_to_the_apps_release() {
     test.cluster.ctl(1).run(&["cluster", "join", &token]).await.unwrap();
     let (_, app) = test.cluster.apps().remove(1);
     AppSnapshot::wait_for_version(app, "0.1.0", PATIENCE).await.unwrap();
-    // One voter and one learner: the status says what that means.
+    // One voter and one learner: the status explains what that means.
     let status = test.cluster.wait_until_settled().await.unwrap();
     assert_says(&status.cluster.notes.join("\n"), &["one voter", "n1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_missed_a_rollout_is_brought_to_the_apps_release_when_it_returns() {
+async fn a_node_that_missed_a_rollout_catches_up_when_it_returns() {
     let mut test = TestCluster::without_vms(3).await;
     test.apply_fake("unreachable = \"skip\"\nprogress_deadline = \"10s\"\nbake = \"100ms\"").await;
     test.cluster.kill_daemon(2).unwrap();
@@ -51,7 +51,7 @@ async fn a_node_that_missed_a_rollout_is_brought_to_the_apps_release_when_it_ret
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_node_is_out_for_good() {
+async fn a_removed_node_cannot_return() {
     let mut test = TestCluster::formed(3).await;
     let ctl = test.ctl();
     let output = ctl.expect_refusal(&["cluster", "remove", "n9", "--yes"]).await.unwrap();
@@ -67,7 +67,7 @@ async fn a_removed_node_is_out_for_good() {
     test.cluster.kill_daemon(2).unwrap();
     test.cluster.spawn_daemon(2).unwrap();
     let removed = test.cluster.ctl(2);
-    let output = wait::until("its daemon answers or ends", Duration::from_secs(30), async || {
+    let output = wait::until("its daemon responds or exits", Duration::from_secs(30), async || {
         let ended = removed.try_run(&["cluster", "token", "--timeout", "5s"]).await?;
         Ok((ended.code != 0).then_some(ended.stderr))
     })
@@ -106,12 +106,12 @@ async fn move_hosts(test: &mut TestCluster, moved: &[usize], network: u8) {
     wait_until_connected(test).await;
 }
 
-/// Waits until every node knows the current address of each.
+/// Waits until every node knows the current address of every node.
 async fn wait_until_connected(test: &TestCluster) {
     let members = test.cluster.members();
     let mut expected: Vec<String> = members.iter().map(|member| member.listen().to_string()).collect();
     expected.sort();
-    wait::until("all nodes know the address of each", PATIENCE, async || {
+    wait::until("all nodes know all addresses", PATIENCE, async || {
         for index in 0..members.len() {
             let status = test.cluster.ctl(index).status().await?;
             let nodes = &status.cluster.nodes;
@@ -129,12 +129,12 @@ async fn wait_until_connected(test: &TestCluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: make test-all runs it"]
-async fn a_removed_node_says_so_and_keeps_its_app() {
+async fn a_removed_node_reports_its_removal_and_keeps_its_app() {
     let mut test = TestCluster::installed(3, &["0.1.0"]).await;
     let (_, app) = test.cluster.apps().remove(2);
     test.ctl().run(&["cluster", "remove", "n3", "--yes"]).await.unwrap();
     let removed = test.cluster.ctl(2);
-    for _slot in 0..2 {
+    for _ in 0..2 {
         wait::until("the node knows that it was removed", PATIENCE, async || {
             let notes = removed.status().await?.cluster.notes;
             Ok(notes.iter().any(|note| note.contains("removed from its cluster")).then_some(()))
@@ -143,7 +143,7 @@ async fn a_removed_node_says_so_and_keeps_its_app() {
         .unwrap();
         let refused = removed.expect_refusal(&["cluster", "token"]).await.unwrap();
         assert_says(&refused, &["removed from its cluster", "relupctl cluster join"]);
-        // A dead VM is started again, even by a daemon that has only its state file to go by.
+        // A dead VM is started again, even by a daemon that has nothing but its state file.
         let before = AppSnapshot::take(app).await.unwrap();
         before.process.signal(Signal::KILL, false);
         let after = AppSnapshot::wait_for_version(app, "0.1.0", PATIENCE).await.unwrap();

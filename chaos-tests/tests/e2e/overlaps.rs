@@ -1,4 +1,4 @@
-//! Restarts without a gap, for apps that the daemon starts itself. `chaos-hosts overlap` has systemd and redirects.
+//! Overlaps, for apps that the daemon starts itself. `chaos-hosts overlap` covers systemd and redirects.
 
 use crate::distribution::cluster;
 use crate::support::{TestCluster, assert_says, quick};
@@ -32,13 +32,10 @@ fn port_of_b(app: &Overlapping, spec: &SpecConfig) -> SocketAddr {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_request_is_lost_up_or_back_and_an_ill_release_meets_no_client() {
+async fn no_request_is_lost_in_an_upgrade_or_rollback_and_an_unhealthy_instance_gets_no_traffic() {
     let (test, _, app) = installed(2, "").await;
     let plan = app.ctl.run(&["plan", APP, VERSIONS[1]]).await.unwrap().stdout;
-    assert_says(
-        &plan,
-        &["by restart, overlapping", "restart, overlapping; needs ", " MB in use, ", "overlap, else restart"],
-    );
+    assert_says(&plan, &["nodes, by overlap", "overlap; needs ", " MB in use; ", "overlap, else restart"]);
 
     let load = app.load().unwrap();
     app.up_and_back().await.unwrap();
@@ -54,9 +51,9 @@ async fn no_request_is_lost_up_or_back_and_an_ill_release_meets_no_client() {
     app.ctl.run(&["app", "rpc", APP, "io:format(user, \"still here~n\", [])", "--node", "n2"]).await.unwrap();
     let is_logged = async || {
         let logs = app.ctl.run(&["app", "logs", APP, "--node", "n2"]).await?.stdout;
-        Ok(logs.contains("life a: still here").then_some(()))
+        Ok(logs.contains("slot a: still here").then_some(()))
     };
-    wait::until("the log says which life has printed it", PATIENCE, is_logged).await.unwrap();
+    wait::until("the log line shows its slot", PATIENCE, is_logged).await.unwrap();
 
     app.ctl.run(&["app", "stop", APP]).await.unwrap();
     let is_refused = async || Ok(std::net::TcpStream::connect(app.apps[0].1).err());
@@ -69,7 +66,7 @@ async fn cowboy_takes_the_socket_and_lets_its_keep_alive_clients_go() {
     let mut test = TestCluster::formed(1).await;
     test.samples = Samples::behind_cowboy().await.unwrap();
     let slots = Some([(); 2].map(|()| test.cluster.another_app_port().unwrap()));
-    // Longer than the test may take: the old life must end because its clients have left.
+    // Longer than the test may take: the old instance must stop because its clients have left.
     let spec = SpecConfig { slots, upgrade: "drain = \"4m\"", ..quick() };
     test.install(&["1.0.0"], &spec).await;
     let (ctl, apps, log) = (test.ctl(), test.cluster.apps(), test.path().join("load.log"));
@@ -88,21 +85,21 @@ async fn cowboy_takes_the_socket_and_lets_its_keep_alive_clients_go() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_connection_keeps_the_old_life_until_drain_is_up_and_an_abort_finds_it_there() {
+async fn a_long_connection_keeps_the_old_instance_until_the_drain_expires_and_an_abort_returns_to_it() {
     let (test, spec, app) = installed(1, "drain = \"4m\"").await;
     let address = app.apps[0].1;
     let old = AppSnapshot::take(address).await.unwrap();
     let slow = tokio::spawn(http::get_within(address, "/slow/long", 5 * PATIENCE));
-    let is_at_work = async || Ok(http::get(address, "/slow").await?.body.contains(":1").then_some(()));
-    wait::until("the request is at work", PATIENCE, is_at_work).await.unwrap();
+    let is_running = async || Ok(http::get(address, "/slow").await?.body.contains(":1").then_some(()));
+    wait::until("the request is in progress", PATIENCE, is_running).await.unwrap();
 
     let id = app.ctl.start(&app.ctl.plan(APP, VERSIONS[1]).await.unwrap()).await.unwrap();
     AppSnapshot::wait_for_version(address, VERSIONS[1], PATIENCE).await.unwrap();
     let is_shown = async || {
         let shown = app.ctl.run(&["app", "show", APP]).await?.stdout;
-        Ok(shown.contains("finishes its connections beside it").then_some(()))
+        Ok(shown.contains("is draining connections in the other slot").then_some(()))
     };
-    wait::until("the old life is shown", PATIENCE, is_shown).await.unwrap();
+    wait::until("the old instance is shown", PATIENCE, is_shown).await.unwrap();
     app.ctl.run(&["rollout", "abort", &id]).await.unwrap();
     assert_eq!(app.ctl.watch_to_end(&id).await.unwrap().summary.phase, "reverted");
     assert!(AppSnapshot::take(address).await.unwrap().is_same_vm(&old) && !slow.is_finished());
@@ -113,27 +110,28 @@ async fn a_long_connection_keeps_the_old_life_until_drain_is_up_and_an_abort_fin
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_life_needs_its_port_and_has_to_take_the_socket() {
+async fn a_new_instance_needs_its_port_and_must_accept_on_the_socket() {
     let (test, spec, app) = installed(1, "").await;
     let old = AppSnapshot::take(app.apps[0].1).await.unwrap();
     let taken = TakenAddress::take(port_of_b(&app, &spec)).await.unwrap();
     let plan = app.ctl.run(&["plan", APP, VERSIONS[1]]).await.unwrap().stdout;
-    assert_says(&plan, &["it would be refused now", "which the second life needs, is taken"]);
+    assert_says(&plan, &["would be refused: checks failed on n1", "for the second instance is in use"]);
     app.roll(VERSIONS[1], "refused").await.unwrap();
     drop(taken);
 
-    // Its own port answers, and its clients would wait for ever. A rollout that holds ends it all the same.
+    // It responds on its own port, but clients would wait forever, so even a held rollout stops it.
     test.apply(&SpecConfig { traits: "deaf-to-socket", on_failure: "hold", ..spec.clone() }).await;
     app.roll(VERSIONS[1], "held").await.unwrap();
-    assert_says(&app.ctl.run(&["rollout", "show"]).await.unwrap().stdout, &["does not accept on the socket"]);
-    let has_ended = async || Ok(http::get(port_of_b(&app, &spec), "/info").await.err());
-    wait::until("the second life has ended", PATIENCE, has_ended).await.unwrap();
+    let shown = app.ctl.run(&["rollout", "show"]).await.unwrap().stdout;
+    assert_says(&shown, &["does not accept connections on the socket"]);
+    let has_stopped = async || Ok(http::get(port_of_b(&app, &spec), "/info").await.err());
+    wait::until("the new instance has stopped", PATIENCE, has_stopped).await.unwrap();
     assert!(AppSnapshot::take(app.apps[0].1).await.unwrap().is_same_vm(&old));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: make test-all runs it"]
-async fn an_elixir_app_gets_its_socket_by_one_ordinary_restart_and_answers_its_script_in_either_life() {
+async fn an_elixir_app_gets_its_socket_by_one_ordinary_restart_and_responds_to_its_script_in_either_slot() {
     let test = TestCluster::formed(1).await;
     let (ctl, address) = (test.ctl(), test.cluster.apps()[0].1);
     let [a, b, epmd] = [(); 3].map(|()| test.cluster.another_app_port().unwrap());
@@ -156,7 +154,7 @@ async fn an_elixir_app_gets_its_socket_by_one_ordinary_restart_and_answers_its_s
 
     let listen = format!("[listen]\naddress = \"{address}\"\nby = \"socket\"\nports = [{a}, {b}]");
     apply("{{app.port}}", &format!("restart = \"overlap\"\n{listen}")).await;
-    assert_says(&ctl.run(&["plan", "greeter"]).await.unwrap().stdout, &["it cannot overlap this time"]);
+    assert_says(&ctl.run(&["plan", "greeter"]).await.unwrap().stdout, &["cannot overlap this time"]);
     let plan = ctl.plan_settings("greeter").await.unwrap();
     assert_eq!(ctl.carry_out(&plan).await.unwrap().summary.phase, "completed");
     for name in ["greeter_b@", "greeter@"] {
@@ -166,15 +164,15 @@ async fn an_elixir_app_gets_its_socket_by_one_ordinary_restart_and_answers_its_s
             ("completed", "overlap")
         );
         assert_eq!(http::get(address, "/").await.unwrap().status, 200);
-        let asked =
+        let output =
             std::process::Command::new(root.join("bin/greeter")).args(["rpc", "IO.puts(node())"]).output();
-        assert_says(&format!("{asked:?}"), &[name]);
+        assert_says(&format!("{output:?}"), &[name]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: make test-all runs it"]
-async fn second_lives_join_the_apps_cluster_under_names_of_their_own() {
+async fn instances_in_slot_b_join_the_apps_cluster_under_their_own_names() {
     let test = cluster(2).await;
     let [a, b, port, _second] = [(); 4].map(|()| test.cluster.another_app_port().unwrap());
     let mut choir = Choir::on(&test.cluster, "choir", "").unwrap();

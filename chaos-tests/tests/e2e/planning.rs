@@ -15,18 +15,18 @@ fn root(test: &TestCluster, node: &str) -> PathBuf {
     test.cluster.directory().join(node).join("opt/shop")
 }
 
-/// Repeats the plan until these nodes and their apps have answered in time, since the machine may be busy.
+/// Repeats the plan until these nodes and their apps have responded in time, since the machine may be busy.
 async fn answered_plan(ctl: &Ctl, version: &str, nodes: Range<usize>) -> PlanJson {
     let answered = async || {
         let plan = ctl.plan(APP, version).await?;
         let passed = |node: usize, key| {
             plan.steps[node].preflight_check(key).is_some_and(|check| check.result == "passed")
         };
-        // P2 rests on the release's description, P9 on the running VM.
+        // P2 depends on the release's description, P9 on the running VM.
         let known = |node: usize| ["P2", "P9"].iter().all(|key| passed(node, key));
         Ok(nodes.clone().all(known).then_some(plan))
     };
-    wait::until("nodes answer in time", Duration::from_secs(120), answered).await.unwrap()
+    wait::until("nodes respond in time", Duration::from_secs(120), answered).await.unwrap()
 }
 
 /// A node's result for a check, and the reason.
@@ -50,7 +50,7 @@ async fn a_plan_shows_what_is_wrong_with_a_node_before_anything_is_touched() {
     assert_eq!(plan.order(), names);
     let (result, reason) = check_result(&plan, 1, "P8");
     assert_eq!(result, "failed");
-    assert_says(reason, &[&libraries.to_string_lossy(), "can be written by others"]);
+    assert_says(reason, &[&libraries.to_string_lossy(), "is writable by its group or by other users"]);
     assert_says(&plan.steps[1].preflight_check("P8").unwrap().remedy, &["chmod go-w"]);
     for key in ["P2", "P3b", "P6", "P9", "P11", "P12", "P13"] {
         assert_eq!(check_result(&plan, 1, key).0, "passed", "{plan:?}");
@@ -62,17 +62,15 @@ async fn a_plan_shows_what_is_wrong_with_a_node_before_anything_is_touched() {
         assert_says(reason, &["the release is not on this node"]);
     }
     // Without a failed check everything is known.
-    let whole = &plan.steps[0].preflight.as_ref().unwrap().checks;
-    assert!(whole.len() > 12 && whole.iter().all(|check| check.result == "passed"), "{whole:?}");
+    let all = &plan.steps[0].preflight.as_ref().unwrap().checks;
+    assert!(all.len() > 12 && all.iter().all(|check| check.result == "passed"), "{all:?}");
     let silent = plan.steps[2].preflight.as_ref().unwrap();
     assert!(silent.checks.is_empty(), "{plan:?}");
-    assert_says(&silent.no_answer, &["did not answer"]);
+    assert_says(&silent.no_answer, &["no response"]);
 
     let text = ctl.run(&["plan", APP, "0.2.0"]).await.unwrap().stdout;
-    assert_says(
-        &text,
-        &["P8 owner, permissions and space: failed", "chmod go-w", ": unknown", "did not answer"],
-    );
+    let failed = "permissions (P8, ownership, permissions and disk space): failed";
+    assert_says(&text, &[failed, "chmod go-w", ": unknown", "no response"]);
 
     // The running apps have not changed.
     assert_eq!(AppSnapshot::take_all(&apps).await.unwrap(), before);
@@ -84,8 +82,8 @@ async fn a_plan_shows_what_is_wrong_with_a_node_before_anything_is_touched() {
     assert_eq!(ended.summary.phase, "completed", "{}", ended.summary.reason);
     let back = answered_plan(&ctl, "0.1.0", 0..3).await;
     for step in &back.steps {
-        let told = &step.preflight.as_ref().unwrap().checks;
-        assert!(told.len() > 12 && told.iter().all(|check| check.result == "passed"), "{told:?}");
+        let checks = &step.preflight.as_ref().unwrap().checks;
+        assert!(checks.len() > 12 && checks.iter().all(|check| check.result == "passed"), "{checks:?}");
     }
 }
 
@@ -94,8 +92,8 @@ async fn a_plan_names_processes_that_a_hot_upgrade_would_kill() {
     let upgrade = "method = \"hot\"";
     let test = TestCluster::installed_as(1, &["0.1.0", "0.2.0"], &SpecConfig { upgrade, ..quick() }).await;
     let (ctl, (_, app)) = (test.ctl(), test.cluster.apps().remove(0));
-    let sound = answered_plan(&ctl, "0.2.0", 0..1).await;
-    assert_eq!(check_result(&sound, 0, "P12").0, "passed");
+    let clean = answered_plan(&ctl, "0.2.0", 0..1).await;
+    assert_eq!(check_result(&clean, 0, "P12").0, "passed");
     for page in ["/linger", "/reload"] {
         http::get(app, page).await.unwrap();
     }
@@ -108,7 +106,7 @@ async fn a_plan_names_processes_that_a_hot_upgrade_would_kill() {
     };
     named().await;
     let output = ctl.run(&["plan", APP, "0.2.0"]).await.unwrap().stdout;
-    assert_says(&output, &["checks:", "P12 no process runs old code: not hot"]);
+    assert_says(&output, &["checks:", "old-code (P12, no process runs old code): not hot"]);
 
     // The rollout finds the same.
     let ended = ctl.roll(APP, "0.2.0").await.unwrap();

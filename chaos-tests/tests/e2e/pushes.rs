@@ -1,4 +1,4 @@
-//! Pushes that are refused, cut off, repeated, or meet a full disk.
+//! Pushes that are refused, interrupted, repeated, or run out of disk space.
 
 use crate::support::{TestCluster, assert_says, quick};
 use chaos_tests::cluster::APP;
@@ -43,9 +43,9 @@ async fn a_release_that_cannot_start_is_refused_before_anything_is_sent() {
     let tree = test.path().join("shop");
     for (spoil, expected) in [
         ("rm -r erts-*", "include_erts"),
-        ("chmod 644 erts-*/bin/beam.smp", "beam.smp has lost its execute permission"),
+        ("chmod 644 erts-*/bin/beam.smp", "beam.smp is not executable"),
         ("mv erts-* erts-12.3", "built for OTP 24 (ERTS 12.3)"),
-        ("echo '[{shop, [}].' > releases/0.1.0/sys.config", "releases/0.1.0/sys.config cannot be read"),
+        ("echo '[{shop, [}].' > releases/0.1.0/sys.config", "cannot parse releases/0.1.0/sys.config"),
     ] {
         fs::create_dir(&tree).unwrap();
         run(Command::new("tar").arg("-xzf").arg(test.samples.archive("0.1.0")).arg("-C").arg(&tree));
@@ -60,7 +60,7 @@ async fn a_release_that_cannot_start_is_refused_before_anything_is_sent() {
     let kept = Command::new("find").arg(store).args(["-type", "f"]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&kept.stdout), "");
 
-    // With `driver = "restart"` a release may use what its host has. The refusal says what to do first.
+    // With `driver = "restart"` a release may use the host's runtime. The error's hint suggests this.
     fs::create_dir(&tree).unwrap();
     run(Command::new("tar").arg("-xzf").arg(test.samples.archive("0.1.0")).arg("-C").arg(&tree));
     run(Command::new("sh").args(["-ec", "rm -r erts-*"]).current_dir(&tree));
@@ -113,12 +113,12 @@ async fn a_directory_is_pushed_like_an_archive() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_push_that_is_cut_off_leaves_no_release_and_can_be_repeated() {
+async fn an_interrupted_push_leaves_no_release_and_can_be_repeated() {
     let test = TestCluster::formed(1).await;
     let ctl = test.ctl();
     let archive = test.samples.archive("0.1.0").to_string_lossy().into_owned();
     let arguments = ["release", "push", archive.as_str()];
-    // Cuts it off at different points.
+    // Interrupts it at different points.
     for reached in [10, 50, 150, 300].map(Duration::from_millis) {
         let mut push = ctl.command(&arguments).stdout(Stdio::null()).spawn().unwrap();
         if timeout(reached, push.wait()).await.is_err() {

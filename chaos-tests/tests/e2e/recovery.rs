@@ -1,4 +1,4 @@
-//! Recovers a cluster whose quorum is lost for good.
+//! Recovers a cluster whose quorum is permanently lost.
 
 use crate::support::{TestCluster, assert_says, quick};
 use chaos_tests::cluster::APP;
@@ -27,7 +27,7 @@ async fn recover(ctl: &Ctl, lost: &[&str]) {
 }
 
 async fn wait_until_it_leads(ctl: &Ctl) {
-    wait::until("the cluster decides again", PATIENCE, async || {
+    wait::until("the cluster accepts changes again", PATIENCE, async || {
         Ok((ctl.try_run(&["cluster", "token"]).await?.code == 0).then_some(()))
     })
     .await
@@ -49,18 +49,18 @@ async fn a_survivor_recovers_with_apps_and_releases_and_accepts_new_nodes() {
     }
     test.install(&["0.1.0", "0.2.0"], &quick()).await;
     let output = ctl.expect_refusal(&["cluster", "recover", "--yes"]).await.unwrap();
-    assert_says(&output, &["has its quorum", "relupctl cluster remove"]);
+    assert_says(&output, &["still has a quorum", "relupctl node remove"]);
 
     for index in 1..3 {
         test.cluster.kill_daemon(index).unwrap();
     }
     let output = wait::until("the losses are noticed", PATIENCE, async || {
         let ended = ctl.try_run(&["cluster", "recover", "--yes", "--lost", "n2"]).await?;
-        Ok(ended.stderr.contains("n3 votes").then_some(ended.stderr))
+        Ok(ended.stderr.contains("unreachable voters: n3").then_some(ended.stderr))
     })
     .await
     .unwrap();
-    assert_says(&output, &["does not answer", "--lost"]);
+    assert_says(&output, &["hint: bring them back", "--lost"]);
     let (_, app) = test.cluster.apps().remove(0);
     let before = AppSnapshot::take(app).await.unwrap();
     recover(&ctl, &["n2", "n3"]).await;
@@ -120,7 +120,7 @@ async fn a_cluster_is_restored_from_a_backup_on_a_fresh_host() {
     let backup = file.to_string_lossy();
     ctl.run(&["cluster", "backup", &backup]).await.unwrap();
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-    assert_says(&ctl.expect_refusal(&["cluster", "backup", &backup]).await.unwrap(), &["cannot make"]);
+    assert_says(&ctl.expect_refusal(&["cluster", "backup", &backup]).await.unwrap(), &["cannot create"]);
     let output = ctl.expect_refusal(&["cluster", "restore", &backup]).await.unwrap();
     assert_says(&output, &["already belongs to cluster"]);
 
@@ -133,7 +133,7 @@ async fn a_cluster_is_restored_from_a_backup_on_a_fresh_host() {
     let whole = fs::read(&file).unwrap();
     fs::write(&half, &whole[..whole.len() / 2]).unwrap();
     let output = ctl.expect_refusal(&["cluster", "restore", &half.to_string_lossy()]).await.unwrap();
-    assert_says(&output, &["not a backup", "relupctl cluster backup"]);
+    assert_says(&output, &["corrupt, or was not created by `relupctl cluster backup`"]);
     let output = test.cluster.ctl(1).expect_refusal(&["cluster", "restore", &backup]).await.unwrap();
     assert_says(&output, &["node \"n1\"", "node.name"]);
 
@@ -155,7 +155,7 @@ async fn a_restored_host_installs_its_apps_again() {
     let crowd = Crowd::install(&test.cluster, "").await.unwrap();
     let (ctl, backup) = (test.ctl(), test.path().join("backup").to_string_lossy().into_owned());
     ctl.run(&["cluster", "backup", &backup]).await.unwrap();
-    // The drain returns once the VM has ended.
+    // The drain returns once the VM has stopped.
     ctl.run(&["node", "drain", "n1", "--force"]).await.unwrap();
     test.cluster.kill_daemon(0).unwrap();
     fs::remove_dir_all(test.cluster.members()[0].state_dir()).unwrap();

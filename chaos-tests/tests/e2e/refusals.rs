@@ -6,12 +6,12 @@ use std::fs;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_misconfigured_daemon_exits_and_says_why() {
+async fn a_misconfigured_daemon_exits_with_the_reason() {
     let mut test = TestCluster::prepared(1).await;
     let config = test.cluster.members()[0].config();
     let good = fs::read_to_string(&config).unwrap();
     let listen = test.cluster.members()[0].listen();
-    for (from, to, says) in [
+    for (from, to, expected) in [
         ("[metrics]", "[metrix]", "metrix"),
         ("listen = \"127.0.0.1", "listen = \"0.0.0.0", "every network"),
         ("listen = \"127.0.0.1", "listen = \"192.0.2.7", "192.0.2.7"),
@@ -21,7 +21,7 @@ async fn a_misconfigured_daemon_exits_and_says_why() {
         test.cluster.spawn_daemon(0).unwrap();
         let (failed, output) = test.cluster.wait_for_exit(0).await.unwrap();
         assert!(failed);
-        assert_says(&output, &[says]);
+        assert_says(&output, &[expected]);
     }
     fs::write(&config, &good).unwrap();
     let taken = std::net::TcpListener::bind(listen).unwrap();
@@ -85,7 +85,7 @@ async fn an_invalid_spec_is_refused_with_the_wrong_line() {
     let good = fs::read_to_string(test.cluster.write_spec(&quick()).unwrap()).unwrap();
     let path = test.path().join("bad.toml");
     let file = path.to_string_lossy().into_owned();
-    for (from, to, says) in [
+    for (from, to, expected) in [
         ("canary = 1", "canery = 1", "canery"),
         ("bake = \"800ms\"", "bake = \"soon\"", "bake"),
         ("status = 200", "status = 200\nbody = \"(\"", "body"),
@@ -95,7 +95,7 @@ async fn an_invalid_spec_is_refused_with_the_wrong_line() {
         assert!(good.contains(from), "{from}");
         fs::write(&path, good.replacen(from, to, 1)).unwrap();
         let output = test.ctl().expect_refusal(&["app", "apply", &file]).await.unwrap();
-        assert_says(&output, &[&file, says]);
+        assert_says(&output, &[&file, expected]);
     }
     let apps: Vec<serde_json::Value> = test.ctl().json(&["app", "list"]).await.unwrap();
     assert!(apps.is_empty(), "{apps:?}");
@@ -129,7 +129,7 @@ async fn forged_and_expired_tokens_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_used_token_admits_nobody_else_and_a_member_cannot_join_again() {
+async fn a_token_admits_only_one_node_and_a_member_cannot_join_again() {
     let mut test = TestCluster::prepared(3).await;
     for index in [0, 1, 2] {
         test.cluster.start_daemon(index).await.unwrap();
@@ -147,7 +147,7 @@ async fn a_used_token_admits_nobody_else_and_a_member_cannot_join_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_of_another_cluster_is_refused_by_the_one_that_answers_at_its_address() {
+async fn a_token_of_another_cluster_is_refused_by_the_cluster_at_its_address() {
     let mut test = TestCluster::prepared(2).await;
     test.cluster.start_daemon(0).await.unwrap();
     test.cluster.start_daemon(1).await.unwrap();

@@ -32,20 +32,20 @@ run = ["bin/crowd", "eval", "{code:lib_dir(crowd), application:get_env(crowd, gr
 async fn hooks_are_programs_of_the_version_that_starts_or_stops_and_a_drain_reports_a_failed_one() {
     let test = TestCluster::formed(1).await;
     let spec = r#"upgrade.method = "restart"
-hooks.after_start = ["bin/announce", "in", "DIR/said/hooks"]
-hooks.before_stop = ["bin/announce", "out", "DIR/said/hooks"]"#;
-    let said = test.cluster.directory().join("said");
-    fs::create_dir(&said).unwrap();
+hooks.after_start = ["bin/announce", "in", "DIR/output/hooks"]
+hooks.before_stop = ["bin/announce", "out", "DIR/output/hooks"]"#;
+    let output = test.cluster.directory().join("output");
+    fs::create_dir(&output).unwrap();
     let crowd = Crowd::install(&test.cluster, spec).await.unwrap();
     let plan = crowd.ctl.run(&["plan", APP, NEW]).await.unwrap().stdout;
     assert_says(plan.lines().next().unwrap(), &["by restart"]);
     completed(&crowd.ctl.roll(APP, NEW).await.unwrap()).unwrap();
-    assert_eq!(fs::read_to_string(said.join("hooks")).unwrap(), "in 1.0.0\nout 1.0.0\nin 2.0.0\n");
+    assert_eq!(fs::read_to_string(output.join("hooks")).unwrap(), "in 1.0.0\nout 1.0.0\nin 2.0.0\n");
 
-    fs::remove_dir_all(said).unwrap();
+    fs::remove_dir_all(output).unwrap();
     let drained = crowd.ctl.try_run(&["node", "drain", "n1", "--force"]).await.unwrap();
     assert_eq!(drained.code, 1, "{}", drained.stdout);
-    assert_says(&drained.stdout, &["before_stop", "said/hooks"]);
+    assert_says(&drained.stdout, &["before_stop", "output/hooks"]);
     assert_says(&crowd.ctl.run(&["events"]).await.unwrap().stdout, &["before_stop"]);
 }
 
@@ -72,7 +72,7 @@ async fn a_node_that_missed_a_rollout_never_starts_its_old_version() {
     completed(&crowd.ctl.roll(APP, NEW).await.unwrap()).unwrap();
     crowd.ctl.run(&["node", "undrain", "n2"]).await.unwrap();
     let started = async || {
-        Ok(Some(fs::read_to_string(crowd.directory.join("hooks-n2"))?).filter(|said| said.contains(NEW)))
+        Ok(Some(fs::read_to_string(crowd.directory.join("hooks-n2"))?).filter(|log| log.contains(NEW)))
     };
     assert_eq!(
         wait::until("n2 runs the new version", PATIENCE, started).await.unwrap(),
@@ -97,7 +97,7 @@ async fn a_wrong_user_can_be_corrected_before_the_first_installation() {
             .contains("no-such-user")
             .then_some(()))
     };
-    wait::until("the node names the unknown user", PATIENCE, named).await.unwrap();
+    wait::until("the node reports the unknown user", PATIENCE, named).await.unwrap();
     crowd.apply("").await.unwrap();
     completed(&crowd.ctl.roll(APP, OLD).await.unwrap()).unwrap();
 }

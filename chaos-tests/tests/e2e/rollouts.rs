@@ -1,4 +1,4 @@
-//! The scenes of the demo as tests, an operator's orders during a rollout, and plans and rollouts that the
+//! The scenes of the demo as tests, an operator's commands during a rollout, and plans and rollouts that the
 //! state of the cluster does not allow.
 
 use crate::support::{TestCluster, assert_says, bakes_for_a_while, quick};
@@ -27,7 +27,7 @@ async fn a_hot_rollout_fails_no_request_loses_no_count_and_restarts_no_vm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unhealthy_release_is_reverted_hot_and_never_reaches_the_third_node() {
+async fn an_unhealthy_release_is_rolled_back_hot_and_never_reaches_the_third_node() {
     let test = TestCluster::installed(3, &["0.2.0", "0.3.0"]).await;
     assert_observed(revert_unhealthy_release(&test).await.unwrap());
 }
@@ -48,13 +48,13 @@ async fn the_leader_may_die_in_the_middle_of_a_rollout() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: make test-all runs it"]
-async fn a_version_and_a_port_that_fail_on_one_node_go_back_together_on_every_node() {
+async fn a_version_and_a_port_that_fail_on_one_node_roll_back_together_on_every_node() {
     let test = TestCluster::installed(3, &["0.1.0", "0.2.0"]).await;
     assert_observed(revert_version_and_port(&test, &quick()).await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_daemons_become_three_voters_and_a_token_is_good_once() {
+async fn three_daemons_become_three_voters_and_a_token_works_once() {
     let mut test = TestCluster::prepared(3).await;
     form_cluster(&mut test).await.unwrap();
 }
@@ -66,8 +66,8 @@ fn step_is(node: usize, step: &'static str) -> impl Fn(&RolloutJson) -> bool {
     move |rollout| rollout.nodes[node].step == step
 }
 
-async fn wait_until_why_says(ctl: &Ctl, id: &str, word: &str) {
-    let what = format!("`rollout why` says {word}");
+async fn wait_until_why_shows(ctl: &Ctl, id: &str, word: &str) {
+    let what = format!("`rollout why` shows {word}");
     let output = wait::until(&what, PATIENCE, async || {
         let why = ctl.run(&["rollout", "why", id]).await?.stdout;
         ensure!(why.contains(word), "{why}");
@@ -77,17 +77,17 @@ async fn wait_until_why_says(ctl: &Ctl, id: &str, word: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollout_waits_for_promotion_pauses_resumes_and_reverts() {
+async fn a_rollout_waits_for_promotion_pauses_resumes_and_rolls_back() {
     let test = TestCluster::without_vms(3).await;
     test.apply_fake("promote = \"manual\"\nbake = \"5s\"").await;
     let ctl = test.ctl();
     let plan = ctl.plan(APP, "0.2.0").await.unwrap();
     let id = ctl.start(&plan).await.unwrap();
     ctl.wait_for_rollout(&id, "the canary is healthy", step_is(0, "healthy")).await.unwrap();
-    wait_until_why_says(&ctl, &id, "promote").await;
+    wait_until_why_shows(&ctl, &id, "promote").await;
     ctl.run(&["rollout", "pause", &id]).await.unwrap();
     ctl.run(&["rollout", "promote", &id]).await.unwrap();
-    wait_until_why_says(&ctl, &id, "resume").await;
+    wait_until_why_shows(&ctl, &id, "resume").await;
     ctl.run(&["rollout", "resume", &id]).await.unwrap();
     ctl.wait_for_rollout(&id, "the second node bakes", step_is(1, "baking")).await.unwrap();
     ctl.run(&["rollout", "abort", &id, "--revert"]).await.unwrap();
@@ -137,14 +137,14 @@ async fn a_plan_needs_an_existing_app_and_version_and_is_refused_when_stale() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_reads_say_so_and_writes_change_nothing() {
+async fn without_a_quorum_reads_report_it_and_writes_change_nothing() {
     let mut test = TestCluster::formed(3).await;
     test.cluster.kill_daemon(1).unwrap();
     test.cluster.kill_daemon(2).unwrap();
     let ctl = test.ctl();
     wait::until("the loss is noticed", Duration::from_secs(30), async || {
         let notes = ctl.status().await?.cluster.notes.join("\n");
-        Ok(notes.contains("quorum").then_some(()))
+        Ok(notes.contains("not confirmed by a quorum").then_some(()))
     })
     .await
     .unwrap();

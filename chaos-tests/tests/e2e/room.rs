@@ -1,4 +1,4 @@
-//! Releases leave the hosts' disks, and nothing else does.
+//! Removing a release deletes its files from the hosts, and nothing else.
 
 use crate::support::{TestCluster, assert_says, crash, quick};
 use chaos_tests::artifacts::ReleaseSeries;
@@ -32,7 +32,7 @@ async fn roll(test: &TestCluster, version: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keep_makes_room_also_on_a_host_that_was_away_and_spares_what_is_not_the_releases() {
+async fn keep_frees_disk_space_even_on_a_host_that_was_down_and_preserves_other_files() {
     let spec =
         SpecConfig { bake: Duration::from_millis(200), upgrade: "[paths]\nwritable = [\"log\"]", ..quick() };
     let mut test = TestCluster::installed_as(2, &["0.1.0"], &spec).await;
@@ -40,7 +40,8 @@ async fn keep_makes_room_also_on_a_host_that_was_away_and_spares_what_is_not_the
     for _ in 0..4 {
         roll(&test, &series.push(&ctl).await.unwrap()).await;
     }
-    assert_says(&ctl.expect_refusal(&["release", "rm", "1.3"]).await.unwrap(), &["relupctl rollback shop"]);
+    let refused = ctl.expect_refusal(&["release", "rm", "1.3"]).await.unwrap();
+    assert_says(&refused, &["rollback target of app shop"]);
     fs::write(root(&test, "n2").join("versions/1.1/bin/upload.png"), "a user's").unwrap();
     fs::write(root(&test, "n1").join("versions/1.1/log/today"), "the app's").unwrap();
     test.cluster.kill_daemon(1).unwrap();
@@ -75,7 +76,7 @@ async fn keep_makes_room_also_on_a_host_that_was_away_and_spares_what_is_not_the
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_release_that_shares_its_libraries_takes_only_its_own_along() {
+async fn removing_a_release_keeps_the_libraries_that_it_shares() {
     let mut test = TestCluster::prepared(1).await;
     test.cluster.set_environment("RELUPD_FORMAT", "1");
     test.cluster.form().await.unwrap();

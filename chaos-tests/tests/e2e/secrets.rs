@@ -1,4 +1,4 @@
-//! Secrets reach the app intact, and nobody else.
+//! Secrets reach the app intact, and are masked everywhere else.
 
 use crate::support::{TestCluster, assert_says};
 use chaos_tests::crowd::{APP, Crowd, NEW, OLD, completed};
@@ -29,12 +29,12 @@ io:format("no table products ~ts ~p ~tp ~w ~P ~s~n", [P, B, P, B, B, 5, uri_stri
     let rolled = crowd.ctl.roll(APP, NEW).await.unwrap();
     assert_says(&rolled.tasks[0].output, &["no table products"]);
 
-    let mut told =
+    let mut output =
         rolled.tasks[0].output.clone() + &fs::read_to_string(test.cluster.members()[0].log()).unwrap();
     for command in [&["status"][..], &["events"], &["rollout", "show", &rolled.summary.id]] {
-        told += &crowd.ctl.try_run(command).await.unwrap().stdout;
+        output += &crowd.ctl.try_run(command).await.unwrap().stdout;
     }
     for piece in ["Tr0ub", "4dor", "horse", "84,114,48,117"] {
-        assert!(!told.contains(piece), "{piece} is in: {told}");
+        assert!(!output.contains(piece), "{piece} is in: {output}");
     }
 }

@@ -1,5 +1,4 @@
-//! Settings wait for a plan, go from node to node, and come back with their version. Apps get another name,
-//! leave nodes, and end for good.
+//! Rolling settings out and back with their version; renaming apps, and removing them from nodes or the cluster.
 
 use crate::support::{TestCluster, assert_says, crash, quick};
 use chaos_tests::cluster::{APP, SpecConfig};
@@ -23,7 +22,7 @@ fn with_environment(environment: &'static str) -> SpecConfig {
 }
 
 /// Waits until the app is healthy on every node, and expects this version there, started with this colour.
-async fn expect_pair(test: &TestCluster, version: &str, colour: &str) {
+async fn expect_revision(test: &TestCluster, version: &str, colour: &str) {
     test.wait_until_all_run(version).await.unwrap();
     for snapshot in AppSnapshot::take_all(&test.cluster.apps()).await.unwrap() {
         let started = snapshot.process.environment().remove("COLOUR").unwrap_or_default();
@@ -37,7 +36,7 @@ fn assert_phase(rollout: &RolloutJson, phase: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settings_wait_for_a_plan_and_go_back_with_their_version() {
+async fn settings_wait_for_a_plan_and_roll_back_with_their_version() {
     let red = with_environment("COLOUR = \"red\"");
     let test = TestCluster::installed_as(2, &["0.1.0", "0.2.0"], &red).await;
     let ctl = test.ctl();
@@ -47,7 +46,7 @@ async fn settings_wait_for_a_plan_and_go_back_with_their_version() {
     assert_says(&output, &["COLOUR", "relupctl plan shop"]);
     assert!(!output.contains("green"), "a value is shown: {output}");
     crash(&test, 1).await;
-    expect_pair(&test, "0.1.0", "red").await;
+    expect_revision(&test, "0.1.0", "red").await;
 
     let plan = ctl.plan_settings(APP).await.unwrap();
     assert_eq!(plan.order(), ["n1", "n2"]);
@@ -57,28 +56,28 @@ async fn settings_wait_for_a_plan_and_go_back_with_their_version() {
     let record = load.stop().await.unwrap();
     assert_phase(&rolled, "completed");
     assert!(record.nodes_failing_at_once(WINDOW) <= 1, "both nodes were restarted at once");
-    expect_pair(&test, "0.1.0", "green").await;
+    expect_revision(&test, "0.1.0", "green").await;
 
     test.apply(&SpecConfig { traits: "dies-as-0.2.0", ..with_environment("COLOUR = \"blue\"") }).await;
     assert_phase(&ctl.roll(APP, "0.2.0").await.unwrap(), "reverted");
-    expect_pair(&test, "0.1.0", "green").await;
+    expect_revision(&test, "0.1.0", "green").await;
     crash(&test, 0).await;
-    expect_pair(&test, "0.1.0", "green").await;
+    expect_revision(&test, "0.1.0", "green").await;
 
     test.apply(&with_environment("COLOUR = \"blue\"")).await;
     assert_phase(&ctl.roll(APP, "0.2.0").await.unwrap(), "completed");
-    expect_pair(&test, "0.2.0", "blue").await;
+    expect_revision(&test, "0.2.0", "blue").await;
     for colour in ["green", "red"] {
         assert_phase(&ctl.roll_by(&["rollback", APP]).await.unwrap(), "completed");
-        expect_pair(&test, "0.1.0", colour).await;
+        expect_revision(&test, "0.1.0", colour).await;
     }
     let output = ctl.expect_refusal(&["rollback", APP]).await.unwrap();
-    assert_says(&output, &[APP, "nothing to go back to"]);
+    assert_says(&output, &[APP, "no earlier revision to roll back to"]);
 
-    // The spec still says blue, which waits for a plan.
+    // The spec still has blue, which takes effect only with a plan.
     let before = AppSnapshot::take_all(&test.cluster.apps()).await.unwrap();
     assert_phase(&ctl.roll_by(&["app", "restart", APP, "--node", "n2"]).await.unwrap(), "completed");
-    expect_pair(&test, "0.1.0", "red").await;
+    expect_revision(&test, "0.1.0", "red").await;
     let after = AppSnapshot::take_all(&test.cluster.apps()).await.unwrap();
     let same: Vec<bool> = before.iter().zip(&after).map(|(before, after)| before.is_same_vm(after)).collect();
     assert_eq!(same, [true, false]);
@@ -86,7 +85,7 @@ async fn settings_wait_for_a_plan_and_go_back_with_their_version() {
 
 async fn wait_until_gone(vm: &AppSnapshot) {
     let gone = async || Ok((!vm.process.is_alive()).then_some(()));
-    wait::until("the VM has ended", PATIENCE, gone).await.unwrap();
+    wait::until("the VM has stopped", PATIENCE, gone).await.unwrap();
 }
 
 /// Waits until the cluster knows these apps, and no others.
@@ -100,7 +99,7 @@ async fn wait_for_apps(ctl: &Ctl, expected: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_app_leaves_a_node_gets_another_name_and_ends() {
+async fn an_app_leaves_a_node_is_renamed_and_is_removed() {
     let spec = with_environment(variables::ENVIRONMENT);
     let mut test = TestCluster::installed_as(2, &["0.1.0"], &spec).await;
     let (ctl, apps) = (test.ctl(), test.cluster.apps());
@@ -113,7 +112,7 @@ async fn an_app_leaves_a_node_gets_another_name_and_ends() {
         assert!(mistakes.is_empty(), "on {node}: {mistakes:?}");
     }
 
-    // n2 gets other labels, and the app runs on there until the next rollout.
+    // n2 gets other labels, and the app keeps running there until the next rollout.
     let config = test.cluster.members()[1].config();
     let text = fs::read_to_string(&config).unwrap();
     fs::write(&config, text.replace("role = \"web\"", "role = \"db\"")).unwrap();
@@ -124,13 +123,13 @@ async fn an_app_leaves_a_node_gets_another_name_and_ends() {
         let named = notes.iter().any(|note| note.contains("n2") && note.contains("relupctl plan shop"));
         Ok(named.then_some(()))
     };
-    wait::until("the status says that the app does not belong on n2", PATIENCE, named).await.unwrap();
+    wait::until("the status reports that the app does not belong on n2", PATIENCE, named).await.unwrap();
     assert!(first[1].process.is_alive());
     let plan = ctl.plan_settings(APP).await.unwrap();
     assert!(plan.steps.is_empty(), "{plan:?}");
     assert_phase(&ctl.carry_out(&plan).await.unwrap(), "completed");
     wait_until_gone(&first[1]).await;
-    assert!(left.join(release).is_dir(), "files of the app are gone");
+    assert!(left.join(release).is_dir(), "the app's files were deleted");
     assert!(AppSnapshot::take(apps[0].1).await.unwrap().is_same_vm(&first[0]));
 
     // Another name for the same release root.

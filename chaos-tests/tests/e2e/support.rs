@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// A cluster with a directory of its own, which is kept if the test fails.
+/// A cluster with its own directory, which is kept if the test fails.
 pub(crate) struct TestCluster {
     stage: SceneContext,
     directory: TempDir,
@@ -72,7 +72,7 @@ impl TestCluster {
         self.ctl().run(&["app", "apply", &path.to_string_lossy()]).await.unwrap();
     }
 
-    /// Pushes these releases and installs the first of them, on the nodes there are.
+    /// Pushes these releases and installs the first of them, on the nodes that have joined.
     pub(crate) async fn install(&self, versions: &[&str], spec: &SpecConfig) {
         let ctl = self.ctl();
         for version in versions {
@@ -93,9 +93,9 @@ impl TestCluster {
     pub(crate) async fn wait_until_app_is_healthy(&self, app: &str) {
         let is_healthy = async || {
             let status = self.ctl().status().await?;
-            let is_well =
+            let is_healthy_on =
                 |name| status.instance(name, app).is_ok_and(|instance| instance.health == "healthy");
-            Ok(self.cluster.members().iter().all(|member| is_well(member.name())).then_some(()))
+            Ok(self.cluster.members().iter().all(|member| is_healthy_on(member.name())).then_some(()))
         };
         wait::until("the app is healthy", Duration::from_secs(60), is_healthy).await.unwrap();
     }
@@ -145,12 +145,12 @@ pub(crate) fn quick() -> SpecConfig {
     }
 }
 
-/// Bakes longer than any test, which can then meet the node while it bakes.
+/// Bakes longer than any test runs, so that a test can act during the bake.
 pub(crate) fn bakes_for_long() -> SpecConfig {
     SpecConfig { bake: Duration::from_secs(60), ..quick() }
 }
 
-/// Bakes long enough to be met, and still ends within the test.
+/// Bakes long enough for a test to act, but still finishes within the test.
 pub(crate) fn bakes_for_a_while() -> SpecConfig {
     SpecConfig { bake: Duration::from_secs(6), ..quick() }
 }
@@ -160,14 +160,14 @@ pub(crate) async fn crash(test: &TestCluster, index: usize) {
     let (_, app) = test.cluster.apps().remove(index);
     let before = AppSnapshot::take(app).await.unwrap();
     before.process.signal(Signal::KILL, false);
-    let back = wait::until("the next VM serves", Duration::from_secs(60), async || {
+    let restarted = wait::until("the next VM serves", Duration::from_secs(60), async || {
         let now = AppSnapshot::take(app).await;
         Ok(now.is_ok_and(|now| !now.is_same_vm(&before)).then_some(()))
     });
-    back.await.unwrap();
+    restarted.await.unwrap();
 }
 
-/// Errors must name the thing, and what to do.
+/// Asserts that the output contains every part.
 #[track_caller]
 pub(crate) fn assert_says(output: &str, parts: &[&str]) {
     for part in parts {

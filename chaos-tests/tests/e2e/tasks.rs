@@ -68,7 +68,7 @@ async fn a_migration_runs_once_and_a_failed_one_changes_no_node() {
     // The app is one release back, and its database is not.
     let back = ctl.roll_by(&["rollback", APP]).await.unwrap();
     assert_phase(&back, "completed");
-    assert!(back.tasks.is_empty(), "a way back runs no tasks: {:?}", back.tasks);
+    assert!(back.tasks.is_empty(), "a rollback runs no tasks: {:?}", back.tasks);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,11 +80,11 @@ after_start = ["/bin/sh", "-c", "echo in $0 $1 >> DIR/hooks", "{{node.name}}"]
 "#;
     apply_guestbook(&test, &["1.0.0"], hooks).await;
     let (ctl, directory) = (test.ctl(), test.cluster.directory().to_owned());
-    let said = || fs::read_to_string(directory.join("hooks")).unwrap_or_default();
+    let log = || fs::read_to_string(directory.join("hooks")).unwrap_or_default();
     let expect = async |lines: &str| {
-        wait::until(lines, PATIENCE, async || Ok((said() == lines).then_some(())))
+        wait::until(lines, PATIENCE, async || Ok((log() == lines).then_some(())))
             .await
-            .unwrap_or_else(|error| panic!("{error:#}: {}", said()));
+            .unwrap_or_else(|error| panic!("{error:#}: {}", log()));
         fs::remove_file(directory.join("hooks")).unwrap();
     };
     assert_phase(&ctl.roll(APP, "1.0.0").await.unwrap(), "completed");
@@ -125,13 +125,13 @@ name = "migrate"
 run = ["bin/guestbook", "eval", "IO.puts(System.pid()); File.write!(\"DIR/runs\", \"x\", [:append]); Stream.repeatedly(fn -> Process.sleep(20) end) |> Enum.find(fn _ -> File.exists?(\"DIR/go\") end)"]
 "#;
 
-/// The task, once it has printed the number of its process.
+/// The task, once it has printed its process id.
 async fn running_task(ctl: &Ctl, id: &str) -> (TaskJson, u32) {
-    let begun = async || {
+    let started = async || {
         let task = ctl.rollout(id).await?.tasks.pop();
         Ok(task.and_then(|task| Some((task.clone(), task.output.trim().parse().ok()?))))
     };
-    wait::until("the task has begun", PATIENCE, begun).await.unwrap()
+    wait::until("the task has started", PATIENCE, started).await.unwrap()
 }
 
 fn parent_of(pid: u32) -> u32 {
@@ -145,7 +145,7 @@ fn kill(pid: u32) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: make test-all runs it"]
-async fn a_task_outlives_the_daemons_and_an_interrupted_one_is_asked_about() {
+async fn a_task_outlives_the_daemons_and_an_interrupted_one_waits_for_an_operator() {
     let mut test = TestCluster::formed(3).await;
     apply_guestbook(&test, &["1.0.0"], WAITS).await;
     let runs = test.cluster.directory().join("runs");
@@ -158,7 +158,7 @@ async fn a_task_outlives_the_daemons_and_an_interrupted_one_is_asked_about() {
     let at = test.cluster.index_of(&task.node_name).unwrap();
     test.cluster.kill_daemon(at).unwrap();
     test.cluster.start_daemon(at).await.unwrap();
-    assert_eq!(running_task(&ctl, &id).await.1, pid, "it goes on");
+    assert_eq!(running_task(&ctl, &id).await.1, pid, "the task must keep running");
 
     // As if the host had lost power.
     test.cluster.kill_daemon(at).unwrap();
@@ -166,22 +166,22 @@ async fn a_task_outlives_the_daemons_and_an_interrupted_one_is_asked_about() {
     kill(pid);
     test.cluster.start_daemon(at).await.unwrap();
     let unknown = async || Ok(ctl.rollout(&id).await?.tasks.pop().filter(|task| task.state == "unknown"));
-    wait::until("nobody knows its end", PATIENCE, unknown).await.unwrap();
+    wait::until("the task's result is unknown", PATIENCE, unknown).await.unwrap();
     let why = ctl.run(&["rollout", "why", APP]).await.unwrap().stdout;
     assert_says(&why, &["migrate", &format!("relupctl rollout task {id} again")]);
-    assert_eq!(fs::read_to_string(&runs).unwrap(), "x", "it does not begin again by itself");
+    assert_eq!(fs::read_to_string(&runs).unwrap(), "x", "the task must not restart automatically");
 
     ctl.run(&["rollout", "task", &id, "again"]).await.unwrap();
     running_task(&ctl, &id).await;
     let refused = ctl.expect_refusal(&["rollout", "task", &id, "done"]).await.unwrap();
-    assert_says(&refused, &["no task", "waits"]);
+    assert_says(&refused, &["has no unresolved task"]);
     fs::write(test.cluster.directory().join("go"), "").unwrap();
     assert_phase(&ctl.watch_to_end(&id).await.unwrap(), "completed");
     assert_eq!(fs::read_to_string(&runs).unwrap(), "xx");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_abort_ends_a_task_and_no_node_changes() {
+async fn an_abort_stops_a_task_and_no_node_changes() {
     let test = TestCluster::formed(1).await;
     apply_guestbook(&test, &["1.0.0"], WAITS).await;
     let ctl = test.ctl();
@@ -189,6 +189,6 @@ async fn an_abort_ends_a_task_and_no_node_changes() {
     let (_, pid) = running_task(&ctl, &id).await;
     ctl.run(&["rollout", "abort", APP]).await.unwrap();
     let ended = async || Ok((!std::path::Path::new(&format!("/proc/{pid}")).exists()).then_some(()));
-    wait::until("the task has ended", PATIENCE, ended).await.unwrap();
+    wait::until("the task has exited", PATIENCE, ended).await.unwrap();
     assert!(ctl.rollout(&id).await.unwrap().nodes.iter().all(|node| !node.touched));
 }

@@ -1,4 +1,4 @@
-//! Rolls relupd itself, except for what needs root: the test acts as every host's installer.
+//! Upgrades relupd itself, except for the steps that need root: the test acts as every host's installer.
 
 use chaos_tests::artifacts::Binaries;
 use chaos_tests::cluster::LocalCluster;
@@ -17,7 +17,7 @@ const OLD: &str = "0.1.0-1";
 const NEW: &str = "0.2.0-1";
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A cluster whose programs look as if installed from a package. The test acts as every host's installer.
+/// A cluster whose programs look as if installed from a package.
 struct PackagedCluster {
     cluster: LocalCluster,
     directory: TempDir,
@@ -79,7 +79,7 @@ impl PackagedCluster {
         ["cluster".into(), "upgrade".into(), path(&self.package), "--key".into(), path(&self.key)]
     }
 
-    fn begin(&self) -> Child {
+    fn start_upgrade(&self) -> Child {
         let arguments = self.arguments();
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         let mut command = self.ctl().command(&arguments);
@@ -87,9 +87,9 @@ impl PackagedCluster {
         command.spawn().unwrap()
     }
 
-    /// The host that was told to upgrade, and the id of the order.
+    /// The host that was ordered to upgrade, and the id of the order.
     async fn wait_for_order(&self) -> (usize, String) {
-        wait::until("a host is told to upgrade", PATIENCE, async || {
+        wait::until("a host is ordered to upgrade", PATIENCE, async || {
             for (index, member) in self.cluster.members().iter().enumerate() {
                 let own = member.state_dir().with_file_name("installer");
                 if fs::remove_file(own.join("asked")).is_ok() {
@@ -132,7 +132,7 @@ fn make_package(tree: &Path, package: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn relupd_is_rolled_host_by_host_and_the_leader_is_the_last() {
+async fn relupd_is_upgraded_host_by_host_with_the_leader_last() {
     let mut hosts = PackagedCluster::formed(3).await;
     let arguments = hosts.arguments();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -140,10 +140,10 @@ async fn relupd_is_rolled_host_by_host_and_the_leader_is_the_last() {
     assert!(refused.contains("relupctl upgrade trust"), "{refused}");
     hosts.trust().await;
     let planned = hosts.ctl().run(&[&arguments[..], &["--dry-run"]].concat()).await.unwrap().stdout;
-    assert!(planned.contains("hands over"), "{planned}");
+    assert!(planned.contains("transferring leadership"), "{planned}");
 
     let leader = hosts.ctl().status().await.unwrap().leader().unwrap().to_owned();
-    let rolling = hosts.begin();
+    let rolling = hosts.start_upgrade();
     let mut order = Vec::new();
     for _ in 0..3 {
         let (index, name) = hosts.wait_for_order().await;
@@ -158,7 +158,7 @@ async fn relupd_is_rolled_host_by_host_and_the_leader_is_the_last() {
     let output = String::from_utf8_lossy(&ended.stdout);
     assert!(ended.status.success(), "{output}{}", String::from_utf8_lossy(&ended.stderr));
     assert_eq!(order.last(), Some(&leader), "the leader was not the last: {output}");
-    // The other nodes learn of it a moment after the host is well.
+    // The other nodes learn of it a moment after the host is healthy.
     let known = wait::until("every node reports the new version", PATIENCE, async || {
         let status = hosts.cluster.wait_until_settled().await?;
         Ok(status.cluster.nodes.iter().all(|node| node.daemon_version == NEW).then_some(()))
@@ -166,14 +166,14 @@ async fn relupd_is_rolled_host_by_host_and_the_leader_is_the_last() {
     known.await.unwrap();
     // A second run has nothing to do.
     let again = hosts.ctl().run(&arguments).await.unwrap().stdout;
-    assert_eq!(again.trim(), "every node runs this version");
+    assert_eq!(again.trim(), "all nodes run this version");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_that_goes_back_ends_the_roll_of_relupd() {
+async fn a_host_that_rolls_back_stops_the_upgrade_of_relupd() {
     let hosts = PackagedCluster::formed(3).await;
     hosts.trust().await;
-    let rolling = hosts.begin();
+    let rolling = hosts.start_upgrade();
     let (index, order) = hosts.wait_for_order().await;
     hosts.write_progress(index, &order, "reverted");
     let ended = rolling.wait_with_output().await.unwrap();
@@ -183,7 +183,7 @@ async fn a_host_that_goes_back_ends_the_roll_of_relupd() {
     for member in hosts.cluster.members() {
         assert!(
             !member.state_dir().with_file_name("installer").join("asked").exists(),
-            "another host was told to upgrade"
+            "another host was ordered to upgrade"
         );
     }
     let shown: Value =

@@ -1,4 +1,4 @@
-//! Compares what relupctl prints today with what a released version printed for the same disks.
+//! Compares the output of relupctl with what a released version printed for the same disks.
 
 use super::PATIENCE;
 use super::disks::FOLDER;
@@ -7,10 +7,26 @@ use chaos_tests::wait;
 use serde_json::Value;
 use std::fs;
 
-/// Fields that may differ: the answering daemon, the leader, and nodes last heard of.
+/// Fields that may differ: the responding daemon, the leader, and liveness.
 const CHANGES: [&str; 4] = ["daemon_version", "leader", "liveness", "liveness_since"];
 
-/// One JSON value, or one a line.
+/// The events of 0.2.0 whose wording differs. It stored them as values, which are printed in the current wording.
+const REWORDED: [(&str, &str); 5] = [
+    ("ordered to run the task migrate", "ordered to run task migrate"),
+    ("ordered to revert", "ordered to roll back"),
+    ("has its turn", "was given its turn"),
+    ("reverted by relup down", "rolled back by relup down"),
+    ("drained until an operator ends it", "drained until further notice"),
+];
+
+/// Applies [`REWORDED`] to the unpacked recording. Not for 0.1.0, which stored the text of its events.
+pub(super) fn reword_recorded_events() {
+    let file = format!("{FOLDER}/three/expected-events.json");
+    let recorded = fs::read_to_string(&file).unwrap();
+    fs::write(file, REWORDED.iter().fold(recorded, |text, (old, new)| text.replace(old, new))).unwrap();
+}
+
+/// One JSON value, or one per line.
 fn parsed(text: &str) -> Vec<Value> {
     let values: Result<_, _> = serde_json::Deserializer::from_str(text).into_iter().collect();
     let mut values: Vec<Value> = values.unwrap();
@@ -63,7 +79,7 @@ pub(super) async fn expect_recorded_answers(ctl: &Ctl, questions: &[&str]) {
     }
 }
 
-/// The recorded answer and the current one. New events may have come since.
+/// The recorded answer and the current one. New events may have been added since.
 async fn answer(
     ctl: &Ctl,
     question: &str,

@@ -1,4 +1,4 @@
-//! Unpacks the disks of a released version, and runs today's daemons on them.
+//! Unpacks the disks of a released version, and runs the current daemons on them.
 
 use super::PATIENCE;
 use chaos_tests::artifacts::Binaries;
@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 /// The configurations on the disks contain this path.
 pub(super) const FOLDER: &str = "/tmp/relupd-released";
 
-/// Dropping it ends every daemon and VM.
+/// Dropping it kills every daemon and VM.
 pub(super) struct Disks {
     /// `three` or `midway`.
     cluster: PathBuf,

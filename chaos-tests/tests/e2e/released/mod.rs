@@ -4,7 +4,7 @@ mod answers;
 mod disks;
 
 use crate::support::assert_says;
-use answers::expect_recorded_answers;
+use answers::{expect_recorded_answers, reword_recorded_events};
 use chaos_tests::choir::Choir;
 use chaos_tests::ctl::Ctl;
 use chaos_tests::wait;
@@ -65,7 +65,7 @@ fn address(node: u8, port: u16) -> SocketAddr {
     ([127, 0, 91, node], port).into()
 }
 
-/// Asks the kernel, not relupd, what the VM that serves clients was started with.
+/// Reads the environment of the VM that serves clients from the kernel, not from relupd.
 async fn expect_shop(nodes: &[u8], version: &str, password: &str) {
     for node in nodes {
         let vm = AppSnapshot::wait_for_version(address(*node, 18080), version, PATIENCE).await.unwrap();
@@ -84,7 +84,7 @@ async fn expect_tls_peers(disks: &Disks, nodes: &[u8]) {
     };
     choir.in_tune().await.unwrap();
     let peers = choir.ctl.run(&["app", "peers", "choir"]).await.unwrap().stdout;
-    assert_says(&peers, &[&format!("choir@web-{} by TLS", nodes.len())]);
+    assert_says(&peers, &[&format!("choir@web-{} over TLS", nodes.len())]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,14 +103,15 @@ async fn a_rollout_that_0_1_0_left_unfinished_ends() {
     let mut disks = of_0_1_0("midway");
     // The archive has no releases, so the node cannot roll back.
     let rollout = wait_for_phase(&disks.start_all().await, "r4", "needs_operator").await;
-    let began = ["version", "started_by", "started_at"].map(|field| rollout[field].as_str().unwrap());
-    assert_eq!(began, ["0.1.0", "uid 0 (local)", "2026-12-18T03:34:00.765230877Z"]);
+    let started = ["version", "started_by", "started_at"].map(|field| rollout[field].as_str().unwrap());
+    assert_eq!(started, ["0.1.0", "uid 0 (local)", "2026-12-18T03:34:00.765230877Z"]);
     assert_says(rollout["reason"].as_str().unwrap(), &["the host rebooted"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disks_of_0_2_0_keep_their_lists_secrets_and_tls_peers() {
     let mut disks = of_0_2_0("three");
+    reword_recorded_events();
     let ctl = disks.start_all().await;
     let questions = [&LISTS[..], &LIVE_VIEWS, &LISTS_SINCE_0_2_0].concat();
     expect_recorded_answers(&ctl, &questions).await;
