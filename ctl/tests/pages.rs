@@ -1,4 +1,4 @@
-//! The pages say what is there: their links lead somewhere, the files that they name exist, and relupctl knows their commands.
+//! Checks the documentation: links resolve, the files that it names exist, and relupctl accepts its commands.
 
 #![allow(clippy::unwrap_used, reason = "a page that cannot be read fails the test")]
 
@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// A page, taken apart into its text and its code blocks.
+/// A page, split into its text and its code blocks.
 struct Page {
     path: PathBuf,
     text: String,
@@ -31,7 +31,7 @@ impl Page {
         Self { path, text, code }
     }
 
-    /// The anchors of its headings, as GitHub makes them.
+    /// The anchors of its headings, as GitHub generates them.
     fn anchors(&self) -> BTreeSet<String> {
         let mut times: BTreeMap<String, u32> = BTreeMap::new();
         let headings = self.text.lines().filter(|line| line.starts_with('#'));
@@ -46,9 +46,9 @@ impl Page {
         anchors.collect()
     }
 
-    /// Where its links lead within the repository.
+    /// The targets of its links within the repository.
     fn links(&self) -> Vec<String> {
-        let (text, _) = apart(&self.text);
+        let (text, _) = split_at_backticks(&self.text);
         let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         targets.filter(|target| !target.contains(':')).map(str::to_owned).collect()
     }
@@ -56,15 +56,15 @@ impl Page {
     /// The arguments of all relupctl commands in its text, its code blocks, and what those print.
     fn commands(&self) -> Vec<Vec<String>> {
         let code = self.code.replace("\\\n", " ");
-        let ((_, in_text), (_, printed)) = (apart(&self.text), apart(&self.code));
+        let ((_, in_text), (_, printed)) = (split_at_backticks(&self.text), split_at_backticks(&self.code));
         code.lines().chain(in_text).chain(printed).flat_map(commands).collect()
     }
 }
 
-/// What stands outside of backticks, and what stands in them.
-fn apart(text: &str) -> (String, Vec<&str>) {
+/// Splits text into the parts outside and inside backticks.
+fn split_at_backticks(text: &str) -> (String, Vec<&str>) {
     let (mut outside, mut inside) = (String::new(), Vec::new());
-    // A forgotten backtick spoils its own paragraph only.
+    // An unmatched backtick only affects its own paragraph.
     for paragraph in text.split("\n\n") {
         for (number, part) in paragraph.split('`').enumerate() {
             if number.is_multiple_of(2) { outside.push_str(part) } else { inside.push(part) }
@@ -76,9 +76,9 @@ fn apart(text: &str) -> (String, Vec<&str>) {
 
 /// The arguments of each relupctl command in a line of shell.
 ///
-/// A command begins after an operator of the shell, a prompt or an assignment, and ends at the next operator, redirection or
-/// comment. `...` ends it, too, and so does `--`, which another program's arguments follow. Quotes and the brackets around
-/// optional arguments are taken off; placeholders such as `TOKEN` stay.
+/// A command starts after a shell operator, a prompt or an assignment. It ends at the next operator, redirection or
+/// comment, at `...`, or at `--`, which precedes another program's arguments. Quotes and the brackets around
+/// optional arguments are removed; placeholders such as `TOKEN` stay.
 fn commands(line: &str) -> Vec<Vec<String>> {
     let parts = line.split(|c: char| "|&;()<>".contains(c));
     let arguments = parts.filter_map(|part| {
@@ -91,18 +91,18 @@ fn commands(line: &str) -> Vec<Vec<String>> {
     arguments.collect()
 }
 
-/// Why relupctl does not know this command. `--help` at its end has all that stands before it parsed, and nothing done; that
-/// an argument is missing goes unnoticed.
+/// Why relupctl rejects this command. A trailing `--help` makes it parse the arguments without running anything, so
+/// a missing argument is not detected.
 fn refusal(arguments: &[String]) -> Option<String> {
     let mut relupctl = Command::new(env!("CARGO_BIN_EXE_relupctl"));
     let ended = relupctl.args(arguments).arg("--help").env_clear().stdin(Stdio::null()).output().unwrap();
-    let said = String::from_utf8_lossy(&ended.stderr);
-    // A placeholder is no value (`--timeout DURATION`), and an option is known without its value (`--lost`).
-    let quoted = said.split('\'').nth(1).unwrap_or_default();
+    let stderr = String::from_utf8_lossy(&ended.stderr);
+    // Accept a placeholder instead of a value (`--timeout DURATION`), and an option without its value (`--lost`).
+    let quoted = stderr.split('\'').nth(1).unwrap_or_default();
     let is_capital = !quoted.is_empty() && quoted.chars().all(|c| c.is_ascii_uppercase() || "-_".contains(c));
-    let is_placeholder = is_capital && !said.contains("unexpected argument");
-    let is_known = ended.status.success() || is_placeholder || said.contains("a value is required");
-    (!is_known).then(|| said.lines().next().unwrap_or_default().to_owned())
+    let is_placeholder = is_capital && !stderr.contains("unexpected argument");
+    let is_known = ended.status.success() || is_placeholder || stderr.contains("a value is required");
+    (!is_known).then(|| stderr.lines().next().unwrap_or_default().to_owned())
 }
 
 fn root() -> &'static Path {
@@ -128,16 +128,16 @@ fn pages() -> Vec<Page> {
 }
 
 #[test]
-fn links_lead_to_pages_and_headings_that_are_there() {
+fn links_point_to_existing_pages_and_headings() {
     let mut dead = Vec::new();
     for page in pages() {
         for link in page.links() {
             let (path, anchor) = link.split_once('#').unwrap_or((link.as_str(), ""));
             let target =
                 if path.is_empty() { page.path.clone() } else { page.path.parent().unwrap().join(path) };
-            let leads =
+            let resolves =
                 target.exists() && (anchor.is_empty() || Page::read(target).anchors().contains(anchor));
-            if !leads {
+            if !resolves {
                 dead.push(format!("{}: {link}", page.path.display()));
             }
         }
@@ -145,16 +145,16 @@ fn links_lead_to_pages_and_headings_that_are_there() {
     assert!(dead.is_empty(), "dead links:\n{}", dead.join("\n"));
 }
 
-/// A path of the repository begins with one of its folders. Of one with a `*` the folder has to exist.
+/// A repository path starts with a top-level directory. For a path with a `*`, only its directory must exist.
 #[test]
-fn files_that_are_named_are_there() {
+fn files_named_in_the_pages_exist() {
     let folders =
         fs::read_dir(root()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let folders: BTreeSet<String> =
         folders.filter(|name| ![".git", "target"].contains(&name.as_str())).collect();
     let mut missing = Vec::new();
     for page in pages() {
-        for path in apart(&page.text).1 {
+        for path in split_at_backticks(&page.text).1 {
             let is_ours = path.split_once('/').is_some_and(|(folder, _)| folders.contains(folder));
             let known = match path.split_once('*') {
                 Some((known, _)) => known.rsplit_once('/').map_or("", |(folder, _)| folder),
@@ -168,7 +168,7 @@ fn files_that_are_named_are_there() {
     assert!(missing.is_empty(), "no such files:\n{}", missing.join("\n"));
 }
 
-/// The changelog names commands as they were.
+/// The changelog is skipped, because it names commands of earlier versions.
 #[test]
 fn relupctl_knows_the_commands_of_the_pages() {
     let pages = pages();

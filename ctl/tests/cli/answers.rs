@@ -1,4 +1,4 @@
-//! The answers of a small cluster that runs `shop`, for the tour.
+//! Canned responses of a small cluster that runs `shop`.
 
 use crate::daemon::Prepared;
 use prost_types::Timestamp;
@@ -7,7 +7,7 @@ use relupd_proto::api::v1;
 pub(super) const CLUSTER: &str = "01M7YW1YVEV352DZAZ4S5PW0EA";
 pub(super) const MANIFEST: &str = "98b0876476bc1f2a0c9d1b6a5e4f3d2c1b0a99887766554433221100ffeeddcc";
 
-/// So long ago. Half a minute is added, so that the time is rounded alike however long the test takes.
+/// A time in the past. The extra 30 seconds keep the rounding stable, however long the test takes.
 pub(super) fn ago(seconds: i64) -> Option<Timestamp> {
     Some(Timestamp { seconds: now() - seconds - 30, nanos: 0 })
 }
@@ -16,12 +16,12 @@ pub(super) fn in_days(days: i64) -> Option<Timestamp> {
     Some(Timestamp { seconds: now() + days * 86_400 + 3_600, nanos: 0 })
 }
 
-#[expect(clippy::disallowed_methods, reason = "relupctl compares the answers with the clock")]
+#[expect(clippy::disallowed_methods, reason = "relupctl compares the responses with the clock")]
 pub(super) fn now() -> i64 {
     jiff::Timestamp::now().as_second()
 }
 
-/// 2026-11-21 10:58:04, and so many seconds.
+/// 2026-11-21 10:58:04 plus `seconds`.
 pub(super) fn at(seconds: i64) -> Option<Timestamp> {
     Some(Timestamp { seconds: 1_795_258_684 + seconds, nanos: 0 })
 }
@@ -58,14 +58,14 @@ pub(super) fn instance(number: u8) -> v1::Instance {
     }
 }
 
-/// What a power cut during a commit leaves.
+/// An instance after a power cut during a commit.
 pub(super) fn torn_instance(number: u8) -> v1::Instance {
     v1::Instance {
         run_state: v1::RunState::Down.into(),
         running: String::new(),
         health: v1::Health::Unknown.into(),
         condition: "torn-pointers".to_owned(),
-        condition_detail: "current is 0.2.0, RELEASES says 0.1.0".to_owned(),
+        condition_detail: "the permanent pointer names 0.2.0, but RELEASES names 0.1.0".to_owned(),
         ..instance(number)
     }
 }
@@ -79,7 +79,7 @@ pub(super) fn cluster() -> v1::ClusterStatus {
         as_of_index: 1_042,
         confirmed: true,
         nodes: (1..=3).map(node).collect(),
-        notes: vec!["3 voters: any 1 of them can be lost (web-1, web-2, web-3)".to_owned()],
+        notes: vec!["3 voters: any 1 of them can fail (web-1, web-2, web-3)".to_owned()],
         ..Default::default()
     }
 }
@@ -140,7 +140,7 @@ pub(super) fn summary(id: &str, phase: v1::Phase, reason: &str) -> v1::RolloutSu
     }
 }
 
-/// Under way for two hours.
+/// A rollout that has been in progress for two hours.
 pub(super) fn running() -> v1::RolloutSummary {
     let started_at = ago(7_500);
     v1::RolloutSummary { started_at, ended_at: None, nodes_done: 1, ..summary("r2", v1::Phase::Rolling, "") }
@@ -177,17 +177,17 @@ pub(super) fn not_hot() -> v1::Check {
     v1::Check {
         name: "P4 relup covers every changed module".to_owned(),
         result: v1::CheckResult::NotHot.into(),
-        reason: "on the way there the relup leaves out shop_routes: stale code".to_owned(),
-        remedy: "add the modules to the appup and make the relup again".to_owned(),
+        reason: "the relup's forward script omits shop_routes, leaving old code loaded".to_owned(),
+        remedy: "add the modules to the appup and regenerate the relup".to_owned(),
     }
 }
 
 pub(super) fn failed() -> v1::Check {
     v1::Check {
-        name: "P8 owner, permissions and space".to_owned(),
+        name: "P8 ownership, permissions and disk space".to_owned(),
         result: v1::CheckResult::Failed.into(),
-        reason: "/opt/shop/versions can be written by others than its owner".to_owned(),
-        remedy: "take the permission away: `chmod go-w /opt/shop/versions`".to_owned(),
+        reason: "/opt/shop/versions is writable by its group or by other users".to_owned(),
+        remedy: "run `chmod go-w` on it".to_owned(),
     }
 }
 
@@ -208,7 +208,7 @@ pub(super) fn step(number: u8, checks: Vec<v1::Check>) -> v1::PlanStep {
         from: "0.1.0".to_owned(),
         to: "0.2.0".to_owned(),
         method: v1::Method::Hot.into(),
-        because: "the relup of 0.2.0 leads up from 0.1.0 and back".to_owned(),
+        because: "the relup of 0.2.0 upgrades from 0.1.0 and downgrades to it".to_owned(),
         way_back: vec![v1::Rung::RelupDown.into(), v1::Rung::Restart.into()],
         canary: number == 1,
         preflight: Some(v1::Preflight { checks, ..Default::default() }),
@@ -220,7 +220,7 @@ pub(super) fn plan(steps: Vec<v1::PlanStep>) -> Prepared {
     plan_with(steps, |_| {})
 }
 
-/// The same, with a change to the plan.
+/// Like `plan`, but applies `change` to the plan.
 pub(super) fn plan_with(steps: Vec<v1::PlanStep>, change: impl FnOnce(&mut v1::Plan)) -> Prepared {
     let mut plan = v1::Plan {
         id: "p2".to_owned(),

@@ -1,4 +1,4 @@
-//! A daemon that knows nothing but prepared answers, and relupctl in the same directory.
+//! A mock daemon that returns canned responses, and helpers that run relupctl against it.
 
 use assert_cmd::Command;
 use assert_cmd::assert::Assert;
@@ -30,12 +30,12 @@ type Changes = Pin<Box<dyn Stream<Item = Result<v1::WatchRolloutResponse, Status
 type Logs = Pin<Box<dyn Stream<Item = Result<v1::FollowLogsResponse, Status>> + Send>>;
 type Events = Pin<Box<dyn Stream<Item = Result<v1::ListEventsResponse, Status>> + Send>>;
 
-/// One answer for each type of response, whatever is asked. A request without one is rejected.
+/// One canned response per response type, regardless of the request. Other requests are rejected.
 #[derive(Default)]
 pub(crate) struct Prepared(HashMap<TypeId, Box<dyn Any + Send + Sync>>);
 
 impl Prepared {
-    /// Adds an answer. For a stream it is the `Vec` of its messages.
+    /// Adds a response. For a stream, pass the `Vec` of its messages.
     pub(crate) fn with<T: Send + Sync + 'static>(mut self, answer: T) -> Self {
         self.0.insert(TypeId::of::<T>(), Box::new(answer));
         self
@@ -79,7 +79,7 @@ impl Daemon {
     }
 }
 
-/// relupctl without the contexts, the socket and the terminal of whoever runs the tests.
+/// relupctl, isolated from the contexts, socket and terminal of the user who runs the tests.
 pub(crate) fn relupctl() -> Command {
     let mut command = Command::cargo_bin("relupctl").unwrap();
     command.env_clear().env("HOME", "/nonexistent");
@@ -97,14 +97,14 @@ impl Service {
     fn prepared<T: Clone + 'static>(&self) -> Result<T, Status> {
         let answer = self.0.0.get(&TypeId::of::<T>()).and_then(|answer| answer.downcast_ref::<T>());
         answer.cloned().ok_or_else(|| {
-            let mut status = Status::failed_precondition("plan p1 is stale; make a new one");
+            let mut status = Status::failed_precondition("plan p1 is stale; hint: create the plan again");
             status.metadata_mut().insert("relupd-code", "rejected".parse().unwrap());
             status
         })
     }
 }
 
-/// Implements a service by the prepared answers, and with the items that follow.
+/// Implements a service with the canned responses, plus any items that follow.
 macro_rules! service {
     ($service:ident { $($name:ident($request:ident) -> $response:ident,)* } $($more:tt)*) => {
         #[tonic::async_trait]
@@ -220,7 +220,7 @@ service! { RolloutService {
 }
     type WatchRolloutStream = Changes;
 
-    /// Says nothing more after the last change, as a daemon does until the next one.
+    /// Stays open after the last change, like a real daemon that waits for the next one.
     async fn watch_rollout(
         &self,
         _: Request<v1::WatchRolloutRequest>,

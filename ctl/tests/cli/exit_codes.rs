@@ -1,4 +1,4 @@
-//! What programs rely on: exit codes, what goes to stdout and what to stderr, and JSON.
+//! What programs rely on: exit codes, the use of stdout and stderr, and JSON.
 
 use crate::daemon::{Prepared, relupctl, text};
 use assert_cmd::assert::Assert;
@@ -30,7 +30,7 @@ async fn against(phases: &[v1::Phase], arguments: &[&str]) -> Assert {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_exit_code_says_how_the_rollout_ended() {
+async fn the_exit_code_reflects_how_the_rollout_ended() {
     use v1::Phase::{Completed, Held, NeedsOperator, Refused, Reverted, Reverting, Rolling};
     for (ended, code) in [(Completed, 0), (Refused, 1), (Reverted, 3), (Held, 3), (NeedsOperator, 4)] {
         let assert = against(&[Rolling, Reverting, ended], &["rollout", "watch"]).await;
@@ -39,12 +39,12 @@ async fn the_exit_code_says_how_the_rollout_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiting_too_long_leaves_the_rollout_alone() {
-    // Named, because the watch may be over before the first change tells which rollout it is.
+async fn a_watch_timeout_leaves_the_rollout_running() {
+    // Name the rollout, because the watch may time out before the first change identifies it.
     let watch = ["rollout", "watch", "r7", "--timeout", "200ms"];
     let assert = against(&[v1::Phase::Rolling], &watch).await.code(5);
     let stderr = text(&assert.get_output().stderr);
-    assert!(stderr.contains("the rollout goes on"), "{stderr}");
+    assert!(stderr.contains("the rollout continues"), "{stderr}");
     assert!(stderr.contains("relupctl rollout watch r7"), "{stderr}");
 }
 
@@ -59,7 +59,7 @@ async fn without_a_terminal_changes_are_lines() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn json_is_one_change_a_line() {
+async fn json_has_one_change_per_line() {
     let phases = [v1::Phase::Rolling, v1::Phase::NeedsOperator];
     let assert = against(&phases, &["rollout", "watch", "-o", "json"]).await.code(4);
     let stdout = text(&assert.get_output().stdout);
@@ -71,10 +71,10 @@ async fn json_is_one_change_a_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_error_is_printed_once_and_exits_with_1() {
+async fn an_error_is_printed_once_with_its_hint_and_exits_with_1() {
     let assert = against(&[], &["rollout", "start", "p1"]).await.code(1);
     let output = assert.get_output();
-    assert_eq!(text(&output.stderr), "error: plan p1 is stale; make a new one\n");
+    assert_eq!(text(&output.stderr), "error: plan p1 is stale\nhint: create the plan again\n");
     assert!(output.stdout.is_empty());
 }
 
@@ -93,10 +93,10 @@ async fn scripts_get_nothing_but_the_token() {
 }
 
 #[test]
-fn a_daemon_that_is_not_there_is_named_with_the_remedy() {
+fn a_missing_socket_is_reported_with_a_hint() {
     let assert = relupctl().args(["--socket", "/nonexistent/relupd.sock", "status"]).assert().code(1);
     let stderr = text(&assert.get_output().stderr);
-    assert!(stderr.contains("/nonexistent/relupd.sock") && stderr.contains("Is relupd running"), "{stderr}");
+    assert!(stderr.contains("/nonexistent/relupd.sock") && stderr.contains("hint: start relupd"), "{stderr}");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn wrong_usage_exits_with_2() {
 }
 
 #[test]
-fn an_archive_that_is_none_is_refused_before_anything_is_sent() {
+fn an_invalid_archive_is_rejected_before_anything_is_sent() {
     let directory = TempDir::new().unwrap();
     let file = directory.path().join("shop.tar.gz");
     std::fs::write(&file, b"no archive").unwrap();
@@ -115,12 +115,12 @@ fn an_archive_that_is_none_is_refused_before_anything_is_sent() {
     command.arg("--socket").arg(directory.path().join("socket")).args(["release", "push"]).arg(&file);
     let assert = command.timeout(std::time::Duration::from_secs(20)).assert().code(1);
     let stderr = text(&assert.get_output().stderr);
-    assert!(stderr.contains("shop.tar.gz cannot be pushed"), "{stderr}");
+    assert!(stderr.contains(&format!("cannot push {}", file.display())), "{stderr}");
     drop(listener);
 }
 
 #[test]
-fn completions_come_for_every_shell() {
+fn completions_exist_for_every_shell() {
     for shell in ["bash", "zsh", "fish"] {
         let assert = relupctl().args(["completion", shell]).assert().success();
         let script = text(&assert.get_output().stdout);

@@ -1,5 +1,5 @@
-//! relupctl as a program: `tour` holds what people see, `exit_codes` what programs rely on.
-#![allow(clippy::unwrap_used, reason = "what cannot be set up fails the test")]
+//! Tests of the relupctl binary: `tour` covers its output for people, `exit_codes` what programs rely on.
+#![allow(clippy::unwrap_used, reason = "a failed setup fails the test")]
 
 mod answers;
 mod daemon;

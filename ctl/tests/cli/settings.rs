@@ -1,8 +1,8 @@
-//! The part of the tour about settings: what waits, what runs, what was before, and the way there and back.
+//! The part of the tour about settings: pending changes, history, restarts and rollbacks.
 
 use crate::answers::{ago, app, passed, plan_with, rollout, running, step, summary};
 use crate::daemon::{Prepared, text};
-use crate::tour::see;
+use crate::tour::snapshot;
 use relupd_proto::api::v1;
 use std::fs;
 
@@ -10,7 +10,7 @@ fn names(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-/// A pair of the history, newer ones with higher numbers.
+/// A revision in the history. Newer ones have higher `settings` numbers.
 fn past(version: &str, settings: u8, changed: &str) -> v1::PastPair {
     v1::PastPair {
         version: version.to_owned(),
@@ -43,7 +43,7 @@ fn restarts(number: u8, because: &str) -> v1::PlanStep {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_applied_spec_says_what_changes_and_from_when_on() {
+async fn applying_a_spec_shows_what_changes_and_when() {
     let change = |effect: v1::Effect, text: &str, leaving: &str| v1::SpecChange {
         names: names(text),
         effect: effect.into(),
@@ -58,7 +58,7 @@ async fn an_applied_spec_says_what_changes_and_from_when_on() {
     let applied = v1::ApplyAppResponse { app: Some(app()), unheeded: Vec::new(), changes };
     let daemon = Prepared::default().with(applied).listen();
     fs::write(daemon.directory().join("app.toml"), "name = \"shop\"\n").unwrap();
-    see(&daemon, "app_apply_changes", "app apply app.toml").await;
+    snapshot(&daemon, "app_apply_changes", "app apply app.toml").await;
     let assert = daemon.run(&["app", "apply", "app.toml", "-o", "json"]).await.success();
     let json: serde_json::Value = serde_json::from_slice(&assert.get_output().stdout).unwrap();
     assert_eq!(json["name"], "shop");
@@ -66,7 +66,7 @@ async fn an_applied_spec_says_what_changes_and_from_when_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_app_is_compared_with_its_spec_and_with_its_past() {
+async fn an_app_is_compared_with_its_spec_and_shows_its_history() {
     let change = |key: &str, runs: &str, spec: &str| v1::SettingDiff {
         key: key.to_owned(),
         runs: runs.to_owned(),
@@ -96,57 +96,57 @@ async fn an_app_is_compared_with_its_spec_and_with_its_past() {
     ];
     let daemon =
         Prepared::default().with(diff).with(v1::GetAppResponse { app: Some(app()), history }).listen();
-    see(&daemon, "app_diff", "app diff shop").await;
-    see(&daemon, "app_show_history", "app show shop --history").await;
+    snapshot(&daemon, "app_diff", "app diff shop").await;
+    snapshot(&daemon, "app_show_history", "app show shop --history").await;
     let daemon = Prepared::default()
         .with(same)
         .with(v1::GetAppResponse { app: Some(app()), history: Vec::new() })
         .listen();
-    see(&daemon, "app_diff_same", "app diff shop").await;
-    see(&daemon, "app_show_without_history", "app show shop --history").await;
+    snapshot(&daemon, "app_diff_same", "app diff shop").await;
+    snapshot(&daemon, "app_show_without_history", "app show shop --history").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_app_is_removed_once_that_is_confirmed() {
     let daemon = Prepared::default().with(v1::RemoveAppResponse { remaining: names("web-1 web-2") }).listen();
-    see(&daemon, "app_remove_unconfirmed", "app remove shop").await;
-    see(&daemon, "app_remove", "app remove shop --yes").await;
+    snapshot(&daemon, "app_remove_unconfirmed", "app remove shop").await;
+    snapshot(&daemon, "app_remove", "app remove shop --yes").await;
     let daemon = Prepared::default().with(v1::RemoveAppResponse::default()).listen();
-    see(&daemon, "app_remove_ended", "app remove shop --purge --yes").await;
+    snapshot(&daemon, "app_remove_ended", "app remove shop --purge --yes").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plan_of_settings_says_why_nodes_restart_and_which_ones_leave() {
+async fn a_settings_plan_shows_why_nodes_restart_and_which_ones_leave() {
     let steps = vec![restarts(1, "changed: LANG, PORT"), restarts(2, "changed: LANG, PORT")];
     let settings = |plan: &mut v1::Plan| {
         plan.set_goal(v1::PlanGoal::Settings);
         plan.leaving = names("web-3");
     };
-    see(&planned(steps, settings).listen(), "plan_settings", "plan shop").await;
+    snapshot(&planned(steps, settings).listen(), "plan_settings", "plan shop").await;
     let leaves = |plan: &mut v1::Plan| plan.leaving = names("web-3");
-    see(&planned(Vec::new(), leaves).listen(), "plan_leaving", "plan shop").await;
+    snapshot(&planned(Vec::new(), leaves).listen(), "plan_leaving", "plan shop").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_app_is_restarted_and_rolled_back_in_one_go() {
+async fn restart_and_rollback_each_take_one_command() {
     let restart = |plan: &mut v1::Plan| plan.set_goal(v1::PlanGoal::Restart);
-    let daemon = planned(vec![restarts(1, "a restart was ordered")], restart).listen();
-    see(&daemon, "app_restart", "app restart shop --node web-1").await;
+    let daemon = planned(vec![restarts(1, "a restart was requested")], restart).listen();
+    snapshot(&daemon, "app_restart", "app restart shop --node web-1").await;
     let back = |plan: &mut v1::Plan| {
         plan.set_goal(v1::PlanGoal::Earlier);
         plan.settings = "s3".to_owned();
         plan.passed_over = vec![quarantined(past("0.3.0", 4, ""))];
     };
     let daemon = planned(vec![step(1, passed()), step(2, passed())], back).listen();
-    see(&daemon, "rollback_dry_run", "rollback shop --dry-run").await;
-    see(&daemon, "rollback", "rollback shop").await;
+    snapshot(&daemon, "rollback_dry_run", "rollback shop --dry-run").await;
+    snapshot(&daemon, "rollback", "rollback shop").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watched_restart_exits_as_its_rollout_ends() {
+async fn a_watched_restart_exits_with_the_result_of_its_rollout() {
     let reverted = rollout(summary("r2", v1::Phase::Reverted, ""), Vec::new());
     let changes = vec![v1::WatchRolloutResponse { rollout: Some(reverted), waiting_for: Vec::new() }];
-    let daemon = planned(vec![restarts(1, "a restart was ordered")], |_| {}).with(changes).listen();
+    let daemon = planned(vec![restarts(1, "a restart was requested")], |_| {}).with(changes).listen();
     let assert = daemon.run(&["app", "restart", "shop", "--watch"]).await.code(3);
     let stdout = text(&assert.get_output().stdout);
     assert!(stdout.contains("rollout r2 is reverted"), "{stdout}");

@@ -1,6 +1,6 @@
-//! A tour of the command line: what people see of each command that prints something, on stdout and then on stderr. The
-//! answers are prepared, so that no daemon is needed. Help texts are held in `src/cli.rs`; `app setup` and `upgrade trust`
-//! change the host, and are held beside their code.
+//! A tour of the command line: snapshots of each command's stdout, followed by its stderr. The responses are canned,
+//! so no real daemon is needed. Help texts are tested in `src/cli.rs`. `app setup` and `upgrade trust` change the
+//! host, and are tested next to their code.
 
 use crate::answers::{
     CLUSTER, MANIFEST, ago, app, at, cluster, failed, in_days, node, not_hot, passed, plan, progress,
@@ -15,7 +15,7 @@ use std::fs;
 use std::path::Path;
 
 /// Compares what a command prints with the snapshot of this name.
-pub(super) async fn see(daemon: &Daemon, name: &'static str, line: &str) {
+pub(super) async fn snapshot(daemon: &Daemon, name: &'static str, line: &str) {
     let words: Vec<&str> = line.split(' ').collect();
     let ended = daemon.run(&words).await;
     let output = ended.get_output();
@@ -42,22 +42,21 @@ fn without_clock(shown: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_begins_and_hosts_join() {
+async fn a_cluster_is_created_and_hosts_join() {
     let (cluster_id, node_id) = (CLUSTER.to_owned(), node(1).id);
     let daemon = Prepared::default()
         .with(v1::InitClusterResponse { cluster_id: cluster_id.clone(), node_id: node_id.clone() })
         .with(v1::CreateTokenResponse { token: "TOKEN".to_owned(), expires_at: in_days(7) })
         .with(v1::JoinClusterResponse { cluster_id, node_id })
         .listen();
-    see(&daemon, "cluster_init", "cluster init").await;
-    see(&daemon, "cluster_token", "cluster token --ttl 7d").await;
-    see(&daemon, "cluster_join", "cluster join TOKEN").await;
+    snapshot(&daemon, "cluster_init", "cluster init").await;
+    snapshot(&daemon, "cluster_token", "cluster token --ttl 7d").await;
+    snapshot(&daemon, "cluster_join", "cluster join TOKEN").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_cluster_is_looked_at() {
-    let quorum =
-        "as of index 1042, not confirmed by a quorum: no leader; nothing can be changed until it is back";
+async fn the_cluster_status_is_shown() {
+    let quorum = "as of index 1042, not confirmed by a quorum, so no changes are possible: no leader";
     let lost = v1::Node { liveness: v1::Liveness::Dead.into(), liveness_since: ago(600), ..node(3) };
     let with_loss = v1::ClusterStatus {
         nodes: vec![node(1), node(2), lost],
@@ -68,11 +67,11 @@ async fn the_cluster_is_looked_at() {
     };
     let whole = v1::GetStatusResponse { cluster: Some(cluster()), ..Default::default() };
     let daemon = Prepared::default().with(whole).listen();
-    see(&daemon, "cluster_status", "cluster status").await;
-    see(&daemon, "cluster_status_verbose", "cluster status --verbose").await;
+    snapshot(&daemon, "cluster_status", "cluster status").await;
+    snapshot(&daemon, "cluster_status_verbose", "cluster status --verbose").await;
     let with_loss = v1::GetStatusResponse { cluster: Some(with_loss), ..Default::default() };
     let daemon = Prepared::default().with(with_loss).listen();
-    see(&daemon, "cluster_status_digest", "cluster status --digest").await;
+    snapshot(&daemon, "cluster_status_digest", "cluster status --digest").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -85,14 +84,14 @@ async fn a_cluster_is_maintained() {
         .with(v1::RestoreClusterResponse { cluster_id: CLUSTER.to_owned() })
         .with(v1::RaiseFormatResponse { format: 5 })
         .listen();
-    see(&daemon, "cluster_find", "cluster find 10.1.0.8:7400").await;
-    see(&daemon, "cluster_remove_unconfirmed", "cluster remove web-2").await;
-    see(&daemon, "cluster_remove", "cluster remove web-2 --yes").await;
-    see(&daemon, "cluster_recover", "cluster recover --lost web-2 --lost web-3 --yes").await;
-    see(&daemon, "cluster_backup", "cluster backup relupd.backup").await;
-    see(&daemon, "cluster_backup_exists", "cluster backup relupd.backup").await;
-    see(&daemon, "cluster_restore", "cluster restore relupd.backup").await;
-    see(&daemon, "cluster_raise_format", "cluster raise-format --yes").await;
+    snapshot(&daemon, "cluster_find", "cluster find 10.1.0.8:7400").await;
+    snapshot(&daemon, "cluster_remove_unconfirmed", "cluster remove web-2").await;
+    snapshot(&daemon, "cluster_remove", "cluster remove web-2 --yes").await;
+    snapshot(&daemon, "cluster_recover", "cluster recover --lost web-2 --lost web-3 --yes").await;
+    snapshot(&daemon, "cluster_backup", "cluster backup relupd.backup").await;
+    snapshot(&daemon, "cluster_backup_exists", "cluster backup relupd.backup").await;
+    snapshot(&daemon, "cluster_restore", "cluster restore relupd.backup").await;
+    snapshot(&daemon, "cluster_raise_format", "cluster raise-format --yes").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -123,11 +122,11 @@ async fn relupd_is_upgraded_leader_last() {
         let daemon = Prepared::default().with(cluster(trusted)).listen();
         fs::write(daemon.directory().join("key.pem"), key.serialize_pem()).unwrap();
         fs::write(daemon.directory().join("relupd.deb"), package()).unwrap();
-        see(&daemon, name, upgrade).await;
+        snapshot(&daemon, name, upgrade).await;
     }
 }
 
-/// The smallest Debian package of relupd that relupctl takes.
+/// The smallest Debian package of relupd that relupctl accepts.
 fn package() -> Vec<u8> {
     let control = "Package: relupd\nVersion: 0.2.0-1\nArchitecture: amd64\nProvides: relupd-format (= 5)\n";
     let mut archive = tar::Builder::new(Vec::new());
@@ -151,12 +150,12 @@ fn package() -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_sign_packages_of_relupd() {
     let daemon = Prepared::default().listen();
-    see(&daemon, "upgrade_new_key", "upgrade new-key key.pem").await;
-    see(&daemon, "upgrade_key_without_one", "upgrade key").await;
+    snapshot(&daemon, "upgrade_new_key", "upgrade new-key key.pem").await;
+    snapshot(&daemon, "upgrade_key_without_one", "upgrade key").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn operators_come_and_go() {
+async fn operators_are_added_listed_and_revoked() {
     let ada = v1::Operator {
         name: "ada".to_owned(),
         role: v1::Role::Operator.into(),
@@ -177,14 +176,14 @@ async fn operators_come_and_go() {
         .with(v1::ListOperatorsResponse { operators: vec![ada] })
         .with(v1::RevokeOperatorResponse {})
         .listen();
-    see(&daemon, "operator_add", "operator add ada --role operator").await;
-    see(&daemon, "operator_add_again", "operator add ada --role operator").await;
-    see(&daemon, "operator_list", "operator list").await;
-    see(&daemon, "operator_revoke", "operator revoke ada").await;
+    snapshot(&daemon, "operator_add", "operator add ada --role operator").await;
+    snapshot(&daemon, "operator_add_again", "operator add ada --role operator").await;
+    snapshot(&daemon, "operator_list", "operator list").await;
+    snapshot(&daemon, "operator_revoke", "operator revoke ada").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_are_looked_at_and_repaired() {
+async fn nodes_are_shown_and_repaired() {
     let upgrade = v1::HostUpgrade {
         from: "0.1.0-1".to_owned(),
         to: "0.2.0-1".to_owned(),
@@ -198,18 +197,18 @@ async fn nodes_are_looked_at_and_repaired() {
         .with(v1::RenameNodeResponse { node: Some(v1::Node { name: "shop-1".to_owned(), ..node(1) }) })
         .with(v1::RepairNodeResponse { node: Some(node(1)) })
         .listen();
-    see(&daemon, "node_list", "node list").await;
-    see(&daemon, "node_show", "node show web-1").await;
-    see(&daemon, "node_show_verbose", "node show web-1 --verbose").await;
-    see(&daemon, "node_rename", "node rename web-1 shop-1").await;
-    see(&daemon, "node_repair", "node repair web-1 --app shop").await;
+    snapshot(&daemon, "node_list", "node list").await;
+    snapshot(&daemon, "node_show", "node show web-1").await;
+    snapshot(&daemon, "node_show_verbose", "node show web-1 --verbose").await;
+    snapshot(&daemon, "node_rename", "node rename web-1 shop-1").await;
+    snapshot(&daemon, "node_repair", "node repair web-1 --app shop").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_is_serviced() {
+async fn a_node_is_drained_and_undrained() {
     let drain = v1::Drain { until: in_days(2), ..Default::default() };
     let waits = v1::Drain {
-        waits_for: vec!["another node leads".to_owned(), "shop stops".to_owned()],
+        waits_for: vec!["another node is the leader".to_owned(), "shop stops".to_owned()],
         ..drain.clone()
     };
     let drained = |drain: &v1::Drain| Some(v1::Node { drain: Some(drain.clone()), ..node(2) });
@@ -218,18 +217,18 @@ async fn a_host_is_serviced() {
         .with(v1::GetNodeResponse { node: drained(&drain) })
         .with(v1::UndrainNodeResponse { node: Some(node(2)) })
         .listen();
-    see(&daemon, "node_drain", "node drain web-2 --for 2days").await;
-    see(&daemon, "node_show_drained", "node show web-2").await;
-    see(&daemon, "node_undrain", "node undrain web-2").await;
+    snapshot(&daemon, "node_drain", "node drain web-2 --for 2days").await;
+    snapshot(&daemon, "node_show_drained", "node show web-2").await;
+    snapshot(&daemon, "node_undrain", "node undrain web-2").await;
     let late = Prepared::default()
         .with(v1::DrainNodeResponse { node: drained(&waits) })
         .with(v1::GetNodeResponse { node: drained(&waits) })
         .listen();
-    see(&late, "node_drain_late", "node drain web-2 --timeout 1s").await;
+    snapshot(&late, "node_drain_late", "node drain web-2 --timeout 1s").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_release_is_pushed_and_looked_into() {
+async fn a_release_is_pushed_and_shown() {
     let path = |version: &str| v1::UpgradePath {
         version: version.to_owned(),
         instructions: ["point_of_no_return", "load shop_routes (brutal_purge)"].map(str::to_owned).to_vec(),
@@ -260,13 +259,13 @@ async fn a_release_is_pushed_and_looked_into() {
         .with(v1::DescribeReleaseResponse { description: Some(description) })
         .listen();
     make_release(&daemon.directory().join("shop"));
-    see(&daemon, "release_push", "release push shop").await;
-    see(&daemon, "release_push_missing", "release push shop-0.2.0.tar.gz").await;
-    see(&daemon, "release_list", "release list").await;
-    see(&daemon, "release_show", "release show 0.2.0").await;
+    snapshot(&daemon, "release_push", "release push shop").await;
+    snapshot(&daemon, "release_push_missing", "release push shop-0.2.0.tar.gz").await;
+    snapshot(&daemon, "release_list", "release list").await;
+    snapshot(&daemon, "release_show", "release show 0.2.0").await;
 }
 
-/// The smallest release that relupctl takes, with a log that it leaves out.
+/// The smallest release that relupctl accepts, with a log that it skips.
 fn make_release(directory: &Path) {
     let rel = r#"{release, {"shop", "0.2.0"}, {erts, "13.1.5"},
         [{kernel, "8.5.3"}, {sasl, "4.2"}, {shop, "0.2.0", permanent}]}."#;
@@ -311,7 +310,7 @@ async fn two_releases_are_compared_and_get_a_relup() {
             change: v1::Change::Added.into(),
         }],
         instructions: vec!["load shop_routes (brutal_purge)".to_owned()],
-        not_applied: vec!["children of shop_sup: what starts them waits for a restart".to_owned()],
+        not_applied: vec!["children of shop_sup may differ: its init/1 changed".to_owned()],
         ..Default::default()
     };
     let template = "{\"0.2.0\",\n [{\"0.1.0\", [{load_module, shop_routes}]}],\n [{\"0.1.0\", [{load_module, shop_routes}]}]}.\n";
@@ -326,65 +325,65 @@ async fn two_releases_are_compared_and_get_a_relup() {
         .with(v1::DiffReleasesResponse { diff: Some(diff) })
         .with(v1::MakeRelupResponse { release: None, missing: vec![missing] })
         .listen();
-    see(&daemon, "release_diff", "release diff 0.1.0 0.2.0").await;
-    see(&daemon, "release_relup_without_appup", relup).await;
+    snapshot(&daemon, "release_diff", "release diff 0.1.0 0.2.0").await;
+    snapshot(&daemon, "release_relup_without_appup", relup).await;
     let pushed_manifest = "55a4fc1530f7".repeat(5);
     let made = v1::Release { pushed_manifest, ..release("0.2.0") };
     let daemon =
         Prepared::default().with(v1::MakeRelupResponse { release: Some(made), missing: Vec::new() }).listen();
-    see(&daemon, "release_relup", relup).await;
+    snapshot(&daemon, "release_relup", relup).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_app_is_described_started_and_stopped() {
     let new = v1::App { current: String::new(), ..app() };
-    let unheeded =
-        vec!["`environment` has no effect with systemd: write /etc/relupd/apps/shop.env".to_owned()];
+    let note = "`[environment]` has no effect with `kind = \"systemd\"`; set PORT in /etc/relupd/apps/shop.env on each host";
     let daemon = Prepared::default()
-        .with(v1::ApplyAppResponse { app: Some(new), unheeded, changes: Vec::new() })
+        .with(v1::ApplyAppResponse { app: Some(new), unheeded: vec![note.to_owned()], changes: Vec::new() })
         .with(v1::ListAppsResponse { apps: vec![app()] })
         .with(v1::GetAppResponse { app: Some(app()), history: Vec::new() })
         .with(v1::StartAppResponse { app: Some(app()) })
         .with(v1::StopAppResponse { app: Some(app()) })
         .listen();
     fs::write(daemon.directory().join("app.toml"), "name = \"shop\"\n").unwrap();
-    see(&daemon, "app_apply", "app apply app.toml").await;
-    see(&daemon, "app_list", "app list").await;
-    see(&daemon, "app_show", "app show shop").await;
-    see(&daemon, "app_start", "app start shop").await;
-    see(&daemon, "app_stop", "app stop shop").await;
+    snapshot(&daemon, "app_apply", "app apply app.toml").await;
+    snapshot(&daemon, "app_list", "app list").await;
+    snapshot(&daemon, "app_show", "app show shop").await;
+    snapshot(&daemon, "app_start", "app start shop").await;
+    snapshot(&daemon, "app_stop", "app stop shop").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plan_begins_with_the_answer() {
+async fn a_plan_starts_with_its_summary() {
     let daemon = plan((1..=3).map(|number| step(number, passed())).collect()).listen();
-    see(&daemon, "plan", "plan shop 0.2.0").await;
-    see(&daemon, "plan_verbose", "plan shop 0.2.0 --verbose").await;
+    snapshot(&daemon, "plan", "plan shop 0.2.0").await;
+    snapshot(&daemon, "plan_verbose", "plan shop 0.2.0 --verbose").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plan_names_what_speaks_against_it() {
-    let silence = "did not answer: 10.0.0.9:7400 was silent for 2s".to_owned();
+async fn a_plan_lists_the_checks_that_did_not_pass() {
+    let silence = "no response within 2s".to_owned();
     let silent = v1::PlanStep {
         preflight: Some(v1::Preflight { no_answer: silence, ..Default::default() }),
         checks: vec![not_hot()],
         ..step(3, Vec::new())
     };
-    let second = vec![failed(), unknown("P1 release is placed"), unknown("P4 protocols are the same")];
+    let second =
+        vec![failed(), unknown("P1 release is placed"), unknown("P4 consolidated protocols are unchanged")];
     let daemon = plan(vec![step(1, [passed(), vec![not_hot()]].concat()), step(2, second), silent]).listen();
-    see(&daemon, "plan_refused", "plan shop 0.2.0").await;
+    snapshot(&daemon, "plan_refused", "plan shop 0.2.0").await;
 
     let stale = || [passed(), vec![not_hot()]].concat();
     let daemon = plan(vec![step(1, stale()), step(2, stale())]).listen();
-    see(&daemon, "plan_not_hot", "plan shop 0.2.0").await;
+    snapshot(&daemon, "plan_not_hot", "plan shop 0.2.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plan_says_why_a_node_restarts() {
+async fn a_plan_shows_why_a_node_restarts() {
     let restarts = v1::PlanStep {
         from: "0.0.9".to_owned(),
         method: v1::Method::Restart.into(),
-        because: "no relup leads from 0.0.9 to 0.2.0".to_owned(),
+        because: "there is no relup from 0.0.9 to 0.2.0".to_owned(),
         way_back: vec![v1::Rung::Restart.into()],
         ..step(2, passed())
     };
@@ -396,7 +395,7 @@ async fn a_plan_says_why_a_node_restarts() {
         ..step(3, passed())
     };
     let daemon = plan(vec![step(1, passed()), restarts, installs]).listen();
-    see(&daemon, "plan_mixed", "plan shop 0.2.0").await;
+    snapshot(&daemon, "plan_mixed", "plan shop 0.2.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -409,12 +408,12 @@ async fn a_rollout_is_started_and_controlled() {
         .with(v1::PromoteRolloutResponse { rollout: rollout() })
         .with(v1::AbortRolloutResponse { rollout: rollout() })
         .listen();
-    see(&daemon, "rollout_start", "rollout start p2").await;
-    see(&daemon, "rollout_pause", "rollout pause").await;
-    see(&daemon, "rollout_resume", "rollout resume").await;
-    see(&daemon, "rollout_promote", "rollout promote").await;
-    see(&daemon, "rollout_abort", "rollout abort").await;
-    see(&daemon, "rollout_abort_hold", "rollout abort --hold").await;
+    snapshot(&daemon, "rollout_start", "rollout start p2").await;
+    snapshot(&daemon, "rollout_pause", "rollout pause").await;
+    snapshot(&daemon, "rollout_resume", "rollout resume").await;
+    snapshot(&daemon, "rollout_promote", "rollout promote").await;
+    snapshot(&daemon, "rollout_abort", "rollout abort").await;
+    snapshot(&daemon, "rollout_abort_hold", "rollout abort --hold").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -432,7 +431,7 @@ async fn a_rollout_is_watched_to_its_end() {
         change(Rolling, "", vec![node(1, Healthy), node(2, Installing)]),
         change(Completed, "", vec![node(1, Committed), node(2, Committed)]),
     ];
-    see(&Prepared::default().with(changes).listen(), "rollout_watch", "rollout watch r2").await;
+    snapshot(&Prepared::default().with(changes).listen(), "rollout_watch", "rollout watch r2").await;
 
     let unhealthy = "health check ready failed: 500 Internal Server Error, expected 200";
     let why = "web-2: health check ready failed: 500 Internal Server Error, expected 200";
@@ -443,32 +442,32 @@ async fn a_rollout_is_watched_to_its_end() {
         change(GoingBack, why, vec![node(1, Reverting), back(2), node(3, Planned)]),
         change(Back, why, vec![back(1), back(2), node(3, Planned)]),
     ];
-    see(&Prepared::default().with(changes).listen(), "rollout_watch_reverted", "rollout watch r2").await;
+    snapshot(&Prepared::default().with(changes).listen(), "rollout_watch_reverted", "rollout watch r2").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollout_says_what_it_waits_for() {
+async fn a_rollout_shows_what_it_waits_for() {
     let condition = |text: &str| v1::Condition { text: text.to_owned(), ..Default::default() };
     let explained = v1::ExplainRolloutResponse {
         troubles: vec![v1::Condition {
             node_name: "web-2".to_owned(),
-            text: "place: no room in /opt/shop (3 times); next try at 10:00:08 UTC".to_owned(),
+            text: "place: no space left in /opt/shop (3 times); retrying at 10:00:08 UTC".to_owned(),
             ..Default::default()
         }],
         rollout: Some(rollout(running(), Vec::new())),
         waiting_for: vec![
             condition("node web-2: baking, 5s of 10s (times out after 5m)"),
-            condition("web-2 is at work, and max_in_flight is 1"),
+            condition("web-2 to finish (`max_in_flight` is 1)"),
         ],
     };
-    see(&Prepared::default().with(explained).listen(), "rollout_why", "rollout why").await;
+    snapshot(&Prepared::default().with(explained).listen(), "rollout_why", "rollout why").await;
     let ended = rollout(summary("r2", v1::Phase::Completed, ""), Vec::new());
     let explained = v1::ExplainRolloutResponse { rollout: Some(ended), ..Default::default() };
-    see(&Prepared::default().with(explained).listen(), "rollout_why_ended", "rollout why r2").await;
+    snapshot(&Prepared::default().with(explained).listen(), "rollout_why_ended", "rollout why r2").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollout_tells_what_it_has_cost() {
+async fn a_rollout_shows_its_measurements() {
     let measured = || v1::Measured {
         took_us: 23_456,
         suspended: 1,
@@ -485,14 +484,14 @@ async fn a_rollout_tells_what_it_has_cost() {
     };
     let ended = rollout(summary("r2", v1::Phase::Completed, ""), (1..=3).map(node).collect());
     let daemon = Prepared::default().with(v1::GetRolloutResponse { rollout: Some(ended) }).listen();
-    see(&daemon, "rollout_show", "rollout show r2").await;
-    see(&daemon, "rollout_show_verbose", "rollout show r2 --verbose").await;
+    snapshot(&daemon, "rollout_show", "rollout show r2").await;
+    snapshot(&daemon, "rollout_show_verbose", "rollout show r2 --verbose").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollout_that_was_refused_says_what_to_do() {
+async fn a_refused_rollout_shows_the_remedy() {
     let check = failed();
-    let reason = format!("{}: {}", check.name, check.reason);
+    let reason = format!("permissions (P8, ownership, permissions and disk space): {}", check.reason);
     let remedy = v1::Remedy {
         node_name: "web-2".to_owned(),
         reason: reason.clone(),
@@ -507,28 +506,29 @@ async fn a_rollout_that_was_refused_says_what_to_do() {
         ..rollout(summary("r2", v1::Phase::Refused, &format!("web-2: {reason}")), nodes)
     };
     let daemon = Prepared::default().with(v1::GetRolloutResponse { rollout: Some(ended) }).listen();
-    see(&daemon, "rollout_show_refused", "rollout show r2").await;
+    snapshot(&daemon, "rollout_show_refused", "rollout show r2").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollout_that_needs_an_operator_says_what_to_do() {
+async fn a_rollout_that_needs_an_operator_shows_the_remedy() {
+    let remedy = "restore the node and it will roll back automatically; if it is permanently lost, run `relupctl node remove web-2`";
     let remedy = v1::Remedy {
         node_name: "web-2".to_owned(),
-        reason: "it is out of reach and has not gone back".to_owned(),
-        remedy: "bring it back and it reverts by itself, or: relupctl cluster remove web-2".to_owned(),
+        reason: "the node is unreachable and has not rolled back".to_owned(),
+        remedy: remedy.to_owned(),
         ..Default::default()
     };
     let nodes = vec![
         progress(1, v1::NodeStep::Reverted, "by relup down"),
-        progress(2, v1::NodeStep::Reverting, "relup down: the VM does not answer"),
+        progress(2, v1::NodeStep::Reverting, "relup down: the VM did not answer within 5s"),
     ];
-    let why = "web-2 could not be reached for 5m";
+    let why = "web-2 was unreachable for 5m";
     let stuck = v1::Rollout {
         remedies: vec![remedy],
         ..rollout(summary("r2", v1::Phase::NeedsOperator, why), nodes)
     };
     let daemon = Prepared::default().with(v1::GetRolloutResponse { rollout: Some(stuck) }).listen();
-    see(&daemon, "rollout_show_needs_operator", "rollout show r2").await;
+    snapshot(&daemon, "rollout_show_needs_operator", "rollout show r2").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -544,23 +544,23 @@ async fn rollouts_are_listed_newest_first() {
     let rollouts =
         vec![paused, since(reverted, 10_000), since(summary("r0", v1::Phase::Completed, ""), 20_000)];
     let daemon = Prepared::default().with(v1::ListRolloutsResponse { rollouts }).listen();
-    see(&daemon, "rollout_list", "rollout list").await;
+    snapshot(&daemon, "rollout_list", "rollout list").await;
     let daemon = Prepared::default().with(v1::ListRolloutsResponse { rollouts: Vec::new() }).listen();
-    see(&daemon, "rollout_list_empty", "rollout list").await;
+    snapshot(&daemon, "rollout_list_empty", "rollout list").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quarantine_says_why_and_how_it_is_lifted() {
+async fn a_quarantine_shows_its_reason_and_how_to_lift_it() {
     let daemon = Prepared::default()
         .with(v1::ListQuarantinesResponse { quarantines: vec![quarantine()] })
         .with(v1::LiftQuarantineResponse { lifted: Some(quarantine()) })
         .listen();
-    see(&daemon, "quarantine_list", "quarantine list").await;
-    see(&daemon, "quarantine_lift", "quarantine lift 348ac3e73c72").await;
+    snapshot(&daemon, "quarantine_list", "quarantine list").await;
+    snapshot(&daemon, "quarantine_lift", "quarantine lift 348ac3e73c72").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_say_when_where_what_and_who() {
+async fn events_show_when_where_what_and_who() {
     let event = |seconds, node_name: &str, text: &str, actor: &str| {
         let event = v1::Event {
             at: at(seconds),
@@ -577,7 +577,7 @@ async fn events_say_when_where_what_and_who() {
         event(0, "", "rollout r2 of shop to 0.2.0 started", "ada"),
         event(10, "web-1", "healthy", "agent on web-1"),
     ];
-    see(&Prepared::default().with(events).listen(), "events", "events").await;
+    snapshot(&Prepared::default().with(events).listen(), "events", "events").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -588,21 +588,21 @@ async fn status_shows_everything_at_a_glance() {
         rollouts: vec![running()],
         quarantines: vec![quarantine()],
     };
-    see(&Prepared::default().with(status).listen(), "status", "status").await;
-    let note = "this node is not part of a cluster yet: run `relupctl cluster init` or `relupctl cluster join TOKEN`";
+    snapshot(&Prepared::default().with(status).listen(), "status", "status").await;
+    let note = "this node is not part of a cluster yet; hint: run `relupctl cluster init` or `relupctl cluster join TOKEN`";
     let outside = v1::ClusterStatus { notes: vec![note.to_owned()], ..Default::default() };
     let status = v1::GetStatusResponse { cluster: Some(outside), ..Default::default() };
-    see(&Prepared::default().with(status).listen(), "status_outside", "status").await;
+    snapshot(&Prepared::default().with(status).listen(), "status_outside", "status").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn errors_say_what_is_wrong_and_what_to_do() {
+async fn errors_name_the_problem_and_the_remedy() {
     let daemon = Prepared::default().listen();
-    see(&daemon, "error_rejected", "rollout start p1").await;
-    see(&daemon, "error_no_context", "--context prod status").await;
-    see(&daemon, "error_no_identity", "--identity ada status").await;
-    see(&daemon, "error_address_alone", "--address 10.0.0.7:7400 status").await;
-    see(&daemon, "error_no_daemon", "--socket gone.sock status").await;
+    snapshot(&daemon, "error_rejected", "rollout start p1").await;
+    snapshot(&daemon, "error_no_context", "--context prod status").await;
+    snapshot(&daemon, "error_no_identity", "--identity ada status").await;
+    snapshot(&daemon, "error_address_alone", "--address 10.0.0.7:7400 status").await;
+    snapshot(&daemon, "error_no_daemon", "--socket gone.sock status").await;
     let wrong = relupctl().args(["rollout", "begin"]).assert().code(2);
     insta::assert_snapshot!("error_usage", text(&wrong.get_output().stderr));
 }

@@ -80,8 +80,8 @@ fn bind(identity: &NodeIdentity, address: SocketAddr) -> Transport {
 
 async fn until(handle: &Gossip, what: &str, condition: impl Fn(&GossipView) -> bool) {
     let waited = timeout(PATIENCE, async { handle.views().wait_for(|view| condition(view)).await.map(drop) });
-    let came_true = waited.await.is_ok();
-    assert!(came_true, "{what} did not come true: {:?}", handle.views().borrow());
+    let is_met = waited.await.is_ok();
+    assert!(is_met, "timed out waiting for {what}: {:?}", handle.views().borrow());
 }
 
 async fn until_dead(handle: &Gossip, node: NodeId) {
@@ -96,7 +96,7 @@ async fn gossip_over_quic_sees_death_and_return() {
         handles.push(cluster.gossip(index, 1).await);
     }
     for handle in &handles {
-        until(handle, "everybody alive", |view| view.alive().count() == 3).await;
+        until(handle, "all nodes alive", |view| view.alive().count() == 3).await;
     }
 
     let third = cluster.id_of(2);
@@ -113,16 +113,16 @@ async fn gossip_over_quic_sees_death_and_return() {
     cluster.nodes.push((identity, transport));
     let returned = cluster.gossip(2, 2).await;
     for handle in handles.iter().chain([&returned]) {
-        until(handle, "everybody alive again", |view| view.alive().count() == 3).await;
+        until(handle, "all nodes alive again", |view| view.alive().count() == 3).await;
     }
-    until(&handles[0], "its later life", |view| {
+    until(&handles[0], "its new version", |view| {
         view.members[&third].daemon_version.as_deref() == Some("0.1.2")
     })
     .await;
 }
 
 #[tokio::test]
-async fn an_answer_goes_the_way_its_question_came() {
+async fn a_response_uses_the_connection_of_its_request() {
     let cluster = Cluster::of(2);
     let [(asking, asking_transport), (_, asked_transport)] = cluster.nodes.as_slice() else { unreachable!() };
     let mut asks = quic_link(asking_transport.clone(), cluster.peer_list.subscribe());
@@ -134,9 +134,9 @@ async fn an_answer_goes_the_way_its_question_came() {
     let mut asked = quic_link(asked_transport.clone(), moved.subscribe());
 
     let answers = async {
-        while let Some((from, heard)) = asked.incoming.recv().await {
+        while let Some((from, received)) = asked.incoming.recv().await {
             assert_eq!(from, nowhere);
-            asked.sender.send(from, heard);
+            asked.sender.send(from, received);
         }
     };
     let talk = async {
@@ -145,15 +145,15 @@ async fn an_answer_goes_the_way_its_question_came() {
             // Messages may get lost on a busy machine. Then the question is repeated.
             while !answered {
                 asks.sender.send(asked_transport.local_address(), Bytes::from_static(question));
-                let Ok(heard) = timeout(Duration::from_secs(1), asks.incoming.recv()).await else { continue };
-                let (from, answer) = heard.unwrap();
+                let Ok(reply) = timeout(Duration::from_secs(1), asks.incoming.recv()).await else { continue };
+                let (from, answer) = reply.unwrap();
                 assert_eq!(from, asked_transport.local_address());
                 answered = answer.as_ref() == question;
             }
         }
     };
     tokio::select! {
-        () = answers => unreachable!("the link is there"),
+        () = answers => unreachable!("the link stays open"),
         talked = timeout(PATIENCE, talk) => talked.unwrap(),
     }
 }
@@ -170,7 +170,7 @@ fn file(path: &str, content: &[u8]) -> ManifestEntry {
 }
 
 #[tokio::test]
-async fn a_release_is_fetched_over_quic_past_a_peer_that_is_away() {
+async fn a_release_is_fetched_over_quic_despite_an_unreachable_peer() {
     let cluster = Cluster::of(3);
     let contents: Vec<Vec<u8>> = (0..40_u8).map(|n| vec![n; 1 + usize::from(n) * 10_000]).collect();
     let files = contents.iter().enumerate().map(|(index, content)| file(&format!("lib/f{index}"), content));
@@ -189,7 +189,7 @@ async fn a_release_is_fetched_over_quic_past_a_peer_that_is_away() {
     let (empty, folder) = store().await;
     let peers = Peers::new(cluster.nodes[2].1.clone(), cluster.peer_list.subscribe());
     let asked = [cluster.id_of(1), cluster.id_of(0)];
-    // A slow peer is given up for one fetch.
+    // A fetch gives up on a slow peer, so retry.
     let fetched = async {
         loop {
             match fetch::fetch(&empty, &peers, &asked, manifest.digest()).await {

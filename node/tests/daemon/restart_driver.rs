@@ -1,4 +1,4 @@
-//! The restart driver with real processes: shell scripts, and the sample app as its releases come.
+//! The restart driver with real processes: shell scripts, and the sample app's releases.
 
 use relupd_core::driver::{
     CheckResult, Condition, Drained, DriverError, Liveness, Method, Purge, RollbackStrategy, Running,
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// Logs its version, directory and arguments, then keeps running.
 const PROGRAM: &str = r#"#!/bin/sh
-echo "$RELUPD_VERSION $(pwd) $GREETING $*" >> "$SAID"
+echo "$RELUPD_VERSION $(pwd) $GREETING $*" >> "$LOG"
 exec sleep 120
 "#;
 
@@ -48,11 +48,11 @@ impl Host {
         host.driver.verify(&first).await.unwrap();
         host.driver.commit(&first).await.unwrap();
         // A program that is stopped too early never logs anything.
-        host.said(1).await;
+        host.log_lines(1).await;
         host
     }
 
-    /// The daemon restarts while the app runs on.
+    /// The daemon restarts while the app keeps running.
     fn reopen(&mut self) {
         self.service = Arc::new(ChildService::open(&self.directory.path().join("state")).unwrap());
         self.driver = open(&self.directory, &self.service, "run");
@@ -75,9 +75,9 @@ impl Host {
 
     /// The log lines of the programs in the order of their starts, once there are this many. A program is
     /// started before it logs.
-    async fn said(&self, starts: usize) -> Vec<String> {
+    async fn log_lines(&self, starts: usize) -> Vec<String> {
         loop {
-            let text = fs::read_to_string(self.directory.path().join("said")).unwrap_or_default();
+            let text = fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
             let lines: Vec<_> = text.lines().map(str::to_owned).collect();
             if lines.len() >= starts && text.ends_with('\n') {
                 return lines;
@@ -86,7 +86,7 @@ impl Host {
         }
     }
 
-    async fn stands(&self, permanent: Option<&str>, running: Option<&str>, condition: Condition) {
+    async fn assert_state(&self, permanent: Option<&str>, running: Option<&str>, condition: Condition) {
         let observed = self.driver.observe().await.unwrap();
         assert_eq!(observed.permanent_version().cloned(), permanent.map(vsn), "{observed:?}");
         assert_eq!(observed.version(), running.map(vsn).as_ref(), "{observed:?}");
@@ -109,7 +109,7 @@ fn open(directory: &tempfile::TempDir, service: &Arc<ChildService>, run: &str) -
         arguments: vec!["serve".to_owned(), "--fast".to_owned()],
         environment: BTreeMap::from([
             ("GREETING".to_owned(), "hello".to_owned()),
-            ("SAID".to_owned(), path.join("said").to_string_lossy().into_owned()),
+            ("LOG".to_owned(), path.join("log").to_string_lossy().into_owned()),
         ]),
         user: None,
         stop_grace: Duration::from_secs(5),
@@ -131,35 +131,35 @@ fn transition(from: &str, to: &str) -> Transition {
 }
 
 #[tokio::test]
-async fn a_trial_that_was_left_standing_is_ended_by_a_repair() {
+async fn a_repair_ends_a_leftover_trial() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     host.driver.install(&transition("0.1.0", "0.2.0")).await.unwrap();
-    host.stands(Some("0.1.0"), Some("0.2.0"), Condition::Trial).await;
+    host.assert_state(Some("0.1.0"), Some("0.2.0"), Condition::Trial).await;
     for _ in 0..2 {
         host.driver.repair(Some(&vsn("0.1.0"))).await.unwrap();
     }
-    host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
+    host.assert_state(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
     host.end().await;
 }
 
 #[tokio::test]
-async fn a_first_installation_that_was_left_standing_is_taken_away_by_a_repair() {
+async fn a_repair_removes_a_leftover_first_installation() {
     let host = Host::new();
     host.place("0.1.0").await;
     let first = Transition { from: None, method: Method::First, ..transition("0.0.0", "0.1.0") };
     host.driver.install(&first).await.unwrap();
-    host.stands(None, Some("0.1.0"), Condition::Trial).await;
+    host.assert_state(None, Some("0.1.0"), Condition::Trial).await;
     for _ in 0..2 {
         host.driver.repair(None).await.unwrap();
     }
-    host.stands(None, None, Condition::Absent).await;
+    host.assert_state(None, None, Condition::Absent).await;
 }
 
 #[tokio::test]
 async fn a_restart_is_a_trial_until_it_is_committed() {
     let host = Host::running("0.1.0").await;
-    host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
+    host.assert_state(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
     host.place("0.2.0").await;
     let over = transition("0.1.0", "0.2.0");
     let checks = host.driver.preflight(&over).await.unwrap();
@@ -168,41 +168,41 @@ async fn a_restart_is_a_trial_until_it_is_committed() {
         host.driver.install(&over).await.unwrap();
         host.driver.verify(&over).await.unwrap();
     }
-    host.stands(Some("0.1.0"), Some("0.2.0"), Condition::Trial).await;
+    host.assert_state(Some("0.1.0"), Some("0.2.0"), Condition::Trial).await;
     let drained = host.driver.drain(&over, Purge::Soft).await.unwrap();
     let Liveness::Up { boot_nonce } = host.driver.liveness().borrow().clone() else { panic!() };
     assert_eq!(drained, Drained::Clear(boot_nonce));
     for _ in 0..2 {
         host.driver.commit(&over).await.unwrap();
     }
-    host.stands(Some("0.2.0"), Some("0.2.0"), Condition::Clean).await;
+    host.assert_state(Some("0.2.0"), Some("0.2.0"), Condition::Clean).await;
     let root = fs::canonicalize(host.directory.path().join("root")).unwrap();
     let line = |version: &str| {
         format!("{version} {} hello serve --fast", root.join("versions").join(version).display())
     };
     // Each was started once, as itself, in its own directory.
-    assert_eq!(host.said(2).await, [line("0.1.0"), line("0.2.0")]);
+    assert_eq!(host.log_lines(2).await, [line("0.1.0"), line("0.2.0")]);
     let mut liveness = host.driver.liveness();
     host.driver.stop().await.unwrap();
     assert!(matches!(*liveness.borrow_and_update(), Liveness::Down));
-    host.stands(Some("0.2.0"), None, Condition::Stopped).await;
+    host.assert_state(Some("0.2.0"), None, Condition::Stopped).await;
 }
 
 #[tokio::test]
-async fn a_trial_is_taken_back() {
+async fn a_trial_is_rolled_back() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let over = transition("0.1.0", "0.2.0");
     host.driver.install(&over).await.unwrap();
     for _ in 0..2 {
         host.driver.restore(&over, RollbackStrategy::Restart).await.unwrap();
-        host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
+        host.assert_state(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
     }
     // Also one that is permanent already.
     host.driver.install(&over).await.unwrap();
     host.driver.commit(&over).await.unwrap();
     host.driver.restore(&over, RollbackStrategy::Restart).await.unwrap();
-    host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
+    host.assert_state(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
     let refused = host.driver.restore(&over, RollbackStrategy::RelupDown).await.unwrap_err();
     assert!(matches!(refused, DriverError::Refused { .. }), "{refused}");
     host.end().await;
@@ -216,9 +216,9 @@ async fn a_reboot_returns_to_the_old_version() {
     host.driver.stop().await.unwrap();
     fs::remove_dir_all(host.directory.path().join("run")).unwrap();
     host.reopen();
-    host.stands(Some("0.1.0"), None, Condition::Stopped).await;
+    host.assert_state(Some("0.1.0"), None, Condition::Stopped).await;
     host.driver.start().await.unwrap();
-    host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
+    host.assert_state(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
     host.end().await;
 }
 
@@ -231,9 +231,9 @@ async fn a_trial_that_died_is_started_as_the_old_version() {
     kill(liveness.borrow_and_update().clone());
     let died = liveness.wait_for(|liveness| *liveness == Liveness::Down);
     tokio::time::timeout(Duration::from_secs(60), died).await.expect("pushed").unwrap();
-    host.stands(Some("0.1.0"), None, Condition::Stopped).await;
+    host.assert_state(Some("0.1.0"), None, Condition::Stopped).await;
     host.driver.start().await.unwrap();
-    host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
+    host.assert_state(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
     host.end().await;
 }
 
@@ -245,17 +245,17 @@ fn kill(liveness: Liveness) {
 }
 
 #[tokio::test]
-async fn a_daemon_that_comes_back_knows_what_runs() {
+async fn a_restarted_daemon_knows_what_runs() {
     let mut host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     host.driver.install(&transition("0.1.0", "0.2.0")).await.unwrap();
-    let slot = host.driver.liveness().borrow().clone();
+    let before = host.driver.liveness().borrow().clone();
     // First from the record, then from the process itself.
     for _ in 0..2 {
         host.reopen();
         assert_eq!(*host.driver.liveness().borrow(), Liveness::Unknown);
-        host.stands(Some("0.1.0"), Some("0.2.0"), Condition::Trial).await;
-        assert_eq!(*host.driver.liveness().borrow(), slot);
+        host.assert_state(Some("0.1.0"), Some("0.2.0"), Condition::Trial).await;
+        assert_eq!(*host.driver.liveness().borrow(), before);
         fs::remove_file(host.directory.path().join("run/shop/life")).unwrap_or_default();
     }
     host.end().await;
@@ -264,24 +264,24 @@ async fn a_daemon_that_comes_back_knows_what_runs() {
 #[tokio::test]
 async fn a_first_installation_is_undone_without_a_trace() {
     let host = Host::new();
-    host.stands(None, None, Condition::Absent).await;
+    host.assert_state(None, None, Condition::Absent).await;
     host.place("0.1.0").await;
     let first = Transition { from: None, method: Method::First, ..transition("0.1.0", "0.1.0") };
     host.driver.install(&first).await.unwrap();
-    host.stands(None, Some("0.1.0"), Condition::Trial).await;
+    host.assert_state(None, Some("0.1.0"), Condition::Trial).await;
     host.driver.commit(&first).await.unwrap();
     for _ in 0..2 {
         host.driver.restore(&first, RollbackStrategy::Unplace).await.unwrap();
-        host.stands(None, None, Condition::Absent).await;
+        host.assert_state(None, None, Condition::Absent).await;
     }
     assert_eq!(fs::read_dir(host.directory.path().join("root/versions")).unwrap().count(), 0);
 }
 
 #[tokio::test]
-async fn a_program_that_ends_at_once_or_is_not_there_is_a_failed_installation() {
+async fn a_program_that_exits_immediately_or_is_missing_fails_the_installation() {
     let host = Host::running("0.1.0").await;
-    let unhealthy = host.staged("0.2.0", "#!/bin/sh\nexit 3\n");
-    host.driver.place(&unhealthy).await.unwrap();
+    let crashing = host.staged("0.2.0", "#!/bin/sh\nexit 3\n");
+    host.driver.place(&crashing).await.unwrap();
     let over = transition("0.1.0", "0.2.0");
     // It may live just long enough to be seen running. Then `verify` fails instead.
     let proven = match host.driver.install(&over).await {
@@ -294,17 +294,17 @@ async fn a_program_that_ends_at_once_or_is_not_there_is_a_failed_installation() 
     };
     assert!(proven.is_err());
     host.driver.restore(&over, RollbackStrategy::Restart).await.unwrap();
-    host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
+    host.assert_state(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
 
     let empty = host.staged("0.3.0", PROGRAM);
     fs::rename(empty.tree.join("bin/shop"), empty.tree.join("bin/other")).unwrap();
     host.driver.place(&empty).await.unwrap();
     let checks = host.driver.preflight(&transition("0.1.0", "0.3.0")).await.unwrap();
-    let told = checks.iter().any(|check| {
+    let is_reported = checks.iter().any(|check| {
         matches!(&check.result, CheckResult::Failed { reason, remedy }
-            if reason.contains("bin/shop is not there") && remedy.contains("restart.command"))
+            if reason.contains("bin/shop does not exist") && remedy.contains("restart.command"))
     });
-    assert!(told, "{checks:?}");
+    assert!(is_reported, "{checks:?}");
     host.end().await;
 }
 
@@ -317,11 +317,11 @@ async fn a_torn_pointer_is_written_again() {
         let observed = host.driver.observe().await.unwrap();
         assert!(matches!(observed.condition, Condition::TornPointers { .. }), "{observed:?}");
         assert!(matches!(observed.running, Running::Up { .. }), "{observed:?}");
-        assert!(host.driver.repair(None).await.is_err(), "nobody says what should run");
+        assert!(host.driver.repair(None).await.is_err(), "the version to run is unknown");
         host.driver.repair(Some(&vsn("0.1.0"))).await.unwrap();
-        host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
+        host.assert_state(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
     }
-    assert_eq!(host.said(1).await.len(), 1, "what ran was left alone");
+    assert_eq!(host.log_lines(1).await.len(), 1, "what ran was left alone");
     host.end().await;
 }
 
@@ -339,7 +339,7 @@ async fn other_content_never_replaces_what_is_in_use() {
     host.place("0.2.0").await;
     fs::create_dir_all(host.directory.path().join("root/versions/0.3.0")).unwrap();
     host.driver.repair(Some(&vsn("0.1.0"))).await.unwrap();
-    host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
+    host.assert_state(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
     host.end().await;
 }
 
@@ -348,6 +348,6 @@ async fn a_release_that_was_deleted_while_in_use_can_be_placed_again() {
     let host = Host::running("0.1.0").await;
     fs::remove_dir_all(host.directory.path().join("root/versions/0.1.0")).unwrap();
     host.place("0.1.0").await;
-    host.stands(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
+    host.assert_state(Some("0.1.0"), Some("0.1.0"), Condition::Clean).await;
     host.end().await;
 }

@@ -73,7 +73,7 @@ async fn every_step_may_be_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_trial_is_taken_back_hot() {
+async fn a_trial_is_rolled_back_hot() {
     let host = Host::running("0.1.0").await;
     let boot = host.info()["boot"].clone();
     let count = host.bump();
@@ -115,7 +115,7 @@ async fn a_crash_in_code_change_ends_on_the_old_release_with_the_reason() {
     );
     assert_eq!(observed.condition, Condition::Clean);
     assert_ne!(host.info()["boot"], boot);
-    // The first rung finds nothing left to do.
+    // The first rollback strategy finds nothing left to do.
     host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
 }
 
@@ -134,7 +134,7 @@ async fn a_vm_killed_on_trial_boots_the_old_version() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_stopped_is_not_started_by_its_unit() {
+async fn a_stopped_app_is_not_started_by_its_unit() {
     let host = Host::running("0.1.0").await;
     host.driver.stop().await.unwrap();
     host.driver.mark_stopped(true).await.unwrap();
@@ -188,7 +188,7 @@ async fn a_restart_is_a_trial_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_first_installation_can_be_taken_away_whole() {
+async fn a_first_installation_can_be_removed_completely() {
     let host = Host::new();
     assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Absent);
     host.place("0.1.0").await;
@@ -202,7 +202,7 @@ async fn a_first_installation_can_be_taken_away_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_link_comes_back_after_the_daemon_did() {
+async fn the_link_reconnects_after_a_daemon_restart() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let up = transition("0.1.0", "0.2.0", Method::Hot);
@@ -245,7 +245,7 @@ async fn no_request_fails_while_versions_change_hot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_planned_way_down_is_hot_and_can_be_taken_back_hot() {
+async fn a_planned_downgrade_is_hot_and_can_be_rolled_back_hot() {
     let host = Host::running("0.1.0").await;
     let boot = host.info()["boot"].clone();
     host.place("0.2.0").await;
@@ -271,7 +271,7 @@ async fn a_planned_way_down_is_hot_and_can_be_taken_back_hot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_app_itself_changes_is_no_failure() {
+async fn changes_by_the_app_itself_do_not_fail_verification() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let up = transition("0.1.0", "0.2.0", Method::Hot);
@@ -289,7 +289,7 @@ async fn a_configuration_that_otp_could_not_read_is_not_installed() {
     std::fs::write(host.root().join("releases/0.2.0/sys.config"), "[{shop, ").unwrap();
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     let text = host.driver.install(&up).await.unwrap_err().to_string();
-    assert!(text.contains("releases/0.2.0/sys.config cannot be read"), "{text}");
+    assert!(text.contains("cannot parse") && text.contains("releases/0.2.0/sys.config at line"), "{text}");
     assert_eq!(host.info()["version"], "0.1.0");
 }
 
@@ -308,7 +308,7 @@ fn is_closed(stream: &mut UnixStream) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_no_hello_is_turned_away_and_counts_as_no_vm() {
+async fn an_invalid_hello_is_rejected_and_is_not_treated_as_a_vm() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("link.sock");
     let link = Link::listen(&[(Slot::A, socket.clone())], own_uid()).unwrap();
@@ -322,7 +322,7 @@ async fn what_is_no_hello_is_turned_away_and_counts_as_no_vm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_user_is_turned_away_unheard() {
+async fn another_user_is_rejected_before_its_hello() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("link.sock");
     let link = Link::listen(&[(Slot::A, socket.clone())], own_uid() + 1).unwrap();
@@ -331,7 +331,7 @@ async fn another_user_is_turned_away_unheard() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_path_too_long_for_a_socket_is_an_error_that_says_so() {
+async fn a_path_too_long_for_a_socket_is_an_error_with_a_hint() {
     let directory = tempfile::tempdir().unwrap();
     let error = Link::listen(&[(Slot::A, directory.path().join("x".repeat(120)))], own_uid()).unwrap_err();
     let LinkError::Listen { source, .. } = error else { panic!("{error}") };
@@ -339,7 +339,7 @@ async fn a_path_too_long_for_a_socket_is_an_error_that_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_death_of_a_vm_is_pushed_at_once() {
+async fn the_death_of_a_vm_is_pushed_immediately() {
     let host = Host::running("0.1.0").await;
     let mut liveness = host.driver.liveness();
     assert!(matches!(*liveness.borrow_and_update(), Liveness::Up { .. }));
@@ -356,19 +356,19 @@ fn modules() -> PathBuf {
 }
 
 #[test]
-fn nobody_ends_because_he_was_asked() {
+fn no_process_exits_because_it_was_probed() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/erlang/misbehaving.erl");
     let out = tempfile::tempdir().unwrap();
     let built = Command::new("erlc").arg("-o").arg(out.path()).arg(source).status().unwrap();
     assert!(built.success());
-    let asked = Command::new("erl")
+    let output = Command::new("erl")
         .args(["-noshell", "-kernel", "logger_level", "critical", "-pa"])
         .args([out.path(), &modules()])
         .args(["-run", "misbehaving", "main", "60"])
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&asked.stdout);
-    assert!(asked.status.success() && said.contains("all of them live"), "{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && stdout.contains("all of them live"), "{stdout}");
 }
 
 mod needs_otp_25 {

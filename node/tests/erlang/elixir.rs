@@ -86,7 +86,7 @@ fn make_relup(release: &str, from: &Path, to: &Path) {
     assert!(made.unwrap().success());
 }
 
-/// The script of mix puts it on the command line. The cluster makes a warning of that.
+/// Mix's script puts the cookie on the command line. The cluster treats that as a warning.
 fn assert_only_the_cookie_is_open(checks: &[Check]) {
     for check in checks.iter().filter(|check| check.result != CheckResult::Passed) {
         let is_cookie = matches!(&check.result, CheckResult::Failed { reason, .. } if reason.to_lowercase().contains("cookie"));
@@ -95,7 +95,7 @@ fn assert_only_the_cookie_is_open(checks: &[Check]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_release_of_mix_with_no_library_of_ours_goes_by_restart() {
+async fn a_plain_mix_release_is_upgraded_by_restart() {
     let samples = samples();
     let host = host("greeter");
     let [from, to] = ["0.1.0", "0.2.0"].map(|v| unpack(&host, &samples.join(format!("plain-{v}.tar.gz")), v));
@@ -121,7 +121,7 @@ async fn a_release_of_mix_with_no_library_of_ours_goes_by_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_release_of_mix_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_configuration() {
+async fn a_mix_release_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_configuration() {
     let samples = samples();
     let host = host("greeter");
     let [from, to] =
@@ -142,7 +142,7 @@ async fn a_release_of_mix_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_con
     // If a configuration provider fails, nothing is installed. Its message may hold secrets, so it is not repeated.
     // The first two failures may not occur in another environment.
     let runtime = host.root().join("releases/0.2.0/runtime.exs");
-    let sound = fs::read(&runtime).unwrap();
+    let original = fs::read(&runtime).unwrap();
     for (text, key, expected) in [
         ("import Config\nraise \"the vault is sealed\"", "P5", ": RuntimeError"),
         ("System.fetch_env!(\"VAULT\")", "P5", "the variable VAULT is not set"),
@@ -159,19 +159,19 @@ async fn a_release_of_mix_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_con
         assert!(reason.contains(expected) && !reason.contains("sealed"), "{reason}");
     }
     host.driver.install(&up).await.unwrap_err();
-    fs::write(&runtime, sound).unwrap();
+    fs::write(&runtime, original).unwrap();
 
     // No relup names consolidated protocols, so a changed one would keep its old code until the next restart.
     let consolidated = host.root().join("releases/0.2.0/consolidated");
     let protocol = consolidated.join("Elixir.String.Chars.beam");
-    let sound = fs::read(&protocol).unwrap();
+    let original = fs::read(&protocol).unwrap();
     fs::copy(consolidated.join("Elixir.Inspect.beam"), &protocol).unwrap();
     let checks = host.driver.preflight(&up).await.unwrap();
     let failed =
         checks.iter().find(|check| check.result != CheckResult::Passed && check.key() != "P16").unwrap();
     assert_eq!(failed.key(), "P4");
     assert!(matches!(&failed.result, CheckResult::NotHot { reason, .. } if reason.contains("String.Chars")));
-    fs::write(&protocol, sound).unwrap();
+    fs::write(&protocol, original).unwrap();
 
     host.driver.install(&up).await.unwrap();
     host.driver.verify(&up).await.unwrap();
@@ -186,7 +186,7 @@ async fn a_release_of_mix_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_con
 
     host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
     let (back, greeting) = answer_of(&host, "0.1.0");
-    assert!(back > count + 1, "and keeps it on the way back");
+    assert!(back > count + 1, "and keeps it during the rollback");
     assert_eq!(greeting, "hello from 0.1.0 to tests");
     assert_eq!(fs::read_to_string(host.root().join("releases/COOKIE")).unwrap(), "the node's own");
 
@@ -207,20 +207,20 @@ async fn an_umbrella_is_a_release_like_any_other() {
     place(&host, unpack(&host, &from, "0.1.0"), "0.1.0").await;
     install_first(&host, "0.1.0").await;
     place(&host, unpack(&host, &to, "0.2.0"), "0.2.0").await;
-    goes_by_restart(&host).await;
+    upgrade_by_restart(&host).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: make test-all runs it"]
-async fn an_umbrella_goes_hot_where_each_of_its_applications_has_an_appup() {
+async fn an_umbrella_upgrades_hot_if_each_of_its_applications_has_an_appup() {
     let samples = samples();
     let host = host("umbrella");
     let [from, to] =
         ["0.1.0", "0.2.0"].map(|v| unpack(&host, &samples.join(format!("umbrella-{v}.tar.gz")), v));
     for (application, instructions) in [("front", ""), ("back", "{load_module, 'Elixir.Back'}")] {
-        let way = format!("[{{\"0.1.0\", [{instructions}]}}]");
+        let script = format!("[{{\"0.1.0\", [{instructions}]}}]");
         let appup = to.join(format!("lib/{application}-0.2.0/ebin/{application}.appup"));
-        fs::write(appup, format!("{{\"0.2.0\", {way}, {way}}}.")).unwrap();
+        fs::write(appup, format!("{{\"0.2.0\", {script}, {script}}}.")).unwrap();
     }
     make_relup("umbrella", &from, &to);
     place(&host, from, "0.1.0").await;
@@ -263,12 +263,12 @@ async fn the_layout_of_distillery_boots_by_the_name_of_the_release() {
         }
         assert_eq!(host.info()["version"], "0.1.0");
     }
-    goes_by_restart(&host).await;
+    upgrade_by_restart(&host).await;
     assert_eq!(host.info()["version"], "0.1.0");
 }
 
 /// Upgrades from 0.1.0 to 0.2.0, commits, and rolls back.
-async fn goes_by_restart(host: &Host) {
+async fn upgrade_by_restart(host: &Host) {
     let up = transition("0.1.0", "0.2.0", Method::Restart);
     let checks = host.driver.preflight(&up).await.unwrap();
     assert_only_the_cookie_is_open(&checks);

@@ -1,4 +1,4 @@
-//! How releases lie on disk: in directories of their own from format 11 on, with shared libraries before; and upgrades
+//! The on-disk layouts of releases (a directory each from format 11 on, shared libraries before that), and upgrades
 //! between the two.
 
 use crate::support::{Host, get, transition, vsn};
@@ -36,19 +36,19 @@ async fn clean(host: &Host, version: &str) {
 }
 
 /// Restarts the VM within its process, as OTP does after a crash beyond the point of no return.
-async fn restarted_within_itself(host: &Host) {
+async fn restart_in_process(host: &Host) {
     let mut liveness = host.driver.liveness();
-    let slot = |liveness: &Liveness| match liveness {
+    let boot = |liveness: &Liveness| match liveness {
         Liveness::Up { boot_nonce } => Some(boot_nonce.clone()),
         _ => None,
     };
-    let before = slot(&liveness.borrow_and_update()).unwrap();
+    let before = boot(&liveness.borrow_and_update()).unwrap();
     let _ = get(host.port, "/restart");
-    liveness.wait_for(|now| slot(now).is_some_and(|now| now != before)).await.unwrap();
+    liveness.wait_for(|now| boot(now).is_some_and(|now| now != before)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_library_of_the_same_version_and_other_bytes_is_no_hindrance() {
+async fn a_library_with_the_same_version_and_other_bytes_is_accepted() {
     let host = Host::running("0.1.0").await;
     let staged = host.stage("0.2.0");
     built_elsewhere(&staged);
@@ -69,12 +69,12 @@ async fn after_a_hot_upgrade_the_vm_starts_again_as_the_new_release() {
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     host.driver.install(&up).await.unwrap();
     host.driver.commit(&up).await.unwrap();
-    restarted_within_itself(&host).await;
+    restart_in_process(&host).await;
     clean(&host, "0.2.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_app_goes_hot_out_of_the_old_layout_and_back_into_it() {
+async fn an_app_upgrades_hot_from_the_old_layout_and_rolls_back() {
     let mut host = Host::running_shared("0.1.0").await;
     let boot = host.info()["boot"].clone();
     host.whole = true;
@@ -89,11 +89,11 @@ async fn an_app_goes_hot_out_of_the_old_layout_and_back_into_it() {
     host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
     clean(&host, "0.1.0").await;
     assert!(!host.root().join("current").exists());
-    assert_eq!(host.info()["boot"], boot, "the same life of the VM");
+    assert_eq!(host.info()["boot"], boot, "the VM has not restarted");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_app_goes_by_restart_out_of_the_old_layout_and_back_into_it() {
+async fn an_app_upgrades_by_restart_from_the_old_layout_and_rolls_back() {
     let mut host = Host::running_shared("0.1.0").await;
     host.whole = true;
     host.place("0.2.0").await;
@@ -113,7 +113,7 @@ async fn an_app_goes_by_restart_out_of_the_old_layout_and_back_into_it() {
 
 /// By default these libraries write in the app's working directory.
 #[tokio::test(flavor = "multi_thread")]
-async fn mnesia_and_sqlite_keep_every_row_up_and_back_and_after_a_restart() {
+async fn mnesia_and_sqlite_keep_every_row_across_upgrade_rollback_and_restart() {
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/samples/rows");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../chaos-tests/sample/rows/build.sh");
     let built = Command::new(script).arg(&samples).output().unwrap();

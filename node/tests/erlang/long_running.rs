@@ -1,4 +1,4 @@
-//! What a hot upgrade does to processes that are busy meanwhile: how it measures, spares and names them.
+//! How a hot upgrade measures, spares and reports processes that are busy while it runs.
 
 use crate::support::{Host, transition};
 use relupd_core::driver::{Drained, DriverError, Method, Purge, RollbackStrategy};
@@ -9,23 +9,23 @@ use std::time::Duration;
 /// A request that is busy until it is woken.
 struct Request {
     name: &'static str,
-    asked: JoinHandle<std::io::Result<(u16, String)>>,
+    client: JoinHandle<std::io::Result<(u16, String)>>,
 }
 
 impl Request {
     /// Waits until the request's process runs the app's code.
     async fn begin(host: &Host, name: &'static str) -> Self {
-        let (port, others) = (host.port, at_work(host));
-        let asked = std::thread::spawn(move || crate::support::get(port, &format!("/slow/{name}")));
-        while at_work(host) <= others {
-            assert!(!asked.is_finished(), "the request was over before it was seen at work");
+        let (port, others) = (host.port, in_progress(host));
+        let client = std::thread::spawn(move || crate::support::get(port, &format!("/slow/{name}")));
+        while in_progress(host) <= others {
+            assert!(!client.is_finished(), "the request finished before it was seen in progress");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        Self { name, asked }
+        Self { name, client }
     }
 
     fn is_over(&self) -> bool {
-        self.asked.is_finished()
+        self.client.is_finished()
     }
 
     fn wake(&self, host: &Host) {
@@ -34,14 +34,14 @@ impl Request {
 
     /// The version of the code that answered.
     fn answered_by(self) -> String {
-        let (status, body) = self.asked.join().unwrap().unwrap();
+        let (status, body) = self.client.join().unwrap().unwrap();
         assert_eq!(status, 200, "{body}");
         serde_json::from_str::<serde_json::Value>(&body).unwrap()["version"].as_str().unwrap().to_owned()
     }
 }
 
 /// How many slow requests are in progress.
-fn at_work(host: &Host) -> u64 {
+fn in_progress(host: &Host) -> u64 {
     let (status, body) = host.get("/slow").unwrap();
     assert_eq!(status, 200, "{body}");
     serde_json::from_str::<serde_json::Value>(&body).unwrap()["at_work"].as_u64().unwrap()
@@ -50,7 +50,7 @@ fn at_work(host: &Host) -> u64 {
 fn lingering(drained: Drained) -> Vec<String> {
     match drained {
         Drained::Lingering(processes) => processes,
-        Drained::Clear(slot) => panic!("nobody lingers in {slot}"),
+        Drained::Clear(boot) => panic!("no process runs old code in {boot}"),
     }
 }
 
@@ -97,7 +97,7 @@ async fn a_slow_migration_is_seen_in_time_and_in_the_queue_of_its_process() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_process_that_was_passed_over_is_named_and_nothing_is_verified() {
+async fn a_process_that_did_not_suspend_is_named_and_fails_verification() {
     let host = Host::with(|settings| settings.timeouts.code_change = Duration::from_millis(500));
     host.first("0.1.0").await;
     host.place("0.2.0").await;
@@ -117,7 +117,7 @@ fn sessions(host: &Host) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn busy_sessions_that_go_on_by_funs_outlive_an_installation() {
+async fn busy_sessions_that_loop_through_funs_outlive_an_installation() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     for (from, to) in [("0.1.0", "0.2.0"), ("0.2.0", "0.1.0")] {
@@ -134,7 +134,7 @@ async fn busy_sessions_that_go_on_by_funs_outlive_an_installation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_request_outlives_the_way_up_and_the_commit() {
+async fn a_long_request_outlives_the_upgrade_and_the_commit() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let up = transition("0.1.0", "0.2.0", Method::Hot);
@@ -151,7 +151,7 @@ async fn a_long_request_outlives_the_way_up_and_the_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn long_requests_outlive_a_trial_that_goes_back() {
+async fn long_requests_outlive_a_trial_that_is_rolled_back() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let up = transition("0.1.0", "0.2.0", Method::Hot);
@@ -160,20 +160,20 @@ async fn long_requests_outlive_a_trial_that_goes_back() {
     host.driver.verify(&up).await.unwrap();
     let during = Request::begin(&host, "during").await;
     let woken = async {
-        // By now the rollback has begun and waits.
+        // By now the rollback has started and is waiting.
         tokio::time::sleep(Duration::from_secs(1)).await;
         before.wake(&host);
     };
     let (back, ()) = tokio::join!(host.driver.restore(&up, RollbackStrategy::RelupDown), woken);
     back.unwrap();
     assert_eq!(before.answered_by(), "0.1.0");
-    assert!(!during.is_over(), "code of the version that is left becomes old, and is not purged");
+    assert!(!during.is_over(), "code of the rolled back version becomes old, and is not purged");
     during.wake(&host);
     assert_eq!(during.answered_by(), "0.2.0");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_way_back_does_not_wait_for_ever() {
+async fn a_rollback_does_not_wait_forever() {
     let host = Host::with(|settings| settings.timeouts.rollback = Duration::from_millis(500));
     host.first("0.1.0").await;
     host.place("0.2.0").await;
@@ -185,7 +185,7 @@ async fn a_way_back_does_not_wait_for_ever() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_lingers_does_not_turn_a_hot_way_back_into_a_restart() {
+async fn a_lingering_process_does_not_turn_a_hot_rollback_into_a_restart() {
     let host = Host::with(|settings| settings.timeouts.rollback = Duration::from_millis(500));
     host.first("0.1.0").await;
     host.place("0.2.0").await;
@@ -196,14 +196,14 @@ async fn who_lingers_does_not_turn_a_hot_way_back_into_a_restart() {
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     let request = Request::begin(&host, "early").await;
     host.driver.install(&up).await.unwrap();
-    let slot = host.info()["boot"].clone();
+    let boot = host.info()["boot"].clone();
     host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
-    assert_eq!((&host.info()["version"], &host.info()["boot"]), (&"0.1.0".into(), &slot));
-    assert!(request.asked.join().unwrap().is_ok_and(|(status, _)| status == 0), "it was ended");
+    assert_eq!((&host.info()["version"], &host.info()["boot"]), (&"0.1.0".into(), &boot));
+    assert!(request.client.join().unwrap().is_ok_and(|(status, _)| status == 0), "it was killed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_lingers_in_a_module_that_was_loaded_again_unchanged_is_waited_for() {
+async fn a_process_lingering_in_a_module_that_was_reloaded_unchanged_is_waited_for() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let relup = host.root().join("releases/0.2.0/relup");
@@ -228,7 +228,7 @@ async fn who_lingers_in_a_module_that_was_loaded_again_unchanged_is_waited_for()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_lingers_is_killed_where_that_is_asked_for() {
+async fn a_brutal_purge_kills_lingering_processes() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     host.get("/linger").unwrap();

@@ -1,5 +1,4 @@
-//! Every condition that an agent can find on a host, made on a real VM, observed, and repaired towards the decided
-//! version.
+//! Creates each condition that an agent can find on a host with a real VM, observes it, and repairs it.
 
 use crate::support::{Host, transition, vsn};
 use relupd_core::driver::{
@@ -18,7 +17,7 @@ async fn seen(host: &Host) -> Observation {
     host.driver.observe().await.unwrap()
 }
 
-/// Repairs towards the version, and expects a clean host.
+/// Repairs to the decided version, and expects a clean host.
 async fn repaired(host: &Host, decided: &str) {
     host.driver.repair(Some(&vsn(decided))).await.unwrap();
     let observed = seen(host).await;
@@ -29,7 +28,7 @@ async fn repaired(host: &Host, decided: &str) {
     assert_eq!(host.info()["version"], decided);
 }
 
-/// The files that say what the host boots.
+/// The files that determine what the host boots.
 fn pointers(host: &Host) -> Vec<(PathBuf, Vec<u8>)> {
     let files = ["releases/RELEASES", "current/releases/start_erl.data", "bin/shop"];
     files.map(|file| host.root().join(file)).map(|path| (path.clone(), fs::read(path).unwrap())).into()
@@ -49,7 +48,7 @@ async fn clean_is_left_alone_by_a_repair() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn installed_and_not_permanent_is_taken_back_hot_by_a_repair() {
+async fn a_repair_rolls_back_a_trial_hot() {
     let host = Host::running("0.1.0").await;
     let (boot, count) = (host.info()["boot"].clone(), host.bump());
     host.place("0.2.0").await;
@@ -68,7 +67,7 @@ async fn half_env_of_an_install_that_failed_early_is_seen_and_restarted() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let boot = host.info()["boot"].clone();
-    let sound = fail_before_the_point_of_no_return(&host).await;
+    let original = fail_before_the_point_of_no_return(&host).await;
     let observed = seen(&host).await;
     assert!(matches!(&observed.condition, Condition::HalfEnvironment { detail } if detail.contains("shop")));
     // The old code runs with the new configuration.
@@ -87,7 +86,7 @@ async fn half_env_of_an_install_that_failed_early_is_seen_and_restarted() {
     assert_eq!(host.info()["greeting"], "hello from 0.1.0");
 
     // Nothing prevents the next attempt.
-    fs::write(host.root().join("releases/0.2.0/relup"), sound).unwrap();
+    fs::write(host.root().join("releases/0.2.0/relup"), original).unwrap();
     let again = relupd_core::driver::Transition {
         operation: "test/again".to_owned(),
         ..transition("0.1.0", "0.2.0", Method::Hot)
@@ -97,7 +96,7 @@ async fn half_env_of_an_install_that_failed_early_is_seen_and_restarted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn half_env_is_cured_by_the_way_back_of_a_rollout_too() {
+async fn half_env_is_also_fixed_by_a_rollback() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     fail_before_the_point_of_no_return(&host).await;
@@ -155,12 +154,12 @@ fn reconfigured(host: &Host) -> StagedRelease {
 /// the release handler's own check. Returns the original relup.
 async fn fail_before_the_point_of_no_return(host: &Host) -> String {
     let relup = host.root().join("releases/0.2.0/relup");
-    let sound = fs::read_to_string(&relup).unwrap();
+    let original = fs::read_to_string(&relup).unwrap();
     let failing = "{apply,{ets,new,[works_once,[named_table]]}},\n    point_of_no_return";
-    fs::write(&relup, sound.replace("point_of_no_return", failing)).unwrap();
+    fs::write(&relup, original.replace("point_of_no_return", failing)).unwrap();
     let error = host.driver.install(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap_err();
     assert!(matches!(error, DriverError::Failed { .. }), "{error}");
-    sound
+    original
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -175,13 +174,13 @@ async fn torn_disk_is_seen_and_written_again() {
         ("bin/shop", "REL_VSN=\"0.2.0\"\n"),
     ] {
         let path = host.root().join(file);
-        let sound = std::fs::read(&path).ok();
+        let original = std::fs::read(&path).ok();
         std::fs::write(&path, content).unwrap();
         let condition = host.driver.observe().await.unwrap().condition;
         assert!(matches!(condition, Condition::TornPointers { .. }), "{file}: {condition:?}");
         host.driver.repair(Some(&vsn("0.1.0"))).await.unwrap();
         assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Clean, "{file}");
-        assert_eq!(std::fs::read(&path).ok(), sound, "{file}");
+        assert_eq!(std::fs::read(&path).ok(), original, "{file}");
     }
     // The first commit writes this file last.
     let script = host.root().join("bin/shop");
@@ -194,36 +193,36 @@ async fn torn_disk_is_seen_and_written_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pointer_that_leads_nowhere_or_elsewhere_is_set_again() {
+async fn a_missing_or_wrong_pointer_is_restored() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let current = host.root().join("current");
-    let leads = |to: &str| std::os::unix::fs::symlink(to, &current).unwrap();
+    let link_to = |to: &str| std::os::unix::fs::symlink(to, &current).unwrap();
     type Break<'a> = (&'a str, &'a dyn Fn());
-    let ways: [Break<'_>; 5] = [
+    let cases: [Break<'_>; 5] = [
         ("it is gone", &|| {}),
-        ("to the other release", &|| leads("versions/0.2.0")),
-        ("to one that is not there", &|| leads("versions/0.9.0")),
-        ("to nothing of ours", &|| leads("/")),
+        ("to the other release", &|| link_to("versions/0.2.0")),
+        ("to a missing release", &|| link_to("versions/0.9.0")),
+        ("to an unrelated directory", &|| link_to("/")),
         ("it is a file", &|| fs::write(&current, "0.1.0").unwrap()),
     ];
-    for (way, breaks) in ways {
+    for (case, breaks) in cases {
         fs::remove_file(&current).unwrap();
         breaks();
         let condition = seen(&host).await.condition;
-        assert!(matches!(condition, Condition::TornPointers { .. }), "{way}: {condition:?}");
+        assert!(matches!(condition, Condition::TornPointers { .. }), "{case}: {condition:?}");
         repaired(&host, "0.1.0").await;
-        assert_eq!(fs::read_link(&current).unwrap(), PathBuf::from("versions/0.1.0"), "{way}");
+        assert_eq!(fs::read_link(&current).unwrap(), PathBuf::from("versions/0.1.0"), "{case}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn torn_disk_without_a_book_is_rebuilt_from_the_placed_releases_under_the_running_vm() {
+async fn torn_disk_without_a_releases_file_is_rebuilt_from_the_placed_releases_under_the_running_vm() {
     let host = Host::running_shared("0.1.0").await;
     host.place("0.2.0").await;
     let boot = host.info()["boot"].clone();
     let files = ["releases/RELEASES", "releases/start_erl.data"].map(|file| host.root().join(file));
-    let sound = files.each_ref().map(|file| std::fs::read(file).unwrap());
+    let original = files.each_ref().map(|file| std::fs::read(file).unwrap());
     for lost in [true, false] {
         for file in &files {
             if lost { std::fs::remove_file(file).unwrap() } else { std::fs::write(file, "").unwrap() }
@@ -234,18 +233,18 @@ async fn torn_disk_without_a_book_is_rebuilt_from_the_placed_releases_under_the_
             (observed.permanent_version().cloned(), observed.condition),
             (Some(vsn("0.1.0")), Condition::Clean)
         );
-        assert_eq!(files.each_ref().map(|file| std::fs::read(file).unwrap()), sound);
+        assert_eq!(files.each_ref().map(|file| std::fs::read(file).unwrap()), original);
     }
     assert_eq!(host.info()["boot"], boot);
 }
 
-/// A node that lost contact takes the last rung by itself. There may be nobody to order a repair first.
+/// A node that lost contact uses the last rollback strategy automatically, possibly without a repair first.
 #[tokio::test(flavor = "multi_thread")]
-async fn torn_disk_does_not_bar_the_way_back_by_restart() {
+async fn torn_disk_does_not_prevent_a_rollback_by_restart() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let releases_file = host.root().join("releases/RELEASES");
-    let sound = fs::read(&releases_file).unwrap();
+    let original = fs::read(&releases_file).unwrap();
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     for (run, runs) in [("1", true), ("2", false)] {
         let up = Transition { operation: format!("test/{run}"), ..up.clone() };
@@ -261,19 +260,19 @@ async fn torn_disk_does_not_bar_the_way_back_by_restart() {
             (Some(vsn("0.1.0")), Condition::Clean)
         );
         assert_eq!(host.info()["version"], "0.1.0");
-        assert_eq!(fs::read(&releases_file).unwrap(), sound);
+        assert_eq!(fs::read(&releases_file).unwrap(), original);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn torn_disk_is_written_towards_the_version_that_was_decided_and_not_the_one_that_runs() {
+async fn torn_disk_is_repaired_to_the_decided_version_and_not_the_running_one() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let boot = host.info()["boot"].clone();
     // A commit of a decided version that was interrupted after its first file.
     let releases_file = host.root().join("releases/RELEASES");
-    let sound = fs::read_to_string(&releases_file).unwrap();
-    fs::write(&releases_file, sound.replace("permanent}", "old}").replace("unpacked}", "permanent}"))
+    let original = fs::read_to_string(&releases_file).unwrap();
+    fs::write(&releases_file, original.replace("permanent}", "old}").replace("unpacked}", "permanent}"))
         .unwrap();
     let condition = seen(&host).await.condition;
     assert!(matches!(condition, Condition::TornPointers { .. }), "{condition:?}");
@@ -282,18 +281,18 @@ async fn torn_disk_is_written_towards_the_version_that_was_decided_and_not_the_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn handler_lies_and_is_told_the_truth_under_the_running_vm() {
+async fn a_wrong_release_handler_state_is_repaired_under_the_running_vm() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     // The release handler reads RELEASES when it starts. Here it finds 0.2.0 permanent.
     let releases_file = host.root().join("releases/RELEASES");
-    let sound = std::fs::read_to_string(&releases_file).unwrap();
-    let lie = sound.replace("permanent}", "old}").replace("unpacked}", "permanent}");
-    assert_eq!(lie.matches("permanent}").count(), 1, "{sound}");
+    let original = std::fs::read_to_string(&releases_file).unwrap();
+    let wrong = original.replace("permanent}", "old}").replace("unpacked}", "permanent}");
+    assert_eq!(wrong.matches("permanent}").count(), 1, "{original}");
     host.driver.stop().await.unwrap();
-    std::fs::write(&releases_file, lie).unwrap();
+    std::fs::write(&releases_file, wrong).unwrap();
     host.driver.start().await.unwrap();
-    std::fs::write(&releases_file, &sound).unwrap();
+    std::fs::write(&releases_file, &original).unwrap();
     let boot = host.info()["boot"].clone();
     let observed = host.driver.observe().await.unwrap();
     assert!(matches!(observed.condition, Condition::HandlerLies { .. }), "{observed:?}");
@@ -305,17 +304,17 @@ async fn handler_lies_and_is_told_the_truth_under_the_running_vm() {
         (Some(vsn("0.1.0")), Condition::Clean)
     );
     assert_eq!((host.info()["version"].as_str(), &host.info()["boot"]), (Some("0.1.0"), &boot));
-    assert_eq!(std::fs::read_to_string(&releases_file).unwrap(), sound);
+    assert_eq!(std::fs::read_to_string(&releases_file).unwrap(), original);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mixed_code_is_found_and_cured_by_a_restart() {
+async fn mixed_code_is_found_and_fixed_by_a_restart() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     // A relup that leaves out a module succeeds, but the module keeps its old code.
     let relup = host.root().join("releases/0.2.0/relup");
-    let sound = std::fs::read_to_string(&relup).unwrap();
-    let forgetful = sound.replace("{load,{shop_routes,brutal_purge,brutal_purge}},", "");
+    let original = std::fs::read_to_string(&relup).unwrap();
+    let forgetful = original.replace("{load,{shop_routes,brutal_purge,brutal_purge}},", "");
     std::fs::write(&relup, forgetful).unwrap();
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     assert!(host.driver.install(&up).await.is_err());
@@ -333,11 +332,11 @@ async fn mixed_code_is_found_and_cured_by_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn down_is_seen_at_once_and_started_on_what_is_permanent() {
+async fn down_is_seen_immediately_and_started_on_what_is_permanent() {
     let host = Host::running("0.1.0").await;
     let mut liveness = host.driver.liveness();
     host.signal(Signal::KILL).await;
-    let down = liveness.wait_for(|slots| *slots == relupd_core::driver::Liveness::Down);
+    let down = liveness.wait_for(|liveness| *liveness == relupd_core::driver::Liveness::Down);
     tokio::time::timeout(Duration::from_secs(60), down).await.unwrap().unwrap();
     // The VM's sockets close a moment before its process ends. In between it is neither up nor down.
     let mut observed = seen(&host).await;
@@ -350,10 +349,10 @@ async fn down_is_seen_at_once_and_started_on_what_is_permanent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn down_on_a_torn_disk_is_started_after_the_disk_is_whole() {
+async fn down_on_a_torn_disk_is_started_after_the_disk_is_repaired() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
-    let sound = pointers(&host);
+    let original = pointers(&host);
     host.driver.stop().await.unwrap();
     fs::remove_file(host.root().join("current")).unwrap();
     let observed = seen(&host).await;
@@ -363,13 +362,13 @@ async fn down_on_a_torn_disk_is_started_after_the_disk_is_whole() {
     host.driver.repair(Some(&vsn("0.1.0"))).await.unwrap();
     let observed = seen(&host).await;
     assert_eq!((observed.running, observed.condition), (Running::Down, Condition::Stopped));
-    assert_eq!(pointers(&host), sound);
+    assert_eq!(pointers(&host), original);
     host.driver.start().await.unwrap();
     repaired(&host, "0.1.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn debris_is_named_and_swept_under_the_running_vm() {
+async fn debris_is_named_and_removed_under_the_running_vm() {
     let host = Host::running("0.1.0").await;
     let before = host.info();
     // The app works in the root. Its own files stay, whatever their names.
@@ -389,7 +388,7 @@ async fn debris_is_named_and_swept_under_the_running_vm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn debris_of_an_interrupted_placing_is_named_and_replaced() {
+async fn debris_of_an_interrupted_placement_is_named_and_replaced() {
     let host = Host::running_shared("0.1.0").await;
     let torn = host.root().join("lib/shop-0.2.0/ebin");
     std::fs::create_dir_all(&torn).unwrap();

@@ -49,7 +49,7 @@ fn diff(from: &str, to: &str) -> ReleaseDiff {
 }
 
 #[test]
-fn a_diff_says_what_the_relup_does_about_each_module() {
+fn a_diff_shows_what_the_relup_does_about_each_module() {
     let up = diff("0.1.0", "0.2.0");
     let applications: Vec<_> = up.applications.iter().map(|one| (one.name.as_str(), one.change())).collect();
     assert_eq!(applications, [("shop", ChangeKind::Changed)]);
@@ -62,7 +62,7 @@ fn a_diff_says_what_the_relup_does_about_each_module() {
 
     let down = diff("0.2.0", "0.1.0");
     assert_eq!(down.modules.len(), up.modules.len());
-    assert!(down.script.is_some(), "the relup of the version that is left leads down");
+    assert!(down.script.is_some(), "the relup of the newer version can downgrade");
 }
 
 /// A release with this file replaced or added.
@@ -140,14 +140,14 @@ fn a_diff_names_what_each_host_evaluates_for_itself() {
 }
 
 #[test]
-fn a_diff_without_a_relup_says_that_nothing_is_applied() {
+fn a_diff_without_a_relup_reports_that_nothing_is_applied() {
     let diff = diff("0.2.0", "0.4.0");
     assert_eq!(diff.script, None);
-    assert!(diff.not_applied[0].contains("no relup leads from 0.2.0 to 0.4.0"), "{:?}", diff.not_applied);
+    assert!(diff.not_applied[0].contains("no relup from 0.2.0 to 0.4.0"), "{:?}", diff.not_applied);
 }
 
 #[test]
-fn a_release_is_shown_with_its_ways_and_its_native_code() {
+fn a_release_is_shown_with_its_upgrade_paths_and_its_native_code() {
     let contents = contents("0.2.0");
     assert!(contents.info.has_sasl && contents.info.includes_erts);
     assert!(contents.config_providers.is_empty());

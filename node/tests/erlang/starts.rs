@@ -36,7 +36,7 @@ fn named(tree: &Path) -> Vec<(&'static str, &'static str)> {
     Vec::new()
 }
 
-/// What releases by relx may have.
+/// Variations of relx releases.
 const OF_RELX: [(&str, Trait); 7] = [
     ("a short name and a cookie", named),
     ("a long name and flags", |tree| {
@@ -79,7 +79,7 @@ const OF_RELX: [(&str, Trait); 7] = [
     }),
 ];
 
-/// What releases by mix may have.
+/// Variations of mix releases.
 const OF_MIX: [(&str, Trait); 5] = [
     ("nothing of its own", |_| Vec::new()),
     ("env.sh with a long name", |tree| {
@@ -111,7 +111,7 @@ impl Drop for Started {
     }
 }
 
-fn look(pid: u32, tree: &Path) -> StartedVm {
+fn inspect(pid: u32, tree: &Path) -> StartedVm {
     StartedVm::look(|path| fs::read(path), pid, tree).unwrap()
 }
 
@@ -159,7 +159,7 @@ async fn compare(name: &str, command: &str, unpack: &Path, change: Trait) {
         .unwrap();
     let script = Started(script);
     until_it_answers(host.port).await;
-    let by_script = look(script.0.id(), &tree);
+    let by_script = inspect(script.0.id(), &tree);
     drop(script);
 
     let staged = StagedRelease {
@@ -173,7 +173,7 @@ async fn compare(name: &str, command: &str, unpack: &Path, change: Trait) {
     host.driver.install(&first).await.unwrap();
     host.driver.verify(&first).await.unwrap();
     let ServiceState::Running { pid, .. } = host.service.state(release).await.unwrap() else { panic!() };
-    let by_relupd = look(pid, &host.tree("0.1.0"));
+    let by_relupd = inspect(pid, &host.tree("0.1.0"));
     assert_eq!(by_relupd, by_script, "{name}");
     assert_eq!(
         fs::read_link(format!("/proc/{pid}/cwd")).unwrap(),
@@ -181,11 +181,11 @@ async fn compare(name: &str, command: &str, unpack: &Path, change: Trait) {
         "{name}"
     );
     host.driver.stop().await.unwrap();
-    end_epmd(&tree, epmd);
+    stop_epmd(&tree, epmd);
 }
 
-/// Ends the epmd that these VMs have started.
-fn end_epmd(tree: &Path, port: u16) {
+/// Stops the epmd that these VMs have started.
+fn stop_epmd(tree: &Path, port: u16) {
     let erts = fs::read_dir(tree).unwrap().map(|entry| entry.unwrap().path());
     let erts: BTreeSet<PathBuf> = erts.filter(|path| path.join("bin/epmd").exists()).collect();
     let mut epmd = Command::new(erts.first().unwrap().join("bin/epmd"));
@@ -194,14 +194,14 @@ fn end_epmd(tree: &Path, port: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn releases_of_relx_start_as_their_own_script_starts_them() {
+async fn relx_releases_start_as_their_own_script_starts_them() {
     for (name, change) in OF_RELX {
         compare(name, "foreground", &archive("0.1.0"), change).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn releases_of_mix_start_as_their_own_script_starts_them() {
+async fn mix_releases_start_as_their_own_script_starts_them() {
     let samples = samples();
     for (name, change) in OF_MIX {
         compare(name, "start", &samples.join("plain-0.1.0.tar.gz"), change).await;

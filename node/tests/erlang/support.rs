@@ -138,7 +138,7 @@ impl Host {
         self.directory.path().join("root")
     }
 
-    /// Where a placed release lies.
+    /// The directory of a placed release.
     pub(crate) fn tree(&self, version: &str) -> PathBuf {
         self.root().join("versions").join(version)
     }
@@ -180,7 +180,7 @@ impl Host {
     /// Waits until the VM has connected to a restarted daemon.
     pub(crate) async fn settle(&self) {
         let mut liveness = self.driver.liveness();
-        liveness.wait_for(|slots| matches!(slots, Liveness::Up { .. })).await.unwrap();
+        liveness.wait_for(|liveness| matches!(liveness, Liveness::Up { .. })).await.unwrap();
     }
 
     pub(crate) async fn place(&self, version: &str) {
@@ -309,11 +309,11 @@ pub(crate) fn transition(from: &str, to: &str, method: Method) -> Transition {
     }
 }
 
-/// A free port outside the range of which the kernel gives ports to others. The app uses it later, and again after
+/// A free port outside the kernel's ephemeral range. The app uses it later, and again after
 /// each restart.
 pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Tests that run in parallel begin at different ports.
+    // Tests that run in parallel start at different ports.
     let first = std::process::id().wrapping_mul(16);
     loop {
         let number = first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % 20_000;

@@ -140,9 +140,9 @@ fn a_repair_of_one_app_is_ordered_for_that_app() {
 }
 
 #[test]
-fn a_plan_rests_on_what_was_seen_and_not_on_how_often() {
+fn a_plan_depends_on_what_was_observed_and_not_on_how_often() {
     let mut world = World::settled(2, spec());
-    let see = |world: &mut World, seen: &Observation| {
+    let observe = |world: &mut World, seen: &Observation| {
         let before = basis(world);
         let (node, observation) = (node(2), seen.clone());
         let seen = Command::Observe {
@@ -158,14 +158,14 @@ fn a_plan_rests_on_what_was_seen_and_not_on_how_often() {
     };
     let settled = observation(Some(&first_revision("0.1.0")));
     instance(&mut world, 2).observed = None;
-    assert_eq!(see(&mut world, &settled), 0, "it is where the cluster settled it");
-    assert_eq!(see(&mut world, &settled), 0);
+    assert_eq!(observe(&mut world, &settled), 0, "it is where the cluster settled it");
+    assert_eq!(observe(&mut world, &settled), 0);
     let moved = observation(Some(&revision("0.2.0")));
-    assert_eq!(see(&mut world, &moved), 1);
-    assert_eq!(see(&mut world, &moved), 0);
-    assert_eq!(see(&mut world, &settled), 0, "it is back where it belongs");
+    assert_eq!(observe(&mut world, &moved), 1);
+    assert_eq!(observe(&mut world, &moved), 0);
+    assert_eq!(observe(&mut world, &settled), 0, "it is back where it belongs");
     world.start("0.2.0");
-    assert_eq!(see(&mut world, &moved), 0, "the rollout changes that anyhow");
+    assert_eq!(observe(&mut world, &moved), 0, "the rollout changes that anyway");
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn a_node_keeps_its_place_until_its_rollout_has_ended() {
 }
 
 #[test]
-fn tokens_and_certificates_are_forgotten_at_their_end() {
+fn tokens_and_certificates_are_forgotten_when_they_expire() {
     let mut world = World::settled(1, spec());
     let issue = |world: &mut World, number, expires: i64, at: i64| {
         let mut token = token(number);
@@ -224,7 +224,7 @@ fn tokens_and_certificates_are_forgotten_at_their_end() {
 }
 
 #[test]
-fn a_halt_cancels_only_orders_that_have_not_begun() {
+fn a_halt_cancels_only_orders_that_have_not_started() {
     let mut policy = spec();
     policy.upgrade.canary = 0;
     policy.upgrade.max_in_flight = 2;
@@ -262,7 +262,7 @@ fn a_canary_is_promoted_once() {
 }
 
 #[test]
-fn an_orphan_that_has_reverted_has_no_order_left() {
+fn an_orphan_that_has_rolled_back_has_no_order_left() {
     let mut world = World::settled(2, spec());
     let rollout = world.start("0.2.0");
     world.run_until(rollout, |rollout| matches!(rollout.nodes[&node(1)].step, Step::Healthy { .. }));
@@ -272,8 +272,7 @@ fn an_orphan_that_has_reverted_has_no_order_left() {
     assert_eq!(world.state.apps[&app()].instances[&node(1)].assignment, None);
 }
 
-/// After the end of the rollout nobody would give the node another order. Before it, an order to revert
-/// follows.
+/// Once the rollout has ended, the node gets no further order. Before that, an order to roll back follows.
 #[test]
 fn a_failed_order_to_commit_ends_if_its_rollout_has_ended() {
     for ended in [false, true] {

@@ -1,4 +1,4 @@
-//! Commands that are refused, and input that is damaged or too new.
+//! Commands that are refused, and input that is corrupt or too new.
 
 use super::world::{World, app, node, release, revision, spec, version};
 use relupd_core::driver::{Condition, Observation, Running};
@@ -86,7 +86,7 @@ fn rejections_are_stored_as_values() {
 }
 
 #[test]
-fn revoked_certificates_are_forgotten_some_time_after_their_end() {
+fn revoked_certificates_are_forgotten_some_time_after_they_expire() {
     let mut world = World::settled(3, spec());
     let seconds = |seconds: i64| jiff::Timestamp::from_second(seconds).unwrap();
     let day = 24 * 3600;
@@ -115,7 +115,7 @@ fn a_version_is_never_replaced_by_other_content() {
 }
 
 #[test]
-fn a_relup_that_the_cluster_made_replaces_a_release_that_nobody_uses() {
+fn a_generated_relup_replaces_only_an_unused_release() {
     let mut world = World::settled(1, spec());
     let made = |of: &ReleaseRecord, content: &[u8]| {
         let made = MadeFrom {
@@ -154,7 +154,7 @@ fn a_relup_that_the_cluster_made_replaces_a_release_that_nobody_uses() {
 }
 
 #[test]
-fn labels_that_nobody_carries_are_refused() {
+fn labels_that_match_no_node_are_refused() {
     let mut spec = spec();
     spec.placement.insert("role".to_owned(), "web".to_owned());
     let mut world = World::settled(1, super::world::spec());
@@ -162,7 +162,7 @@ fn labels_that_nobody_carries_are_refused() {
 }
 
 #[test]
-fn a_decision_against_an_old_revision_changes_nothing() {
+fn a_decision_with_an_old_sequence_number_changes_nothing() {
     let mut world = World::settled(2, spec());
     let rollout = world.start("0.2.0");
     let decisions = vec![Decision::Assign { node: node(1), order: Order::Prepare }];
@@ -173,7 +173,7 @@ fn a_decision_against_an_old_revision_changes_nothing() {
 }
 
 #[test]
-fn an_upgrade_before_everybody_is_prepared_is_refused_by_apply() {
+fn an_upgrade_before_every_node_is_prepared_is_refused_by_apply() {
     let mut world = World::settled(2, spec());
     let rollout = world.start("0.2.0");
     for decision in [

@@ -30,7 +30,7 @@ fn to(text: &str) -> Goal {
 }
 
 #[test]
-fn a_drained_node_stops_its_apps_and_is_left_out_until_it_is_back() {
+fn a_drained_node_stops_its_apps_and_is_skipped_until_it_is_undrained() {
     let mut world = World::settled(3, spec());
     let before = basis(&world);
     drain(&mut world, 2, false).unwrap();
@@ -68,7 +68,7 @@ fn a_drained_node_may_keep_its_apps() {
 }
 
 #[test]
-fn a_node_is_not_drained_in_a_rollout_nor_while_it_owes_a_revert() {
+fn a_node_is_not_drained_in_a_rollout_nor_with_a_pending_order() {
     let mut world = World::settled(2, spec());
     let rollout = start(&mut world, &to("0.2.0"));
     let refused = Rejection::RolloutRunning { app: app(), rollout };

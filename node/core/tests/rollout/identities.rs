@@ -1,4 +1,4 @@
-//! Names, ports and certificates in an app's Erlang cluster, and what a plan makes of TLS.
+//! Names, ports and certificates in an app's Erlang cluster, and how TLS affects a plan.
 
 use super::world::{World, app, methods, node, spec, version};
 use jiff::{SignedDuration, Timestamp};
@@ -36,7 +36,7 @@ fn under_tls() -> World {
     assert_eq!(world.plan("0.2.0"), Err(Rejection::NoSsl { version: version("0.2.0") }));
     push(&mut world, "1.0", "0.1.0", "11");
     let rollout = world.start("1.0");
-    assert_eq!(world.look(rollout).decisions, [], "no node begins without its certificate");
+    assert_eq!(world.assess(rollout).decisions, [], "no node starts without its certificate");
     let credentials = AppCredentials { certificate: vec![1], sealed: vec![2], until: day(30) };
     let (number, credentials) =
         (cluster(&world).number, [1, 2].map(|one| (node(one), credentials.clone())).into());
@@ -47,7 +47,7 @@ fn under_tls() -> World {
 }
 
 #[test]
-fn another_ssl_goes_by_restart() {
+fn another_ssl_version_requires_a_restart() {
     let mut world = under_tls();
     for (text, ssl, method) in [("1.1", "11", Method::Hot), ("1.2", "12", Method::Restart)] {
         push(&mut world, text, "1.0", ssl);
@@ -61,7 +61,7 @@ fn another_ssl_goes_by_restart() {
 }
 
 #[test]
-fn a_newcomer_is_certified_at_once_and_the_others_after_half_their_time() {
+fn a_new_node_is_certified_immediately_and_the_others_at_half_validity() {
     let mut world = under_tls();
     world.join(3);
     let due = |now| world.state.apps[&app()].to_certify(now).count();

@@ -20,11 +20,11 @@ fn around() -> [Duration; 2] {
 }
 
 fn refuses(world: &World, rollout: relupd_core::ids::RolloutId) -> bool {
-    matches!(world.look(rollout).decisions[..], [Decision::Refuse { .. }])
+    matches!(world.assess(rollout).decisions[..], [Decision::Refuse { .. }])
 }
 
 #[test]
-fn a_node_that_is_never_heard_from_is_waited_for_until_the_deadline() {
+fn a_silent_node_is_waited_for_until_the_deadline() {
     let mut world = World::settled(2, spec());
     let rollout = world.start("0.2.0");
     world.silence.insert(node(2), Duration::from_secs(9999));
@@ -37,7 +37,7 @@ fn a_node_that_is_never_heard_from_is_waited_for_until_the_deadline() {
 }
 
 #[test]
-fn a_first_verdict_is_waited_for_until_the_deadline() {
+fn the_first_health_result_is_waited_for_until_the_deadline() {
     for policy in [AlreadyUnhealthy::Refuse, AlreadyUnhealthy::Count] {
         let mut spec = spec();
         spec.upgrade.already_unhealthy = policy;
@@ -63,7 +63,7 @@ fn a_first_verdict_is_waited_for_until_the_deadline() {
 }
 
 #[test]
-fn an_app_that_does_not_run_is_sick_whatever_its_checks_said_last() {
+fn an_app_that_is_down_is_unhealthy_regardless_of_its_last_health_result() {
     let mut world = World::settled(2, spec());
     let mut down = observation(Some(&revision("0.1.0")));
     down.running = relupd_core::driver::Running::Down;
@@ -82,7 +82,7 @@ fn an_app_that_does_not_run_is_sick_whatever_its_checks_said_last() {
 }
 
 #[test]
-fn a_prepared_node_out_of_reach_is_left_out_or_halts_the_rollout_at_the_deadline() {
+fn an_unreachable_prepared_node_is_skipped_or_halts_the_rollout_at_the_deadline() {
     for (policy, at_the_end) in [(Unreachable::Skip, "skip"), (Unreachable::Refuse, "halt")] {
         let mut spec = spec();
         spec.upgrade.unreachable = policy;
@@ -91,10 +91,10 @@ fn a_prepared_node_out_of_reach_is_left_out_or_halts_the_rollout_at_the_deadline
         world.run_until(rollout, |rollout| matches!(rollout.nodes[&node(1)].step, Step::Healthy { .. }));
         let decided = around().map(|silence| {
             world.silence.insert(node(2), silence);
-            let report = world.look(rollout);
+            let report = world.assess(rollout);
             let waits = |waiting: &Waiting| matches!(waiting, Waiting::OutOfReach { .. });
             match report.decisions.iter().find(|decision| !matches!(decision, Decision::Promote)) {
-                Some(Decision::Skip { node: left_out, .. }) if *left_out == node(2) => "skip",
+                Some(Decision::Skip { node: skipped, .. }) if *skipped == node(2) => "skip",
                 Some(Decision::Halt { .. }) => "halt",
                 None if report.waiting.iter().any(waits) => "wait",
                 other => panic!("{other:?}, {:?}", report.waiting),
@@ -114,11 +114,11 @@ fn a_lost_turn_goes_to_the_next_node_at_once() {
     world.run(rollout);
     assert_eq!(world.step_of(rollout, 2).turn(), Some(Turn::Given));
     world.silence.insert(node(2), deadline());
-    let given_on = vec![
+    let handed_over = vec![
         Decision::TakeTurn { node: node(2), why: TurnLoss::Silent },
         Decision::GiveTurn { node: node(1) },
     ];
-    assert_eq!(world.look(rollout).decisions, given_on);
+    assert_eq!(world.assess(rollout).decisions, handed_over);
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn no_catch_up_without_an_observation_or_contact_or_for_a_stopped_app() {
     let mut world = World::settled(2, spec());
     world.join(3);
     let due = |world: &World| relupd_core::rollout::plan::catch_up(&world.state, &world.silence).is_some();
-    assert!(!due(&world), "nobody has observed it");
+    assert!(!due(&world), "it has not been observed");
     world.observe_all();
     world.silence.insert(node(3), UNREACHABLE_AFTER);
     assert!(!due(&world));
@@ -137,7 +137,7 @@ fn no_catch_up_without_an_observation_or_contact_or_for_a_stopped_app() {
 }
 
 #[test]
-fn an_idle_leader_looks_less_often() {
+fn an_idle_leader_polls_less_often() {
     let mut world = World::settled(2, spec());
     let pause = |world: &World| Review::of(&world.state, &world.silence, &Timers::default()).pause();
     assert_eq!(pause(&world), Duration::from_secs(2));
@@ -151,10 +151,10 @@ fn a_wait_names_its_node() {
     world.misbehave.insert((node(1), "upgrade"), Misbehaviour::Silent);
     let rollout = world.start("0.2.0");
     world.run(rollout);
-    let nodes: Vec<_> = world.look(rollout).waiting.iter().map(Waiting::node).collect();
+    let nodes: Vec<_> = world.assess(rollout).waiting.iter().map(Waiting::node).collect();
     assert_eq!(nodes, [Some(node(1))]);
     world.apply(Command::Pause { rollout }).unwrap();
-    let nodes: Vec<_> = world.look(rollout).waiting.iter().map(Waiting::node).collect();
+    let nodes: Vec<_> = world.assess(rollout).waiting.iter().map(Waiting::node).collect();
     assert_eq!(nodes, [None, Some(node(1))]);
 }
 
@@ -186,7 +186,7 @@ fn at(seconds: u64) -> Monotonic {
 }
 
 #[test]
-fn a_new_leader_goes_on_from_the_time_that_was_committed() {
+fn a_new_leader_continues_from_the_committed_elapsed_time() {
     let mut world = World::settled(3, spec());
     let rollout = world.start("0.2.0");
     let mut first = Timers::default();
@@ -210,7 +210,7 @@ fn a_node_stalls_only_as_long_as_it_stays_in_a_step() {
     timers.advance(&world.state, at(0));
     timers.advance(&world.state, at(5));
     assert_eq!(timers.of(rollout).unwrap().stalled[&node(1)], Duration::from_secs(5));
-    world.turn(rollout);
+    world.tick(rollout);
     timers.advance(&world.state, at(9));
     assert_eq!(timers.of(rollout).unwrap().stalled[&node(1)], Duration::ZERO);
 }

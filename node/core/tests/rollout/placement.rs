@@ -1,4 +1,4 @@
-//! Where apps run: labels that no longer match, apps that end for good, and their release roots.
+//! Where apps run: labels that no longer match, app removal, and release roots.
 
 use super::applying::instance;
 use super::settings::{complete, draft, raise_format, start};
@@ -38,7 +38,7 @@ fn label(world: &mut World, number: u64, role: &str) {
     world.apply(Command::DescribeNode { node, address, labels, daemon_version, reads }).unwrap();
 }
 
-/// The app runs on three nodes, and its spec matches only the first two any more.
+/// The app runs on three nodes, but its spec matches only the first two.
 fn moved() -> World {
     let mut world = World::settled(3, spec());
     for (number, role) in [(1, "web"), (2, "web"), (3, "db")] {
@@ -95,7 +95,7 @@ fn a_node_that_no_longer_matches_loses_the_app_when_a_rollout_completes() {
     let failed = start(&mut world, &Goal::Version(version("0.2.0")));
     assert_eq!(world.rollout(failed).plan.leaving, [node(3)]);
     world.run(failed);
-    assert_eq!(ends(&world), [false; 3], "it serves until the others are through");
+    assert_eq!(ends(&world), [false; 3], "it serves until the others are done");
     world.misbehave.clear();
     let digest = world.state.quarantine.keys().next().copied().unwrap();
     world.apply(Command::LiftQuarantine { digest }).unwrap();
@@ -109,7 +109,7 @@ fn a_node_that_no_longer_matches_loses_the_app_when_a_rollout_completes() {
 }
 
 #[test]
-fn a_plan_may_only_take_the_app_away() {
+fn a_plan_may_consist_of_removing_the_app_from_a_node() {
     let mut world = moved();
     let rollout = start(&mut world, &Goal::Settings);
     assert_eq!(world.rollout(rollout).phase, Phase::Completed);
@@ -122,7 +122,7 @@ fn a_plan_may_only_take_the_app_away() {
 }
 
 #[test]
-fn a_plan_that_only_takes_the_app_away_commits_no_other_version() {
+fn a_plan_that_only_removes_the_app_commits_no_other_version() {
     let mut world = moved();
     for number in [1, 2] {
         instance(&mut world, number).assignment = Some(Assignment {
@@ -136,7 +136,7 @@ fn a_plan_that_only_takes_the_app_away_commits_no_other_version() {
         });
     }
     let planned = draft(&world, &Goal::Version(version("0.2.0")));
-    assert!(matches!(planned, Err(Rejection::NothingToDo { .. })), "nobody would run it: {planned:?}");
+    assert!(matches!(planned, Err(Rejection::NothingToDo { .. })), "no node would run it: {planned:?}");
 }
 
 /// Daemons of those formats do not place apps when a rollout ends, and all replicas have to agree.
@@ -172,7 +172,7 @@ fn a_removed_app_ends_on_each_node_and_is_forgotten() {
         gone(&mut world, &app(), 2);
         assert!(!world.state.apps.contains_key(&app()));
         world.apply(Command::ApplyApp { spec: spec() }).unwrap();
-        assert_eq!(shop(&world).current, None, "it begins anew");
+        assert_eq!(shop(&world).current, None, "it starts from scratch");
     }
 }
 
@@ -241,7 +241,7 @@ fn an_app_gets_another_name_while_it_is_stopped() {
     let taken = Rejection::RootTaken { app: webshop.clone(), node: node(1), root: "/opt/shop".to_owned() };
     assert_eq!(run(&mut world, &app(), true), Err(taken));
     remove(&mut world, &app(), Removal::Purge);
-    assert_eq!(next(&world, &app(), 1), retire(RootFate::Inherited), "the files are those of webshop");
+    assert_eq!(next(&world, &app(), 1), retire(RootFate::Inherited), "the files belong to webshop");
     run(&mut world, &webshop, false).unwrap();
     assert_eq!(next(&world, &app(), 1), retire(RootFate::Inherited), "even while that one is stopped");
     gone(&mut world, &app(), 1);
@@ -259,7 +259,7 @@ fn sharing(staging: &AppName) -> World {
 }
 
 #[test]
-fn apps_that_have_always_shared_a_root_go_on() {
+fn apps_that_have_always_shared_a_root_keep_working() {
     let staging: AppName = "staging".parse().unwrap();
     let mut world = sharing(&staging);
     let other = world.state.shares_root_with(shop(&world), node(1)).map(App::name);

@@ -1,4 +1,4 @@
-//! Plans: which nodes take part, where they come from, the method, and the way back.
+//! Plans: the nodes that take part, their starting revisions, the method, and the rollback strategies.
 
 use super::world::{
     World, app, first_revision, methods, node, observation, release, revision, spec, version,
@@ -24,7 +24,7 @@ fn instance(world: &mut World, number: u64) -> &mut Instance {
 }
 
 #[test]
-fn a_canary_of_everybody_is_a_canary_of_one() {
+fn a_canary_of_all_nodes_is_reduced_to_one() {
     for (canary, expected) in
         [(0, [false; 3]), (1, [true, false, false]), (2, [true, true, false]), (3, [true, false, false])]
     {
@@ -123,7 +123,7 @@ fn a_plan_starts_from_the_version_that_the_host_boots() {
 }
 
 #[test]
-fn a_node_comes_from_the_content_that_it_was_settled_on() {
+fn a_node_starts_from_the_content_that_it_was_settled_on() {
     let mut world = World::settled(1, spec());
     let before = RevisionId { manifest: Digest::of(b"before its relup was made"), ..first_revision("0.1.0") };
     instance(&mut world, 1).settled = Some(before.clone());
@@ -132,24 +132,24 @@ fn a_node_comes_from_the_content_that_it_was_settled_on() {
 }
 
 #[test]
-fn the_way_back_is_planned_with_the_way_there() {
-    let back = |world: &World, plan| steps(world, plan)[0].rollback.clone();
+fn the_rollback_is_planned_with_the_upgrade() {
+    let rollback = |world: &World, plan| steps(world, plan)[0].rollback.clone();
     let mut world = World::empty(1, spec());
     let first = world.plan("0.1.0").unwrap();
-    assert_eq!(back(&world, first), [RollbackStrategy::Unplace]);
+    assert_eq!(rollback(&world, first), [RollbackStrategy::Unplace]);
     let mut world = World::settled(1, spec());
     let hot = world.plan("0.2.0").unwrap();
-    assert_eq!(back(&world, hot), [RollbackStrategy::RelupDown, RollbackStrategy::Restart]);
+    assert_eq!(rollback(&world, hot), [RollbackStrategy::RelupDown, RollbackStrategy::Restart]);
     let mut policy = spec();
     policy.upgrade.method = MethodPolicy::Restart;
     world.apply(Command::ApplyApp { spec: policy }).unwrap();
     let restart = world.plan("0.2.0").unwrap();
-    assert_eq!(back(&world, restart), [RollbackStrategy::Restart]);
+    assert_eq!(rollback(&world, restart), [RollbackStrategy::Restart]);
 }
 
-/// Preflight refuses a relup without a way back, unless the policy sets P3b to `warn`.
+/// Preflight rejects a relup that cannot downgrade, unless the policy sets `relup-down` (P3b) to `warn`.
 #[test]
-fn a_relup_without_a_way_back_is_planned_hot_and_the_plan_says_that_preflight_refuses_it() {
+fn a_relup_that_cannot_downgrade_is_planned_hot_and_the_plan_notes_that_preflight_rejects_it() {
     let one_way = |allowed: bool| {
         let mut policy = spec();
         if allowed {
@@ -165,16 +165,16 @@ fn a_relup_without_a_way_back_is_planned_hot_and_the_plan_says_that_preflight_re
         world
     };
     for allowed in [true, false] {
-        let is_told = |world: &World, plan: PlanId| {
+        let assert_explained = |world: &World, plan: PlanId| {
             assert_eq!(methods(world, plan), [Method::Hot]);
             let because = world.state.plans[&plan].steps[0].because.words(words::because);
-            assert!(because.contains("but not back"), "{because}");
-            assert_eq!(because.contains("refuses"), !allowed, "{because}");
+            assert!(because.contains("but cannot downgrade"), "{because}");
+            assert_eq!(because.contains("preflight rejects"), !allowed, "{because}");
         };
         let mut world = one_way(allowed);
         let plan = world.plan("0.3.0").unwrap();
-        is_told(&world, plan);
-        // The relup of the running version leads down to 0.0.9, but not up again. That is no mistake.
+        assert_explained(&world, plan);
+        // The relup of the running version downgrades to 0.0.9, but cannot upgrade again. That is not an error.
         let mut world = one_way(allowed);
         let releases = Arc::make_mut(&mut world.state.releases).get_mut(&release("0.1.0").name).unwrap();
         releases.get_mut(&version("0.1.0")).unwrap().hot_down_to.insert(version("0.0.9"));

@@ -1,5 +1,5 @@
-//! What the state remembers and for how long, and its counters: the `basis` of plans, a rollout's revision,
-//! and raft ids. If one did not rise, stale commands would pass.
+//! What the state remembers and for how long, and its counters: the `basis` of plans, a rollout's sequence,
+//! and raft ids. If one did not increase, stale commands would pass.
 
 use super::applying::{basis, instance, with_relup};
 use super::world::{World, app, node, revision, spec, version};
@@ -37,17 +37,17 @@ fn outcomes_of_the_newest_1024_commands_are_remembered() {
 fn the_newest_1000_events_are_kept_in_order() {
     let mut world = World::settled(1, spec());
     let mut running = true;
-    let mut turn = |world: &mut World| {
+    let mut toggle = |world: &mut World| {
         running = !running;
         world.apply(Command::SetRunning { app: app(), running }).unwrap();
     };
     for _ in world.state.events.len()..1000 {
-        turn(&mut world);
+        toggle(&mut world);
     }
     assert_eq!(world.state.events.len(), 1000);
     let first = world.state.events[0].number;
     assert_eq!(world.state.next.event, first + 1000);
-    turn(&mut world);
+    toggle(&mut world);
     assert_eq!(world.state.events.len(), 1000);
     assert_eq!(world.state.events[0].number, first + 1);
 }
@@ -113,9 +113,9 @@ fn the_newest_64_ended_rollouts_are_kept_and_those_with_pending_orders() {
     for _ in 0..70 {
         ended(&mut world);
     }
-    assert!(world.state.rollouts.contains_key(&first), "an order of it is not carried out yet");
+    assert!(world.state.rollouts.contains_key(&first), "one of its orders is still pending");
     assert!(!world.state.rollouts.contains_key(&second));
-    // The newest rollout began after the last cleanup.
+    // The newest rollout started after the last cleanup.
     assert_eq!(world.state.rollouts.len(), 1 + 64 + 1);
 }
 
@@ -147,13 +147,13 @@ fn a_changed_spec_or_an_order_to_stop_makes_plans_stale() {
 }
 
 #[test]
-fn each_decision_and_each_command_of_an_operator_is_a_revision() {
+fn each_decision_and_each_operator_command_increments_the_sequence() {
     let mut world = World::settled(2, spec());
     let rollout = world.start("0.2.0");
     let prepare = |number| vec![Decision::Assign { node: node(number), order: Order::Prepare }];
     world.apply(Command::Decide { rollout, sequence: 0, decisions: prepare(1) }).unwrap();
     assert_eq!(world.rollout(rollout).sequence, 1);
-    // The decision is legal, but belongs to an old revision.
+    // The decision is legal, but has an old sequence number.
     assert!(world.apply(Command::Decide { rollout, sequence: 0, decisions: prepare(2) }).is_err());
     world.apply(Command::Decide { rollout, sequence: 1, decisions: prepare(2) }).unwrap();
     let mut sequence = 2;
@@ -170,7 +170,7 @@ fn each_decision_and_each_command_of_an_operator_is_a_revision() {
 }
 
 #[test]
-fn each_report_and_each_removal_is_a_revision() {
+fn each_report_and_each_removal_increments_the_sequence() {
     let mut world = World::settled(3, spec());
     let rollout = world.start("0.2.0");
     let prepare = vec![Decision::Assign { node: node(2), order: Order::Prepare }];

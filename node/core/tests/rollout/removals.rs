@@ -1,4 +1,4 @@
-//! Releases that leave the cluster, by order or by `keep`, and those that must stay.
+//! Releases that are removed, explicitly or by `keep`, and those that must stay.
 
 use super::world::{World, app, node, spec, version};
 use relupd_core::spec::AppSpec;
@@ -38,7 +38,7 @@ fn catalog(world: &World) -> Vec<String> {
 }
 
 #[test]
-fn what_runs_and_what_a_rollback_or_a_plan_leads_to_stays() {
+fn running_releases_and_targets_of_rollbacks_and_plans_stay() {
     let mut world = World::settled(2, spec());
     roll(&mut world, &["1.0", "2.0", "3.0"]);
     assert_eq!(remove(&mut world, "3.0", true), needed("3.0", Need::Use { node: Some(node(1)) }));
@@ -71,7 +71,7 @@ fn a_version_that_has_run_comes_back_only_with_the_same_content() {
 }
 
 #[test]
-fn keep_spares_what_is_ahead_the_way_back_and_what_an_absent_host_runs() {
+fn keep_spares_newer_releases_the_rollback_target_and_what_a_drained_node_runs() {
     let mut world = World::settled(3, spec());
     world.push("9.0", &[]);
     roll(&mut world, &["1.0"]);
@@ -83,7 +83,7 @@ fn keep_spares_what_is_ahead_the_way_back_and_what_an_absent_host_runs() {
         })
         .unwrap();
     roll(&mut world, &["2.0", "3.0", "4.0", "5.0"]);
-    assert!(world.state.removed.is_empty(), "nothing goes before somebody says so");
+    assert!(world.state.removed.is_empty(), "nothing is removed without `keep`");
     keep(&mut world, 3);
     assert_eq!(catalog(&world), ["1.0", "3.0", "4.0", "5.0", "9.0"]);
     keep(&mut world, 1);

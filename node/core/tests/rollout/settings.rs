@@ -1,4 +1,4 @@
-//! Settings are planned, judged and taken back like versions: a rollout leads from a pair to a pair.
+//! Settings are planned, verified and rolled back like versions: a rollout moves from one revision to another.
 
 use super::applying::instance;
 use super::world::{
@@ -96,7 +96,7 @@ fn new_settings_restart_every_node_with_the_version_that_it_has() {
 }
 
 #[test]
-fn version_and_settings_come_together_and_go_back_together() {
+fn version_and_settings_are_deployed_and_rolled_back_together() {
     let mut world = World::settled(3, with_port("80"));
     apply_port(&mut world, "81");
     world.misbehave.insert((node(2), "upgrade"), Misbehaviour::Fails);
@@ -108,14 +108,14 @@ fn version_and_settings_come_together_and_go_back_together() {
     assert_eq!(settled(&world), ["0.1.0 at port 80"; 3]);
     assert_eq!(history(&world), ["0.1.0 at port 80"]);
     assert!(world.state.quarantine.is_empty(), "the port may be the cause");
-    assert_eq!(world.state.apps[&app()].settings.len(), 1, "nothing leads to the others any more");
+    assert_eq!(world.state.apps[&app()].settings.len(), 1, "nothing refers to the others");
     world.misbehave.clear();
     complete(&mut world, &to("0.2.0"));
     assert_eq!(settled(&world), ["0.2.0 at port 81"; 3]);
 }
 
 #[test]
-fn health_checks_keep_an_upgrade_hot_and_go_back_with_their_pair() {
+fn health_checks_keep_an_upgrade_hot_and_roll_back_with_their_revision() {
     let bake = Duration::from_secs(5);
     let mut world = World::settled(2, spec());
     let mut stricter = spec();
@@ -124,9 +124,9 @@ fn health_checks_keep_an_upgrade_hot_and_go_back_with_their_pair() {
     world.apply(Command::ApplyApp { spec: stricter }).unwrap();
     for (goal, healthy_after) in [(to("0.2.0"), 3), (Goal::Earlier, 1)] {
         let rollout = start(&mut world, &goal);
-        let begun = world.rollout(rollout);
-        assert!(begun.plan.steps.iter().all(|step| step.method == Method::Hot), "{goal:?}");
-        assert_eq!((begun.spec.health.healthy_after, begun.spec.upgrade.bake), (healthy_after, bake));
+        let started = world.rollout(rollout);
+        assert!(started.plan.steps.iter().all(|step| step.method == Method::Hot), "{goal:?}");
+        assert_eq!((started.spec.health.healthy_after, started.spec.upgrade.bake), (healthy_after, bake));
         world.run(rollout);
     }
 }
@@ -163,11 +163,11 @@ fn a_restart_of_one_node_leaves_the_others_alone() {
     assert_eq!(is_same, [true, false, true]);
     assert_eq!(world.catch_up(), None);
     assert_eq!(draft(&world, &Goal::Settings), nothing_to_do("0.1.0"));
-    assert_eq!(history(&world), ["0.1.0 at port 80"], "nobody goes back to before a restart");
+    assert_eq!(history(&world), ["0.1.0 at port 80"], "a restart adds no rollback target");
 }
 
 #[test]
-fn a_restart_brings_the_same_settings_and_version_again() {
+fn a_restart_keeps_the_settings_and_the_version() {
     let mut world = World::settled(3, with_port("80"));
     apply_port(&mut world, "81");
     complete(&mut world, &Goal::Restart { only: Some(node(2)) });
@@ -193,7 +193,7 @@ fn a_restart_elsewhere_does_not_repeat_a_failed_catch_up() {
 }
 
 #[test]
-fn each_rollback_leads_one_pair_further_back() {
+fn each_rollback_goes_one_revision_further_back() {
     let mut world = World::settled(2, with_port("80"));
     apply_port(&mut world, "81");
     complete(&mut world, &Goal::Settings);
@@ -207,7 +207,7 @@ fn each_rollback_leads_one_pair_further_back() {
     assert_eq!(draft(&world, &Goal::Earlier), Err(Rejection::NoEarlierRevision { app: app() }));
     assert_eq!(world.catch_up(), None);
     complete(&mut world, &Goal::Settings);
-    assert_eq!(settled(&world), ["0.1.0 at port 81"; 2], "the spec has not gone back");
+    assert_eq!(settled(&world), ["0.1.0 at port 81"; 2], "the spec was not rolled back");
 }
 
 /// Fails on the first node.
@@ -220,7 +220,7 @@ fn quarantine(world: &mut World, text: &str) {
 }
 
 #[test]
-fn a_rollback_passes_over_quarantined_releases() {
+fn a_rollback_skips_quarantined_releases() {
     let mut world = World::settled(2, with_port("80"));
     world.push("0.3.0", &["0.2.0"]);
     complete(&mut world, &to("0.2.0"));
@@ -232,7 +232,7 @@ fn a_rollback_passes_over_quarantined_releases() {
 }
 
 #[test]
-fn a_rollback_passes_over_what_runs_already() {
+fn a_rollback_skips_the_running_revision() {
     let mut world = World::settled(2, with_port("80"));
     apply_port(&mut world, "81");
     complete(&mut world, &to("0.2.0"));
@@ -243,7 +243,7 @@ fn a_rollback_passes_over_what_runs_already() {
 }
 
 #[test]
-fn a_decided_pair_is_in_the_history_even_if_a_node_never_got_it() {
+fn a_decided_revision_is_in_the_history_even_if_a_node_never_got_it() {
     let mut world = World::settled(2, with_port("80"));
     world.misbehave.insert((node(2), "commit"), Misbehaviour::Silent);
     let rollout = world.start("0.2.0");
@@ -303,7 +303,7 @@ fn in_format_1_settings_have_no_numbers() {
 }
 
 #[test]
-fn what_runs_when_the_format_is_raised_is_the_first_pair() {
+fn what_runs_when_the_format_is_raised_is_the_first_revision() {
     let mut world = in_format_1();
     raise_format(&mut world, Format::NEWEST);
     assert_eq!(history(&world), ["0.1.0 at port 80"]);

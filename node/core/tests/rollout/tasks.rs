@@ -1,4 +1,4 @@
-//! Tasks run on the way to another release, and secrets come and go with their pairs.
+//! Tasks run during an upgrade to another release, and secrets are kept as long as their revisions.
 
 use super::settings::{complete, draft, raise_format, start};
 use super::world::{AppSpec, World, app, node, spec, version};
@@ -32,7 +32,7 @@ fn runs_tasks(world: &World, version: &str) -> bool {
 }
 
 #[test]
-fn tasks_run_on_the_way_forward_to_another_release() {
+fn tasks_run_only_when_moving_forward_to_another_release() {
     let mut world = World::empty(2, with_task());
     assert!(runs_tasks(&world, "0.1.0"), "its first version needs a database, too");
     for version in ["0.1.0", "0.2.0"] {
@@ -42,9 +42,9 @@ fn tasks_run_on_the_way_forward_to_another_release() {
         assert_eq!((&rollout.phase, rollout.tasks.len()), (&Phase::Completed, 1));
     }
     world.push("0.3.0", &[]);
-    assert!(!runs_tasks(&world, "0.1.0"), "that is a way back");
+    assert!(!runs_tasks(&world, "0.1.0"), "that is a downgrade");
     assert!(runs_tasks(&world, "0.3.0"));
-    // The way back is remembered for longer than the pairs that a rollback leads to.
+    // Earlier releases are remembered for longer than the revisions in the history.
     for port in 0..25 {
         let mut spec = with_task();
         spec.environment.insert("PORT".to_owned(), port.to_string());
@@ -58,7 +58,7 @@ fn tasks_run_on_the_way_forward_to_another_release() {
 }
 
 #[test]
-fn what_ran_before_the_format_was_raised_is_a_way_back() {
+fn returning_to_a_release_from_before_the_format_was_raised_runs_no_tasks() {
     let running = Some(version("0.2.0"));
     let mut world = World::with_releases(Format::FIRST, spec(), &[running.clone(), running]);
     world.push("0.3.0", &[]);
@@ -85,7 +85,7 @@ fn kept(world: &World) -> Vec<u8> {
 }
 
 #[test]
-fn a_secret_stays_for_as_long_as_a_pair_needs_it() {
+fn a_secret_stays_for_as_long_as_a_revision_needs_it() {
     let mut spec = spec();
     spec.environment.insert("DB".to_owned(), "db://{{secret.PASSWORD}}@db".to_owned());
     let mut world = World::empty(2, spec.clone());
@@ -108,7 +108,7 @@ fn a_secret_stays_for_as_long_as_a_pair_needs_it() {
     spec.environment.clear();
     world.apply(Command::ApplyApp { spec }).unwrap();
     world.apply(remove()).unwrap();
-    assert_eq!(kept(&world), [3], "it runs with it");
+    assert_eq!(kept(&world), [3], "the running revision uses it");
     assert!(matches!(world.apply(remove()), Err(Rejection::NoSuchSecret { .. })));
 }
 
@@ -123,7 +123,7 @@ fn a_node_that_joins_waits_for_the_secrets() {
     world.observe_all();
     let rollout = world.catch_up().expect("the new node lacks the app");
     world.run_until(rollout, |_| false);
-    assert_eq!(world.look(rollout).waiting, [Waiting::Secrets { node: node(2) }]);
+    assert_eq!(world.assess(rollout).waiting, [Waiting::Secrets { node: node(2) }]);
     let seal = |to: NodeId, version| {
         let sealed = vec![SealedFor { node: to, name: "PASSWORD".to_owned(), version, key: vec![1] }];
         Command::SealSecrets { app: app(), sealed }
@@ -135,7 +135,7 @@ fn a_node_that_joins_waits_for_the_secrets() {
 }
 
 #[test]
-fn an_operator_repeats_or_accepts_a_task_whose_end_is_unknown() {
+fn an_operator_repeats_or_accepts_a_task_whose_result_is_unknown() {
     let mut world = World::empty(1, with_task());
     let rollout = start(&mut world, &to("0.1.0"));
     for again in [true, false] {
@@ -164,11 +164,11 @@ fn a_task_waits_until_that_of_an_aborted_rollout_has_ended() {
 
     let next = start(&mut world, &to("0.1.0"));
     world.run_until(next, |rollout| matches!(rollout.nodes[&node(1)].step, Step::Preparing { .. }));
-    // By hand, because the node of `World` would also end the task.
+    // Report directly, because the node of `World` would also end the task.
     let order = world.state.apps[&app()].instances[&node(1)].assignment.clone().unwrap();
     let report = Report::Prepared { method: order.method, checks: Vec::new() };
     world.apply(Command::Report { node: node(1), app: app(), generation: order.generation, report }).unwrap();
-    let assessment = world.look(next);
+    let assessment = world.assess(next);
     assert_eq!(assessment.waiting, [Waiting::EarlierTask { node: node(1), rollout: aborted }]);
     assert!(assessment.decisions.is_empty());
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 const LONG: Duration = Duration::from_secs(100_000);
 
 #[test]
-fn late_reverts_and_the_next_rollout_share_the_turns() {
+fn late_rollbacks_and_the_next_rollout_share_the_turns() {
     let mut world = World::settled(4, spec());
     let rollout = world.start("0.2.0");
     world.run_until(rollout, |rollout| matches!(rollout.nodes[&node(2)].step, Step::Healthy { .. }));
@@ -26,7 +26,7 @@ fn late_reverts_and_the_next_rollout_share_the_turns() {
     let next = world.start("0.3.0");
     world.run_until(next, |next| !next.in_flight().is_empty());
     world.silence.insert(node(2), Duration::ZERO);
-    let waiting = world.look(rollout).waiting;
+    let waiting = world.assess(rollout).waiting;
     assert!(matches!(&waiting[..], [Waiting::Turn { node: late, .. }] if *late == node(2)), "{waiting:?}");
     let decisions = vec![Decision::GiveTurn { node: node(2) }];
     let sequence = world.rollout(rollout).sequence;
@@ -38,7 +38,7 @@ fn late_reverts_and_the_next_rollout_share_the_turns() {
 }
 
 #[test]
-fn turns_do_not_go_round_for_ever() {
+fn turns_do_not_rotate_forever() {
     let mut world = World::settled(4, spec());
     for number in 2..=4 {
         world.misbehave.insert((node(number), "commit"), Misbehaviour::NeverUp);
@@ -48,8 +48,8 @@ fn turns_do_not_go_round_for_ever() {
     world.elapsed.rollout = LONG;
     for _ in 0..20 {
         world.run(rollout);
-        for at_work in world.rollout(rollout).in_flight() {
-            world.stalled.insert(at_work, LONG);
+        for in_flight in world.rollout(rollout).in_flight() {
+            world.stalled.insert(in_flight, LONG);
         }
     }
     let Phase::NeedsOperator { nodes, .. } = &world.rollout(rollout).phase else {
@@ -106,9 +106,9 @@ fn a_removed_orphan_does_not_halt_the_rollout() {
     assert_eq!(world.rollout(rollout).phase, Phase::Completed);
 }
 
-/// Seed 3047: the node had reverted, or was stuck, before it saw its order to commit.
+/// Seed 3047: the node had rolled back, or was stuck, before it saw its order to commit.
 #[test]
-fn an_orphan_that_has_its_order_to_commit_turns_its_rollout_round() {
+fn an_orphan_with_an_order_to_commit_rolls_back_its_rollout() {
     let tried = vec![TriedStrategy {
         strategy: RollbackStrategy::Restart,
         reason: "the VM ended while it booted".to_owned(),
@@ -130,7 +130,7 @@ fn an_orphan_that_has_its_order_to_commit_turns_its_rollout_round() {
     }
 }
 
-/// A report from before the decision may arrive after the rollout has turned round.
+/// A report from before the decision may arrive after the rollout has started to roll back.
 #[test]
 fn an_orphans_report_from_before_the_decision_is_ignored_after_it() {
     for is_permanent in [true, false] {
@@ -158,8 +158,8 @@ fn an_orphans_report_from_before_the_decision_is_ignored_after_it() {
     }
 }
 
-/// A node that failed on trial may have reverted before anybody knew. One that failed while committing was no
-/// orphan any more.
+/// A node that failed on trial may have rolled back before the leader knew. One that failed while committing
+/// is not an orphan.
 #[test]
 fn a_failed_node_is_an_orphan_only_without_an_order_to_commit() {
     for permanent in [Permanent::AtEnd, Permanent::PerNode] {
@@ -183,7 +183,7 @@ fn a_failed_node_is_an_orphan_only_without_an_order_to_commit() {
 }
 
 #[test]
-fn a_rollout_never_completes_on_nobody() {
+fn a_rollout_never_completes_without_any_node() {
     let mut world = World::settled(2, spec());
     let rollout = world.start("0.2.0");
     world.run_until(rollout, |rollout| !rollout.in_flight().is_empty());

@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pair of a world that was settled in the newest format: its first plan has brought the settings.
+/// The revision of a world that was settled in the newest format, where the first plan deploys the settings.
 pub fn first_revision(text: &str) -> RevisionId {
     release(text).with(SettingsId(1))
 }
@@ -128,7 +128,7 @@ impl World {
         world
     }
 
-    /// Runs the app's first rollout, whatever its policy would wait for. Returns the settings that it brought.
+    /// Runs the app's first rollout, whatever its policy would wait for. Returns the settings that it deployed.
     fn install(&mut self, version: &ReleaseVersion) -> SettingsId {
         let wanted = self.state.apps[&app()].spec.clone();
         self.apply(Command::ApplyApp { spec: AppSpec { upgrade: spec().upgrade, ..wanted.clone() } })
@@ -211,20 +211,20 @@ impl World {
         &self.rollout(id).nodes[&node(number)].step
     }
 
-    pub fn look(&self, id: RolloutId) -> Assessment {
+    pub fn assess(&self, id: RolloutId) -> Assessment {
         let rollout = self.rollout(id);
         let view = View::new(&self.state, rollout, &self.silence, self.elapsed, &self.stalled).unwrap();
         step(&view)
     }
 
     /// Applies the decisions that are due, or else one answer of every node. False if nothing changed.
-    pub fn turn(&mut self, id: RolloutId) -> bool {
-        let decisions = self.look(id).decisions;
+    pub fn tick(&mut self, id: RolloutId) -> bool {
+        let decisions = self.assess(id).decisions;
         if decisions.is_empty() {
             return self.answer_all();
         }
         for decision in &decisions {
-            // A turn starts the node's time anew.
+            // A turn resets the node's timer.
             if let Decision::GiveTurn { node } = decision {
                 self.stalled.remove(node);
             }
@@ -238,20 +238,20 @@ impl World {
     pub fn run(&mut self, id: RolloutId) {
         self.run_until(id, |_| false);
         let before = self.state.clone();
-        assert!(!self.turn(id));
-        assert_eq!(before, self.state, "one more look changed something");
+        assert!(!self.tick(id));
+        assert_eq!(before, self.state, "one more step changed something");
     }
 
     pub fn run_until(&mut self, id: RolloutId, done: impl Fn(&Rollout) -> bool) {
         for _ in 0..1000 {
-            if done(self.rollout(id)) || !self.turn(id) {
+            if done(self.rollout(id)) || !self.tick(id) {
                 return;
             }
         }
         panic!("no end: {:?}", self.rollout(id));
     }
 
-    /// Runs the rollout until it ends without this node, which has fallen silent.
+    /// Runs the rollout until it ends without this node, which has become unreachable.
     pub fn run_without(&mut self, id: RolloutId, number: u64) {
         self.run(id);
         let deadline = self.rollout(id).spec.upgrade.rollout_deadline;
@@ -327,7 +327,7 @@ impl World {
         true
     }
 
-    /// Every node within reach reports that it runs its settled release, healthy.
+    /// Every reachable node reports that it runs its settled release, healthy.
     pub fn observe_all(&mut self) -> bool {
         let instances = self.state.apps[&app()].instances.clone();
         let mut moved = false;

@@ -99,7 +99,7 @@ async fn a_viewer_may_read_and_not_plan() {
     assert!(status(&channel).await.confirmed);
     let (code, name, message) = refusal(plan(&channel, "0.2.0").await);
     assert_eq!((code, name.as_str()), (Code::PermissionDenied, "forbidden"));
-    assert!(message.contains("operator ada is viewer") && message.contains("role operator"), "{message}");
+    assert!(message.contains("requires role operator, but operator ada has role viewer"), "{message}");
 }
 
 #[tokio::test]

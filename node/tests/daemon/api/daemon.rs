@@ -1,5 +1,5 @@
 //! A daemon without raft and gossip. Commands are applied to a state in memory; its release store is real.
-//! Also the calling side.
+//! Also has client helpers.
 
 use super::world::{World, node};
 use async_trait::async_trait;
@@ -71,7 +71,7 @@ impl MemoryCluster {
     /// Lets the reconciler and the agents do what is due, one change at a time.
     pub(crate) async fn run(&self, rollout: RolloutId) {
         let mut world = self.world.lock().await;
-        while world.turn(rollout) {
+        while world.tick(rollout) {
             self.states.send_replace(Arc::new(world.state.clone()));
         }
     }
@@ -137,14 +137,14 @@ impl Consensus for MemoryCluster {
     }
 }
 
-/// The first node answers, the others are away.
+/// The first node answers, the others are unreachable.
 struct FirstNode;
 
 #[async_trait]
 impl PreflightPeers for FirstNode {
     async fn ask(&self, asked: NodeId, _: &PreflightQuestion) -> PreflightAnswer {
         if asked != node(1) {
-            return Err(NoAnswer("did not answer: it is away".to_owned()));
+            return Err(NoAnswer("no response within 2s".to_owned()));
         }
         let known =
             PlannedCheck { name: "P8 space".to_owned(), outlook: Outlook::Known(CheckResult::Passed) };
@@ -201,7 +201,7 @@ impl ControlPlane for FakeDaemon {
     }
 }
 
-/// A daemon that nobody serves yet.
+/// A daemon that is not listening yet.
 pub(crate) struct Parts {
     pub(crate) cluster: Arc<MemoryCluster>,
     pub(crate) daemon: Arc<FakeDaemon>,
@@ -234,7 +234,7 @@ impl Parts {
         let members = world.state.present_nodes().map(|record| (record.id, member.clone())).collect();
         let memory = Arc::new(MemoryCluster::new(world));
         let cluster = Cluster::new(node(1), memory.clone(), Metrics::new());
-        // No other node has an address, so each is a stranger.
+        // No other node has an address, so each is unknown.
         let peers = Peers::new(transport, watch::channel(Arc::new(NodeAddresses::new())).1);
         let stores = Arc::new(peers.clone());
         let bus = SystemBus::default();

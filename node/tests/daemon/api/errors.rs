@@ -27,7 +27,7 @@ async fn a_spec_with_an_unknown_key_names_the_key() {
 }
 
 #[tokio::test]
-async fn a_plan_for_an_unknown_version_says_how_to_push_it() {
+async fn a_plan_for_an_unknown_version_explains_how_to_push_it() {
     let served = settled().await;
     let (_, name, message) = refusal(plan(&connect(&served).await, "9.9.9").await);
     assert_eq!(name, "not-found");
@@ -38,7 +38,8 @@ async fn a_plan_for_an_unknown_version_says_how_to_push_it() {
 async fn a_plan_for_the_installed_version_is_refused() {
     let served = settled().await;
     let (_, _, message) = refusal(plan(&connect(&served).await, "0.1.0").await);
-    assert!(message.contains("nothing to do: app shop has 0.1.0 on every node"), "{message}");
+    let expected = "nothing to do: app shop already has 0.1.0 on every eligible node";
+    assert!(message.contains(expected), "{message}");
 }
 
 #[tokio::test]
@@ -53,7 +54,7 @@ async fn a_second_rollout_of_an_app_names_the_first() {
 }
 
 #[tokio::test]
-async fn a_stale_plan_says_how_to_make_a_new_one() {
+async fn a_stale_plan_explains_how_to_create_a_new_one() {
     let served = settled().await;
     let channel = connect(&served).await;
     let plan = plan_id(&channel, "0.2.0").await;
@@ -79,7 +80,7 @@ async fn unknown_names_are_not_found() {
 }
 
 #[tokio::test]
-async fn nodes_go_by_id_and_by_name() {
+async fn nodes_are_found_by_id_and_by_name() {
     let served = settled().await;
     let mut client = NodeServiceClient::new(connect(&served).await);
     let id = super::world::node(2).to_string();
@@ -103,11 +104,11 @@ async fn without_quorum_changes_fail_and_status_answers() {
 }
 
 #[tokio::test]
-async fn the_status_of_two_nodes_says_which_one_can_be_lost() {
+async fn the_status_of_two_nodes_shows_which_one_can_fail() {
     let served = Served::start(World::settled(2, spec())).await;
     let status = status(&connect(&served).await).await;
     let note = status.notes.last().unwrap();
-    assert!(note.contains("n2 can be lost") && note.contains("if n1 is lost"), "{note}");
+    assert!(note.contains("n2 can fail") && note.contains("while n1 is down"), "{note}");
 }
 
 /// A host before `init`.
@@ -118,7 +119,7 @@ async fn outside() -> Served {
 }
 
 #[tokio::test]
-async fn before_init_the_status_says_how_to_begin() {
+async fn before_init_the_status_explains_how_to_start() {
     let served = outside().await;
     let status = status(&connect(&served).await).await;
     assert_eq!(status.cluster_id, "");
@@ -126,7 +127,7 @@ async fn before_init_the_status_says_how_to_begin() {
 }
 
 #[tokio::test]
-async fn before_init_other_requests_say_how_to_begin() {
+async fn before_init_other_requests_explain_how_to_start() {
     let served = outside().await;
     let (code, name, message) = refusal(plan(&connect(&served).await, "0.2.0").await);
     assert_eq!((code, name.as_str()), (Code::FailedPrecondition, "not-initialized"));
@@ -134,7 +135,7 @@ async fn before_init_other_requests_say_how_to_begin() {
 }
 
 #[tokio::test]
-async fn a_member_cannot_be_made_a_member_again() {
+async fn a_member_cannot_init_or_join_again() {
     let served = outside().await;
     let mut client = ClusterServiceClient::new(connect(&served).await);
     client.init_cluster(v1::InitClusterRequest {}).await.unwrap();
@@ -146,7 +147,7 @@ async fn a_member_cannot_be_made_a_member_again() {
 }
 
 #[tokio::test]
-async fn the_socket_is_for_its_owner_alone() {
+async fn only_its_owner_can_use_the_socket() {
     let served = outside().await;
     let mode = std::fs::metadata(&served.socket).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);

@@ -46,7 +46,7 @@ fn commit() -> v1::CommitPushRequest {
 }
 
 #[tokio::test]
-async fn files_arrive_in_pieces_and_are_not_asked_for_again() {
+async fn files_arrive_in_pieces_and_are_not_requested_again() {
     let served = Served::start(World::settled(1, spec())).await;
     let mut client = client(&served).await;
     assert_eq!(missing(&mut client).await, 3);

@@ -25,26 +25,26 @@ async fn a_plan_shows_the_checks_of_each_node_and_unknown_is_a_value() {
     assert_eq!(results[..2], [v1::CheckResult::Passed, v1::CheckResult::Unknown]);
     assert!(results[2..].iter().all(|result| *result == v1::CheckResult::Unknown), "not compared yet");
     assert!(first.no_answer.is_empty() && first.coming && !second.coming);
-    assert_eq!(first.checks[1].reason, "the release is on its way to this node");
-    assert_eq!((second.checks.len(), second.no_answer.as_str()), (0, "did not answer: it is away"));
+    assert_eq!(first.checks[1].reason, "this node is still fetching the release");
+    assert_eq!((second.checks.len(), second.no_answer.as_str()), (0, "no response within 2s"));
     let json = serde_json::to_value(&plan).unwrap();
     assert_eq!(json["steps"][0]["preflight"]["checks"][1]["result"], "unknown");
 }
 
 #[tokio::test]
-async fn single_nodes_of_a_plan_can_be_asked_again() {
+async fn single_nodes_of_a_plan_can_be_queried_again() {
     let served = Served::start(World::settled(2, spec())).await;
     let channel = connect(&served).await;
     let plan = plan(&channel, "0.2.0").await.unwrap().into_inner().plan.unwrap();
     let mut client = v1::plan_service_client::PlanServiceClient::new(channel);
-    let mut told = async |ask: &[&str]| {
+    let mut has_checks = async |ask: &[&str]| {
         let ask = ask.iter().map(|&node| node.to_owned()).collect();
         let request = v1::GetPlanRequest { id: plan.id.clone(), ask };
         let plan = client.get_plan(request).await.unwrap().into_inner().plan.unwrap();
         plan.steps.iter().map(|step| step.preflight.is_some()).collect::<Vec<_>>()
     };
-    assert_eq!(told(&[]).await, [false, false]);
-    assert_eq!(told(&[&plan.steps[0].node_id]).await, [true, false]);
+    assert_eq!(has_checks(&[]).await, [false, false]);
+    assert_eq!(has_checks(&[&plan.steps[0].node_id]).await, [true, false]);
 }
 
 #[tokio::test]
@@ -71,7 +71,7 @@ async fn explain_names_the_nodes_that_a_rollout_waits_for() {
     let (_, mut client, id) = started(&served).await;
     {
         let mut world = served.cluster.world.lock().await;
-        assert!(world.turn(id), "orders to prepare");
+        assert!(world.tick(id), "orders to prepare");
         served.cluster.states.send_replace(std::sync::Arc::new(world.state.clone()));
     }
     let request = v1::ExplainRolloutRequest { rollout: "shop".to_owned() };
@@ -115,7 +115,7 @@ async fn pause_resume_and_abort_reach_the_state() {
 }
 
 #[tokio::test]
-async fn events_go_on_from_where_they_were() {
+async fn followed_events_continue_without_a_gap() {
     let served = Served::start(World::settled(3, spec())).await;
     let (channel, _, id) = started(&served).await;
     let mut client = EventServiceClient::new(channel);
@@ -133,16 +133,16 @@ async fn digest_and_last_command_belong_to_one_state_and_are_sent_on_request() {
     let served = Served::start(World::settled(3, spec())).await;
     let channel = connect(&served).await;
     let mut client = v1::cluster_service_client::ClusterServiceClient::new(channel.clone());
-    let mut asked = async |with_state_digest| {
+    let mut query = async |with_state_digest| {
         let request = v1::GetStatusRequest { with_state_digest };
         let cluster = client.get_status(request).await.unwrap().into_inner().cluster.unwrap();
         (cluster.last_command, cluster.state_digest)
     };
-    assert_eq!(asked(false).await, (String::new(), String::new()));
-    let before = asked(true).await;
+    assert_eq!(query(false).await, (String::new(), String::new()));
+    let before = query(true).await;
     plan_id(&channel, "0.2.0").await;
     let state = served.cluster.states.borrow().clone();
-    let after = asked(true).await;
+    let after = query(true).await;
     assert_eq!(after, (state.last_command().unwrap().to_string(), state.digest().to_string()));
     assert!(after.0 != before.0 && after.1 != before.1);
 }

@@ -1,4 +1,4 @@
-//! The preflight checks of real releases, sound and sabotaged, and those of a plan whose target is not prepared.
+//! The preflight checks of real releases, intact and sabotaged, and those of a plan whose target is not prepared.
 
 mod on_this_host;
 
@@ -14,7 +14,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 /// The first check that did not pass, and whether an upgrade by restart is still possible.
-fn verdict(checks: &[Check]) -> Option<(&str, bool)> {
+fn failure(checks: &[Check]) -> Option<(&str, bool)> {
     let number = |check: &'_ Check| check.name.find(' ').unwrap_or(check.name.len());
     checks.iter().find_map(|check| match &check.result {
         CheckResult::Passed | CheckResult::Warning { .. } => None,
@@ -23,7 +23,7 @@ fn verdict(checks: &[Check]) -> Option<(&str, bool)> {
     })
 }
 
-/// Makes the relup's way back lead to another version.
+/// Makes the relup downgrade to another version.
 fn without_rollback(relup: &str) -> String {
     let (there, back) = relup.rsplit_once("{\"0.1.0\"").unwrap();
     format!("{there}{{\"0.0.9\"{back}")
@@ -42,16 +42,16 @@ fn reason_of<'c>(checks: &'c [Check], key: &str) -> &'c str {
         CheckResult::NotHot { reason, .. } | CheckResult::Failed { reason, .. } => Some(reason.as_str()),
         CheckResult::Passed | CheckResult::Warning { .. } => None,
     });
-    reason.unwrap_or_else(|| panic!("{key} holds: {checks:#?}"))
+    reason.unwrap_or_else(|| panic!("{key} passed: {checks:#?}"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sound_release_passes_every_check_and_nothing_changes() {
+async fn an_intact_release_passes_every_check_and_nothing_changes() {
     let host = Host::running("0.1.0").await;
     let before = (host.info(), host.driver.observe().await.unwrap());
     host.place("0.2.0").await;
     let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
-    assert_eq!(verdict(&checks), None, "{checks:#?}");
+    assert_eq!(failure(&checks), None, "{checks:#?}");
     for check in [
         "P1 ", "P2 ", "P3 ", "P3b ", "P4 ", "P5 ", "P6 ", "P7 ", "P8 ", "P9 ", "P10 ", "P11 ", "P12 ",
         "P13 ", "P14 ",
@@ -62,17 +62,17 @@ async fn a_sound_release_passes_every_check_and_nothing_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_release_without_relup_may_go_by_restart_only() {
+async fn a_release_without_a_relup_requires_a_restart() {
     let host = Host::running("0.2.0").await;
     host.place("0.4.0").await;
     let hot = host.driver.preflight(&transition("0.2.0", "0.4.0", Method::Hot)).await.unwrap();
-    assert_eq!(verdict(&hot), Some(("P3", true)), "{hot:#?}");
+    assert_eq!(failure(&hot), Some(("P3", true)), "{hot:#?}");
     let restart = host.driver.preflight(&transition("0.2.0", "0.4.0", Method::Restart)).await.unwrap();
-    assert_eq!(verdict(&restart), None, "{restart:#?}");
+    assert_eq!(failure(&restart), None, "{restart:#?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sabotage_is_named_by_the_check_that_is_for_it() {
+async fn each_sabotage_fails_the_matching_check() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let up = transition("0.1.0", "0.2.0", Method::Hot);
@@ -96,20 +96,20 @@ async fn sabotage_is_named_by_the_check_that_is_for_it() {
     ];
     for (file, edit, expected) in cases {
         let path = host.root().join(file);
-        let sound = fs::read(&path).unwrap();
-        let edited = edit(String::from_utf8_lossy(&sound).into_owned());
-        assert_ne!(edited.as_bytes(), sound, "{file} was not edited");
+        let original = fs::read(&path).unwrap();
+        let edited = edit(String::from_utf8_lossy(&original).into_owned());
+        assert_ne!(edited.as_bytes(), original, "{file} was not edited");
         fs::write(&path, edited).unwrap();
         let checks = host.driver.preflight(&up).await.unwrap();
-        fs::write(&path, sound).unwrap();
-        assert_eq!(verdict(&checks), Some(expected), "{file}: {checks:#?}");
+        fs::write(&path, original).unwrap();
+        assert_eq!(failure(&checks), Some(expected), "{file}: {checks:#?}");
         assert!(has_remedy(&checks), "{checks:#?}");
     }
-    assert_eq!(verdict(&host.driver.preflight(&up).await.unwrap()), None);
+    assert_eq!(failure(&host.driver.preflight(&up).await.unwrap()), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_torn_book_is_no_place_to_go_from() {
+async fn a_torn_releases_file_prevents_an_upgrade() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let reason = edited(&host, "releases/RELEASES", |text| text[..text.len() / 2].to_owned(), "P6").await;
@@ -125,7 +125,7 @@ async fn processes_that_do_not_answer_or_linger_in_old_code_are_listed() {
 
     host.get("/freeze").unwrap();
     let checks = host.driver.preflight(&up).await.unwrap();
-    assert_eq!(verdict(&checks), Some(("P11", true)), "{checks:#?}");
+    assert_eq!(failure(&checks), Some(("P11", true)), "{checks:#?}");
     assert!(reason_of(&checks, "P11").contains("shop_counter is suspended"), "{checks:#?}");
     host.get("/thaw").unwrap();
 
@@ -133,13 +133,13 @@ async fn processes_that_do_not_answer_or_linger_in_old_code_are_listed() {
     host.driver.install(&up).await.unwrap();
     let next = transition("0.2.0", "0.3.0", Method::Hot);
     let checks = host.driver.preflight(&next).await.unwrap();
-    assert_eq!(verdict(&checks), Some(("P13", false)), "{checks:#?}");
-    assert!(reason_of(&checks, "P13").contains("0.2.0 runs on trial"), "{checks:#?}");
+    assert_eq!(failure(&checks), Some(("P13", false)), "{checks:#?}");
+    assert!(reason_of(&checks, "P13").contains("0.2.0 is still a trial"), "{checks:#?}");
 
     // Old code was not drained, so the next load would kill the process.
     host.driver.commit(&up).await.unwrap();
     let checks = host.driver.preflight(&next).await.unwrap();
-    assert_eq!(verdict(&checks), Some(("P12", true)), "{checks:#?}");
+    assert_eq!(failure(&checks), Some(("P12", true)), "{checks:#?}");
     assert!(reason_of(&checks, "P12").contains("shop_lingering"), "{checks:#?}");
     assert!(has_remedy(&checks));
 }
@@ -152,22 +152,22 @@ async fn a_release_that_could_not_be_booted_as_it_is_configured_is_refused() {
     let up = transition("0.1.0", "0.2.0", Method::Restart);
     let release = host.root().join("releases/0.2.0");
     for (from, to, expected) in [
-        ("sys.config", "sys.config.src", "sys.config.src only"),
+        ("sys.config", "sys.config.src", "only sys.config.src"),
         ("sys.config", "aside", "sys.config is missing"),
-        ("vm.args", "vm.args.src", "vm.args.src only"),
+        ("vm.args", "vm.args.src", "only vm.args.src"),
         ("start.boot", "aside", "has no start.boot"),
     ] {
         fs::rename(release.join(from), release.join(to)).unwrap();
         let checks = host.driver.preflight(&up).await.unwrap();
         fs::rename(release.join(to), release.join(from)).unwrap();
-        assert_eq!(verdict(&checks), Some(("P5", false)), "{checks:#?}");
+        assert_eq!(failure(&checks), Some(("P5", false)), "{checks:#?}");
         assert!(reason_of(&checks, "P5").contains(expected), "{checks:#?}");
         assert!(has_remedy(&checks));
     }
     // In this layout the configuration is as open as in the archive.
     let mut checks = host.driver.preflight(&up).await.unwrap();
     checks.retain(|check| check.key() != "P16");
-    assert_eq!(verdict(&checks), None);
+    assert_eq!(failure(&checks), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -177,15 +177,15 @@ async fn a_version_whose_next_start_would_fail_is_refused_before_anything_change
     for (file, from, to, expected) in [
         ("versions/0.2.0/releases/0.2.0/vm.args", "+sbwt none", "+zzz 3", "bad -z option"),
         ("versions/0.2.0/releases/0.2.0/sys.config", "[{shop,", "[\"other\",{shop,", "other.config"),
-        ("releases/0.2.0/stand/bin/shop", "\n", "\nexit 3\n", "its script ends with exit status: 3"),
+        ("releases/0.2.0/stand/bin/shop", "\n", "\nexit 3\n", "did not start a VM (exit status: 3)"),
     ] {
-        let said = edited(&host, file, |text| text.replacen(from, to, 1), "P14").await;
-        assert!(said.contains(expected), "{said}");
+        let reason = edited(&host, file, |text| text.replacen(from, to, 1), "P14").await;
+        assert!(reason.contains(expected), "{reason}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_relup_that_replaces_native_code_is_no_hot_upgrade() {
+async fn a_relup_that_replaces_native_code_prevents_a_hot_upgrade() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let up = transition("0.1.0", "0.2.0", Method::Hot);
@@ -193,37 +193,37 @@ async fn a_relup_that_replaces_native_code_is_no_hot_upgrade() {
     let native = "-module(shop_routes).\n-export([load/0]).\nload() -> erlang:load_nif(\"priv/x\", 0).\n";
     fs::write(&source, native).unwrap();
     let ebin = host.tree("0.2.0").join("lib/shop-0.2.0/ebin");
-    let sound = fs::read(ebin.join("shop_routes.beam")).unwrap();
+    let original = fs::read(ebin.join("shop_routes.beam")).unwrap();
     let compiled = Command::new("erlc").arg("-o").arg(&ebin).arg(&source).status().unwrap();
     assert!(compiled.success());
     let checks = host.driver.preflight(&up).await.unwrap();
-    fs::write(ebin.join("shop_routes.beam"), sound).unwrap();
-    assert_eq!(verdict(&checks), Some(("P7b", true)), "{checks:#?}");
+    fs::write(ebin.join("shop_routes.beam"), original).unwrap();
+    assert_eq!(failure(&checks), Some(("P7b", true)), "{checks:#?}");
     assert!(reason_of(&checks, "P7b").contains("shop_routes"), "{checks:#?}");
     assert!(has_remedy(&checks));
-    assert_eq!(verdict(&host.driver.preflight(&up).await.unwrap()), None);
+    assert_eq!(failure(&host.driver.preflight(&up).await.unwrap()), None);
 }
 
 /// The reason that the check gives with the edited file. Without the edit every check must pass.
 async fn edited(host: &Host, file: &str, edit: impl FnOnce(String) -> String, key: &str) -> String {
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     let path = host.root().join(file);
-    let sound = fs::read_to_string(&path).unwrap();
-    let sabotaged = edit(sound.clone());
-    assert_ne!(sabotaged, sound, "{file} was not edited");
+    let original = fs::read_to_string(&path).unwrap();
+    let sabotaged = edit(original.clone());
+    assert_ne!(sabotaged, original, "{file} was not edited");
     fs::write(&path, sabotaged).unwrap();
     let checks = host.driver.preflight(&up).await.unwrap();
-    fs::write(&path, sound).unwrap();
+    fs::write(&path, original).unwrap();
     assert!(has_remedy(&checks), "{checks:#?}");
-    assert_eq!(verdict(&host.driver.preflight(&up).await.unwrap()), None);
+    assert_eq!(failure(&host.driver.preflight(&up).await.unwrap()), None);
     reason_of(&checks, key).to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_release_that_is_not_there_or_not_whole_is_refused() {
+async fn a_release_that_is_missing_or_incomplete_is_refused() {
     let host = Host::running("0.1.0").await;
     let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
-    assert_eq!(verdict(&checks), Some(("P1", false)), "{checks:#?}");
+    assert_eq!(failure(&checks), Some(("P1", false)), "{checks:#?}");
     assert!(reason_of(&checks, "P1").contains("0.2.0 is not registered"), "{checks:#?}");
     host.place("0.2.0").await;
     for missing in ["versions/0.2.0/lib/shop-0.2.0", "releases/0.2.0"] {
@@ -231,18 +231,18 @@ async fn a_release_that_is_not_there_or_not_whole_is_refused() {
         fs::rename(&path, &aside).unwrap();
         for method in [Method::Hot, Method::Restart] {
             let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", method)).await.unwrap();
-            assert_eq!(verdict(&checks), Some(("P1", false)), "{checks:#?}");
+            assert_eq!(failure(&checks), Some(("P1", false)), "{checks:#?}");
             assert!(reason_of(&checks, "P1").contains(missing), "{checks:#?}");
             assert!(has_remedy(&checks));
         }
         fs::rename(&aside, &path).unwrap();
     }
     let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
-    assert_eq!(verdict(&checks), None, "{checks:#?}");
+    assert_eq!(failure(&checks), None, "{checks:#?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_runtime_system_is_no_hot_upgrade() {
+async fn another_runtime_system_prevents_a_hot_upgrade() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let tree = host.tree("0.2.0");
@@ -269,14 +269,14 @@ async fn without_an_app_or_its_release_handler_there_is_no_hot_upgrade() {
     assert!(has_remedy(&checks));
     host.driver.stop().await.unwrap();
     let checks = host.driver.preflight(&up).await.unwrap();
-    assert!(reason_of(&checks, "P9").contains("does not run"), "{checks:#?}");
+    assert!(reason_of(&checks, "P9").contains("is not running"), "{checks:#?}");
     assert!(has_remedy(&checks));
     let restart = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Restart)).await.unwrap();
-    assert_eq!(verdict(&restart), None, "{restart:#?}");
+    assert_eq!(failure(&restart), None, "{restart:#?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_release_handler_itself_refuses_is_said_in_its_words() {
+async fn a_refusal_by_the_release_handler_is_quoted() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     // OTP carries out the instructions before the point of no return to find out whether they work.
@@ -290,10 +290,10 @@ async fn what_the_release_handler_itself_refuses_is_said_in_its_words() {
     host.get("/linger").unwrap();
     host.get("/reload").unwrap();
     let path = host.root().join("releases/0.2.0/relup");
-    let sound = fs::read_to_string(&path).unwrap();
-    fs::write(&path, soft(sound)).unwrap();
+    let original = fs::read_to_string(&path).unwrap();
+    fs::write(&path, soft(original)).unwrap();
     let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
-    assert_eq!(verdict(&checks), Some(("P10", true)), "{checks:#?}");
+    assert_eq!(failure(&checks), Some(("P10", true)), "{checks:#?}");
     assert!(reason_of(&checks, "P10").contains("shop_routes"), "{checks:#?}");
     assert!(has_remedy(&checks));
 }
@@ -331,7 +331,7 @@ fn unmet(planned_checks: &[PlannedCheck]) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_placed_yet_is_foreseen_as_far_as_it_can_be_told() {
+async fn a_dry_run_checks_what_it_can_before_the_release_is_placed() {
     let host = Host::running("0.1.0").await;
     let nothing_here = ["P1", "P5", "P7", "P14", "P2", "P3", "P3b", "P7b", "P4", "P10", "P11", "P12"];
     let before = planned_checks(&host, &up("0.2.0", None)).await;
@@ -348,7 +348,7 @@ async fn what_is_not_placed_yet_is_foreseen_as_far_as_it_can_be_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_its_description_a_release_that_is_not_placed_is_held_against_the_living_vm() {
+async fn with_its_description_a_release_that_is_not_placed_is_checked_against_the_running_vm() {
     let host = Host::running("0.1.0").await;
     let release = host.stage("0.2.0").tree.join("releases/0.2.0");
     let rel = fs::read(release.join("shop.rel")).unwrap();
@@ -358,8 +358,8 @@ async fn with_its_description_a_release_that_is_not_placed_is_held_against_the_l
         up("0.2.0", Some(Description { rel: rel.clone(), relup }))
     };
     let of_its_code = ["P1", "P5", "P7", "P14", "P3", "P7b", "P4", "P10"];
-    let sound = planned_checks(&host, &described(Some(&relup))).await;
-    assert_eq!((unknown(&sound), unmet(&sound)), (of_its_code.to_vec(), vec![]));
+    let intact = planned_checks(&host, &described(Some(&relup))).await;
+    assert_eq!((unknown(&intact), unmet(&intact)), (of_its_code.to_vec(), vec![]));
 
     for (edited, expected) in [
         (None, "P3"),
@@ -400,11 +400,11 @@ async fn planning_carries_out_no_part_of_a_relup() {
         assert_eq!((unknown(&found), unmet(&found)), (vec!["P10"], vec![]));
     }
     let prepared = host.driver.preflight(&up.transition).await.unwrap();
-    assert_eq!(verdict(&prepared), None);
+    assert_eq!(failure(&prepared), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_vm_that_hangs_costs_its_own_answers_alone() {
+async fn a_vm_that_hangs_affects_only_the_checks_that_need_it() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     host.signal(Signal::STOP).await;
@@ -414,9 +414,9 @@ async fn a_vm_that_hangs_costs_its_own_answers_alone() {
     assert_eq!(unknown(&found), ["P6", "P13", "P4", "P10", "P11", "P12"], "{found:#?}");
 }
 
-/// The VM keeps every atom that it is asked about, and cannot decode such a long one.
+/// The VM keeps every atom that it receives, and cannot decode such a long one.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_vm_is_asked_about_its_own_modules_only() {
+async fn the_vm_is_queried_about_its_own_modules_only() {
     let host = Host::running("0.1.0").await;
     let release = host.stage("0.2.0").tree.join("releases/0.2.0");
     let rel = fs::read(release.join("shop.rel")).unwrap();
@@ -425,6 +425,6 @@ async fn the_vm_is_asked_about_its_own_modules_only() {
     let relup = Some(relup.replace("point_of_no_return", &long).into_bytes());
     let found = planned_checks(&host, &up("0.2.0", Some(Description { rel, relup }))).await;
     assert_eq!(unmet(&found), Vec::<&str>::new(), "{found:#?}");
-    let slot = host.driver.liveness().borrow().clone();
-    assert!(matches!(slot, Liveness::Up { .. }), "{slot:?}");
+    let liveness = host.driver.liveness().borrow().clone();
+    assert!(matches!(liveness, Liveness::Up { .. }), "{liveness:?}");
 }

@@ -1,6 +1,6 @@
 //! What a release needs of the host: libraries, permissions, space, hardening, and a runtime system that starts.
 
-use super::{has_remedy, reason_of, verdict};
+use super::{failure, has_remedy, reason_of};
 use crate::support::{Host, transition};
 use relupd_core::driver::{CheckResult, Method, Outlook, Transition};
 use relupd_core::ids::Digest;
@@ -13,11 +13,11 @@ use std::path::PathBuf;
 use std::process::Command;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_this_host_does_not_have_is_named_before_anything_runs() {
+async fn missing_host_libraries_are_reported_before_anything_runs() {
     let host = Host::new();
     host.place("0.1.0").await;
     let first = Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
-    assert_eq!(verdict(&host.driver.preflight(&first).await.unwrap()), None);
+    assert_eq!(failure(&host.driver.preflight(&first).await.unwrap()), None);
 
     let erts = fs::read_dir(host.tree("0.1.0")).unwrap().map(|entry| entry.unwrap().path());
     let erts = erts.into_iter().find(|path| path.to_string_lossy().contains("/erts-")).unwrap();
@@ -26,21 +26,21 @@ async fn what_this_host_does_not_have_is_named_before_anything_runs() {
         (&b"libc.so.6\0"[..], &b"libq.so.6\0"[..], "libq.so.6 is not on this host"),
     ] {
         let program = erts.join("bin/epmd");
-        let sound = fs::read(&program).unwrap();
-        fs::write(&program, replaced(&sound, from, to)).unwrap();
+        let original = fs::read(&program).unwrap();
+        fs::write(&program, replaced(&original, from, to)).unwrap();
         let checks = host.driver.preflight(&first).await.unwrap();
-        fs::write(&program, &sound).unwrap();
-        assert_eq!(verdict(&checks), Some(("P7", false)), "{checks:#?}");
+        fs::write(&program, &original).unwrap();
+        assert_eq!(failure(&checks), Some(("P7", false)), "{checks:#?}");
         assert!(reason_of(&checks, "P7").contains(expected), "{checks:#?}");
     }
 
     // All of its libraries exist, but it does not start.
     let vm = erts.join("bin/beam.smp");
-    let sound = fs::read(&vm).unwrap();
+    let original = fs::read(&vm).unwrap();
     fs::write(&vm, "#!/bin/sh\necho broken >&2\nexit 3\n").unwrap();
     let checks = host.driver.preflight(&first).await.unwrap();
-    fs::write(&vm, &sound).unwrap();
-    assert_eq!(verdict(&checks), Some(("P14", false)), "{checks:#?}");
+    fs::write(&vm, &original).unwrap();
+    assert_eq!(failure(&checks), Some(("P14", false)), "{checks:#?}");
     assert!(reason_of(&checks, "P14").contains("broken"), "{checks:#?}");
     assert!(has_remedy(&checks));
 }
@@ -62,15 +62,15 @@ async fn what_the_apps_user_cannot_read_or_others_can_write_is_refused() {
     host.place("0.1.0").await;
     let first = Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
     for (path, mode, expected) in [
-        ("versions", 0o777, "can be written by others"),
-        ("versions/0.1.0/lib/shop-0.1.0", 0o700, "cannot be read by the app's user nobody"),
-        ("versions/0.1.0/releases/0.1.0/sys.config", 0o600, "cannot be read by the app's user nobody"),
+        ("versions", 0o777, "is writable by its group or by other users"),
+        ("versions/0.1.0/lib/shop-0.1.0", 0o700, "is not readable by the app's user nobody"),
+        ("versions/0.1.0/releases/0.1.0/sys.config", 0o600, "is not readable by the app's user nobody"),
     ] {
         let path = host.root().join(path);
-        let sound = fs::metadata(&path).unwrap().permissions();
+        let original = fs::metadata(&path).unwrap().permissions();
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         let checks = host.driver.preflight(&first).await.unwrap();
-        fs::set_permissions(&path, sound).unwrap();
+        fs::set_permissions(&path, original).unwrap();
         assert!(reason_of(&checks, "P8").contains(expected), "{checks:#?}");
         assert!(has_remedy(&checks));
     }
@@ -78,7 +78,7 @@ async fn what_the_apps_user_cannot_read_or_others_can_write_is_refused() {
     let library = host.tree("0.1.0").join("lib/shop-0.1.0");
     if chown(&library, Some(65534), None).is_ok() {
         let checks = host.driver.preflight(&first).await.unwrap();
-        assert!(reason_of(&checks, "P8").contains("belongs to the app's own user nobody"), "{checks:#?}");
+        assert!(reason_of(&checks, "P8").contains("is owned by the app's user nobody"), "{checks:#?}");
     }
 }
 
@@ -110,18 +110,18 @@ async fn required_hardening_that_a_program_lacks_is_refused() {
     let host = Host::with(|settings| settings.required_hardening = BTreeSet::from(["pie".to_owned()]));
     host.place("0.1.0").await;
     let first = Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
-    assert_eq!(verdict(&host.driver.preflight(&first).await.unwrap()), None, "Debian builds all of it PIE");
+    assert_eq!(failure(&host.driver.preflight(&first).await.unwrap()), None, "Debian builds all of it PIE");
 
     let host =
         Host::with(|settings| settings.required_hardening = BTreeSet::from(["immediate-binding".to_owned()]));
     host.place("0.1.0").await;
     let checks = host.driver.preflight(&first).await.unwrap();
-    assert_eq!(verdict(&checks), Some(("P15", false)), "{checks:#?}");
+    assert_eq!(failure(&checks), Some(("P15", false)), "{checks:#?}");
     assert!(reason_of(&checks, "P15").contains("lacks immediate-binding"), "{checks:#?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn native_code_for_another_processor_is_no_fault_of_a_release_that_has_its_own_beside_it() {
+async fn native_code_for_another_architecture_passes_if_there_is_also_a_build_for_this_one() {
     let host = Host::new();
     host.place("0.1.0").await;
     let first = Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
@@ -137,7 +137,7 @@ async fn native_code_for_another_processor_is_no_fault_of_a_release_that_has_its
     fs::create_dir_all(library.join("riscv")).unwrap();
     fs::write(library.join("riscv/shop_nif.so"), &foreign).unwrap();
     let checks = host.driver.preflight(&first).await.unwrap();
-    assert_eq!(verdict(&checks), None, "it may be firmware: {checks:#?}");
+    assert_eq!(failure(&checks), None, "it may be firmware: {checks:#?}");
     let warned = checks.iter().find(|check| check.key() == "P7").unwrap();
     let CheckResult::Warning { reason } = &warned.result else { panic!("{warned:?}") };
     assert!(reason.contains("lib/shop-0.1.0/priv/riscv/shop_nif.so"), "{reason}");
@@ -149,26 +149,26 @@ async fn native_code_for_another_processor_is_no_fault_of_a_release_that_has_its
 
     fs::write(&program, &foreign).unwrap();
     let checks = host.driver.preflight(&first).await.unwrap();
-    assert_eq!(verdict(&checks), Some(("P7", false)), "{checks:#?}");
-    assert!(reason_of(&checks, "P7").contains("bin/epmd was built for another processor"), "{checks:#?}");
+    assert_eq!(failure(&checks), Some(("P7", false)), "{checks:#?}");
+    assert!(reason_of(&checks, "P7").contains("bin/epmd was built for another architecture"), "{checks:#?}");
 }
 
 mod needs_mounts {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_host_without_room_is_refused_before_it_runs_full() {
+    async fn a_host_low_on_disk_space_is_refused_before_it_fills_up() {
         let host = Host::new();
         fs::create_dir(host.root()).unwrap();
         let disk = SmallDisk::mount(host.root(), "512m");
         host.place("0.1.0").await;
         let first = Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
-        assert_eq!(verdict(&host.driver.preflight(&first).await.unwrap()), None);
+        assert_eq!(failure(&host.driver.preflight(&first).await.unwrap()), None);
         fs::write(host.root().join("filler"), vec![0; 32 << 20]).unwrap();
         disk.resize("64m");
         let checks = host.driver.preflight(&first).await.unwrap();
-        assert_eq!(verdict(&checks), Some(("P8", false)), "{checks:#?}");
-        assert!(reason_of(&checks, "P8").contains("left"), "{checks:#?}");
+        assert_eq!(failure(&checks), Some(("P8", false)), "{checks:#?}");
+        assert!(reason_of(&checks, "P8").contains("inodes free"), "{checks:#?}");
         // A plan reports it as well, for a release that is not on the node.
         let other = Transition { from: None, ..transition("0.2.0", "0.2.0", Method::First) };
         let space = async |size| {
@@ -178,7 +178,7 @@ mod needs_mounts {
             planned_checks.into_iter().find(|found| found.name.starts_with("P8")).unwrap().outlook
         };
         assert!(matches!(space(0).await, Outlook::Known(CheckResult::Failed { .. })));
-        // The release's size counts, too: there is enough space for the running app, but not for another release.
+        // The release's size matters, too: there is enough space for the running app, but not for another release.
         disk.resize("256m");
         assert_eq!(space(0).await, Outlook::Known(CheckResult::Passed));
         assert!(matches!(space(256 << 20).await, Outlook::Known(CheckResult::Failed { .. })));

@@ -22,13 +22,13 @@ pub struct Host {
     pub faults: BTreeMap<String, Fault>,
     /// The settings that its VM was started with. A hot upgrade keeps them.
     started_with: SettingsId,
-    /// The variables of all settings that it has heard of.
+    /// The variables of all settings that it has received.
     environments: BTreeMap<SettingsId, BTreeMap<String, String>>,
-    /// It reverted by itself while it was out of reach.
+    /// It rolled back automatically while it was unreachable.
     orphaned: bool,
     boot: u32,
-    /// The VM boot that was verified; another one is a failed verdict.
-    judged: Option<u32>,
+    /// The VM boot that was verified; any other boot fails the trial.
+    verified_boot: Option<u32>,
 }
 
 pub enum Fault {
@@ -51,7 +51,7 @@ impl Host {
             environments: BTreeMap::new(),
             orphaned: false,
             boot: 1,
-            judged: None,
+            verified_boot: None,
         }
     }
 
@@ -61,18 +61,18 @@ impl Host {
         self.boot();
     }
 
-    pub fn takes_itself_back(&mut self) {
+    pub fn rolls_back_as_orphan(&mut self) {
         self.running = self.permanent.clone();
         self.orphaned = true;
         self.boot();
     }
 
-    /// Another VM has the settings that belong to what runs.
+    /// A new VM starts with the settings of the running revision.
     fn boot(&mut self) {
         self.started_with = self.running.as_ref().map_or(SettingsId::FOUND, |revision| revision.settings);
     }
 
-    fn hear_of_settings(&mut self, app: &App) {
+    fn receive_settings(&mut self, app: &App) {
         let environments = app.settings.iter().map(|(id, spec)| (*id, spec.environment.clone()));
         self.environments.extend(environments);
     }
@@ -107,7 +107,7 @@ impl Host {
     /// The host's next answer to its order, and the effect on the host.
     fn answer(&mut self, assignment: &Assignment, step: &Step, ended: bool) -> Option<Report> {
         let (from, to) = (assignment.from.as_ref().map(RevisionId::revision), &assignment.to.revision());
-        let trial_lost = self.judged.is_some_and(|judged| judged != self.boot);
+        let trial_lost = self.verified_boot.is_some_and(|boot| boot != self.boot);
         let fault = self.faults.get(assignment.order.verb());
         if matches!(fault, Some(Fault::Hangs)) {
             return None;
@@ -135,7 +135,7 @@ impl Host {
             _ if ended && !matches!(assignment.order, Order::Commit | Order::Revert) => None,
             (Order::Upgrade | Order::Drain, Step::Failed { .. }) => None,
             (Order::Upgrade | Order::Drain, _) if trial_lost => {
-                let boot = BootNonce(format!("life {}", self.judged.unwrap_or_default()));
+                let boot = BootNonce(format!("life {}", self.verified_boot.unwrap_or_default()));
                 let ended = Cause::VmEnded { boot, next: Some(self.nonce()), rebooted: true };
                 Some(Report::Failed { failure: Failure::VmDied { detail: FactOrText::Fact(ended) } })
             }
@@ -144,7 +144,7 @@ impl Host {
             }
             (Order::Upgrade, Step::Upgrading { stage: Stage::Installing, .. }) => {
                 self.install(to, assignment.method);
-                self.judged = Some(self.boot);
+                self.verified_boot = Some(self.boot);
                 Some(Report::Stage { stage: Stage::Baking })
             }
             (Order::Upgrade, Step::Upgrading { stage: Stage::Baking, .. }) => Some(match failed {
@@ -218,11 +218,11 @@ fn health(reason: String) -> Report {
     Report::Failed { failure: Failure::Health { check: "http".to_owned(), reason } }
 }
 
-/// One answer and one observation of every host within reach. False if there was nothing to report.
+/// One answer and one observation of every reachable host. False if there was nothing to report.
 pub fn answer_all(world: &mut World, hosts: &mut BTreeMap<u64, Host>) -> bool {
     let mut moved = false;
     for (number, host) in hosts.iter_mut().filter(|(_, host)| host.reachable) {
-        host.hear_of_settings(&world.state.apps[&app()]);
+        host.receive_settings(&world.state.apps[&app()]);
         moved |= answer(world, *number, host);
     }
     for (number, host) in hosts.iter().filter(|(_, host)| host.reachable) {
@@ -235,7 +235,7 @@ fn answer(world: &mut World, number: u64, host: &mut Host) -> bool {
     let node = node(number);
     let Some(instance) = world.state.apps[&app()].instances.get(&node) else { return false };
     let Some(assignment) = instance.assignment.clone() else {
-        host.judged = None;
+        host.verified_boot = None;
         return false;
     };
     let rollout = &world.state.rollouts[&assignment.rollout];
@@ -243,12 +243,12 @@ fn answer(world: &mut World, number: u64, host: &mut Host) -> bool {
     let ended = rollout.phase.is_terminal();
     let step = rollout.nodes[&node].step.clone();
     if assignment.order == Order::Prepare {
-        host.judged = None;
+        host.verified_boot = None;
     }
     if std::mem::take(&mut host.orphaned) && !decided && !ended {
         let outcome = OrphanOutcome::Back { version: host.permanent.clone() };
-        let told = Command::ReportOrphan { node, app: app(), rollout: assignment.rollout, outcome };
-        world.apply(told).unwrap();
+        let report = Command::ReportOrphan { node, app: app(), rollout: assignment.rollout, outcome };
+        world.apply(report).unwrap();
         return true;
     }
     let before = (host.running.clone(), host.permanent.clone());

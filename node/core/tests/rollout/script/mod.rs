@@ -15,7 +15,7 @@ use std::fmt::Write as _;
 const MOMENTS: [&str; 8] =
     ["preparing", "canary", "batch", "draining", "ready", "decided", "halted", "reverting"];
 
-/// Plays the script, once per moment if it says so.
+/// Plays the script, once per moment if it contains `each MOMENT`.
 fn play_all(name: &str, script: &str, origin: Origin) -> Vec<(Option<&'static str>, Played)> {
     if !script.lines().any(|line| line.trim() == "each MOMENT") {
         return vec![(None, Player::play(name, script, origin))];

@@ -22,12 +22,12 @@ pub struct Player {
     world: World,
     hosts: BTreeMap<u64, Host>,
     policy: Vec<String>,
-    /// The variables that `nodes` begins with.
+    /// The variables that `nodes` starts with.
     environment: BTreeMap<String, String>,
     timers: Timers,
     now: Monotonic,
-    /// Nodes that the leader does not hear, and since when.
-    unheard: BTreeMap<u64, Monotonic>,
+    /// Nodes that the leader cannot reach, and since when.
+    silent_since: BTreeMap<u64, Monotonic>,
     transcript: Transcript,
     origin: Origin,
 }
@@ -54,7 +54,7 @@ impl Player {
             environment: BTreeMap::new(),
             timers: Timers::default(),
             now: Monotonic::default(),
-            unheard: BTreeMap::new(),
+            silent_since: BTreeMap::new(),
             transcript: Transcript::default(),
             origin,
         };
@@ -72,7 +72,7 @@ impl Player {
         }
         player.run_until("the end", |_| false);
         let before = player.world.state.clone();
-        assert!(!player.turn(), "{name}: one more step");
+        assert!(!player.tick(), "{name}: one more step");
         assert_eq!(before, player.world.state, "{name}: one more step changed something");
         player.show_hosts();
         Played { transcript: player.transcript.end(&player.world), end: player.world.state }
@@ -99,8 +99,8 @@ impl Player {
             }
             ["leader", "changes"] => {
                 self.timers = Timers::default();
-                self.unheard.values_mut().for_each(|since| *since = self.now);
-                self.look();
+                self.silent_since.values_mut().for_each(|since| *since = self.now);
+                self.update_view();
             }
             ["why"] => self.why(),
             ["pause"] => self.order(|rollout| Command::Pause { rollout }),
@@ -129,14 +129,14 @@ impl Player {
         match event {
             ["dies"] => {
                 host.reachable = false;
-                self.unheard.insert(number, now);
+                self.silent_since.insert(number, now);
             }
             ["is", "back"] => {
                 host.reachable = true;
-                self.unheard.remove(&number);
+                self.silent_since.remove(&number);
             }
             ["reboots"] => host.reboots(),
-            ["takes", "itself", "back"] => host.takes_itself_back(),
+            ["takes", "itself", "back"] => host.rolls_back_as_orphan(),
             ["is", "sick"] => host.healthy = Some(false),
             ["is", "well"] => {
                 host.healthy = Some(true);
@@ -201,12 +201,12 @@ impl Player {
     fn start(&mut self, goal: &Goal) {
         let draft = match plan::draft(&self.world.state, &app(), goal) {
             Ok(draft) => draft,
-            Err(rejection) => return self.transcript.say(&format!("refused: {rejection}")),
+            Err(rejection) => return self.transcript.print(&format!("refused: {rejection}")),
         };
         for step in &draft.steps {
             let from = self.transcript.revision(step.from.as_ref());
             let canary = if step.canary { ", canary" } else { "" };
-            self.transcript.say(&format!(
+            self.transcript.print(&format!(
                 "{} from {from}, {}{canary}: {}",
                 step.node,
                 step.method,
@@ -216,7 +216,7 @@ impl Player {
         let Ok(Applied::Plan(plan)) = self.world.apply(draft.into_command()) else { panic!("no plan") };
         if self.transcript.names_settings {
             let to = self.transcript.revision(Some(&self.world.state.plans[&plan].to));
-            self.transcript.say(&format!("leads to {to}"));
+            self.transcript.print(&format!("the target is {to}"));
         }
         self.try_to(Command::StartRollout { plan });
     }
@@ -232,7 +232,7 @@ impl Player {
 
     fn try_to(&mut self, command: Command) {
         if let Err(rejection) = self.world.apply(command) {
-            self.transcript.say(&format!("refused: {rejection}"));
+            self.transcript.print(&format!("refused: {rejection}"));
         }
         self.transcript.catch_up(&self.world);
     }
@@ -277,22 +277,22 @@ impl Player {
             self.transcript.heading("at the end the hosts run");
             let lines: Vec<String> =
                 self.hosts.iter().map(|(number, host)| format!("n{number} {}", host.runs())).collect();
-            lines.iter().for_each(|line| self.transcript.say(line));
+            lines.iter().for_each(|line| self.transcript.print(line));
         }
     }
 
     fn why(&mut self) {
-        self.look();
+        self.update_view();
         let silence = self.world.silence.clone();
         let waits = Review::of(&self.world.state, &silence, &self.timers).waits;
         let lines: Vec<String> = waits.values().flatten().map(ToString::to_string).collect();
-        lines.iter().for_each(|line| self.transcript.say(line));
+        lines.iter().for_each(|line| self.transcript.print(line));
     }
 
     fn run_until(&mut self, what: &str, done: impl Fn(&Rollout) -> bool) {
         for _ in 0..1000 {
             if self.world.state.rollouts.values().next_back().is_some_and(|rollout| done(rollout))
-                || !self.turn()
+                || !self.tick()
             {
                 return;
             }
@@ -301,16 +301,16 @@ impl Player {
     }
 
     /// Updates the leader's view: silent nodes and elapsed time.
-    fn look(&mut self) {
+    fn update_view(&mut self) {
         for number in self.hosts.keys() {
-            let silent = self.unheard.get(number).map_or(Duration::ZERO, |since| self.now.since(*since));
+            let silent = self.silent_since.get(number).map_or(Duration::ZERO, |since| self.now.since(*since));
             self.world.silence.insert(node(*number), silent);
         }
         self.timers.advance(&self.world.state, self.now);
     }
 
     /// Applies the decisions that are due, or else one answer of every host. False if nothing changed.
-    fn turn(&mut self) -> bool {
+    fn tick(&mut self) -> bool {
         let moved = self.decide() || answer_all(&mut self.world, &mut self.hosts);
         self.transcript.catch_up(&self.world);
         moved
@@ -318,7 +318,7 @@ impl Player {
 
     /// Applies the leader's decisions. False if there are none.
     fn decide(&mut self) -> bool {
-        self.look();
+        self.update_view();
         let (state, silence) = (self.world.state.clone(), self.world.silence.clone());
         let round = Review::of(&state, &silence, &self.timers);
         let mut moved = false;

@@ -10,7 +10,7 @@ pub struct Transcript {
     lines: Vec<String>,
     events: u64,
     phase: Option<String>,
-    /// The script is about settings, so pairs are shown with theirs.
+    /// The script is about settings, so revisions are shown with their settings.
     pub names_settings: bool,
 }
 
@@ -19,7 +19,7 @@ impl Transcript {
         self.lines.push(format!("> {line}"));
     }
 
-    pub fn say(&mut self, line: &str) {
+    pub fn print(&mut self, line: &str) {
         self.lines.push(format!("    {}", by_name(line)));
     }
 
@@ -48,7 +48,7 @@ impl Transcript {
             })
             .collect();
         self.events = world.state.next.event - 1;
-        new.iter().for_each(|line| self.say(line));
+        new.iter().for_each(|line| self.print(line));
         let newest = world.state.rollouts.values().next_back();
         let phase = newest.map(|rollout| format!("{}: {}", rollout.id, phase(&rollout.phase)));
         if phase != self.phase {
@@ -69,7 +69,7 @@ impl Transcript {
                 by_name(&ending(&rollout.phase, &world.state))
             ));
             for (node, progress) in rollout.in_order() {
-                self.say(&format!("{node} {}", step(&progress.step)));
+                self.print(&format!("{node} {}", step(&progress.step)));
             }
         }
         let app = &world.state.apps[&app()];
@@ -79,10 +79,10 @@ impl Transcript {
             let settled = self.revision(instance.settled.as_ref());
             let order =
                 instance.assignment.as_ref().map(|order| format!(", ordered to {}", order.order.verb()));
-            self.say(&format!("{node} is settled on {settled}{}", order.unwrap_or_default()));
+            self.print(&format!("{node} is settled on {settled}{}", order.unwrap_or_default()));
         }
         for quarantine in world.state.quarantine.values() {
-            self.say(&format!(
+            self.print(&format!(
                 "{} is quarantined: {}",
                 quarantine.version,
                 quarantine.reason.words(words::failure)
@@ -127,10 +127,10 @@ fn ending(phase: &Phase, names: &dyn Names) -> String {
 
 fn step(step: &Step) -> String {
     match step {
-        Step::Skipped { reason } => format!("left out: {}", reason.words(words::left_out)),
+        Step::Skipped { reason } => format!("skipped: {}", reason.words(words::left_out)),
         Step::Failed { failure } => format!("failed: {failure}"),
-        Step::Reverted { by: Some(strategy) } => format!("reverted by {strategy}"),
-        Step::Reverted { by: None } => "reverted".to_owned(),
+        Step::Reverted { by: Some(strategy) } => format!("rolled back by {strategy}"),
+        Step::Reverted { by: None } => "rolled back".to_owned(),
         other => {
             let text = format!("{other:?}");
             let name = text.split([' ', '{']).next().unwrap_or_default().to_lowercase();
