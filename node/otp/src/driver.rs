@@ -4,16 +4,10 @@
 //!
 //! Every step observes, checks, acts and observes again. A step whose work is already done succeeds.
 
-use crate::settings::ErlangSettings;
-use relupd_host::driver::backend::{
-    Installer, NextStart, PlannedTransition, Preflight, Process, ReleaseFiles, ReleaseStore, SettingsSource,
-    StagedRelease, Wanted,
-};
-use relupd_host::driver::{Backend, Driver, Steps};
-
 use crate::layout::Layout;
 use crate::link::{Link, LinkError};
 use crate::observe::VmState;
+use crate::settings::ErlangSettings;
 use crate::vm::{Md5, VmClient, explain};
 use async_trait::async_trait;
 use relupd_core::agent::action::RootFate;
@@ -23,16 +17,16 @@ use relupd_core::driver::{
 };
 use relupd_core::ids::{ReleaseVersion, SettingsId};
 use relupd_core::slots::Slot;
-use relupd_host::driver::removal::{PlacedReleases, Removal, placed_in};
+use relupd_host::driver::backend::{
+    Installer, NextStart, PlannedTransition, Preflight, Process, SettingsSource,
+};
 use relupd_host::driver::start::{Direction, clear_stopped, mark_stopped, prepare_run_directory, retire};
+use relupd_host::driver::{Backend, Driver, Steps};
 use relupd_host::redact::Redactor;
 use relupd_host::service::slots::{CurrentSlot, SlotsFile};
 use relupd_host::service::{Service, ServiceState};
 use relupd_host::settings::app::AppSettings;
 use relupd_host::settings::start::{SETTINGS, StartSettings};
-use relupd_release::Digest;
-use relupd_release::manifest::Manifest;
-use relupd_release::verify::Difference;
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
 use std::net::IpAddr;
@@ -80,13 +74,9 @@ impl ErlangDriver {
         link.redactor = Redactor::of(settings.app.as_str());
         link.follow(record.current());
         let vm = VmClient::new(link.clone());
+        let (launch, variables) = (settings.launch(), settings.variables.clone());
         Ok(Self {
-            start_settings: Arc::new(AppSettings::new(
-                settings.launch(),
-                layout.run(),
-                Arc::clone(&service),
-                settings.variables.clone(),
-            )),
+            start_settings: Arc::new(AppSettings::new(launch, layout.run(), service.clone(), variables)),
             settings,
             layout,
             service,
@@ -123,58 +113,6 @@ impl Backend for ErlangDriver {
         let steps = Steps::new(self.clone(), self.start_settings.clone(), source);
         let (steps, hooks) = (Steps { overlap: Some(self.clone()), ..steps }, self.settings.hooks.clone());
         Driver::new(self, steps, hooks)
-    }
-}
-
-#[async_trait]
-impl ReleaseFiles for ErlangDriver {
-    async fn staging_directory(&self) -> Result<Option<PathBuf>, DriverError> {
-        self.make_staging_directory().await.map(Some)
-    }
-
-    async fn placed_releases(&self) -> Result<PlacedReleases, DriverError> {
-        placed_in(self.layout.releases()).await
-    }
-
-    async fn is_deleted(&self, version: &ReleaseVersion) -> Result<bool, DriverError> {
-        self.deleted(version).await
-    }
-
-    async fn damage(
-        &self,
-        version: &ReleaseVersion,
-        manifest: Arc<Manifest>,
-    ) -> Result<Vec<Difference>, DriverError> {
-        self.damaged_files(version, manifest).await
-    }
-}
-
-#[async_trait]
-impl ReleaseStore for ErlangDriver {
-    async fn is_placed(&self, version: &ReleaseVersion, manifest: &Digest) -> Result<bool, DriverError> {
-        // The preflight reports an unresponsive VM.
-        Ok(self.placed(version, manifest).await? && self.handler_knows(version).await.unwrap_or(true))
-    }
-
-    async fn place(&self, release: &StagedRelease) -> Result<(), DriverError> {
-        self.place_release(release).await
-    }
-
-    async fn place_for_plan(&self, release: &StagedRelease) -> Result<(), DriverError> {
-        self.place_release_for_plan(release).await
-    }
-
-    async fn mend(&self, release: &StagedRelease) -> Result<(), DriverError> {
-        self.place_again(release).await
-    }
-
-    async fn remove_unplanned(&self, is_wanted: &Wanted) -> Result<bool, DriverError> {
-        self.remove_unplanned_releases(is_wanted).await
-    }
-
-    async fn remove(&self, version: &ReleaseVersion, manifest: Digest) -> Result<Removal, DriverError> {
-        let Ok(_alone) = self.observing.try_write() else { return Ok(Removal::Later) };
-        self.remove_release(version, manifest).await
     }
 }
 

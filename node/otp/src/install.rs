@@ -45,7 +45,7 @@ impl ErlangDriver {
             }
             expect(WHAT, &observed, from, &transition.operation)?;
             if !self.start_settings.are_numbered().await {
-                self.service.save_previous(from, &self.start_settings.planned.clone()).await?;
+                self.service.save_previous(from, &self.start_settings.planned).await?;
             }
             self.expect_relup(WHAT, from, &transition.to.version).await?;
             self.render_configurations(WHAT, [from, &transition.to.version]).await?;
@@ -185,7 +185,7 @@ impl ErlangDriver {
         if let Some(from) = observed.version().filter(|running| Some(*running) == transition.old_version())
             && !is_numbered
         {
-            self.service.save_previous(from, &self.start_settings.planned.clone()).await?;
+            self.service.save_previous(from, &self.start_settings.planned).await?;
         }
         self.end_foreign(WHAT).await?;
         self.halt().await?;

@@ -8,6 +8,7 @@ use crate::place::missing;
 use relupd_core::driver::{Condition, DriverError, Method, Observation, RollbackStrategy, Transition};
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_core::words::seen;
+use relupd_host::driver::backend::ReleaseFiles as _;
 use relupd_host::driver::checks::or_nothing;
 use relupd_host::driver::removal::marker;
 use relupd_host::driver::start::Direction;
@@ -152,7 +153,7 @@ impl ErlangDriver {
             observed = classify(&sources);
         }
         // The agent restores releases that the cluster has. For any other, the running VM is the only copy left.
-        if observed.condition.is_torn() && self.deleted(decided).await? {
+        if observed.condition.is_torn() && self.is_deleted(decided).await? {
             return Err(DriverError::Refused {
                 what: WHAT,
                 reason: format!("directories of {decided} were deleted"),

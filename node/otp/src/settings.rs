@@ -6,7 +6,6 @@ use relupd_host::driver::start::AppUser;
 use relupd_host::service::Launch;
 use relupd_host::settings::host_variables::HostVariables;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,22 +42,9 @@ pub struct ErlangSettings {
 
 impl ErlangSettings {
     pub fn launch(&self) -> Launch {
-        let text = |path: &Path| path.to_string_lossy().into_owned();
-        Launch {
-            instance: self.app.as_str().to_owned(),
-            program: self.relupd.clone(),
-            arguments: vec![
-                "launch".to_owned(),
-                self.app.as_str().to_owned(),
-                "--root".to_owned(),
-                text(&self.root),
-                "--run-directory".to_owned(),
-                text(&self.run_directory),
-            ],
-            environment: self.environment.clone(),
-            directory: self.root.clone(),
-            user: self.user.as_ref().map(|user| user.name.clone()),
-        }
+        let launch = Launch::of(&self.app, &self.relupd, &self.root, &self.run_directory);
+        let user = self.user.as_ref().map(|user| user.name.clone());
+        Launch { environment: self.environment.clone(), user, ..launch }
     }
 }
 

@@ -1,7 +1,5 @@
 //! Creates an app's driver and service manager from its spec.
 
-use relupd_sys::program::{self, is_unit};
-
 use crate::config::Settings;
 use relupd_core::spec::{DriverKind, Hooks, HotPolicy, ResolvedSpec, ServiceKind};
 use relupd_host::driver::Backend;
@@ -18,6 +16,7 @@ use relupd_host::settings::host_variables::HostVariables;
 use relupd_host::tasks::TaskHost;
 use relupd_otp::driver::ErlangDriver;
 use relupd_otp::settings::{ErlangSettings, Timeouts};
+use relupd_sys::program::{self, is_unit};
 use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;

@@ -130,7 +130,7 @@ fn preparing(view: &View<'_>, node: NodeId, cannot_fetch: Option<&str>) -> Readi
             Readiness::Leave(Decision::Skip { node, reason })
         }
         (true, Unreachable::Refuse) => {
-            Readiness::Refuse(vec![refusal(Some(node), "reachability", NotReady::OutOfReach)])
+            Readiness::Refuse(vec![refusal(Some(node), "reach", NotReady::OutOfReach)])
         }
         (false, _) if stalled < deadline => {
             Readiness::Wait(Waiting::Preparing { node, waited: stalled, deadline })

@@ -83,7 +83,7 @@ pub(super) fn cause(cause: &Cause) -> String {
             let what = match (rebooted, next) {
                 (true, _) => "the host rebooted",
                 (false, Some(_)) => "it restarted",
-                (false, None) => "it exited",
+                (false, None) => "it ended",
             };
             let next = next.as_ref().map(|next| format!(", then {next}")).unwrap_or_default();
             format!("{what} (boot nonce {boot}{next})")

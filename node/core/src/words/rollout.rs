@@ -133,7 +133,7 @@ pub fn refusal(refusal: &Refusal) -> String {
     refusal.reason.words(unready)
 }
 
-fn unready(why: &NotReady) -> String {
+pub(super) fn unready(why: &NotReady) -> String {
     match why {
         NotReady::RolloutDeadline => "preparation timed out".to_owned(),
         NotReady::CannotFetch { reason } | NotReady::NotHot { reason, .. } => reason.clone(),
@@ -222,7 +222,7 @@ pub fn stranded_remedy(stranded: &Stranded, names: &dyn Names) -> String {
 }
 
 /// The last error of each rollback strategy.
-fn last_of_each(tried: &[TriedStrategy]) -> String {
+pub(super) fn last_of_each(tried: &[TriedStrategy]) -> String {
     let is_last = |(index, one): &(usize, &TriedStrategy)| {
         tried[index + 1..].iter().all(|later| later.strategy != one.strategy)
     };

@@ -50,6 +50,7 @@ fn a_release_is_in_use_while_any_node_runs_it_or_is_ordered_to() {
             instance(world, 1).observed = Some(observed);
         }),
         ("ordered", |world| {
+            world.state.next.generation = 2;
             instance(world, 1).assignment = Some(Assignment {
                 generation: Generation(1),
                 rollout: RolloutId(1),

@@ -6,15 +6,12 @@ mod observe;
 pub(super) mod process;
 mod steps;
 
-use crate::driver::backend::{
-    Installer, PlannedTransition, Preflight, Process, ReleaseFiles, ReleaseStore, SettingsSource,
-    SettingsStore, StagedRelease, Wanted,
-};
+use crate::driver::backend::{Process, ReleaseFiles, SettingsSource, SettingsStore};
 use crate::driver::hooks::AppHooks;
-use crate::driver::removal::{PlacedReleases, Removal, placed_in};
+use crate::driver::removal::{PlacedReleases, placed_in};
 use crate::driver::start::{AppUser, Direction, clear_stopped, mark_stopped, prepare_run_directory, retire};
 use crate::driver::{Backend, Driver, Steps};
-use crate::files::{AtPath, PlannedReleases, blocking, ensure_directory, exists};
+use crate::files::{blocking, exists};
 use crate::launcher::program::VERSION;
 use crate::service::{self, Launch, Service, ServiceState};
 use crate::settings::app::AppSettings;
@@ -23,15 +20,11 @@ use crate::settings::start::SETTINGS;
 use async_trait::async_trait;
 use layout::RestartLayout;
 use relupd_core::agent::action::RootFate;
-use relupd_core::driver::{
-    Check, Drained, DriverError, Liveness, Measured, Observation, PlannedCheck, Purge, RollbackStrategy,
-    Transition,
-};
+use relupd_core::driver::{DriverError, Liveness, Observation};
 use relupd_core::ids::{AppName, BootNonce, ReleaseVersion, SettingsId};
-use relupd_release::Digest;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
@@ -63,27 +56,11 @@ pub struct RestartSettings {
 
 impl RestartSettings {
     fn launch(&self) -> Launch {
-        let text = |path: &Path| path.to_string_lossy().into_owned();
-        let mut arguments = vec![
-            "launch".to_owned(),
-            self.app.as_str().to_owned(),
-            "--root".to_owned(),
-            text(&self.root),
-            "--run-directory".to_owned(),
-            text(&self.run_directory),
-            "--program".to_owned(),
-            text(&self.command),
-            "--".to_owned(),
-        ];
-        arguments.extend(self.arguments.iter().cloned());
-        Launch {
-            instance: self.app.as_str().to_owned(),
-            program: self.relupd.clone(),
-            arguments,
-            environment: self.environment.clone(),
-            directory: self.root.clone(),
-            user: self.user.as_ref().map(|user| user.name.clone()),
-        }
+        let mut launch = Launch::of(&self.app, &self.relupd, &self.root, &self.run_directory);
+        let program = ["--program", &self.command.to_string_lossy(), "--"].map(str::to_owned);
+        launch.arguments.extend(program.into_iter().chain(self.arguments.clone()));
+        let user = self.user.as_ref().map(|user| user.name.clone());
+        Launch { environment: self.environment.clone(), user, ..launch }
     }
 }
 
@@ -111,13 +88,9 @@ impl RestartDriver {
             path: "/proc/sys/kernel/random/boot_id".into(),
             source,
         })?;
+        let (launch, variables) = (settings.launch(), settings.variables.clone());
         Ok(Self {
-            start_settings: Arc::new(AppSettings::new(
-                settings.launch(),
-                layout.run(),
-                Arc::clone(&service),
-                settings.variables.clone(),
-            )),
+            start_settings: Arc::new(AppSettings::new(launch, layout.run(), service.clone(), variables)),
             settings,
             layout,
             service,
@@ -154,51 +127,6 @@ impl ReleaseFiles for RestartDriver {
     async fn is_deleted(&self, version: &ReleaseVersion) -> Result<bool, DriverError> {
         let directory = self.layout.version(version);
         blocking("inspect the placed release", move || Ok(!exists(&directory)?)).await
-    }
-}
-
-#[async_trait]
-impl ReleaseStore for RestartDriver {
-    async fn is_placed(&self, version: &ReleaseVersion, manifest: &Digest) -> Result<bool, DriverError> {
-        self.placed(version, manifest).await
-    }
-
-    async fn place(&self, release: &StagedRelease) -> Result<(), DriverError> {
-        self.place_release(release).await
-    }
-
-    async fn place_for_plan(&self, release: &StagedRelease) -> Result<(), DriverError> {
-        let (layout, version) = (self.layout.clone(), release.version.clone());
-        blocking("place", move || {
-            // An existing release was not placed only for a plan.
-            if exists(&layout.version(&version))? {
-                return Ok(());
-            }
-            let versions = layout.versions();
-            ensure_directory(&versions, 0o755).at(&versions)?;
-            PlannedReleases::of(&versions).add(&version)
-        })
-        .await?;
-        self.place_release(release).await
-    }
-
-    async fn remove_unplanned(&self, is_wanted: &Wanted) -> Result<bool, DriverError> {
-        self.remove_unplanned_releases(is_wanted).await
-    }
-
-    async fn remove(&self, version: &ReleaseVersion, manifest: Digest) -> Result<Removal, DriverError> {
-        self.remove_release(version, manifest).await
-    }
-}
-
-#[async_trait]
-impl Preflight for RestartDriver {
-    async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
-        self.preflight_checks(transition).await
-    }
-
-    async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {
-        self.planned_checks(planned).await
     }
 }
 
@@ -253,37 +181,6 @@ impl Process for RestartDriver {
     async fn retire(&self, root: RootFate) -> Result<(), DriverError> {
         self.halt().await?;
         retire(self.layout.root(), &self.settings.app, root).await
-    }
-}
-
-#[async_trait]
-impl Installer for RestartDriver {
-    async fn install(&self, transition: &Transition) -> Result<(), DriverError> {
-        let (planned, version) =
-            (PlannedReleases::of(&self.layout.versions()), transition.to.version.clone());
-        blocking("install", move || planned.remove(&version)).await?;
-        self.install_trial(transition).await
-    }
-
-    async fn verify(&self, transition: &Transition) -> Result<Option<Measured>, DriverError> {
-        self.verify_trial(transition).await.map(|()| None)
-    }
-
-    async fn drain(&self, _transition: &Transition, _purge: Purge) -> Result<Drained, DriverError> {
-        self.running_nonce().await.map(Drained::Clear)
-    }
-
-    async fn commit(&self, transition: &Transition) -> Result<(), DriverError> {
-        self.make_permanent(&transition.to.version).await?;
-        self.start_settings.committed().await
-    }
-
-    async fn restore(&self, transition: &Transition, strategy: RollbackStrategy) -> Result<(), DriverError> {
-        self.try_strategy(transition, strategy).await
-    }
-
-    async fn repair(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {
-        self.repair_towards(decided).await
     }
 }
 

@@ -3,11 +3,14 @@
 use super::RestartDriver;
 use super::layout::{PointerFile, RestartLayout, debris, read_pointer};
 use crate::driver::backend::PlannedTransition;
+use crate::driver::backend::Preflight;
+use crate::driver::backend::ReleaseStore as _;
 use crate::driver::checks::{check, check_current_version, failed, not_hot};
 use crate::driver::pointer::LEFTOVER_TRIAL;
 use crate::driver::removal::marker;
 use crate::files::{AtPath, PathError, blocking};
 use crate::service::foreign;
+use async_trait::async_trait;
 use relupd_core::driver::{
     Check, CheckResult, Condition, DriverError, Method, Observation, Outlook, PlannedCheck, Running,
     Transition,
@@ -57,8 +60,11 @@ impl RestartDriver {
         }
         Ok(classify(disk, process))
     }
+}
 
-    pub(super) async fn preflight_checks(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
+#[async_trait]
+impl Preflight for RestartDriver {
+    async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
         let mut checks = Vec::new();
         // The version to roll back to must be complete before the upgrade starts.
         for version in transition.old_version().into_iter().chain([&transition.to.version]) {
@@ -83,12 +89,9 @@ impl RestartDriver {
         Ok(checks)
     }
 
-    pub(super) async fn planned_checks(
-        &self,
-        planned: &PlannedTransition,
-    ) -> Result<Vec<PlannedCheck>, DriverError> {
+    async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {
         let PlannedTransition { transition, manifest, description: _, size: _ } = planned;
-        let is_here = self.placed(&transition.to.version, manifest).await?;
+        let is_here = self.is_placed(&transition.to.version, manifest).await?;
         let target = placed_name(&transition.to.version);
         let dry_run = |check: Check| {
             if is_here || check.name != target {
@@ -97,7 +100,7 @@ impl RestartDriver {
             let reason = "not known yet: the release is not on this node";
             PlannedCheck { name: check.name, outlook: Outlook::Unknown { reason: reason.to_owned() } }
         };
-        Ok(self.preflight_checks(transition).await?.into_iter().map(dry_run).collect())
+        Ok(self.preflight(transition).await?.into_iter().map(dry_run).collect())
     }
 }
 

@@ -2,15 +2,22 @@
 
 use super::RestartDriver;
 use super::layout::{PointerFile, RestartLayout, debris, read_pointer};
+use crate::driver::backend::Installer;
+use crate::driver::backend::ReleaseStore;
 use crate::driver::backend::{ReleaseFiles as _, StagedRelease, Wanted};
 use crate::driver::checks::or_nothing;
 use crate::driver::removal::{MARKER, Remains, Removal, marker, move_aside};
 use crate::driver::start::Direction;
+use crate::files::ensure_directory;
 use crate::files::{AtPath, PathError, PlannedReleases, blocking, exists, move_tree, remove_tree, sync_tree};
+use async_trait::async_trait;
+use relupd_core::driver::Drained;
+use relupd_core::driver::Measured;
+use relupd_core::driver::Purge;
 use relupd_core::driver::{
     Condition, DriverError, Method, Observation, RollbackStrategy, Running, Transition,
 };
-use relupd_core::ids::{BootNonce, ReleaseVersion};
+use relupd_core::ids::ReleaseVersion;
 use relupd_core::words::seen;
 use relupd_release::Digest;
 use relupd_sys::durable;
@@ -18,93 +25,6 @@ use std::fs;
 use std::path::Path;
 
 impl RestartDriver {
-    /// Stops the app, writes the trial file, and starts the app as `to`. A reboot removes the trial file.
-    pub(super) async fn install_trial(&self, transition: &Transition) -> Result<(), DriverError> {
-        const WHAT: &str = "install by restart";
-        let refused = |reason: String, remedy: &str| {
-            Err(DriverError::Refused { what: WHAT, reason, remedy: remedy.to_owned() })
-        };
-        if transition.method == Method::Hot {
-            return refused("this driver cannot hot upgrade".to_owned(), "use the method `restart`");
-        }
-        let observed = self.observation().await?;
-        if observed.is_whole() && observed.version() == Some(&transition.to.version) {
-            return Ok(());
-        }
-        if observed.permanent_version() != transition.old_version() {
-            let [permanent, from] = [observed.permanent_version(), transition.old_version()].map(or_nothing);
-            let reason = format!("{permanent} is permanent instead of {from}");
-            return refused(reason, "create a new plan");
-        }
-        self.expect_placed(WHAT, &transition.to.version).await?;
-        if let Some(reason) = observed.without_relupd() {
-            return refused(reason.to_owned(), "plan again once that process has stopped");
-        }
-        let is_numbered = self.start_settings.are_numbered().await;
-        if let Some(from) = observed.version().filter(|running| Some(*running) == transition.old_version())
-            && !is_numbered
-        {
-            self.service.save_previous(from, &self.start_settings.planned.clone()).await?;
-        }
-        self.halt().await?;
-        self.write(WHAT, self.layout.trial(), &transition.to.version).await?;
-        self.boot(WHAT, Some(&transition.to.version), Direction::Forward).await
-    }
-
-    pub(super) async fn verify_trial(&self, transition: &Transition) -> Result<(), DriverError> {
-        let observed = self.observation().await?;
-        if observed.is_whole() && observed.version() == Some(&transition.to.version) {
-            return Ok(());
-        }
-        Err(unexpected("verify", &transition.to.version, &observed))
-    }
-
-    /// There is no old code to drain.
-    pub(super) async fn running_nonce(&self) -> Result<BootNonce, DriverError> {
-        match self.observation().await?.running {
-            Running::Up { boot_nonce, .. } => Ok(boot_nonce),
-            Running::Down | Running::Unknown { .. } => Err(DriverError::VmGone { what: "drain" }),
-        }
-    }
-
-    /// Makes `version` permanent if it is running, and otherwise changes nothing.
-    pub(super) async fn make_permanent(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
-        const WHAT: &str = "commit";
-        let observed = self.observation().await?;
-        if observed.version() != Some(version) {
-            return Err(DriverError::Refused {
-                what: WHAT,
-                reason: format!("{version} is not running: {}", seen(&observed)),
-                remedy: "install it again, or roll the node back".to_owned(),
-            });
-        }
-        self.point_at(WHAT, version).await
-    }
-
-    pub(super) async fn try_strategy(
-        &self,
-        transition: &Transition,
-        strategy: RollbackStrategy,
-    ) -> Result<(), DriverError> {
-        match (strategy, transition.old_version()) {
-            (RollbackStrategy::Restart, Some(from)) => {
-                self.restart_as("roll back by restart", from, Direction::Back).await
-            }
-            (RollbackStrategy::Unplace, None) => self.unplace(&transition.to.version).await,
-            (RollbackStrategy::RelupDown | RollbackStrategy::Overlap, _)
-            | (RollbackStrategy::Restart, None)
-            | (RollbackStrategy::Unplace, Some(_)) => Err(DriverError::Refused {
-                what: "roll back",
-                reason: format!(
-                    "this driver cannot roll back from {} to {} with the strategy `{strategy}`",
-                    transition.to.version,
-                    or_nothing(transition.old_version())
-                ),
-                remedy: "use another rollback strategy".to_owned(),
-            }),
-        }
-    }
-
     /// Moves the pointer before the restart, so that an interruption between the two still ends on the right version.
     async fn restart_as(
         &self,
@@ -135,86 +55,6 @@ impl RestartDriver {
         self.forget_trial(WHAT).await?;
         let (layout, version) = (self.layout.clone(), version.clone());
         blocking(WHAT, move || unplace(&layout, &version)).await
-    }
-
-    /// Removes releases that were placed only for plans, except those that are running or permanent.
-    pub(super) async fn remove_unplanned_releases(&self, is_wanted: &Wanted) -> Result<bool, DriverError> {
-        const WHAT: &str = "remove releases placed for a plan";
-        let planned = PlannedReleases::of(&self.layout.versions());
-        let read = planned.clone();
-        let placed = blocking(WHAT, move || read.read()).await?;
-        let (wanted, others): (Vec<_>, Vec<_>) = placed.into_iter().partition(|version| is_wanted(version));
-        for version in others {
-            let observed = self.observation().await?;
-            let in_use = [observed.permanent_version(), observed.version()].contains(&Some(&version));
-            // A rollout may have started in the meantime.
-            if is_wanted(&version) {
-                return Ok(true);
-            }
-            let (layout, planned) = (self.layout.clone(), planned.clone());
-            blocking(WHAT, move || {
-                if !in_use {
-                    unplace(&layout, &version)?;
-                }
-                planned.remove(&version)
-            })
-            .await?;
-        }
-        Ok(!wanted.is_empty())
-    }
-
-    pub(super) async fn remove_release(
-        &self,
-        version: &ReleaseVersion,
-        manifest: Digest,
-    ) -> Result<Removal, DriverError> {
-        let observed = self.observation().await?;
-        let is_unknown = matches!(observed.running, Running::Unknown { .. });
-        if is_unknown || [observed.permanent_version(), observed.version()].contains(&Some(version)) {
-            return Ok(Removal::InUse);
-        }
-        self.start_settings.files.forget(version).await?;
-        let (tree, aside) = (self.layout.version(version), Remains::of(self.layout.root()).tree(manifest));
-        blocking("remove a release", move || move_aside(&tree, &aside)).await?;
-        Ok(Removal::Gone)
-    }
-
-    /// Repairs the host so that it has the version that the cluster decided on, or else the permanent one.
-    pub(super) async fn repair_towards(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {
-        const WHAT: &str = "repair";
-        let observed = self.observation().await?;
-        let decided = decided.or(observed.permanent_version());
-        match (&observed.condition, decided) {
-            // A finished rollout left a trial of a version that the cluster did not decide on.
-            (Condition::Trial, Some(decided)) if observed.version() != Some(decided) => {
-                self.restart_as(WHAT, decided, Direction::Back).await
-            }
-            // A first installation that was held: undo it.
-            (Condition::Trial, None) => match observed.version() {
-                Some(running) => self.unplace(running).await,
-                None => Ok(()),
-            },
-            (Condition::Clean | Condition::Trial | Condition::Stopped | Condition::Absent, _) => Ok(()),
-            (Condition::Debris { .. }, _) => self.remove_debris().await,
-            (_, None) => Err(DriverError::Refused {
-                what: WHAT,
-                reason: "neither the cluster nor this host knows which version should run".to_owned(),
-                remedy: "deploy a release to this node".to_owned(),
-            }),
-            // Repairing the pointers does not start an app that is down.
-            (Condition::TornPointers { .. }, Some(decided)) if observed.running == Running::Down => {
-                self.expect_placed(WHAT, decided).await?;
-                self.point_at(WHAT, decided).await
-            }
-            (
-                Condition::TornPointers { .. }
-                | Condition::HalfEnvironment { .. }
-                | Condition::HandlerLies { .. }
-                | Condition::MixedCode { .. }
-                | Condition::Unknown { .. },
-                Some(decided),
-            ) => self.restart_as(WHAT, decided, Direction::Forward).await,
-        }
     }
 
     async fn remove_debris(&self) -> Result<(), DriverError> {
@@ -257,12 +97,140 @@ impl RestartDriver {
             remedy: "plan again; a rollout places missing releases first".to_owned(),
         })
     }
+}
 
-    pub(super) async fn placed(
-        &self,
-        version: &ReleaseVersion,
-        manifest: &Digest,
-    ) -> Result<bool, DriverError> {
+#[async_trait]
+impl Installer for RestartDriver {
+    /// Stops the app, writes the trial file, and starts the app as `to`. A reboot removes the trial file.
+    async fn install(&self, transition: &Transition) -> Result<(), DriverError> {
+        const WHAT: &str = "install by restart";
+        let (planned, version) =
+            (PlannedReleases::of(&self.layout.versions()), transition.to.version.clone());
+        blocking(WHAT, move || planned.remove(&version)).await?;
+        let refused = |reason: String, remedy: &str| {
+            Err(DriverError::Refused { what: WHAT, reason, remedy: remedy.to_owned() })
+        };
+        if transition.method == Method::Hot {
+            return refused("this driver cannot hot upgrade".to_owned(), "use the method `restart`");
+        }
+        let observed = self.observation().await?;
+        if observed.is_whole() && observed.version() == Some(&transition.to.version) {
+            return Ok(());
+        }
+        if observed.permanent_version() != transition.old_version() {
+            let [permanent, from] = [observed.permanent_version(), transition.old_version()].map(or_nothing);
+            let reason = format!("{permanent} is permanent instead of {from}");
+            return refused(reason, "create a new plan");
+        }
+        self.expect_placed(WHAT, &transition.to.version).await?;
+        if let Some(reason) = observed.without_relupd() {
+            return refused(reason.to_owned(), "plan again once that process has stopped");
+        }
+        let is_numbered = self.start_settings.are_numbered().await;
+        if let Some(from) = observed.version().filter(|running| Some(*running) == transition.old_version())
+            && !is_numbered
+        {
+            self.service.save_previous(from, &self.start_settings.planned).await?;
+        }
+        self.halt().await?;
+        self.write(WHAT, self.layout.trial(), &transition.to.version).await?;
+        self.boot(WHAT, Some(&transition.to.version), Direction::Forward).await
+    }
+
+    async fn verify(&self, transition: &Transition) -> Result<Option<Measured>, DriverError> {
+        let observed = self.observation().await?;
+        if observed.is_whole() && observed.version() == Some(&transition.to.version) {
+            return Ok(None);
+        }
+        Err(unexpected("verify", &transition.to.version, &observed))
+    }
+
+    /// There is no old code to drain.
+    async fn drain(&self, _: &Transition, _: Purge) -> Result<Drained, DriverError> {
+        match self.observation().await?.running {
+            Running::Up { boot_nonce, .. } => Ok(Drained::Clear(boot_nonce)),
+            Running::Down | Running::Unknown { .. } => Err(DriverError::VmGone { what: "drain" }),
+        }
+    }
+
+    /// Makes `to` permanent if it is running, and otherwise changes nothing.
+    async fn commit(&self, transition: &Transition) -> Result<(), DriverError> {
+        const WHAT: &str = "commit";
+        let version = &transition.to.version;
+        let observed = self.observation().await?;
+        if observed.version() != Some(version) {
+            return Err(DriverError::Refused {
+                what: WHAT,
+                reason: format!("{version} is not running: {}", seen(&observed)),
+                remedy: "install it again, or roll the node back".to_owned(),
+            });
+        }
+        self.point_at(WHAT, version).await?;
+        self.start_settings.committed().await
+    }
+
+    async fn restore(&self, transition: &Transition, strategy: RollbackStrategy) -> Result<(), DriverError> {
+        match (strategy, transition.old_version()) {
+            (RollbackStrategy::Restart, Some(from)) => {
+                self.restart_as("roll back by restart", from, Direction::Back).await
+            }
+            (RollbackStrategy::Unplace, None) => self.unplace(&transition.to.version).await,
+            (RollbackStrategy::RelupDown | RollbackStrategy::Overlap, _)
+            | (RollbackStrategy::Restart, None)
+            | (RollbackStrategy::Unplace, Some(_)) => Err(DriverError::Refused {
+                what: "roll back",
+                reason: format!(
+                    "this driver cannot roll back from {} to {} with the strategy `{strategy}`",
+                    transition.to.version,
+                    or_nothing(transition.old_version())
+                ),
+                remedy: "use another rollback strategy".to_owned(),
+            }),
+        }
+    }
+
+    /// Repairs the host so that it has the version that the cluster decided on, or else the permanent one.
+    async fn repair(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {
+        const WHAT: &str = "repair";
+        let observed = self.observation().await?;
+        let decided = decided.or(observed.permanent_version());
+        match (&observed.condition, decided) {
+            // A finished rollout left a trial of a version that the cluster did not decide on.
+            (Condition::Trial, Some(decided)) if observed.version() != Some(decided) => {
+                self.restart_as(WHAT, decided, Direction::Back).await
+            }
+            // A first installation that was held: undo it.
+            (Condition::Trial, None) => match observed.version() {
+                Some(running) => self.unplace(running).await,
+                None => Ok(()),
+            },
+            (Condition::Clean | Condition::Trial | Condition::Stopped | Condition::Absent, _) => Ok(()),
+            (Condition::Debris { .. }, _) => self.remove_debris().await,
+            (_, None) => Err(DriverError::Refused {
+                what: WHAT,
+                reason: "neither the cluster nor this host knows which version should run".to_owned(),
+                remedy: "deploy a release to this node".to_owned(),
+            }),
+            // Repairing the pointers does not start an app that is down.
+            (Condition::TornPointers { .. }, Some(decided)) if observed.running == Running::Down => {
+                self.expect_placed(WHAT, decided).await?;
+                self.point_at(WHAT, decided).await
+            }
+            (
+                Condition::TornPointers { .. }
+                | Condition::HalfEnvironment { .. }
+                | Condition::HandlerLies { .. }
+                | Condition::MixedCode { .. }
+                | Condition::Unknown { .. },
+                Some(decided),
+            ) => self.restart_as(WHAT, decided, Direction::Forward).await,
+        }
+    }
+}
+
+#[async_trait]
+impl ReleaseStore for RestartDriver {
+    async fn is_placed(&self, version: &ReleaseVersion, manifest: &Digest) -> Result<bool, DriverError> {
         let (layout, version, manifest) = (self.layout.clone(), version.clone(), *manifest);
         blocking("inspect the placed release", move || {
             Ok(marker(&layout.version(&version))? == Some(manifest))
@@ -270,9 +238,9 @@ impl RestartDriver {
         .await
     }
 
-    pub(super) async fn place_release(&self, release: &StagedRelease) -> Result<(), DriverError> {
+    async fn place(&self, release: &StagedRelease) -> Result<(), DriverError> {
         const WHAT: &str = "place";
-        if self.placed(&release.version, &release.manifest).await? {
+        if self.is_placed(&release.version, &release.manifest).await? {
             return Ok(());
         }
         let observed = self.observation().await?;
@@ -287,6 +255,59 @@ impl RestartDriver {
         }
         let (layout, release) = (self.layout.clone(), release.clone());
         blocking(WHAT, move || place(&layout, &release)).await
+    }
+
+    async fn place_for_plan(&self, release: &StagedRelease) -> Result<(), DriverError> {
+        let (layout, version) = (self.layout.clone(), release.version.clone());
+        blocking("place", move || {
+            // An existing release was not placed only for a plan.
+            if exists(&layout.version(&version))? {
+                return Ok(());
+            }
+            let versions = layout.versions();
+            ensure_directory(&versions, 0o755).at(&versions)?;
+            PlannedReleases::of(&versions).add(&version)
+        })
+        .await?;
+        self.place(release).await
+    }
+
+    /// Removes releases that were placed only for plans, except those that are running or permanent.
+    async fn remove_unplanned(&self, is_wanted: &Wanted) -> Result<bool, DriverError> {
+        const WHAT: &str = "remove releases placed for a plan";
+        let planned = PlannedReleases::of(&self.layout.versions());
+        let read = planned.clone();
+        let placed = blocking(WHAT, move || read.read()).await?;
+        let (wanted, others): (Vec<_>, Vec<_>) = placed.into_iter().partition(|version| is_wanted(version));
+        for version in others {
+            let observed = self.observation().await?;
+            let in_use = [observed.permanent_version(), observed.version()].contains(&Some(&version));
+            // A rollout may have started in the meantime.
+            if is_wanted(&version) {
+                return Ok(true);
+            }
+            let (layout, planned) = (self.layout.clone(), planned.clone());
+            blocking(WHAT, move || {
+                if !in_use {
+                    unplace(&layout, &version)?;
+                }
+                planned.remove(&version)
+            })
+            .await?;
+        }
+        Ok(!wanted.is_empty())
+    }
+
+    async fn remove(&self, version: &ReleaseVersion, manifest: Digest) -> Result<Removal, DriverError> {
+        let observed = self.observation().await?;
+        let is_unknown = matches!(observed.running, Running::Unknown { .. });
+        if is_unknown || [observed.permanent_version(), observed.version()].contains(&Some(version)) {
+            return Ok(Removal::InUse);
+        }
+        self.start_settings.files.forget(version).await?;
+        let (tree, aside) = (self.layout.version(version), Remains::of(self.layout.root()).tree(manifest));
+        blocking("remove a release", move || move_aside(&tree, &aside)).await?;
+        Ok(Removal::Gone)
     }
 }
 

@@ -55,6 +55,23 @@ pub struct Launch {
     pub user: Option<String>,
 }
 
+impl Launch {
+    /// `relupd launch` for this app, with an empty environment and as the daemon's user.
+    #[must_use]
+    pub fn of(app: &AppName, relupd: &Path, root: &Path, run: &Path) -> Self {
+        let (root_text, run_text) = (root.to_string_lossy(), run.to_string_lossy());
+        let arguments = ["launch", app.as_str(), "--root", &root_text, "--run-directory", &run_text];
+        Self {
+            instance: app.to_string(),
+            program: relupd.to_owned(),
+            arguments: arguments.map(str::to_owned).into(),
+            environment: BTreeMap::new(),
+            directory: root.to_owned(),
+            user: None,
+        }
+    }
+}
+
 /// The settings of the version that ran before another one was tried.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreviousLaunch {

@@ -9,9 +9,16 @@ use crate::driver::{ErlangDriver, from_link};
 use crate::layout::{INCOMING, Layout, SCRIPT_IS_OURS, script_tree};
 use crate::vm::HandlerStatus;
 use crate::writable;
+use async_trait::async_trait;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
+use relupd_host::driver::backend::ReleaseFiles;
+use relupd_host::driver::backend::ReleaseStore;
 use relupd_host::driver::backend::StagedRelease;
+use relupd_host::driver::backend::Wanted;
+use relupd_host::driver::removal::PlacedReleases;
+use relupd_host::driver::removal::Removal;
+use relupd_host::driver::removal::placed_in;
 use relupd_host::driver::removal::{MARKER, marker};
 use relupd_host::files::{AtPath, PathError, blocking, ensure_directory, exists, read_optional, remove_tree};
 use relupd_release::Digest;
@@ -43,130 +50,6 @@ impl ErlangDriver {
             Ok(marked && missing(&layout, &version, &entry)?.is_none())
         })
         .await
-    }
-
-    pub(super) async fn deleted(&self, version: &ReleaseVersion) -> Result<bool, DriverError> {
-        let ReleasesFile::Read(registered) = self.read_disk().await?.registered else { return Ok(false) };
-        let Some(entry) = registered.entry(version).cloned() else { return Ok(false) };
-        let (layout, version) = (self.layout.clone(), version.clone());
-        blocking("check the placed release", move || Ok(missing(&layout, &version, &entry)?.is_some())).await
-    }
-
-    /// Compares the release's directories with its manifest, except for the generated configuration and relup.
-    pub(super) async fn damaged_files(
-        &self,
-        version: &ReleaseVersion,
-        manifest: Arc<Manifest>,
-    ) -> Result<Vec<Difference>, DriverError> {
-        // The `release-present` check reports an unregistered release.
-        let ReleasesFile::Read(registered) = self.read_disk().await?.registered else {
-            return Ok(Vec::new());
-        };
-        let Some(entry) = registered.entry(version) else { return Ok(Vec::new()) };
-        let tree = self.layout.tree(version);
-        let is_whole = tree.is_whole(&self.layout);
-        let libraries: BTreeSet<String> = entry.directories().collect();
-        let (erts, own) = (format!("erts-{}/", entry.erts), format!("releases/{version}/"));
-        let (layout, of) = (self.layout.clone(), version.clone());
-        let linked_paths = blocking(WHAT, move || writable::linked_paths(&layout.release(&of))).await?;
-        find_differences(tree.root().to_owned(), manifest, move |entry| {
-            if is_whole {
-                let is_apps =
-                    linked_paths.iter().any(|path| Path::new(entry.path.as_str()).starts_with(path));
-                return !is_apps && entry.path.as_str() != format!("{own}relup");
-            }
-            let path = entry.path.as_str();
-            match (path.strip_prefix(&own), path.strip_prefix("lib/")) {
-                (Some(name), _) => !["sys.config", "relup"].contains(&name),
-                (None, Some(below)) => below.split('/').next().is_some_and(|name| libraries.contains(name)),
-                (None, None) => path.starts_with(&erts),
-            }
-        })
-        .await
-    }
-
-    pub(super) async fn make_staging_directory(&self) -> Result<PathBuf, DriverError> {
-        let (layout, whole_placement) = (self.layout.clone(), self.whole_placement());
-        // Trees staged before the daemon last started are stale.
-        let is_first = !self.has_staged.swap(true, Ordering::Relaxed);
-        blocking(WHAT, move || {
-            whole_placement.make_directories(&layout)?;
-            let staging_directory = layout.versions().join(INCOMING);
-            if is_first {
-                remove_tree(&staging_directory)?;
-            }
-            ensure_directory(&staging_directory, 0o700).at(&staging_directory)?;
-            Ok(staging_directory)
-        })
-        .await
-    }
-
-    pub(super) async fn place_release(&self, release: &StagedRelease) -> Result<(), DriverError> {
-        if self.placed(&release.version, &release.manifest).await? {
-            return self.notify_handler(&release.version).await;
-        }
-        self.place_again(release).await
-    }
-
-    /// Places a release even if it was placed before.
-    pub(super) async fn place_again(&self, release: &StagedRelease) -> Result<(), DriverError> {
-        let disk = self.read_disk().await?;
-        if let (ReleasesFile::Absent, Some(permanent)) = (&disk.registered, disk.permanent.target()) {
-            // A release was unpacked manually.
-            self.rebuild_releases_file(WHAT, &disk, &permanent.release).await?;
-        }
-        let registered = match self.read_disk().await?.registered {
-            ReleasesFile::Read(registered) => registered,
-            ReleasesFile::Absent => RegisteredReleases::default(),
-            ReleasesFile::Torn { reason } => {
-                return Err(refused(format!("cannot read RELEASES: {reason}"), "repair the node first"));
-            }
-        };
-        let is_trial = match self.expect_no_trial().await {
-            Ok(()) => false,
-            // The release handler still knows a deleted release, so it need not reload RELEASES.
-            Err(_) if self.deleted(&release.version).await? => true,
-            Err(error) => return Err(error),
-        };
-        let rel = self.staged_rel(release).await?;
-        let entry = RegisteredRelease::unpacked(&rel);
-        // A release that relupd did not unpack has no marker, and still needs its own start script.
-        let view = self.layout.release(&release.version);
-        let is_ours = exists_at(&view.join(MARKER)) || script_tree(&view).is_dir();
-        let is_there = exists_at(&view);
-        // The content of a version that has run never changes, so its tree is trusted without the marker.
-        let is_known =
-            |entry: &RegisteredRelease| is_ours || (!is_there && (is_trial || !entry.is_unpacked()));
-        let is_registered = registered.entry(&release.version).is_some_and(is_known);
-        // A release with shared libraries keeps that layout. If all its files are gone, its layout is unknown.
-        let stays = is_registered && is_there && !self.layout.tree(&release.version).is_whole(&self.layout);
-        if release.whole && !stays {
-            // A version that was never permanent may have new content, after `--replace` or after it was removed.
-            let marked = blocking(WHAT, move || marker(&view)).await?;
-            let is_replaced = marked.is_some_and(|marked| marked != release.manifest)
-                && registered.entry(&release.version).is_some_and(RegisteredRelease::is_unpacked);
-            let is_registered = is_registered && !is_replaced;
-            if is_replaced {
-                self.beams.lock().await.clear();
-            }
-            let (layout, release, erts) = (self.layout.clone(), release.clone(), rel.erts);
-            let (script, content, whole_placement) =
-                (layout.script(&self.settings.release), self.script(), self.whole_placement());
-            blocking(WHAT, move || {
-                whole_placement.place(&layout, &release, &erts, is_registered)?;
-                if read_optional(&script).at(&script)?.as_deref() != Some(content.as_bytes()) {
-                    durable::replace(&script, content.as_bytes(), 0o755).at(&script)?;
-                }
-                Ok(())
-            })
-            .await?;
-        } else {
-            self.place_shared(release, rel, &registered).await?;
-        }
-        let registered = registered.with(&release.version, entry);
-        let layout = self.layout.clone();
-        blocking(WHAT, move || disk::write_releases_file(&layout, &registered)).await?;
-        self.notify_handler(&release.version).await
     }
 
     pub(super) fn whole_placement(&self) -> WholePlacement {
@@ -267,6 +150,158 @@ impl ErlangDriver {
             let reason = format!("{} declares release {} {}", path.display(), rel.name, rel.version);
             Err(refused(reason, "push it under the name and version that it was built with"))
         }
+    }
+}
+
+#[async_trait]
+impl ReleaseFiles for ErlangDriver {
+    async fn staging_directory(&self) -> Result<Option<PathBuf>, DriverError> {
+        let (layout, whole_placement) = (self.layout.clone(), self.whole_placement());
+        // Trees staged before the daemon last started are stale.
+        let is_first = !self.has_staged.swap(true, Ordering::Relaxed);
+        blocking(WHAT, move || {
+            whole_placement.make_directories(&layout)?;
+            let staging_directory = layout.versions().join(INCOMING);
+            if is_first {
+                remove_tree(&staging_directory)?;
+            }
+            ensure_directory(&staging_directory, 0o700).at(&staging_directory)?;
+            Ok(Some(staging_directory))
+        })
+        .await
+    }
+
+    async fn placed_releases(&self) -> Result<PlacedReleases, DriverError> {
+        placed_in(self.layout.releases()).await
+    }
+
+    async fn is_deleted(&self, version: &ReleaseVersion) -> Result<bool, DriverError> {
+        let ReleasesFile::Read(registered) = self.read_disk().await?.registered else { return Ok(false) };
+        let Some(entry) = registered.entry(version).cloned() else { return Ok(false) };
+        let (layout, version) = (self.layout.clone(), version.clone());
+        blocking("check the placed release", move || Ok(missing(&layout, &version, &entry)?.is_some())).await
+    }
+
+    /// Compares the release's directories with its manifest, except for the generated configuration and relup.
+    async fn damage(
+        &self,
+        version: &ReleaseVersion,
+        manifest: Arc<Manifest>,
+    ) -> Result<Vec<Difference>, DriverError> {
+        // The `release-present` check reports an unregistered release.
+        let ReleasesFile::Read(registered) = self.read_disk().await?.registered else {
+            return Ok(Vec::new());
+        };
+        let Some(entry) = registered.entry(version) else { return Ok(Vec::new()) };
+        let tree = self.layout.tree(version);
+        let is_whole = tree.is_whole(&self.layout);
+        let libraries: BTreeSet<String> = entry.directories().collect();
+        let (erts, own) = (format!("erts-{}/", entry.erts), format!("releases/{version}/"));
+        let (layout, of) = (self.layout.clone(), version.clone());
+        let linked_paths = blocking(WHAT, move || writable::linked_paths(&layout.release(&of))).await?;
+        find_differences(tree.root().to_owned(), manifest, move |entry| {
+            if is_whole {
+                let is_apps =
+                    linked_paths.iter().any(|path| Path::new(entry.path.as_str()).starts_with(path));
+                return !is_apps && entry.path.as_str() != format!("{own}relup");
+            }
+            let path = entry.path.as_str();
+            match (path.strip_prefix(&own), path.strip_prefix("lib/")) {
+                (Some(name), _) => !["sys.config", "relup"].contains(&name),
+                (None, Some(below)) => below.split('/').next().is_some_and(|name| libraries.contains(name)),
+                (None, None) => path.starts_with(&erts),
+            }
+        })
+        .await
+    }
+}
+
+#[async_trait]
+impl ReleaseStore for ErlangDriver {
+    async fn is_placed(&self, version: &ReleaseVersion, manifest: &Digest) -> Result<bool, DriverError> {
+        // The preflight reports an unresponsive VM.
+        Ok(self.placed(version, manifest).await? && self.handler_knows(version).await.unwrap_or(true))
+    }
+
+    async fn place(&self, release: &StagedRelease) -> Result<(), DriverError> {
+        if self.placed(&release.version, &release.manifest).await? {
+            return self.notify_handler(&release.version).await;
+        }
+        self.mend(release).await
+    }
+
+    async fn place_for_plan(&self, release: &StagedRelease) -> Result<(), DriverError> {
+        self.place_release_for_plan(release).await
+    }
+
+    /// Places a release even if it was placed before.
+    async fn mend(&self, release: &StagedRelease) -> Result<(), DriverError> {
+        let disk = self.read_disk().await?;
+        if let (ReleasesFile::Absent, Some(permanent)) = (&disk.registered, disk.permanent.target()) {
+            // A release was unpacked manually.
+            self.rebuild_releases_file(WHAT, &disk, &permanent.release).await?;
+        }
+        let registered = match self.read_disk().await?.registered {
+            ReleasesFile::Read(registered) => registered,
+            ReleasesFile::Absent => RegisteredReleases::default(),
+            ReleasesFile::Torn { reason } => {
+                return Err(refused(format!("cannot read RELEASES: {reason}"), "repair the node first"));
+            }
+        };
+        let is_trial = match self.expect_no_trial().await {
+            Ok(()) => false,
+            // The release handler still knows a deleted release, so it need not reload RELEASES.
+            Err(_) if self.is_deleted(&release.version).await? => true,
+            Err(error) => return Err(error),
+        };
+        let rel = self.staged_rel(release).await?;
+        let entry = RegisteredRelease::unpacked(&rel);
+        // A release that relupd did not unpack has no marker, and still needs its own start script.
+        let view = self.layout.release(&release.version);
+        let is_ours = exists_at(&view.join(MARKER)) || script_tree(&view).is_dir();
+        let is_there = exists_at(&view);
+        // The content of a version that has run never changes, so its tree is trusted without the marker.
+        let is_known =
+            |entry: &RegisteredRelease| is_ours || (!is_there && (is_trial || !entry.is_unpacked()));
+        let is_registered = registered.entry(&release.version).is_some_and(is_known);
+        // A release with shared libraries keeps that layout. If all its files are gone, its layout is unknown.
+        let stays = is_registered && is_there && !self.layout.tree(&release.version).is_whole(&self.layout);
+        if release.whole && !stays {
+            // A version that was never permanent may have new content, after `--replace` or after it was removed.
+            let marked = blocking(WHAT, move || marker(&view)).await?;
+            let is_replaced = marked.is_some_and(|marked| marked != release.manifest)
+                && registered.entry(&release.version).is_some_and(RegisteredRelease::is_unpacked);
+            let is_registered = is_registered && !is_replaced;
+            if is_replaced {
+                self.beams.lock().await.clear();
+            }
+            let (layout, release, erts) = (self.layout.clone(), release.clone(), rel.erts);
+            let (script, content, whole_placement) =
+                (layout.script(&self.settings.release), self.script(), self.whole_placement());
+            blocking(WHAT, move || {
+                whole_placement.place(&layout, &release, &erts, is_registered)?;
+                if read_optional(&script).at(&script)?.as_deref() != Some(content.as_bytes()) {
+                    durable::replace(&script, content.as_bytes(), 0o755).at(&script)?;
+                }
+                Ok(())
+            })
+            .await?;
+        } else {
+            self.place_shared(release, rel, &registered).await?;
+        }
+        let registered = registered.with(&release.version, entry);
+        let layout = self.layout.clone();
+        blocking(WHAT, move || disk::write_releases_file(&layout, &registered)).await?;
+        self.notify_handler(&release.version).await
+    }
+
+    async fn remove_unplanned(&self, is_wanted: &Wanted) -> Result<bool, DriverError> {
+        self.remove_unplanned_releases(is_wanted).await
+    }
+
+    async fn remove(&self, version: &ReleaseVersion, manifest: Digest) -> Result<Removal, DriverError> {
+        let Ok(_alone) = self.observing.try_write() else { return Ok(Removal::Later) };
+        self.remove_release(version, manifest).await
     }
 }
 

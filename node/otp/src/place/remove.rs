@@ -8,6 +8,7 @@ use crate::link::LinkError;
 use crate::writable;
 use relupd_core::driver::{Condition, DriverError, Running};
 use relupd_core::ids::{Digest, ReleaseVersion};
+use relupd_host::driver::backend::ReleaseStore as _;
 use relupd_host::driver::backend::{StagedRelease, Wanted};
 use relupd_host::driver::removal::{Remains, Removal, move_aside};
 use relupd_host::files::{AtPath as _, PathError, PlannedReleases, blocking, remove_tree};
@@ -27,11 +28,11 @@ impl ErlangDriver {
         let registered = self.read_disk().await?.registered;
         if matches!(registered, ReleasesFile::Read(registered) if registered.entry(&release.version).is_some())
         {
-            return self.place_release(release).await;
+            return self.place(release).await;
         }
         let (planned, version) = (self.planned(), release.version.clone());
         blocking(WHAT, move || planned.add(&version)).await?;
-        self.place_release(release).await
+        self.place(release).await
     }
 
     /// Keeps the release from being cleaned up, because a rollout needs it.

@@ -81,7 +81,7 @@ scenarios! {
     deadline_of_preparing
     deadline_of_the_decision
     deadline_of_the_rollout
-    deadline_of_the_rollback
+    deadline_of_the_way_back
     first_installation
     happy_path
     host_reboots
@@ -93,14 +93,14 @@ scenarios! {
     orphan_after_its_order_to_commit
     orphan_after_the_decision
     orphan_before_the_decision
-    no_rollback
+    no_way_back
     pause
     per_node_fails_late
     permanent_node_fails_before_the_end
     power_failure_after_the_decision
-    unhealthy_counted
-    unhealthy_refused
-    unhealthy_skipped
+    sick_counted
+    sick_refused
+    sick_skipped
     unpromoted_canary
     pause_ends_with_the_way_forward
     permanent_nodes_are_held

@@ -9,7 +9,6 @@ pub use processes::MARK;
 pub use log::rotate_logs;
 
 use super::logs::file as log;
-
 use super::output::last_lines;
 use super::process::{self, Identity, Process};
 use super::slots::app_of;
