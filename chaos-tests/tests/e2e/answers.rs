@@ -72,7 +72,7 @@ async fn a_crash_is_reported_without_secrets_and_its_dump_is_fetched_from_anothe
     let spec = SpecConfig { environment: "TOKEN = \"{{secret.TOKEN}}\"", ..quick() };
     let test = TestCluster::formed(2).await;
     test.apply(&spec).await;
-    test.ctl().run_with_input(&["app", "secret", "set", APP, "TOKEN", "-"], "hunter2hunter2").await.unwrap();
+    test.ctl().run_with_input(&["app", "secret", "set", APP, "TOKEN"], "hunter2hunter2").await.unwrap();
     test.install(&["0.1.0"], &spec).await;
     let other = test.cluster.ctl(1);
     http::get(test.cluster.apps()[0].1, "/crash/TOKEN").await.unwrap_err();

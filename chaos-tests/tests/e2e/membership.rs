@@ -56,7 +56,7 @@ async fn a_removed_node_cannot_return() {
     let ctl = test.ctl();
     let output = ctl.expect_refusal(&["cluster", "remove", "n9", "--yes"]).await.unwrap();
     assert_says(&output, &["n9"]);
-    ctl.run(&["cluster", "remove", "n3", "--yes"]).await.unwrap();
+    ctl.run(&["node", "remove", "n3", "--yes"]).await.unwrap();
     wait::until("the node is gone", Duration::from_secs(30), async || {
         let nodes = ctl.status().await?.cluster.nodes;
         Ok((nodes.len() == 2 && nodes.iter().all(|node| node.name != "n3")).then_some(()))

@@ -51,8 +51,8 @@ pub fn template(from: &ApplicationVersion, to: &ApplicationVersion, modules: &[&
         format!("[{{{},\n   [{list}]}}]", Term::string(from.as_str()))
     };
     format!(
-        "%% Look at each line: a state that changes needs code_change/3, and a process that is told to\n\
-         %% update is suspended meanwhile.\n\
+        "%% Review each line: a changed state needs code_change/3, and a process is suspended during\n\
+         %% its update.\n\
          {{{},\n {},\n {}}}.\n",
         Term::string(to.as_str()),
         side(&up),

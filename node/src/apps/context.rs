@@ -77,7 +77,7 @@ impl HostContext {
         if !self.settings.allows_root(&app.root) {
             let root = app.root.display();
             let reason = format!(
-                "release root {root} is not under any of `releases.roots` in this node's relupd.toml; add it there, or choose another root"
+                "release root {root} is not under any of `releases.roots` in this node's relupd.toml; hint: add it there, or choose another root"
             );
             return Err(reason.into());
         }

@@ -170,7 +170,7 @@ impl Drivers {
         match &app.service {
             // As child processes, apps would share the daemon's control group, sandbox, limits and user.
             ServiceKind::Child if self.is_unit => Err(format!(
-                "relupd runs as a systemd unit on this node, so it cannot start app {app} as a child process; set `service.kind = \"systemd\"` in its spec, and run `relupctl app setup {app}` as root on this node",
+                "relupd runs as a systemd unit on this node, so it cannot start app {app} as a child process; hint: set `service.kind = \"systemd\"` in its spec, and run `relupctl app setup {app}` as root on this node",
                 app = app.name
             )
             .into()),

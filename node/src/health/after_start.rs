@@ -103,3 +103,54 @@ async fn has_ended(mut health: watch::Receiver<Health>, boot: &BootNonce) {
         |now: &Health| now.flag() == Some(false) || now.boot_nonce.as_ref().is_some_and(|now| now != boot);
     let _gone = health.wait_for(is_over).await;
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use async_trait::async_trait;
+    use relupd_core::spec::Hooks;
+    use relupd_host::service::job::JobError;
+    use relupd_host::service::programs::ProgramRunner;
+
+    /// Counts its starts, and runs until it is released.
+    #[derive(Debug, Default)]
+    struct SlowHook {
+        starts: watch::Sender<u32>,
+        is_released: watch::Sender<bool>,
+    }
+
+    #[async_trait]
+    impl ProgramRunner for SlowHook {
+        async fn run(&self, _command: &[String], _timeout: Duration) -> Result<String, JobError> {
+            self.starts.send_modify(|starts| *starts += 1);
+            self.is_released.subscribe().wait_for(|is_released| *is_released).await.unwrap();
+            Ok(String::new())
+        }
+
+        async fn mask(&self, text: &str) -> Option<String> {
+            Some(text.to_owned())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_change_of_the_health_checks_does_not_run_the_hook_twice() {
+        let (directory, hook) = (tempfile::tempdir().unwrap(), Arc::new(SlowHook::default()));
+        let spec = Hooks { after_start: vec!["/bin/announce".to_owned()], ..Hooks::default() };
+        let hooks = Arc::new(AppHooks::new(spec, hook.clone(), "/".into(), directory.path().join("pending")));
+        hooks.mark_pending().await.unwrap();
+        let (verdict, boot_nonce) =
+            (Verdict::Healthy { since: monotonic() }, Some(BootNonce("a".to_owned())));
+        let healthy = Health { verdict, boot_nonce, ..Health::UNKNOWN };
+        let checks = watch::Sender::new(healthy.clone());
+        let mut published = after_start(hooks, checks.subscribe());
+        hook.starts.subscribe().wait_for(|starts| *starts == 1).await.unwrap();
+
+        checks.send_replace(Health::UNKNOWN);
+        // The runtime has one thread, so the other task sees each value.
+        tokio::task::yield_now().await;
+        checks.send_replace(healthy);
+        hook.is_released.send_replace(true);
+        published.wait_for(|health| health.flag() == Some(true)).await.unwrap();
+        assert_eq!(*hook.starts.borrow(), 1);
+    }
+}

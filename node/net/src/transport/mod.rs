@@ -32,6 +32,6 @@ pub use handlers::Handler;
 pub use interfaces::{MulticastGroup, addresses_on};
 pub use quinn::{RecvStream, SendStream};
 pub use shared::Callers;
-pub use tls::{api_client_config, api_server_config, node_server_name};
+pub use tls::{api_server_config, node_server_name};
 
 pub use protocol::Protocol;

@@ -37,15 +37,6 @@ pub fn api_server_config(credentials: &Arc<Credentials>) -> Arc<ServerConfig> {
     Arc::new(config)
 }
 
-/// TLS for calling another daemon's API. Dial it by [`node_server_name`], or by [`crate::identity::api_server_name`] if
-/// any node of the cluster will do.
-#[must_use]
-pub fn api_client_config(credentials: &Arc<Credentials>) -> Arc<ClientConfig> {
-    let mut config = client_config(credentials);
-    config.alpn_protocols = vec![HTTP2.to_vec()];
-    Arc::new(config)
-}
-
 /// The server name of one specific node. It is never sent, only checked by the verifier. The prefix keeps an all-digit
 /// id a valid DNS name.
 #[must_use]
@@ -82,7 +73,7 @@ fn server_config(credentials: &Arc<Credentials>, mandatory: bool) -> ServerConfi
     config
 }
 
-fn client_config(credentials: &Arc<Credentials>) -> ClientConfig {
+pub(super) fn client_config(credentials: &Arc<Credentials>) -> ClientConfig {
     harden(
         client_builder()
             .with_custom_certificate_verifier(Arc::new(ServerVerifier(Arc::clone(credentials))))

@@ -32,6 +32,19 @@ async fn a_plan_shows_the_checks_of_each_node_and_unknown_is_a_value() {
 }
 
 #[tokio::test]
+async fn the_name_of_an_app_starts_its_newest_plan() {
+    let served = Served::start(World::settled(2, spec())).await;
+    let channel = connect(&served).await;
+    let error = start(&channel, "shop").await.unwrap_err();
+    assert!(error.message().contains("has no plan; hint: run `relupctl plan shop"), "{error}");
+    assert_eq!(start(&channel, "cart").await.unwrap_err().code(), tonic::Code::NotFound);
+    plan_id(&channel, "0.2.0").await;
+    let newest = plan_id(&channel, "0.2.0").await;
+    let rollout = start(&channel, "shop").await.unwrap().into_inner().rollout.unwrap();
+    assert_eq!(rollout.plan.unwrap().id, newest);
+}
+
+#[tokio::test]
 async fn single_nodes_of_a_plan_can_be_queried_again() {
     let served = Served::start(World::settled(2, spec())).await;
     let channel = connect(&served).await;

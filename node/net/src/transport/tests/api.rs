@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::identity::{OperatorName, PeerIdentity, Role, api_server_name};
-use crate::transport::tls::{api_client_config, api_server_config, node_server_name};
+use crate::transport::tls::{api_server_config, client_config, node_server_name};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -131,4 +131,10 @@ async fn an_operator_cannot_pose_as_a_daemon() {
     let client = api_client_config(node.transport.credentials());
     let error = call(client, api_server_name(cluster.id), address).await.unwrap_err().to_string();
     assert!(error.contains("does not allow extended key usage for server"), "{error}");
+}
+
+fn api_client_config(credentials: &Arc<Credentials>) -> Arc<ClientConfig> {
+    let mut config = client_config(credentials);
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Arc::new(config)
 }
