@@ -41,7 +41,7 @@ async fn the_name_of_an_app_starts_its_newest_plan() {
     plan_id(&channel, "0.2.0").await;
     let newest = plan_id(&channel, "0.2.0").await;
     let rollout = start(&channel, "shop").await.unwrap().into_inner().rollout.unwrap();
-    assert_eq!(rollout.plan.unwrap().id, newest);
+    assert_eq!(rollout.plan_id, newest);
 }
 
 #[tokio::test]
