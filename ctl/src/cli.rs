@@ -51,8 +51,6 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Args)]
 pub(crate) struct Global {
-    #[command(flatten)]
-    pub(crate) target: TargetArgs,
     /// Output format
     #[arg(long, short, global = true, value_enum, default_value_t = OutputFormat::Table)]
     pub(crate) output: OutputFormat,
@@ -62,6 +60,8 @@ pub(crate) struct Global {
     /// How long to wait, e.g. 30s or 10m [default: 30s; no limit while watching]
     #[arg(long, global = true, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
 }
 
 impl Global {

@@ -47,39 +47,19 @@ pub(crate) struct Remote {
 }
 
 #[derive(Debug, Default, clap::Args)]
+#[command(next_help_heading = "Connection")]
 pub(crate) struct TargetArgs {
     /// Socket of the local daemon [default: /run/relupd/relupd.sock]
-    #[arg(
-        long,
-        global = true,
-        value_name = "PATH",
-        env = "RELUPCTL_SOCKET",
-        hide_env_values = true,
-        help_heading = "Connection"
-    )]
+    #[arg(long, global = true, value_name = "PATH", env = "RELUPCTL_SOCKET", hide_env_values = true)]
     socket: Option<PathBuf>,
     /// Use this context from ~/.config/relupctl/contexts.toml
-    #[arg(
-        long,
-        global = true,
-        value_name = "NAME",
-        env = "RELUPCTL_CONTEXT",
-        hide_env_values = true,
-        help_heading = "Connection"
-    )]
+    #[arg(long, global = true, value_name = "NAME", env = "RELUPCTL_CONTEXT", hide_env_values = true)]
     context: Option<String>,
     /// Connect to this node instead of those in the identity's operator.toml; requires --identity
-    #[arg(long, global = true, value_name = "HOST:PORT", help_heading = "Connection")]
+    #[arg(long, global = true, value_name = "HOST:PORT")]
     address: Option<String>,
     /// Identity directory, as created by `relupctl operator add`
-    #[arg(
-        long,
-        global = true,
-        value_name = "DIR",
-        env = "RELUPCTL_IDENTITY",
-        hide_env_values = true,
-        help_heading = "Connection"
-    )]
+    #[arg(long, global = true, value_name = "DIR", env = "RELUPCTL_IDENTITY", hide_env_values = true)]
     identity: Option<PathBuf>,
 }
 

@@ -5,6 +5,7 @@ use anyhow::{Context as _, bail};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ED25519};
 use relupd_proto::api::v1::AddOperatorResponse;
 use relupd_release::saved;
+use relupd_release::saved::read_at_most;
 use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write as _};
@@ -13,16 +14,6 @@ use std::path::Path;
 
 /// The size limit for user-written input: specs, appups, tokens, keys and expressions.
 pub(crate) const MAX_TEXT_MIB: u64 = 1;
-
-/// Reads all of `source`, up to a limit: it may be an endless device or pipe.
-pub(crate) fn read_at_most(source: impl Read, mebibytes: u64) -> io::Result<Vec<u8>> {
-    let (limit, mut bytes) = (mebibytes << 20, Vec::new());
-    if source.take(limit + 1).read_to_end(&mut bytes)? as u64 > limit {
-        let why = format!("size exceeds the limit of {mebibytes} MiB");
-        return Err(io::Error::new(ErrorKind::FileTooLarge, why));
-    }
-    Ok(bytes)
-}
 
 pub(crate) fn read(path: &Path, mebibytes: u64) -> anyhow::Result<Vec<u8>> {
     File::open(path)

@@ -33,10 +33,7 @@ impl OutputFormat {
         answer: &T,
         render: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<()> {
-        match self {
-            Self::Table => line(&printable(render(answer).trim_end())),
-            Self::Json => line(&serde_json::to_string(answer)?),
-        }
+        if self == Self::Json { line(&serde_json::to_string(answer)?) } else { self.print(answer, render) }
     }
 
     pub(crate) fn hint_unanswered(self, nodes: &[v1::Unanswered]) {
@@ -47,9 +44,8 @@ impl OutputFormat {
 
     /// Prints a note or a next step to stderr, unless the output is JSON.
     pub(crate) fn hint(self, text: &str) {
-        match self {
-            Self::Table => eprintln!("{}", printable(&hint::on_own_lines(text, ""))),
-            Self::Json => {}
+        if self == Self::Table {
+            eprintln!("{}", printable(&hint::on_own_lines(text, "")));
         }
     }
 }

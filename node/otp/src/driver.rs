@@ -93,7 +93,7 @@ impl ErlangDriver {
         })
     }
 
-    pub fn instance(&self) -> &str {
+    pub(crate) fn instance(&self) -> &str {
         self.settings.app.as_str()
     }
 }

@@ -104,9 +104,3 @@ fn script_file(bytes: Option<&[u8]>) -> ScriptFile {
         Some(Err(error)) => ScriptFile::Torn { reason: error.to_string() },
     }
 }
-
-/// The preflight check that the node runs the version that the transition starts from.
-#[must_use]
-pub fn check_current_version(observed: &Observation, transition: &Transition) -> CheckResult {
-    checks::check_current_version(observed, transition)
-}

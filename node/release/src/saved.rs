@@ -1,6 +1,8 @@
 //! Decodes text files as editors save them: with a byte-order mark, in UTF-16, or with Windows line endings. Errors
 //! report the line of an undecodable byte, and identify invisible or lookalike characters.
 
+use std::io::{self, ErrorKind, Read};
+
 /// The file is neither UTF-8 nor UTF-16.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: byte 0x{byte:02x} ({:?} in Latin-1) is not valid UTF-8; hint: save the file as UTF-8", char::from(*.byte))]
@@ -64,6 +66,16 @@ pub fn misleading(text: &str) -> Option<String> {
         };
         Some(format!("found {name} (U+{:04X}): {remedy}", u32::from(found)))
     })
+}
+
+/// Reads all of `source`, up to a limit: it may be an endless device or pipe.
+pub fn read_at_most(source: impl Read, mebibytes: u64) -> io::Result<Vec<u8>> {
+    let (limit, mut bytes) = (mebibytes << 20, Vec::new());
+    if source.take(limit + 1).read_to_end(&mut bytes)? as u64 > limit {
+        let why = format!("size exceeds the limit of {mebibytes} MiB");
+        return Err(io::Error::new(ErrorKind::FileTooLarge, why));
+    }
+    Ok(bytes)
 }
 
 #[cfg(test)]

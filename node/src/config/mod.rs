@@ -11,6 +11,7 @@ pub use settings::{
     Directives, Installer, LogFormat, LogSettings, Overrides, RaftSettings, Settings, UpgradeSettings,
     directives,
 };
+use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
@@ -38,18 +39,10 @@ pub enum ConfigError {
     NoSuchInterface { path: PathBuf, interface: String },
 }
 
-fn read(path: &Path) -> std::io::Result<Vec<u8>> {
-    const LIMIT: u64 = 1 << 20;
-    let mut bytes = Vec::new();
-    if std::fs::File::open(path)?.take(LIMIT + 1).read_to_end(&mut bytes)? as u64 > LIMIT {
-        return Err(std::io::Error::other("the file is larger than the limit of 1 MiB"));
-    }
-    Ok(bytes)
-}
-
 /// Reads and validates the config at `path`.
 pub fn load(path: &Path, overrides: &Overrides) -> Result<Settings, ConfigError> {
-    let bytes = read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+    let bytes = File::open(path).and_then(|file| saved::read_at_most(file, 1));
+    let bytes = bytes.map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     let text = saved::text(&bytes).map_err(|source| ConfigError::NoText { path: path.to_owned(), source })?;
     let system = rustix::system::uname();
     let hostname = system.nodename().to_string_lossy();

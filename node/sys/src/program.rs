@@ -49,7 +49,7 @@ pub fn is_unit() -> bool {
     is_unit_process(std::env::var("SYSTEMD_EXEC_PID").ok().as_deref(), std::process::id())
 }
 
-pub fn is_unit_process(exec_pid: Option<&str>, own: u32) -> bool {
+fn is_unit_process(exec_pid: Option<&str>, own: u32) -> bool {
     exec_pid.and_then(|pid| pid.parse().ok()) == Some(own)
 }
 

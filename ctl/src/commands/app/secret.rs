@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail};
 use clap::Subcommand;
 use jiff::Timestamp;
 use relupd_proto::api::v1;
+use relupd_release::saved::read_at_most;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::termios::{LocalModes, OptionalActions, QueueSelector, tcflush, tcgetattr, tcsetattr};
 use serde::Serialize;
@@ -99,8 +100,7 @@ async fn value() -> anyhow::Result<Vec<u8>> {
     if io::stdin().is_terminal() {
         return typed_value().await;
     }
-    let read =
-        files::read_at_most(io::stdin(), files::MAX_TEXT_MIB).context("cannot read the value from stdin")?;
+    let read = read_at_most(io::stdin(), files::MAX_TEXT_MIB).context("cannot read the value from stdin")?;
     Ok(piped_value(&read).to_vec())
 }
 

@@ -8,7 +8,6 @@ use crate::state::app::{App, Instance};
 use crate::state::command::Decision;
 use crate::state::rejection::Rejection;
 use crate::state::rollout::{Elapsed, HaltReason, NodeProgress, NotReady, Refusal, Rollout};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,7 +105,7 @@ impl<'a> View<'a> {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waiting {
     /// For an operator to resume it.
     Resume {
@@ -118,14 +117,12 @@ pub enum Waiting {
     },
     Preparing {
         node: NodeId,
-        #[serde(rename = "for_so_long")]
         waited: Duration,
         deadline: Duration,
     },
     /// The node cannot fetch the release and is retrying.
     Fetching {
         node: NodeId,
-        #[serde(rename = "for_so_long")]
         waited: Duration,
         reason: String,
     },
@@ -137,12 +134,10 @@ pub enum Waiting {
     Task {
         node: NodeId,
         task: String,
-        #[serde(rename = "for_so_long")]
         waited: Duration,
         deadline: Duration,
     },
     /// The state of the node's task is unknown until the node is reachable again.
-    #[serde(rename = "TaskOutOfReach")]
     TaskNodeUnreachable {
         node: NodeId,
         silent_for: Duration,
@@ -159,26 +154,22 @@ pub enum Waiting {
         rollout: RolloutId,
     },
     /// For a reachable node that can run the task.
-    #[serde(rename = "NobodyForTask")]
     NoNodeForTask {
         task: String,
     },
     /// It is unknown whether the node was healthy before the rollout.
     FirstHealth {
         node: NodeId,
-        #[serde(rename = "for_so_long")]
         waited: Duration,
         deadline: Duration,
     },
     Installing {
         node: NodeId,
-        #[serde(rename = "for_so_long")]
         waited: Duration,
         deadline: Duration,
     },
     Baking {
         node: NodeId,
-        #[serde(rename = "for_so_long")]
         waited: Duration,
         bake: Duration,
         deadline: Duration,
@@ -195,28 +186,23 @@ pub enum Waiting {
     },
     Draining {
         node: NodeId,
-        #[serde(rename = "for_so_long")]
         waited: Duration,
         deadline: Duration,
         /// The processes that are known to be still running old code.
-        #[serde(default)]
         processes: Vec<String>,
     },
     Committing {
         node: NodeId,
-        #[serde(rename = "for_so_long")]
         waited: Duration,
     },
     Reverting {
         node: NodeId,
-        #[serde(rename = "for_so_long")]
         waited: Duration,
         deadline: Duration,
     },
     /// The node lost its trial and is reinstalling the release.
     Reinstalling {
         node: NodeId,
-        #[serde(rename = "for_so_long")]
         waited: Duration,
     },
     /// The node's order would take its app down, and `max_in_flight` other nodes are in progress.

@@ -44,7 +44,6 @@ pub struct CrashDump {
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PostmortemArgs {
-    /// The app
     app: AppName,
     /// Its working directory
     home: PathBuf,

@@ -238,7 +238,6 @@ fn with_values_of_systemd(file: &EnvFile, read: &Environment) -> Environment {
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct ChangedArgs {
-    /// The app
     pub app: AppName,
     /// Its main process
     pub pid: u32,
@@ -248,7 +247,6 @@ pub struct ChangedArgs {
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct KeepSecretsArgs {
-    /// The app
     pub app: AppName,
     /// The settings that the secrets belong to
     pub settings: SettingsId,

@@ -48,7 +48,6 @@ const GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct TaskArgs {
-    /// The app
     pub app: AppName,
     /// Its working directory
     #[arg(long, value_name = "DIR")]
@@ -89,7 +88,6 @@ pub struct RunTaskArgs {
     pub task: TaskArgs,
     #[command(flatten)]
     pub host: HostArgs,
-    /// The program and its arguments
     #[arg(last = true, required = true)]
     pub command: Vec<OsString>,
 }

@@ -8,6 +8,7 @@ use super::start::{Environment, HostSnapshot, StartSettings};
 use crate::files::{AtPath as _, PathError, blocking, read_optional};
 use jiff::Timestamp;
 use relupd_core::driver::DriverError;
+use relupd_release::saved;
 use relupd_sys::durable;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,12 +108,8 @@ impl Variables {
 
 /// `None` if there is no such file.
 pub(crate) fn read_file(path: &Path) -> Result<Option<Vec<u8>>, PathError> {
-    let mut bytes = Vec::new();
-    match File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes)) {
-        Ok(length) if length as u64 > MAX_BYTES => {
-            Err(io::Error::other(format!("it is larger than {} MiB", MAX_BYTES >> 20))).at(path)
-        }
-        Ok(_) => Ok(Some(bytes)),
+    match File::open(path).and_then(|file| saved::read_at_most(file, MAX_BYTES >> 20)) {
+        Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).at(path),
     }

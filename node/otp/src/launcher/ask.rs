@@ -254,15 +254,11 @@ fn without_name(flags: OsString) -> OsString {
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct AskArgs {
-    /// The app
     pub app: AppName,
-    /// The app's release root
     #[arg(long, value_name = "DIR")]
     pub root: PathBuf,
-    /// The directory for files that must not survive a reboot
     #[arg(long, value_name = "DIR")]
     pub run_directory: PathBuf,
-    /// The release name
     #[arg(long, value_name = "NAME")]
     pub release: ReleaseName,
     /// The command, as you would pass it to the release's start script

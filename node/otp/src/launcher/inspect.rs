@@ -14,9 +14,7 @@ use std::path::{Path, PathBuf};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct InspectArgs {
-    /// The app
     app: AppName,
-    /// The app's release root
     root: PathBuf,
     /// The process ID of the app's VM
     pid: u32,

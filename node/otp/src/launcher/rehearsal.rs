@@ -58,15 +58,10 @@ pub(crate) fn update_shared_files(
 /// Selects a release whose start script runs up to the point where it would start the VM.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ScriptArgs {
-    /// The app
     pub app: AppName,
-    /// The app's release root
     pub root: PathBuf,
-    /// The directory for files that must not survive a reboot
     pub run_directory: PathBuf,
-    /// The release version
     pub release: ReleaseVersion,
-    /// The app's working directory
     pub home: PathBuf,
 }
 

@@ -324,15 +324,11 @@ fn explain_failure(output: &str) -> String {
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct RenderArgs {
-    /// The app
     pub app: AppName,
-    /// The app's release root
     #[arg(long, value_name = "DIR")]
     pub root: PathBuf,
-    /// The directory for files that must not survive a reboot
     #[arg(long, value_name = "DIR")]
     pub run_directory: PathBuf,
-    /// The release version
     #[arg(long, value_name = "VERSION")]
     pub release: ReleaseVersion,
     /// Report whether the configuration can be completed, without storing it

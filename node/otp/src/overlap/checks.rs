@@ -20,7 +20,7 @@ const REDIRECT: &str = "P19 root has set up the redirect";
 
 impl ErlangDriver {
     /// Returns no checks if the app is not running, because there is nothing to overlap.
-    pub async fn second_instance_checks(&self) -> Result<Vec<PlannedCheck>, DriverError> {
+    pub(crate) async fn second_instance_checks(&self) -> Result<Vec<PlannedCheck>, DriverError> {
         let ServiceState::Running { pid, .. } = self.service.state(self.instance()).await? else {
             return Ok(Vec::new());
         };
@@ -52,7 +52,7 @@ impl ErlangDriver {
 
     /// Checks the redirect of the next settings, if they have one.
     #[must_use]
-    pub fn check_redirect(&self, next: &Listening) -> Option<Check> {
+    pub(crate) fn check_redirect(&self, next: &Listening) -> Option<Check> {
         let app = &self.settings.app;
         let permit = Permit::all(app).map_err(|error| chain(&error));
         (next.by == ListenBy::Redirect).then(|| check(REDIRECT, permits(app, permit, next)))

@@ -6,6 +6,7 @@ use crate::host::release::RelupBehaviour;
 use relupd_core::driver::{Check, CheckResult, Condition, DriverError, Method, Observation, Transition};
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::backend::StagedRelease;
+use relupd_host::driver::checks::check_current_version;
 use relupd_otp::simulated;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ impl Driver {
             };
             return Ok(vec![check("P1 release is placed", result)]);
         }
-        let agree = simulated::check_current_version(&observed, transition);
+        let agree = check_current_version(&observed, transition);
         let mut checks = vec![
             check("P1 release is placed", CheckResult::Passed),
             check("P6 pointers and release handler agree", agree),
