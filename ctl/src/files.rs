@@ -8,7 +8,7 @@ use relupd_release::saved;
 use relupd_release::saved::read_at_most;
 use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{self, ErrorKind, Read, Write as _};
+use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
@@ -172,6 +172,7 @@ fn read_part(directory: &Path, name: &str) -> anyhow::Result<String> {
 mod tests {
     use super::*;
     use std::fs;
+    use std::io::Read as _;
 
     #[test]
     fn a_pasted_key_is_accepted_and_a_truncated_one_is_reported() {

@@ -150,7 +150,7 @@ async fn a_rollback_restores_the_old_settings_and_its_reason_has_the_output_of_t
     assert_eq!(ended.summary.phase, "reverted", "{}", ended.summary.reason);
     assert_says(
         &ended.summary.reason,
-        &["the VM exited during boot", "why: version 0.4.0 cannot live with dies-as-0.1.0,0.4.0"],
+        &["the VM exited during boot", "during boot: version 0.4.0 cannot live with dies-as-0.1.0,0.4.0"],
     );
     test.wait_until_all_run("0.1.0").await.unwrap();
 

@@ -100,11 +100,15 @@ async fn complete(session: &Session, plan: &mut v1::Plan) -> anyhow::Result<()> 
 }
 
 fn next_command(plan: &v1::Plan, command: &str) -> String {
-    if plan.steps.iter().any(|step| has(step, v1::CheckResult::Failed)) {
+    if plan.steps.iter().any(|step| has(step, v1::CheckResult::Failed) || cannot_be_hot(step)) {
         format!("no changes made\nhint: fix the failed checks, then run `{command}` again")
     } else {
         format!("no changes made yet; start the rollout with `relupctl rollout start {} --watch`", plan.id)
     }
+}
+
+fn cannot_be_hot(step: &v1::PlanStep) -> bool {
+    step.method() == v1::Method::Hot && has(step, v1::CheckResult::NotHot)
 }
 
 /// The summary, then each node, then the check results.
@@ -249,7 +253,7 @@ fn verdict(plan: &v1::Plan) -> String {
     if !failed.is_empty() {
         return format!("; would be refused: checks failed on {}", failed.join(", "));
     }
-    let not_hot = names(&|step| step.method() == v1::Method::Hot && has(step, v1::CheckResult::NotHot));
+    let not_hot = names(&cannot_be_hot);
     if !not_hot.is_empty() {
         return format!(
             "; would be refused: {} cannot be hot-upgraded, and the spec does not allow a restart",

@@ -18,7 +18,7 @@ pub(crate) enum Command {
         after_long_help = "Examples:\n  relupctl rollout start p2 --watch\n  relupctl rollout start shop"
     )]
     Start {
-        /// ID of the plan, or name of its app
+        /// ID of the plan, or name of its app; a word such as p2 is always read as an ID
         plan: String,
         /// Watch the rollout until it finishes
         #[arg(long, short)]

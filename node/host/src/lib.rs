@@ -1,7 +1,6 @@
 //! Runs apps on this host: the driver, settings, service managers, and the launcher that runs as the app's user.
 
 pub mod driver;
-mod dumps;
 pub mod files;
 pub mod launcher;
 pub mod redact;

@@ -82,7 +82,7 @@ impl ErlangDriver {
                 Some(_) => found.remedy(self.instance()),
                 None => "its version is unknown, so stop it and then roll out a release".to_owned(),
             };
-            let description = format!("{}; {remedy}", found.reason(self.layout.root()));
+            let description = format!("{}; hint: {remedy}", found.reason(self.layout.root()));
             return Ok(VmState::Foreign { found, description });
         }
         Ok(match state {

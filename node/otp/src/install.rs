@@ -30,7 +30,7 @@ const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(100);
 impl ErlangDriver {
     /// Installs by relup in the running VM. A repeated call attaches to the operation that has the same id.
     pub(super) async fn install_hot(&self, transition: &Transition) -> Result<(), DriverError> {
-        const WHAT: &str = "hot install";
+        const WHAT: &str = "hot upgrade";
         let from = transition.old_version().ok_or_else(|| DriverError::Refused {
             what: WHAT,
             reason: "there is no version to upgrade from".to_owned(),

@@ -7,6 +7,7 @@ mod configuration;
 mod console;
 mod disk;
 pub mod driver;
+pub mod dumps;
 mod gather;
 pub mod helper;
 mod host_checks;

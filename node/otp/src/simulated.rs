@@ -3,9 +3,8 @@
 use crate::disk::{DiskState, RegisteredReleases, ReleasesFile, ScriptFile};
 use crate::layout::PointerFile;
 use crate::observe::{self, Sources, VmState, VmView};
-use relupd_core::driver::{CheckResult, Observation, Transition};
+use relupd_core::driver::Observation;
 use relupd_core::ids::{BootNonce, ReleaseName, ReleaseVersion};
-use relupd_host::driver::checks;
 use relupd_release::pointer::{self, StartErl};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,6 +8,7 @@ use crate::store::StoreError;
 use relupd_core::chain;
 use relupd_core::driver::DriverError;
 use relupd_core::format::Change;
+use relupd_core::hint;
 use relupd_core::ids::{Digest, ReleaseVersion};
 use relupd_core::spec::root_on;
 use relupd_core::state::ClusterState;
@@ -100,7 +101,7 @@ impl ReleaseCleaner {
             left.notes.push(format!("cannot delete removed releases from the store yet: {}", chain(&error)));
         }
         let has_notes = !left.notes.is_empty();
-        self.told.send_replace(has_notes.then(|| left.notes.join("; ")));
+        self.told.send_replace(has_notes.then(|| hint::join(&left.notes, "; ")));
         left.is_unfinished || has_notes || !knows_all
     }
 
@@ -151,7 +152,7 @@ impl ReleaseCleaner {
             let named: Vec<_> = strays.iter().take(MAX_LISTED).map(|path| path.to_string_lossy()).collect();
             let more = if strays.len() > MAX_LISTED { " and more" } else { "" };
             left.notes.push(format!(
-                "removed releases contained unknown files; move or delete {}{more}",
+                "removed releases contained unknown files; hint: move or delete {}{more}",
                 named.join(", ")
             ));
         }

@@ -151,7 +151,7 @@ impl Drivers {
     #[cfg(not(feature = "testing"))]
     fn fake(&self, app: &ResolvedSpec) -> OpenResult<dyn Backend> {
         let app = &app.name;
-        Err(format!("app {app} uses the fake driver, which is not in this build of relupd; choose another driver in its spec").into())
+        Err(format!("app {app} uses the fake driver, which is not in this build of relupd; hint: choose another driver in its spec").into())
     }
 
     /// Only for child processes: systemd loads the host variables for its own units.

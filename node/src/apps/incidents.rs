@@ -8,6 +8,7 @@ use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
 use relupd_core::state::incident::Incident;
 use relupd_host::tasks::TaskHost;
+use relupd_otp::dumps;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -94,7 +95,7 @@ impl IncidentReporter {
 
     async fn report_dumps(&self) {
         let Some(host) = self.host.as_ref().filter(|host| host.home.exists()) else { return };
-        let Ok(found) = host.dumps().await else { return };
+        let Ok(found) = dumps::list(host).await else { return };
         let newest = tokio::fs::read_to_string(&self.told).await.unwrap_or_default();
         for dump in found.into_iter().filter(|dump| dump.name > newest) {
             self.report(Incident::Dumped { name: dump.name.clone(), slogan: dump.slogan }).await;

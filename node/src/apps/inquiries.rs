@@ -8,10 +8,11 @@ use relupd_core::chain;
 use relupd_core::ids::AppName;
 use relupd_core::spec::DriverKind;
 use relupd_core::state::app::App;
-use relupd_host::launcher::dumps::CrashDump;
 use relupd_host::service::logs;
 use relupd_otp::app_vm::Connections;
 use relupd_otp::audit;
+use relupd_otp::dumps;
+use relupd_otp::launcher::dumps::CrashDump;
 use relupd_proto::api::v1;
 use relupd_proto::peer::v1::AppAnswer;
 use std::net::SocketAddr;
@@ -47,10 +48,10 @@ impl AppHost for HostContext {
             Inquiry::Dumps(_) => {
                 let dump =
                     |CrashDump { name, size, slogan }| v1::Dump { name, size, slogan, ..Default::default() };
-                answer.dumps = self.job_host(app)?.dumps().await?.into_iter().map(dump).collect();
+                answer.dumps = dumps::list(&self.job_host(app)?).await?.into_iter().map(dump).collect();
             }
             Inquiry::Dump(asked) => {
-                answer.data = self.job_host(app)?.part_of_dump(&asked.name, asked.from).await?
+                answer.data = dumps::read_part(&self.job_host(app)?, &asked.name, asked.from).await?
             }
         }
         Ok(answer)

@@ -31,10 +31,11 @@ impl Responder for LocalResponder {
     async fn answer(&self, question: &PreflightQuestion) -> PreflightAnswer {
         let state = self.node.cluster.state();
         let app = state.apps.get(&question.app);
-        let app = app.ok_or_else(|| format!("app {} is not known here yet; plan again", question.app))?;
+        let app =
+            app.ok_or_else(|| format!("app {} is not known here yet; hint: plan again", question.app))?;
         let driver = self.open.get(&question.app);
         let driver = driver.ok_or_else(|| {
-            format!("cannot manage app {0}; see `relupctl app show {0}` for the reason", question.app)
+            format!("cannot manage app {0}; hint: see `relupctl app show {0}` for the reason", question.app)
         })?;
         let [from, to] = question.settings.unwrap_or([SettingsId::FOUND; 2]);
         let transition = Transition {

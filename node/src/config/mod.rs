@@ -12,7 +12,6 @@ pub use settings::{
     directives,
 };
 use std::fs::File;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 pub const DEFAULT_PATH: &str = "/etc/relupd/relupd.toml";

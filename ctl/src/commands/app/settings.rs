@@ -8,20 +8,20 @@ use relupd_proto::api::v1;
 
 const ONCE_PASSED: &str = "once the running version passes the checks, otherwise with the next rollout";
 
-/// ``PORT, LANG: with the next rollout, by restart: `relupctl plan shop` ``
+/// ``PORT, LANG: takes effect with the next rollout, by restart: `relupctl plan shop` ``
 pub(super) fn change_text(change: &v1::SpecChange, app: &str) -> String {
     let when = match change.effect() {
-        v1::Effect::Unspecified => "unknown; this relupctl is too old".to_owned(),
+        v1::Effect::Unspecified => "at a time that this relupctl is too old to show".to_owned(),
         v1::Effect::Restart => format!("with the next rollout, by restart: `relupctl plan {app}`"),
         v1::Effect::OncePassed => ONCE_PASSED.to_owned(),
         v1::Effect::Leave => {
             let nodes = change.leaving.join(", ");
-            format!("with the next rollout, the app is removed from {nodes}: `relupctl plan {app}`")
+            format!("with the next rollout, which removes the app from {nodes}: `relupctl plan {app}`")
         }
         v1::Effect::AtOnce => "immediately".to_owned(),
         v1::Effect::Setup => format!("when you pass them to `relupctl app setup {app}` on each host"),
     };
-    one_line(&format!("{}: {when}", change.names.join(", ")))
+    one_line(&format!("{}: takes effect {when}", change.names.join(", ")))
 }
 
 pub(super) fn diff_text(diff: &v1::DiffAppResponse) -> String {
@@ -95,14 +95,14 @@ mod tests {
             (
                 v1::Effect::Restart,
                 "PORT LANG",
-                "PORT, LANG: with the next rollout, by restart: `relupctl plan shop`",
+                "PORT, LANG: takes effect with the next rollout, by restart: `relupctl plan shop`",
             ),
             (
                 v1::Effect::Leave,
                 "nodes.labels",
-                "nodes.labels: with the next rollout, the app is removed from web-3: `relupctl plan shop`",
+                "nodes.labels: takes effect with the next rollout, which removes the app from web-3: `relupctl plan shop`",
             ),
-            (v1::Effect::AtOnce, "upgrade.canary", "upgrade.canary: immediately"),
+            (v1::Effect::AtOnce, "upgrade.canary", "upgrade.canary: takes effect immediately"),
         ] {
             assert_eq!(change_text(&change(effect, names), "shop"), text);
         }

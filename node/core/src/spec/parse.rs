@@ -400,7 +400,12 @@ fn check_policies(upgrade: &mut Section<'_, '_>) -> BTreeMap<String, CheckPolicy
         let number = check_names::number(&key);
         if !SOFT_CHECKS.contains(&number) {
             let known = SOFT_CHECKS.map(check_names::name).join(", ");
-            upgrade.reject("checks", format_args!("{key} is not configurable; use one of {known}"));
+            let why = if check_names::name(number) == number {
+                "is not a known check"
+            } else {
+                "is not configurable"
+            };
+            upgrade.reject("checks", format_args!("{key} {why}; use one of {known}"));
         }
         let policy = match word.as_str() {
             "warn" => CheckPolicy::Warn,

@@ -388,6 +388,11 @@ fn names_and_numbers_of_checks_are_stored_alike() {
         "upgrade.checks",
         &["same check"],
     );
+    one_problem(
+        "[upgrade.checks]\nnative-library = \"warn\"",
+        "upgrade.checks",
+        &["not a known check", "native-libraries"],
+    );
     one_problem("[upgrade.checks]\nrelup = \"warn\"", "upgrade.checks", &["relup is not configurable"]);
     one_problem(
         "[upgrade]\nalready_sick = \"skip\"\nalready_unhealthy = \"skip\"",

@@ -41,13 +41,13 @@ pub fn waiting(waiting: &Waiting, names: &dyn Names) -> String {
             whole_seconds(*deadline)
         ),
         Waiting::TaskNodeUnreachable { node, silent_for } => format!(
-            "node {} has been unreachable for {}, so the state of its task is unknown; if the node is permanently \
+            "node {} has been unreachable for {}, so the state of its task is unknown; hint: if the node is permanently \
              lost, run `relupctl node remove {0}`",
             names.of(*node),
             whole_seconds(*silent_for)
         ),
         Waiting::TaskUnknown { rollout, node, task } => format!(
-            "the result of task {task} on {} is unknown; check whether it completed, then run \
+            "the result of task {task} on {} is unknown; hint: check whether it completed, then run \
              `relupctl rollout task {rollout} done` or `relupctl rollout task {rollout} again`",
             names.of(*node)
         ),

@@ -27,7 +27,7 @@ use tokio_util::sync::DropGuard;
 
 const VARIABLES: &str = "P22 host variables can be read";
 
-/// Everything that changes the host is reachable only through a [`Locked`] reference.
+/// The steps that install, start, stop or remove something are reachable only through a [`Locked`] reference.
 pub struct Driver {
     pub files: Arc<dyn ReleaseFiles>,
     pub checks: Arc<dyn Preflight>,

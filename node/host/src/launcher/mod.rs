@@ -4,11 +4,9 @@
 //! through the service manager and reads the output. Units installed by older versions call these subcommands, so their
 //! names and arguments never change.
 
-pub mod dumps;
 pub mod environment;
 pub mod error;
 pub mod exec;
 pub mod jobs;
-pub mod leftovers;
 pub mod program;
 pub mod task;

@@ -54,7 +54,8 @@ impl RestartDriver {
             let root = self.layout.root().to_owned();
             let find = move || foreign::find_program(&root, None).at(Path::new("/proc"));
             if let Some(found) = blocking("look for the app's process", find).await? {
-                let reason = format!("{}; stop it, then deploy a release", found.reason(self.layout.root()));
+                let reason =
+                    format!("{}; hint: stop it, then deploy a release", found.reason(self.layout.root()));
                 process = AppProcess::Foreign { reason };
             }
         }

@@ -5,7 +5,7 @@ pub mod child;
 pub mod foreign;
 pub mod job;
 pub mod logs;
-pub(crate) mod output;
+pub mod output;
 pub mod process;
 pub mod programs;
 pub mod slots;

@@ -19,7 +19,7 @@ const NOISE: [&str; 6] = [
 const EXCEPTION: &str = "** (";
 
 /// Joins the lines that explain an exit into one short line, or `None` if there are none. `output` must be masked.
-pub(crate) fn last_lines(output: &str) -> Option<String> {
+pub fn last_lines(output: &str) -> Option<String> {
     // relx also prints its root on a line of its own.
     let root = output.lines().rev().find_map(|line| line.strip_prefix("Root: ")).unwrap_or_default();
     let is_useful = |line: &String| {

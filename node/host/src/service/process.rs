@@ -30,13 +30,13 @@ pub struct Identity {
 
 /// A process that was alive when it was opened.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub struct Process {
     pidfd: OwnedFd,
 }
 
 impl Process {
     /// Opens the process, unless it has exited or its pid has been reused.
-    pub(crate) fn open(identity: Identity) -> io::Result<Option<Self>> {
+    pub fn open(identity: Identity) -> io::Result<Option<Self>> {
         let Some(pid) = raw_pid(identity.pid) else { return Ok(None) };
         let pidfd = match pidfd_open(pid, PidfdFlags::empty()) {
             Ok(pidfd) => pidfd,
@@ -48,7 +48,7 @@ impl Process {
     }
 
     /// Sends a signal. Succeeds if the process has already exited.
-    pub(crate) fn signal(&self, signal: Signal) -> io::Result<()> {
+    pub fn signal(&self, signal: Signal) -> io::Result<()> {
         match pidfd_send_signal(&self.pidfd, signal) {
             Ok(()) | Err(Errno::SRCH) => Ok(()),
             Err(error) => Err(error.into()),
@@ -64,7 +64,7 @@ impl Process {
 
 /// The fields of /proc/PID/stat that matter here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stat {
+pub struct Stat {
     pub pid: u32,
     state: u8,
     pub(super) parent: u32,
@@ -75,11 +75,11 @@ pub(crate) struct Stat {
 
 impl Stat {
     /// A zombie counts as dead, even before it is reaped.
-    pub(crate) fn is_alive(&self) -> bool {
+    pub fn is_alive(&self) -> bool {
         !matches!(self.state, b'Z' | b'X')
     }
 
-    pub(crate) fn identity(&self) -> Identity {
+    pub fn identity(&self) -> Identity {
         Identity { pid: self.pid, start_time: self.start_time }
     }
 
@@ -117,7 +117,7 @@ pub(crate) fn stat(pid: u32) -> io::Result<Option<Stat>> {
 }
 
 /// All readable processes. This reads one file per process, so use it only to start or stop something.
-pub(crate) fn all() -> io::Result<Vec<Stat>> {
+pub fn all() -> io::Result<Vec<Stat>> {
     let mut processes = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let name = entry?.file_name();
@@ -196,12 +196,12 @@ pub(crate) fn name(pid: u32) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// Whether this is epmd, Erlang's port mapper. It serves all VMs on the host, whichever one started it.
-pub(crate) fn is_epmd(pid: u32) -> bool {
+pub fn is_epmd(pid: u32) -> bool {
     name(pid).is_ok_and(|name| name.as_deref() == Some(b"epmd"))
 }
 
 /// The control group of the process; `None` if the process is gone.
-pub(crate) fn control_group(pid: u32) -> io::Result<Option<Vec<u8>>> {
+pub fn control_group(pid: u32) -> io::Result<Option<Vec<u8>>> {
     read(pid, "cgroup")
 }
 

@@ -13,7 +13,6 @@ use relupd_sys::durable;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::Read as _;
 use std::io::{self};
 use std::path::{Path, PathBuf};
 

@@ -6,8 +6,7 @@ use super::distribution::{self, DistributionSettings, epmd_variables, is_name_ta
 use super::modules::LinkCode;
 use super::render::{self, try_vm};
 use super::script::{ErlexecTask, HANDOVER, Handover, PROGRAM_VARIABLE, TEMPORARY_NAME};
-use super::{evaluate, identity, managed, slot};
-use relupd_host::launcher::dumps;
+use super::{dumps, evaluate, identity, managed, slot};
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::execute;
 use relupd_host::service::slots::SlotsFile;

@@ -5,11 +5,13 @@ pub mod ask;
 pub mod boot;
 mod by_link;
 pub(crate) mod distribution;
+pub mod dumps;
 pub mod erlexec;
 pub mod evaluate;
 mod home;
 pub mod identity;
 pub mod inspect;
+pub mod leftovers;
 pub(crate) mod managed;
 mod modules;
 #[cfg(any(test, feature = "testing"))]

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 const WHAT: &str = "preflight";
 
-const LINK_TOO_OLD: &str = "the VM was started by an older relupd and cannot be queried safely; restart the app to enable this check";
+const LINK_TOO_OLD: &str = "the VM was started by an older relupd and cannot be queried safely; hint: restart the app to enable this check";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CheckedFor {

@@ -4,6 +4,7 @@ use super::{node_name, node_names, optional, optional_node_name, settings, time}
 use crate::preflight::{PreflightAnswer, expected_method};
 use relupd_core::check_names::label;
 use relupd_core::driver::{Check, CheckResult, Measured, Method, Outlook, PlannedCheck, RollbackStrategy};
+use relupd_core::hint;
 use relupd_core::ids::{NodeId, ReleaseVersion, RolloutId};
 use relupd_core::rollout::method::rollback;
 use relupd_core::rollout::plan::drained;
@@ -280,10 +281,8 @@ const fn phase(phase: &Phase) -> v1::Phase {
 fn reason(state: &ClusterState, phase: &Phase) -> String {
     match phase {
         Phase::Preparing | Phase::Rolling | Phase::Completed => String::new(),
-        Phase::Committing { decided: false } => {
-            "not decided yet: a reboot still starts the old version".into()
-        }
-        Phase::Committing { decided: true } => "decided: nodes are making the release permanent".into(),
+        Phase::Committing { decided: false } => "waiting for all nodes; nothing is permanent yet".into(),
+        Phase::Committing { decided: true } => "nodes are making the release permanent".into(),
         Phase::Halted { reason } | Phase::Reverting { reason } | Phase::Reverted { reason } => {
             words::halt_reason(reason, state)
         }
@@ -411,23 +410,19 @@ fn old_code(progress: &NodeProgress) -> String {
     if processes.is_empty() { String::new() } else { format!("still in old code: {}", processes.join("; ")) }
 }
 
-/// The checks that did not pass.
+/// The checks that did not pass, followed by their remedies.
 fn not_passed(checks: &[Check]) -> String {
-    let lines: Vec<String> = checks
-        .iter()
-        .filter_map(|check| match &check.result {
-            CheckResult::Passed => None,
-            CheckResult::NotHot { reason, remedy } => {
-                let remedy = if remedy.is_empty() { String::new() } else { format!("; {remedy}") };
-                Some(format!("{}: not hot: {reason}{remedy}", label(&check.name)))
-            }
-            CheckResult::Warning { reason } => Some(format!("{}: warning: {reason}", label(&check.name))),
-            CheckResult::Failed { reason, remedy } => {
-                Some(format!("{}: {reason}; {remedy}", label(&check.name)))
-            }
-        })
-        .collect();
-    lines.join("; ")
+    let text = |check: &Check| {
+        let (kind, reason, remedy) = match &check.result {
+            CheckResult::Passed => return None,
+            CheckResult::NotHot { reason, remedy } => ("not hot: ", reason, remedy.as_str()),
+            CheckResult::Warning { reason } => ("warning: ", reason, ""),
+            CheckResult::Failed { reason, remedy } => ("", reason, remedy.as_str()),
+        };
+        let marker = if remedy.is_empty() { "" } else { "; hint: " };
+        Some(format!("{}: {kind}{reason}{marker}{remedy}", label(&check.name)))
+    };
+    hint::join(checks.iter().filter_map(text), "; ")
 }
 
 fn tried_strategies(tried: &[TriedStrategy]) -> String {

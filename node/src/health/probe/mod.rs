@@ -123,10 +123,10 @@ enum Mismatch {
     #[error(transparent)]
     Vm(#[from] DriverError),
     #[error(
-        "the app does not accept connections on the socket in {SOCKET_VARIABLE}; pass it to the server as the `fd` option"
+        "the app does not accept connections on the socket in {SOCKET_VARIABLE}; hint: pass it to the server as the `fd` option"
     )]
     SocketNotTaken,
-    #[error("the app does not listen on its own port; pass it {{{{app.port}}}} in [environment]")]
+    #[error("the app does not listen on its own port; hint: pass it {{{{app.port}}}} in [environment]")]
     PortNotTaken,
     #[error("its address is not redirected: {0}")]
     NotRedirected(String),

@@ -36,8 +36,8 @@ async fn the_name_of_an_app_starts_its_newest_plan() {
     let served = Served::start(World::settled(2, spec())).await;
     let channel = connect(&served).await;
     let error = start(&channel, "shop").await.unwrap_err();
-    assert!(error.message().contains("has no plan; hint: run `relupctl plan shop"), "{error}");
-    assert_eq!(start(&channel, "cart").await.unwrap_err().code(), tonic::Code::NotFound);
+    assert!(error.message().contains("has no plan to start; hint: run `relupctl plan shop"), "{error}");
+    assert_eq!(start(&channel, "cart").await.unwrap_err().code(), tonic::Code::InvalidArgument);
     plan_id(&channel, "0.2.0").await;
     let newest = plan_id(&channel, "0.2.0").await;
     let rollout = start(&channel, "shop").await.unwrap().into_inner().rollout.unwrap();

@@ -36,9 +36,9 @@ impl HostFile {
             Self {
                 path: environment(setup),
                 content: format!(
-                    "# Secrets of {app}, and variables of this host alone, as VARIABLE=value.\n\
-                     # They come before those of its spec, and take hold with the next rollout:\n\
-                     # `relupctl plan {app}`. This file is yours: it is not written again.\n",
+                    "# Host variables of {app}, as VARIABLE=value.\n\
+                     # They override those in its spec, and take effect with the next rollout:\n\
+                     # `relupctl plan {app}`. relupd never overwrites this file.\n",
                     app = setup.app
                 ),
                 mode: 0o640,

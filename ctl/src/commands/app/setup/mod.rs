@@ -124,7 +124,7 @@ fn report(setup: &Setup, steps: Vec<Step>, format: OutputFormat) -> anyhow::Resu
     let unit = if setup.is_template() { String::new() } else { format!(", unit = {:?}", setup.unit) };
     format.hint(&format!(
         "add this to the app's spec:\n  user = {:?}\n  service = {{ kind = \"systemd\"{unit} }}\n\
-         set variables in its `[environment]`; put secrets and host-specific variables in {}",
+         set variables in its `[environment]`, secrets with `relupctl app secret set`, and host variables in {}",
         setup.user,
         host::environment(setup).display()
     ));

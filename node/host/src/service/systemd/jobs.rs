@@ -60,7 +60,10 @@ impl SystemdService {
         };
         let taken = tokio::time::timeout(ACCEPT_TIMEOUT, handing_over).await;
         let mut caller = taken.map_err(|_| JobError::NotRun {
-            reason: format!("relupd-run@{0} accepts no jobs; see `journalctl -u relupd-run@{0}`", self.app),
+            reason: format!(
+                "relupd-run@{0} accepts no jobs; hint: see `journalctl -u relupd-run@{0}`",
+                self.app
+            ),
         })??;
         let answer = tokio::time::timeout(limit, next(&mut caller)).await;
         match answer.map_err(|_| JobError::TimedOut { after: limit })?.map_err(JobError::Lost)? {
@@ -95,7 +98,7 @@ impl SystemdService {
         loop {
             self.start_unit(&unit).await.map_err(|error| JobError::NotRun {
                 reason: format!(
-                    "cannot start {unit} ({error}); run `relupctl app setup {}` as root on this node",
+                    "cannot start {unit} ({error}); hint: run `relupctl app setup {}` as root on this node",
                     self.app
                 ),
             })?;

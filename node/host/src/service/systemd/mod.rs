@@ -319,7 +319,7 @@ fn judge_job(unit: &str, result: &str) -> Result<(), ServiceError> {
         "done" | "skipped" => Ok(()),
         other => Err(ServiceError::Manager {
             instance: unit.to_owned(),
-            reason: format!("the job's result is {other:?}; see `systemctl status {unit}`"),
+            reason: format!("the job's result is {other:?}; hint: see `systemctl status {unit}`"),
         }),
     }
 }

@@ -7,7 +7,6 @@ use relupd_core::driver::{Check, CheckResult, Condition, DriverError, Method, Ob
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::backend::StagedRelease;
 use relupd_host::driver::checks::check_current_version;
-use relupd_otp::simulated;
 use std::time::Duration;
 
 impl Driver {

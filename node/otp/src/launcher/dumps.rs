@@ -1,13 +1,13 @@
 //! Crash dumps. They contain a VM's entire memory, so they are stored in a directory that only the app's user can
 //! enter. The daemon reads them through jobs.
 
-use super::environment::redactor_of_host;
-use super::error::{LaunchError, io_error};
-use super::exec::{print, set_default};
-use super::task::PRIVATE;
 use data_encoding::BASE64;
 use jiff::Timestamp;
 use relupd_core::ids::AppName;
+use relupd_host::launcher::environment::redactor_of_host;
+use relupd_host::launcher::error::{LaunchError, io_error};
+use relupd_host::launcher::exec::{print, set_default};
+use relupd_host::launcher::task::PRIVATE;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};

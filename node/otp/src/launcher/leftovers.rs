@@ -1,6 +1,6 @@
 //! Kills the processes that remain in an app's unit after the app has stopped.
 
-use crate::service::process::{self, Process, Stat};
+use relupd_host::service::process::{self, Process, Stat};
 use rustix::process::Signal;
 use std::io;
 use std::os::unix::process::parent_id;
