@@ -1,5 +1,5 @@
 ---
-# The unprivileged phase: from here, as an operator.
+# The unprivileged phase: runs locally, as an operator.
 - name: Deploy a release
   hosts: localhost
   connection: local

@@ -1,9 +1,9 @@
 ---
-# The privileged phase: as root, over SSH, host by host where it matters.
-- name: Set relupd up
+# The privileged phase: runs as root over SSH, one host at a time where needed.
+- name: Set up relupd
   hosts: relupd
   tasks:
-    - name: Set relupd up
+    - name: Set up relupd
       ansible.builtin.import_role:
         name: relupd
         tasks_from: setup

@@ -6,11 +6,10 @@ relupd_app: ""
 
 # Setup.
 
-# The package on the machine that runs Ansible, as `make deb` has made it. Left empty, the package comes from a repository
-# that the hosts know.
+# Path of the package from `make deb`, on the control machine. If empty, the hosts install it from their repositories.
 relupd_deb: ""
 
-# The dedicated network: this host's address on it, its interface, who may talk there.
+# The dedicated network: this host's address and interface, and the allowed sources.
 relupd_address: "{{ ansible_host }}"
 relupd_port: 7400
 relupd_interface: "eth1"
@@ -19,24 +18,23 @@ relupd_cluster_hosts: ["10.0.0.0/24"]
 relupd_node_name: "{{ inventory_hostname }}"
 relupd_labels: {}
 
-# More of relupd.toml, as text, below what this role writes.
+# Text to append to relupd.toml.
 relupd_config_extra: ""
 
-# The firewall is a table of its own beside whatever /etc/nftables.conf says. `false` leaves it to somebody else.
+# Adds a table alongside the rules in /etc/nftables.conf. Set to `false` if you manage the firewall yourself.
 relupd_firewall: true
-# A port below 1024 that an app without privileges answers, e.g. { from: 80, to: 4000 }.
+# Redirects ports below 1024 to an unprivileged app, e.g. { from: 80, to: 4000 }.
 relupd_redirects: []
 
-# The host that makes the cluster, and that tokens come from.
+# The host that creates the cluster and the join tokens.
 relupd_first: "{{ groups['relupd'] | first }}"
 
-# `relupctl app setup` for `relupd_app`: its arguments. And variables of single hosts, which come before the `[environment]`
-# of its spec.
+# Extra arguments for `relupctl app setup`, and the app's host variables, which override `[environment]` in its spec.
 relupd_app_setup: []
 relupd_app_environment: {}
 
-# An operator for the deploy phase: its name, and where its identity goes on the machine that runs Ansible. It holds a
-# private key. Empty: none is made.
+# The operator for the deploy phase, and where to save its identity on the control machine. The identity includes a
+# private key. If the name is empty, no operator is created.
 relupd_operator: ""
 relupd_operator_directory: ""
 
@@ -48,5 +46,5 @@ relupd_identity: "{{ relupd_operator_directory }}"
 relupd_spec: ""
 relupd_archive: ""
 relupd_version: ""
-# How long a rollout is waited for. It goes on when nobody waits.
+# How long to wait for a rollout. It continues after the timeout.
 relupd_wait: 1h

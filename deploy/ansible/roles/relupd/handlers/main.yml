@@ -11,9 +11,9 @@
   ansible.builtin.systemd:
     name: relupd.service
     state: restarted
-  # One after the other: a majority of the voters keeps running. Apps run on.
+  # One host at a time, to preserve the quorum. Apps keep running.
   throttle: 1
 
 - name: Restart the app
   ansible.builtin.debug:
-    msg: "variables of {{ relupd_app }} have changed: bring them with `relupctl plan {{ relupd_app }}`"
+    msg: "host variables of {{ relupd_app }} changed; to deploy them, start with `relupctl plan {{ relupd_app }}`"

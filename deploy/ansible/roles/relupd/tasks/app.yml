@@ -1,11 +1,11 @@
 ---
-- name: Make the app's user, release root and unit
+- name: Create the app's user, release root and unit
   ansible.builtin.command:
     argv: "{{ ['relupctl', 'app', 'setup', relupd_app] + relupd_app_setup + ['--output', 'json'] }}"
   register: relupd_set_up
   changed_when: (relupd_set_up.stdout | from_json).changed
 
-- name: Write the app's variables on this host
+- name: Write the app's host variables
   ansible.builtin.copy:
     dest: "/etc/relupd/apps/{{ relupd_app }}.env"
     content: |
@@ -17,7 +17,7 @@
     # It may hold secrets; systemd reads it as root.
     mode: "0600"
   vars:
-    # Ansible's versions disagree about a backslash within an expression.
+    # Ansible versions differ in how they parse a backslash in an expression.
     relupd_escape: '\'
   no_log: true
   when: relupd_app_environment | length > 0

@@ -13,7 +13,7 @@
     validate: /usr/sbin/nft --check --file %s
   notify: Load the firewall
 
-- name: Make a place for the drop-in of nftables.service
+- name: Create the drop-in directory for nftables.service
   ansible.builtin.file:
     path: /etc/systemd/system/nftables.service.d
     state: directory
@@ -21,8 +21,8 @@
     group: root
     mode: "0755"
 
-# /etc/nftables.conf begins with `flush ruleset` as a rule: the table is loaded after it, each time.
-- name: Load it along with the host's own firewall
+# /etc/nftables.conf usually starts with `flush ruleset`, so always load the table after it.
+- name: Load the table with the host's firewall
   ansible.builtin.copy:
     dest: /etc/systemd/system/nftables.service.d/relupd.conf
     content: |

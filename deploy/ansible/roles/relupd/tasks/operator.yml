@@ -1,5 +1,5 @@
 ---
-- name: Look for the operator's identity
+- name: Check for the operator's identity
   ansible.builtin.stat:
     path: "{{ relupd_operator_directory }}/key.pem"
   delegate_to: localhost
@@ -17,20 +17,20 @@
         cmd: "relupctl operator add {{ relupd_operator }} --role operator --out /root/relupd-{{ relupd_operator }}"
         creates: "/root/relupd-{{ relupd_operator }}"
 
-    - name: Look what it is made of
+    - name: List the identity's files
       become: true
       ansible.builtin.find:
         paths: "/root/relupd-{{ relupd_operator }}"
       register: relupd_parts
 
-    - name: Make its directory
+    - name: Create the local directory
       ansible.builtin.file:
         path: "{{ relupd_operator_directory }}"
         state: directory
         mode: "0700"
       delegate_to: localhost
 
-    - name: Read it
+    - name: Read the identity
       become: true
       ansible.builtin.slurp:
         src: "{{ item.path }}"
@@ -40,7 +40,7 @@
       register: relupd_read
       no_log: true
 
-    - name: Write it
+    - name: Save the identity
       ansible.builtin.copy:
         dest: "{{ relupd_operator_directory }}/{{ item.item.path | basename }}"
         content: "{{ item.content | b64decode }}"
@@ -51,7 +51,7 @@
       delegate_to: localhost
       no_log: true
 
-    - name: Leave none on the host
+    - name: Delete the host's copy
       become: true
       ansible.builtin.file:
         path: "/root/relupd-{{ relupd_operator }}"

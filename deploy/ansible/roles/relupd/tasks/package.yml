@@ -1,5 +1,5 @@
 ---
-- name: Make a place for the package
+- name: Create the package directory
   ansible.builtin.file:
     path: /var/cache/relupd
     state: directory
@@ -18,7 +18,7 @@
   register: relupd_copied
   when: relupd_deb | length > 0
 
-- name: Install the package that was copied
+- name: Install the copied package
   ansible.builtin.apt:
     deb: "/var/cache/relupd/{{ relupd_deb | basename }}"
   when: relupd_deb | length > 0

@@ -8,20 +8,20 @@
   ansible.builtin.import_tasks: config.yml
   become: true
 
-- name: Set the firewall up
+- name: Set up the firewall
   ansible.builtin.import_tasks: firewall.yml
   become: true
   when: relupd_firewall
 
-- name: Bring hosts into the cluster
+- name: Join hosts to the cluster
   ansible.builtin.import_tasks: join.yml
   become: true
 
-- name: Set the app up
+- name: Set up the app
   ansible.builtin.import_tasks: app.yml
   become: true
   when: relupd_app | length > 0
 
-- name: Make an operator
+- name: Create an operator
   ansible.builtin.import_tasks: operator.yml
   when: relupd_operator | length > 0
