@@ -3,8 +3,7 @@
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use crate::human;
-use crate::output::table;
-use crate::output::with_hints;
+use crate::output::{table, with_hints};
 use anyhow::{bail, ensure};
 use clap::Args;
 use relupd_core::check_names;

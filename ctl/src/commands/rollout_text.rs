@@ -4,8 +4,7 @@ use super::plan::{Grouped, checks_text, ending, node_name, purpose};
 use crate::connection::present;
 use crate::exit::Exit;
 use crate::human;
-use crate::output::with_hints;
-use crate::output::{fields, table};
+use crate::output::{fields, table, with_hints};
 use jiff::Timestamp;
 use relupd_proto::api::v1;
 

@@ -20,8 +20,7 @@ use relupd_otp::app_vm::AppVm;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
-use tokio::sync::Notify;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// Resolves app settings with this node's values and secrets.
 #[derive(Clone)]

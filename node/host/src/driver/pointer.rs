@@ -5,8 +5,7 @@ use crate::launcher::error::{LaunchError, io_error};
 use relupd_core::ids::AppName;
 use std::fmt::Display;
 use std::io::{self};
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The permanent version is running, but an interrupted step left a trial file that the next start would follow.
 pub const LEFTOVER_TRIAL: &str = "the permanent version runs, but a trial file is left";

@@ -2,9 +2,8 @@
 
 use super::RestartDriver;
 use super::layout::{PointerFile, RestartLayout, debris, read_pointer};
-use crate::driver::backend::PlannedTransition;
-use crate::driver::backend::Preflight;
 use crate::driver::backend::ReleaseStore as _;
+use crate::driver::backend::{PlannedTransition, Preflight};
 use crate::driver::checks::{check, check_current_version, failed, not_hot};
 use crate::driver::pointer::LEFTOVER_TRIAL;
 use crate::driver::removal::marker;

@@ -2,20 +2,17 @@
 
 use super::RestartDriver;
 use super::layout::{PointerFile, RestartLayout, debris, read_pointer};
-use crate::driver::backend::Installer;
-use crate::driver::backend::ReleaseStore;
-use crate::driver::backend::{ReleaseFiles as _, StagedRelease, Wanted};
+use crate::driver::backend::{Installer, ReleaseFiles as _, ReleaseStore, StagedRelease, Wanted};
 use crate::driver::checks::or_nothing;
 use crate::driver::removal::{MARKER, Remains, Removal, marker, move_aside};
 use crate::driver::start::Direction;
-use crate::files::ensure_directory;
-use crate::files::{AtPath, PathError, PlannedReleases, blocking, exists, move_tree, remove_tree, sync_tree};
+use crate::files::{
+    AtPath, PathError, PlannedReleases, blocking, ensure_directory, exists, move_tree, remove_tree, sync_tree,
+};
 use async_trait::async_trait;
-use relupd_core::driver::Drained;
-use relupd_core::driver::Measured;
-use relupd_core::driver::Purge;
 use relupd_core::driver::{
-    Condition, DriverError, Method, Observation, RollbackStrategy, Running, Transition,
+    Condition, Drained, DriverError, Measured, Method, Observation, Purge, RollbackStrategy, Running,
+    Transition,
 };
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::words::seen;

@@ -4,7 +4,6 @@ use super::{node_name, node_names, optional, optional_node_name, settings, time}
 use crate::preflight::{PreflightAnswer, expected_method};
 use relupd_core::check_names::label;
 use relupd_core::driver::{Check, CheckResult, Measured, Method, Outlook, PlannedCheck, RollbackStrategy};
-use relupd_core::hint;
 use relupd_core::ids::{NodeId, ReleaseVersion, RolloutId};
 use relupd_core::rollout::method::rollback;
 use relupd_core::rollout::plan::drained;
@@ -17,7 +16,7 @@ use relupd_core::state::rollout::{
     NodeProgress, Phase, Plan, PlanStep, Refusal, Rollout, Stage, Step, Stranded, TriedStrategy,
 };
 use relupd_core::state::task::{TaskEnd, TaskRun};
-use relupd_core::words;
+use relupd_core::{hint, words};
 use relupd_host::launcher::task::log_of_task;
 use relupd_host::service::home;
 use relupd_proto::api::v1;
