@@ -1,0 +1,3 @@
+defmodule Shop.Legacy do
+  def code(number), do: "OLD-#{number}"
+end

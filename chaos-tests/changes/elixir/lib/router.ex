@@ -1,0 +1,4 @@
+defmodule Shop.Router do
+  def route("/"), do: Shop.Page.title()
+  def route(_), do: "Not found"
+end

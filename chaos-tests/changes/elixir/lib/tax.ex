@@ -1,0 +1,3 @@
+defmodule Shop.Tax do
+  def vat(net), do: div(net * 20, 100)
+end

@@ -1,0 +1,3 @@
+defmodule MiniWeb.HTML do
+  def escape(text), do: String.replace(text, "<", "&lt;")
+end

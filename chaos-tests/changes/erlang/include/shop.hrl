@@ -1,0 +1,1 @@
+-define(FREE_SHIPPING_FROM, 50).
