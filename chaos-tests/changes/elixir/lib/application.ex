@@ -4,7 +4,8 @@ defmodule Shop.Application do
 
   @impl true
   def start(_type, _args) do
-    Logger.info("shop starts")
+    # Logger only embeds a relative path. Macros such as those of Ecto embed the build directory, as this line does.
+    Logger.info("shop starts", source: __ENV__.file)
     Shop.Settings.install()
     Application.put_env(:shop, :opened_by, :start)
 

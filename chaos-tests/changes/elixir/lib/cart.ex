@@ -12,7 +12,7 @@ defmodule Shop.Cart do
 
   @impl true
   def init([]) do
-    Logger.info("cart starts")
+    Logger.info("cart starts", source: __ENV__.file)
     {:ok, %__MODULE__{}}
   end
 

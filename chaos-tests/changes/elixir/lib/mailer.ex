@@ -21,7 +21,7 @@ defmodule Shop.Mailer do
   end
 
   def init do
-    Logger.info("mailer starts")
+    Logger.info("mailer starts", source: __ENV__.file)
     loop(0)
   end
 
