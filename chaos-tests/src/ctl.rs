@@ -292,6 +292,10 @@ pub struct StepJson {
     pub node_name: String,
     /// `hot`, `restart` or `first`.
     pub method: String,
+    pub because: String,
+    /// Released versions do not print it.
+    #[serde(default)]
+    pub verdict: String,
     /// From the last preflight for the same step.
     pub checks: Vec<CheckJson>,
     /// The node's answer now. Only in the answer to `plan`.

@@ -4,6 +4,7 @@
 
 pub mod artifacts;
 pub mod bench;
+pub mod changes;
 pub mod choir;
 pub mod cluster;
 pub mod compare;

@@ -68,6 +68,11 @@ impl Figure {
         Self::new(name, value, unit, Some(bound), value <= bound)
     }
 
+    #[must_use]
+    pub fn with_suffix(self, suffix: &str) -> Self {
+        Self { name: self.name + suffix, ..self }
+    }
+
     /// Whether it measures time, memory or CPU.
     fn is_cost(&self) -> bool {
         matches!(self.unit.as_str(), "ms" | "s" | "times" | "MB" | "%" | "% of a core")

@@ -269,6 +269,9 @@ fn open_driver(bench: &Benchmarks, directory: &Path) -> anyhow::Result<ErlangDri
         writable: BTreeSet::new(),
         required_hardening: BTreeSet::new(),
         may_leave_children: false,
+        safe_modules: Default::default(),
+        restart_children: Default::default(),
+        analyses: None,
         variables: None,
         hooks: None,
     };

@@ -7,6 +7,7 @@ use crate::output::{table, with_hints};
 use anyhow::{bail, ensure};
 use clap::Args;
 use relupd_core::check_names;
+use relupd_core::driver::Check;
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -112,7 +113,8 @@ fn cannot_be_hot(step: &v1::PlanStep) -> bool {
 
 /// The summary, then each node, then the check results.
 fn plan_text(plan: &v1::Plan, verbose: bool) -> String {
-    let mut parts = vec![headline(plan)];
+    let mut parts =
+        vec![verdicts(&plan.steps).into_iter().chain([headline(plan)]).collect::<Vec<_>>().join("\n")];
     if !plan.steps.is_empty() {
         parts.push(steps_table(&plan.steps));
         parts.extend(reasons_text(&plan.steps, verbose));
@@ -128,7 +130,16 @@ fn plan_text(plan: &v1::Plan, verbose: bool) -> String {
         parts.push(format!("skipping drained nodes: {}", plan.drained.join(", ")));
     }
     parts.extend(passed_over(plan));
-    let checked = plan.steps.iter().map(|step| (step.node_name.as_str(), current_checks(step)));
+    // A verdict is not repeated as a check.
+    let is_listed =
+        |check: &&v1::Check| check.name != Check::DERIVED || check.result() == v1::CheckResult::Unknown;
+    let listed: Vec<Vec<_>> = plan
+        .steps
+        .iter()
+        .map(|step| current_checks(step).iter().filter(is_listed).cloned().collect())
+        .collect();
+    let checked =
+        plan.steps.iter().zip(&listed).map(|(step, checks)| (step.node_name.as_str(), checks.as_slice()));
     if let Some(text) = checks_text(checked, verbose) {
         parts.push(format!("checks:\n{text}"));
     }
@@ -143,6 +154,19 @@ fn plan_text(plan: &v1::Plan, verbose: bool) -> String {
         parts.push(format!("their results from the last rollout of this version:\n{text}"));
     }
     parts.join("\n\n")
+}
+
+/// The verdicts on a derived relup. Nodes are named only if their verdicts differ.
+fn verdicts(steps: &[v1::PlanStep]) -> Vec<String> {
+    let mut grouped = Grouped::default();
+    for step in steps.iter().filter(|step| !step.verdict.is_empty()) {
+        grouped.add(step.verdict.clone(), &step.node_name);
+    }
+    let line = |(verdict, nodes): (String, Vec<String>)| match nodes.len() == steps.len() {
+        true => verdict,
+        false => format!("{verdict} ({})", nodes.join(", ")),
+    };
+    grouped.0.into_iter().map(line).collect()
 }
 
 /// `shop is removed from web-3, which its spec no longer matches`
@@ -307,7 +331,7 @@ pub(super) fn node_name(name: &str, is_canary: bool) -> String {
 fn reasons_text(steps: &[v1::PlanStep], verbose: bool) -> Option<String> {
     let restarts = |step: &v1::PlanStep| matches!(step.method(), v1::Method::Restart | v1::Method::Overlap);
     let mut reasons = Grouped::default();
-    for step in steps.iter().filter(|step| verbose || restarts(step)) {
+    for step in steps.iter().filter(|step| verbose || (restarts(step) && step.verdict.is_empty())) {
         let method = if restarts(step) { v1::Method::Restart } else { step.method() };
         reasons.add(format!("{}: {}", human::label(method), step.because), &step.node_name);
     }

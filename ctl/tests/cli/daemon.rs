@@ -197,6 +197,7 @@ service! { ReleaseService {
     describe_release(DescribeReleaseRequest) -> DescribeReleaseResponse,
     diff_releases(DiffReleasesRequest) -> DiffReleasesResponse,
     make_relup(MakeRelupRequest) -> MakeRelupResponse,
+    derive_relup(DeriveRelupRequest) -> DeriveRelupResponse,
     remove_release(RemoveReleaseRequest) -> RemoveReleaseResponse,
 }
     async fn upload_files(

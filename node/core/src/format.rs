@@ -90,6 +90,8 @@ pub enum Change {
     DataChecks,
     /// A node that missed a rollout while it was drained catches up before it starts the app.
     CatchUpFirst,
+    /// Relups can be derived, and a relup that would leave changes out is not used.
+    DerivedRelups,
 }
 
 impl Change {
@@ -110,7 +112,7 @@ impl Change {
             | Self::Consoles
             | Self::Slots
             | Self::Journal => Format::OF_0_2,
-            Self::QuorumGuard | Self::DataChecks | Self::CatchUpFirst => Format::OF_0_3,
+            Self::QuorumGuard | Self::DataChecks | Self::CatchUpFirst | Self::DerivedRelups => Format::OF_0_3,
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::state::app::{App, Assignment, Order};
 use crate::state::command::Admission;
 use crate::state::node::{Certificate, TokenRecord};
 use crate::state::purpose::Purpose;
+use crate::state::release::Attachments;
 use crate::state::release::{ReleaseId, ReleaseRecord, RevisionId};
 use crate::state::rollout::{
     AbortMode, Elapsed, Failure, HaltReason, NodeProgress, Notes, Phase, Plan, PlanStep, Rollout, Stage,
@@ -72,6 +73,7 @@ pub fn pushed(text: &str, hot: &[&str]) -> ReleaseRecord {
         pushed_at: Timestamp::UNIX_EPOCH,
         made_from: None,
         has_run: false,
+        attachments: Attachments::default(),
     }
 }
 

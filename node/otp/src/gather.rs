@@ -13,6 +13,7 @@ use relupd_host::driver::start::foreign_vm;
 use relupd_host::files::{AtPath, PathError, blocking, read_optional};
 use relupd_host::service::ServiceState;
 use relupd_release::beam::Beam;
+use relupd_release::derive::Upgrade;
 use relupd_release::{ApplicationName, ApplicationVersion};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -100,12 +101,12 @@ impl ErlangDriver {
         // Query the release handler first, because it does not respond during an installation.
         let releases = self.vm.releases().await?;
         let with = |status| releases.iter().find(|r| r.status == status).map(|r| r.version.clone());
+        let current = with(HandlerStatus::Current).or_else(|| with(HandlerStatus::Permanent));
         let code = match &disk.registered {
-            ReleasesFile::Read(registered) => self.code(registered).await?,
+            ReleasesFile::Read(registered) => self.code(registered, current.as_deref()).await?,
             ReleasesFile::Absent | ReleasesFile::Torn { .. } => Code::default(),
         };
         let facts = self.vm.facts().await?;
-        let current = with(HandlerStatus::Current).or_else(|| with(HandlerStatus::Permanent));
         let environment = match (&disk.registered, current, &facts.unfinished) {
             (ReleasesFile::Read(registered), Some(current), Some(begun)) => {
                 self.foreign_parameters(registered, &current, begun).await?
@@ -152,12 +153,15 @@ impl ErlangDriver {
         })
     }
 
-    async fn code(&self, registered: &RegisteredReleases) -> Result<Code, LinkError> {
+    /// `expected` is the version that the release handler reports as running.
+    async fn code(&self, registered: &RegisteredReleases, expected: Option<&str>) -> Result<Code, LinkError> {
         let changed = changed_applications(registered);
         let ebin_directories = self.ebin_directories(registered, &changed);
         // One directory of each version is enough, unless the loaded modules come from another one.
         let code = self.code_in(registered, &changed, &ebin_directories, 1).await?;
-        if code.versions.is_empty() && ebin_directories.values().any(|directories| directories.len() > 1) {
+        let is_found =
+            code.versions.iter().any(|version| expected.is_none_or(|expected| version.as_str() == expected));
+        if !is_found && ebin_directories.values().any(|directories| directories.len() > 1) {
             return self.code_in(registered, &changed, &ebin_directories, usize::MAX).await;
         }
         Ok(code)
@@ -206,7 +210,7 @@ impl ErlangDriver {
 
     /// Protocols that Elixir loads from the release's directory in preference to the applications'. No relup lists
     /// them.
-    async fn consolidated_protocols(
+    pub(super) async fn consolidated_protocols(
         &self,
         registered: &RegisteredReleases,
     ) -> Result<BTreeSet<String>, LinkError> {
@@ -219,7 +223,7 @@ impl ErlangDriver {
     }
 
     /// The digests of the modules in an `ebin` directory, read once: placed directories never change.
-    async fn beams_in(&self, ebin: &Path) -> Result<Beams, LinkError> {
+    pub(super) async fn beams_in(&self, ebin: &Path) -> Result<Beams, LinkError> {
         if let Some(digests) = self.beams.lock().await.get(ebin) {
             return Ok(Arc::clone(digests));
         }
@@ -235,17 +239,25 @@ impl ErlangDriver {
         from: &ReleaseVersion,
         to: &ReleaseVersion,
     ) -> Result<BTreeSet<String>, DriverError> {
+        if let Some(Upgrade { changes, .. }) = self.derived(from, to).await? {
+            let loaded = changes.loads.into_iter().map(|load| load.module);
+            return Ok(loaded.chain(changes.removes).chain(changes.by_appup).collect());
+        }
         let changed = self.changed_modules(what, from, to).await?;
         let relup = self.relup_between(what, from, to).await?;
         Ok(relup.map(|relup| relup.replaced()).unwrap_or_default().into_iter().chain(changed).collect())
     }
 
+    /// The relup that the releases contain, unless a derived one takes its place.
     pub(super) async fn relup_between(
         &self,
         what: &'static str,
         from: &ReleaseVersion,
         to: &ReleaseVersion,
     ) -> Result<Option<UsableRelup>, DriverError> {
+        if self.derived(from, to).await?.is_some() {
+            return Ok(None);
+        }
         let sides = ReleasePair::placed(self.registered(what).await?, from, to);
         let layout = self.layout.clone();
         Ok(blocking(what, move || relup_checks::read(&layout, &sides)).await?.ok())

@@ -6,6 +6,7 @@ use crate::driver::{ErlangDriver, from_link};
 use crate::layout::Layout;
 use crate::link::LinkError;
 use crate::relup_checks::{self, ReleasePair};
+use crate::settings::ErlangSettings;
 use crate::vm::explain;
 use relupd_core::driver::{
     CheckResult, Condition, DriverError, Liveness, Measured, Method, Observation, Transition,
@@ -47,7 +48,9 @@ impl ErlangDriver {
             if !self.start_settings.are_numbered().await {
                 self.service.save_previous(from, &self.start_settings.planned).await?;
             }
-            self.expect_relup(WHAT, from, &transition.to.version).await?;
+            if self.derived(from, &transition.to.version).await?.is_none() {
+                self.expect_relup(WHAT, from, &transition.to.version).await?;
+            }
             self.render_configurations(WHAT, [from, &transition.to.version]).await?;
             self.expect_configuration(WHAT, &transition.to.version).await?;
             self.expect_suspendable(WHAT, from, &transition.to.version).await?;
@@ -94,6 +97,9 @@ impl ErlangDriver {
         operation: &str,
         [from, to]: [&ReleaseVersion; 2],
     ) -> Result<(), DriverError> {
+        if let Some(upgrade) = self.derived(from, to).await? {
+            return self.install_derived(what, operation, [from, to], &upgrade).await;
+        }
         let replaced =
             self.relup_between(what, from, to).await?.map(|relup| relup.replaced()).unwrap_or_default();
         let timeouts = self.settings.timeouts;
@@ -101,9 +107,12 @@ impl ErlangDriver {
         let installed = installing.await;
         match installed {
             // The version in the response depends on the direction, so rely on the next observation instead.
-            Ok(_) => Ok(()),
+            Ok(_) => self.restart_children(what, operation).await,
             Err(LinkError::Failed(answer)) if timeouts.abandon.is_some() && is_stuck(&answer) => {
-                Err(self.abandon(what, &answer).await)
+                let then = self.abandon(what).await;
+                let reason =
+                    format!("processes stayed suspended past `max_suspend`, {then}: {}", explain(&answer));
+                Err(DriverError::Failed { what, reason })
             }
             Err(error @ (LinkError::Failed(_) | LinkError::Gone)) => {
                 Err(self.after_failed_install(what, error).await)
@@ -112,10 +121,24 @@ impl ErlangDriver {
         }
     }
 
+    /// A derived relup does this itself.
+    async fn restart_children(&self, what: &'static str, operation: &str) -> Result<(), DriverError> {
+        let ErlangSettings { restart_children: children, timeouts, .. } = &self.settings;
+        if children.is_empty() {
+            return Ok(());
+        }
+        let failures =
+            self.vm.restart_children(&format!("{operation}/children"), children, timeouts.install).await;
+        match failures.map_err(|error| from_link(what, error))?.into_iter().next() {
+            Some(reason) => Err(DriverError::Failed { what, reason }),
+            None => Ok(()),
+        }
+    }
+
     /// Kills a VM whose installation is stuck, and starts the permanent version. A graceful stop would wait for the
-    /// hung processes, and so would a hook that calls them.
-    async fn abandon(&self, what: &'static str, answer: &str) -> DriverError {
-        tracing::warn!(app = %self.settings.app, answer, "a process was suspended for longer than `max_suspend`; restarting the app");
+    /// hung processes, and so would a hook that calls them. Returns the end of a sentence that says how that went.
+    pub(super) async fn abandon(&self, what: &'static str) -> String {
+        tracing::warn!(app = %self.settings.app, "a hot upgrade is stuck; restarting the app");
         let restarted = async {
             self.service.stop(self.instance(), Duration::ZERO).await?;
             self.link.no_process();
@@ -123,19 +146,15 @@ impl ErlangDriver {
             let permanent = self.read_disk().await?.permanent.target().map(|pointer| pointer.release.clone());
             self.boot(what, permanent.as_ref(), Direction::Back).await
         };
-        let then = restarted.await.map_or_else(
+        restarted.await.map_or_else(
             |error| format!("and the app could not be restarted: {error}"),
             |_| "so the app was restarted".to_owned(),
-        );
-        DriverError::Failed {
-            what,
-            reason: format!("processes stayed suspended past `max_suspend`, {then}: {}", explain(answer)),
-        }
+        )
     }
 
     /// After a crash past the point of no return, OTP responds first and then restarts the VM. Waits for that restart,
     /// so that the next observation finds a VM.
-    async fn after_failed_install(&self, what: &'static str, error: LinkError) -> DriverError {
+    pub(super) async fn after_failed_install(&self, what: &'static str, error: LinkError) -> DriverError {
         let mut liveness = self.link.liveness();
         let gone = async move {
             liveness.wait_for(|liveness| !matches!(liveness, Liveness::Up { .. })).await.is_ok()

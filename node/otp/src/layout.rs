@@ -63,6 +63,11 @@ impl Layout {
         self.run.join("trial")
     }
 
+    /// Holds the relup of the latest derived upgrade.
+    pub(super) fn derived(&self) -> PathBuf {
+        self.run.join("derived")
+    }
+
     /// Holds releases that have a directory of their own.
     pub(super) fn versions(&self) -> PathBuf {
         self.root.join("versions")

@@ -5,6 +5,7 @@ pub mod audit;
 mod commit;
 mod configuration;
 mod console;
+pub mod derived;
 mod disk;
 pub mod driver;
 pub mod dumps;

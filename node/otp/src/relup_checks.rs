@@ -289,7 +289,7 @@ pub(super) fn check_native_modules(
             let path = directory.join(format!("{module}.beam"));
             let Some(content) = read_optional(&path).at(&path)? else { continue };
             // The `relup` check reports unreadable modules.
-            if Beam::parse(&content).is_ok_and(|beam| beam.loads_nif) {
+            if Beam::parse(&content).is_ok_and(|beam| beam.interface.loads_nif()) {
                 native.insert(module.as_str());
             }
         }

@@ -89,13 +89,14 @@ impl ErlangDriver {
 
     /// Waits for processes that still run pre-upgrade code, because reloading that code would kill them. Then kills any
     /// that remain: with `soft_purge` in the appup, OTP refuses to continue while they run, and a restart would kill
-    /// every process. The rollback continues regardless of the outcome.
+    /// every process. A derived relup kills nothing, and leaves it to the next strategy. The rollback continues regardless
+    /// of the outcome.
     async fn clear_old_code(&self, from: &ReleaseVersion, to: &ReleaseVersion) {
         const WHAT: &str = "relup down";
         let cleared = async {
             let modules = self.replaced_modules(WHAT, from, to).await?;
             let lingering = self.wait_for_old_code(&modules, self.settings.timeouts.rollback).await?;
-            if !lingering.modules.is_empty() {
+            if !lingering.modules.is_empty() && self.derived(from, to).await?.is_none() {
                 let (app, processes) = (&self.settings.app, lingering.processes.join("; "));
                 tracing::warn!(%app, processes, "rollback is killing processes that still run old code");
                 self.kill_in_old_code(WHAT, &lingering).await?;

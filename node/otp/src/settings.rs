@@ -1,5 +1,6 @@
 //! The settings that an app's driver is opened with.
 
+use crate::derived::analyses::Analyses;
 use relupd_core::ids::{AppName, ReleaseName};
 use relupd_host::driver::hooks::AppHooks;
 use relupd_host::driver::start::AppUser;
@@ -35,6 +36,12 @@ pub struct ErlangSettings {
     pub required_hardening: BTreeSet<String>,
     /// Whether a hot upgrade may leave new children unstarted until the next restart (`relup-children = "warn"`).
     pub may_leave_children: bool,
+    /// The modules whose changes never call for a restart (`upgrade.safe_modules`).
+    pub safe_modules: BTreeSet<String>,
+    /// The children to restart after each hot upgrade (`upgrade.restart_children`).
+    pub restart_children: BTreeSet<String>,
+    /// `None` if the driver runs without a cluster, and therefore without derived relups.
+    pub analyses: Option<Arc<dyn Analyses>>,
     /// The app's host variables; `None` if systemd adds them.
     pub variables: Option<HostVariables>,
     pub hooks: Option<Arc<AppHooks>>,

@@ -300,12 +300,5 @@ pub fn elixir_providers(configuration: &Term) -> Vec<String> {
 /// the configuration at boot.
 #[must_use]
 pub fn provider_init(configuration: &Term) -> Option<&Term> {
-    value_of(value_of(configuration, "elixir")?, "config_provider_init")
-}
-
-fn value_of<'t>(pairs: &'t Term, name: &str) -> Option<&'t Term> {
-    pairs.as_list()?.iter().find_map(|pair| match pair.as_tuple()? {
-        [key, value] if key.as_atom() == Some(name) => Some(value),
-        _ => None,
-    })
+    configuration.get("elixir")?.get("config_provider_init")
 }

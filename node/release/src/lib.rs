@@ -5,12 +5,14 @@
 pub mod appup;
 pub mod archive;
 pub mod beam;
+pub mod derive;
 pub mod diff;
 pub mod elf;
 pub mod fit;
 pub mod ids;
 pub mod info;
 pub mod manifest;
+mod noise;
 pub mod order;
 pub mod package;
 pub mod pointer;

@@ -95,6 +95,16 @@ impl RelupScript {
         modules
     }
 
+    /// The modules whose processes it has convert their state.
+    pub(crate) fn converted_modules(&self) -> impl Iterator<Item = (&str, CodeChange)> {
+        let converted = self.instructions.iter().filter_map(|instruction| match instruction {
+            Instruction::CodeChange { direction, modules } => Some((modules, *direction)),
+            _ => None,
+        });
+        converted
+            .flat_map(|(modules, direction)| modules.iter().map(move |module| (module.as_str(), direction)))
+    }
+
     /// Whether it starts and stops children of supervisors itself.
     #[must_use]
     pub fn handles_children(&self) -> bool {

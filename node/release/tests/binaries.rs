@@ -46,13 +46,13 @@ fn the_code_digest_ignores_debug_information_and_compression() {
     let with_information = compile(&supervisor(COUNTER, ""), &["+debug_info"]);
     let compressed = compile(&supervisor(COUNTER, ""), &["+compressed"]);
     let other = compile(&supervisor(OLD_STYLE, ""), &[]);
-    assert_eq!(plain.module, "sample_sup");
+    assert_eq!(plain.interface.module, "sample_sup");
     assert_eq!(plain.code, with_information.code);
     assert_eq!(plain.code, compressed.code);
     assert_ne!(plain.code, other.code);
-    assert!(plain.is_supervisor() && !plain.loads_nif);
+    assert!(plain.interface.is_supervisor() && !plain.interface.loads_nif());
     let nif = "-export([load/0]).\nload() -> erlang:load_nif(\"x\", 0).\n";
-    assert!(compile(&supervisor("", nif), &[]).loads_nif);
+    assert!(compile(&supervisor("", nif), &[]).interface.loads_nif());
 }
 
 /// The function that starts the children. The module is stripped of everything but what the VM runs.
@@ -104,7 +104,7 @@ fn code_that_starts_a_child_mentions_its_module() {
 
 #[test]
 fn a_child_module_exports_start_link_or_child_spec() {
-    let exporting = |more: &str| compile(&supervisor("", more), &[]).can_be_child;
+    let exporting = |more: &str| compile(&supervisor("", more), &[]).interface.can_be_child();
     let plain = exporting("");
     assert!(!plain);
     for name in ["start_link", "child_spec"] {
@@ -148,8 +148,8 @@ fn every_supervisor_and_application_in_otp_can_be_decoded() {
     for directory in output.lines() {
         for file in fs::read_dir(directory).into_iter().flatten().flatten() {
             let Ok(beam) = Beam::parse(&fs::read(file.path()).unwrap_or_default()) else { continue };
-            if beam.is_supervisor() || beam.is_application() {
-                assert!(beam.starts.is_some(), "{}", beam.module);
+            if beam.interface.is_supervisor() || beam.interface.is_application() {
+                assert!(beam.starts.is_some(), "{}", beam.interface.module);
                 decoded += 1;
             }
         }
@@ -172,7 +172,7 @@ fn module(chunks: &[(&[u8; 4], Vec<u8>)]) -> Vec<u8> {
 #[test]
 fn modules_that_exceed_the_limits_are_errors() {
     let atoms = |count: i32, names: &[u8]| (b"AtU8", [&count.to_be_bytes()[..], names].concat());
-    assert_eq!(Beam::parse(&module(&[atoms(1, b"\x01a")])).unwrap().module, "a");
+    assert_eq!(Beam::parse(&module(&[atoms(1, b"\x01a")])).unwrap().interface.module, "a");
     for count in [i32::MAX, i32::MIN, 1 << 21] {
         let empty = vec![0; 1 << 22];
         assert!(Beam::parse(&module(&[atoms(count, &empty)])).is_err(), "{count} atoms");
@@ -184,7 +184,7 @@ fn modules_that_exceed_the_limits_are_errors() {
     // A chunk that cannot be decoded is ignored, and the rest is read.
     let deep = [&[131][..], &b"\x68\x01".repeat(1 << 20)].concat();
     let odd = Beam::parse(&module(&[atoms(1, b"\x01a"), (b"Attr", deep)])).unwrap();
-    assert!(odd.behaviours.is_empty());
+    assert!(odd.interface.behaviours.is_empty());
     // `{behaviour, [supervisor]}`, and code in which each operand would contain the next one.
     let attributes =
         b"\x83\x6c\0\0\0\x01\x68\x02\x77\x09behaviour\x6c\0\0\0\x01\x77\x0asupervisor\x6a\x6a".to_vec();
@@ -192,7 +192,7 @@ fn modules_that_exceed_the_limits_are_errors() {
         let code = [&[0, 0, 0, 0, 12][..], &vec![nested; 1 << 24]].concat();
         let odd = module(&[atoms(1, b"\x01a"), (b"Attr", attributes.clone()), (b"Code", code)]);
         let odd = Beam::parse(&odd).unwrap();
-        assert!(odd.is_supervisor() && odd.starts.is_none());
+        assert!(odd.interface.is_supervisor() && odd.starts.is_none());
     }
 }
 
@@ -200,7 +200,7 @@ fn modules_that_exceed_the_limits_are_errors() {
 fn corrupt_modules_do_not_panic() {
     let output = erlang::eval("io:put_chars(code:which(supervisor)), halt().", &[]);
     let valid = fs::read(output).unwrap();
-    assert_eq!(Beam::parse(&valid).unwrap().module, "supervisor");
+    assert_eq!(Beam::parse(&valid).unwrap().interface.module, "supervisor");
     assert!(Beam::parse(b"").is_err() && Beam::parse(b"FOR1\0\0\0\0BEAM").is_err());
     for length in (0..valid.len()).step_by(97) {
         let _ = Beam::parse(&valid[..length]);

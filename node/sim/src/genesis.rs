@@ -18,6 +18,7 @@ use relupd_core::state::actor::Actor;
 use relupd_core::state::app::{HistoryEntry, Instance};
 use relupd_core::state::command::{Admission, Command, Entry};
 use relupd_core::state::node::{Certificate, TokenRecord};
+use relupd_core::state::release::Attachments;
 use relupd_core::state::release::{ReleaseId, ReleaseRecord};
 use relupd_core::state::{ClusterState, Genesis};
 use relupd_net::identity::{PeerIdentity, Serial};
@@ -338,6 +339,7 @@ pub fn record(app: &AppSpec, of: &ReleaseVersion) -> ReleaseRecord {
         pushed_at: Timestamp::UNIX_EPOCH,
         made_from: None,
         has_run: false,
+        attachments: Attachments::default(),
     }
 }
 

@@ -10,6 +10,7 @@ use relupd_core::chain;
 use relupd_core::driver::{Check, CheckResult, DriverError, Method, Transition};
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::ReleaseId;
+use relupd_release::derive::Omissions;
 use relupd_release::diff::{Rebuilt, ReleaseDiff};
 use relupd_release::verify::{Difference, DifferenceKind};
 use std::sync::Arc;
@@ -120,6 +121,8 @@ fn files_check(release: &ReleaseId, found: &DamageResult, remedy: &str) -> Check
 
 pub const LIBRARIES: &str = "P4b libraries with the same version have the same code";
 pub const PROCESSES: &str = "P4c the relup starts and stops the changed children";
+pub const COMPLETE: &str = "P4 the relup applies every change of code";
+const CONFIGURATION: &str = "P5 the configuration is unchanged";
 const STATE: &str = "P4d the relup does not restart an application";
 
 /// The checks that compare two releases.
@@ -169,6 +172,30 @@ pub fn process_checks(diff: &ReleaseDiff, may_refuse: bool) -> Vec<Check> {
         },
     });
     started.into_iter().chain(kept).collect()
+}
+
+/// What a relup from appups leaves out, for the `relup-modules` and `configuration` checks. They are omitted if they find
+/// nothing.
+#[must_use]
+pub fn omission_checks(omissions: &Omissions, may_refuse: bool, has_booted: bool) -> Vec<Check> {
+    let code = (!omissions.restart.is_empty()).then(|| {
+        let reason = join_names(omissions.restart.iter());
+        let remedy =
+            "use `relupctl release relup --derive`, or raise the application's version and fix its appup"
+                .to_owned();
+        let result =
+            if may_refuse { CheckResult::NotHot { reason, remedy } } else { CheckResult::Warning { reason } };
+        Check { name: COMPLETE.to_owned(), result }
+    });
+    let configuration = (!omissions.configuration.is_empty() && !has_booted).then(|| {
+        let reason = format!(
+            "{}; a hot upgrade applies this only where it is read again, and this release has never been booted; hint: \
+             run `relupctl app restart APP` afterwards",
+            join_names(omissions.configuration.iter())
+        );
+        Check { name: CONFIGURATION.to_owned(), result: CheckResult::Warning { reason } }
+    });
+    code.into_iter().chain(configuration).collect()
 }
 
 /// A check for releases that could not be compared.

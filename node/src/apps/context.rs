@@ -30,6 +30,7 @@ use relupd_host::service::systemd::SystemBus;
 use relupd_host::tasks::TaskHost;
 use relupd_otp::app_vm::AppVm;
 use relupd_otp::overlap::keeper::keep_redirect;
+use relupd_release::derive::{Changes, Verdict};
 use relupd_release::manifest::Manifest;
 use relupd_sys::clock::{Monotonic, monotonic};
 use std::collections::BTreeMap;
@@ -67,7 +68,7 @@ impl HostContext {
         troubles: watch::Sender<HostProblems>,
     ) -> Self {
         let (settings, cluster) = (Arc::clone(&node.node), node.cluster.clone());
-        let drivers = Drivers::new(Arc::clone(&settings), bus);
+        let drivers = Drivers::new(Arc::clone(&settings), Arc::clone(&releases), bus);
         let local = watch::Sender::new(BTreeMap::new());
         Self { settings, cluster, node, releases, contact, metrics, drivers, open, local, troubles }
     }
@@ -171,6 +172,15 @@ impl HostContext {
             .erlang(app)
             .ok_or("the app does not use `driver = \"erlang\"`, so it has no VM to query")?
             .app_vm())
+    }
+
+    /// Judges these changes by the app's VM on this host.
+    pub(super) async fn verdict(
+        &self,
+        app: &AppName,
+        changes: &Changes,
+    ) -> Result<Verdict, Box<dyn Error + Send + Sync>> {
+        Ok(self.open.erlang(app).ok_or("the app has no VM on this node")?.verdict(changes).await?)
     }
 
     /// Waits briefly until the cluster knows which of the app's host variables have changed.

@@ -1,6 +1,8 @@
 //! Creates an app's driver and service manager from its spec.
 
 use crate::config::Settings;
+use crate::releases::NodeReleases;
+use crate::releases::derive::ReleaseAnalyses;
 use relupd_core::spec::{DriverKind, Hooks, HotPolicy, ResolvedSpec, ServiceKind};
 use relupd_host::driver::Backend;
 use relupd_host::driver::hooks::AppHooks;
@@ -44,6 +46,7 @@ pub(super) struct OpenedDriver {
 /// Opens the driver and the service manager that an app's spec selects.
 pub(super) struct Drivers {
     settings: Arc<Settings>,
+    releases: Arc<NodeReleases>,
     /// Connects when the first app needs it.
     bus: SystemBus,
     /// Whether systemd runs the daemon.
@@ -51,8 +54,8 @@ pub(super) struct Drivers {
 }
 
 impl Drivers {
-    pub(super) fn new(settings: Arc<Settings>, bus: SystemBus) -> Self {
-        Self { settings, bus, is_unit: is_unit() }
+    pub(super) fn new(settings: Arc<Settings>, releases: Arc<NodeReleases>, bus: SystemBus) -> Self {
+        Self { settings, releases, bus, is_unit: is_unit() }
     }
 
     pub(super) fn open(&self, app: &ResolvedSpec) -> Result<OpenedDriver, Box<dyn Error + Send + Sync>> {
@@ -111,6 +114,12 @@ impl Drivers {
             writable: app.writable.clone(),
             required_hardening: app.required_hardening.clone(),
             may_leave_children: app.may_leave_children,
+            safe_modules: app.hot.safe_modules.clone(),
+            restart_children: app.hot.restart_children.clone(),
+            analyses: Some(Arc::new(ReleaseAnalyses {
+                releases: Arc::clone(&self.releases),
+                name: app.release.clone(),
+            })),
             variables: self.variables(app),
             hooks,
         };

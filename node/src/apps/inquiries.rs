@@ -44,6 +44,9 @@ impl AppHost for HostContext {
                 let step = asked.step.ok_or("unsupported console request; hint: upgrade the daemon")?;
                 answer.console = Some(self.vm(app)?.console(asked.handle, step).await?);
             }
+            Inquiry::Verdict(changes) => {
+                answer.verdict = self.verdict(app, &serde_json::from_slice(&changes)?).await?.to_string();
+            }
             Inquiry::Dumps(_) => {
                 let dump =
                     |CrashDump { name, size, slogan }| v1::Dump { name, size, slogan, ..Default::default() };

@@ -55,7 +55,8 @@ pub(crate) async fn ask_plan(
     let Some(app) = state.apps.get(&plan.app) else { return answers };
     // Nodes that upgrade from the same release share one comparison.
     let mut by_source = BTreeMap::new();
-    for step in plan.steps.iter().filter(|step| step.method == Method::Hot) {
+    let is_derived = |step: &PlanStep| matches!(step.because, FactOrText::Fact(Because::Derived { .. }));
+    for step in plan.steps.iter().filter(|step| step.method == Method::Hot && !is_derived(step)) {
         let from = step.from.as_ref().map(RevisionId::release);
         let (Some(from), Some(Ok(answer))) = (from, answers.get_mut(&step.node)) else { continue };
         if answer.iter().any(|found| matches!(found.outlook, Outlook::Coming)) {

@@ -1,6 +1,8 @@
 //! Manages the releases on this node: accepts pushed files, fetches missing ones from other nodes, and stages directory
 //! trees for the drivers.
 
+mod attachments;
+pub(crate) mod derive;
 mod push;
 pub(crate) mod relup;
 
@@ -15,6 +17,7 @@ use relupd_core::driver::Check;
 use relupd_core::format::Change;
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::state::rejection::Rejection;
+use relupd_core::state::release::Attachments;
 use relupd_core::state::release::{ReleaseId, ReleaseRecord};
 use relupd_host::driver::backend::{Description, StagedRelease};
 use relupd_host::service::systemd::SystemBus;
@@ -242,18 +245,32 @@ impl NodeReleases {
         Ok(tokio::task::spawn_blocking(move || Rebuilt::between(&before, &after, read)).await??)
     }
 
-    /// Checks P4b to P4d: the parts of the new release that a hot upgrade would not apply.
+    /// The checks that find what the releases' own relup would not apply. A derived relup has a check of its own.
     pub(crate) async fn compared(&self, from: &ReleaseId, to: &ReleaseId) -> Vec<Check> {
+        let state = self.cluster.state();
+        if state.derived_relup(&to.name, &from.version, &to.version).is_some() {
+            return Vec::new();
+        }
         let (rebuilt, diff) = tokio::join!(self.rebuilt(from, to), self.diff(from, to));
-        let may_refuse = self.cluster.state().format.has(Change::WholeUpgrades);
         let mut checks = Vec::new();
         match rebuilt {
             Ok(rebuilt) => checks.push(checks::libraries_check(&rebuilt)),
             Err(error) => checks.push(checks::unknown_check(checks::LIBRARIES, &chain(&error))),
         }
-        match diff {
-            Ok(diff) => checks.extend(checks::process_checks(&diff, may_refuse)),
-            Err(error) => checks.push(checks::unknown_check(checks::PROCESSES, &chain(&error))),
+        let diff = match diff {
+            Ok(diff) => diff,
+            Err(error) => {
+                return [checks, vec![checks::unknown_check(checks::PROCESSES, &chain(&error))]].concat();
+            }
+        };
+        checks.extend(checks::process_checks(&diff, state.format.has(Change::WholeUpgrades)));
+        let Some(script) = diff.script else { return checks };
+        match self.omissions(from, to, script).await {
+            Ok(omissions) => {
+                let may_refuse = state.format.has(Change::DerivedRelups);
+                checks.extend(checks::omission_checks(&omissions, may_refuse, state.has_booted(to)));
+            }
+            Err(error) => checks.push(checks::unknown_check(checks::COMPLETE, &chain(&error))),
         }
         checks
     }
@@ -323,6 +340,7 @@ fn record(manifest: &Manifest, info: ReleaseInfo, who: &str) -> ReleaseRecord {
         pushed_at: wall(),
         made_from: None,
         has_run: false,
+        attachments: Attachments::default(),
     }
 }
 

@@ -98,7 +98,7 @@ impl NodeReleases {
     }
 
     /// Waits for any running sweep, and protects the release's files from later ones.
-    async fn hold(&self, manifest: &Manifest) {
+    pub(super) async fn hold(&self, manifest: &Manifest) {
         let mut pushes = self.pushes.lock().await;
         pushes.retain(|_, (seen, _)| monotonic().since(*seen) < PUSH_TIME);
         pushes.insert(manifest.digest(), (monotonic(), manifest.contents().into_keys().collect()));

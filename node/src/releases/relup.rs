@@ -42,7 +42,7 @@ const MAKE_RELUP: &str = r#"
     end."#;
 
 /// Appup files by application.
-type Appups = BTreeMap<ApplicationName, Vec<u8>>;
+pub(crate) type AppupFiles = BTreeMap<ApplicationName, Vec<u8>>;
 
 pub(crate) enum MadeRelup {
     /// The record of the release with the new relup. It is not registered yet.
@@ -83,16 +83,28 @@ impl NodeReleases {
         if !missing.is_empty() {
             return Ok(MadeRelup::Missing(missing));
         }
-        let _permit = self.relups.acquire().await;
-        let workplace = self.workplace(&to.name)?;
-        // A cancelled call may have left its tree behind.
-        let _ = tokio::fs::remove_dir_all(&workplace.scratch).await;
-        let made = self.run_systools(&workplace, &sources, &target, &appups).await;
-        let _ = tokio::fs::remove_dir_all(&workplace.scratch).await;
+        let made = self.systools(MAKE_RELUP, &sources, &target, &appups).await?;
         let versions: Vec<&str> = from.iter().map(|id| id.version.as_str()).collect();
-        let relup = self.merged(&target, &made?, &versions).await?;
+        let relup = self.merged(&target, &made, &versions).await?;
         let record = self.with_relup(&target, relup, from, present, who).await?;
         Ok(MadeRelup::Made(Box::new(record)))
+    }
+
+    /// Evaluates `program` with the target's runtime system and sasl, and returns its output.
+    pub(super) async fn systools(
+        &self,
+        program: &str,
+        sources: &[Manifest],
+        target: &Manifest,
+        appups: &AppupFiles,
+    ) -> Result<String, RequestError> {
+        let _permit = self.relups.acquire().await;
+        let workplace = self.workplace(target.name())?;
+        // A cancelled call may have left its tree behind.
+        let _ = tokio::fs::remove_dir_all(&workplace.scratch).await;
+        let printed = self.run_systools(program, &workplace, sources, target, appups).await;
+        let _ = tokio::fs::remove_dir_all(&workplace.scratch).await;
+        printed
     }
 
     /// Chooses where systools runs, and as which user. Under systemd the daemon never executes a release's code itself,
@@ -119,10 +131,11 @@ impl NodeReleases {
 
     async fn run_systools(
         &self,
+        program: &str,
         workplace: &Workplace,
         sources: &[Manifest],
         target: &Manifest,
-        appups: &Appups,
+        appups: &AppupFiles,
     ) -> Result<String, RequestError> {
         let info = self.info(target).await?;
         let sasl = info.applications.iter().find(|application| application.name.as_str() == "sasl");
@@ -158,7 +171,7 @@ impl NodeReleases {
         };
         let mut arguments: Vec<OsString> = vec![tree.join(format!("lib/{sasl}/ebin")).into()];
         arguments.extend(rels.into_iter().map(OsString::from));
-        let job = helper.eval(MAKE_RELUP, &arguments);
+        let job = helper.eval(program, &arguments);
         let made = match &workplace.service {
             Some(service) => service.job(job, SYSTOOLS_TIMEOUT).await,
             None => job::run_here(job, SYSTOOLS_TIMEOUT).await,
@@ -287,7 +300,7 @@ fn refuse_restart(diff: &ReleaseDiff) -> Result<(), RequestError> {
 }
 
 /// Applications whose version changes and that have no appup in either the release or `appups`.
-fn missing_appups(diff: &ReleaseDiff, target: &Manifest, appups: &Appups) -> Vec<MissingAppup> {
+fn missing_appups(diff: &ReleaseDiff, target: &Manifest, appups: &AppupFiles) -> Vec<MissingAppup> {
     let missing = diff.applications.iter().filter_map(|change| {
         let (from, to) = (change.from.as_ref()?, change.to.as_ref()?);
         let path = format!("lib/{0}-{to}/ebin/{0}.appup", change.name);
@@ -309,10 +322,10 @@ fn missing_appups(diff: &ReleaseDiff, target: &Manifest, appups: &Appups) -> Vec
     missing.collect()
 }
 
-fn check_appups(
+pub(super) fn check_appups(
     target: &Manifest,
     applications: &[relupd_release::rel::Application],
-    appups: &Appups,
+    appups: &AppupFiles,
 ) -> Result<(), RequestError> {
     for (name, content) in appups {
         let Some(application) = applications.iter().find(|application| application.name == *name) else {

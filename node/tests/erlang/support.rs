@@ -291,6 +291,9 @@ fn settings(directory: &Path, port: u16) -> ErlangSettings {
         writable: BTreeSet::new(),
         required_hardening: BTreeSet::new(),
         may_leave_children: false,
+        safe_modules: Default::default(),
+        restart_children: Default::default(),
+        analyses: None,
         variables: None,
         hooks: None,
     }

@@ -1,5 +1,6 @@
 //! `relupctl release` and `relupctl quarantine`.
 
+mod build_info;
 mod push;
 mod relup;
 mod show;
@@ -58,13 +59,14 @@ pub(crate) enum Command {
     },
     /// Generate a relup between two pushed releases
     ///
-    /// Use this if a release was built without a relup. Appups are taken from the releases and from the project in the
-    /// current directory. If one is missing, a template is printed for you to fill in.
-    #[command(after_long_help = "Example:\n  relupctl release relup --from 0.1.0 --to 0.2.0")]
+    /// With --derive, the relup is made from the code of the two releases, and needs no appups. An appup in the
+    /// release or in the project in the current directory is used for its application. Without --derive, every
+    /// application whose version changes needs one, and a template is printed for each that is missing.
+    #[command(after_long_help = "Example:\n  relupctl release relup --derive --from 0.1.0 --to 0.2.0")]
     Relup(relup::RelupArgs),
-    /// Compare two releases and show what a hot upgrade would miss
+    /// Compare two releases and show whether the upgrade can be hot
     ///
-    /// Use this when writing an appup. It lists the modules, applications, parameters and supervisors that differ, and
+    /// Shows the verdict first. It then lists the modules, applications, parameters and supervisors that differ, and
     /// how the relup handles each module.
     #[command(after_long_help = "Example:\n  relupctl release diff 0.1.0 0.2.0")]
     Diff {
@@ -173,7 +175,7 @@ fn releases_text(releases: &[v1::Release], now: Timestamp, verbose: bool) -> Str
         table.add_row([
             release.name.clone(),
             release.version.clone(),
-            human::or_dash(&release.hot_up_from.join(", ")),
+            human::or_dash(&relups(release)),
             human::size(release.size),
             human::ago(release.pushed_at.as_ref(), now),
             human::digest(&release.manifest, verbose),
@@ -186,6 +188,13 @@ fn releases_text(releases: &[v1::Release], now: Timestamp, verbose: bool) -> Str
         return table.text();
     }
     format!("{}\n\nquarantined: {} (see `relupctl quarantine list`)", table.text(), refused.join(", "))
+}
+
+/// The versions that it has a relup from. Whether a derived one is hot is decided in each plan.
+fn relups(release: &v1::Release) -> String {
+    let own = release.hot_up_from.iter().filter(|version| !release.derived_from.contains(version)).cloned();
+    let derived = release.derived_from.iter().map(|version| format!("{version} (derived)"));
+    own.chain(derived).collect::<Vec<_>>().join(", ")
 }
 
 pub(super) fn quarantines_text(quarantines: &[v1::Quarantine], now: Timestamp, verbose: bool) -> String {

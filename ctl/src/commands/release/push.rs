@@ -1,6 +1,7 @@
 //! `relupctl release push`. A directory is packed first. The archive is read twice: once for its manifest, and once for
 //! the files that the daemon is missing. Every call is idempotent; only the last one registers the release.
 
+use super::build_info::Collector;
 use crate::connection::{Session, answer, present};
 use crate::human;
 use anyhow::Context as _;
@@ -40,7 +41,7 @@ pub(super) struct Pushed {
 
 pub(super) async fn push(session: &Session, file: PathBuf, replace: bool) -> anyhow::Result<Pushed> {
     let source = spawn_blocking(|| ReleaseSource::of(file)).await??;
-    let manifest = manifest_of(source.clone()).await?;
+    let (manifest, build) = manifest_of(source.clone()).await?;
     let bytes = manifest.to_bytes();
     let mut client = session.releases().max_decoding_message_size(MAX_ANSWER);
     let request = v1::CheckManifestRequest { manifest: bytes.clone(), replace };
@@ -67,17 +68,19 @@ pub(super) async fn push(session: &Session, file: PathBuf, replace: bool) -> any
     if !missing.is_empty() {
         upload(session, source, Outgoing::new(manifest, missing, total)).await?;
     }
-    let committed = client.commit_push(v1::CommitPushRequest { manifest: bytes, replace }).await;
+    let committed =
+        client.commit_push(v1::CommitPushRequest { manifest: bytes, replace, build: Some(build) }).await;
     Ok(Pushed { release: present(answer(committed)?.release)?, sent })
 }
 
 /// Reads the whole archive: none of it can be trusted until the end is reached.
-async fn manifest_of(source: ReleaseSource) -> anyhow::Result<Manifest> {
+async fn manifest_of(source: ReleaseSource) -> anyhow::Result<(Manifest, v1::BuildInfo)> {
     spawn_blocking(move || {
+        let mut build = Collector::near(&source.given);
         let limits = Limits { member_size: MAX_PUSHED_FILE, ..Limits::default() };
-        let archive: Archive = archive::read(source.open()?, limits, &mut Discard)
+        let archive: Archive = archive::read(source.open()?, limits, &mut build)
             .with_context(|| format!("cannot push {}", source.name()))?;
-        Ok(archive.manifest)
+        Ok((archive.manifest, build.finish()))
     })
     .await?
 }

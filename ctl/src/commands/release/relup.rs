@@ -22,9 +22,12 @@ pub(crate) struct RelupArgs {
     /// Old version to upgrade from and downgrade to; can be repeated
     #[arg(long, value_name = "VERSION", required = true)]
     from: Vec<String>,
-    /// New version to add the relup to; must not be in use by any app yet
+    /// New version to add the relup to; without --derive, no app may use it yet
     #[arg(long, value_name = "VERSION")]
     to: String,
+    /// Make the relup from the code of the two releases instead of requiring appups
+    #[arg(long)]
+    derive: bool,
     /// Appup from outside the release and this project, named APPLICATION.appup or APPLICATION.appup.src
     #[arg(long, value_name = "FILE")]
     appup: Vec<PathBuf>,
@@ -35,6 +38,9 @@ pub(crate) struct RelupArgs {
 
 pub(super) async fn make_relup(session: &Session, args: RelupArgs) -> anyhow::Result<Exit> {
     let appups = args.appup.iter().map(|path| read_appup(path)).collect::<anyhow::Result<_>>()?;
+    if args.derive {
+        return derive(session, args, appups).await;
+    }
     let request = v1::MakeRelupRequest {
         name: args.name.unwrap_or_default(),
         from: args.from.clone(),
@@ -53,9 +59,58 @@ pub(super) async fn make_relup(session: &Session, args: RelupArgs) -> anyhow::Re
     }
     session.format.hint(
         "no relup was generated\nhint: save each template here as APPLICATION.appup (rebar3: \
-         src/APPLICATION.appup.src), edit it and rerun the command, or pass the files with --appup",
+         src/APPLICATION.appup.src), edit it and rerun the command, or pass the files with --appup; with --derive, \
+         no appup is needed",
     );
     Ok(Exit::Refused)
+}
+
+/// A verdict of `restart` is not a failure: the relup is stored, and each plan decides again.
+async fn derive(session: &Session, args: RelupArgs, appups: Vec<Appup>) -> anyhow::Result<Exit> {
+    let mut all = Vec::new();
+    for from in args.from {
+        let (name, to) = (args.name.clone().unwrap_or_default(), args.to.clone());
+        let mut request = v1::DeriveRelupRequest { name, from, to, appups: appups.clone() };
+        let mut derived = answer(session.releases().derive_relup(request.clone()).await)?;
+        let changed = derived.derived.iter().map(|one| MissingAppup {
+            application: one.name.clone(),
+            from: one.from.clone(),
+            to: one.to.clone(),
+            template: String::new(),
+        });
+        let mut found = find_appups(Path::new(""), &changed.collect::<Vec<_>>(), session.format);
+        // An appup from the last version bump says nothing about a later change under the same version.
+        found.retain(|found| {
+            derived.derived.iter().any(|one| one.name == found.appup.application && covers(&found.appup, one))
+        });
+        if !found.is_empty() {
+            request.appups.extend(announce(found, session.format));
+            derived = answer(session.releases().derive_relup(request).await)?;
+        }
+        all.push(derived);
+    }
+    session.format.print(&all, |all| all.iter().map(derived_text).collect::<Vec<_>>().join("\n\n"))?;
+    Ok(Exit::Done)
+}
+
+fn covers(appup: &Appup, application: &v1::ApplicationChange) -> bool {
+    appup::may_cover(&appup.content, &application.from, application.from != application.to)
+}
+
+fn derived_text(derived: &v1::DeriveRelupResponse) -> String {
+    let v1::Release { name, version, .. } = derived.release.clone().unwrap_or_default();
+    let appups = match derived.by_appup.as_slice() {
+        [] => String::new(),
+        some => format!(", with the appup of {}", some.join(", ")),
+    };
+    format!("{}\nderived a relup for {name} between {} and {version}{appups}", derived.verdict, derived.from)
+}
+
+fn announce(found: Vec<FoundAppup>, format: OutputFormat) -> impl Iterator<Item = Appup> {
+    found.into_iter().map(move |found| {
+        format.hint(&format!("using {} from this project", found.path.display()));
+        found.appup
+    })
 }
 
 /// Requests the relup, and retries with the project's appups if the releases are missing any of them.
@@ -65,10 +120,7 @@ async fn make(session: &Session, mut request: v1::MakeRelupRequest) -> anyhow::R
     if found.is_empty() {
         return Ok(made);
     }
-    for found in found {
-        session.format.hint(&format!("using {} from this project", found.path.display()));
-        request.appups.push(found.appup);
-    }
+    request.appups.extend(announce(found, session.format));
     Ok(answer(session.releases().make_relup(request).await)?)
 }
 

@@ -74,6 +74,8 @@ pub struct Memory {
     pub checks: Option<Vec<Check>>,
     /// The driver reported a successful installation.
     pub installed: bool,
+    /// Why the driver declined the hot upgrade at the last moment.
+    pub needs_restart: Option<String>,
     /// Why verification of the new version failed.
     pub verify_failed: Option<Cause>,
     /// The number of consecutive times that this host refused to start a rollback strategy.
@@ -114,6 +116,7 @@ impl Memory {
             place_failed: None,
             checks: None,
             installed: false,
+            needs_restart: None,
             verify_failed: None,
             strategy_refusals: 0,
             drained: None,

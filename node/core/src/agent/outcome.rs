@@ -261,6 +261,12 @@ impl Core {
                 self.memory.installed = true;
                 FollowUp::NOTHING
             }
+            // Once the commit is decided, the method can no longer change.
+            Err(DriverError::NeedsRestart { reason }) if trial.attempt == 1 => {
+                self.memory.needs_restart = Some(reason);
+                self.entry.trial = None;
+                FollowUp::STORE
+            }
             // It may still succeed; the next observation will show.
             Err(error @ DriverError::TimedOut { .. }) => {
                 self.warn("the installation is taking longer than expected", &chain(&error), now);
@@ -355,7 +361,7 @@ impl Core {
         let is_opaque = method != Method::Hot && matches!(self.spec.service, ServiceKind::Systemd { .. });
         match error {
             error if error.is_transient() => Some(Accident::Host),
-            DriverError::Refused { .. } => Some(Accident::NotBegun),
+            DriverError::Refused { .. } | DriverError::NeedsRestart { .. } => Some(Accident::NotBegun),
             error => Accident::from_message(&chain(error)).or(is_opaque.then_some(Accident::Unexplained)),
         }
     }

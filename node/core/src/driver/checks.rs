@@ -20,6 +20,8 @@ impl Check {
 
     pub const SHARES_NO_FILES: &str = "P20 no data files are open for writing";
 
+    /// Its reason is the verdict on a derived relup.
+    pub const DERIVED: &str = "P24 the VM can be upgraded hot";
     /// Whether the check applies only to an overlap.
     #[must_use]
     pub fn is_about_overlap(name: &str) -> bool {

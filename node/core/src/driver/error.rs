@@ -9,6 +9,9 @@ pub enum DriverError {
     /// A precondition does not hold; nothing was changed.
     #[error("{what} refused: {reason}; hint: {remedy}")]
     Refused { what: &'static str, reason: String, remedy: String },
+    /// The VM cannot be upgraded hot after all, and runs the same code as before.
+    #[error("a restart is needed: {reason}")]
+    NeedsRestart { reason: String },
     /// The step started and failed; the agent must observe its effect.
     #[error("{what} failed: {reason}")]
     Failed { what: &'static str, reason: String },
@@ -38,6 +41,7 @@ impl DriverError {
             Self::Service(ServiceError::Io { .. } | ServiceError::Manager { .. }) => true,
             Self::Service(ServiceError::Start { .. } | ServiceError::Stop { .. })
             | Self::Refused { .. }
+            | Self::NeedsRestart { .. }
             | Self::Failed { .. }
             | Self::TimedOut { .. }
             | Self::VmGone { .. } => false,

@@ -55,6 +55,9 @@ fn hot_reason(
     {
         return Err(Because::CarriesTls { library: (*library).to_owned() });
     }
+    if state.derived_relup(&from.name, here, there).is_some() {
+        return Ok(Because::Derived { from: here.clone(), to: there.clone() });
+    }
     let one_way = if app.spec.upgrade.preflight.checks.contains_key("P3b") {
         RelupBack::Accepted
     } else {

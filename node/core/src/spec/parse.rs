@@ -391,7 +391,23 @@ fn hot(upgrade: &mut Section<'_, '_>) -> HotPolicy {
         old_code: upgrade.choice("old_code", &words, default.old_code),
         old_code_wait: upgrade.duration("old_code_wait", POSITIVE, default.old_code_wait),
         max_suspend: limited.then_some(max_suspend),
+        safe_modules: atoms(upgrade, "safe_modules"),
+        restart_children: atoms(upgrade, "restart_children"),
     }
+}
+
+/// Names as they are written in Erlang or Elixir source.
+fn atoms(section: &mut Section<'_, '_>, key: &'static str) -> BTreeSet<String> {
+    let names = section.strings(key).unwrap_or_default();
+    let is_valid = |name: &str| {
+        (1..=255).contains(&name.len())
+            && !name.contains(|c: char| c.is_whitespace() || c.is_control() || c == '*')
+    };
+    for name in names.iter().filter(|name| !is_valid(name)) {
+        section
+            .reject(key, format_args!("{name:?} is not a name; use one like \"Shop.Cart\" or \"shop_cart\""));
+    }
+    names.iter().map(|name| name.strip_prefix(':').unwrap_or(name).to_owned()).collect()
 }
 
 fn check_policies(upgrade: &mut Section<'_, '_>) -> BTreeMap<String, CheckPolicy> {

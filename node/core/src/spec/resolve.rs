@@ -111,7 +111,7 @@ pub fn resolve_for(slot: Slot, spec: &AppSpec, node: &NodeVariables) -> Result<R
         health: HealthPolicy { checks, ..spec.health.clone() },
         may_leave_children: spec.upgrade.preflight.of("P4c") == CheckPolicy::Warn,
         required_hardening: spec.upgrade.preflight.require_hardening.clone(),
-        hot: *spec.upgrade.hot,
+        hot: (*spec.upgrade.hot).clone(),
         writable: spec.paths.writable.clone(),
         programs: resolver.programs()?,
     })

@@ -245,7 +245,15 @@ fn reads_the_limits_of_a_hot_upgrade() {
     let upgrade = "[upgrade]\nold_code = \"kill\"\nold_code_wait = \"5s\"\nmax_suspend = \"50ms\"";
     let hot = parse(&format!("{SMALLEST}{upgrade}")).expect("a valid spec").upgrade.hot;
     let (wait, limit) = (Duration::from_secs(5), Duration::from_millis(50));
-    assert_eq!(*hot, HotPolicy { old_code: OldCode::Kill, old_code_wait: wait, max_suspend: Some(limit) });
+    assert_eq!(
+        *hot,
+        HotPolicy {
+            old_code: OldCode::Kill,
+            old_code_wait: wait,
+            max_suspend: Some(limit),
+            ..HotPolicy::default()
+        }
+    );
     one_problem("[upgrade]\nold_code = \"purge\"", "upgrade.old_code", &["revert"]);
     one_problem("[upgrade]\nmax_suspend = \"0s\"", "upgrade.max_suspend", &["from 1ms"]);
     one_problem(

@@ -40,19 +40,31 @@ pub struct UpgradePolicy {
     pub overlap: Option<Box<Overlap>>,
 }
 
-/// Limits for the app's processes during a hot upgrade.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// How a hot upgrade treats the app's processes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HotPolicy {
     pub old_code: OldCode,
     /// How long to wait for processes to leave old code, before the commit and before a hot rollback.
     pub old_code_wait: Duration,
     /// The node fails if any process is suspended for longer than this.
     pub max_suspend: Option<Duration>,
+    /// Modules whose changes never call for a restart, named as in the source. Since format 12.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub safe_modules: BTreeSet<String>,
+    /// The ids of the children to restart after each hot upgrade. Since format 12.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub restart_children: BTreeSet<String>,
 }
 
 impl Default for HotPolicy {
     fn default() -> Self {
-        Self { old_code: OldCode::Wait, old_code_wait: Duration::from_secs(30), max_suspend: None }
+        Self {
+            old_code: OldCode::Wait,
+            old_code_wait: Duration::from_secs(30),
+            max_suspend: None,
+            safe_modules: BTreeSet::new(),
+            restart_children: BTreeSet::new(),
+        }
     }
 }
 

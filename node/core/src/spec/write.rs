@@ -165,6 +165,13 @@ fn upgrade(policy: &UpgradePolicy) -> Table {
     if let Some(limit) = policy.hot.max_suspend {
         set(&mut table, "max_suspend", duration(limit));
     }
+    for (key, names) in
+        [("safe_modules", &policy.hot.safe_modules), ("restart_children", &policy.hot.restart_children)]
+    {
+        if !names.is_empty() {
+            set(&mut table, key, Vec::from_iter(names.clone()));
+        }
+    }
     if !policy.preflight.checks.is_empty() {
         let words = policy.preflight.checks.iter().map(|(key, policy)| (key.clone(), word(*policy)));
         set(&mut table, "checks", Value::Table(words.collect()));

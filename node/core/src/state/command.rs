@@ -7,7 +7,7 @@ use super::app_cluster::AppCredentials;
 use super::incident::{Incident, Visit};
 use super::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, TokenRecord};
 use super::purpose::Purpose;
-use super::release::{ReleaseId, ReleaseRecord, RevisionId};
+use super::release::{Attachment, ReleaseId, ReleaseRecord, RevisionId};
 use super::rollout::{
     AbortMode, Elapsed, Failure, HaltReason, LeftOut, Notes, PlanStep, Refusal, Stage, Stranded,
     TriedStrategy,
@@ -117,6 +117,11 @@ pub enum Command {
         /// Replace different content with the same version, if it has never run.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         replaces: bool,
+    },
+    /// Adds or replaces an attachment that is in the store of at least one node.
+    AttachToRelease {
+        release: ReleaseId,
+        attachment: Attachment,
     },
     /// Removes a release from the catalog. Each node deletes the files when it sees the removal.
     RemoveRelease {
@@ -400,6 +405,12 @@ pub enum Report {
     },
     PrepareFailed {
         checks: Vec<Check>,
+    },
+    /// Just before a hot upgrade, the VM turned out to need a restart. Nothing was changed, and the checks for `method`
+    /// have passed. Since format 12.
+    NeedsRestart {
+        method: Method,
+        check: Check,
     },
     Stage {
         stage: Stage,

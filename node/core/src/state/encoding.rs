@@ -1,7 +1,7 @@
 //! Encodes log entries and snapshots, and decides which format a command needs.
 
 use super::ClusterState;
-use super::command::{Command, Entry};
+use super::command::{Command, Entry, Report};
 use super::rejection::Rejection;
 use crate::format::{Change, DecodeError, Format};
 use crate::ids::{CommandId, Digest};
@@ -18,6 +18,9 @@ impl Command {
             Self::DrainNode { unavailable: Some(_), .. } | Self::RemoveNode { unavailable: Some(_), .. } => {
                 Change::QuorumGuard.since()
             }
+            Self::AttachToRelease { .. } | Self::Report { report: Report::NeedsRestart { .. }, .. } => {
+                Change::DerivedRelups.since()
+            }
             Self::ApplyApp { spec } if !spec.fits_format_11() => Format::OF_0_3,
             _ if self.fits_format_1() => Format::FIRST,
             _ => Format::OF_0_2,
@@ -30,6 +33,7 @@ impl Command {
             | Self::UndrainNode { .. }
             | Self::RenameNode { .. }
             | Self::RemoveRelease { .. }
+            | Self::AttachToRelease { .. }
             | Self::ReportIncident { .. }
             | Self::Certify { .. }
             | Self::SetConsoleRight { .. }
@@ -85,6 +89,8 @@ impl AppSpec {
             Probe::Tcp { .. } | Probe::Exec { .. } => true,
         };
         self.health.checks.iter().all(is_plain_http)
+            && self.upgrade.hot.safe_modules.is_empty()
+            && self.upgrade.hot.restart_children.is_empty()
             && !DATA_CHECKS.iter().any(|check| self.upgrade.preflight.checks.contains_key(*check))
     }
 

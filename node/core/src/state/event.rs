@@ -212,7 +212,9 @@ impl From<&Report> for Answer {
         match report {
             Report::CannotFetch { reason } => Self::CannotFetch { reason: reason.clone() },
             Report::Fetched => Self::Fetched,
-            Report::Prepared { method, .. } => Self::Prepared { method: *method },
+            Report::Prepared { method, .. } | Report::NeedsRestart { method, .. } => {
+                Self::Prepared { method: *method }
+            }
             Report::PrepareFailed { .. } => Self::PrepareFailed,
             Report::Stage { stage } => Self::Stage { stage: *stage },
             Report::Healthy { .. } => Self::Healthy,

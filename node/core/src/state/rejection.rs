@@ -373,6 +373,7 @@ impl Command {
             | Self::SetConsoleRight { .. }
             | Self::RecordVisit { .. }
             | Self::RegisterRelease { .. }
+            | Self::AttachToRelease { .. }
             | Self::RemoveRelease { .. }
             | Self::ApplyApp { .. }
             | Self::SetRunning { .. }

@@ -4,7 +4,7 @@ use crate::driver::Revision;
 use crate::ids::{Digest, NodeId, PlanId, ReleaseName, ReleaseVersion, SettingsId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// Identifies a release by name, version and content.
@@ -90,6 +90,31 @@ pub struct ReleaseRecord {
     /// Whether a rollout has installed it, after which its content cannot change. Recorded since format 11.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_run: bool,
+    #[serde(default, skip_serializing_if = "Attachments::is_empty")]
+    pub attachments: Attachments,
+}
+
+/// What is stored beside a release, each as the digest of a manifest of its own. The release's files stay as they are,
+/// so it can gain attachments while it runs. Since format 12.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attachments {
+    /// What its build directory showed when it was pushed.
+    pub build: Option<Digest>,
+    /// The relups that were derived from other versions to this one.
+    pub relups: BTreeMap<ReleaseVersion, Digest>,
+}
+
+impl Attachments {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Attachment {
+    Build(Digest),
+    Relup { from: ReleaseId, content: Digest },
 }
 
 /// Origin of a release with a generated relup. All other files are as they were pushed.

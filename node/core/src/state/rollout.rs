@@ -93,6 +93,11 @@ pub enum Because {
         from: ReleaseVersion,
         to: ReleaseVersion,
     },
+    /// A relup was derived between the two versions. Each node decides whether its VM can take it. Since format 12.
+    Derived {
+        from: ReleaseVersion,
+        to: ReleaseVersion,
+    },
     /// These settings have changed, and a VM reads them only at startup. Empty if the VM's settings are unknown.
     Settings {
         names: Vec<String>,

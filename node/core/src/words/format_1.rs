@@ -192,8 +192,10 @@ fn because(why: &Because) -> String {
         }
         Because::NoRelup { from, to } => format!("no relup leads from {from} to {to}"),
         Because::Insists { against } => format!("the app's policy is hot, although {}", because(against)),
-        Because::CarriesTls { .. } | Because::Settings { .. } | Because::Adopted | Because::Ordered => {
-            rollout::because(why)
-        }
+        Because::CarriesTls { .. }
+        | Because::Derived { .. }
+        | Because::Settings { .. }
+        | Because::Adopted
+        | Because::Ordered => rollout::because(why),
     }
 }

@@ -263,6 +263,7 @@ pub fn because(because: &Because) -> String {
             format!("the relup of {from} downgrades to {to}{back}")
         }
         Because::NoRelup { from, to } => format!("there is no relup from {from} to {to}"),
+        Because::Derived { from, to } => format!("a relup was derived between {from} and {to}"),
         Because::Settings { names } if names.is_empty() => "the current settings are unknown".to_owned(),
         Because::Settings { names } => format!("changed: {}", names.join(", ")),
         Because::Adopted => "the app is not managed by relupd yet".to_owned(),

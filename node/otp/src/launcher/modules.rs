@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 9] = [
+const MODULES: [(&str, &[u8]); 16] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
@@ -16,6 +16,13 @@ const MODULES: [(&str, &[u8]); 9] = [
     ("relupd_exposure", include_bytes!("../vm/relupd_exposure.beam")),
     ("relupd_processes", include_bytes!("../vm/relupd_processes.beam")),
     ("relupd_meter", include_bytes!("../vm/relupd_meter.beam")),
+    ("relupd_terms", include_bytes!("../vm/relupd_terms.beam")),
+    ("relupd_sys", include_bytes!("../vm/relupd_sys.beam")),
+    ("relupd_children", include_bytes!("../vm/relupd_children.beam")),
+    ("relupd_inspect", include_bytes!("../vm/relupd_inspect.beam")),
+    ("relupd_convert", include_bytes!("../vm/relupd_convert.beam")),
+    ("relupd_load", include_bytes!("../vm/relupd_load.beam")),
+    ("relupd_upgrade", include_bytes!("../vm/relupd_upgrade.beam")),
     ("relupd_link", include_bytes!("../vm/relupd_link.beam")),
 ];
 

@@ -61,6 +61,10 @@ impl ErlangDriver {
         found.push(unknown(checks::SMOKE_BOOT));
         found.extend(self.check_new_vm_name(transition.old_version()).await?.map(PlannedCheck::from));
         if let (Method::Hot, Some(from)) = (transition.method, transition.old_version()) {
+            if !matches!(self.derived(from, &transition.to.version).await, Ok(None)) {
+                found.push(unknown(Check::DERIVED));
+                return Ok(found);
+            }
             let described = planned.description.as_deref();
             let pair = described
                 .and_then(|described| self.pair(&registered, from, &transition.to.version, described));
@@ -81,11 +85,11 @@ impl ErlangDriver {
     ) -> Result<Vec<PlannedCheck>, DriverError> {
         let checks = self.checks_of(sources, transition, CheckedFor::Plan).await?;
         let position = dry_run_position(sources, transition);
-        let is_of_these = |check: &Check| position.iter().any(|found| found.name == check.name);
-        let others: Vec<_> = checks.into_iter().filter(|check| !is_of_these(check)).collect();
-        let mut found: Vec<PlannedCheck> =
-            others.into_iter().map(PlannedCheck::from).chain(position).collect();
-        if transition.method == Method::Hot && transition.from.is_some() {
+        let is_of_these = |check: &PlannedCheck| position.iter().any(|found| found.name == check.name);
+        let mut found: Vec<_> = checks.into_iter().filter(|check| !is_of_these(check)).collect();
+        found.extend(position);
+        let is_derived = found.iter().any(|check| check.name == Check::DERIVED);
+        if transition.method == Method::Hot && transition.from.is_some() && !is_derived {
             for name in checks::HOT {
                 if !found.iter().any(|known| known.name == name) {
                     found.push(unknown_because(name, LEFT_FOR_LATER));

@@ -12,7 +12,9 @@ use crate::helper::Helper;
 use crate::observe::{Sources, VmState, classify};
 use crate::relup_checks::{self, ReleasePair};
 use crate::{host_checks, start_files};
-use relupd_core::driver::{Check, CheckResult, Condition, DriverError, Method, Observation, Transition};
+use relupd_core::driver::{
+    Check, CheckResult, Condition, DriverError, Method, Observation, PlannedCheck, Transition,
+};
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::checks::{self, check, check_current_version, failed, not_hot};
 use relupd_host::files::blocking;
@@ -35,7 +37,8 @@ enum CheckedFor {
 impl ErlangDriver {
     pub(super) async fn preflight_checks(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
         let sources = self.sources().await?;
-        self.checks_of(&sources, transition, CheckedFor::Rollout).await
+        let checks = self.checks_of(&sources, transition, CheckedFor::Rollout).await?;
+        Ok(checks.into_iter().map(Check::from).collect())
     }
 
     async fn checks_of(
@@ -43,7 +46,7 @@ impl ErlangDriver {
         sources: &Sources,
         transition: &Transition,
         purpose: CheckedFor,
-    ) -> Result<Vec<Check>, DriverError> {
+    ) -> Result<Vec<PlannedCheck>, DriverError> {
         let registered = registered_releases(sources);
         if transition.from.is_none()
             && matches!(sources.process, VmState::None)
@@ -56,7 +59,7 @@ impl ErlangDriver {
         if checks.iter().any(|check| check.result != CheckResult::Passed) {
             // If RELEASES is corrupt, no release appears to be registered. These checks report the real cause.
             checks.extend(check_position(sources, transition));
-            return Ok(checks);
+            return Ok(checks.into_iter().map(PlannedCheck::from).collect());
         }
         for version in transition.old_version().into_iter().chain([&transition.to.version]) {
             checks.push(self.check_boot(version).await?);
@@ -78,10 +81,14 @@ impl ErlangDriver {
         checks.extend(self.check_start(&attempt, transition).await);
         checks.extend(self.exposure_checks(transition).await?);
         checks.extend(self.check_new_vm_name(transition.old_version()).await?);
+        let mut derived = None;
         if let (Method::Hot, Some(from)) = (transition.method, transition.old_version()) {
-            checks.extend(
-                self.hot_checks(sources, &registered, [from, &transition.to.version], purpose).await?,
-            );
+            let pair = [from, &transition.to.version];
+            derived = self.check_derived(pair, matches!(sources.process, VmState::Answers(_))).await?;
+            match derived {
+                Some(_) => checks.push(check(checks::HANDLER, self.release_handler(sources).await?)),
+                None => checks.extend(self.hot_checks(sources, &registered, pair, purpose).await?),
+            }
             // Without a VM to take the environment from, `release-handler` reports the problem.
             if matches!(sources.process, VmState::Answers(_)) {
                 checks.extend(
@@ -90,7 +97,7 @@ impl ErlangDriver {
                 checks.push(check(checks::ONE_CONFIGURATION, self.check_one_configuration().await?));
             }
         }
-        Ok(checks)
+        Ok(derived.into_iter().chain(checks.into_iter().map(PlannedCheck::from)).collect())
     }
 
     /// Tries to start the target, if the app is running. A release's scripts may have side effects, so a plan runs them
@@ -313,6 +320,7 @@ impl ErlangDriver {
         if matches!(sources.process, VmState::Answers(_)) {
             let changed = self.changed_modules(WHAT, from, to).await?;
             checks.push(check(checks::RELUP_COVERS, relup.covers(&changed)));
+            checks.extend(self.check_written([from, to]).await?);
         }
         let has_handler = handler == CheckResult::Passed;
         checks.push(check(checks::HANDLER, handler));

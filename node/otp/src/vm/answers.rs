@@ -26,6 +26,8 @@ pub(crate) struct Facts {
     pub(crate) stopping: bool,
     /// The target of the last installation since the VM booted, if that did not succeed.
     pub(crate) unfinished: Option<String>,
+    /// Whether a relup from appups may have run since the VM booted. Such a relup can leave old code behind.
+    pub(crate) has_run_appups: bool,
     /// A VM keeps the version of the link that it was launched with.
     pub link: LinkVersion,
 }
@@ -40,6 +42,9 @@ impl LinkVersion {
 
     /// The first version that reports a suspension as soon as it exceeds a limit.
     pub(super) const LIMITS: Self = Self(3);
+
+    /// The first version that installs derived relups, and restarts children.
+    pub(crate) const DERIVES: Self = Self(4);
 }
 
 impl Facts {
@@ -65,6 +70,7 @@ impl Facts {
             stopping: member(term, "phase")?.as_atom()? == "stopping",
             // Older links do not report this.
             unfinished: member(term, "unfinished").and_then(as_text),
+            has_run_appups: member(term, "has_run_appups").and_then(as_bool).unwrap_or(true),
             link: LinkVersion(member(term, "revision").and_then(Term::as_u64).unwrap_or(1)),
         })
     }
@@ -102,6 +108,34 @@ pub(crate) struct LoadedModule {
     pub name: String,
     /// `None` if it is not loaded.
     pub(crate) md5: Option<Md5>,
+}
+
+/// How the installation of a derived relup ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Installed {
+    Done,
+    /// The VM is as it was, and a restart would reach the new version.
+    NeedsRestart(String),
+    /// The release is at fault. The VM runs one of the two versions completely.
+    Failed(String),
+    /// The VM is between the two versions.
+    Stuck(String),
+}
+
+impl Installed {
+    /// `mask` removes secrets, which the reason of a crash may quote.
+    pub(super) fn parse(term: &Term, mask: impl Fn(&str) -> String) -> Option<Self> {
+        let Some([kind, reason]) = term.as_tuple() else {
+            return (term.as_atom() == Some("ok")).then_some(Self::Done);
+        };
+        let reason = mask(&as_text(reason)?);
+        match kind.as_atom()? {
+            "restart" => Some(Self::NeedsRestart(reason)),
+            "failed" => Some(Self::Failed(reason)),
+            "stuck" => Some(Self::Stuck(reason)),
+            _ => None,
+        }
+    }
 }
 
 /// The link's measurements of one installation.

@@ -2,18 +2,21 @@
 //! once, no matter how often it is requested.
 
 pub(crate) mod answers;
+pub(crate) mod observation;
 
 pub(super) use answers::{
-    Facts, HandlerStatus, LoadedModule, Md5, ProcessesInOldCode, as_text, explain, member,
+    Facts, HandlerStatus, Installed, LinkVersion, LoadedModule, Md5, ProcessesInOldCode, as_text, explain,
+    member,
 };
 
 use crate::link::{Link, LinkError};
 use crate::settings::Timeouts;
 use answers::{
-    HandlerRelease, InstallRecord, LinkVersion, Unsuspendable, atoms, environment_fault, handler_release,
-    loaded_module, parse_list,
+    HandlerRelease, InstallRecord, Unsuspendable, atoms, environment_fault, handler_release, loaded_module,
+    parse_list,
 };
 use relupd_core::spec::{LISTEN_VARIABLE, Listening, SOCKET_DESCRIPTOR};
+use relupd_release::derive::{Changes, Observation};
 use relupd_release::terms::Term;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -95,8 +98,7 @@ impl VmClient {
         if self.facts().await?.link < LinkVersion::HARMLESS {
             return Ok(None);
         }
-        let millis = Term::Integer(i32::try_from(limit.as_millis()).unwrap_or(i32::MAX).into());
-        let request = Term::Tuple(vec![Term::atom("unanswering"), atoms(modules), millis]);
+        let request = Term::Tuple(vec![Term::atom("unanswering"), atoms(modules), millis(limit)]);
         let answer = self.link.request(request, 3 * limit + QUERY_TIMEOUT).await?;
         let parsed = match answer.as_tuple() {
             Some([_asked, unsuspendable]) => parse_list(unsuspendable, |pair| match pair.as_tuple()? {
@@ -215,22 +217,12 @@ impl VmClient {
         replaced: &BTreeSet<String>,
         timeouts: &Timeouts,
     ) -> Result<String, LinkError> {
-        let millis =
-            |time: Duration| Term::Integer(i32::try_from(time.as_millis()).unwrap_or(i32::MAX).into());
         let link = self.facts().await?.link;
         // Older links cannot monitor suspensions, so fall back to OTP's own limit.
         let code_change =
             timeouts.abandon.filter(|_| link < LinkVersion::LIMITS).unwrap_or(timeouts.code_change);
-        let option = |name, value| Term::Tuple(vec![Term::atom(name), value]);
-        // OTP silently skips a process that does not suspend in time. That process would run the new code with its old
-        // state, so the timeout is generous.
-        let options = Term::List(vec![
-            option("update_paths", Term::atom("true")),
-            option("suspend_timeout", millis(timeouts.code_change)),
-            option("code_change_timeout", millis(code_change)),
-            option("error_action", Term::atom("restart")),
-        ]);
-        let mut work = vec![Term::atom("install"), Term::string(to), options];
+        let mut work =
+            vec![Term::atom("install"), Term::string(to), install_options(timeouts.code_change, code_change)];
         if link >= LinkVersion::HARMLESS {
             work.push(atoms(replaced.iter().map(String::as_str)));
         }
@@ -238,6 +230,44 @@ impl VmClient {
         let work = Term::Tuple(work);
         let answer = self.run(operation, work, timeouts.install).await?;
         as_text(&answer).ok_or_else(|| malformed("install", &answer))
+    }
+
+    /// What the VM holds that bears on these changes. `children` are to be restarted after the upgrade.
+    pub(super) async fn observe(
+        &self,
+        changes: &Changes,
+        children: &BTreeSet<String>,
+    ) -> Result<Observation, LinkError> {
+        let answer = self
+            .query(Term::Tuple(vec![Term::atom("observe"), observation::request(changes, children)]))
+            .await?;
+        observation::parse(&answer).ok_or_else(|| malformed("observe", &answer))
+    }
+
+    /// Runs a job of `relupd_upgrade`.
+    pub(super) async fn install_derived(
+        &self,
+        operation: &str,
+        job: Term,
+        limit: Duration,
+    ) -> Result<Installed, LinkError> {
+        let answer =
+            self.run(operation, Term::Tuple(vec![Term::atom("install_derived"), job]), limit).await?;
+        Installed::parse(&answer, |text| self.link.redactor.mask(text))
+            .ok_or_else(|| malformed("install_derived", &answer))
+    }
+
+    /// Returns a message for each child that did not start again.
+    pub(super) async fn restart_children(
+        &self,
+        operation: &str,
+        children: &BTreeSet<String>,
+        limit: Duration,
+    ) -> Result<Vec<String>, LinkError> {
+        let work = Term::Tuple(vec![Term::atom("restart_children"), observation::binaries(children)]);
+        let answer = self.run(operation, work, limit).await?;
+        let message = |text: &Term| Some(self.link.redactor.mask(&as_text(text)?));
+        parse_list(&answer, message).ok_or_else(|| malformed("restart_children", &answer))
     }
 
     /// Purges old code of these modules and kills the processes that run it. Returns the modules that had any.
@@ -319,6 +349,22 @@ impl VmClient {
         let request = Term::Tuple(vec![Term::atom("run"), Term::Binary(operation.into()), work]);
         self.link.request(request, limit).await
     }
+}
+
+pub(super) fn millis(time: Duration) -> Term {
+    Term::Integer(i32::try_from(time.as_millis()).unwrap_or(i32::MAX).into())
+}
+
+/// The options of `release_handler:install_release/2`. OTP silently skips a process that does not suspend in time. That
+/// process would run the new code with its old state, so `suspend` should be generous.
+pub(super) fn install_options(suspend: Duration, code_change: Duration) -> Term {
+    let option = |name, value| Term::Tuple(vec![Term::atom(name), value]);
+    Term::List(vec![
+        option("update_paths", Term::atom("true")),
+        option("suspend_timeout", millis(suspend)),
+        option("code_change_timeout", millis(code_change)),
+        option("error_action", Term::atom("restart")),
+    ])
 }
 
 fn malformed(request: &'static str, answer: &Term) -> LinkError {

@@ -24,8 +24,9 @@
 
 -define(PROTOCOL, 1).
 %% What this link can do beyond the first one, which says nothing of itself: 2 looks at processes without harm, and
-%% installs with the modules that it is to hold; 3 installs with a limit for suspensions.
--define(REVISION, 3).
+%% installs with the modules that it is to hold; 3 installs with a limit for suspensions; 4 installs derived relups,
+%% and restarts children.
+-define(REVISION, 4).
 -define(FIRST_PAUSE_MS, 50).
 -define(LONGEST_PAUSE_MS, 1000).
 %% After a connection ended: short, because the daemon may just have restarted, but not so short
@@ -205,7 +206,16 @@ work(Operation, {install, Version, Options}) ->
     work(Operation, {install, Version, Options, []});
 work(Operation, {install, Version, Options, Modules}) ->
     work(Operation, {install, Version, Options, Modules, infinity});
+work(Operation, {install_derived, Job}) ->
+    Ran = running(),
+    case relupd_upgrade:install(Job) of
+        {ok, Reading} -> ?MODULE ! {measured, Operation, Reading#{lost => Ran -- running()}}, ok;
+        {Kind, Reason} -> {Kind, unicode:characters_to_binary(Reason)}
+    end;
+work(_Operation, {restart_children, Names}) ->
+    relupd_children:restart(Names);
 work(Operation, {install, Version, Options, Modules, Limit}) ->
+    persistent_term:put({?MODULE, has_run_appups}, true),
     Before = whole_environment(),
     Ran = running(),
     Children = relupd_processes:children(Modules),
@@ -287,6 +297,8 @@ query(reload_handler) ->
         false ->
             ok
     end;
+query({observe, Request}) ->
+    relupd_inspect:observe(Request);
 query(connections) ->
     relupd_cluster:connections();
 query({clients, Function, Argument}) ->
@@ -374,6 +386,7 @@ facts(Nonce) ->
       phase => element(1, init:get_status()),
       handler => whereis(release_handler) =/= undefined,
       unfinished => unfinished(),
+      has_run_appups => persistent_term:get({?MODULE, has_run_appups}, false),
       loaded => [{Application, Version} || {Application, _, Version} <- application:loaded_applications()],
       running => running()}.
 
@@ -388,7 +401,7 @@ unfinished() ->
 
 loaded_md5(Module) ->
     case erlang:module_loaded(Module) of
-        true -> erlang:get_module_info(Module, md5);
+        true -> relupd_load:md5(Module);
         false -> not_loaded
     end.
 

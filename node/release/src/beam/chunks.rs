@@ -1,6 +1,6 @@
 //! The chunks of a BEAM file, and its atom table.
 
-use flate2::read::GzDecoder;
+use flate2::read::{GzDecoder, ZlibDecoder};
 use std::collections::BTreeMap;
 use std::io::Read as _;
 
@@ -98,4 +98,19 @@ pub(super) fn table<const WIDTH: usize>(content: Option<&&[u8]>) -> Vec<[u32; WI
     let rows = content.and_then(|content| content.get(4..)).unwrap_or_default().chunks_exact(4 * WIDTH);
     let word = |bytes: &[u8]| bytes.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
     rows.map(|row| std::array::from_fn(|place| row.get(4 * place..).map_or(0, word))).collect()
+}
+
+/// The literal table, which is empty if the module has none. Up to OTP 27 it is compressed, and its uncompressed length
+/// comes first.
+pub(super) fn literal_table(chunks: &Chunks<'_>) -> Option<Vec<u8>> {
+    /// Generated tables reach a few megabytes.
+    const MAX_LITERALS: u64 = 16 << 20;
+    let Some(content) = chunks.get(b"LitT") else { return Some(Vec::new()) };
+    let (unpacked, rest) = content.split_first_chunk::<4>()?;
+    if u32::from_be_bytes(*unpacked) == 0 {
+        return Some(rest.to_vec());
+    }
+    let mut all = Vec::new();
+    ZlibDecoder::new(rest).take(MAX_LITERALS + 1).read_to_end(&mut all).ok()?;
+    Some(all)
 }

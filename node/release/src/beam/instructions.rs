@@ -11,8 +11,30 @@ const OPERANDS: &[u8; 193] = b"\
     \x01\x07\x01\x05\x05\x02\x03\x03\x04\x00\x00\x02\x02\x02\x03\x04\x03\x02\x02\x04\x03\x01\x02\x01\x01\
     \x01\x06\x03\x00\x01\x05\x03\x02\x04\x06\x02\x04\x03\x06\x03\x05\x04\x07";
 
-/// The opcode of `int_code_end`, the last instruction of a module.
-const END: u8 = 3;
+/// The opcodes that relupd looks for, named as in OTP's `genop.tab`.
+pub(super) mod opcode {
+    pub(crate) const LABEL: u8 = 1;
+    pub(crate) const FUNC_INFO: u8 = 2;
+    pub(crate) const INT_CODE_END: u8 = 3;
+    /// Calls within the module.
+    pub(crate) const CALLS: [u8; 3] = [4, 5, 6];
+    /// `wait` and `wait_timeout`, which a `receive` compiles to.
+    pub(crate) const WAITS: [u8; 2] = [25, 26];
+    pub(crate) const MOVE: u8 = 64;
+    pub(crate) const BS_MATCH_STRING: u8 = 132;
+    pub(crate) const ON_LOAD: u8 = 149;
+    pub(crate) const PUT_MAP_ASSOC: u8 = 154;
+    pub(crate) const PUT_MAP_EXACT: u8 = 155;
+    pub(crate) const GET_MAP_ELEMENTS: u8 = 158;
+    pub(crate) const IS_TAGGED_TUPLE: u8 = 159;
+    pub(crate) const PUT_TUPLE2: u8 = 164;
+    pub(crate) const BS_CREATE_BIN: u8 = 177;
+    pub(crate) const BADRECORD: u8 = 180;
+    /// `label`, `test_heap` and `return`.
+    pub(crate) const BOOKKEEPING: [u8; 3] = [1, 16, 19];
+    /// These only hold a position in the source.
+    pub(crate) const POSITIONS: [u8; 3] = [153, 183, 184];
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct BeamInstruction<'b> {
@@ -43,6 +65,14 @@ impl Operand<'_> {
         }
     }
 
+    /// The number of an X register. A call takes its arguments from these, starting at 0.
+    pub(super) fn x_register(&self) -> Option<u64> {
+        match *self {
+            Self::Packed(X_REGISTER, bytes) => Reader { rest: bytes }.value()?.1,
+            _ => None,
+        }
+    }
+
     /// The value of an integer, if it fits.
     pub(super) fn integer(&self) -> Option<u64> {
         match *self {
@@ -52,8 +82,9 @@ impl Operand<'_> {
     }
 }
 
-/// The tag of integers.
+/// The tags of operands.
 const INTEGER: u8 = 1;
+const X_REGISTER: u8 = 3;
 
 /// Decodes all instructions. Returns `None` if one of them is unknown, or the content is corrupt.
 pub(super) fn read(content: &[u8]) -> Option<Vec<BeamInstruction<'_>>> {
@@ -62,11 +93,11 @@ pub(super) fn read(content: &[u8]) -> Option<Vec<BeamInstruction<'_>>> {
     let mut instructions = Vec::new();
     loop {
         let number = reader.byte()?;
-        if number == END {
+        if number == opcode::INT_CODE_END {
             return Some(instructions);
         }
         let count = *OPERANDS.get(usize::from(number).checked_sub(1)?)?;
-        let mut operands = Vec::new();
+        let mut operands = Vec::with_capacity(count.into());
         for _ in 0..count {
             reader.operand(&mut operands)?;
         }

@@ -119,8 +119,10 @@ impl ReleaseDiff {
             evaluated: evaluated_files(from, to),
             script,
             not_applied: Vec::new(),
+            restart: None,
         };
         diff.not_applied = unapplied::list(&diff, from, to);
+        diff.restart = unapplied::restart(&diff, from, to);
         Ok(diff)
     }
 

@@ -2,7 +2,7 @@
 //! version change.
 
 use super::side::{ChangeKind, Side, same_content};
-use crate::beam::Beam;
+use crate::beam::{Beam, Interface};
 use crate::ids::{ApplicationName, ApplicationVersion};
 use crate::info::ReleaseError;
 use crate::manifest::{EntryKind, Manifest, ManifestEntry};
@@ -16,8 +16,8 @@ pub struct ModuleChange {
     pub application: ApplicationName,
     pub module: String,
     pub change: ChangeKind,
-    /// Its declared behaviours, taken from the second release if the module exists there.
-    pub behaviours: BTreeSet<String>,
+    /// From the second release if the module exists there. `None` if it cannot be parsed.
+    pub interface: Option<Interface>,
     /// The relup's instructions for it, in order: `load`, `suspend`, `code_change` and so on. Empty if there are
     /// none, or if there is no relup.
     pub relup: Vec<String>,
@@ -56,14 +56,13 @@ where
             (None, Some(_)) => ChangeKind::Added,
             (Some(_), Some(_)) | (None, None) => ChangeKind::Changed,
         };
-        let behaviours =
-            other.iter().chain(&one).next().map(|beam| beam.behaviours.clone()).unwrap_or_default();
+        let interface = other.as_ref().or(one.as_ref()).map(|beam| beam.interface.clone());
         let relup = script.map(|script| instructions_for(script, module)).unwrap_or_default();
         let change = ModuleChange {
             application: application.clone(),
             module: module.clone(),
             change,
-            behaviours,
+            interface,
             relup,
         };
         compared.push(ComparedModule { change, from: one, to: other });
@@ -91,8 +90,8 @@ where
         return false;
     }
     match compared.iter().find(|one| one.change.module == name) {
-        Some(one) => one.from.iter().chain(&one.to).any(|beam| beam.can_be_child),
-        None => to.beam(entry).ok().flatten().is_some_and(|beam| beam.can_be_child),
+        Some(one) => one.from.iter().chain(&one.to).any(|beam| beam.interface.can_be_child()),
+        None => to.beam(entry).ok().flatten().is_some_and(|beam| beam.interface.can_be_child()),
     }
 }
 

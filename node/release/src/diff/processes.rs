@@ -100,8 +100,8 @@ pub(super) fn changed_supervisors(
 ) -> Vec<SupervisorChange> {
     let mut change = |compared: &ComparedModule| {
         let (from, to) = (compared.from.as_ref()?, compared.to.as_ref()?);
-        let is_supervisor = from.is_supervisor() || to.is_supervisor();
-        (is_supervisor || to.is_application()).then(|| SupervisorChange {
+        let is_supervisor = from.interface.is_supervisor() || to.interface.is_supervisor();
+        (is_supervisor || to.interface.is_application()).then(|| SupervisorChange {
             application: compared.change.application.clone(),
             module: compared.change.module.clone(),
             is_application: !is_supervisor,
@@ -161,6 +161,7 @@ mod tests {
             supervisors: supervisors.to_vec(),
             script: None,
             not_applied: Vec::new(),
+            restart: None,
         }
     }
 

@@ -23,6 +23,8 @@ pub struct ReleaseDiff {
     pub script: Option<RelupScript>,
     /// The changes that only take effect at the next restart, one sentence each.
     pub not_applied: Vec<String>,
+    /// Why the script cannot be used at all.
+    pub restart: Option<String>,
 }
 
 /// A changed parameter of the system configuration. Values are compared but never shown, since they may be secret.

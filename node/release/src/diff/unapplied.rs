@@ -3,8 +3,9 @@
 
 use super::processes;
 use super::side::{ChangeKind, Side, same, same_content};
-use super::summary::ReleaseDiff;
+use super::summary::{KeyChange, ReleaseDiff};
 use crate::manifest::ManifestEntry;
+use crate::relup::RelupScript;
 use std::collections::BTreeMap;
 use std::io;
 
@@ -25,7 +26,7 @@ where
     }
     match &diff.script {
         None => sentences.push(format!(
-            "everything: no relup from {} to {}; create one with `relupctl release relup --from {} --to {}`",
+            "everything: no relup from {} to {}; create one with `relupctl release relup --derive --from {} --to {}`",
             diff.from, diff.to, diff.from, diff.to
         )),
         Some(script) if script.restarts_emulator() => {
@@ -36,10 +37,11 @@ where
             sentences.extend(processes::pending_changes(diff, script).into_iter().map(|one| one.what));
         }
     }
-    for key in diff.configuration.iter().filter(|key| CONFIGURED_AT_START.contains(&key.application.as_str()))
-    {
-        sentences
-            .push(format!("{} {}: {} only reads it at startup", key.application, key.key, key.application));
+    for KeyChange { application, key, .. } in &diff.configuration {
+        sentences.push(match CONFIGURED_AT_START.contains(&application.as_str()) {
+            true => format!("{application} {key}: {application} only reads it at startup"),
+            false => format!("{application} {key}: takes effect only where it is read again"),
+        });
     }
     for name in READ_AT_START {
         if !same(from.own_file(name), to.own_file(name)) {
@@ -49,6 +51,17 @@ where
     sentences.extend(native_code(from, to));
     sentences.extend(protocols(from, to));
     sentences
+}
+
+pub(super) fn restart<A, B>(diff: &ReleaseDiff, from: &Side<'_, A>, to: &Side<'_, B>) -> Option<String>
+where
+    A: FnMut(&ManifestEntry) -> io::Result<Vec<u8>>,
+    B: FnMut(&ManifestEntry) -> io::Result<Vec<u8>>,
+{
+    let erts = diff.erts.as_ref().map(|(before, after)| format!("ERTS changes from {before} to {after}"));
+    let restarts = diff.script.as_ref().is_some_and(RelupScript::restarts_emulator);
+    erts.or_else(|| restarts.then(|| "the relup restarts the emulator".to_owned()))
+        .or_else(|| protocols(from, to).map(|changed| format!("the relup cannot load {changed}")))
 }
 
 fn modules(diff: &ReleaseDiff) -> Vec<String> {

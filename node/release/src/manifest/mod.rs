@@ -91,6 +91,13 @@ impl Manifest {
         self.entries.iter().filter(move |entry| entry.path.is_within(directory))
     }
 
+    /// The entries whose path starts with `prefix`, each with the rest of its path.
+    pub fn below<'m>(&'m self, prefix: &str) -> impl Iterator<Item = (&'m str, &'m ManifestEntry)> {
+        let first = self.entries.partition_point(|entry| entry.path.as_str() < prefix);
+        let rest = move |entry: &'m ManifestEntry| Some((entry.path.as_str().strip_prefix(prefix)?, entry));
+        self.entries[first..].iter().map_while(rest)
+    }
+
     /// The distinct contents of the files, with their lengths.
     #[must_use]
     pub fn contents(&self) -> BTreeMap<Digest, u64> {

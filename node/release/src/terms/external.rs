@@ -8,6 +8,8 @@ use std::io::Read as _;
 
 const VERSION: u8 = 131;
 const COMPRESSED: u8 = 80;
+/// The tag of `fun M:F/A`.
+pub(crate) const FUN: u8 = 113;
 
 /// The size limit for a decompressed term, in bytes. The abstract code of OTP's largest modules is about this size.
 const MAX_UNPACKED: u64 = 4 << 20;
@@ -57,6 +59,12 @@ pub fn decode(content: &[u8]) -> Result<Term, ExternalError> {
     }
 }
 
+/// Decodes the fun that follows a [`FUN`] tag, if there is one.
+pub(crate) fn decode_fun(rest: &[u8]) -> Option<Term> {
+    let is_atom = matches!(rest.first(), Some(100 | 115 | 118 | 119));
+    is_atom.then(|| Reader { rest, budget: 3 }.fun(0).ok())?
+}
+
 struct Reader<'b> {
     rest: &'b [u8],
     /// How many more terms may follow.
@@ -102,7 +110,7 @@ impl<'b> Reader<'b> {
             104 => self.byte().and_then(|count| self.terms(count, depth)).map(Term::Tuple),
             105 => self.long().and_then(|count| self.terms(count, depth)).map(Term::Tuple),
             108 => self.list(depth),
-            113 => self.fun(depth),
+            FUN => self.fun(depth),
             116 => self.map(depth),
             tag => self.leaf(tag),
         }
@@ -244,7 +252,7 @@ fn write(term: &Term, to: &mut Vec<u8>) {
             }
         }
         Term::Fun { module, name, arity } => {
-            to.push(113);
+            to.push(FUN);
             write_atom(module, to);
             write_atom(name, to);
             to.extend([97, *arity]);

@@ -92,6 +92,35 @@ impl Term {
         if let Self::List(items) = self { Some(items) } else { None }
     }
 
+    /// The value of an atom key in a map or a property list.
+    #[must_use]
+    pub fn get(&self, key: &str) -> Option<&Self> {
+        match self {
+            Self::Map(pairs) => {
+                pairs.iter().find(|(name, _)| name.as_atom() == Some(key)).map(|(_, value)| value)
+            }
+            Self::List(items) => items.iter().find_map(|pair| match pair.as_tuple()? {
+                [name, value] if name.as_atom() == Some(key) => Some(value),
+                _ => None,
+            }),
+            _ => None,
+        }
+    }
+
+    /// This term and all terms within it, except the keys of maps.
+    pub(crate) fn parts(&self) -> impl Iterator<Item = &Self> {
+        let mut next = vec![self];
+        std::iter::from_fn(move || {
+            let term = next.pop()?;
+            match term {
+                Self::Tuple(items) | Self::List(items) | Self::ImproperList(items, _) => next.extend(items),
+                Self::Map(pairs) => next.extend(pairs.iter().map(|(_, value)| value)),
+                _ => {}
+            }
+            Some(term)
+        })
+    }
+
     fn as_char(&self) -> Option<char> {
         let Self::Integer(code) = self else { return None };
         u32::try_from(*code).ok().and_then(char::from_u32)

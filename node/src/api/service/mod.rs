@@ -8,6 +8,7 @@ mod inquiries;
 mod node;
 mod release;
 mod rollout;
+mod verdicts;
 mod visit;
 
 use super::context::ApiContext;

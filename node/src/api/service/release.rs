@@ -1,15 +1,17 @@
 //! Releases (the catalog, the three steps of a push, relups and diffs) and quarantines.
 
+use super::verdicts;
 use crate::api::context::{ApiContext, peer};
 use crate::api::error::{invalid, unavailable};
 use crate::api::{resolve, view};
 use crate::releases::relup::MadeRelup;
 use bytes::{Bytes, BytesMut};
+use relupd_core::format::Change;
 use relupd_core::ids::Digest;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::Role;
-use relupd_core::state::release::ReleaseId;
+use relupd_core::state::release::{Attachment, ReleaseId};
 use relupd_proto::api::v1;
 use relupd_release::manifest::MAX_PUSHED_FILE;
 use relupd_release::{ApplicationName, order};
@@ -47,6 +49,33 @@ impl ReleaseApi {
         self.context.propose(actor, Command::RegisterRelease { release, replaces }).await?;
         member.releases.registered(id.manifest).await;
         Ok(id)
+    }
+
+    /// Adds to what earlier pushes of the same release have brought. Before format 12 there is nowhere to record it.
+    async fn attach_build(&self, actor: Actor, id: &ReleaseId, build: v1::BuildInfo) -> Result<(), Status> {
+        let (state, releases) = (self.context.local_state()?, &self.context.member()?.releases);
+        if !state.format.has(Change::DerivedRelups) {
+            return Ok(());
+        }
+        let release = resolve::release(&state, id.name.as_str(), id.version.as_str())?.id.clone();
+        let known = releases.build_info(&release).await;
+        let mut info = known.clone();
+        info.directory = info.directory.or(Some(build.directory).filter(|directory| !directory.is_empty()));
+        for (module, v1::ModuleRecords { records }) in build.modules {
+            info.records
+                .insert(module, records.into_iter().map(|record| (record.name, record.fields)).collect());
+        }
+        if info != known {
+            let content = releases
+                .store_attachment(&release, &info)
+                .await
+                .map_err(|error| self.context.status(error))?;
+            self.context
+                .propose(actor, Command::AttachToRelease { release, attachment: Attachment::Build(content) })
+                .await?;
+            releases.registered(content).await;
+        }
+        Ok(())
     }
 }
 
@@ -97,8 +126,11 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         request: Request<v1::CommitPushRequest>,
     ) -> Result<Response<v1::CommitPushResponse>, Status> {
         let actor = self.context.admit(&request, Role::Operator)?;
-        let v1::CommitPushRequest { manifest, replace } = request.into_inner();
-        let id = self.register(actor, &manifest, replace).await?;
+        let v1::CommitPushRequest { manifest, replace, build } = request.into_inner();
+        let id = self.register(actor.clone(), &manifest, replace).await?;
+        if let Some(build) = build {
+            self.attach_build(actor, &id, build).await?;
+        }
         let state = self.context.local_state()?;
         let record = resolve::release(&state, id.name.as_str(), id.version.as_str())?;
         Ok(Response::new(v1::CommitPushResponse { release: Some(view::release::release(&state, record)) }))
@@ -201,6 +233,16 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         }))
     }
 
+    async fn derive_relup(
+        &self,
+        request: Request<v1::DeriveRelupRequest>,
+    ) -> Result<Response<v1::DeriveRelupResponse>, Status> {
+        let actor = self.context.admit(&request, Role::Operator)?;
+        let mut request = request.into_inner();
+        let appups = appups(std::mem::take(&mut request.appups))?;
+        Box::pin(verdicts::derive_relup(&self.context, actor, &request, &appups)).await.map(Response::new)
+    }
+
     async fn diff_releases(
         &self,
         request: Request<v1::DiffReleasesRequest>,
@@ -211,7 +253,8 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         let [from, to] = resolve::two_releases(&state, &request.name, [&request.from, &request.to])?;
         let diff = self.context.member()?.releases.diff(&from.id, &to.id).await;
         let diff = diff.map_err(|error| self.context.status(error))?;
-        Ok(Response::new(v1::DiffReleasesResponse { diff: Some(view::release::diff(&to.id.name, &diff)) }))
+        let diff = Box::pin(verdicts::judged_diff(&self.context, &state, [&from.id, &to.id], &diff)).await?;
+        Ok(Response::new(v1::DiffReleasesResponse { diff: Some(diff) }))
     }
 }
 

@@ -7,12 +7,13 @@ use relupd_core::state::release::ReleaseRecord;
 use relupd_core::state::{ClusterState, Quarantine};
 use relupd_core::words;
 use relupd_proto::api::v1;
-use relupd_release::Contents;
+use relupd_release::derive::Changes;
 use relupd_release::diff::{
     ApplicationChange, ChangeKind, Children, KeyChange, ModuleChange, ReleaseDiff, SupervisorChange,
 };
 use relupd_release::info::{Binary, BinaryKind, Configuration};
 use relupd_release::relup::{Relup, RelupScript};
+use relupd_release::{ApplicationName, Contents};
 use std::collections::BTreeSet;
 
 pub(crate) fn release(state: &ClusterState, record: &ReleaseRecord) -> v1::Release {
@@ -31,6 +32,7 @@ pub(crate) fn release(state: &ClusterState, record: &ReleaseRecord) -> v1::Relea
         pushed_at: Some(time(record.pushed_at)),
         relup_made_for: record.made_from.iter().flat_map(|made| texts(&made.versions)).collect(),
         pushed_manifest: optional(record.made_from.as_ref().map(|made| &made.pushed)),
+        derived_from: record.attachments.relups.keys().map(ToString::to_string).collect(),
         quarantined: quarantine.map(|quarantine| quarantine.reason.words(words::failure)).unwrap_or_default(),
     }
 }
@@ -126,8 +128,40 @@ pub(crate) fn diff(name: &ReleaseName, diff: &ReleaseDiff) -> v1::ReleaseDiff {
         supervisors: diff.supervisors.iter().map(supervisor).collect(),
         instructions: script.map(ToString::to_string).collect(),
         not_applied: diff.not_applied.clone(),
+        verdict: String::new(),
+        derived: false,
         evaluated: diff.evaluated.iter().copied().map(str::to_owned).collect(),
     }
+}
+
+/// Shows the instructions of a derived relup in place of those of the releases' own.
+pub(crate) fn show_derived(shown: &mut v1::ReleaseDiff, changes: &Changes) {
+    (shown.derived, shown.not_applied, shown.instructions) = (true, Vec::new(), Vec::new());
+    for one in &mut shown.modules {
+        let words = [
+            ("load", changes.loads.iter().any(|load| load.module == one.module)),
+            ("remove", changes.removes.contains(&one.module)),
+            ("appup", changes.by_appup.contains(&one.module)),
+            ("code_change", changes.conversions.contains(&one.module)),
+            ("remount", changes.remounts.contains(&one.module)),
+        ];
+        one.relup =
+            words.iter().filter(|(_, applies)| *applies).map(|(word, _)| (*word).to_owned()).collect();
+    }
+}
+
+/// The applications for which an appup could replace the derived instructions.
+pub(crate) fn derived_applications(
+    changes: &Changes,
+    [from, to]: [&ReleaseRecord; 2],
+) -> Vec<v1::ApplicationChange> {
+    let application = |name: &ApplicationName| v1::ApplicationChange {
+        name: name.to_string(),
+        change: v1::Change::Changed.into(),
+        from: from.library(name.as_str()).unwrap_or_default().to_owned(),
+        to: to.library(name.as_str()).unwrap_or_default().to_owned(),
+    };
+    changes.applications.keys().map(application).collect()
 }
 
 const fn change(change: ChangeKind) -> v1::Change {

@@ -42,7 +42,8 @@ pub(crate) fn plan(
         if let Some((app, checks)) = state.apps.get(&plan.app).zip(answer.as_ref().ok()) {
             show_expected_method(&mut shown, app, expected_method(app, plan, one, checks), checks);
         }
-        v1::PlanStep { preflight: Some(preflight(answer)), ..shown }
+        let verdict = answer.iter().flatten().find_map(verdict).unwrap_or_default();
+        v1::PlanStep { preflight: Some(preflight(answer)), verdict, ..shown }
     };
     let steps = (1..).zip(&plan.steps).map(step).collect();
     let app = state.apps.get(&plan.app);
@@ -71,6 +72,15 @@ pub(crate) fn plan(
         passed_over: passed_over.unwrap_or_default(),
         tasks: app.filter(|_| plan.runs_tasks).map(task_names).unwrap_or_default(),
         drained: app.map(|app| node_names(state, &drained(state, app))).unwrap_or_default(),
+    }
+}
+
+fn verdict(check: &PlannedCheck) -> Option<String> {
+    match &check.outlook {
+        _ if check.name != Check::DERIVED => None,
+        Outlook::Passes { note } => Some(format!("hot: {note}")),
+        Outlook::Known(CheckResult::NotHot { reason, .. }) => Some(format!("restart: {reason}")),
+        Outlook::Known(_) | Outlook::Unknown { .. } | Outlook::Coming => None,
     }
 }
 
@@ -108,6 +118,7 @@ fn plan_step(state: &ClusterState, plan: &Plan, order: u32, step: &PlanStep) -> 
         checks: checked.map(|(_, checks)| checks.iter().map(check).collect()).unwrap_or_default(),
         checked_by: checked.map(|(rollout, _)| rollout.to_string()).unwrap_or_default(),
         preflight: None,
+        verdict: String::new(),
     }
 }
 

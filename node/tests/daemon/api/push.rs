@@ -42,7 +42,7 @@ async fn missing(client: &mut ReleaseServiceClient<Channel>) -> usize {
 }
 
 fn commit() -> v1::CommitPushRequest {
-    v1::CommitPushRequest { manifest: manifest(), replace: false }
+    v1::CommitPushRequest { manifest: manifest(), replace: false, build: None }
 }
 
 #[tokio::test]

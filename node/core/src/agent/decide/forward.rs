@@ -191,7 +191,41 @@ fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
             Cause::Elsewhere { from: order.from().cloned(), seen: Box::new(seen.clone()) },
         );
     }
-    Effect::Install { transition: order.transition(trial.method, "install"), trial }.into()
+    match &input.memory.needs_restart {
+        Some(reason) if trial.method == Method::Hot => switch_to_restart(input, order, reason),
+        Some(_) | None => {
+            Effect::Install { transition: order.transition(trial.method, "install"), trial }.into()
+        }
+    }
+}
+
+/// The VM has changed since it was checked. The restart is checked like a planned one, and the cluster records the new
+/// method before the node acts on it.
+fn switch_to_restart(input: &Input<'_>, order: &Ordered<'_>, reason: &str) -> Action {
+    let refuse = |why: &str| {
+        let words = format!("a restart is needed ({reason}), but {why}");
+        install_failed(order, Cause::Quoted { words, accident: Some(Accident::NotBegun) })
+    };
+    if order.spec.upgrade.method == MethodPolicy::Hot {
+        return refuse("the spec sets `method = \"hot\"`");
+    }
+    let method =
+        restart_method(input.app, order.spec, order.from().map(|from| from.settings), order.to().settings);
+    let Some(checks) = &input.memory.checks else {
+        return Attempt::Preflight { transition: order.transition(method, "preflight") }.into();
+    };
+    let failure = checks.iter().find_map(|check| match apply_check_policy(order.spec, check).result {
+        CheckResult::Failed { reason, .. } => Some(reason),
+        CheckResult::Passed | CheckResult::NotHot { .. } | CheckResult::Warning { .. } => None,
+    });
+    let result =
+        CheckResult::NotHot { reason: reason.to_owned(), remedy: String::new() }.bounded(LONGEST_REASON);
+    let report = Report::NeedsRestart { method, check: Check { name: Check::DERIVED.to_owned(), result } };
+    match failure {
+        Some(failure) => refuse(&failure),
+        None if order.said(&report) => wait(WaitingFor::Order),
+        None => order.report(report),
+    }
 }
 
 /// After a reboot the old version may not be up yet. That says nothing about the new one.

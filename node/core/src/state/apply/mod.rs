@@ -2,6 +2,7 @@
 
 mod about;
 mod apps;
+mod attachments;
 mod blame;
 mod cluster;
 mod decisions;
@@ -90,6 +91,7 @@ impl ClusterState {
             Command::RegisterRelease { release, replaces } => {
                 self.register_release(context, release, *replaces)
             }
+            Command::AttachToRelease { release, attachment } => self.attach(context, release, attachment),
             Command::RemoveRelease { release, drops_plans } => {
                 self.remove_release(context, release, *drops_plans)
             }

@@ -3,12 +3,14 @@
 use super::about::About;
 use super::apps::revisions_of;
 use super::{Context, DONE};
+use crate::driver::Method;
 use crate::format::Change;
 use crate::ids::{AppName, NodeId, ReleaseName, ReleaseVersion};
 use crate::state::app::{App, Instance};
 use crate::state::event::EventDetail;
 use crate::state::rejection::Rejection;
 use crate::state::release::{Need, ReleaseId, ReleaseRecord, RemovedRelease, RevisionId};
+use crate::state::rollout::Phase;
 use crate::state::{ClusterState, Outcome};
 use relupd_release::order;
 use std::collections::BTreeMap;
@@ -72,9 +74,22 @@ impl ClusterState {
         if let Some((app, node)) = self.app_using(present) {
             return Err(Rejection::ReleaseInUse { version: present.version.clone(), app, node });
         }
+        self.forget_relups_from(present);
         self.store_release(release);
         self.add_event(context, About::CLUSTER, EventDetail::ReleasePushed { release: release.id.clone() });
         DONE
+    }
+
+    /// Whether a completed rollout has started a VM with this release. A hot upgrade does not show that it can boot.
+    #[must_use]
+    pub fn has_booted(&self, release: &ReleaseId) -> bool {
+        let completed = self
+            .rollouts
+            .values()
+            .filter(|rollout| rollout.phase == Phase::Completed && rollout.plan.to.is_of(release));
+        completed
+            .flat_map(|rollout| rollout.nodes.values())
+            .any(|node| node.method != Method::Hot && node.touched.is_some())
     }
 
     /// After this, the release cannot be replaced.
@@ -111,7 +126,12 @@ impl ClusterState {
             let version = id.version.clone();
             return Err(Rejection::ReleaseInUse { version, app, node });
         }
-        self.store_release(release);
+        // The new relup takes the place of derived ones for the same versions.
+        let mut attachments = self.release(&id.name, &id.version)?.attachments.clone();
+        attachments
+            .relups
+            .retain(|from, _| release.made_from.iter().all(|made| !made.versions.contains(from)));
+        self.store_release(&ReleaseRecord { attachments, ..release.clone() });
         self.add_event(context, About::CLUSTER, EventDetail::RelupMade { release: id.clone() });
         DONE
     }
@@ -228,6 +248,7 @@ impl ClusterState {
         let removed = RemovedRelease { ran_as: record.has_run.then(|| record.pushed_manifest()) };
         let release = record.id;
         forget(Arc::make_mut(&mut self.releases), &release);
+        self.forget_relups_from(&release);
         let versions = Arc::make_mut(&mut self.removed).entry(release.name.clone()).or_default();
         versions.insert(release.version.clone(), removed);
         self.add_event(context, About::CLUSTER, EventDetail::ReleaseRemoved { release, is_surplus });

@@ -2,6 +2,7 @@
 
 use super::about::About;
 use super::{Context, DONE, first};
+use crate::driver::Method;
 use crate::format::FactOrText;
 use crate::ids::{AppName, Generation, NodeId, RolloutId};
 use crate::spec::Permanent;
@@ -18,6 +19,8 @@ use std::sync::Arc;
 enum Effect {
     /// The order stays in force.
     Stays,
+    /// The order stays in force, with this method.
+    Switches(Method),
     /// The order is done.
     Done,
     /// The order is done, and the node is settled on this revision.
@@ -54,6 +57,10 @@ impl ClusterState {
         {
             let (over, settled) = match effect {
                 Effect::Stays => (false, None),
+                Effect::Switches(method) => {
+                    instance.assignment = Some(Assignment { method, ..assignment });
+                    (false, None)
+                }
                 Effect::Done => (true, None),
                 Effect::Settled(release) => (true, Some(release)),
                 // If the rollout has already ended, nothing else would clear the order.
@@ -168,6 +175,14 @@ fn take_report(
         }
         (Order::Upgrade, Report::Stage { stage }, Step::Upgrading { generation, stage: known }) => {
             (Step::Upgrading { generation: *generation, stage: *stage.max(known) }, Effect::Stays)
+        }
+        (Order::Upgrade, Report::NeedsRestart { method, check }, step @ Step::Upgrading { .. })
+            if assignment.method == Method::Hot =>
+        {
+            progress.method = *method;
+            progress.checks.retain(|known| known.key() != check.key());
+            progress.checks.push(check.clone());
+            (step.clone(), Effect::Switches(*method))
         }
         (Order::Upgrade, Report::Healthy { boot_nonce }, Step::Upgrading { .. }) => {
             (Step::Healthy { boot_nonce: boot_nonce.clone() }, Effect::Stays)

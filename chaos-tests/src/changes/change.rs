@@ -1,0 +1,121 @@
+//! The changes in `chaos-tests/changes`, each with the verdict that it should get.
+
+use anyhow::{Context as _, ensure};
+use serde::Deserialize;
+use std::fs;
+use std::path::Path;
+
+pub(super) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/changes");
+
+/// Each has a project, and a file of changes to it.
+pub const LANGUAGES: [&str; 2] = ["erlang", "elixir"];
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Change {
+    pub name: String,
+    pub about: String,
+    pub kind: Kind,
+    #[serde(skip)]
+    pub language: &'static str,
+    /// Lines for the spec's `[upgrade]`.
+    #[serde(default)]
+    pub upgrade: String,
+    /// Build from scratch in another directory.
+    #[serde(default)]
+    pub elsewhere: bool,
+    /// Push the release without its build directory.
+    #[serde(default)]
+    pub without_build: bool,
+    /// Successive upgrades of the same app.
+    #[serde(rename = "step")]
+    pub steps: Vec<Step>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Kind {
+    /// Only code changes, so it must be hot.
+    Code,
+    Other,
+    /// No analysis can see that it needs a restart.
+    KnownBlind,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Step {
+    pub verdict: Outcome,
+    /// Words that the reason for a restart must contain.
+    #[serde(default)]
+    pub names: Vec<String>,
+    /// How the app returns to the previous release. Only the last step has it.
+    pub back: Option<Outcome>,
+    /// The probes whose state the upgrade resets by design.
+    #[serde(default)]
+    pub resets: Vec<String>,
+    pub edits: Vec<Edit>,
+    /// A shell command that alters the built release.
+    pub after: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Outcome {
+    Hot,
+    Restart,
+    Fails,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Edit {
+    file: String,
+    /// Without it, `to` is the whole file.
+    from: Option<String>,
+    #[serde(default)]
+    to: String,
+    #[serde(default)]
+    delete: bool,
+}
+
+impl Change {
+    /// The changes with these names, or all of them.
+    pub fn all(names: &[String]) -> anyhow::Result<Vec<Self>> {
+        #[derive(Deserialize)]
+        struct File {
+            change: Vec<Change>,
+        }
+        let mut all = Vec::new();
+        for language in LANGUAGES {
+            let path = Path::new(SOURCES).join(language).with_extension("toml");
+            let file: File =
+                toml::from_str(&fs::read_to_string(&path)?).with_context(|| path.display().to_string())?;
+            all.extend(file.change.into_iter().map(|change| Self { language, ..change }));
+        }
+        for name in names {
+            ensure!(
+                all.iter().any(|change| change.name == *name),
+                "there is no change named {name} in {SOURCES}"
+            );
+        }
+        all.retain(|change| names.is_empty() || names.contains(&change.name));
+        Ok(all)
+    }
+}
+
+impl Edit {
+    pub(super) fn apply(&self, project: &Path) -> anyhow::Result<()> {
+        let path = project.join(&self.file);
+        if self.delete {
+            return Ok(fs::remove_file(path)?);
+        }
+        let Some(from) = &self.from else {
+            fs::create_dir_all(path.parent().unwrap_or(project))?;
+            return Ok(fs::write(path, &self.to)?);
+        };
+        let text = fs::read_to_string(&path)?;
+        ensure!(text.matches(from).count() == 1, "{} does not contain {from:?} exactly once", self.file);
+        Ok(fs::write(path, text.replace(from, &self.to))?)
+    }
+}

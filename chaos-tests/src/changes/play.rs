@@ -1,0 +1,106 @@
+//! Upgrades a loaded VM by one change, rolls it back, and compares it with a fresh boot each time.
+
+use super::change::{Change, Outcome, Step};
+use super::probes::{Probes, Reference, Requests};
+use super::stage::{BASE, Stage, completed};
+use crate::cluster::APP;
+use crate::ctl::RolloutJson;
+
+/// What happened to one change. Whether a VM was restarted is known from the app, not from relupd.
+#[derive(Debug, Default)]
+pub struct Played {
+    /// relupd's verdict on each step.
+    pub verdicts: Vec<String>,
+    /// Whether every upgrade kept the VM.
+    pub was_hot: bool,
+    /// How the app differed from a fresh boot, although relupd reported success.
+    pub differences: Vec<String>,
+    /// How the outcome differed from the expected one.
+    pub surprises: Vec<String>,
+    /// During the upgrades and rollbacks that kept the VM.
+    pub requests: Requests,
+}
+
+impl Stage {
+    pub async fn play(&mut self, change: &Change) -> anyhow::Result<Played> {
+        self.prepare(change).await?;
+        let mut played = Played { was_hot: true, ..Played::default() };
+        let (mut version, mut reference) = (BASE.to_owned(), self.base.clone());
+        for step in &change.steps {
+            let next = self.push(change, step, &version).await?;
+            let plan = self.ctl.plan(APP, &next).await?;
+            let (rollout, outcome) = self.under_load(self.ctl.carry_out(&plan), &mut played).await?;
+            let planned = &plan.steps[0];
+            let verdict = if planned.verdict.is_empty() { &planned.because } else { &planned.verdict };
+            played.verdicts.push(verdict.clone());
+            played.was_hot &= outcome == Outcome::Hot;
+            if completed(&rollout).is_err() {
+                played.verdicts.push(rollout.summary.reason.clone());
+                played.expect("the upgrade", Some(step.verdict), Outcome::Fails);
+                played.expect("the return", step.back, outcome);
+                self.compare("after the failure", &reference, outcome == Outcome::Hot, step, &mut played)
+                    .await?;
+                break;
+            }
+            played.expect("the upgrade", Some(step.verdict), outcome);
+            let missing =
+                step.names.iter().filter(|name| !verdict.to_lowercase().contains(&name.to_lowercase()));
+            played.surprises.extend(missing.map(|name| format!("the verdict does not name {name}")));
+            if (planned.method == "hot") != (outcome == Outcome::Hot) {
+                played.surprises.push(format!("the plan said {}", planned.method));
+            }
+            let fresh = self.project.reference().await?;
+            self.compare("after the upgrade", &fresh, outcome == Outcome::Hot, step, &mut played).await?;
+            if step.back.is_some() {
+                let (rollback, back) =
+                    self.under_load(self.ctl.roll_by(&["rollback", APP]), &mut played).await?;
+                completed(&rollback)?;
+                played.expect("the rollback", step.back, back);
+                let has_state = outcome == Outcome::Hot && back == Outcome::Hot;
+                self.compare("after the rollback", &reference, has_state, step, &mut played).await?;
+            } else if outcome == Outcome::Restart {
+                self.load().await?;
+            }
+            (version, reference) = (next, fresh);
+        }
+        Ok(played)
+    }
+
+    async fn under_load(
+        &self,
+        rollout: impl Future<Output = anyhow::Result<RolloutJson>>,
+        played: &mut Played,
+    ) -> anyhow::Result<(RolloutJson, Outcome)> {
+        let before = self.vm().await?;
+        let (rollout, requests) = Requests::during(self.app, rollout).await;
+        let rollout = rollout?;
+        if self.vm().await? != before {
+            return Ok((rollout, Outcome::Restart));
+        }
+        played.requests.add(requests);
+        Ok((rollout, Outcome::Hot))
+    }
+
+    async fn compare(
+        &self,
+        when: &str,
+        fresh: &Reference,
+        has_state: bool,
+        step: &Step,
+        played: &mut Played,
+    ) -> anyhow::Result<()> {
+        let found = Probes::of(self.app).await?;
+        let differences =
+            fresh.differences(&found, |name| has_state && !step.resets.iter().any(|reset| reset == name));
+        played.differences.extend(differences.iter().map(|difference| format!("{when}, {difference}")));
+        Ok(())
+    }
+}
+
+impl Played {
+    fn expect(&mut self, what: &str, expected: Option<Outcome>, found: Outcome) {
+        if expected != Some(found) {
+            self.surprises.push(format!("{what}: expected {expected:?}, found {found:?}"));
+        }
+    }
+}

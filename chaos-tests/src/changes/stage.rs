@@ -1,0 +1,148 @@
+//! One node that runs the unchanged project of a language, ready for one change after another.
+
+use super::change::{Change, Step};
+use super::probes::Reference;
+use super::project::{Project, Toolchain, copy};
+use crate::artifacts::Binaries;
+use crate::cluster::{APP, LocalCluster};
+use crate::ctl::{Ctl, RolloutJson};
+use crate::http;
+use anyhow::ensure;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+pub const BASE: &str = "1.0.0";
+
+pub struct Stage {
+    pub ctl: Ctl,
+    pub app: SocketAddr,
+    pub(super) base: Reference,
+    pub(super) project: Project,
+    toolchain: Toolchain,
+    directory: PathBuf,
+    /// The versions that were pushed for the last change.
+    pushed: Vec<String>,
+    builds: u32,
+    /// The last VM that was loaded.
+    used_vm: String,
+    _cluster: LocalCluster,
+}
+
+impl Stage {
+    pub async fn set_up(
+        directory: &Path,
+        binaries: Binaries,
+        toolchain: &Toolchain,
+        language: &str,
+    ) -> anyhow::Result<Self> {
+        let mut cluster = LocalCluster::prepare(directory, binaries, 1)?;
+        cluster.form().await?;
+        let directory = cluster.directory().to_owned();
+        let mut project = Project::copied(toolchain, language, directory.join("project")).await?;
+        project.build(BASE, None).await?;
+        copy(&project.directory, &directory.join("unchanged")).await?;
+        let stage = Self {
+            ctl: cluster.ctl(0),
+            app: cluster.apps().remove(0).1,
+            base: project.reference().await?,
+            project,
+            toolchain: toolchain.clone(),
+            directory,
+            pushed: Vec::new(),
+            builds: 0,
+            used_vm: String::new(),
+            _cluster: cluster,
+        };
+        stage.apply_spec("").await?;
+        stage.ctl.run(&["release", "push", &stage.project.release().to_string_lossy()]).await?;
+        completed(&stage.ctl.roll(APP, BASE).await?)?;
+        Ok(stage)
+    }
+
+    /// Leaves a new, loaded VM that runs the unchanged project, with the change's spec.
+    pub async fn prepare(&mut self, change: &Change) -> anyhow::Result<()> {
+        self.apply_spec(&change.upgrade).await?;
+        if self.ctl.status().await?.instance("n1", APP)?.running != BASE {
+            completed(&self.ctl.roll(APP, BASE).await?)?;
+        }
+        if self.vm().await? == self.used_vm {
+            completed(&self.ctl.roll_by(&["app", "restart", APP]).await?)?;
+        }
+        for version in self.pushed.drain(..) {
+            // One of them may still be the target of a rollback.
+            self.ctl.try_run(&["release", "rm", "--drop-plans", &version]).await?;
+        }
+        let directory = self.directory.join(if change.elsewhere { "elsewhere" } else { "project" });
+        if change.elsewhere {
+            self.project = Project::copied(&self.toolchain, change.language, directory).await?;
+        } else {
+            copy(&self.directory.join("unchanged"), &directory).await?;
+            self.project.directory = directory;
+        }
+        self.load().await
+    }
+
+    pub(super) async fn load(&mut self) -> anyhow::Result<()> {
+        self.used_vm = self.vm().await?;
+        ensure!(http::get(self.app, "/load").await?.status == 200, "/load failed");
+        Ok(())
+    }
+
+    /// Builds and pushes the next release, and derives its relup. Returns its version.
+    pub async fn push(&mut self, change: &Change, step: &Step, from: &str) -> anyhow::Result<String> {
+        self.builds += 1;
+        let version = format!("1.0.{}", self.builds);
+        self.project.build(&version, Some(step)).await?;
+        let mut release = self.project.release();
+        if change.without_build {
+            release = self.directory.join("alone");
+            copy(&self.project.release(), &release).await?;
+        }
+        self.ctl.run(&["release", "push", &release.to_string_lossy()]).await?;
+        self.pushed.push(version.clone());
+        self.ctl.run(&["release", "relup", "--derive", "--from", from, "--to", &version]).await?;
+        Ok(version)
+    }
+
+    /// Identifies this boot of the app's VM. It starts with the process id.
+    pub async fn vm(&self) -> anyhow::Result<String> {
+        Ok(http::get(self.app, "/vm").await?.body)
+    }
+
+    pub async fn apply_spec(&self, upgrade: &str) -> anyhow::Result<()> {
+        let (directory, port) = (self.directory.display(), self.app.port());
+        let libraries =
+            self.toolchain.libraries().map(|path| format!("LD_LIBRARY_PATH = \"{}\"", path.display()));
+        let bake = if upgrade.contains("bake") { "" } else { "bake = \"200ms\"" };
+        let spec = format!(
+            r#"name = "{APP}"
+root = "{directory}/n1/opt/{APP}"
+distribution.mode = "off"
+
+[environment]
+LANG = "C.UTF-8"
+PORT = "{port}"
+{}
+
+[health]
+interval = "100ms"
+healthy_after = 1
+check = [{{ name = "ready", http = "http://127.0.0.1:{port}/health", timeout = "20s" }}]
+
+[upgrade]
+{bake}
+{upgrade}
+"#,
+            libraries.unwrap_or_default()
+        );
+        let path = self.directory.join("app.toml");
+        fs::write(&path, spec)?;
+        self.ctl.run(&["app", "apply", &path.to_string_lossy()]).await.map(drop)
+    }
+}
+
+pub(super) fn completed(rollout: &RolloutJson) -> anyhow::Result<()> {
+    ensure!(rollout.summary.phase == "completed", "{}: {}", rollout.summary.phase, rollout.summary.reason);
+    Ok(())
+}

@@ -1,0 +1,58 @@
+//! Collects what only the build directory knows about a release: where it was built, and the field names of its records.
+
+use relupd_proto::api::v1;
+use relupd_release::archive::Sink;
+use relupd_release::derive::{BuildInfo, is_platform};
+use relupd_release::manifest::{MemberPath, Mode};
+use std::fs;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+const BUILD: &str = "_build";
+
+/// Compares each Erlang module of an archive with its compiled file, while the archive is read.
+pub(super) struct Collector {
+    /// The `lib` directory of each build profile.
+    libraries: Vec<PathBuf>,
+    info: BuildInfo,
+}
+
+impl Collector {
+    /// Looks for `_build` above the release, then in the current directory.
+    pub(super) fn near(release: &Path) -> Self {
+        let release = release.canonicalize().unwrap_or_default();
+        let around = release.ancestors().find(|path| path.ends_with(BUILD));
+        let profiles = fs::read_dir(around.unwrap_or(Path::new(BUILD))).into_iter().flatten().flatten();
+        let directory = around.and_then(|build| Some(build.parent()?.to_str()?.to_owned()));
+        Self {
+            libraries: profiles.map(|profile| profile.path().join("lib")).collect(),
+            info: BuildInfo { directory, ..BuildInfo::default() },
+        }
+    }
+
+    pub(super) fn finish(self) -> v1::BuildInfo {
+        let definition = |(name, fields)| v1::RecordDefinition { name, fields };
+        let modules = self.info.records.into_iter().map(|(module, records)| {
+            (module, v1::ModuleRecords { records: records.into_iter().map(definition).collect() })
+        });
+        v1::BuildInfo { directory: self.info.directory.unwrap_or_default(), modules: modules.collect() }
+    }
+}
+
+impl Sink for Collector {
+    fn file(&mut self, path: &MemberPath, _: Mode, _: u64, content: &mut dyn Read) -> io::Result<()> {
+        let ["lib", library, "ebin", file] = *path.as_str().split('/').collect::<Vec<_>>() else {
+            return Ok(());
+        };
+        let application = library.split_once('-').map_or(library, |(name, _version)| name);
+        let module =
+            file.strip_suffix(".beam").filter(|module| BuildInfo::wants(module) && !is_platform(application));
+        let Some(module) = module else { return Ok(()) };
+        let mut shipped = Vec::new();
+        content.read_to_end(&mut shipped)?;
+        let built =
+            self.libraries.iter().map(|libraries| libraries.join(application).join("ebin").join(file));
+        self.info.add(module, &shipped, built.filter_map(|path| fs::read(path).ok()));
+        Ok(())
+    }
+}

@@ -1,0 +1,127 @@
+//! The request for an observation of the VM (`relupd_inspect`), and its response.
+
+use super::answers::{as_text, atoms};
+use relupd_release::beam::source_name;
+use relupd_release::derive::{
+    Changes, HeldFun, HeldShape, Holder, Observation, PLATFORM, Shape, ShapeChange,
+};
+use relupd_release::terms::Term;
+use std::collections::BTreeSet;
+
+pub(crate) fn map<const N: usize>(pairs: [(&str, Term); N]) -> Vec<(Term, Term)> {
+    pairs.into_iter().map(|(key, value)| (Term::atom(key), value)).collect()
+}
+
+pub(crate) fn names<'a>(names: impl IntoIterator<Item = &'a String>) -> Term {
+    atoms(names.into_iter().map(String::as_str))
+}
+
+pub(crate) fn binaries(texts: &BTreeSet<String>) -> Term {
+    Term::List(texts.iter().map(|text| Term::Binary(text.clone().into_bytes())).collect())
+}
+
+pub(crate) fn boolean(value: bool) -> Term {
+    Term::atom(if value { "true" } else { "false" })
+}
+
+pub(super) fn request(changes: &Changes, children: &BTreeSet<String>) -> Term {
+    let changed = changes.loads.iter().map(|load| &load.module).chain(&changes.removes);
+    let watched = changes.startup.iter().map(|change| &change.module).chain(&changes.conversions);
+    Term::Map(map([
+        ("changed", names(changed)),
+        ("watched", names(watched)),
+        ("shapes", shapes(changes, |_| true)),
+        ("loops", system_loops(changes)),
+        ("remounts", names(&changes.remounts)),
+        ("children", binaries(children)),
+        ("platform", atoms(PLATFORM)),
+    ]))
+}
+
+pub(crate) fn system_loops(changes: &Changes) -> Term {
+    let functions = changes.system_loops.iter();
+    let call = functions
+        .map(|one| vec![Term::atom(&one.module), Term::atom(&one.name), Term::Integer(one.arity.into())]);
+    Term::List(call.map(Term::Tuple).collect())
+}
+
+pub(crate) fn shapes(changes: &Changes, is_wanted: impl Fn(&ShapeChange) -> bool) -> Term {
+    let wanted = (0..).zip(&changes.shapes).filter(|(_, change)| is_wanted(change));
+    let described = wanted.map(|(id, change)| {
+        let pattern = match &change.shape {
+            Shape::Struct { module, keys } => [Term::atom("struct"), Term::atom(module), names(keys)],
+            Shape::Tuple { tag, size } => {
+                [Term::atom("tuple"), Term::atom(tag), Term::Integer((*size).into())]
+            }
+            Shape::Map { has, lacks } => [Term::atom("map"), names(has), Term::atom(lacks)],
+        };
+        Term::Map(map([
+            ("id", Term::Integer(id)),
+            ("pattern", Term::Tuple(pattern.into())),
+            ("modules", names(&change.modules)),
+            ("is_local", boolean(change.is_local)),
+        ]))
+    });
+    Term::List(described.collect())
+}
+
+/// The response is a list of findings, each with a count.
+pub(super) fn parse(answer: &Term) -> Option<Observation> {
+    let mut seen = Observation::default();
+    for entry in answer.as_list()? {
+        let [finding, count] = entry.as_tuple()? else { return None };
+        let (kind, details) = finding.as_tuple()?.split_first()?;
+        add(&mut seen, kind.as_atom()?, details, count.as_u64()?)?;
+    }
+    seen.skipped.sort();
+    Some(seen)
+}
+
+fn add(seen: &mut Observation, kind: &str, details: &[Term], count: u64) -> Option<()> {
+    let name = |term: &Term| term.as_atom().map(str::to_owned);
+    match (kind, details) {
+        ("process", [module]) => seen.processes.extend([(name(module)?, count)]),
+        ("loop", [module]) => seen.loops.extend([(name(module)?, count)]),
+        ("opaque", [module]) => seen.opaque.extend([(name(module)?, count)]),
+        ("restarted", [module]) => seen.restarted.extend([name(module)?]),
+        ("old_code", [module]) => seen.old_code.extend([name(module)?]),
+        ("unknown_child", [child]) => seen.unknown_children.push(as_text(child)?),
+        ("view", []) => seen.views = count,
+        ("late", [process]) => seen.skipped.push(format!("the unresponsive process {}", as_text(process)?)),
+        ("too_large", [place]) => seen.skipped.push(match holder(place)? {
+            Holder::State(module) => format!("the large state of {}", source_name(&module)),
+            Holder::Process => "the large state of a process".to_owned(),
+            Holder::Table(table) => format!("the large ETS table {}", source_name(&table)),
+            Holder::PersistentTerm => "a large persistent term".to_owned(),
+        }),
+        ("shape", [id, place]) => {
+            seen.shapes.push(HeldShape {
+                shape: id.as_u64()?.try_into().ok()?,
+                holder: holder(place)?,
+                count,
+            });
+        }
+        ("function", [module, function, is_old, place]) => seen.funs.push(HeldFun {
+            module: name(module)?,
+            // A fun whose code is gone has no name.
+            name: name(function).unwrap_or_default(),
+            is_old: *is_old == boolean(true),
+            holder: holder(place)?,
+            count,
+        }),
+        _ => return None,
+    }
+    Some(())
+}
+
+fn holder(term: &Term) -> Option<Holder> {
+    match (term.as_atom(), term.as_tuple()) {
+        (Some("process"), _) => Some(Holder::Process),
+        (Some("persistent_term"), _) => Some(Holder::PersistentTerm),
+        (_, Some([kind, name])) if kind.as_atom() == Some("state") => {
+            Some(Holder::State(name.as_atom()?.to_owned()))
+        }
+        (_, Some([_table, name])) => Some(Holder::Table(name.as_atom()?.to_owned())),
+        _ => None,
+    }
+}

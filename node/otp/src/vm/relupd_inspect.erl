@@ -1,0 +1,196 @@
+%% Observes what a hot upgrade would run into: outdated values, funs of changed modules, and processes that stay in them.
+%% This changes nothing, and the daemon draws the conclusions.
+-module(relupd_inspect).
+-export([observe/1, views/2]).
+
+%% For one process to answer, and for the whole observation.
+-define(PATIENCE_MS, 2000).
+-define(TOTAL_MS, 10000).
+%% A process loops in a module if it is there in each of these samples. One that only passes through soon drops out.
+-define(SAMPLES, 12).
+-define(SAMPLE_MS, 80).
+%% So many processes in one place are no coincidence, and sampling them again would be expensive.
+-define(CROWD, 5000).
+%% Processes that are described at a time. Their dictionaries are in memory meanwhile.
+-define(BATCH, 2000).
+-define(ROWS_AT_ONCE, 500).
+%% The owner of a private table is blocked while it searches the table.
+-define(MAX_PRIVATE_ROWS, 100000).
+
+-type request() :: #{changed := [module()],
+                     %% The modules whose processes are counted.
+                     watched := [module()],
+                     shapes := [relupd_terms:shape()],
+                     loops := [mfa()],
+                     remounts := [module()],
+                     children := [binary()],
+                     platform := [atom()]}.
+%% What was found, and how often.
+-type tally() :: #{tuple() => pos_integer()}.
+
+-record(context, {changed :: #{module() => true},
+                  watched :: #{module() => true},
+                  %% The modules of all applications but those of OTP and Elixir.
+                  own :: #{module() => true},
+                  loops :: relupd_sys:loops(),
+                  query :: relupd_terms:query(),
+                  %% The processes that the upgrade replaces anyway.
+                  replaced :: #{pid() => view | child},
+                  private_tables :: #{pid() => [ets:table()]},
+                  until :: integer()}).
+
+-spec observe(request()) -> [{tuple(), pos_integer()}].
+observe(#{changed := Changed, children := Names} = Request) ->
+    Children = relupd_children:find(Names),
+    Context = context(Request, Children),
+    Others = lists:delete(self(), erlang:processes()),
+    Found = [{unknown_child, Name} || Name <- Names -- [Name || #{name := Name} <- Children]]
+        ++ [{old_code, Module} || {Module, _Runners} <- relupd_processes:lingering(Changed)]
+        ++ held(relupd_terms:find(persistent_term:get(), undefined, Context#context.query), persistent_term, Context),
+    Tally = sample([{Pid, first} || Pid <- Others], 1, Context, add(Found, #{})),
+    maps:to_list(lists:foldl(fun(Table, Acc) -> add(in_table(Table, Context), Acc) end, Tally, ets:all())).
+
+context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loops, remounts := Remounts,
+          platform := Platform}, Children) ->
+    Own = [Module || {Application, _, _} <- application:loaded_applications(), not lists:member(Application, Platform),
+                     {ok, Modules} <- [application:get_key(Application, modules)], Module <- Modules],
+    Restarted = [{Pid, child} || Child <- Children, Pid <- relupd_children:processes(Child)],
+    Private = [Table || Table <- ets:all(), ets:info(Table, protection) =:= private],
+    #context{changed = maps:from_keys(Changed, true),
+             watched = maps:from_keys(Watched, true),
+             own = maps:from_keys(Own, true),
+             loops = maps:from_keys(Loops, true),
+             query = relupd_terms:query(Shapes, []),
+             replaced = maps:from_list([{Pid, view} || Pid <- views(Remounts, ?PATIENCE_MS)] ++ Restarted),
+             private_tables = maps:groups_from_list(fun(Table) -> ets:info(Table, owner) end, Private),
+             until = relupd_sys:now_ms() + ?TOTAL_MS}.
+
+%% The LiveViews that are one of these modules, or that use one of them as a component or a hook.
+-spec views([module()], Patience :: non_neg_integer()) -> [pid()].
+views([], _Patience) ->
+    [];
+views(Modules, Patience) ->
+    All = [{Pid, Module} || Pid <- erlang:processes(),
+                            #{kind := Kind, module := Module, started_in := mount} <- [relupd_sys:describe(Pid, #{})],
+                            Kind =:= server orelse Kind =:= busy],
+    {Own, Others} = lists:partition(fun({_Pid, Module}) -> lists:member(Module, Modules) end, All),
+    [Pid || {Pid, _} <- Own] ++ users([Module || Module <- Modules, not erlang:function_exported(Module, mount, 3)], Others, Patience).
+
+users([], _Views, _Patience) ->
+    [];
+users(Parts, Views, Patience) ->
+    {Asker, Tag, Query} = {self(), make_ref(), relupd_terms:query([], Parts)},
+    Search = fun(State) -> [Asker ! {Tag, self()} || {atom, _} <- relupd_terms:find(State, undefined, Query)] end,
+    {_Replies, Late} = relupd_sys:ask([{Pid, relupd_sys:inside(Search)} || {Pid, _} <- Views], Patience,
+                                      relupd_sys:now_ms() + ?TOTAL_MS),
+    lists:usort(Late ++ relupd_sys:received(Tag)).
+
+%% Pending are the processes that need another look, each with the changed modules that it has been in all along.
+-spec sample([{pid(), first | [module()]}], pos_integer(), #context{}, tally()) -> tally().
+sample(Pending, Number, Context, Tally) ->
+    IsLast = Number >= ?SAMPLES orelse (Number >= 3 andalso length(Pending) > ?CROWD),
+    case in_batches(Pending, IsLast, Context, [], Tally) of
+        {[], Done} -> Done;
+        {Again, Next} -> timer:sleep(?SAMPLE_MS), sample(Again, Number + 1, Context, Next)
+    end.
+
+in_batches([], _IsLast, _Context, Again, Tally) ->
+    {Again, Tally};
+in_batches(Pending, IsLast, Context, Again, Tally) ->
+    {Now, Later} = try lists:split(?BATCH, Pending) catch error:badarg -> {Pending, []} end,
+    Looks = [look(Process, Stayed, IsLast, Context)
+             || {Pid, Stayed} <- Now, #{} = Process <- [relupd_sys:describe(Pid, Context#context.loops)]],
+    Found = [One || {Some, _Next} <- Looks, One <- Some] ++ in_states([Process || {_, {ask, Process}} <- Looks], Context),
+    in_batches(Later, IsLast, Context, [Next || {_, {again, Next}} <- Looks] ++ Again, add(Found, Tally)).
+
+%% What one look at a process shows, and what to do with it next.
+look(#{pid := Pid} = Process, _Stayed, _IsLast, #context{replaced = Replaced}) when is_map_key(Pid, Replaced) ->
+    case map_get(Pid, Replaced) of
+        view -> {[{view}], done};
+        child -> {[{restarted, Module} || Module <- names(Process)], done}
+    end;
+look(#{stack := Stack, dictionary := Dictionary} = Process, first, IsLast, #context{changed = Changed} = Context) ->
+    Counted = [{process, Module} || Module <- names(Process), is_map_key(Module, Context#context.watched)],
+    Held = held(relupd_terms:find(Dictionary, undefined, Context#context.query), process, Context),
+    {Found, Next} = case Process of
+        %% Most of these handle one request, and are gone by the next look.
+        #{kind := other, pid := Pid} -> {[], {again, {Pid, [Module || Module <- Stack, is_map_key(Module, Changed)]}}};
+        #{} -> look(Process, [Module || Module <- Stack, is_map_key(Module, Changed)], IsLast, Context)
+    end,
+    {Counted ++ Held ++ Found, Next};
+look(#{pid := Pid, kind := Kind, stack := Stack} = Process, Before, IsLast, Context) ->
+    case {Kind, [Module || Module <- Before, lists:member(Module, Stack)]} of
+        {server, _} -> {[], {ask, Process}};
+        {special, []} -> {[], {ask, Process}};
+        {other, []} -> {opaque(Process, Context), done};
+        {_, Stayed} when IsLast -> {[{loop, Module} || Module <- Stayed] ++ opaque(Process, Context), done};
+        {_, Stayed} -> {[], {again, {Pid, Stayed}}}
+    end.
+
+names(#{module := Module, name := Name}) ->
+    [Module | [Name || is_atom(Name), Name =/= Module]].
+
+opaque(#{module := Module, stack := Stack}, #context{own = Own}) ->
+    lists:sublist([{opaque, One} || One <- [Module | Stack], is_map_key(One, Own)], 1).
+
+in_states(Processes, #context{query = Query, private_tables = Tables, until = Until} = Context) ->
+    Tag = make_ref(),
+    Requests = [{Pid, search(self(), Tag, Module, holder(Process), maps:get(Pid, Tables, []), Query)}
+                || #{pid := Pid, module := Module} = Process <- Processes],
+    {_Replies, Late} = relupd_sys:ask(Requests, ?PATIENCE_MS, Until),
+    [{late, relupd_processes:printed(relupd_processes:name(Pid))} || Pid <- Late]
+        ++ [One || {Holder, Findings} <- relupd_sys:received(Tag), One <- held(Findings, Holder, Context)].
+
+%% Only these have a code_change that could convert the state.
+holder(#{kind := server, module := Module, started_in := init}) -> {state, Module};
+holder(#{}) -> process.
+
+search(Asker, Tag, Module, Holder, Tables, Query) ->
+    relupd_sys:inside(fun(State) ->
+        InTables = [{table_name(Table), in_private_table(Table, Query)} || Table <- Tables],
+        [Asker ! {Tag, Found} || {_, [_ | _]} = Found <- [{Holder, relupd_terms:find_in_state(State, Module, Query)} | InTables]]
+    end).
+
+in_private_table(Table, Query) ->
+    case ets:info(Table, size) =< ?MAX_PRIVATE_ROWS of
+        true -> in_rows(Table, Query, relupd_sys:now_ms() + ?PATIENCE_MS);
+        false -> [too_large]
+    end.
+
+in_table(Table, #context{query = Query, replaced = Replaced, until = Until} = Context) ->
+    case ets:info(Table, protection) =:= private orelse is_map_key(ets:info(Table, owner), Replaced) of
+        true -> [];
+        false -> held(in_rows(Table, Query, Until), table_name(Table), Context)
+    end.
+
+table_name(Table) ->
+    {table, ets:info(Table, name)}.
+
+in_rows(Table, Query, Until) ->
+    %% The table may be deleted meanwhile.
+    try in_rows(ets:select(Table, [{'_', [], ['$_']}], ?ROWS_AT_ONCE), Query, Until, [])
+    catch error:badarg -> [too_large || ets:info(Table, size) =/= undefined]
+    end.
+
+in_rows('$end_of_table', _Query, _Until, Found) ->
+    Found;
+in_rows({Rows, Continuation}, Query, Until, Found) ->
+    case relupd_sys:now_ms() < Until of
+        true -> in_rows(ets:select(Continuation), Query, Until, lists:usort(relupd_terms:find(Rows, undefined, Query) ++ Found));
+        false -> [too_large | Found]
+    end.
+
+held(Findings, Holder, #context{changed = Changed}) ->
+    lists:append([case Finding of
+                      {shape, Id} -> [{shape, Id, Holder}];
+                      {function, Module, Name, Md5} when is_map_key(Module, Changed) ->
+                          [{function, Module, Name, Md5 =/= loaded_md5(Module), Holder}];
+                      too_large -> [{too_large, Holder}];
+                      _ -> []
+                  end || Finding <- Findings]).
+
+loaded_md5(Module) ->
+    erlang:module_loaded(Module) andalso erlang:get_module_info(Module, md5).
+
+add(Found, Tally) ->
+    lists:foldl(fun(One, Acc) -> maps:update_with(One, fun(Count) -> Count + 1 end, 1, Acc) end, Tally, Found).

@@ -1,0 +1,178 @@
+%% Replaces all changed modules in one step, and converts the state of their servers.
+-module(relupd_load).
+-export([load/1, remove/1, md5/1]).
+-export_type([job/0, outcome/0]).
+
+%% For the last process to leave old code.
+-define(LEAVE_MS, 2000).
+-define(POLL_MS, 10).
+-define(PATIENCE_MS, 5000).
+
+-type job() :: #{%% Each module with its new file, and its old one if it has any.
+                 loads := [{module(), file:filename(), file:filename() | none}],
+                 %% Modules that stay loaded, each with the file that it stands in for.
+                 kept := [{module(), file:filename()}],
+                 removes := [module()],
+                 %% The new ebin directories of the changed applications.
+                 paths := [{atom(), file:filename()}],
+                 conversions := [module()],
+                 shapes := [relupd_terms:shape()],
+                 loops := [mfa()],
+                 remounts := [module()],
+                 has_new_assets := boolean(),
+                 is_downgrade := boolean(),
+                 timeout := pos_integer(),
+                 atom() => term()}.
+%% restart and failed: the VM is as it was. stuck: it is neither as it was nor upgraded.
+-type outcome() :: {ok, Measurements :: map()} | {restart | failed | stuck, Reason :: unicode:chardata()}.
+
+-spec load(job()) -> outcome().
+load(#{loads := Loads, removes := Removes, conversions := Conversions, remounts := Remounts} = Job) ->
+    try
+        Prepared = prepare([{Module, File} || {Module, File, _Old} <- Loads]),
+        [throw({restart, ["a process still runs an earlier version of ", name(Module)]})
+         || Module <- modules(Job) ++ Removes, not code:soft_purge(Module)],
+        case relupd_convert:suspend(Conversions, relupd_inspect:views(Remounts, ?PATIENCE_MS)) of
+            {ok, Suspended} -> switch(Prepared, Suspended, Job);
+            {busy, Pid} -> {restart, [relupd_processes:printed(relupd_processes:name(Pid)), " is too busy to be suspended"]}
+        end
+    catch
+        throw:{restart, _Reason} = Refusal -> Refusal
+    end.
+
+prepare(Files) ->
+    Read = fun(File) -> case file:read_file(File) of {ok, Code} -> Code; {error, _} -> throw({restart, ["cannot read ", File]}) end end,
+    case code:prepare_loading([{Module, File, Read(File)} || {Module, File} <- Files]) of
+        {ok, Prepared} -> Prepared;
+        {error, [{Module, Why} | _]} -> throw({restart, ["cannot load ", name(Module), ": ", atom_to_list(Why)]})
+    end.
+
+%% As in OTP, the newer code converts in both directions: after it is loaded, or before it is replaced.
+switch(Prepared, Suspended, #{is_downgrade := IsDowngrade} = Job) ->
+    {Path, Conversion} = {code:get_path(), conversion(Job)},
+    Convert = fun() -> relupd_convert:convert(Suspended, Conversion) end,
+    Steps = case IsDowngrade of
+        false -> case finish(Prepared, Job) of ok -> {loaded, Convert()}; Error -> {not_loaded, Error} end;
+        true -> case Convert() of
+                    {ok, _} = Converted -> case finish(Prepared, Job) of ok -> {loaded, Converted}; Error -> {converted, Error} end;
+                    Failure -> {converted, Failure}
+                end
+    end,
+    case Steps of
+        {loaded, {ok, Took}} ->
+            Errors = follow_up(Job),
+            Measured = relupd_convert:resume(Suspended),
+            {ok, Measured#{code_change_time => Took, longest_code_change => Took, errors => Errors}};
+        {_, {stuck, Module}} ->
+            {stuck, ["code_change of ", name(Module), " did not return in time"]};
+        {Reached, Problem} ->
+            go_back(Reached, Suspended, Path, Job, describe(Problem, IsDowngrade))
+    end.
+
+finish(Prepared, #{paths := Paths}) ->
+    lists:foreach(fun({Application, Directory}) -> code:replace_path(Application, Directory) end, Paths),
+    code:finish_loading(Prepared).
+
+go_back(Reached, Suspended, Path, Job, {_Kind, Reason} = Outcome) ->
+    _ = code:set_path(Path),
+    case Reached =/= loaded orelse reload_old(Job) of
+        true ->
+            [relupd_convert:undo(Suspended) || Reached =/= not_loaded],
+            _ = relupd_convert:resume(Suspended),
+            Outcome;
+        false ->
+            {stuck, [Reason, ", and the old code could not be loaded again"]}
+    end.
+
+reload_old(#{loads := Loads} = Job) ->
+    Previous = [{Module, Old} || {Module, _New, Old} <- Loads, Old =/= none],
+    try prepare(Previous) of
+        Prepared ->
+            IsPurged = fun() -> move(Job), lists:all(fun({Module, _}) -> code:soft_purge(Module) end, Previous) end,
+            IsLoaded = wait(IsPurged) andalso code:finish_loading(Prepared) =:= ok,
+            move(Job),
+            [code:delete(Module) || {Module, _New, none} <- Loads, IsLoaded],
+            IsLoaded
+    catch
+        throw:{restart, _Reason} -> false
+    end.
+
+%% A conversion up that fails is a bug in the release. In every other case a restart still reaches the goal.
+describe({failed, Module, Reason}, IsDowngrade) ->
+    Cause = case Reason of {'EXIT', {Exception, [_ | _]}} -> Exception; _ -> Reason end,
+    {case IsDowngrade of true -> restart; false -> failed end,
+     ["code_change of ", name(Module), " failed with ", io_lib:format("~0tP", [Cause, 8])]};
+describe({unconverted, Module}, _IsDowngrade) ->
+    {restart, ["code_change of ", name(Module), " did not convert the state"]};
+describe({error, [{Module, Why} | _]}, _IsDowngrade) ->
+    {restart, ["cannot load ", name(Module), ": ", atom_to_list(Why)]}.
+
+%% The first argument of code_change names the older version, as in a relup.
+conversion(#{loads := Loads, conversions := Modules, is_downgrade := IsDowngrade} = Job) ->
+    Versions = [{Module, case IsDowngrade of true -> {down, version(New)}; false -> version(Old) end}
+                || {Module, New, Old} <- Loads, lists:member(Module, Modules)],
+    (maps:with([is_downgrade, shapes, timeout], Job))#{versions => maps:from_list(Versions)}.
+
+version(File) ->
+    case beam_lib:version(File) of
+        {ok, {_Module, [Version]}} when not is_integer(Version); Version > 255 -> Version;
+        {ok, {_Module, Version}} -> Version;
+        {error, beam_lib, _Stripped} -> undefined
+    end.
+
+%% What has to follow the load at once. Returns what went wrong.
+follow_up(#{kept := Kept, remounts := Remounts, has_new_assets := HasNewAssets}) ->
+    Errors = [Error || HasNewAssets, Name <- erlang:registered(), is_endpoint(Name), Error <- reload_assets(Name)],
+    %% The client of a LiveView that exits with this reason rejoins, and nothing is logged as a crash.
+    Remount = [{Pid, {terminate, {shutdown, remount}}} || Pid <- relupd_inspect:views(Remounts, ?PATIENCE_MS)],
+    _ = relupd_sys:ask(Remount, ?PATIENCE_MS, relupd_sys:now_ms() + ?PATIENCE_MS),
+    lists:foreach(fun stand_in/1, Kept),
+    Errors.
+
+is_endpoint(Name) ->
+    erlang:function_exported(Name, config_change, 2) andalso erlang:function_exported(Name, '__sockets__', 0).
+
+reload_assets(Endpoint) ->
+    try Endpoint:config_change([], []) of _ -> []
+    catch _:Reason -> [[name(Endpoint), " cannot reload its asset manifest: ", io_lib:format("~0tP", [Reason, 8])]]
+    end.
+
+%% Deletes the removed modules, once no process runs old code that could still call them.
+-spec remove(job()) -> ok.
+remove(#{removes := Removes} = Job) ->
+    _ = wait(fun() -> move(Job) =:= [] end),
+    _ = Removes =/= [] andalso wait(fun() -> relupd_processes:lingering(modules(Job)) =:= [] end),
+    lists:foreach(fun code:delete/1, Removes).
+
+%% After a system message, a special process continues in the current code. Returns the processes that were in old code.
+move(#{loops := Loops} = Job) ->
+    Modules = [Module || Module <- modules(Job), lists:keymember(Module, 1, Loops)],
+    Runners = [Pid || {_Module, Pids} <- relupd_processes:lingering(Modules), Pid <- Pids],
+    Known = maps:from_keys(Loops, true),
+    Requests = [{Pid, {debug, {statistics, get}}} || Pid <- Runners, #{kind := special} <- [relupd_sys:describe(Pid, Known)]],
+    _ = relupd_sys:ask(Requests, ?LEAVE_MS, relupd_sys:now_ms() + ?PATIENCE_MS),
+    Runners.
+
+wait(Condition) ->
+    wait(Condition, relupd_sys:now_ms() + ?LEAVE_MS).
+
+wait(Condition, Until) ->
+    Condition() orelse (relupd_sys:now_ms() < Until andalso timer:sleep(?POLL_MS) =:= ok andalso wait(Condition, Until)).
+
+%% The md5 of the file that the loaded module corresponds to. A module that was kept stands in for its rebuilt file.
+-spec md5(module()) -> binary().
+md5(Module) ->
+    Loaded = erlang:get_module_info(Module, md5),
+    case persistent_term:get({?MODULE, Module}, none) of {Loaded, OfFile} -> OfFile; _ -> Loaded end.
+
+stand_in({Module, File}) ->
+    case erlang:module_loaded(Module) andalso beam_lib:md5(File) of
+        {ok, {Module, Md5}} -> persistent_term:put({?MODULE, Module}, {erlang:get_module_info(Module, md5), Md5});
+        _NotLoaded -> ok
+    end.
+
+modules(#{loads := Loads}) ->
+    [Module || {Module, _New, _Old} <- Loads].
+
+name(Module) ->
+    case atom_to_list(Module) of "Elixir." ++ Name -> Name; Name -> Name end.

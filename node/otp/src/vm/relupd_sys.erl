@@ -1,0 +1,146 @@
+%% Finds out which processes take system messages, and sends them to many processes at once.
+%%
+%% Any other process would treat a system message as one of its own, so a process is only asked while it is seen in a
+%% loop that is known to handle them.
+-module(relupd_sys).
+-export([describe/2, is_server/1, ask/3, inside/1, received/1, now_ms/0]).
+-export_type([process/0, loops/0]).
+
+%% More would fill the run queues, and delay the app's own work.
+-define(AT_ONCE, 500).
+
+%% server: a generic server. special: in one of the given loops. busy: a generic server that waits inside a callback.
+-type kind() :: server | special | busy | other.
+-type process() :: #{pid := pid(),
+                     kind := kind(),
+                     %% The callback module, or the module of the function that it was spawned with.
+                     module := module(),
+                     started_in := atom(),
+                     name := atom() | [],
+                     %% The modules on its stack, except the loop of a special process.
+                     stack := [module()],
+                     dictionary := [{term(), term()}]}.
+-type loops() :: #{mfa() => true}.
+
+-spec describe(pid(), loops()) -> process() | gone.
+describe(Pid, Loops) ->
+    case erlang:process_info(Pid, [current_function, dictionary, registered_name]) of
+        [{_, Function}, {_, Dictionary}, {_, Name}] ->
+            Initial = initial_call(Pid, Dictionary),
+            {Kind, Stack} = case is_idle(Function) of
+                true -> {server, []};
+                false -> classify(erlang:process_info(Pid, [current_stacktrace, status]), Function, Initial, Loops)
+            end,
+            {Module, StartedIn} = case Initial of {supervisor, Callback, _} -> {Callback, supervisor}; {M, F, _} -> {M, F} end,
+            #{pid => Pid, kind => Kind, module => Module, started_in => StartedIn, name => Name, stack => Stack,
+              dictionary => Dictionary};
+        undefined ->
+            gone
+    end.
+
+initial_call(Pid, Dictionary) ->
+    case lists:keyfind('$initial_call', 1, Dictionary) of
+        {_, {Module, Function, _} = Call} when is_atom(Module), is_atom(Function) ->
+            Call;
+        _ ->
+            case erlang:process_info(Pid, initial_call) of {_, Call} -> Call; undefined -> {erlang, apply, 2} end
+    end.
+
+is_idle({gen_server, Function, _}) -> Function =:= loop orelse Function =:= loop_hibernate;
+is_idle({gen_statem, Function, _}) -> Function =:= loop_receive orelse Function =:= loop_hibernate;
+is_idle({gen_event, Function, _}) -> Function =:= fetch_msg orelse Function =:= loop_hibernate;
+is_idle({gen_fsm, loop, _}) -> true;
+is_idle(_Function) -> false.
+
+classify(undefined, _Function, _Initial, _Loops) ->
+    {other, []};
+%% A hibernating process has no stack, so only its origin shows what it is.
+classify(_Info, {erlang, hibernate, 3}, Initial, _Loops) ->
+    {case is_server(Initial) of true -> server; false -> other end, []};
+classify([{_, Trace}, {_, Status}], Function, Initial, Loops) ->
+    Frames = [{M, F, A} || {M, F, A, _Location} <- Trace],
+    Modules = fun(Calls) -> lists:usort([M || {M, _, _} <- Calls]) end,
+    IsServer = lists:any(fun is_dispatch/1, Frames),
+    %% The VM reports only the innermost frames. The outer ones are likely to be in the module that it started in.
+    Hidden = [Initial || length(Frames) >= 8, element(1, lists:last(Frames)) =/= proc_lib],
+    case Frames of
+        [Function | Outer] when is_map_key(Function, Loops) -> {special, Modules(Outer)};
+        %% A receive in a callback could take the message. One that waits for the reply to a call does not.
+        [{Top, _, _} | _] when IsServer, Status =:= waiting, Top =/= gen, Function =/= {erlang, hibernate, 0} ->
+            {busy, Modules(Frames)};
+        _ when IsServer -> {server, []};
+        _ -> {other, Modules(Hidden ++ Frames)}
+    end.
+
+%% Clients run in these modules too, but never in these functions.
+is_dispatch({gen_server, Function, _}) ->
+    lists:member(Function, [loop, loop_hibernate, decode_msg, handle_msg, try_dispatch, try_handle_call, try_handle_cast,
+                            try_handle_info, try_handle_continue]);
+is_dispatch({gen_statem, Function, _}) ->
+    lists:prefix("loop", atom_to_list(Function));
+is_dispatch({gen_event, Function, _}) ->
+    lists:member(Function, [fetch_msg, loop_hibernate, handle_msg, server_update, server_call_update]);
+is_dispatch(_Frame) ->
+    false.
+
+%% Whether a process with this initial call is a generic server.
+-spec is_server({module(), atom(), term()}) -> boolean().
+is_server({supervisor, _, _}) -> true;
+is_server({gen_event, init_it, _}) -> true;
+is_server({Module, init, 1}) -> exports_any(Module, [{handle_call, 3}, {handle_cast, 2}, {handle_info, 2}, {callback_mode, 0}]);
+%% Phoenix gives the servers of LiveViews and channels these initial calls.
+is_server({Module, mount, 3}) -> exports_any(Module, [{'__live__', 0}]);
+is_server({Module, join, 3}) -> exports_any(Module, [{'__intercepts__', 0}]);
+is_server(_Initial) -> false.
+
+exports_any(Module, Functions) ->
+    lists:any(fun({Name, Arity}) -> erlang:function_exported(Module, Name, Arity) end, Functions).
+
+%% Returns the replies, and the processes that did not reply in time. A process that has exited is in neither list.
+-spec ask([{pid(), Request :: term()}], Patience :: non_neg_integer(), Until :: integer()) -> {[{pid(), term()}], [pid()]}.
+ask(Requests, Patience, Until) ->
+    ask(Requests, {Patience, Until}, #{}, [], []).
+
+ask([{Pid, Request} | Requests], Limits, Waiting, Replies, Late) when map_size(Waiting) < ?AT_ONCE ->
+    Monitor = erlang:monitor(process, Pid),
+    Pid ! {system, {self(), {?MODULE, Monitor}}, Request},
+    ask(Requests, Limits, Waiting#{Monitor => Pid}, Replies, Late);
+ask([], _Limits, Waiting, Replies, Late) when map_size(Waiting) =:= 0 ->
+    {Replies, Late};
+ask(Requests, {Patience, Until} = Limits, Waiting, Replies, Late) ->
+    receive
+        {{?MODULE, Monitor}, Reply} ->
+            erlang:demonitor(Monitor),
+            case maps:take(Monitor, Waiting) of
+                {Pid, Others} -> ask(Requests, Limits, Others, [{Pid, Reply} | Replies], Late);
+                error -> ask(Requests, Limits, Waiting, Replies, Late)
+            end;
+        {'DOWN', Monitor, process, _Pid, _Reason} when is_map_key(Monitor, Waiting) ->
+            ask(Requests, Limits, maps:remove(Monitor, Waiting), Replies, Late)
+    after max(0, min(Patience, Until - now_ms())) ->
+        lists:foreach(fun erlang:demonitor/1, maps:keys(Waiting)),
+        case now_ms() < Until of
+            true -> ask(Requests, Limits, #{}, Replies, maps:values(Waiting) ++ Late);
+            false -> {Replies, maps:values(Waiting) ++ [Pid || {Pid, _} <- Requests] ++ Late}
+        end
+    end.
+
+%% A request to call Fun with the state, in the process itself. The exception keeps the state as it is, and out of the
+%% reply.
+-spec inside(fun((State :: term()) -> term())) -> Request :: term().
+-dialyzer({no_return, inside/1}).
+inside(Fun) ->
+    {replace_state, fun(State) -> _ = Fun(State), unchanged() end}.
+
+-spec unchanged() -> no_return().
+unchanged() ->
+    throw(unchanged).
+
+%% The values that such funs have sent back with this tag. They arrive before the replies.
+-spec received(reference()) -> [term()].
+received(Tag) ->
+    receive {Tag, Value} -> [Value | received(Tag)] after 0 -> [] end.
+
+-spec now_ms() -> integer().
+now_ms() ->
+    erlang:monotonic_time(millisecond).

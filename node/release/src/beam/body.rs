@@ -1,0 +1,228 @@
+//! What each function of a module mentions, builds and expects.
+
+use super::code::{FunctionCode, ModuleCode, Resolved};
+use super::digest::digest;
+use super::instructions::{BeamInstruction, Operand, opcode};
+use super::name::FunctionId;
+use crate::ids::Digest;
+use crate::noise::Noise;
+use crate::terms::Term;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Longer texts are not file names.
+const MAX_TEXT: usize = 256;
+
+/// How many instructions before a call may set up its arguments.
+const ARGUMENT_SETUP: usize = 6;
+
+pub(crate) type Keys = BTreeSet<String>;
+
+/// A function, together with its funs and comprehensions.
+#[derive(Clone, Debug)]
+pub(crate) struct Body {
+    pub(crate) digest: Digest,
+    /// Includes those in literals, but not the names of called functions.
+    pub(crate) atoms: BTreeSet<String>,
+    pub(crate) texts: BTreeSet<String>,
+    /// The functions of the same module that it calls.
+    pub(crate) local_calls: BTreeSet<FunctionId>,
+    /// The atom keys of each plain map that it builds, and of all its map updates together.
+    pub(crate) built_maps: BTreeSet<Keys>,
+    /// The atom keys that it looks up without a default.
+    pub(crate) required_keys: Keys,
+    /// The tags and sizes of the tuples that it matches. A record is such a tuple.
+    pub(crate) tagged_tuples: BTreeSet<(String, u64)>,
+    /// Whether it contains an operation that only records compile to.
+    pub(crate) uses_records: bool,
+    /// Whether it does no more than return its arguments in one tuple.
+    pub(crate) is_trivial: bool,
+}
+
+/// The bodies of a module's functions.
+#[derive(Debug, Default)]
+pub(crate) struct Bodies {
+    pub(crate) functions: BTreeMap<FunctionId, Body>,
+    /// By the name that `erlang:fun_info/2` reports.
+    pub(crate) funs: BTreeMap<String, Body>,
+    /// The fields of the Elixir struct that the module defines.
+    pub(crate) struct_fields: Option<Keys>,
+    pub(crate) has_on_load: bool,
+}
+
+impl Bodies {
+    pub(super) fn of(code: &ModuleCode<'_>, noise: Noise<'_>) -> Option<Self> {
+        let mut bodies = Self { struct_fields: struct_fields(code), ..Self::default() };
+        for (index, function) in code.functions.iter().enumerate() {
+            let body = Body::of(code, &code.reached(index, |one| one.is_generated()), noise)?;
+            bodies.has_on_load |= function.instructions.iter().any(|one| one.number == opcode::ON_LOAD);
+            match function.is_generated() {
+                true => bodies.funs.insert(function.name.to_owned(), body),
+                false => bodies.functions.insert(code.id(index), body),
+            };
+        }
+        Some(bodies)
+    }
+
+    /// These functions, and those that they reach within the module.
+    pub(crate) fn reached<'a>(
+        &'a self,
+        from: impl IntoIterator<Item = &'a FunctionId>,
+    ) -> BTreeSet<&'a FunctionId> {
+        let (mut found, mut next) = (BTreeSet::new(), Vec::from_iter(from));
+        while let Some(function) = next.pop() {
+            if found.insert(function) {
+                next.extend(self.functions.get(function).into_iter().flat_map(|body| &body.local_calls));
+            }
+        }
+        found
+    }
+}
+
+impl Body {
+    /// The functions at these indexes, taken together.
+    pub(super) fn of(code: &ModuleCode<'_>, functions: &[usize], noise: Noise<'_>) -> Option<Self> {
+        let mut body = Self {
+            digest: digest(code, functions, noise)?,
+            atoms: BTreeSet::new(),
+            texts: BTreeSet::new(),
+            local_calls: BTreeSet::new(),
+            built_maps: BTreeSet::new(),
+            required_keys: Keys::new(),
+            tagged_tuples: BTreeSet::new(),
+            uses_records: false,
+            is_trivial: is_trivial(&code.functions[*functions.first()?]),
+        };
+        let mut updated = Keys::new();
+        for &index in functions {
+            let instructions = &code.functions[index].instructions;
+            for (position, instruction) in instructions.iter().enumerate() {
+                let operands = code.operands(index, instruction)?;
+                let argument = |register| atom_in(code, index, &instructions[..position], register);
+                operands.iter().for_each(|operand| body.mention(code, operand));
+                body.inspect(instruction.number, &operands, argument, &mut updated);
+            }
+        }
+        body.built_maps.insert(updated);
+        body.built_maps.retain(|keys| !keys.is_empty() && !keys.contains("__struct__"));
+        Some(body)
+    }
+
+    fn mention(&mut self, code: &ModuleCode<'_>, operand: &Resolved<'_>) {
+        match operand {
+            Resolved::Atom(name) => {
+                self.atoms.insert((*name).to_owned());
+            }
+            Resolved::Text(text) => self.add_text(text),
+            Resolved::Function(callee) if !code.functions[*callee].is_generated() => {
+                self.local_calls.insert(code.id(*callee));
+            }
+            Resolved::Literal(literal) => {
+                for part in literal.term().into_iter().flat_map(Term::parts) {
+                    match part {
+                        Term::Atom(name) => {
+                            self.atoms.insert(name.clone());
+                        }
+                        Term::String(text) => self.add_text(text.as_bytes()),
+                        Term::Binary(text) => self.add_text(text),
+                        Term::Map(_) => {
+                            self.built_maps.insert(keys_of(part));
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            Resolved::Function(_) | Resolved::Import(..) | Resolved::Label(_) | Resolved::Other(_) => {}
+        }
+    }
+
+    fn add_text(&mut self, text: &[u8]) {
+        self.texts.extend(str::from_utf8(text).ok().filter(|text| text.len() <= MAX_TEXT).map(str::to_owned));
+    }
+
+    /// Notes what an instruction does with maps and tuples. `argument` returns the atom in an X register.
+    fn inspect(
+        &mut self,
+        number: u8,
+        operands: &[Resolved<'_>],
+        argument: impl Fn(u64) -> Option<String>,
+        updated: &mut Keys,
+    ) {
+        match (number, operands) {
+            (opcode::PUT_MAP_ASSOC, [_, source, _, _, _, pairs @ ..]) => {
+                let mut keys = keys_in(pairs);
+                if let Resolved::Literal(literal) = source {
+                    keys.extend(literal.term().into_iter().flat_map(keys_of));
+                    self.built_maps.insert(keys);
+                } else {
+                    updated.extend(keys);
+                }
+            }
+            (opcode::PUT_MAP_EXACT, [_, _, _, _, _, pairs @ ..]) => {
+                updated.extend(keys_in(pairs));
+                self.required_keys.extend(keys_in(pairs));
+            }
+            (opcode::GET_MAP_ELEMENTS, [_, _, _, pairs @ ..]) => self.required_keys.extend(keys_in(pairs)),
+            (opcode::IS_TAGGED_TUPLE, [_, _, Resolved::Other(size), Resolved::Atom(tag)]) => {
+                self.tagged_tuples.extend(size.number().map(|size| ((*tag).to_owned(), size)));
+            }
+            (opcode::BADRECORD, _) => self.uses_records = true,
+            (_, [_, Resolved::Import(module, name, arity), rest @ ..]) => match (*module, *name, arity, rest)
+            {
+                ("erlang", "map_get", 2, [Resolved::Atom(key), ..]) => {
+                    self.required_keys.insert((*key).to_owned());
+                }
+                ("maps", "get", 2, _) | ("maps", "update", 3, _) => self.required_keys.extend(argument(0)),
+                ("Elixir.Map", "fetch!" | "update!", _, _) => self.required_keys.extend(argument(1)),
+                ("maps", "put", 3, _) => updated.extend(argument(0)),
+                _ => {}
+            },
+            _ => {}
+        }
+    }
+}
+
+fn is_trivial(function: &FunctionCode<'_>) -> bool {
+    let is_work = |one: &&BeamInstruction<'_>| !opcode::BOOKKEEPING.contains(&one.number);
+    let has_literal =
+        |one: &BeamInstruction<'_>| one.operands.iter().any(|one| matches!(one, Operand::Literal(_)));
+    let work: Vec<_> = function.instructions.iter().filter(is_work).collect();
+    matches!(work.as_slice(), [only] if only.number == opcode::PUT_TUPLE2 && !has_literal(only))
+}
+
+/// The atom that the last of these instructions put into an X register.
+fn atom_in<'b>(
+    code: &ModuleCode<'b>,
+    index: usize,
+    before: &[BeamInstruction<'b>],
+    register: u64,
+) -> Option<String> {
+    let sets = |one: &&BeamInstruction<'_>| {
+        one.number == opcode::MOVE && one.operands.last().is_some_and(|to| to.x_register() == Some(register))
+    };
+    match code.operand(index, before.iter().rev().take(ARGUMENT_SETUP).find(sets)?, 0)? {
+        Resolved::Atom(name) => Some(name.to_owned()),
+        _ => None,
+    }
+}
+
+fn keys_in(pairs: &[Resolved<'_>]) -> Keys {
+    let name =
+        |key: &Resolved<'_>| if let Resolved::Atom(name) = key { Some((*name).to_owned()) } else { None };
+    pairs.iter().step_by(2).filter_map(name).collect()
+}
+
+fn keys_of(term: &Term) -> Keys {
+    let Term::Map(pairs) = term else { return Keys::new() };
+    pairs.iter().filter_map(|(key, _)| key.as_atom().map(str::to_owned)).collect()
+}
+
+/// `__struct__/0` returns the struct with its defaults, as a literal.
+fn struct_fields(code: &ModuleCode<'_>) -> Option<Keys> {
+    let index = code.find("__struct__", 0)?;
+    let FunctionCode { instructions, .. } = &code.functions[index];
+    let mut operands = instructions.iter().filter_map(|one| code.operands(index, one)).flatten();
+    operands.find_map(|operand| match operand {
+        Resolved::Literal(literal) => Some(keys_of(literal.term()?)),
+        _ => None,
+    })
+}

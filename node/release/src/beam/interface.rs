@@ -1,0 +1,106 @@
+//! What a module exports and imports. Reading this decodes no instructions, so it is cheap enough for every module.
+
+use super::calls::thunks;
+use super::chunks::{BeamError, Chunks, atom, literal_table, triples};
+use super::name::FunctionId;
+use crate::terms::{Term, external};
+use std::collections::BTreeSet;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Interface {
+    pub module: String,
+    /// Empty if the module was stripped of its attributes.
+    pub behaviours: BTreeSet<String>,
+    /// The functions of other modules that it calls by name.
+    pub imports: Vec<FunctionId>,
+    exports: Vec<(String, u64)>,
+    atoms: Vec<String>,
+}
+
+impl Interface {
+    pub(super) fn of(chunks: &Chunks<'_>, atoms: Vec<String>) -> Result<Self, BeamError> {
+        let name = |number| atom(&atoms, number).unwrap_or_default();
+        let import =
+            |[module, function, arity]: [u32; 3]| FunctionId::new(name(module), name(function), arity.into());
+        let export = |[function, arity, _label]: [u32; 3]| (name(function).to_owned(), arity.into());
+        let literals = literal_table(chunks).unwrap_or_default();
+        Ok(Self {
+            module: atoms.first().ok_or(BeamError("no module name"))?.clone(),
+            behaviours: behaviours(chunks),
+            imports: triples(chunks, b"ImpT").map(import).chain(thunks(&literals)).collect(),
+            exports: triples(chunks, b"ExpT").map(export).collect(),
+            atoms,
+        })
+    }
+
+    #[must_use]
+    pub fn exports(&self, name: &str, arity: u64) -> bool {
+        self.exports.iter().any(|export| export.0 == name && export.1 == arity)
+    }
+
+    pub(crate) fn exports_any(&self, names: &[&str]) -> bool {
+        self.exports.iter().any(|(name, _)| names.contains(&name.as_str()))
+    }
+
+    pub(crate) fn exported(&self) -> impl Iterator<Item = FunctionId> {
+        self.exports.iter().map(|(name, arity)| FunctionId::new(&self.module, name, *arity))
+    }
+
+    pub(crate) fn calls(&self, module: &str, name: &str) -> bool {
+        self.imports.iter().any(|import| import.module == module && import.name == name)
+    }
+
+    /// Whether its instructions contain this atom. Literals are not searched.
+    pub(crate) fn mentions(&self, name: &str) -> bool {
+        self.atoms.iter().any(|atom| atom == name)
+    }
+
+    #[must_use]
+    pub fn loads_nif(&self) -> bool {
+        self.calls("erlang", "load_nif")
+    }
+
+    /// Whether a supervisor can start it.
+    #[must_use]
+    pub fn can_be_child(&self) -> bool {
+        self.exports_any(&["start_link", "child_spec"])
+    }
+
+    /// Whether its processes can convert their state.
+    #[must_use]
+    pub fn has_code_change(&self) -> bool {
+        self.exports_any(&["code_change", "system_code_change"])
+    }
+
+    /// Whether it is a supervisor, in Erlang or Elixir.
+    #[must_use]
+    pub fn is_supervisor(&self) -> bool {
+        ["supervisor", "Elixir.Supervisor"].iter().any(|name| self.behaviours.contains(*name))
+    }
+
+    /// Whether it is an application callback module, in Erlang or Elixir.
+    #[must_use]
+    pub fn is_application(&self) -> bool {
+        ["application", "Elixir.Application"].iter().any(|name| self.behaviours.contains(*name))
+    }
+
+    /// Whether it is a supervisor or starts one. This also holds for a module without attributes.
+    pub(crate) fn supervises(&self) -> bool {
+        let starts = |module| self.calls(module, "start_link");
+        self.is_supervisor() || starts("supervisor") || starts("Elixir.Supervisor")
+    }
+}
+
+fn behaviours(chunks: &Chunks<'_>) -> BTreeSet<String> {
+    let attributes = chunks.get(b"Attr").and_then(|content| external::decode(content).ok());
+    let mut behaviours = BTreeSet::new();
+    for attribute in attributes.iter().filter_map(Term::as_list).flatten() {
+        if let Some([name, values]) = attribute.as_tuple()
+            && matches!(name.as_atom(), Some("behaviour" | "behavior"))
+        {
+            behaviours
+                .extend(values.as_list().into_iter().flatten().filter_map(Term::as_atom).map(str::to_owned));
+        }
+    }
+    behaviours
+}

@@ -1,0 +1,42 @@
+//! Names of modules and functions, written as their authors write them.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+const ELIXIR: &str = "Elixir.";
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct FunctionId {
+    pub module: String,
+    pub name: String,
+    pub arity: u64,
+}
+
+impl FunctionId {
+    #[must_use]
+    pub fn new(module: &str, name: &str, arity: u64) -> Self {
+        Self { module: module.to_owned(), name: name.to_owned(), arity }
+    }
+
+    pub(crate) fn is(&self, name: &str, arity: u64) -> bool {
+        self.name == name && self.arity == arity
+    }
+}
+
+/// `Shop.Cart.init/1` or `shop_cart:init/1`.
+impl fmt::Display for FunctionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if is_elixir(&self.module) { '.' } else { ':' };
+        write!(f, "{}{separator}{}/{}", source_name(&self.module), self.name, self.arity)
+    }
+}
+
+/// A module's name without the prefix that Elixir adds.
+#[must_use]
+pub fn source_name(module: &str) -> &str {
+    module.strip_prefix(ELIXIR).unwrap_or(module)
+}
+
+pub(crate) fn is_elixir(module: &str) -> bool {
+    module.starts_with(ELIXIR)
+}

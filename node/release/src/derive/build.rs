@@ -1,0 +1,33 @@
+//! What a build directory knows about a release, and the release itself does not.
+
+use crate::beam::{self, Records, is_elixir};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Collected when a release is pushed, and stored beside it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BuildInfo {
+    /// The project's directory on the build machine.
+    pub directory: Option<String>,
+    /// The record definitions of each Erlang module whose debug information was found.
+    pub records: BTreeMap<String, Records>,
+}
+
+impl BuildInfo {
+    /// Whether a module can define records.
+    #[must_use]
+    pub fn wants(module: &str) -> bool {
+        !is_elixir(module)
+    }
+
+    /// Takes the records of a shipped module from the first of `built` that has the same code. A build directory may be
+    /// newer or older than the release.
+    pub fn add(&mut self, module: &str, shipped: &[u8], built: impl IntoIterator<Item = Vec<u8>>) {
+        let Ok(code) = beam::code_digest(shipped) else { return };
+        let mut same = built.into_iter().filter(|built| beam::code_digest(built) == Ok(code));
+        if let Some(records) = same.find_map(|built| beam::records(&built)) {
+            self.records.insert(module.to_owned(), records);
+        }
+    }
+}

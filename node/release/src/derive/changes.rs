@@ -1,0 +1,213 @@
+//! What the files of two releases show about a hot upgrade in one direction.
+
+use super::environment::Environment;
+use super::graph::Graph;
+use super::modules::{self, ChangedModule, Conversion};
+use super::program::Program;
+use super::shapes::{Shape, ShapeChange, Shapes};
+use super::startup::{Startup, StartupChange};
+use super::written::{Omissions, converted_by};
+use crate::beam::{FunctionId, source_name};
+use crate::ids::ApplicationName;
+use crate::info::ReleaseError;
+use crate::relup::RelupScript;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Phoenix maps each asset to its digested name in this file, and reads it when an endpoint starts.
+const ASSET_MANIFEST: &str = "cache_manifest.json";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Changes {
+    /// Why it needs a restart, whatever the VM holds.
+    pub restart: Vec<Reason>,
+    pub loads: Vec<Load>,
+    pub removes: BTreeSet<String>,
+    /// The modules that appups load or remove instead.
+    pub by_appup: BTreeSet<String>,
+    /// The applications with changed modules or private files, each with its new directory.
+    pub applications: BTreeMap<ApplicationName, String>,
+    pub startup: Vec<StartupChange>,
+    pub shapes: Vec<ShapeChange>,
+    /// The modules that match one of the changed structs.
+    pub struct_users: BTreeSet<String>,
+    /// The modules whose processes convert their state with `code_change`.
+    pub conversions: BTreeSet<String>,
+    /// The LiveViews, components and hooks whose `mount` changed.
+    pub remounts: BTreeSet<String>,
+    /// The functions in which a process that is not a generic server waits for system messages.
+    pub system_loops: BTreeSet<FunctionId>,
+    pub has_new_assets: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reason {
+    /// Listing this module in `safe_modules` overrides the reason.
+    pub module: Option<String>,
+    pub description: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Load {
+    pub module: String,
+    /// The module's file within the new release.
+    pub path: String,
+    /// Its file within the old release; `None` if it is new.
+    pub previous: Option<String>,
+    pub is_protocol: bool,
+    /// It differs only in source positions and build paths, so the loaded code may stay.
+    pub is_rebuilt: bool,
+    /// It has an `on_load` function, which rules out loading it together with others.
+    pub has_on_load: bool,
+    /// The names of the old version's funs whose behaviour changed.
+    pub changed_funs: BTreeSet<String>,
+}
+
+/// The part of an upgrade that appups describe.
+#[derive(Clone, Copy)]
+pub(super) struct ByAppup<'a> {
+    pub(super) applications: &'a BTreeSet<ApplicationName>,
+    pub(super) script: &'a RelupScript,
+}
+
+impl Changes {
+    pub(super) fn between(
+        [from, to]: [&Program<'_, '_>; 2],
+        is_downgrade: bool,
+        appups: ByAppup<'_>,
+    ) -> Result<Self, ReleaseError> {
+        let environment = Environment::compare(from, to)?;
+        let mut changes = Self::default();
+        environment.restart.into_iter().for_each(|description| changes.refuse(None, description));
+        if from.info.erts != to.info.erts {
+            return Ok(changes);
+        }
+        let modules = modules::changed(from, to)?;
+        let has_appup = |module: &&ChangedModule<'_>| {
+            module.application.as_ref().is_some_and(|one| appups.applications.contains(one))
+        };
+        let (written, derived): (Vec<_>, Vec<_>) = modules.iter().partition(has_appup);
+        changes.by_appup = appups.script.replaced_modules().into_iter().map(str::to_owned).collect();
+        for description in Omissions::of_modules([from, to], &written, appups.script)?.restart {
+            changes.refuse(None, description);
+        }
+        for module in &derived {
+            changes.add_module([from, to], module)?;
+            changes.add_conversion(if is_downgrade { from } else { to }, module, is_downgrade)?;
+        }
+        let mut graph = Graph::of(from)?;
+        let startup = Startup::compare(from, &mut graph, &derived, &environment.files, &changes.conversions)?;
+        changes.startup.extend(startup.changes);
+        changes.remounts = startup.remounts;
+        changes.conversions.extend(converted_by(appups.script, [from, to], &written, is_downgrade)?);
+        changes.add_shapes(Shapes::compare([from, to], &modules, true)?, &graph);
+        changes.add_system_loops(from, &graph)?;
+        changes.has_new_assets = environment.files.iter().any(|file| file.path.ends_with(ASSET_MANIFEST));
+        let with_files = environment.files.iter().map(|file| &file.application.name);
+        let touched: BTreeSet<_> =
+            derived.iter().filter_map(|one| one.application.as_ref()).chain(with_files).collect();
+        for application in to.info.applications.iter().filter(|one| touched.contains(&one.name)) {
+            changes.applications.insert(application.name.clone(), format!("lib/{application}"));
+        }
+        for module in from.files.unreadable() {
+            changes.refuse(None, format!("cannot read the code of {}", source_name(&module)));
+        }
+        Ok(changes)
+    }
+
+    fn refuse(&mut self, module: Option<&str>, description: String) {
+        self.restart.push(Reason { module: module.map(str::to_owned), description });
+    }
+
+    fn add_module(
+        &mut self,
+        [from, to]: [&Program<'_, '_>; 2],
+        module: &ChangedModule<'_>,
+    ) -> Result<(), ReleaseError> {
+        let name = source_name(module.name);
+        let loads_nif = [from.interface(module.name)?, to.interface(module.name)?]
+            .iter()
+            .flatten()
+            .any(|one| one.loads_nif());
+        let has_on_load = loads_nif || module.before.has_on_load || module.after.has_on_load;
+        if has_on_load && !module.is_rebuilt() {
+            let what = if loads_nif { "loads native code" } else { "has an on_load function" };
+            self.refuse(None, format!("{name} changed, and it {what}"));
+        }
+        let path = |program: &Program<'_, '_>| {
+            program.modules.get(module.name).map(|file| file.entry.path.to_string())
+        };
+        match path(to) {
+            None => {
+                self.removes.insert(module.name.to_owned());
+            }
+            Some(new) => self.loads.push(Load {
+                module: module.name.to_owned(),
+                path: new,
+                previous: path(from),
+                is_protocol: module.application.is_none(),
+                is_rebuilt: module.is_rebuilt(),
+                has_on_load,
+                changed_funs: module.changed_funs(),
+            }),
+        }
+        Ok(())
+    }
+
+    /// As in OTP, the newer version's `code_change` converts in both directions.
+    fn add_conversion(
+        &mut self,
+        newer: &Program<'_, '_>,
+        module: &ChangedModule<'_>,
+        is_downgrade: bool,
+    ) -> Result<(), ReleaseError> {
+        match (modules::conversion(module, newer)?, is_downgrade) {
+            (None, _) => {}
+            (Some(Conversion::Up), true) => self.startup.push(StartupChange {
+                module: module.name.to_owned(),
+                cause: module.name.to_owned(),
+                description: format!(
+                    "code_change of {} has no clause for a downgrade",
+                    source_name(module.name)
+                ),
+                runs_at_boot: false,
+                is_restartable: true,
+            }),
+            (Some(_), _) => {
+                self.conversions.insert(module.name.to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    fn add_shapes(&mut self, shapes: Shapes, graph: &Graph<'_, '_, '_>) {
+        for module in shapes.unknown {
+            let description = format!("{module} changed and uses records, but their field names are unknown");
+            self.refuse(Some(&module), description);
+        }
+        for change in &shapes.changes {
+            if let Shape::Struct { module, .. } = &change.shape {
+                let users = graph.interfaces.iter().filter(|(_, interface)| interface.mentions(module));
+                self.struct_users.extend(users.map(|(name, _)| (*name).to_owned()));
+            }
+        }
+        self.shapes = shapes.changes;
+    }
+
+    fn add_system_loops(
+        &mut self,
+        from: &Program<'_, '_>,
+        graph: &Graph<'_, '_, '_>,
+    ) -> Result<(), ReleaseError> {
+        let handler = FunctionId::new("sys", "handle_system_msg", 6);
+        for (module, _) in
+            graph.interfaces.iter().filter(|(_, interface)| interface.imports.contains(&handler))
+        {
+            let calls = from.calls(module)?;
+            let loops = calls.callees.iter().filter(|(_, callees)| callees.contains(&handler));
+            self.system_loops.extend(loops.map(|(function, _)| function.clone()));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,110 @@
+//! Finds the modules and functions that differ between two releases.
+
+use super::program::Program;
+use crate::beam::{self, Bodies, FunctionId};
+use crate::ids::ApplicationName;
+use crate::info::ReleaseError;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+/// A module that was added or removed, or whose code differs.
+pub(super) struct ChangedModule<'p> {
+    pub(super) name: &'p str,
+    /// `None` for a consolidated protocol.
+    pub(super) application: Option<ApplicationName>,
+    pub(super) is_added: bool,
+    pub(super) is_removed: bool,
+    pub(super) before: Rc<Bodies>,
+    pub(super) after: Rc<Bodies>,
+}
+
+pub(super) fn changed<'p>(
+    from: &Program<'p, '_>,
+    to: &Program<'p, '_>,
+) -> Result<Vec<ChangedModule<'p>>, ReleaseError> {
+    let mut changed = Vec::new();
+    for &name in from.modules.keys().chain(to.modules.keys()).collect::<BTreeSet<_>>() {
+        let (before, after) = (from.modules.get(name), to.modules.get(name));
+        if let Some((before, after)) = before.zip(after) {
+            let code = |entry| from.files.content(entry).map(|content| beam::code_digest(&content).ok());
+            if before.digest == after.digest
+                || code(before.entry)?.zip(code(after.entry)?).is_some_and(|(a, b)| a == b)
+            {
+                continue;
+            }
+        }
+        changed.push(ChangedModule {
+            name,
+            application: after.or(before).and_then(|file| file.application.clone()),
+            is_added: before.is_none(),
+            is_removed: after.is_none(),
+            before: from.bodies(name)?,
+            after: to.bodies(name)?,
+        });
+    }
+    Ok(changed)
+}
+
+impl ChangedModule<'_> {
+    /// The old version's functions that differ or are gone.
+    pub(super) fn changed_functions(&self) -> impl Iterator<Item = &FunctionId> {
+        self.before.functions.keys().filter(|function| self.differs(function))
+    }
+
+    pub(super) fn differs(&self, function: &FunctionId) -> bool {
+        let digest = |bodies: &Bodies| bodies.functions.get(function).map(|body| body.digest);
+        digest(&self.before) != digest(&self.after)
+    }
+
+    /// Whether it differs only in source positions and build paths.
+    pub(super) fn is_rebuilt(&self) -> bool {
+        let is_read = !self.before.functions.is_empty();
+        is_read
+            && !self.before.functions.keys().chain(self.after.functions.keys()).any(|one| self.differs(one))
+    }
+
+    /// The names of the old version's funs that would behave differently if they were created again.
+    pub(super) fn changed_funs(&self) -> BTreeSet<String> {
+        let digests: BTreeSet<_> = self.after.funs.values().map(|body| body.digest).collect();
+        let reaches_change =
+            |from: Vec<&FunctionId>| self.before.reached(from).iter().any(|one| self.differs(one));
+        let anonymous = self.before.funs.iter().filter(|(_, body)| {
+            !digests.contains(&body.digest) || reaches_change(body.local_calls.iter().collect())
+        });
+        let named = self.before.functions.keys().filter(|function| reaches_change(vec![function]));
+        anonymous.map(|(name, _)| name.clone()).chain(named.map(|function| function.name.clone())).collect()
+    }
+}
+
+/// What the author's `code_change` promises for a pair of versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Conversion {
+    /// It converts the state of the older version.
+    Up,
+    /// It also has a clause for `{down, _}`.
+    UpAndDown,
+}
+
+/// `None` unless the newer release has a `code_change` that is new or changed, and does something. A helper that other
+/// callbacks also use is not part of the conversion.
+pub(super) fn conversion(
+    module: &ChangedModule<'_>,
+    newer: &Program<'_, '_>,
+) -> Result<Option<Conversion>, ReleaseError> {
+    let exports: Vec<_> = newer.interface(module.name)?.iter().flat_map(|one| one.exported()).collect();
+    let newer = newer.bodies(module.name)?;
+    let callback = exports.iter().find(|one| one.is("code_change", 3) || one.is("code_change", 4));
+    let Some((callback, body)) = callback.and_then(|one| newer.functions.get_key_value(one)) else {
+        return Ok(None);
+    };
+    let all = newer.reached([callback]);
+    let shared = newer.reached(exports.iter().filter(|one| *one != callback));
+    // `use GenServer` supplies one that returns the state as it is.
+    let does_nothing = body.is_trivial;
+    let is_changed = module.differs(callback) || all.difference(&shared).any(|one| module.differs(one));
+    let handles_down =
+        all.iter().filter_map(|one| newer.functions.get(one)).any(|one| one.atoms.contains("down"));
+    let is_both = !module.is_added && !module.is_removed;
+    let conversion = if handles_down { Conversion::UpAndDown } else { Conversion::Up };
+    Ok((is_both && is_changed && !does_nothing).then_some(conversion))
+}

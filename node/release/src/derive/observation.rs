@@ -1,0 +1,57 @@
+//! What a VM holds that bears on a set of changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Leaves out the processes that the upgrade replaces anyway: listed children, and LiveViews that remount.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Observation {
+    /// The number of processes that each module started, or that are registered under its name.
+    pub processes: BTreeMap<String, u64>,
+    /// The modules of the processes that `restart_children` replaces.
+    pub restarted: BTreeSet<String>,
+    /// The names in `restart_children` that no supervisor has.
+    pub unknown_children: Vec<String>,
+    pub shapes: Vec<HeldShape>,
+    pub funs: Vec<HeldFun>,
+    /// The number of processes that stay in each changed module and take no system messages.
+    pub loops: BTreeMap<String, u64>,
+    /// The changed modules in whose previous version a process still runs.
+    pub old_code: BTreeSet<String>,
+    /// The number of LiveViews that would remount.
+    pub views: u64,
+    /// The number of processes that take no system messages, by the module that they run in. Their state is unknown.
+    pub opaque: BTreeMap<String, u64>,
+    /// Processes and tables that did not answer in time or are too large, each described in words.
+    pub skipped: Vec<String>,
+}
+
+/// Where a value is stored.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Holder {
+    /// The state of generic servers with this callback module.
+    State(String),
+    /// The state or the dictionary of other processes.
+    Process,
+    /// The ETS table with this name.
+    Table(String),
+    PersistentTerm,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HeldShape {
+    /// An index into the changed shapes.
+    pub shape: usize,
+    pub holder: Holder,
+    pub count: u64,
+}
+
+/// A fun of a changed module. Funs of the form `fun M:F/A` always call the current code, and are not listed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HeldFun {
+    pub module: String,
+    pub name: String,
+    /// Whether it belongs to the module's previous version, which the next load purges.
+    pub is_old: bool,
+    pub holder: Holder,
+    pub count: u64,
+}

@@ -1,0 +1,200 @@
+//! The modules of a release, parsed on demand and only as far as needed.
+
+use super::build::BuildInfo;
+use crate::beam::{self, BeamError, Bodies, Calls, Interface, Records};
+use crate::ids::{ApplicationName, Digest};
+use crate::info::{ReleaseError, ReleaseInfo, content};
+use crate::manifest::{EntryKind, Manifest, ManifestEntry};
+use crate::noise::Noise;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io;
+use std::rc::Rc;
+
+/// The applications of OTP and Elixir. A derived upgrade never changes them.
+pub const PLATFORM: [&str; 42] = [
+    "asn1",
+    "common_test",
+    "compiler",
+    "crypto",
+    "debugger",
+    "dialyzer",
+    "diameter",
+    "edoc",
+    "eex",
+    "eldap",
+    "elixir",
+    "erl_docgen",
+    "erl_interface",
+    "erts",
+    "et",
+    "eunit",
+    "ex_unit",
+    "ftp",
+    "iex",
+    "inets",
+    "jinterface",
+    "kernel",
+    "logger",
+    "megaco",
+    "mix",
+    "mnesia",
+    "observer",
+    "odbc",
+    "os_mon",
+    "parsetools",
+    "public_key",
+    "reltool",
+    "runtime_tools",
+    "sasl",
+    "snmp",
+    "ssh",
+    "ssl",
+    "stdlib",
+    "syntax_tools",
+    "tftp",
+    "tools",
+    "xmerl",
+];
+
+#[must_use]
+pub fn is_platform(application: &str) -> bool {
+    PLATFORM.contains(&application)
+}
+
+/// One of the two releases to compare.
+#[derive(Clone, Copy, Debug)]
+pub struct Release<'r> {
+    pub manifest: &'r Manifest,
+    pub build: &'r BuildInfo,
+}
+
+/// Returns an entry's content, verified against its manifest.
+pub(super) type ReadEntry<'r> = &'r mut dyn FnMut(&ManifestEntry) -> io::Result<Vec<u8>>;
+
+type Cache<T> = RefCell<HashMap<Digest, Option<Rc<T>>>>;
+
+/// Reads the files of both releases. Most modules are the same in both, so results are cached by content.
+pub(super) struct Files<'r> {
+    read: RefCell<ReadEntry<'r>>,
+    interfaces: Cache<Interface>,
+    calls: Cache<Calls>,
+    bodies: Cache<Bodies>,
+    unreadable: RefCell<BTreeSet<String>>,
+}
+
+impl<'r> Files<'r> {
+    pub(super) fn new(read: ReadEntry<'r>) -> Self {
+        let (interfaces, calls, bodies, unreadable) = Default::default();
+        Self { read: RefCell::new(read), interfaces, calls, bodies, unreadable }
+    }
+
+    /// The modules that were needed so far and could not be parsed.
+    pub(super) fn unreadable(&self) -> BTreeSet<String> {
+        self.unreadable.borrow().clone()
+    }
+
+    pub(super) fn content(&self, entry: &ManifestEntry) -> Result<Vec<u8>, ReleaseError> {
+        (self.read.borrow_mut())(entry)
+            .map_err(|source| ReleaseError::Content { path: entry.path.to_string(), source })
+    }
+}
+
+pub(super) struct ModuleFile<'r> {
+    /// `None` for a consolidated protocol.
+    pub(super) application: Option<ApplicationName>,
+    pub(super) entry: &'r ManifestEntry,
+    pub(super) digest: Digest,
+}
+
+pub(super) struct Program<'p, 'r> {
+    pub(super) manifest: &'p Manifest,
+    pub(super) info: ReleaseInfo,
+    /// Without the modules of OTP and Elixir.
+    pub(super) modules: BTreeMap<&'p str, ModuleFile<'p>>,
+    pub(super) files: &'p Files<'r>,
+    build: &'p BuildInfo,
+}
+
+impl<'p, 'r> Program<'p, 'r> {
+    pub(super) fn open(
+        Release { manifest, build }: Release<'p>,
+        files: &'p Files<'r>,
+    ) -> Result<Self, ReleaseError> {
+        let info = ReleaseInfo::extract(manifest, &mut **files.read.borrow_mut())?;
+        let own = info.applications.iter().filter(|one| !is_platform(one.name.as_str()));
+        let libraries = own.map(|one| (format!("lib/{one}/ebin/"), Some(one.name.clone())));
+        // Consolidated protocols come first in the code path, so they replace the modules of the same name.
+        let protocols = (format!("releases/{}/consolidated/", info.version), None);
+        let mut modules = BTreeMap::new();
+        for (directory, application) in libraries.chain([protocols]) {
+            for (name, entry) in manifest.below(&directory) {
+                if let (Some(module), EntryKind::File { digest, .. }) =
+                    (name.strip_suffix(".beam"), &entry.kind)
+                {
+                    modules.insert(
+                        module,
+                        ModuleFile { application: application.clone(), entry, digest: *digest },
+                    );
+                }
+            }
+        }
+        Ok(Self { manifest, info, modules, files, build })
+    }
+
+    pub(super) fn noise(&self) -> Noise<'p> {
+        Noise { build_directory: self.build.directory.as_deref(), ignores_directories: false }
+    }
+
+    /// The content of the file at `path`, if there is one.
+    pub(super) fn file(&self, path: &str) -> Result<Option<Vec<u8>>, ReleaseError> {
+        content(self.manifest, path, &mut *self.files.read.borrow_mut())
+    }
+
+    /// A file in the release's own directory, `releases/VSN`.
+    pub(super) fn own_file(&self, name: &str) -> Result<Option<Vec<u8>>, ReleaseError> {
+        self.file(&format!("releases/{}/{name}", self.info.version))
+    }
+
+    pub(super) fn interface(&self, module: &str) -> Result<Option<Rc<Interface>>, ReleaseError> {
+        self.parsed(&self.files.interfaces, module, beam::interface)
+    }
+
+    pub(super) fn calls(&self, module: &str) -> Result<Rc<Calls>, ReleaseError> {
+        Ok(self.parsed(&self.files.calls, module, beam::calls)?.unwrap_or_default())
+    }
+
+    /// Empty if the release has no such module.
+    pub(super) fn bodies(&self, module: &str) -> Result<Rc<Bodies>, ReleaseError> {
+        Ok(self
+            .parsed(&self.files.bodies, module, |content| beam::bodies(content, self.noise()))?
+            .unwrap_or_default())
+    }
+
+    /// `None` if the module is stripped, and its build directory was not available.
+    pub(super) fn records(&self, module: &str) -> Result<Option<Records>, ReleaseError> {
+        match (self.build.records.get(module), self.modules.get(module)) {
+            (Some(records), _) => Ok(Some(records.clone())),
+            (None, Some(file)) => Ok(beam::records(&self.files.content(file.entry)?)),
+            (None, None) => Ok(None),
+        }
+    }
+
+    fn parsed<T>(
+        &self,
+        cache: &Cache<T>,
+        module: &str,
+        parse: impl FnOnce(&[u8]) -> Result<T, BeamError>,
+    ) -> Result<Option<Rc<T>>, ReleaseError> {
+        let Some(file) = self.modules.get(module) else { return Ok(None) };
+        if let Some(known) = cache.borrow().get(&file.digest) {
+            return Ok(known.clone());
+        }
+        let parsed = parse(&self.files.content(file.entry)?).ok().map(Rc::new);
+        if parsed.is_none() {
+            self.files.unreadable.borrow_mut().insert(module.to_owned());
+        }
+        cache.borrow_mut().insert(file.digest, parsed.clone());
+        Ok(parsed)
+    }
+}

@@ -1,0 +1,134 @@
+//! A derived relup: the changes in both directions, and the instructions from appups.
+
+use super::changes::{ByAppup, Changes, Reason};
+use super::program::{Files, Program, ReadEntry, Release};
+use crate::diff::{ReleaseDiff, Side};
+use crate::ids::ApplicationName;
+use crate::info::ReleaseError;
+use crate::relup::{Instruction, RelupScript};
+use crate::terms::{Term, consult_one};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The module that relupd brings into each VM to run a derived upgrade.
+const UPGRADER: &str = "relupd_upgrade";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    Up,
+    Down,
+}
+
+/// The low-level instructions that OTP made from the appups of some applications.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Appups {
+    pub applications: BTreeSet<ApplicationName>,
+    pub up: Vec<Term>,
+    pub down: Vec<Term>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DerivedRelup {
+    pub up: Upgrade,
+    pub down: Upgrade,
+}
+
+/// One direction of a derived relup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upgrade {
+    pub changes: Changes,
+    pub is_downgrade: bool,
+    /// The list of instructions for the release handler, as Erlang text.
+    script: String,
+}
+
+impl DerivedRelup {
+    /// `read` returns the content of an entry of either release.
+    pub fn between(
+        [from, to]: [Release<'_>; 2],
+        appups: &Appups,
+        read: ReadEntry<'_>,
+    ) -> Result<Self, ReleaseError> {
+        let files = Files::new(read);
+        let (from, to) = (&Program::open(from, &files)?, &Program::open(to, &files)?);
+        Ok(Self {
+            up: Upgrade::between([from, to], appups, Direction::Up)?,
+            down: Upgrade::between([to, from], appups, Direction::Down)?,
+        })
+    }
+
+    #[must_use]
+    pub fn into_upgrade(self, direction: Direction) -> Upgrade {
+        if direction == Direction::Up { self.up } else { self.down }
+    }
+}
+
+impl Upgrade {
+    fn between(
+        [from, to]: [&Program<'_, '_>; 2],
+        appups: &Appups,
+        direction: Direction,
+    ) -> Result<Self, ReleaseError> {
+        let is_downgrade = direction == Direction::Down;
+        let instructions = if is_downgrade { &appups.down } else { &appups.up };
+        let script = RelupScript {
+            other: from.info.version.clone(),
+            description: Term::List(Vec::new()),
+            instructions: instructions.iter().map(Instruction::from_term).collect(),
+        };
+        let by_appup = ByAppup { applications: &appups.applications, script: &script };
+        let mut changes = Changes::between([from, to], is_downgrade, by_appup)?;
+        let restart = missed_by_appups([from, to], by_appup)?;
+        changes.restart.extend(restart.into_iter().map(|description| Reason { module: None, description }));
+        // A release lists an application after those that it depends on. Callees are upgraded before their callers, and
+        // downgraded after them. A conversion has to precede the point of no return, so that it can be undone.
+        let last = |has: &dyn Fn(&ApplicationName) -> bool| {
+            to.info.applications.iter().rposition(|one| has(&one.name))
+        };
+        let appups_are_callees = last(&|name| appups.applications.contains(name))
+            < last(&|name| changes.applications.contains_key(name));
+        let converts = changes.conversions.iter().any(|module| !changes.by_appup.contains(module));
+        let loads_first = instructions.is_empty() || converts || appups_are_callees == is_downgrade;
+        Ok(Self { script: merged(instructions, loads_first).to_string(), changes, is_downgrade })
+    }
+
+    /// The instructions for the release handler. `None` if the stored text is corrupt.
+    #[must_use]
+    pub fn script(&self) -> Option<Term> {
+        consult_one(format!("{}.", self.script).as_bytes()).ok()
+    }
+}
+
+/// Adds relupd's two steps to the instructions from appups.
+fn merged(instructions: &[Term], loads_first: bool) -> Term {
+    let step = |name| {
+        let call =
+            Term::Tuple(vec![Term::atom(UPGRADER), Term::atom("step"), Term::List(vec![Term::atom(name)])]);
+        Term::Tuple(vec![Term::atom("apply"), call])
+    };
+    let point = Term::atom("point_of_no_return");
+    let mut parts = instructions.splitn(2, |one| *one == point);
+    let (before, after) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let load = [step("load")];
+    let (early, late): (&[Term], &[Term]) = if loads_first { (&load, &[]) } else { (&[], &load) };
+    Term::List([before, early, std::slice::from_ref(&point), after, late, &[step("finish")]].concat())
+}
+
+/// An appup has to start and stop its application's children, as in any other relup.
+fn missed_by_appups(
+    [from, to]: [&Program<'_, '_>; 2],
+    appups: ByAppup<'_>,
+) -> Result<Vec<String>, ReleaseError> {
+    if appups.applications.is_empty() {
+        return Ok(Vec::new());
+    }
+    if appups.script.restarts_emulator() {
+        return Ok(vec!["an appup restarts the emulator".to_owned()]);
+    }
+    let read = |entry: &_| from.files.content(entry).map_err(std::io::Error::other);
+    let mut diff =
+        ReleaseDiff::between(&mut Side::open(from.manifest, read)?, &mut Side::open(to.manifest, read)?)?;
+    diff.script = Some(appups.script.clone());
+    diff.supervisors.retain(|one| appups.applications.contains(&one.application));
+    Ok(diff.pending_changes().into_iter().map(|change| change.what).collect())
+}

@@ -1,0 +1,198 @@
+//! Finds the structs, records and maps that the new code expects in another shape than the old code built.
+
+use super::modules::ChangedModule;
+use super::program::Program;
+use crate::beam::{Bodies, Body, Keys, Records, is_elixir, source_name};
+use crate::info::ReleaseError;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// Tuples with these tags are results and messages, not records.
+const COMMON_TAGS: [&str; 12] =
+    ["ok", "error", "reply", "noreply", "stop", "EXIT", "DOWN", "system", "down", "call", "timeout", "value"];
+
+/// Values that the new code cannot work with.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Shape {
+    /// Structs of this module that do not have exactly these keys.
+    Struct { module: String, keys: BTreeSet<String> },
+    /// Tuples with this tag and size.
+    Tuple { tag: String, size: u64 },
+    /// Plain maps that have all of these keys, but not the one that is required now.
+    Map { has: BTreeSet<String>, lacks: String },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShapeChange {
+    pub shape: Shape,
+    /// For example, `struct Shop.Cart gained :adds`.
+    pub description: String,
+    /// The changed modules that define or build it.
+    pub modules: BTreeSet<String>,
+    /// Whether it is so common that it only counts in the processes of these modules.
+    pub is_local: bool,
+    /// Whether a value that fits the new code can be told from one that does not.
+    pub is_verifiable: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Shapes {
+    pub(super) changes: Vec<ShapeChange>,
+    /// Changed modules that use records whose field names are unknown.
+    pub(super) unknown: BTreeSet<String>,
+}
+
+impl Shapes {
+    /// `guesses` is whether to suspect the records of modules whose field names are unknown.
+    pub(super) fn compare(
+        [from, to]: [&Program<'_, '_>; 2],
+        modules: &[ChangedModule<'_>],
+        guesses: bool,
+    ) -> Result<Self, ReleaseError> {
+        let mut shapes = Self::default();
+        for module in modules.iter().filter(|module| !module.is_added && !module.is_rebuilt()) {
+            shapes.compare_struct(module);
+            if module.is_removed {
+                continue;
+            }
+            let is_erlang = !is_elixir(module.name);
+            let records =
+                if is_erlang { from.records(module.name)?.zip(to.records(module.name)?) } else { None };
+            if let Some((before, after)) = &records {
+                shapes.compare_records(module.name, before, after);
+            }
+            shapes.compare_tuples(module);
+            if is_erlang && records.is_none() && guesses {
+                shapes.suspect_records(module);
+            }
+        }
+        shapes.compare_maps(modules);
+        Ok(shapes)
+    }
+
+    /// The first description of a shape is kept, so more precise comparisons come first.
+    fn add(&mut self, module: &str, shape: Shape, description: String, [is_local, is_verifiable]: [bool; 2]) {
+        match self.changes.iter_mut().find(|known| known.shape == shape) {
+            Some(known) => {
+                known.modules.insert(module.to_owned());
+            }
+            None => {
+                let modules = BTreeSet::from([module.to_owned()]);
+                self.changes.push(ShapeChange { shape, description, modules, is_local, is_verifiable });
+            }
+        }
+    }
+
+    fn compare_struct(&mut self, module: &ChangedModule<'_>) {
+        let (Some(before), after) = (&module.before.struct_fields, &module.after.struct_fields) else {
+            return;
+        };
+        let what = match after {
+            Some(after) if after == before => return,
+            Some(after) => difference(before, after, ":"),
+            None => "was removed".to_owned(),
+        };
+        let shape = Shape::Struct { module: module.name.to_owned(), keys: after.clone().unwrap_or_default() };
+        self.add(module.name, shape, format!("struct {} {what}", source_name(module.name)), [false, true]);
+    }
+
+    fn compare_records(&mut self, module: &str, before: &Records, after: &Records) {
+        for (tag, old) in before {
+            let Some(new) = after.get(tag).filter(|new| *new != old) else { continue };
+            let what = difference(&old.iter().cloned().collect(), &new.iter().cloned().collect(), "");
+            let shape = Shape::Tuple { tag: tag.clone(), size: old.len() as u64 + 1 };
+            self.add(
+                module,
+                shape,
+                format!("record #{tag} of {module} {what}"),
+                [false, old.len() != new.len()],
+            );
+        }
+    }
+
+    /// Finds tagged tuples that the new code only matches in another size. This includes Elixir's records.
+    fn compare_tuples(&mut self, module: &ChangedModule<'_>) {
+        let (before, after) = (matched_tuples(&module.before), matched_tuples(&module.after));
+        for (tag, size) in before.difference(&after) {
+            if let Some((_, new)) = after.difference(&before).find(|(other, _)| other == tag) {
+                let name = source_name(module.name);
+                let description =
+                    format!("the tuple tagged {tag} in {name} has {new} elements instead of {size}");
+                self.add(
+                    module.name,
+                    Shape::Tuple { tag: tag.clone(), size: *size },
+                    description,
+                    [*size < 3, true],
+                );
+            }
+        }
+    }
+
+    /// Code that only matches a record looks like code that matches any other tagged tuple.
+    fn suspect_records(&mut self, module: &ChangedModule<'_>) {
+        if module.before.functions.values().any(|body| body.uses_records) {
+            self.unknown.insert(module.name.to_owned());
+        }
+        for (tag, size) in matched_tuples(&module.before) {
+            let description = format!("the field names of record #{tag} of {} are unknown", module.name);
+            self.add(module.name, Shape::Tuple { tag, size }, description, [size < 3, false]);
+        }
+    }
+
+    /// A map has no declaration. Its shape has changed if a function now adds a key to it, and the new code looks that key
+    /// up without a default.
+    fn compare_maps(&mut self, modules: &[ChangedModule<'_>]) {
+        let bodies = modules.iter().flat_map(|module| module.after.functions.values());
+        let required: BTreeSet<&String> = bodies.flat_map(|body| &body.required_keys).collect();
+        for module in modules {
+            for function in module.changed_functions() {
+                let Some(after) = module.after.functions.get(function) else { continue };
+                for (has, lacks) in extended_maps(&module.before.functions[function], after) {
+                    if required.contains(lacks) {
+                        let sigil = if is_elixir(module.name) { ":" } else { "" };
+                        let description =
+                            format!("the map built by {function} gained the required key {sigil}{lacks}");
+                        let is_local = has.len() < 3;
+                        self.add(
+                            module.name,
+                            Shape::Map { has, lacks: lacks.clone() },
+                            description,
+                            [is_local, true],
+                        );
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// For each key that is new in a map: the keys that this map had before and still has, and the new key.
+fn extended_maps<'b>(before: &Body, after: &'b Body) -> Vec<(Keys, &'b String)> {
+    let mut found = Vec::new();
+    for new in after.built_maps.iter().filter(|keys| !before.built_maps.contains(*keys)) {
+        let replaced = before.built_maps.difference(&after.built_maps);
+        let Some(old) = replaced.max_by_key(|old| old.intersection(new).count()) else { continue };
+        let kept: Keys = old.intersection(new).cloned().collect();
+        let has = if kept.is_empty() { old.clone() } else { kept };
+        found.extend(new.iter().filter(|key| !old.contains(*key)).map(|key| (has.clone(), key)));
+    }
+    found
+}
+
+fn matched_tuples(bodies: &Bodies) -> BTreeSet<(String, u64)> {
+    let all = bodies.functions.values().flat_map(|body| &body.tagged_tuples);
+    all.filter(|(tag, _)| !COMMON_TAGS.contains(&tag.as_str())).cloned().collect()
+}
+
+fn difference(before: &Keys, after: &Keys, sigil: &str) -> String {
+    let listed = |verb: &str, keys: Vec<&String>| {
+        let keys: Vec<String> = keys.iter().map(|key| format!("{sigil}{key}")).collect();
+        (!keys.is_empty()).then(|| format!("{verb} {}", keys.join(", ")))
+    };
+    let parts = [
+        listed("gained", after.difference(before).collect()),
+        listed("lost", before.difference(after).collect()),
+    ];
+    let parts: Vec<String> = parts.into_iter().flatten().collect();
+    if parts.is_empty() { "has its fields in another order".to_owned() } else { parts.join(" and ") }
+}
