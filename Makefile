@@ -7,7 +7,7 @@ export CARGO_PROFILE_DEV_INCREMENTAL ?= false
 export PATH := $(PATH):$(CURDIR)/target/tools/usr/bin
 
 .PHONY: all setup demo clean-demo test test-slow test-all lint debug harness bench sim sim-bugs hosts programs chaos upgrade \
-	rehearsals zoo distribution overlap compare walk crash-matrix deb link
+	rehearsals zoo changes distribution overlap compare walk crash-matrix deb link
 
 # A suite also fails if it misses a target for time, memory or CPU. With MEASURE= it only reports the miss.
 MEASURE ?= --measure
@@ -112,6 +112,15 @@ rehearsals: hosts
 # builds and runs them on the Debian release with that OTP. To select releases: make zoo RELEASES="mnesia umlauts"
 zoo: setup hosts
 	$(HARNESS)/chaos-zoo --programs target/dist --report target/zoo/report.json $(if $(OTP),--otp $(OTP)) $(RELEASES)
+
+# Deploys ordinary changes with derived relups and compares each result with a fresh boot, on this machine's OTP and
+# on the newest one. To select changes: make changes CHANGES="tax-rate struct-field"
+NEWEST_OTP = target/tools/conda/elixir
+changes: setup $(if $(MEASURE),harness,debug)
+	./deploy/setup.sh newest-otp
+	$(HARNESS)/chaos-changes $(MEASURE) $(CHANGES)
+	if [ -x $(NEWEST_OTP)/bin/mix ]; then $(HARNESS)/chaos-changes $(MEASURE) --toolchain $(NEWEST_OTP) $(CHANGES); \
+	else echo 'SKIPPED: the newest OTP needs micromamba, which installs it from conda-forge'; fi
 
 # Tests two apps' Erlang clusters on real systemd hosts: switching to TLS, faults, unauthorized peers. Needs root.
 # OTP=27 or OTP=29 as for the zoo; IPV6=1 uses IPv6 for the cluster.

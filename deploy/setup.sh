@@ -1,5 +1,5 @@
 #!/bin/sh
-# setup.sh [demo|test|test-all|compare|lint|dialyzer]: installs what is missing on Debian for that purpose; the default is test.
+# setup.sh [demo|test|test-all|compare|lint|dialyzer|newest-otp]: installs what is missing on Debian for that purpose; the default is test.
 # Does nothing where all of it is there.
 #
 # Debian's rebar3 depends on all of Erlang, and so on GTK. It is a single file that needs a tenth of it, so its package is
@@ -21,7 +21,7 @@ purpose=${1:-test}
 is_for() { # is_for PURPOSE...
     case " $* " in *" $purpose "*) ;; *) return 1 ;; esac
 }
-is_for demo test test-all compare lint dialyzer || { echo "usage: $0 [demo|test|test-all|compare|lint|dialyzer]" >&2; exit 2; }
+is_for demo test test-all compare lint dialyzer newest-otp || { echo "usage: $0 [demo|test|test-all|compare|lint|dialyzer|newest-otp]" >&2; exit 2; }
 if ! is_for lint; then
     need erlc erlang-base
     command -v rebar3 >/dev/null 2>&1 ||
@@ -98,4 +98,9 @@ fi
 if is_for compare; then
     unpack etcd etcd-server
     unpack serf serf
+fi
+if is_for newest-otp && [ ! -x target/tools/conda/elixir/bin/mix ] && command -v micromamba >/dev/null 2>&1; then
+    echo "installing Erlang and Elixir from conda-forge into target/tools"
+    micromamba create --quiet --yes --override-channels --channel conda-forge --prefix "$PWD/target/tools/conda/elixir" \
+        'erlang>=28' elixir >/dev/null
 fi

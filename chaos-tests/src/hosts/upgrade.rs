@@ -277,12 +277,17 @@ async fn try_what_needs_the_new_format(hosts: &ContainerHosts) -> anyhow::Result
         format!("{check}\"http://127.0.0.1/\"\nheaders = {{ x-forwarded-proto = \"https\" }}"),
         "upgrade.checks.P17 = \"warn\"".to_owned(),
         "upgrade.checks.P20 = \"warn\"".to_owned(),
+        "upgrade.safe_modules = [\"shop_routes\"]".to_owned(),
+        "upgrade.restart_children = [\"shop_http\"]".to_owned(),
     ] {
         let path = hosts.directory().join("early.toml");
         fs::write(&path, format!("name = \"early\"\nroot = \"/opt/early\"\n{keys}\n"))?;
         let refusal = hosts.ctl(0)?.expect_refusal(&["app", "apply", &path.to_string_lossy()]).await?;
         ensure!(refusal.contains("raise-format"), "{keys}: {refusal}");
     }
+    let derive = ["release", "relup", "--derive", "--from", "0.1.0", "--to", "0.2.0"];
+    let refusal = hosts.ctl(0)?.expect_refusal(&derive).await?;
+    ensure!(refusal.contains("raise-format"), "--derive: {refusal}");
     Ok(())
 }
 

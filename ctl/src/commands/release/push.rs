@@ -10,7 +10,7 @@ use flate2::write::GzEncoder;
 use indicatif::{ProgressBar, ProgressStyle};
 use relupd_proto::api::v1;
 use relupd_release::Digest;
-use relupd_release::archive::{self, Archive, ArchiveError, Discard, Limits, Sink};
+use relupd_release::archive::{self, Archive, ArchiveError, Limits, Sink};
 use relupd_release::manifest::{EntryKind, MAX_PUSHED_FILE, Manifest, MemberPath, Mode};
 use relupd_release::pointer::StartErl;
 use relupd_release::rel::Rel;

@@ -85,13 +85,7 @@ fn configuration(description: &v1::ReleaseDescription) -> String {
 /// The relup's upgrade and downgrade paths, each with its instructions.
 fn relup_text(description: &v1::ReleaseDescription) -> String {
     if description.up.is_empty() && description.down.is_empty() {
-        let is_derived = description.release.as_ref().is_some_and(|release| !release.derived_from.is_empty());
-        let rest = if is_derived {
-            "see `relupctl release diff` for the derived ones"
-        } else {
-            "upgrading to this release requires a restart"
-        };
-        return format!("no relup{}: {rest}", if is_derived { " of its own" } else { "" });
+        return "no relup of its own; `relupctl release diff` shows whether an upgrade can be hot".to_owned();
     }
     let up = description.up.iter().map(|path| path_text("up from", path));
     let down = description.down.iter().map(|path| path_text("down to", path));

@@ -399,15 +399,15 @@ fn hot(upgrade: &mut Section<'_, '_>) -> HotPolicy {
 /// Names as they are written in Erlang or Elixir source.
 fn atoms(section: &mut Section<'_, '_>, key: &'static str) -> BTreeSet<String> {
     let names = section.strings(key).unwrap_or_default();
-    let is_valid = |name: &str| {
-        (1..=255).contains(&name.len())
-            && !name.contains(|c: char| c.is_whitespace() || c.is_control() || c == '*')
-    };
+    let names: BTreeSet<_> =
+        names.iter().map(|name| name.strip_prefix(':').unwrap_or(name).to_owned()).collect();
+    let is_foreign = |c: char| c.is_whitespace() || c.is_control() || "*{}[],'\"".contains(c);
+    let is_valid = |name: &str| (1..=255).contains(&name.len()) && !name.contains(is_foreign);
     for name in names.iter().filter(|name| !is_valid(name)) {
         section
             .reject(key, format_args!("{name:?} is not a name; use one like \"Shop.Cart\" or \"shop_cart\""));
     }
-    names.iter().map(|name| name.strip_prefix(':').unwrap_or(name).to_owned()).collect()
+    names
 }
 
 fn check_policies(upgrade: &mut Section<'_, '_>) -> BTreeMap<String, CheckPolicy> {

@@ -7,6 +7,7 @@
 mod applying;
 mod bad_input;
 mod bookkeeping;
+mod derived;
 mod drains;
 mod identities;
 mod limits;

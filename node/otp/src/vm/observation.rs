@@ -84,6 +84,7 @@ fn add(seen: &mut Observation, kind: &str, details: &[Term], count: u64) -> Opti
         ("loop", [module]) => seen.loops.extend([(name(module)?, count)]),
         ("opaque", [module]) => seen.opaque.extend([(name(module)?, count)]),
         ("restarted", [module]) => seen.restarted.extend([name(module)?]),
+        ("unconvertible", [module]) => seen.unconvertible.extend([name(module)?]),
         ("old_code", [module]) => seen.old_code.extend([name(module)?]),
         ("unknown_child", [child]) => seen.unknown_children.push(as_text(child)?),
         ("view", []) => seen.views = count,

@@ -27,20 +27,33 @@ below(Pid) when is_pid(Pid), node(Pid) =:= node() ->
 below(_NotRunning) ->
     [].
 
-%% Returns a message for each child that did not start again.
+%% Stops the children, then starts them in their original order. Returns a message for each that did not start again.
 -spec restart([binary()]) -> [binary()].
 restart(Names) ->
+    %% A supervisor lists its newest child first.
+    Stopped = [{Child, Spec} || Child <- find(Names), {ok, Spec} <- [stop(Child)]],
     [iolist_to_binary(["cannot restart the child ", Name, ": ", relupd_processes:printed(Reason)])
-     || #{name := Name} = Child <- find(Names), {error, Reason} <- [restart_child(Child)]].
+     || {#{name := Name} = Child, Spec} <- lists:reverse(Stopped), {error, Reason} <- [start(Child, Spec)]].
 
-restart_child(#{supervisor := Supervisor, id := Id}) ->
-    try
+stop(#{supervisor := Supervisor, id := Id}) ->
+    unless_gone(fun() ->
+        Spec = supervisor:get_childspec(Supervisor, Id),
         _ = supervisor:terminate_child(Supervisor, Id),
-        supervisor:restart_child(Supervisor, Id)
-    catch
-        %% It was below another listed child, and has been restarted with it.
-        exit:{noproc, _} -> ok
-    end.
+        Spec
+    end).
+
+start(#{supervisor := Supervisor, id := Id}, Spec) ->
+    unless_gone(fun() ->
+        case supervisor:restart_child(Supervisor, Id) of
+            %% A supervisor forgets a temporary child when it stops.
+            {error, not_found} -> supervisor:start_child(Supervisor, Spec);
+            Other -> Other
+        end
+    end).
+
+%% A child below another listed child is restarted with it.
+unless_gone(Fun) ->
+    try Fun() catch exit:{noproc, _} -> gone end.
 
 is_supervisor(Pid) ->
     case proc_lib:translate_initial_call(Pid) of {supervisor, _, 1} -> true; _ -> false end.

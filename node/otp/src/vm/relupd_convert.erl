@@ -33,7 +33,10 @@ suspend(Modules, Others, Tries) ->
     Servers = [{Pid, Module} || BusySupervisors =:= [], {Pid, Module, _Parent} <- servers(Modules)],
     {_, Busy} = tell([Pid || {Pid, _} <- Servers] ++ Others, suspend, ?SUSPEND_MS),
     Suspended = #suspended{servers = Servers, all = [Pid || {Pid, _} <- Servers] ++ Others ++ Supervisors, since = Since},
-    case BusySupervisors ++ Busy of
+    %% A server that something else has started meanwhile would miss it too.
+    Known = maps:from_list(Servers),
+    Missed = [Pid || {Pid, _Module, _Parent} <- servers(Modules), not is_map_key(Pid, Known)],
+    case BusySupervisors ++ Busy ++ Missed of
         [] ->
             {ok, Suspended};
         [Pid | _] ->

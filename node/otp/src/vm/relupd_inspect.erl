@@ -71,8 +71,7 @@ views([], _Patience) ->
     [];
 views(Modules, Patience) ->
     All = [{Pid, Module} || Pid <- erlang:processes(),
-                            #{kind := Kind, module := Module, started_in := mount} <- [relupd_sys:describe(Pid, #{})],
-                            Kind =:= server orelse Kind =:= busy],
+                            {Module, mount, 3} = Initial <- [proc_lib:translate_initial_call(Pid)], relupd_sys:is_server(Initial)],
     {Own, Others} = lists:partition(fun({_Pid, Module}) -> lists:member(Module, Modules) end, All),
     [Pid || {Pid, _} <- Own] ++ users([Module || Module <- Modules, not erlang:function_exported(Module, mount, 3)], Others, Patience).
 
@@ -110,7 +109,8 @@ look(#{pid := Pid} = Process, _Stayed, _IsLast, #context{replaced = Replaced}) w
         child -> {[{restarted, Module} || Module <- names(Process)], done}
     end;
 look(#{stack := Stack, dictionary := Dictionary} = Process, first, IsLast, #context{changed = Changed} = Context) ->
-    Counted = [{process, Module} || Module <- names(Process), is_map_key(Module, Context#context.watched)],
+    Watched = [Module || Module <- names(Process), is_map_key(Module, Context#context.watched)],
+    Counted = [{process, Module} || Module <- Watched] ++ [{unconvertible, Module} || Module <- Watched, is_wrapped(Module, Process)],
     Held = held(relupd_terms:find(Dictionary, undefined, Context#context.query), process, Context),
     {Found, Next} = case Process of
         %% Most of these handle one request, and are gone by the next look.
@@ -130,6 +130,12 @@ look(#{pid := Pid, kind := Kind, stack := Stack} = Process, Before, IsLast, Cont
 names(#{module := Module, name := Name}) ->
     [Module | [Name || is_atom(Name), Name =/= Module]].
 
+%% Whether the process belongs to the module, but is not a generic server with it as the callback module.
+is_wrapped(Module, #{module := Module, started_in := init, kind := Kind}) ->
+    Kind =:= special orelse not relupd_sys:is_server({Module, init, 1});
+is_wrapped(Module, #{name := Name}) ->
+    Name =:= Module.
+
 opaque(#{module := Module, stack := Stack}, #context{own = Own}) ->
     lists:sublist([{opaque, One} || One <- [Module | Stack], is_map_key(One, Own)], 1).
 
@@ -139,6 +145,9 @@ in_states(Processes, #context{query = Query, private_tables = Tables, until = Un
                 || #{pid := Pid, module := Module} = Process <- Processes],
     {_Replies, Late} = relupd_sys:ask(Requests, ?PATIENCE_MS, Until),
     [{late, relupd_processes:printed(relupd_processes:name(Pid))} || Pid <- Late]
+        %% A server that never gets back to its messages loops in one of its callbacks.
+        ++ [{loop, Module} || #{pid := Pid, module := Module} <- Processes, Late =/= [],
+                              is_map_key(Module, Context#context.changed), lists:member(Pid, Late)]
         ++ [One || {Holder, Findings} <- relupd_sys:received(Tag), One <- held(Findings, Holder, Context)].
 
 %% Only these have a code_change that could convert the state.
@@ -167,9 +176,15 @@ table_name(Table) ->
     {table, ets:info(Table, name)}.
 
 in_rows(Table, Query, Until) ->
-    %% The table may be deleted meanwhile.
-    try in_rows(ets:select(Table, [{'_', [], ['$_']}], ?ROWS_AT_ONCE), Query, Until, [])
-    catch error:badarg -> [too_large || ets:info(Table, size) =/= undefined]
+    try
+        %% Otherwise a table that is resized meanwhile could hide rows.
+        ets:safe_fixtable(Table, true),
+        try in_rows(ets:select(Table, [{'_', [], ['$_']}], ?ROWS_AT_ONCE), Query, Until, [])
+        after ets:safe_fixtable(Table, false)
+        end
+    catch
+        %% The table may have been deleted.
+        error:badarg -> [too_large || ets:info(Table, size) =/= undefined]
     end.
 
 in_rows('$end_of_table', _Query, _Until, Found) ->

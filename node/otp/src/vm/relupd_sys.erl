@@ -47,9 +47,10 @@ initial_call(Pid, Dictionary) ->
     end.
 
 is_idle({gen_server, Function, _}) -> Function =:= loop orelse Function =:= loop_hibernate;
-is_idle({gen_statem, Function, _}) -> Function =:= loop_receive orelse Function =:= loop_hibernate;
-is_idle({gen_event, Function, _}) -> Function =:= fetch_msg orelse Function =:= loop_hibernate;
+is_idle({gen_statem, _, _} = Function) -> is_dispatch(Function);
+is_idle({gen_event, _, _} = Function) -> is_dispatch(Function);
 is_idle({gen_fsm, loop, _}) -> true;
+is_idle({sys, suspend_loop, _}) -> true;
 is_idle(_Function) -> false.
 
 classify(undefined, _Function, _Initial, _Loops) ->
@@ -79,7 +80,7 @@ is_dispatch({gen_server, Function, _}) ->
 is_dispatch({gen_statem, Function, _}) ->
     lists:prefix("loop", atom_to_list(Function));
 is_dispatch({gen_event, Function, _}) ->
-    lists:member(Function, [fetch_msg, loop_hibernate, handle_msg, server_update, server_call_update]);
+    lists:member(Function, [fetch_msg, loop, loop_hibernate, decode_msg, handle_msg, server_update, server_call_update]);
 is_dispatch(_Frame) ->
     false.
 

@@ -72,6 +72,14 @@ impl Interface {
         self.exports_any(&["code_change", "system_code_change"])
     }
 
+    /// Whether it is a `gen_event` handler or a GenStage, whose process the VM attributes to another module.
+    pub(crate) fn is_hosted(&self) -> bool {
+        self.exports("init", 1)
+            && [("handle_event", 2), ("handle_events", 3), ("handle_demand", 2)]
+                .iter()
+                .any(|(name, arity)| self.exports(name, *arity))
+    }
+
     /// Whether it is a supervisor, in Erlang or Elixir.
     #[must_use]
     pub fn is_supervisor(&self) -> bool {

@@ -162,8 +162,16 @@ impl Changes {
         module: &ChangedModule<'_>,
         is_downgrade: bool,
     ) -> Result<(), ReleaseError> {
+        let is_hosted = newer.interface(module.name)?.is_some_and(|interface| interface.is_hosted());
         match (modules::conversion(module, newer)?, is_downgrade) {
             (None, _) => {}
+            (Some(_), _) if is_hosted => {
+                let description = format!(
+                    "code_change of {} changed, but it runs in another module's process",
+                    source_name(module.name)
+                );
+                self.refuse(Some(module.name), description);
+            }
             (Some(Conversion::Up), true) => self.startup.push(StartupChange {
                 module: module.name.to_owned(),
                 cause: module.name.to_owned(),

@@ -171,7 +171,7 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
         let module = self.interfaces.get(function.module.as_str());
         let Some(module) = module.filter(|_| self.is_exported(function)) else { return Ok(None) };
         let process = if module.supervises() { Root::Supervisor } else { Root::Process };
-        let is_process = module.supervises() || module.exports_any(&PROCESS_CALLBACKS);
+        let is_process = module.supervises() || module.is_hosted() || module.exports_any(&PROCESS_CALLBACKS);
         let name = function.to_string();
         let call = name.rsplit_once('/').map_or(name.as_str(), |(call, _arity)| call);
         Ok(match (function.name.as_str(), function.arity) {

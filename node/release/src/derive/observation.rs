@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Observation {
     /// The number of processes that each module started, or that are registered under its name.
     pub processes: BTreeMap<String, u64>,
+    /// The modules with a process that their `code_change` does not reach, because it is not a plain generic server.
+    pub unconvertible: BTreeSet<String>,
     /// The modules of the processes that `restart_children` replaces.
     pub restarted: BTreeSet<String>,
     /// The names in `restart_children` that no supervisor has.

@@ -61,6 +61,8 @@ impl Startup {
             let is_converted = root == Root::Process
                 && function.name != "start_link"
                 && converted.contains(&function.module);
+            // Its processes cannot be counted, so assume that it has some.
+            let is_hosted = graph.interfaces.get(function.module.as_str()).is_some_and(|one| one.is_hosted());
             for cause in ancestors.below([function]).into_iter().filter(counts).filter(|_| !is_converted) {
                 if root == Root::Mount {
                     startup.remounts.insert(function.module.clone());
@@ -70,7 +72,7 @@ impl Startup {
                     module: function.module.clone(),
                     cause: cause.module.clone(),
                     description: describe(&causes[cause], cause, function, root),
-                    runs_at_boot: root == Root::Boot || started.contains(&function.module),
+                    runs_at_boot: root == Root::Boot || started.contains(&function.module) || is_hosted,
                     is_restartable: root >= Root::Supervisor,
                 });
             }

@@ -49,6 +49,13 @@ impl Verdict {
         let mut reasons: Vec<String> = certain.map(|reason| reason.description.clone()).collect();
         reasons.extend(judge.shapes());
         reasons.extend(changes.startup.iter().filter_map(|change| judge.startup(change)));
+        let unconvertible = changes
+            .conversions
+            .intersection(&judge.seen.unconvertible)
+            .filter(|module| !changes.by_appup.contains(*module));
+        reasons.extend(unconvertible.map(|module| {
+            format!("code_change of {} changed, but its process is not a generic server", source_name(module))
+        }));
         reasons.extend(judge.code_in_use(&kept));
         let mut listed = BTreeSet::new();
         reasons.retain(|reason| listed.insert(reason.clone()));
@@ -196,13 +203,16 @@ impl Judge<'_> {
     }
 
     fn not_inspected(&self) -> Vec<String> {
-        let Observation { opaque, skipped, .. } = self.seen;
+        let Observation { opaque, skipped, unknown_children, .. } = self.seen;
         if !self.is_observed {
             return vec!["the VM".to_owned()];
         }
         let opaque =
             opaque.iter().map(|(module, count)| format!("{} in {}", processes(*count), source_name(module)));
-        skipped.iter().cloned().chain(opaque).collect()
+        let unknown = unknown_children
+            .iter()
+            .map(|name| format!("{name} in `restart_children`, which no supervisor has"));
+        unknown.chain(skipped.iter().cloned()).chain(opaque).collect()
     }
 }
 
@@ -234,4 +244,90 @@ fn first_few(all: &[String], separator: &str) -> String {
     let (first, rest) = all.split_at(all.len().min(MAX_LISTED));
     let more = (!rest.is_empty()).then(|| format!("and {} more", rest.len()));
     first.iter().cloned().chain(more).collect::<Vec<_>>().join(separator)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::derive::{HeldFun, HeldShape, Shape};
+
+    const CART: &str = "Elixir.Shop.Cart";
+
+    fn load(module: &str) -> Load {
+        Load {
+            module: module.to_owned(),
+            path: String::new(),
+            previous: None,
+            is_protocol: false,
+            is_rebuilt: false,
+            has_on_load: false,
+            changed_funs: BTreeSet::new(),
+        }
+    }
+
+    fn new_field() -> Changes {
+        let shape = ShapeChange {
+            shape: Shape::Struct { module: CART.to_owned(), keys: BTreeSet::new() },
+            description: "struct Shop.Cart gained :adds".to_owned(),
+            modules: [CART.to_owned()].into(),
+            is_local: false,
+            is_verifiable: true,
+        };
+        Changes { loads: vec![load(CART)], shapes: vec![shape], ..Changes::default() }
+    }
+
+    fn held_by(holder: Holder) -> Observation {
+        Observation { shapes: vec![HeldShape { shape: 0, holder, count: 212 }], ..Observation::default() }
+    }
+
+    fn verdict(changes: &Changes, seen: Option<&Observation>, safe: &[&str]) -> String {
+        let safe_modules = &safe.iter().map(|name| (*name).to_owned()).collect();
+        Verdict::of(changes, seen, Policy { safe_modules }).to_string()
+    }
+
+    #[test]
+    fn a_changed_shape_matters_if_it_is_held_or_might_be() {
+        let (changes, held) = (new_field(), held_by(Holder::State(CART.to_owned())));
+        assert_eq!(verdict(&changes, Some(&Observation::default()), &[]), "hot: 1 module");
+        assert_eq!(
+            verdict(&changes, Some(&held), &[]),
+            "restart: struct Shop.Cart gained :adds, and 212 processes hold one"
+        );
+        assert_eq!(verdict(&changes, Some(&held), &["Shop.Cart"]), "hot: 1 module");
+        let skipped = Observation { skipped: vec!["a table".to_owned()], ..Observation::default() };
+        assert!(verdict(&changes, Some(&skipped), &[]).ends_with("and a table could not be inspected"));
+        assert!(verdict(&changes, None, &[]).ends_with("and the VM may hold one"));
+    }
+
+    #[test]
+    fn a_conversion_covers_only_the_state_of_its_own_module() {
+        let changes = Changes { conversions: [CART.to_owned()].into(), ..new_field() };
+        let is_hot = |holder| verdict(&changes, Some(&held_by(holder)), &[]).starts_with("hot");
+        assert!(is_hot(Holder::State(CART.to_owned())));
+        for elsewhere in
+            [Holder::State("other".to_owned()), Holder::Process, Holder::Table("carts".to_owned())]
+        {
+            assert!(!is_hot(elsewhere));
+        }
+    }
+
+    #[test]
+    fn a_held_fun_matters_if_it_would_be_purged_unless_its_module_was_only_rebuilt() {
+        let holds = |is_old| {
+            let fun = HeldFun {
+                module: CART.to_owned(),
+                name: "f".to_owned(),
+                is_old,
+                holder: Holder::PersistentTerm,
+                count: 1,
+            };
+            Observation { funs: vec![fun], ..Observation::default() }
+        };
+        let changes =
+            |is_rebuilt| Changes { loads: vec![Load { is_rebuilt, ..load(CART) }], ..Changes::default() };
+        assert_eq!(verdict(&changes(false), Some(&holds(false)), &[]), "hot: 1 module");
+        let purged = "restart: a persistent term holds a fun of Shop.Cart that would be purged";
+        assert_eq!(verdict(&changes(false), Some(&holds(true)), &[]), purged);
+        assert_eq!(verdict(&changes(true), Some(&holds(true)), &[]), "hot: 0 modules");
+    }
 }

@@ -274,6 +274,8 @@ names! {
 
 /// The group and name of each case that a simulation cannot reach, and the reason.
 pub(super) const EXCUSED: &[(&str, &str, &str)] = &[
+    ("command", "attach to release", "simulated releases have no code to derive a relup from"),
+    ("report", "needs restart", "only a derived relup is declined that late"),
     ("report", "assigned", "every order starts in this stage, so nodes never report it"),
     ("command", "request certificate", "certificates are not simulated"),
     ("command", "renew certificate", "certificates are not simulated"),

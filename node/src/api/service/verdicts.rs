@@ -43,9 +43,7 @@ pub(super) async fn derive_relup(
     let attachment = Attachment::Relup { from: from.id.clone(), content };
     context.propose(actor, Command::AttachToRelease { release: to.id.clone(), attachment }).await?;
     releases.registered(content).await;
-    // If the opposite direction was derived earlier, that relup stays.
-    let stored = releases.derived(&from.id, &to.id).await.map_err(|error| context.status(error))?;
-    let changes = stored.unwrap_or(derived.relup.up).changes;
+    let changes = derived.relup.up.changes;
     let state = context.local_state()?;
     let record = resolve::release(&state, to.id.name.as_str(), to.id.version.as_str())?;
     Ok(v1::DeriveRelupResponse {

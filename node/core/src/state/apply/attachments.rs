@@ -37,11 +37,14 @@ impl ClusterState {
             Attachment::Relup { from, content } => {
                 self.unchanged_release(from)?;
                 let known = self.derived_relup(&release.name, &from.version, &release.version);
-                // A pair has one relup, so that it is clear which release is the newer one.
-                if known.is_some_and(|(known, direction)| known == *content || direction == Direction::Down) {
+                if known == Some((*content, Direction::Up)) {
                     return DONE;
                 }
                 self.refuse_between(from, release)?;
+                // A pair has one relup, so that it is clear which release is the newer one.
+                self.change_attachments(&release.name, |version, opposite| {
+                    opposite.relups.retain(|older, _| *version != from.version || *older != release.version);
+                });
                 attachments.relups.insert(from.version.clone(), *content);
                 self.touch_basis_of_release(&release.name);
                 self.add_event(context, About::CLUSTER, EventDetail::RelupMade { release: release.clone() });

@@ -8,7 +8,7 @@ use crate::driver::{Condition, Liveness, Measured, Method, Observation, Purge, R
 use crate::format::FactOrText;
 use crate::health::Verdict;
 use crate::samples::{boot, told};
-use crate::spec::OldCode;
+use crate::spec::{MethodPolicy, OldCode};
 use crate::state::app::Order;
 use crate::state::command::Report;
 use crate::state::rollout::{Cause, Failure, Notes, Phase, Stage, Step};
@@ -350,4 +350,18 @@ fn the_measured_cost_is_reported_and_kept() {
     case.note(notes);
     case.ledger.trial.as_mut().unwrap().measured = None;
     assert_eq!(case.name(), "wait for Bake");
+}
+
+#[test]
+fn a_hot_upgrade_that_is_declined_late_is_checked_and_reported_as_a_restart() {
+    let mut case = Case::ordered(Order::Upgrade);
+    case.memory.needs_restart = Some("a process loops".to_owned());
+    let action = case.decide();
+    assert!(
+        matches!(&action, Action::Attempt(Attempt::Preflight { transition }) if transition.method == Method::Restart)
+    );
+    case.memory.checks = Some(Vec::new());
+    assert_eq!(case.name(), "NeedsRestart");
+    case.rollout.spec.upgrade.method = MethodPolicy::Hot;
+    assert_eq!(case.name(), "failed Install");
 }

@@ -1,0 +1,64 @@
+//! Derived relups in the catalog, and in plans.
+
+use super::world::{World, methods, release, spec, version};
+use relupd_core::driver::Method;
+use relupd_core::format::Format;
+use relupd_core::ids::Digest;
+use relupd_core::state::Outcome;
+use relupd_core::state::command::Command;
+use relupd_core::state::rejection::Rejection;
+use relupd_core::state::release::Attachment;
+use relupd_release::derive::Direction;
+
+fn derive(world: &mut World, from: &str, to: &str, content: &str) -> Outcome {
+    let attachment = Attachment::Relup { from: release(from), content: Digest::of(content.as_bytes()) };
+    world.apply(Command::AttachToRelease { release: release(to), attachment })
+}
+
+fn planned(world: &mut World, text: &str) -> Vec<Method> {
+    let plan = world.plan(text).unwrap();
+    methods(world, plan)
+}
+
+#[test]
+fn a_running_release_can_gain_a_relup_but_not_during_a_rollout_that_uses_it() {
+    let mut world = World::settled(1, spec());
+    world.push("1.0", &[]);
+    let rollout = world.start("1.0");
+    assert!(matches!(derive(&mut world, "0.1.0", "1.0", "a"), Err(Rejection::RolloutRunning { .. })));
+    world.run(rollout);
+    world.observe_all();
+    assert_eq!(planned(&mut world, "0.1.0"), [Method::Restart]);
+    derive(&mut world, "0.1.0", "1.0", "a").unwrap();
+    assert_eq!(planned(&mut world, "0.1.0"), [Method::Hot]);
+}
+
+#[test]
+fn a_pair_has_one_relup_which_goes_with_either_release() {
+    let mut world = World::settled(1, spec());
+    world.push("1.0", &[]);
+    world.push("2.0", &[]);
+    let stored = |world: &World| world.state.derived_relup(&spec().release, &version("1.0"), &version("2.0"));
+    derive(&mut world, "1.0", "2.0", "up").unwrap();
+    let first = stored(&world);
+    derive(&mut world, "2.0", "1.0", "down").unwrap();
+    assert_eq!(stored(&world), Some((Digest::of(b"down"), Direction::Down)), "the later one replaces it");
+    derive(&mut world, "1.0", "2.0", "up").unwrap();
+    assert!(first.is_some() && stored(&world) == first);
+    world.apply(Command::RemoveRelease { release: release("1.0"), drops_plans: false }).unwrap();
+    world.push("1.0", &[]);
+    assert_eq!(stored(&world), None);
+}
+
+#[test]
+fn derived_relups_and_their_spec_keys_wait_for_format_12() {
+    let mut world = World::in_format(Format::OF_0_2, 1, spec());
+    let refused = Err(Rejection::FormatNotRaised { needs: Format::OF_0_3, format: Format::OF_0_2 });
+    assert_eq!(derive(&mut world, "0.1.0", "0.2.0", "a"), refused);
+    let (mut safe, mut restarting) = (spec(), spec());
+    safe.upgrade.hot.safe_modules.insert("shop_cart".to_owned());
+    restarting.upgrade.hot.restart_children.insert("shop_cart".to_owned());
+    for spec in [safe, restarting] {
+        assert_eq!(world.apply(Command::ApplyApp { spec }), refused);
+    }
+}
