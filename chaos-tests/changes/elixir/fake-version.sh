@@ -13,5 +13,5 @@ case $old in *9) new=${old%?}8 ;; *) new=${old%?}9 ;; esac
 for directory in erts-"$old" lib/*-"$old"; do
     if [ -d "$directory" ]; then mv "$directory" "${directory%-*}-$new"; fi
 done
-find releases lib/*/ebin erts-*/bin/erl -type f ! -name '*.beam' \
+find releases lib/*/ebin erts-*/bin/erl erts-*/bin/beam.smp erts-*/bin/erlexec -type f ! -name '*.beam' \
     -exec env LC_ALL=C sed -i "s/$(echo "$old" | sed 's/\./\\./g')/$new/g" {} +

@@ -14,6 +14,9 @@ use tokio::signal::unix::{SignalKind, signal};
 /// The whole suite has at least this many changes.
 const WHOLE_SUITE: u64 = 60;
 
+/// For each language. A stage spends much of its time waiting.
+const STAGES: usize = 2;
+
 #[derive(Debug, Parser)]
 #[command(about = "Deploys ordinary changes with derived relups, and compares each result with a fresh boot")]
 struct Arguments {
@@ -56,7 +59,12 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     suite.show.heading(&format!("OTP {otp}"));
     let mut figures = RunReport::default();
     if !arguments.costs {
-        let played = try_join_all(LANGUAGES.map(|language| suite.play(language, &changes))).await?;
+        let share = |first| Vec::from_iter(changes.iter().skip(first).step_by(STAGES).cloned());
+        let shares: Vec<_> = (0..STAGES).map(share).collect();
+        let played = try_join_all(
+            shares.iter().flat_map(|share| LANGUAGES.map(|language| suite.play(language, share))),
+        )
+        .await?;
         let least = if arguments.changes.is_empty() { WHOLE_SUITE } else { 1 };
         figures = report(&Vec::from_iter(played.into_iter().flatten()), &suffix, least);
     }

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 const CLIENTS: usize = 2;
-const PAUSE: Duration = Duration::from_millis(2);
+const PAUSE: Duration = Duration::from_millis(5);
 
 /// The answer of each feature of the app.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -63,7 +63,7 @@ impl Stage {
     /// Leaves a new, loaded VM that runs the unchanged project, with the change's spec.
     pub async fn prepare(&mut self, change: &Change) -> anyhow::Result<()> {
         self.apply_spec(&change.upgrade).await?;
-        if self.ctl.status().await?.instance("n1", APP)?.running != BASE {
+        if self.ctl.status().await?.instance("n1", APP)?.settled != BASE {
             completed(&self.ctl.roll(APP, BASE).await?)?;
         }
         if self.vm().await? == self.used_vm {

@@ -1,6 +1,6 @@
 //! Long requests, processes that stay in old code, and limits for the cost of an upgrade.
 
-use crate::support::{TestCluster, assert_says, bakes_for_long, quick};
+use crate::support::{TestCluster, assert_says, bakes_for_long, is_as_expected, quick};
 use chaos_tests::cluster::{APP, SpecConfig};
 use chaos_tests::http::{self, HttpResponse};
 use chaos_tests::wait;
@@ -71,7 +71,7 @@ async fn long_requests_survive_hot_upgrades_up_and_down() {
             let measured = node.measured.as_ref().unwrap();
             assert_eq!((measured.suspended, measured.code_changes), (1, 1), "{measured:?}");
             assert!(measured.longest_suspend_us <= measured.took_us, "{measured:?}");
-            assert!(node.checks.len() > 12 && node.checks.iter().all(|check| check.result == "passed"));
+            assert!(node.checks.len() > 12 && node.checks.iter().all(is_as_expected));
             assert_eq!(node.old_code, Vec::<String>::new());
         }
         test.wait_until_healthy(0).await.unwrap();

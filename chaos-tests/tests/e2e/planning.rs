@@ -1,6 +1,6 @@
 //! What a plan shows before anything is started.
 
-use crate::support::{TestCluster, assert_says, quick};
+use crate::support::{TestCluster, assert_says, is_as_expected, quick};
 use chaos_tests::cluster::{APP, SpecConfig};
 use chaos_tests::ctl::{Ctl, PlanJson};
 use chaos_tests::witness::AppSnapshot;
@@ -63,7 +63,7 @@ async fn a_plan_shows_what_is_wrong_with_a_node_before_anything_is_touched() {
     }
     // Without a failed check everything is known.
     let all = &plan.steps[0].preflight.as_ref().unwrap().checks;
-    assert!(all.len() > 12 && all.iter().all(|check| check.result == "passed"), "{all:?}");
+    assert!(all.len() > 12 && all.iter().all(is_as_expected), "{all:?}");
     let silent = plan.steps[2].preflight.as_ref().unwrap();
     assert!(silent.checks.is_empty(), "{plan:?}");
     assert_says(&silent.no_answer, &["no response"]);
@@ -83,7 +83,7 @@ async fn a_plan_shows_what_is_wrong_with_a_node_before_anything_is_touched() {
     let back = answered_plan(&ctl, "0.1.0", 0..3).await;
     for step in &back.steps {
         let checks = &step.preflight.as_ref().unwrap().checks;
-        assert!(checks.len() > 12 && checks.iter().all(|check| check.result == "passed"), "{checks:?}");
+        assert!(checks.len() > 12 && checks.iter().all(is_as_expected), "{checks:?}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use chaos_tests::artifacts::{Binaries, Samples, stub_release};
 use chaos_tests::cluster::{APP, LocalCluster, SpecConfig};
-use chaos_tests::ctl::Ctl;
+use chaos_tests::ctl::{CheckJson, Ctl};
 use chaos_tests::report::Show;
 use chaos_tests::scenes::{SceneContext, install_first};
 use chaos_tests::wait;
@@ -173,4 +173,10 @@ pub(crate) fn assert_says(output: &str, parts: &[&str]) {
     for part in parts {
         assert!(output.contains(part), "{part:?} is missing in: {output}");
     }
+}
+
+/// Whether a check has passed. Each version of the sample has its own greeting, which a hot upgrade may warn of.
+pub(crate) fn is_as_expected(check: &CheckJson) -> bool {
+    check.result == "passed"
+        || (check.result == "warning" && check.reason.starts_with("shop greeting changed;"))
 }

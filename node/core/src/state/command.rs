@@ -38,7 +38,6 @@ pub struct Entry {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "specs are rare, and a command is moved a few times only")]
 pub enum Command {
     IssueToken {
         token: TokenRecord,

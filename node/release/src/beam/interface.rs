@@ -80,6 +80,14 @@ impl Interface {
                 .any(|(name, arity)| self.exports(name, *arity))
     }
 
+    /// Whether it is a generic server that keeps running once started, so that the VM shows whether it is in use.
+    pub(crate) fn is_lasting_server(&self) -> bool {
+        let is_server = ["gen_server", "gen_statem", "Elixir.GenServer"]
+            .iter()
+            .any(|module| self.calls(module, "start_link"));
+        is_server && self.exports("init", 1) && !self.mentions("ignore") && !self.mentions("normal")
+    }
+
     /// Whether it is a supervisor, in Erlang or Elixir.
     #[must_use]
     pub fn is_supervisor(&self) -> bool {

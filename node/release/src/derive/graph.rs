@@ -209,7 +209,9 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
         while let Some(function) = next.pop() {
             let Some(module) = self.interfaces.get(function.module.as_str()) else { continue };
             let root = self.root(&function)?;
-            started.extend(root.map(|_| function.module.clone()));
+            // Code that names a server may only pass it to a supervisor as a template.
+            let is_counted = module.is_lasting_server();
+            started.extend(root.filter(|_| !is_counted).map(|_| function.module.clone()));
             let calls = self.program.calls(&function.module)?;
             if root == Some(Root::Process) || calls.is_loop(&function) || !seen.insert(function.clone()) {
                 continue;
