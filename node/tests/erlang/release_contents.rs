@@ -58,7 +58,7 @@ fn a_diff_shows_what_the_relup_does_about_each_module() {
     assert_eq!(counter.change, ChangeKind::Changed);
     assert_eq!(counter.relup, ["suspend", "load", "code_change", "resume"]);
     assert!(up.modules.iter().all(|one| !one.relup.is_empty()), "{:#?}", up.modules);
-    assert_eq!(up.not_applied, Vec::<String>::new());
+    assert_eq!(up.not_applied, ["shop greeting: takes effect only where it is read again"]);
 
     let down = diff("0.2.0", "0.1.0");
     assert_eq!(down.modules.len(), up.modules.len());
