@@ -67,7 +67,7 @@ pub(super) async fn judged_diff(
         view::release::show_derived(&mut diff, &upgrade.changes);
         diff.verdict = verdict(context, state, from, &upgrade.changes).await?;
     } else if compared.script.is_some() {
-        diff.verdict = of_own_relup(compared, &releases.compared(from, to).await);
+        diff.verdict = of_own_relup(compared, &Box::pin(releases.compared(from, to)).await);
     } else if state.format.has(Change::DerivedRelups) {
         let derived =
             releases.derive_with(from, to, Appups::default()).await.map_err(|error| context.status(error))?;
