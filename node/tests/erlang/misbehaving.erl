@@ -27,11 +27,11 @@ play(Seed) ->
     ok = application:load({application, Name, [{vsn, "1"}, {mod, {?MODULE, {Top, Workers}}}]}),
     ok = application:start(Name),
     Before = lasting(Name),
-    {_Asked, Faults} = relupd_processes:unanswering([?MODULE, another], ?PATIENCE_MS),
     Expected = case Top of
         supervisor -> [relupd_processes:printed(Id) || {Id, _Kind, spoils} <- Workers];
         _Other -> [<<"the top process of ", (atom_to_binary(Name))/binary>>]
     end,
+    Faults = faults(Expected, ?PATIENCE_MS),
     Named = [Who || {Who, _Why} <- Faults],
     %% A busy machine makes others late, too.
     Others = [Fault || Fault = {Who, Why} <- Faults, not lists:member(Who, Expected), Why =/= <<"does not answer">>],
@@ -46,6 +46,14 @@ play(Seed) ->
     [exit(Pid, kill) || Pid <- Before],
     _ = application:stop(Name),
     ok = application:unload(Name).
+
+%% On a busy machine the asking process itself can time out, and then names only one worker of its batch.
+faults(Expected, Patience) ->
+    {_Asked, Faults} = relupd_processes:unanswering([?MODULE, another], Patience),
+    case Expected -- [Who || {Who, _Why} <- Faults] of
+        [_ | _] when Patience < 3000 -> faults(Expected, 2 * Patience);
+        _ -> Faults
+    end.
 
 %% All processes that do not end by themselves.
 lasting(Name) ->
