@@ -51,15 +51,16 @@ impl Stage {
             }
             let fresh = self.project.reference().await?;
             self.compare("after the upgrade", &fresh, outcome == Outcome::Hot, step, &mut played).await?;
+            if outcome == Outcome::Restart {
+                self.load().await?;
+            }
             if step.back.is_some() {
                 let (rollback, back) =
                     self.under_load(self.ctl.roll_by(&["rollback", APP]), &mut played).await?;
                 completed(&rollback)?;
                 played.expect("the rollback", step.back, back);
-                let has_state = outcome == Outcome::Hot && back == Outcome::Hot;
-                self.compare("after the rollback", &reference, has_state, step, &mut played).await?;
-            } else if outcome == Outcome::Restart {
-                self.load().await?;
+                self.compare("after the rollback", &reference, back == Outcome::Hot, step, &mut played)
+                    .await?;
             }
             (version, reference) = (next, fresh);
         }

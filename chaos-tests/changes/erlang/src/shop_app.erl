@@ -21,6 +21,8 @@ start(_Type, _Args) ->
          worker(shop_archive, []),
          worker(shop_rates, []),
          worker(shop_tags, []),
+         worker(shop_visits, []),
+         (worker(shop_office_hours, []))#{restart => temporary},
          worker(shop_greeter, []),
          worker(shop_pool, []),
          worker(tally, [shop_metrics]),
