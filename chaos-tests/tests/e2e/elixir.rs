@@ -56,7 +56,7 @@ async fn a_mix_release_is_hot_upgraded_with_a_generated_relup() {
     let appup = samples.appup().to_string_lossy().into_owned();
     let make = ["release", "relup", "--from", "0.1.0", "--to", "0.2.0", "--appup", &appup];
     let made = ctl.run(&make).await.unwrap().stdout;
-    assert_says(&made, &["relup for greeter 0.2.0: hot upgrade from 0.1.0 and back"]);
+    assert_says(&made, &["relup for greeter 0.2.0: from 0.1.0 and back"]);
     let diff: Value = ctl.json(&["release", "diff", "0.1.0", "0.2.0"]).await.unwrap();
     assert_eq!(diff["applications"][0]["name"], "greeter", "{diff}");
 

@@ -170,7 +170,7 @@ fn releases_text(releases: &[v1::Release], now: Timestamp, verbose: bool) -> Str
     if releases.is_empty() {
         return "no releases yet; push one with `relupctl release push FILE`".to_owned();
     }
-    let mut table = table(&["release", "version", "hot from", "size", "pushed", "digest"]);
+    let mut table = table(&["release", "version", "relup from", "size", "pushed", "digest"]);
     for release in releases {
         table.add_row([
             release.name.clone(),

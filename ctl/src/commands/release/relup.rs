@@ -143,7 +143,7 @@ fn read_appup(path: &Path) -> anyhow::Result<v1::Appup> {
 fn made_text(made: &v1::MakeRelupResponse, from: &[String], verbose: bool) -> String {
     match &made.release {
         Some(release) => format!(
-            "generated a relup for {} {}: hot upgrade from {} and back (digest {}, was {})",
+            "generated a relup for {} {}: from {} and back (digest {}, was {})",
             release.name,
             release.version,
             from.join(", "),

@@ -1,5 +1,6 @@
 //! What each function of a module mentions, builds and expects.
 
+use super::calls::reachable;
 use super::code::{FunctionCode, ModuleCode, Resolved};
 use super::digest::digest;
 use super::instructions::{BeamInstruction, Operand, opcode};
@@ -68,13 +69,9 @@ impl Bodies {
         &'a self,
         from: impl IntoIterator<Item = &'a FunctionId>,
     ) -> BTreeSet<&'a FunctionId> {
-        let (mut found, mut next) = (BTreeSet::new(), Vec::from_iter(from));
-        while let Some(function) = next.pop() {
-            if found.insert(function) {
-                next.extend(self.functions.get(function).into_iter().flat_map(|body| &body.local_calls));
-            }
-        }
-        found
+        reachable(from, |function| {
+            self.functions.get(function).into_iter().flat_map(|body| &body.local_calls)
+        })
     }
 }
 

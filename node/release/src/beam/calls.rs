@@ -46,14 +46,26 @@ impl Calls {
         if self.waiting.is_empty() {
             return false;
         }
-        let (mut reached, mut next) = (BTreeSet::new(), vec![function]);
-        while let Some(caller) = next.pop() {
-            let local =
-                self.callees.get(caller).into_iter().flatten().filter(|one| one.module == function.module);
-            next.extend(local.filter(|callee| reached.insert(*callee)));
-        }
+        let local = |caller| {
+            self.callees.get(caller).into_iter().flatten().filter(|one| one.module == function.module)
+        };
+        let reached = reachable(local(function), local);
         reached.contains(function) && reached.iter().any(|one| self.waiting.contains(one))
     }
+}
+
+/// These functions, and all that they call, directly or not.
+pub(crate) fn reachable<'a, Callees: IntoIterator<Item = &'a FunctionId>>(
+    from: impl IntoIterator<Item = &'a FunctionId>,
+    callees: impl Fn(&'a FunctionId) -> Callees,
+) -> BTreeSet<&'a FunctionId> {
+    let (mut found, mut next) = (BTreeSet::new(), Vec::from_iter(from));
+    while let Some(function) = next.pop() {
+        if found.insert(function) {
+            next.extend(callees(function));
+        }
+    }
+    found
 }
 
 fn add_callees(code: &ModuleCode<'_>, operand: Resolved<'_>, callees: &mut BTreeSet<FunctionId>) {

@@ -13,7 +13,7 @@ mod name;
 mod records;
 
 pub(crate) use body::{Bodies, Body, Keys};
-pub(crate) use calls::Calls;
+pub(crate) use calls::{Calls, reachable};
 pub use children::Function;
 pub use chunks::BeamError;
 pub use interface::Interface;

@@ -2,7 +2,7 @@
 
 use super::environment::resource;
 use super::program::Program;
-use crate::beam::{FunctionId, Interface};
+use crate::beam::{FunctionId, Interface, reachable};
 use crate::info::{ReleaseError, elixir_providers};
 use crate::terms::consult_one;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -40,13 +40,7 @@ impl Ancestors {
         &'a self,
         from: impl IntoIterator<Item = &'a FunctionId>,
     ) -> BTreeSet<&'a FunctionId> {
-        let (mut found, mut next) = (BTreeSet::new(), Vec::from_iter(from));
-        while let Some(function) = next.pop() {
-            if found.insert(function) {
-                next.extend(self.callees.get(function).into_iter().flatten());
-            }
-        }
-        found
+        reachable(from, |function| self.callees.get(function).into_iter().flatten())
     }
 }
 
