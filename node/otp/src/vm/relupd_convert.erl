@@ -111,4 +111,4 @@ resume(#suspended{servers = Servers, all = All, since = Since}) ->
       longest_suspend => case All of [] -> 0; _ -> erlang:monotonic_time(microsecond) - Since end}.
 
 tell(Pids, Request, Patience) ->
-    relupd_sys:ask([{Pid, Request} || Pid <- Pids], Patience, relupd_sys:now_ms() + ?TOTAL_MS).
+    relupd_sys:ask([{Pid, Request} || Pid <- lists:uniq(Pids)], Patience, relupd_sys:now_ms() + ?TOTAL_MS).

@@ -12,10 +12,12 @@
 %% So many processes in one place are no coincidence, and sampling them again would be expensive.
 -define(CROWD, 5000).
 %% Processes that are described at a time. Their dictionaries are in memory meanwhile.
--define(BATCH, 2000).
+-define(BATCH, 500).
 -define(ROWS_AT_ONCE, 500).
 %% The owner of a private table is blocked while it searches the table.
 -define(MAX_PRIVATE_ROWS, 100000).
+%% Collecting a heap of this size takes microseconds.
+-define(SMALL_HEAP_WORDS, 10000).
 
 -type request() :: #{changed := [module()],
                      %% The modules whose processes are counted.
@@ -157,7 +159,10 @@ holder(#{}) -> process.
 search(Asker, Tag, Module, Holder, Tables, Query) ->
     relupd_sys:inside(fun(State) ->
         InTables = [{table_name(Table), in_private_table(Table, Query)} || Table <- Tables],
-        [Asker ! {Tag, Found} || {_, [_ | _]} = Found <- [{Holder, relupd_terms:find_in_state(State, Module, Query)} | InTables]]
+        _ = [Asker ! {Tag, Found} || {_, [_ | _]} = Found <- [{Holder, relupd_terms:find_in_state(State, Module, Query)} | InTables]],
+        %% An idle process would keep the heap that the search has grown, and a VM may have a million of them.
+        {_, Words} = erlang:process_info(self(), total_heap_size),
+        Words > ?SMALL_HEAP_WORDS orelse erlang:garbage_collect()
     end).
 
 in_private_table(Table, Query) ->

@@ -8,6 +8,8 @@
 
 %% More would fill the run queues, and delay the app's own work.
 -define(AT_ONCE, 500).
+%% An idle server replies within this time.
+-define(PROMPT_MS, 2).
 
 %% server: a generic server. special: in one of the given loops. busy: a generic server that waits inside a callback.
 -type kind() :: server | special | busy | other.
@@ -97,34 +99,52 @@ is_server(_Initial) -> false.
 exports_any(Module, Functions) ->
     lists:any(fun({Name, Arity}) -> erlang:function_exported(Module, Name, Arity) end, Functions).
 
+%% Takes at most one request for each process.
 %% Returns the replies, and the processes that did not reply in time. A process that has exited is in neither list.
 -spec ask([{pid(), Request :: term()}], Patience :: non_neg_integer(), Until :: integer()) -> {[{pid(), term()}], [pid()]}.
 ask(Requests, Patience, Until) ->
-    ask(Requests, {Patience, Until}, #{}, [], []).
+    ask(Requests, {make_ref(), Patience, Until}, #{}, [], []).
 
-ask([{Pid, Request} | Requests], Limits, Waiting, Replies, Late) when map_size(Waiting) < ?AT_ONCE ->
-    Monitor = erlang:monitor(process, Pid),
-    Pid ! {system, {self(), {?MODULE, Monitor}}, Request},
-    ask(Requests, Limits, Waiting#{Monitor => Pid}, Replies, Late);
-ask([], _Limits, Waiting, Replies, Late) when map_size(Waiting) =:= 0 ->
+%% A monitor wakes its process twice more, so only a process that is slow to reply gets one.
+ask([{Pid, Request} | Requests], {Tag, _, _} = Round, Waiting, Replies, Late) when map_size(Waiting) < ?AT_ONCE ->
+    Pid ! {system, {self(), {Tag, Pid}}, Request},
+    ask(Requests, Round, Waiting#{Pid => unmonitored}, Replies, Late);
+ask([], _Round, Waiting, Replies, Late) when map_size(Waiting) =:= 0 ->
     {Replies, Late};
-ask(Requests, {Patience, Until} = Limits, Waiting, Replies, Late) ->
-    receive
-        {{?MODULE, Monitor}, Reply} ->
-            erlang:demonitor(Monitor),
-            case maps:take(Monitor, Waiting) of
-                {Pid, Others} -> ask(Requests, Limits, Others, [{Pid, Reply} | Replies], Late);
-                error -> ask(Requests, Limits, Waiting, Replies, Late)
-            end;
-        {'DOWN', Monitor, process, _Pid, _Reason} when is_map_key(Monitor, Waiting) ->
-            ask(Requests, Limits, maps:remove(Monitor, Waiting), Replies, Late)
-    after max(0, min(Patience, Until - now_ms())) ->
-        lists:foreach(fun erlang:demonitor/1, maps:keys(Waiting)),
-        case now_ms() < Until of
-            true -> ask(Requests, Limits, #{}, Replies, maps:values(Waiting) ++ Late);
-            false -> {Replies, maps:values(Waiting) ++ [Pid || {Pid, _} <- Requests] ++ Late}
-        end
+ask(Requests, {Tag, Patience, Until} = Round, Waiting, Replies, Late) ->
+    case next(Tag, Waiting, Patience, Until) of
+        {{reply, Pid, Reply}, Others} -> ask(Requests, Round, Others, [{Pid, Reply} | Replies], Late);
+        {exited, Others} -> ask(Requests, Round, Others, Replies, Late);
+        {silence, Silent} ->
+            lists:foreach(fun forget/1, maps:values(Silent)),
+            case now_ms() < Until of
+                true -> ask(Requests, Round, #{}, Replies, maps:keys(Silent) ++ Late);
+                false -> {Replies, maps:keys(Silent) ++ [Pid || {Pid, _} <- Requests] ++ Late}
+            end
     end.
+
+next(Tag, Waiting, Patience, Until) ->
+    case next(Tag, Waiting, ?PROMPT_MS) of
+        {silence, _} ->
+            Monitor = fun(Pid, unmonitored) -> erlang:monitor(process, Pid); (_Pid, Known) -> Known end,
+            next(Tag, maps:map(Monitor, Waiting), max(0, min(Patience, Until - now_ms())));
+        Prompt ->
+            Prompt
+    end.
+
+next(Tag, Waiting, Timeout) ->
+    receive
+        {{Tag, Pid}, Reply} when is_map_key(Pid, Waiting) ->
+            forget(map_get(Pid, Waiting)),
+            {{reply, Pid, Reply}, maps:remove(Pid, Waiting)};
+        {'DOWN', Monitor, process, Pid, _Reason} when map_get(Pid, Waiting) =:= Monitor ->
+            {exited, maps:remove(Pid, Waiting)}
+    after Timeout ->
+        {silence, Waiting}
+    end.
+
+forget(unmonitored) -> true;
+forget(Monitor) -> erlang:demonitor(Monitor, [flush]).
 
 %% A request to call Fun with the state, in the process itself. The exception keeps the state as it is, and out of the
 %% reply.
