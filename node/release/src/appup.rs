@@ -79,9 +79,11 @@ fn callees_first<'m>(modules: &[&'m ModuleChange]) -> Vec<&'m ModuleChange> {
             ordered.push(module);
         } else if seen.insert(&module.module) {
             let callees: BTreeSet<_> =
-                module.interface.iter().flat_map(|one| &one.imports).map(|one| &one.module).collect();
+                module.interface.iter().flat_map(|one| one.imports()).map(|(module, ..)| module).collect();
             stack.push((module, true));
-            stack.extend(modules.iter().filter(|one| callees.contains(&one.module)).map(|one| (*one, false)));
+            stack.extend(
+                modules.iter().filter(|one| callees.contains(one.module.as_str())).map(|one| (*one, false)),
+            );
         }
     }
     ordered

@@ -3,6 +3,7 @@
 use super::code::{ModuleCode, Resolved};
 use super::instructions::{Operand, opcode};
 use super::name::FunctionId;
+use super::symbols::{Symbol, Symbols};
 use crate::terms::{Term, external};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,53 +13,61 @@ const WAITING: [&str; 4] = ["sleep", "accept", "transport_accept", "recv"];
 /// Funs and comprehensions count as part of the function that contains them.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
-    pub(crate) callees: BTreeMap<FunctionId, BTreeSet<FunctionId>>,
+    pub(crate) callees: BTreeMap<Symbol, Vec<Symbol>>,
     /// The functions that wait for a message, a timer or a socket.
-    waiting: BTreeSet<FunctionId>,
+    waiting: BTreeSet<Symbol>,
 }
 
 impl Calls {
-    pub(super) fn of(code: &ModuleCode<'_>) -> Option<Self> {
+    pub(super) fn of(code: &ModuleCode<'_>, symbols: &mut Symbols) -> Option<Self> {
         let mut calls = Self::default();
-        for index in (0..code.functions.len()).filter(|index| !code.functions[*index].is_generated()) {
-            let (mut callees, mut waits) = (BTreeSet::new(), false);
+        for (index, function) in code.functions.iter().enumerate().filter(|(_, one)| !one.is_generated()) {
+            let (mut callees, mut waits, mut receives) = (Vec::new(), false, false);
+            let mut add = |module: &str, name: &str, arity| {
+                waits |= WAITING.contains(&name);
+                callees.push(symbols.of(module, name, arity));
+            };
             for part in code.reached(index, |one| one.is_generated()) {
                 for instruction in &code.functions[part].instructions {
-                    waits |= opcode::WAITS.contains(&instruction.number);
-                    let places = instruction.operands.iter().enumerate();
-                    for (place, _) in
-                        places.filter(|(_, one)| !matches!(one, Operand::Packed(..) | Operand::Atom(_)))
-                    {
-                        add_callees(code, code.operand(part, instruction, place)?, &mut callees);
+                    receives |= opcode::WAITS.contains(&instruction.number);
+                    for (place, operand) in instruction.operands.iter().enumerate() {
+                        let is_jump = matches!(operand, Operand::Label(_))
+                            && !opcode::CALLS.contains(&instruction.number);
+                        if !is_jump && !matches!(operand, Operand::Packed(..) | Operand::Atom(_)) {
+                            add_callees(code, code.operand(part, instruction, place)?, &mut add);
+                        }
                     }
                 }
             }
-            if waits || callees.iter().any(|callee| WAITING.contains(&callee.name.as_str())) {
-                calls.waiting.insert(code.id(index));
-            }
-            calls.callees.insert(code.id(index), callees);
+            let caller = symbols.of(code.name(), function.name, function.arity);
+            calls.waiting.extend((waits || receives).then_some(caller));
+            callees.sort_unstable();
+            callees.dedup();
+            calls.callees.insert(caller, callees);
         }
         Some(calls)
     }
 
     /// Whether it is the loop of a process: it waits, and calls itself again.
-    pub(crate) fn is_loop(&self, function: &FunctionId) -> bool {
+    pub(crate) fn is_loop(&self, function: Symbol) -> bool {
         if self.waiting.is_empty() {
             return false;
         }
-        let local = |caller| {
-            self.callees.get(caller).into_iter().flatten().filter(|one| one.module == function.module)
-        };
-        let reached = reachable(local(function), local);
-        reached.contains(function) && reached.iter().any(|one| self.waiting.contains(one))
+        let reached = reachable(self.of_function(function), |caller| self.of_function(caller));
+        reached.contains(&function) && !reached.is_disjoint(&self.waiting)
+    }
+
+    /// The callees of a function; none for a function of another module.
+    pub(crate) fn of_function(&self, function: Symbol) -> impl Iterator<Item = Symbol> {
+        self.callees.get(&function).into_iter().flatten().copied()
     }
 }
 
 /// These functions, and all that they call, directly or not.
-pub(crate) fn reachable<'a, Callees: IntoIterator<Item = &'a FunctionId>>(
-    from: impl IntoIterator<Item = &'a FunctionId>,
-    callees: impl Fn(&'a FunctionId) -> Callees,
-) -> BTreeSet<&'a FunctionId> {
+pub(crate) fn reachable<F: Copy + Ord, Callees: IntoIterator<Item = F>>(
+    from: impl IntoIterator<Item = F>,
+    callees: impl Fn(F) -> Callees,
+) -> BTreeSet<F> {
     let (mut found, mut next) = (BTreeSet::new(), Vec::from_iter(from));
     while let Some(function) = next.pop() {
         if found.insert(function) {
@@ -68,15 +77,15 @@ pub(crate) fn reachable<'a, Callees: IntoIterator<Item = &'a FunctionId>>(
     found
 }
 
-fn add_callees(code: &ModuleCode<'_>, operand: Resolved<'_>, callees: &mut BTreeSet<FunctionId>) {
+fn add_callees(code: &ModuleCode<'_>, operand: Resolved<'_>, add: &mut impl FnMut(&str, &str, u64)) {
     match operand {
-        Resolved::Import(module, name, arity) if module != "erlang" => {
-            callees.insert(FunctionId::new(module, name, arity));
-        }
+        Resolved::Import(module, name, arity) if module != "erlang" => add(module, name, arity),
         Resolved::Function(callee) if !code.functions[callee].is_generated() => {
-            callees.insert(code.id(callee));
+            add(code.name(), code.functions[callee].name, code.functions[callee].arity);
         }
-        Resolved::Literal(literal) => callees.extend(thunks(&literal.encoded)),
+        Resolved::Literal(literal) => {
+            thunks(&literal.encoded).for_each(|one| add(&one.module, &one.name, one.arity))
+        }
         _ => {}
     }
 }

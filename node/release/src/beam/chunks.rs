@@ -1,6 +1,6 @@
 //! The chunks of a BEAM file, and its atom table.
 
-use flate2::read::{GzDecoder, ZlibDecoder};
+use flate2::bufread::{GzDecoder, ZlibDecoder};
 use std::collections::BTreeMap;
 use std::io::Read as _;
 
@@ -22,7 +22,9 @@ pub(crate) fn unpack(content: &[u8]) -> Result<Vec<u8>, BeamError> {
     if !content.starts_with(&[0x1f, 0x8b]) {
         return if content.len() as u64 <= MAX_BYTES { Ok(content.to_vec()) } else { Err(TOO_LARGE) };
     }
-    let mut unpacked = Vec::new();
+    // The last word is the uncompressed size. Reading to the end needs room for more.
+    let size = content.last_chunk().map_or(0, |size| u32::from_le_bytes(*size)).min(1 << 20);
+    let mut unpacked = Vec::with_capacity(size as usize + 1024);
     let read = GzDecoder::new(content).take(MAX_BYTES + 1).read_to_end(&mut unpacked);
     read.map_err(|_| BeamError("corrupt compressed data"))?;
     if unpacked.len() as u64 <= MAX_BYTES { Ok(unpacked) } else { Err(TOO_LARGE) }

@@ -4,8 +4,8 @@ use super::chunks::{Chunks, atom, literal_table, table};
 use super::instructions::{BeamInstruction, Operand, opcode, read};
 use super::name::FunctionId;
 use crate::terms::{Term, external};
+use rustc_hash::FxHashMap;
 use std::cell::OnceCell;
-use std::collections::HashMap;
 
 /// Opcodes that refer to a function in another module, each with the position of the operand that holds the import
 /// table index.
@@ -20,7 +20,7 @@ const SEGMENT: usize = 6;
 pub(super) struct ModuleCode<'b> {
     pub(super) functions: Vec<FunctionCode<'b>>,
     /// Maps labels to indexes in `functions`.
-    owners: HashMap<u64, usize>,
+    owners: FxHashMap<u64, usize>,
     atoms: &'b [String],
     imports: Vec<[u32; 3]>,
     lambdas: Vec<[u32; 6]>,
@@ -73,9 +73,31 @@ pub(super) enum Resolved<'c> {
 impl<'b> ModuleCode<'b> {
     /// Returns `None` if an instruction is unknown, or the module is corrupt.
     pub(super) fn read(chunks: &Chunks<'b>, atoms: &'b [String]) -> Option<Self> {
+        Self::with(read(chunks.get(b"Code")?, |_, _| true)?, chunks, atoms)
+    }
+
+    /// Like `read`, with only the instructions that matter for calls. Of the labels, it keeps each function's entry.
+    pub(super) fn read_calls(chunks: &Chunks<'b>, atoms: &'b [String]) -> Option<Self> {
+        let mut previous = 0;
+        let keeps = |number, operands: &[Operand<'_>]| {
+            let is_entry = std::mem::replace(&mut previous, number) == opcode::FUNC_INFO;
+            is_entry
+                || number == opcode::FUNC_INFO
+                || [&opcode::CALLS[..], &opcode::WAITS, &FUNS].iter().any(|kind| kind.contains(&number))
+                || IMPORTS.iter().any(|(import, _)| *import == number)
+                || operands.iter().any(|operand| matches!(operand, Operand::Literal(_)))
+        };
+        Self::with(read(chunks.get(b"Code")?, keeps)?, chunks, atoms)
+    }
+
+    fn with(
+        instructions: Vec<BeamInstruction<'b>>,
+        chunks: &Chunks<'b>,
+        atoms: &'b [String],
+    ) -> Option<Self> {
         let mut code = Self {
             functions: Vec::new(),
-            owners: HashMap::new(),
+            owners: FxHashMap::default(),
             atoms,
             imports: table(chunks.get(b"ImpT")),
             lambdas: table(chunks.get(b"FunT")),
@@ -84,7 +106,7 @@ impl<'b> ModuleCode<'b> {
         };
         // The labels before `func_info` belong to the same function: calls that match no clause jump there.
         let mut labels = Vec::new();
-        for instruction in read(chunks.get(b"Code")?)? {
+        for instruction in instructions {
             match (instruction.number, instruction.operands.as_slice()) {
                 (opcode::LABEL, _) => labels.push(instruction),
                 (opcode::FUNC_INFO, [_, name, arity]) => {
@@ -109,7 +131,11 @@ impl<'b> ModuleCode<'b> {
 
     pub(super) fn id(&self, index: usize) -> FunctionId {
         let FunctionCode { name, arity, .. } = self.functions[index];
-        FunctionId::new(self.atom(1).unwrap_or_default(), name, arity)
+        FunctionId::new(self.name(), name, arity)
+    }
+
+    pub(super) fn name(&self) -> &'b str {
+        self.atom(1).unwrap_or_default()
     }
 
     pub(super) fn find(&self, name: &str, arity: u64) -> Option<usize> {

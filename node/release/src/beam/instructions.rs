@@ -1,5 +1,7 @@
 //! Decodes the instructions in a module's `Code` chunk.
 
+use smallvec::SmallVec;
+
 /// The number of operands of each instruction, indexed by opcode starting at 1, for OTP 25 to 29.
 const OPERANDS: &[u8; 193] = b"\
     \x01\x03\x00\x02\x03\x02\x02\x03\x02\x04\x05\x02\x03\x02\x03\x02\x01\x01\x00\x00\x00\x00\x02\x01\x01\
@@ -39,7 +41,7 @@ pub(super) mod opcode {
 #[derive(Clone, Debug)]
 pub(super) struct BeamInstruction<'b> {
     pub(super) number: u8,
-    pub(super) operands: Vec<Operand<'b>>,
+    pub(super) operands: SmallVec<[Operand<'b>; 3]>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -86,22 +88,27 @@ impl Operand<'_> {
 const INTEGER: u8 = 1;
 const X_REGISTER: u8 = 3;
 
-/// Decodes all instructions. Returns `None` if one of them is unknown, or the content is corrupt.
-pub(super) fn read(content: &[u8]) -> Option<Vec<BeamInstruction<'_>>> {
+/// Decodes the instructions that `keeps` selects by their opcode and operands. Returns `None` if any instruction is
+/// unknown, or the content is corrupt.
+pub(super) fn read(
+    content: &[u8],
+    mut keeps: impl FnMut(u8, &[Operand<'_>]) -> bool,
+) -> Option<Vec<BeamInstruction<'_>>> {
     let head = usize::try_from(u32::from_be_bytes(*content.first_chunk()?)).ok()?;
     let mut reader = Reader { rest: content.get(head.checked_add(4)?..)? };
-    let mut instructions = Vec::new();
+    let (mut instructions, mut operands) = (Vec::new(), Vec::new());
     loop {
         let number = reader.byte()?;
         if number == opcode::INT_CODE_END {
             return Some(instructions);
         }
-        let count = *OPERANDS.get(usize::from(number).checked_sub(1)?)?;
-        let mut operands = Vec::with_capacity(count.into());
-        for _ in 0..count {
+        operands.clear();
+        for _ in 0..*OPERANDS.get(usize::from(number).checked_sub(1)?)? {
             reader.operand(&mut operands)?;
         }
-        instructions.push(BeamInstruction { number, operands });
+        if keeps(number, &operands) {
+            instructions.push(BeamInstruction { number, operands: SmallVec::from_slice(&operands) });
+        }
     }
 }
 
@@ -142,19 +149,16 @@ impl<'b> Reader<'b> {
 
     /// Decodes an operand and appends it. A list appends its elements; lists do not contain lists.
     fn operand(&mut self, operands: &mut Vec<Operand<'b>>) -> Option<()> {
-        let before = self.rest;
-        let length = match self.value()? {
-            (7, Some(1)) => {
-                let length = self.plain()?;
-                operands.push(Operand::Plain(length));
-                length
-            }
-            (7, Some(3)) => self.plain()?.checked_mul(2)?,
-            _ => {
-                self.rest = before;
-                1
-            }
+        // The first bytes of an extended operand that is a list, and of one that is an allocation list.
+        let width = match self.rest.first()? {
+            0x17 => 1,
+            0x37 => 2,
+            _ => return self.single(operands),
         };
+        self.byte()?;
+        let length = self.plain()?;
+        operands.extend((width == 1).then_some(Operand::Plain(length)));
+        let length = length.checked_mul(width)?;
         (0..length).try_for_each(|_| self.single(operands))
     }
 

@@ -11,43 +11,57 @@ pub struct Interface {
     pub module: String,
     /// Empty if the module was stripped of its attributes.
     pub behaviours: BTreeSet<String>,
-    /// The functions of other modules that it calls by name.
-    pub imports: Vec<FunctionId>,
-    exports: Vec<(String, u64)>,
+    /// The atoms of a module and a function, and an arity.
+    imports: Vec<[u32; 3]>,
+    thunks: Vec<FunctionId>,
+    /// The atom of a function, its arity and its label.
+    exports: Vec<[u32; 3]>,
     atoms: Vec<String>,
 }
 
 impl Interface {
     pub(super) fn of(chunks: &Chunks<'_>, atoms: Vec<String>) -> Result<Self, BeamError> {
-        let name = |number| atom(&atoms, number).unwrap_or_default();
-        let import =
-            |[module, function, arity]: [u32; 3]| FunctionId::new(name(module), name(function), arity.into());
-        let export = |[function, arity, _label]: [u32; 3]| (name(function).to_owned(), arity.into());
         let literals = literal_table(chunks).unwrap_or_default();
         Ok(Self {
             module: atoms.first().ok_or(BeamError("no module name"))?.clone(),
             behaviours: behaviours(chunks),
-            imports: triples(chunks, b"ImpT").map(import).chain(thunks(&literals)).collect(),
-            exports: triples(chunks, b"ExpT").map(export).collect(),
+            imports: triples(chunks, b"ImpT").collect(),
+            thunks: thunks(&literals).collect(),
+            exports: triples(chunks, b"ExpT").collect(),
             atoms,
         })
     }
 
+    /// The functions of other modules that it calls by name: module, name and arity.
+    pub fn imports(&self) -> impl Iterator<Item = (&str, &str, u64)> {
+        let imports = self
+            .imports
+            .iter()
+            .map(|&[module, name, arity]| (self.atom(module), self.atom(name), arity.into()));
+        imports.chain(self.thunks.iter().map(|one| (one.module.as_str(), one.name.as_str(), one.arity)))
+    }
+
     #[must_use]
     pub fn exports(&self, name: &str, arity: u64) -> bool {
-        self.exports.iter().any(|export| export.0 == name && export.1 == arity)
+        self.exports.iter().any(|export| u64::from(export[1]) == arity && self.atom(export[0]) == name)
     }
 
     pub(crate) fn exports_any(&self, names: &[&str]) -> bool {
-        self.exports.iter().any(|(name, _)| names.contains(&name.as_str()))
+        self.exports.iter().any(|export| names.contains(&self.atom(export[0])))
     }
 
     pub(crate) fn exported(&self) -> impl Iterator<Item = FunctionId> {
-        self.exports.iter().map(|(name, arity)| FunctionId::new(&self.module, name, *arity))
+        self.exports
+            .iter()
+            .map(|&[name, arity, _]| FunctionId::new(&self.module, self.atom(name), arity.into()))
     }
 
     pub(crate) fn calls(&self, module: &str, name: &str) -> bool {
-        self.imports.iter().any(|import| import.module == module && import.name == name)
+        self.imports().any(|import| (import.0, import.1) == (module, name))
+    }
+
+    fn atom(&self, number: u32) -> &str {
+        atom(&self.atoms, number).unwrap_or_default()
     }
 
     /// Whether its instructions contain this atom. Literals are not searched.

@@ -11,6 +11,7 @@ mod instructions;
 mod interface;
 mod name;
 mod records;
+mod symbols;
 
 pub(crate) use body::{Bodies, Body, Keys};
 pub(crate) use calls::{Calls, reachable};
@@ -20,6 +21,7 @@ pub use interface::Interface;
 pub(crate) use name::is_elixir;
 pub use name::{FunctionId, source_name};
 pub use records::Records;
+pub(crate) use symbols::{BySymbol, Symbol, Symbols};
 
 use crate::ids::Digest;
 use crate::noise::Noise;
@@ -78,12 +80,20 @@ pub(crate) fn interface(content: &[u8]) -> Result<Interface, BeamError> {
     with_chunks(content, |chunks| Interface::of(chunks, atoms(chunks)?))
 }
 
-pub(crate) fn calls(content: &[u8]) -> Result<Calls, BeamError> {
-    with_code(content, Calls::of)
+pub(crate) fn calls(content: &[u8], symbols: &mut Symbols) -> Result<Calls, BeamError> {
+    with_chunks(content, |chunks| {
+        ModuleCode::read_calls(chunks, &atoms(chunks)?)
+            .and_then(|code| Calls::of(&code, symbols))
+            .ok_or(UNKNOWN_CODE)
+    })
 }
 
 pub(crate) fn bodies(content: &[u8], noise: Noise<'_>) -> Result<Bodies, BeamError> {
-    with_code(content, |code| Bodies::of(code, noise))
+    with_chunks(content, |chunks| {
+        ModuleCode::read(chunks, &atoms(chunks)?)
+            .and_then(|code| Bodies::of(&code, noise))
+            .ok_or(UNKNOWN_CODE)
+    })
 }
 
 /// `None` if the module has no Erlang debug information.
@@ -96,12 +106,6 @@ fn with_chunks<T>(
     read: impl FnOnce(&Chunks<'_>) -> Result<T, BeamError>,
 ) -> Result<T, BeamError> {
     read(&chunks(&unpack(content)?)?)
-}
-
-fn with_code<T>(content: &[u8], read: impl FnOnce(&ModuleCode<'_>) -> Option<T>) -> Result<T, BeamError> {
-    with_chunks(content, |chunks| {
-        ModuleCode::read(chunks, &atoms(chunks)?).as_ref().and_then(read).ok_or(UNKNOWN_CODE)
-    })
 }
 
 fn digest_of(chunks: &Chunks<'_>, of: &[&[u8; 4]]) -> Digest {

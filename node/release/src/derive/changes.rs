@@ -210,11 +210,9 @@ impl Changes {
     ) -> Result<(), ReleaseError> {
         let handler = FunctionId::new("sys", "handle_system_msg", 6);
         for (module, _) in
-            graph.interfaces.iter().filter(|(_, interface)| interface.imports.contains(&handler))
+            graph.interfaces.iter().filter(|(_, interface)| interface.calls(&handler.module, &handler.name))
         {
-            let calls = from.calls(module)?;
-            let loops = calls.callees.iter().filter(|(_, callees)| callees.contains(&handler));
-            self.system_loops.extend(loops.map(|(function, _)| function.clone()));
+            self.system_loops.extend(from.callers_in(module, |callee| *callee == handler)?);
         }
         Ok(())
     }

@@ -2,15 +2,31 @@
 
 use super::environment::resource;
 use super::program::Program;
-use crate::beam::{FunctionId, Interface, reachable};
+use crate::beam::{BySymbol, Calls, FunctionId, Interface, Symbol, reachable};
 use crate::info::{ReleaseError, elixir_providers};
 use crate::terms::consult_one;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use rustc_hash::{FxHashMap, FxHashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 /// A module that exports one of these is the callback module of a process.
 const PROCESS_CALLBACKS: [&str; 6] =
     ["start_link", "child_spec", "handle_call", "handle_cast", "handle_info", "callback_mode"];
+
+/// The names in [`Graph::root`].
+const ROOT_NAMES: [&str; 11] = [
+    "start",
+    "start_phase",
+    "load",
+    "child_spec",
+    "__sockets__",
+    "start_link",
+    "callback_mode",
+    "init",
+    "handle_continue",
+    "mount",
+    "on_mount",
+];
 
 /// Why a function runs only when something starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,20 +43,23 @@ pub(super) enum Root {
 
 /// The functions from which changed functions are reached, up to the first root on each path.
 #[derive(Default)]
-pub(super) struct Ancestors {
-    callees: BTreeMap<FunctionId, Vec<FunctionId>>,
-    pub(super) roots: BTreeMap<FunctionId, Root>,
+pub(super) struct Ancestors<'c> {
+    changed: Vec<(Symbol, &'c FunctionId)>,
+    callees: BySymbol<Symbol>,
+    pub(super) roots: BTreeMap<FunctionId, (Symbol, Root)>,
     /// Functions that are called again and again: callbacks, loops, and exports without a known caller.
-    pub(super) entries: Vec<FunctionId>,
+    pub(super) entries: Vec<Symbol>,
 }
 
-impl Ancestors {
-    /// These functions, and the ancestors that they call.
-    pub(super) fn below<'a>(
-        &'a self,
-        from: impl IntoIterator<Item = &'a FunctionId>,
-    ) -> BTreeSet<&'a FunctionId> {
-        reachable(from, |function| self.callees.get(function).into_iter().flatten())
+impl<'c> Ancestors<'c> {
+    /// The changed functions that these reach.
+    pub(super) fn changed_below(&self, from: impl IntoIterator<Item = Symbol>) -> BTreeSet<&'c FunctionId> {
+        let reached = reachable(from, |function| self.callees.get(function).iter().copied());
+        self.changed
+            .iter()
+            .filter(|(symbol, _)| reached.contains(symbol))
+            .map(|(_, function)| *function)
+            .collect()
     }
 }
 
@@ -51,21 +70,20 @@ pub(super) struct Graph<'g, 'p, 'r> {
     providers: Vec<String>,
     runtime_configuration: String,
     /// The modules that call each function from outside its module.
-    importers: HashMap<FunctionId, Vec<&'p str>>,
+    importers: BySymbol<&'p str>,
     /// Filled module by module, because most modules never reach a changed function.
-    callers: HashMap<FunctionId, Vec<FunctionId>>,
-    decoded: BTreeSet<String>,
+    callers: BySymbol<Symbol>,
+    /// The modules in `callers`.
+    decoded: FxHashMap<String, Rc<Calls>>,
 }
 
 impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
     pub(super) fn of(program: &'g Program<'p, 'r>) -> Result<Self, ReleaseError> {
-        let (mut interfaces, mut importers) = (BTreeMap::new(), HashMap::<_, Vec<_>>::new());
+        let (mut interfaces, mut importers) = (BTreeMap::new(), BySymbol::default());
         for &module in program.modules.keys() {
             let Some(interface) = program.interface(module)? else { continue };
-            for import in
-                interface.imports.iter().filter(|one| program.modules.contains_key(one.module.as_str()))
-            {
-                importers.entry(import.clone()).or_default().push(module);
+            for (other, name, arity) in interface.imports() {
+                importers.push(program.files.symbols.borrow_mut().of(other, name, arity), module);
             }
             interfaces.insert(module, interface);
         }
@@ -84,86 +102,100 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
             providers: configuration.iter().flat_map(elixir_providers).collect(),
             runtime_configuration: String::from_utf8_lossy(&runtime_configuration).into_owned(),
             importers,
-            callers: HashMap::new(),
-            decoded: BTreeSet::new(),
+            callers: BySymbol::default(),
+            decoded: FxHashMap::default(),
         })
     }
 
-    pub(super) fn ancestors(
+    pub(super) fn ancestors<'c>(
         &mut self,
-        changed: impl IntoIterator<Item = FunctionId>,
-    ) -> Result<Ancestors, ReleaseError> {
-        let (mut found, mut seen, mut next) =
-            (Ancestors::default(), BTreeSet::new(), Vec::from_iter(changed));
-        while let Some(function) = next.pop() {
-            if !seen.insert(function.clone()) {
+        changed: impl IntoIterator<Item = &'c FunctionId>,
+    ) -> Result<Ancestors<'c>, ReleaseError> {
+        let symbols = &self.program.files.symbols;
+        let changed = Vec::from_iter(changed.into_iter().map(|one| (symbols.borrow_mut().of_id(one), one)));
+        let mut next = Vec::from_iter(changed.iter().map(|(symbol, _)| *symbol));
+        let (mut found, mut seen) = (Ancestors { changed, ..Ancestors::default() }, FxHashSet::default());
+        while let Some(symbol) = next.pop() {
+            if !seen.insert(symbol) {
                 continue;
             }
+            let function = symbols.borrow().id(symbol);
             if let Some(root) = self.root(&function)? {
-                found.roots.insert(function, root);
+                found.roots.insert(function, (symbol, root));
                 continue;
             }
-            if self.program.calls(&function.module)?.is_loop(&function) {
-                found.entries.push(function);
+            if self.decode(&function.module)?.is_loop(symbol) {
+                found.entries.push(symbol);
                 continue;
             }
-            let callers = self.callers(&function)?;
-            // The other arities that Elixir generates for default arguments are often unused.
-            let callers: Vec<_> = match callers.iter().any(|caller| !is_variant(caller, &function)) {
-                true => self.without_unused_variants(callers, &function)?,
-                false => callers,
-            };
-            if self.is_exported(&function) && (callers.is_empty() || function.name.starts_with("handle_")) {
-                found.entries.push(function.clone());
+            let callers = self.used_callers(symbol)?;
+            if (callers.is_empty() || function.name.starts_with("handle_"))
+                && self.exporter(&function).is_some()
+            {
+                found.entries.push(symbol);
             }
             for caller in callers {
-                found.callees.entry(caller.clone()).or_default().push(function.clone());
+                found.callees.push(caller, symbol);
                 next.push(caller);
             }
         }
         Ok(found)
     }
 
-    fn without_unused_variants(
-        &mut self,
-        callers: Vec<FunctionId>,
-        function: &FunctionId,
-    ) -> Result<Vec<FunctionId>, ReleaseError> {
+    /// The other arities that Elixir generates for default arguments are often unused.
+    fn used_callers(&mut self, function: Symbol) -> Result<Vec<Symbol>, ReleaseError> {
+        let symbols = &self.program.files.symbols;
+        let is_variant = |caller: &Symbol| symbols.borrow().have_one_name(*caller, function);
+        let callers = self.callers(function)?;
+        if callers.iter().all(is_variant) {
+            return Ok(callers);
+        }
         let mut used = Vec::new();
         for caller in callers {
-            if !is_variant(&caller, function) || !self.callers(&caller)?.is_empty() {
+            if !is_variant(&caller) || !self.callers(caller)?.is_empty() {
                 used.push(caller);
             }
         }
         Ok(used)
     }
 
-    fn callers(&mut self, function: &FunctionId) -> Result<Vec<FunctionId>, ReleaseError> {
-        let importers = self.importers.get(function).cloned().unwrap_or_default();
-        for module in importers.into_iter().chain([function.module.as_str()]) {
-            if self.decoded.contains(module) {
-                continue;
-            }
-            self.decoded.insert(module.to_owned());
-            for (caller, callees) in &self.program.calls(module)?.callees {
-                let is_own = |callee: &&FunctionId| self.interfaces.contains_key(callee.module.as_str());
-                for callee in callees.iter().filter(is_own).filter(|callee| *callee != caller) {
-                    self.callers.entry(callee.clone()).or_default().push(caller.clone());
-                }
-            }
+    /// The function's own module must be decoded.
+    fn callers(&mut self, function: Symbol) -> Result<Vec<Symbol>, ReleaseError> {
+        for module in self.importers.get(function).to_vec() {
+            self.decode(module)?;
         }
-        Ok(self.callers.get(function).cloned().unwrap_or_default())
+        Ok(self.callers.get(function).to_vec())
     }
 
-    fn is_exported(&self, function: &FunctionId) -> bool {
+    fn decode(&mut self, module: &str) -> Result<Rc<Calls>, ReleaseError> {
+        if let Some(calls) = self.decoded.get(module) {
+            return Ok(Rc::clone(calls));
+        }
+        let calls = self.program.calls(module)?;
+        for (caller, callees) in &calls.callees {
+            for callee in callees.iter().filter(|callee| *callee != caller) {
+                self.callers.push(*callee, *caller);
+            }
+        }
+        self.decoded.insert(module.to_owned(), Rc::clone(&calls));
+        Ok(calls)
+    }
+
+    /// The function's module, if that exports it.
+    fn exporter(&self, function: &FunctionId) -> Option<&Rc<Interface>> {
         self.interfaces
             .get(function.module.as_str())
-            .is_some_and(|one| one.exports(&function.name, function.arity))
+            .filter(|one| one.exports(&function.name, function.arity))
     }
 
     fn root(&self, function: &FunctionId) -> Result<Option<Root>, ReleaseError> {
-        let module = self.interfaces.get(function.module.as_str());
-        let Some(module) = module.filter(|_| self.is_exported(function)) else { return Ok(None) };
+        // Most functions are ruled out by their name alone.
+        if !ROOT_NAMES.contains(&function.name.as_str())
+            && !self.runtime_configuration.contains(&function.name)
+        {
+            return Ok(None);
+        }
+        let Some(module) = self.exporter(function) else { return Ok(None) };
         let process = if module.supervises() { Root::Supervisor } else { Root::Process };
         let is_process = module.supervises() || module.is_hosted() || module.exports_any(&PROCESS_CALLBACKS);
         let name = function.to_string();
@@ -206,11 +238,12 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
             // Code that names a server may only pass it to a supervisor as a template.
             let is_counted = module.is_lasting_server();
             started.extend(root.filter(|_| !is_counted).map(|_| function.module.clone()));
-            let calls = self.program.calls(&function.module)?;
-            if root == Some(Root::Process) || calls.is_loop(&function) || !seen.insert(function.clone()) {
+            let (calls, symbols) = (self.program.calls(&function.module)?, &self.program.files.symbols);
+            let symbol = symbols.borrow_mut().of_id(&function);
+            if root == Some(Root::Process) || calls.is_loop(symbol) || !seen.insert(symbol) {
                 continue;
             }
-            next.extend(calls.callees.get(&function).into_iter().flatten().cloned());
+            next.extend(calls.of_function(symbol).map(|callee| symbols.borrow().id(callee)));
             next.extend(module.exported().filter(|one| root == Some(Root::Supervisor) && one.name == "init"));
             let bodies = self.program.bodies(&function.module)?;
             // Such a supervisor names a template for children, and starts none.
@@ -225,8 +258,4 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
         }
         Ok(started)
     }
-}
-
-fn is_variant(one: &FunctionId, other: &FunctionId) -> bool {
-    one.module == other.module && one.name == other.name
 }

@@ -1,13 +1,14 @@
 //! The modules of a release, parsed on demand and only as far as needed.
 
 use super::build::BuildInfo;
-use crate::beam::{self, BeamError, Bodies, Calls, Interface, Records};
+use crate::beam::{self, BeamError, Bodies, Calls, FunctionId, Interface, Records, Symbols};
 use crate::ids::{ApplicationName, Digest};
 use crate::info::{ReleaseError, ReleaseInfo, content};
 use crate::manifest::{EntryKind, Manifest, ManifestEntry};
 use crate::noise::Noise;
+use rustc_hash::FxHashMap;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::Rc;
 
@@ -72,21 +73,22 @@ pub struct Release<'r> {
 /// Returns an entry's content, verified against its manifest.
 pub(super) type ReadEntry<'r> = &'r mut dyn FnMut(&ManifestEntry) -> io::Result<Vec<u8>>;
 
-type Cache<T> = RefCell<HashMap<Digest, Option<Rc<T>>>>;
+type Cache<T> = RefCell<FxHashMap<Digest, Option<Rc<T>>>>;
 
 /// Reads the files of both releases. Most modules are the same in both, so results are cached by content.
 pub(super) struct Files<'r> {
     read: RefCell<ReadEntry<'r>>,
     interfaces: Cache<Interface>,
     calls: Cache<Calls>,
+    pub(super) symbols: RefCell<Symbols>,
     bodies: Cache<Bodies>,
     unreadable: RefCell<BTreeSet<String>>,
 }
 
 impl<'r> Files<'r> {
     pub(super) fn new(read: ReadEntry<'r>) -> Self {
-        let (interfaces, calls, bodies, unreadable) = Default::default();
-        Self { read: RefCell::new(read), interfaces, calls, bodies, unreadable }
+        let (interfaces, calls, symbols, bodies, unreadable) = Default::default();
+        Self { read: RefCell::new(read), interfaces, calls, symbols, bodies, unreadable }
     }
 
     /// The modules that were needed so far and could not be parsed.
@@ -161,7 +163,22 @@ impl<'p, 'r> Program<'p, 'r> {
     }
 
     pub(super) fn calls(&self, module: &str) -> Result<Rc<Calls>, ReleaseError> {
-        Ok(self.parsed(&self.files.calls, module, beam::calls)?.unwrap_or_default())
+        let parse = |content: &[u8]| beam::calls(content, &mut self.files.symbols.borrow_mut());
+        Ok(self.parsed(&self.files.calls, module, parse)?.unwrap_or_default())
+    }
+
+    /// The functions of a module that call one that `is_wanted` selects.
+    pub(super) fn callers_in(
+        &self,
+        module: &str,
+        is_wanted: impl Fn(&FunctionId) -> bool,
+    ) -> Result<BTreeSet<FunctionId>, ReleaseError> {
+        let (calls, symbols) = (self.calls(module)?, self.files.symbols.borrow());
+        let callers = calls
+            .callees
+            .iter()
+            .filter(|(_, callees)| callees.iter().any(|one| is_wanted(&symbols.id(*one))));
+        Ok(callers.map(|(caller, _)| symbols.id(*caller)).collect())
     }
 
     /// Empty if the release has no such module.

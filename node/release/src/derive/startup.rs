@@ -44,26 +44,28 @@ impl Startup {
         let mut causes = readers(program, graph, files)?;
         let changed = modules.iter().flat_map(|module| module.changed_functions());
         causes.extend(changed.map(|function| (function.clone(), format!("{function} changed"))));
-        let ancestors = graph.ancestors(causes.keys().cloned())?;
-        let runs_again = ancestors.below(&ancestors.entries);
+        let ancestors = graph.ancestors(causes.keys())?;
+        let runs_again = ancestors.changed_below(ancestors.entries.iter().copied());
         let started = if ancestors.roots.is_empty() { BTreeSet::new() } else { graph.started_at_boot()? };
         let application =
             |function: &FunctionId| program.modules.get(function.module.as_str()).map(|one| &one.application);
         let mut startup = Self::default();
-        for (function, &root) in &ancestors.roots {
+        for (function, &(symbol, root)) in &ancestors.roots {
             // A process that keeps a result of shared code has simply kept its state. Children are not state, so there
             // the application's own code counts even if it is shared.
             let counts = |cause: &&FunctionId| {
                 let decides_children =
                     root <= Root::Supervisor && application(cause) == application(function);
-                causes.contains_key(*cause) && (decides_children || !runs_again.contains(*cause))
+                decides_children || !runs_again.contains(*cause)
             };
             let is_converted = root == Root::Process
                 && function.name != "start_link"
                 && converted.contains(&function.module);
             // Its processes cannot be counted, so assume that it has some.
             let is_hosted = graph.interfaces.get(function.module.as_str()).is_some_and(|one| one.is_hosted());
-            for cause in ancestors.below([function]).into_iter().filter(counts).filter(|_| !is_converted) {
+            for cause in
+                ancestors.changed_below([symbol]).into_iter().filter(counts).filter(|_| !is_converted)
+            {
                 if root == Root::Mount {
                     startup.remounts.insert(function.module.clone());
                     continue;
@@ -116,10 +118,7 @@ fn readers(
             }
             let finds_priv =
                 |callee: &FunctionId| ["priv_dir", "app_dir", "lib_dir"].contains(&callee.name.as_str());
-            let calls = program.calls(module)?;
-            looks_up.extend(
-                calls.callees.iter().filter(|(_, to)| to.iter().any(finds_priv)).map(|(one, _)| one.clone()),
-            );
+            looks_up.extend(program.callers_in(module, finds_priv)?);
         }
         for PrivateFile { path, .. } in files.iter().filter(|file| file.application.name == *application) {
             let is_suspect = !NOT_READ_AT_START.iter().any(|directory| path.starts_with(directory));

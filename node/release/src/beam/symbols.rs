@@ -1,0 +1,70 @@
+//! Numbers for the functions of a call graph. A large release has a hundred thousand, and comparing and copying their
+//! names would take most of the analysis.
+
+use super::name::FunctionId;
+use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
+use std::rc::Rc;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Symbol(usize);
+
+/// The numbers of a module's name and a function's, and the arity.
+type Key = (usize, usize, u64);
+
+#[derive(Default)]
+pub(crate) struct Symbols {
+    names: Vec<Rc<str>>,
+    name_numbers: FxHashMap<Rc<str>, usize>,
+    functions: Vec<Key>,
+    symbols: FxHashMap<Key, Symbol>,
+}
+
+impl Symbols {
+    pub(crate) fn of(&mut self, module: &str, name: &str, arity: u64) -> Symbol {
+        let key = (self.number(module), self.number(name), arity);
+        *self.symbols.entry(key).or_insert_with(|| {
+            self.functions.push(key);
+            Symbol(self.functions.len() - 1)
+        })
+    }
+
+    pub(crate) fn of_id(&mut self, FunctionId { module, name, arity }: &FunctionId) -> Symbol {
+        self.of(module, name, *arity)
+    }
+
+    pub(crate) fn id(&self, symbol: Symbol) -> FunctionId {
+        let (module, name, arity) = self.functions[symbol.0];
+        FunctionId::new(&self.names[module], &self.names[name], arity)
+    }
+
+    /// Whether the two differ at most in their arity.
+    pub(crate) fn have_one_name(&self, one: Symbol, other: Symbol) -> bool {
+        let (one, other) = (self.functions[one.0], self.functions[other.0]);
+        (one.0, one.1) == (other.0, other.1)
+    }
+
+    fn number(&mut self, name: &str) -> usize {
+        self.name_numbers.get(name).copied().unwrap_or_else(|| {
+            let (name, number) = (Rc::<str>::from(name), self.names.len());
+            self.names.push(Rc::clone(&name));
+            self.name_numbers.insert(name, number);
+            number
+        })
+    }
+}
+
+/// A list for each symbol. Most lists have one or two items.
+#[derive(Default)]
+pub(crate) struct BySymbol<T>(Vec<SmallVec<[T; 2]>>);
+
+impl<T> BySymbol<T> {
+    pub(crate) fn push(&mut self, symbol: Symbol, item: T) {
+        self.0.resize_with(self.0.len().max(symbol.0 + 1), SmallVec::new);
+        self.0[symbol.0].push(item);
+    }
+
+    pub(crate) fn get(&self, symbol: Symbol) -> &[T] {
+        self.0.get(symbol.0).map_or(&[], SmallVec::as_slice)
+    }
+}
