@@ -100,3 +100,33 @@ pub(super) fn thunks(encoded: &[u8]) -> impl Iterator<Item = FunctionId> {
         _ => None,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::beam::chunks::{atoms, chunks, unpack};
+    use std::process::Command;
+
+    #[test]
+    fn skipping_instructions_changes_no_call() {
+        let find = "for app <- [:stdlib, :elixir], do: IO.puts(:code.lib_dir(app))";
+        let found = Command::new("elixir").args(["-e", find]).output().unwrap().stdout;
+        let directories = String::from_utf8(found).unwrap();
+        let files =
+            directories.lines().flat_map(|one| std::fs::read_dir(format!("{one}/ebin")).unwrap().take(40));
+        let beams = files
+            .map(|file| file.unwrap().path())
+            .filter(|path| path.extension().is_some_and(|end| end == "beam"));
+        let mut compared = 0;
+        for path in beams {
+            let content = unpack(&std::fs::read(&path).unwrap()).unwrap();
+            let (chunks, mut symbols) = (chunks(&content).unwrap(), Symbols::default());
+            let atoms = atoms(&chunks).unwrap();
+            let [all, some] = [ModuleCode::read(&chunks, &atoms), ModuleCode::read_calls(&chunks, &atoms)]
+                .map(|code| Calls::of(&code.unwrap(), &mut symbols).unwrap());
+            assert!(all.callees == some.callees && all.waiting == some.waiting, "{}", path.display());
+            compared += 1;
+        }
+        assert!(compared > 70);
+    }
+}

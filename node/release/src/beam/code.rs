@@ -78,10 +78,10 @@ impl<'b> ModuleCode<'b> {
 
     /// Like `read`, with only the instructions that matter for calls. Of the labels, it keeps each function's entry.
     pub(super) fn read_calls(chunks: &Chunks<'b>, atoms: &'b [String]) -> Option<Self> {
-        let mut previous = 0;
+        let mut is_at_entry = false;
         let keeps = |number, operands: &[Operand<'_>]| {
-            let is_entry = std::mem::replace(&mut previous, number) == opcode::FUNC_INFO;
-            is_entry
+            is_at_entry |= number == opcode::FUNC_INFO;
+            (number == opcode::LABEL && std::mem::take(&mut is_at_entry))
                 || number == opcode::FUNC_INFO
                 || [&opcode::CALLS[..], &opcode::WAITS, &FUNS].iter().any(|kind| kind.contains(&number))
                 || IMPORTS.iter().any(|(import, _)| *import == number)
@@ -105,12 +105,13 @@ impl<'b> ModuleCode<'b> {
             literals: literals(&literal_table(chunks)?)?,
         };
         // The labels before `func_info` belong to the same function: calls that match no clause jump there.
-        let mut labels = Vec::new();
+        let (mut labels, mut is_at_entry) = (Vec::new(), false);
         for instruction in instructions {
             match (instruction.number, instruction.operands.as_slice()) {
-                (opcode::LABEL, _) => labels.push(instruction),
+                (opcode::LABEL, _) if !std::mem::take(&mut is_at_entry) => labels.push(instruction),
                 (opcode::FUNC_INFO, [_, name, arity]) => {
                     let (name, arity) = (code.atom(name.number()?)?, arity.number()?);
+                    is_at_entry = true;
                     code.functions.push(FunctionCode {
                         name,
                         arity,
