@@ -1,4 +1,4 @@
-%% A temporary child, which its supervisor forgets when it stops. Only the probes call it, so it can be restarted.
+%% A temporary child, whose arguments its supervisor does not keep.
 -module(shop_office_hours).
 -behaviour(gen_server).
 -export([start_link/0, text/0]).

@@ -15,7 +15,15 @@ find(Names) ->
     [#{name => Name, supervisor => Supervisor, id => Id, pid => Pid}
      || Supervisor <- erlang:processes(), is_supervisor(Supervisor),
         {Id, Pid, _Type, _Modules} <- children(Supervisor), is_atom(Id),
-        Name <- Names, lists:member(atom_to_binary(Id), [Name, iolist_to_binary(["Elixir.", Name])])].
+        Name <- Names, lists:member(atom_to_binary(Id), [Name, iolist_to_binary(["Elixir.", Name])]),
+        can_restart(Supervisor, Id)].
+
+%% A supervisor does not keep the arguments of a temporary child.
+can_restart(Supervisor, Id) ->
+    case unless_gone(fun() -> supervisor:get_childspec(Supervisor, Id) end) of
+        {ok, #{restart := Restart}} -> Restart =/= temporary;
+        _Gone -> false
+    end.
 
 %% The processes that a restart of the child replaces.
 -spec processes(child()) -> [pid()].
@@ -31,25 +39,12 @@ below(_NotRunning) ->
 -spec restart([binary()]) -> [binary()].
 restart(Names) ->
     %% A supervisor lists its newest child first.
-    Stopped = [{Child, Spec} || Child <- find(Names), {ok, Spec} <- [stop(Child)]],
+    Stopped = [Child || Child <- find(Names), control(terminate_child, Child) =:= ok],
     [iolist_to_binary(["cannot restart the child ", Name, ": ", relupd_processes:printed(Reason)])
-     || {#{name := Name} = Child, Spec} <- lists:reverse(Stopped), {error, Reason} <- [start(Child, Spec)]].
+     || #{name := Name} = Child <- lists:reverse(Stopped), {error, Reason} <- [control(restart_child, Child)]].
 
-stop(#{supervisor := Supervisor, id := Id}) ->
-    unless_gone(fun() ->
-        Spec = supervisor:get_childspec(Supervisor, Id),
-        _ = supervisor:terminate_child(Supervisor, Id),
-        Spec
-    end).
-
-start(#{supervisor := Supervisor, id := Id}, Spec) ->
-    unless_gone(fun() ->
-        case supervisor:restart_child(Supervisor, Id) of
-            %% A supervisor forgets a temporary child when it stops.
-            {error, not_found} -> supervisor:start_child(Supervisor, Spec);
-            Other -> Other
-        end
-    end).
+control(Function, #{supervisor := Supervisor, id := Id}) ->
+    unless_gone(fun() -> supervisor:Function(Supervisor, Id) end).
 
 %% A child below another listed child is restarted with it.
 unless_gone(Fun) ->

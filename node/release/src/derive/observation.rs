@@ -11,7 +11,7 @@ pub struct Observation {
     pub unconvertible: BTreeSet<String>,
     /// The modules of the processes that `restart_children` replaces.
     pub restarted: BTreeSet<String>,
-    /// The names in `restart_children` that no supervisor has.
+    /// The names in `restart_children` that no supervisor has, or only as a temporary child.
     pub unknown_children: Vec<String>,
     pub shapes: Vec<HeldShape>,
     pub funs: Vec<HeldFun>,

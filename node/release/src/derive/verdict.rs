@@ -211,7 +211,7 @@ impl Judge<'_> {
             opaque.iter().map(|(module, count)| format!("{} in {}", processes(*count), source_name(module)));
         let unknown = unknown_children
             .iter()
-            .map(|name| format!("{name} in `restart_children`, which no supervisor has"));
+            .map(|name| format!("{name} in `restart_children`, which no supervisor can restart"));
         unknown.chain(skipped.iter().cloned()).chain(opaque).collect()
     }
 }
