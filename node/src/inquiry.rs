@@ -69,9 +69,7 @@ impl Inquiries {
         let answer = if node == self.me {
             self.answer(question).await
         } else {
-            let question = question.encode_to_vec();
-            let answer = self.peers.ask(node, Protocol::Apps, &question, MESSAGE_LIMIT, TIMEOUT).await?;
-            AppAnswer::decode(answer).map_err(|_| InquiryError::Unreadable)?
+            ask_peer(&self.peers, node, &question).await?
         };
         if answer.refused.is_empty() { Ok(answer) } else { Err(InquiryError::Refused(answer.refused)) }
     }
@@ -107,6 +105,16 @@ impl Inquiries {
             tracing::debug!(%peer, %error, "app query was interrupted");
         }
     }
+}
+
+/// The response of another node, which may be a refusal.
+pub(crate) async fn ask_peer(
+    peers: &Peers,
+    node: NodeId,
+    question: &AppQuestion,
+) -> Result<AppAnswer, InquiryError> {
+    let answer = peers.ask(node, Protocol::Apps, &question.encode_to_vec(), MESSAGE_LIMIT, TIMEOUT).await?;
+    AppAnswer::decode(answer).map_err(|_| InquiryError::Unreadable)
 }
 
 #[async_trait]

@@ -7,6 +7,7 @@ mod apps;
 pub mod cluster;
 pub mod config;
 pub mod daemon;
+mod gates;
 pub mod health;
 pub mod history;
 pub mod inquiry;

@@ -4,7 +4,7 @@ use super::plan::{Grouped, checks_text, ending, node_name, purpose};
 use crate::connection::present;
 use crate::exit::Exit;
 use crate::human;
-use crate::output::{fields, table, with_hints};
+use crate::output::{fields, one_line, table, with_hints};
 use jiff::Timestamp;
 use relupd_proto::api::v1;
 
@@ -66,7 +66,15 @@ fn headline(rollout: &v1::RolloutSummary, now: Timestamp) -> String {
 /// The reason for the current phase, if any, with its label.
 fn reason(rollout: &v1::RolloutSummary) -> Option<(&'static str, String)> {
     let name = if rollout.phase() == v1::Phase::Committing { "state" } else { "reason" };
-    (!rollout.reason.is_empty()).then(|| (name, with_hints(&rollout.reason)))
+    (!rollout.reason.is_empty()).then(|| (name, with_crash(rollout, &with_hints(&rollout.reason))))
+}
+
+/// Moves the crash that halted the rollout to a line of its own.
+pub(super) fn with_crash(rollout: &v1::RolloutSummary, text: &str) -> String {
+    match rollout.finding.as_ref().map(|finding| one_line(&finding.crash)) {
+        Some(crash) if !crash.is_empty() => text.replacen(&format!(": {crash}"), &format!("\n  {crash}"), 1),
+        Some(_) | None => text.to_owned(),
+    }
 }
 
 /// The summary, then each node, then the next steps.
@@ -91,6 +99,7 @@ pub(super) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool)
         parts.push(progress_text(&rollout.nodes));
     }
     parts.extend(rollout.summary.as_ref().and_then(|summary| leaving_text(summary, &rollout.leaving)));
+    parts.extend(warnings_text(&rollout.nodes));
     parts.extend(cost_table(&rollout.nodes));
     let checks = rollout.nodes.iter().map(|node| (node.node_name.as_str(), node.checks.as_slice()));
     if let Some(text) = checks_text(checks, verbose).filter(|_| !only_remedies) {
@@ -164,6 +173,14 @@ fn progress_text(nodes: &[v1::NodeProgress]) -> String {
         Some(details) => format!("{}\n\n{details}", table.text()),
         None => table.text(),
     }
+}
+
+fn warnings_text(nodes: &[v1::NodeProgress]) -> Option<String> {
+    let mut warnings = Grouped::default();
+    for node in nodes {
+        node.warnings.iter().for_each(|warning| warnings.add(warning.text.clone(), &node.node_name));
+    }
+    Some(format!("warnings:\n{}", warnings.text()?))
 }
 
 /// Hot upgrade timings, for the nodes that measured them.

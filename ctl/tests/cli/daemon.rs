@@ -130,6 +130,7 @@ service! { AppService {
     diff_app(DiffAppRequest) -> DiffAppResponse,
     remove_app(RemoveAppRequest) -> RemoveAppResponse,
     list_peers(ListPeersRequest) -> ListPeersResponse,
+    list_errors(ListErrorsRequest) -> ListErrorsResponse,
     list_dumps(ListDumpsRequest) -> ListDumpsResponse,
     read_dump(ReadDumpRequest) -> ReadDumpResponse,
 }

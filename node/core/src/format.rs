@@ -92,6 +92,8 @@ pub enum Change {
     CatchUpFirst,
     /// Relups can be derived, and a relup that would leave changes out is not used.
     DerivedRelups,
+    /// Crashes, rates and Prometheus checks can fail an upgraded node.
+    Gates,
 }
 
 impl Change {
@@ -112,7 +114,9 @@ impl Change {
             | Self::Consoles
             | Self::Slots
             | Self::Journal => Format::OF_0_2,
-            Self::QuorumGuard | Self::DataChecks | Self::CatchUpFirst | Self::DerivedRelups => Format::OF_0_3,
+            Self::QuorumGuard | Self::DataChecks | Self::CatchUpFirst | Self::DerivedRelups | Self::Gates => {
+                Format::OF_0_3
+            }
         }
     }
 }

@@ -6,6 +6,7 @@ pub mod check_names;
 pub mod clock;
 pub mod driver;
 pub mod format;
+pub mod gates;
 pub mod health;
 pub mod hint;
 pub mod ids;

@@ -131,6 +131,7 @@ pub fn spec() -> AppSpec {
             checks: vec![],
         },
         upgrade: UpgradePolicy {
+            gates: None,
             method: MethodPolicy::Auto,
             canary: 0,
             promote: Promote::Auto,

@@ -1,6 +1,7 @@
 //! Queries an app's VM on behalf of operators. Queries are not driver steps, so they never wait for one.
 
 use crate::audit::{CookieStrength, DistributionFacts, VmFacts};
+use crate::collector;
 use crate::driver::ErlangDriver;
 use crate::launcher::inspect::ProcessFacts;
 use crate::launcher::managed::ADDRESS_FLAG;
@@ -9,6 +10,7 @@ use crate::vm::{VmClient, member};
 use jiff::Timestamp;
 use relupd_core::chain;
 use relupd_core::driver::DriverError;
+use relupd_core::gates::Sample;
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_host::service::job::Job;
@@ -77,6 +79,11 @@ impl AppVm {
     #[must_use]
     pub fn slot(&self) -> Slot {
         self.link.slot()
+    }
+
+    /// What happened in the VM since the last sample, or why that is unknown.
+    pub async fn sample(&self) -> Result<Sample, String> {
+        collector::sample(&self.link).await
     }
 
     /// Whether something in the VM listens on this port.

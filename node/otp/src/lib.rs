@@ -2,6 +2,7 @@
 
 pub mod app_vm;
 pub mod audit;
+pub mod collector;
 mod commit;
 mod configuration;
 mod console;

@@ -144,6 +144,7 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
             }],
         },
         upgrade: UpgradePolicy {
+            gates: None,
             method: pick(
                 random,
                 &[MethodPolicy::Auto, MethodPolicy::Auto, MethodPolicy::Hot, MethodPolicy::Restart],

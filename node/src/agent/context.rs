@@ -5,6 +5,7 @@ use crate::telemetry::Metrics;
 use async_trait::async_trait;
 use relupd_core::agent::{ContextError, Trouble};
 use relupd_core::driver::Check;
+use relupd_core::gates::{Activity, Judgement};
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::spec::AppSpec;
 use relupd_core::state::command::Command;
@@ -27,6 +28,9 @@ pub struct OpenedApp {
     pub health: watch::Receiver<Health>,
     /// Names of settings that have changed on this host since the VM started.
     pub differs: watch::Receiver<BTreeSet<String>>,
+    /// Tells the app's monitor what its samples mean.
+    pub activity: watch::Sender<Activity>,
+    pub judgement: watch::Receiver<Option<Arc<Judgement>>>,
 }
 
 #[async_trait]

@@ -15,6 +15,7 @@ use relupd_core::agent::outcome::Ended;
 use relupd_core::agent::work::{NextTask, Task, TaskResult, Work};
 use relupd_core::chain;
 use relupd_core::driver::{Check, CheckResult, Liveness, Revision};
+use relupd_core::gates::{Activity, Judgement};
 use relupd_core::ids::{AppName, BootNonce, Generation, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{Assignment, Order};
@@ -42,6 +43,8 @@ pub(super) struct Worker {
     liveness: watch::Receiver<Liveness>,
     health: watch::Receiver<Health>,
     differs: watch::Receiver<BTreeSet<String>>,
+    activity: watch::Sender<Activity>,
+    judgement: watch::Receiver<Option<Arc<Judgement>>>,
     metrics: Metrics,
     span: Span,
     /// The generation of the order in `span`.
@@ -90,7 +93,7 @@ impl Worker {
             Some((app.spec.clone(), newest.map(|assignment| assignment.generation)))
         });
         let Some((spec, newest)) = found else { return Ok(None) };
-        let OpenedApp { driver, health, differs } = context.open(&spec)?;
+        let OpenedApp { driver, health, differs, activity, judgement } = context.open(&spec)?;
         let file = LedgerFile::new(&context.state_directory(), app);
         let (entry, problem) = file.load(newest)?;
         if let Some(problem) = problem {
@@ -116,6 +119,8 @@ impl Worker {
             liveness,
             health,
             differs,
+            activity,
+            judgement,
             metrics: context.metrics(),
             span: node_step(app, context.node(), None),
             generation: None,
@@ -155,6 +160,10 @@ impl Worker {
             Some(answer) => self.work.answer(answer, &snapshot),
             None => self.work.look(&snapshot),
         });
+        let activity = self.work.core().activity(&snapshot);
+        if *self.activity.borrow() != activity {
+            self.activity.send_replace(activity);
+        }
         if self.work.prompts_health() {
             self.context.prompt_health(&self.app);
         }
@@ -191,6 +200,7 @@ impl Worker {
         let snapshot = Snapshot {
             state: self.state.borrow_and_update().as_seen_by(self.context.node()),
             health: self.health.borrow_and_update().clone(),
+            judgement: self.judgement.borrow_and_update().clone(),
             liveness: self.liveness.borrow_and_update().clone(),
             contact_age: self.context.contact_age(now),
             differs: self.differs.borrow_and_update().clone(),
@@ -215,6 +225,7 @@ impl Worker {
             () = pushed(&mut self.liveness) => {}
             () = pushed(&mut self.health) => {}
             () = pushed(&mut self.differs) => {}
+            () = pushed(&mut self.judgement) => {}
             () = reach(until) => {}
         }
     }

@@ -10,6 +10,7 @@ use super::variables::{until_reported, watch_variables};
 use crate::agent::{AgentContext, ContextError, OpenedApp, Trouble};
 use crate::cluster::{Cluster, QuorumContact};
 use crate::config::Settings;
+use crate::gates::{AppMonitor, MonitorContext};
 use crate::health::{RunningHealth, after_start};
 use crate::releases::NodeReleases;
 use crate::telemetry::Metrics;
@@ -17,6 +18,7 @@ use async_trait::async_trait;
 use relupd_core::chain;
 use relupd_core::driver::Check;
 use relupd_core::format::Change;
+use relupd_core::gates::Activity;
 use relupd_core::ids::{AppName, NodeId, SettingsId};
 use relupd_core::spec::{AppSpec, DriverKind, ResolvedSpec, Task};
 use relupd_core::state::actor::Actor;
@@ -55,22 +57,36 @@ pub(crate) struct HostContext {
     /// The settings of open apps.
     local: watch::Sender<BTreeMap<AppName, Weak<LocalSettings>>>,
     troubles: watch::Sender<HostProblems>,
+    monitoring: MonitorContext,
+    monitors: watch::Sender<BTreeMap<AppName, Arc<AppMonitor>>>,
 }
 
 impl HostContext {
     pub(crate) fn new(
         node: NodeSettings,
-        releases: Arc<NodeReleases>,
+        monitoring: MonitorContext,
         bus: SystemBus,
         contact: QuorumContact,
-        metrics: Metrics,
         open: OpenDrivers,
         troubles: watch::Sender<HostProblems>,
     ) -> Self {
-        let (settings, cluster) = (Arc::clone(&node.node), node.cluster.clone());
+        let MonitorContext { settings, cluster, releases, metrics, .. } = monitoring.clone();
         let drivers = Drivers::new(Arc::clone(&settings), Arc::clone(&releases), bus);
-        let local = watch::Sender::new(BTreeMap::new());
-        Self { settings, cluster, node, releases, contact, metrics, drivers, open, local, troubles }
+        let (local, monitors) = Default::default();
+        Self {
+            settings,
+            cluster,
+            node,
+            releases,
+            contact,
+            metrics,
+            drivers,
+            open,
+            local,
+            troubles,
+            monitoring,
+            monitors,
+        }
     }
 
     fn try_open(&self, spec: &AppSpec) -> Result<OpenedApp, Box<dyn Error + Send + Sync>> {
@@ -117,6 +133,10 @@ impl HostContext {
         };
         let open = CancellationToken::new();
         tokio::spawn(open.clone().run_until_cancelled_owned(reporter.run()));
+        let ((activity, activities), (judged, judgement)) =
+            (watch::channel(Activity::Unknown), watch::channel(None));
+        let monitor = self.open_monitor(&app.name, local.vm.clone());
+        tokio::spawn(open.clone().run_until_cancelled_owned(monitor.run(activities, judged)));
         let erlang = erlang.as_ref().map(Arc::downgrade);
         if let Some(erlang) = &erlang {
             let redirect = keep_redirect(app.name.clone(), erlang.clone(), backend.liveness());
@@ -135,7 +155,19 @@ impl HostContext {
             tokio::spawn(follow_checks(Arc::clone(&local)));
             tokio::spawn(watch_variables(local, Arc::downgrade(&driver), changed, self.troubles.clone()));
         }
-        Ok(OpenedApp { driver, health, differs })
+        Ok(OpenedApp { driver, health, differs, activity, judgement })
+    }
+
+    fn open_monitor(&self, app: &AppName, vm: Option<Arc<AppVm>>) -> Arc<AppMonitor> {
+        let earlier = self.monitor(app);
+        let monitor =
+            Arc::new(AppMonitor::open(self.monitoring.clone(), app.clone(), vm, earlier.as_deref()));
+        self.monitors.send_modify(|all| drop(all.insert(app.clone(), Arc::clone(&monitor))));
+        monitor
+    }
+
+    pub(super) fn monitor(&self, app: &AppName) -> Option<Arc<AppMonitor>> {
+        self.monitors.borrow().get(app).cloned()
     }
 
     /// The task runner and the tasks for a rollout with this spec.

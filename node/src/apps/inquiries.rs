@@ -5,6 +5,7 @@ use crate::inquiry::{AppHost, HostError, Inquiry};
 use async_trait::async_trait;
 use futures::future::join_all;
 use relupd_core::chain;
+use relupd_core::gates::{Known, Signature};
 use relupd_core::ids::AppName;
 use relupd_core::spec::DriverKind;
 use relupd_core::state::app::App;
@@ -14,6 +15,7 @@ use relupd_otp::launcher::dumps::CrashDump;
 use relupd_otp::{audit, dumps};
 use relupd_proto::api::v1;
 use relupd_proto::peer::v1::AppAnswer;
+use relupd_sys::clock::wall;
 use std::net::SocketAddr;
 use std::time::SystemTime;
 use tokio::task::spawn_blocking;
@@ -46,6 +48,16 @@ impl AppHost for HostContext {
             }
             Inquiry::Verdict(changes) => {
                 answer.verdict = self.verdict(app, &serde_json::from_slice(&changes)?).await?.to_string();
+            }
+            Inquiry::Errors(_) => {
+                self.vm(app)?;
+                let (history, problem) = self.monitor(app).ok_or("the app is not open")?.history().await;
+                answer.errors = history.current(wall()).map(app_error).collect();
+                answer.no_collector = problem.unwrap_or_default();
+            }
+            Inquiry::Baseline(_) => {
+                let baseline = self.monitor(app).ok_or("the app is not open")?.baseline().await;
+                answer.data = baseline.map(|baseline| baseline.encode()).unwrap_or_default();
             }
             Inquiry::Dumps(_) => {
                 let dump =
@@ -85,6 +97,19 @@ impl AppHost for HostContext {
         let address = own.address.ip();
         let audit = spawn_blocking(move || audit::report::of_host(address, &vms)).await??;
         Ok(AppAnswer { audit: Some(audit), ..AppAnswer::default() })
+    }
+}
+
+fn app_error((signature, Known { count, first, last }): (&Signature, &Known)) -> v1::AppError {
+    v1::AppError {
+        kind: signature.kind.clone(),
+        frames: signature.frames.iter().map(ToString::to_string).collect(),
+        count: *count,
+        first_version: first.1.to_string(),
+        first_at: Some(SystemTime::from(first.0).into()),
+        last_version: last.1.to_string(),
+        last_at: Some(SystemTime::from(last.0).into()),
+        node_names: Vec::new(),
     }
 }
 

@@ -20,6 +20,7 @@ use crate::apps::tasks::run_tasks;
 use crate::cluster::signer::{CertificateSigner, IssueError};
 use crate::cluster::{Cluster, QuorumContact, Replicated, SecretKeeper, keep_contact, raft_members};
 use crate::config::Settings;
+use crate::gates::MonitorContext;
 use crate::history::EventHistory;
 use crate::inquiry::Inquiries;
 use crate::preflight::{PreflightServer, QuicPeers};
@@ -216,16 +217,14 @@ impl RunningMember {
         let (outdated, outdated_apps) = watch::channel(OutdatedApps::new());
         tasks.spawn(restart_outdated_apps(cluster.clone(), settings.listen.ip(), open.clone(), outdated));
 
-        let host = HostContext::new(
-            node,
-            Arc::clone(&releases),
-            bus,
-            contact,
-            daemon.metrics.clone(),
-            open,
-            troubles,
-        );
-        let host = Arc::new(host);
+        let monitoring = MonitorContext {
+            settings: Arc::clone(settings),
+            cluster: cluster.clone(),
+            releases: Arc::clone(&releases),
+            peers: peers.clone(),
+            metrics: daemon.metrics.clone(),
+        };
+        let host = Arc::new(HostContext::new(node, monitoring, bus, contact, open, troubles));
         let inquiries = Inquiries::new(cluster.me(), host.clone(), peers);
         transport.register(Protocol::Apps, Arc::new(inquiries.clone()));
         tasks.spawn(run_tasks(Arc::clone(&host)));

@@ -8,7 +8,9 @@ use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_core::state::release::ReleaseId;
 use relupd_otp::derived::analyses::{Analyses, AnalysisError};
 use relupd_release::ApplicationName;
-use relupd_release::derive::{Appups, Changes, DerivedRelup, Omissions, Release, Upgrade, is_platform};
+use relupd_release::derive::{
+    Appups, Changes, DerivedRelup, Omissions, Release, Upgrade, changed_modules, is_platform,
+};
 use relupd_release::diff::ReleaseDiff;
 use relupd_release::info::{ReleaseError, ReleaseInfo};
 use relupd_release::manifest::{Manifest, ManifestEntry};
@@ -142,6 +144,14 @@ impl NodeReleases {
         script: RelupScript,
     ) -> Result<Omissions, RequestError> {
         self.compare(from, to, move |pair, read| Omissions::of(pair, &script, read)).await
+    }
+
+    pub(crate) async fn changed_modules(
+        &self,
+        from: &ReleaseId,
+        to: &ReleaseId,
+    ) -> Result<BTreeSet<String>, RequestError> {
+        self.compare(from, to, |pair, read| changed_modules(pair, read)).await
     }
 
     async fn compare<T: Send + 'static>(

@@ -1,6 +1,7 @@
 //! The daemon's metrics, and the HTTP server that Prometheus scrapes. Each component updates its own metrics through a
 //! clone, and all clones share the values.
 
+use super::apps::AppMetrics;
 use axum::Router;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
@@ -38,6 +39,7 @@ pub struct Metrics {
     pub proposal_seconds: Histogram,
     /// The nodes that gossip considers alive, including this one.
     pub gossip_live_nodes: Gauge,
+    pub(crate) apps: AppMetrics,
     proposals: Family<OutcomeLabels, Counter>,
     rollouts: Family<PhaseLabels, Gauge>,
     instances: Family<HealthLabels, Gauge>,
@@ -97,6 +99,7 @@ impl Metrics {
             raft_applied_index: Gauge::default(),
             proposal_seconds: seconds(),
             gossip_live_nodes: Gauge::default(),
+            apps: AppMetrics::default(),
             proposals: Family::default(),
             rollouts: Family::default(),
             instances: Family::default(),
@@ -222,6 +225,7 @@ impl Metrics {
         registry.register("probe_failures", "Failed health checks", self.probe_failures.clone());
         let help = "For each running app slot on this node, 1 if it receives new connections";
         registry.register("app_life_serves", help, self.slots.clone());
+        self.apps.register(&mut registry);
         registry
     }
 }

@@ -1,5 +1,6 @@
 //! The daemon's log and its metrics.
 
+mod apps;
 pub mod metrics;
 
 pub use metrics::Metrics;

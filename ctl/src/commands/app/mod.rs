@@ -2,6 +2,7 @@
 
 mod console;
 mod dumps;
+mod errors;
 mod logs;
 mod peers;
 mod rpc;
@@ -77,6 +78,12 @@ pub(crate) enum DaemonCommand {
     /// Use this to find out why an app is unhealthy. Under systemd, the logs come from each host's journal.
     #[command(after_long_help = "Example:\n  relupctl app logs shop --follow")]
     Logs(logs::Arguments),
+    /// List the crashes of an app's processes
+    ///
+    /// Groups crashes by exception type and top frames, with the release in which each first appeared. Lists those of
+    /// the running release, and those of others for a day. With --verbose, also shows the callers.
+    #[command(after_long_help = "Example:\n  relupctl app errors shop")]
+    Errors(errors::Arguments),
     /// List or download an app's crash dumps
     ///
     /// Use this when `relupctl events` reports a crash dump. Each host keeps the last few.
@@ -211,6 +218,7 @@ pub(crate) async fn run(command: DaemonCommand, session: Session) -> anyhow::Res
             diff_hints(&diff).iter().for_each(|hint| session.format.hint(hint));
         }
         DaemonCommand::Logs(arguments) => logs::run(arguments, &session).await?,
+        DaemonCommand::Errors(arguments) => errors::run(arguments, &session).await?,
         DaemonCommand::Dumps(arguments) => dumps::run(arguments, &session).await?,
         DaemonCommand::Peers { app } => peers::run(app, &session).await?,
         DaemonCommand::Console(arguments) => console::run(arguments, &session).await?,

@@ -74,6 +74,6 @@ fn flapping(peers: &[v1::AppPeer]) -> Vec<String> {
     lines
 }
 
-fn names(names: &[String]) -> String {
+pub(super) fn names(names: &[String]) -> String {
     if names.len() > MAX_NAMES { human::count(names.len(), "node") } else { names.join(", ") }
 }

@@ -1,10 +1,10 @@
 //! Prints a rollout as one line for each change.
 
-use crate::commands::rollout_text::{phase_text, task_state};
+use crate::commands::rollout_text::{phase_text, task_state, with_crash};
 use crate::{human, output};
 use jiff::Timestamp;
 use relupd_proto::api::v1;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Prints a line for each change, and remembers what was printed last.
 #[derive(Default)]
@@ -14,6 +14,25 @@ pub(crate) struct Lines {
     /// The step of each node, by node ID.
     nodes: BTreeMap<String, String>,
     tasks: Tasks,
+    warnings: Warnings,
+}
+
+/// The warnings that were shown: by node, and by text without its figures.
+#[derive(Default)]
+pub(crate) struct Warnings(BTreeSet<(String, String)>);
+
+impl Warnings {
+    /// Returns the warnings that have not been shown yet.
+    pub(crate) fn updates(&mut self, rollout: &v1::Rollout) -> Vec<String> {
+        let all =
+            rollout.nodes.iter().flat_map(|node| node.warnings.iter().map(move |warning| (node, warning)));
+        let new = all.filter(|(node, warning)| {
+            let words =
+                warning.text.split_whitespace().filter(|word| !word.contains(|c: char| c.is_ascii_digit()));
+            self.0.insert((node.node_id.clone(), words.collect()))
+        });
+        new.map(|(node, warning)| format!("{}: warning: {}", node.node_name, warning.text)).collect()
+    }
 }
 
 /// The last state shown and the number of output bytes shown, by task ID.
@@ -55,7 +74,12 @@ impl Lines {
     pub(crate) fn print(&mut self, change: &v1::WatchRolloutResponse, now: Timestamp) -> anyhow::Result<()> {
         let time = now.strftime("%TZ");
         self.changes(change).iter().try_for_each(|line| {
-            output::line(&format!("{time}  {}", output::with_hints(&output::one_line(line))))
+            let line = output::with_hints(&output::one_line(line));
+            let summary = change.rollout.as_ref().and_then(|rollout| rollout.summary.as_ref());
+            output::line(&format!(
+                "{time}  {}",
+                summary.map_or_else(|| line.clone(), |summary| with_crash(summary, &line))
+            ))
         })
     }
 
@@ -72,6 +96,7 @@ impl Lines {
                 *before = now;
             }
         }
+        lines.extend(self.warnings.updates(rollout));
         if let Some(summary) = &rollout.summary {
             let now = phase_line(summary);
             if self.phase != now {

@@ -1,6 +1,7 @@
 //! The live terminal view: a line for the rollout, one per node, and what the rollout is waiting for.
 
-use super::lines::{Tasks, phase_line, step_text};
+use super::lines::{Tasks, Warnings, phase_line, step_text};
+use crate::commands::rollout_text::with_crash;
 use crate::output::{one_line, printable};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use relupd_proto::api::v1;
@@ -15,6 +16,7 @@ pub(super) struct Live {
     nodes: BTreeMap<String, NodeLine>,
     waiting: ProgressBar,
     tasks: Tasks,
+    warnings: Warnings,
 }
 
 /// A node's line. Its timer starts when this watch first sees the step.
@@ -29,16 +31,23 @@ impl Live {
         let head = lines.add(ProgressBar::no_length().with_style(style("{spinner} {msg} ({elapsed})")));
         head.enable_steady_tick(REDRAW);
         let waiting = lines.add(ProgressBar::no_length().with_style(style("{msg}")));
-        Self { lines, head, nodes: BTreeMap::new(), waiting, tasks: Tasks::default() }
+        Self {
+            lines,
+            head,
+            nodes: BTreeMap::new(),
+            waiting,
+            tasks: Tasks::default(),
+            warnings: Warnings::default(),
+        }
     }
 
     pub(super) fn show(&mut self, change: &v1::WatchRolloutResponse) {
         let Some(rollout) = &change.rollout else { return };
-        for line in self.tasks.updates(rollout) {
+        for line in self.tasks.updates(rollout).into_iter().chain(self.warnings.updates(rollout)) {
             self.note(&one_line(&line));
         }
         if let Some(summary) = &rollout.summary {
-            self.head.set_message(one_line(&phase_line(summary)));
+            self.head.set_message(with_crash(summary, &one_line(&phase_line(summary))));
         }
         let width = rollout.nodes.iter().map(|node| node.node_name.len()).max().unwrap_or_default();
         for node in &rollout.nodes {

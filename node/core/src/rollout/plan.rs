@@ -124,10 +124,8 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
 /// Whether the rollout moves forward to another release: one that was first committed after the current one, or never.
 /// A rollback runs no tasks.
 fn moves_forward(app: &App, release: &ReleaseId, steps: &[PlanStep]) -> bool {
-    let order = |version| app.committed.iter().position(|known| known == version);
     let is_back = app.current.as_ref().is_some_and(|current| {
-        current.version == release.version
-            || order(&release.version).is_some_and(|to| order(&current.version).is_some_and(|from| to < from))
+        current.version == release.version || app.was_committed_before(&release.version, &current.version)
     });
     // A node that already runs the release without relupd is only restarted.
     let deploys_it = steps.iter().any(|step| step.from.as_ref().is_none_or(|from| !from.is_of(release)));

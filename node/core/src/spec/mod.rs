@@ -4,6 +4,7 @@
 pub(crate) mod app;
 mod check;
 pub(crate) mod distribution;
+pub(crate) mod gates;
 mod listen;
 mod overlap;
 mod parse;
@@ -16,6 +17,7 @@ mod write;
 
 pub use check::{InvalidSecret, Unfit, check_secret, check_variable_size, is_https};
 pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
+pub use gates::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
 pub use listen::{LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, SOCKET_DESCRIPTOR, SOCKET_VARIABLE};
 pub use parse::{SpecErrors, parse, trimmed};
 pub use programs::{AFTER_START, BEFORE_STOP_FAILED, Hooks, IfUnknown, Programs, Task};

@@ -5,6 +5,7 @@ use super::app::{
 };
 use super::check;
 use super::distribution::distribution;
+use super::gates::gates;
 use super::listen::{listen, names_port, overlap, with_port};
 use super::overlap::check_together;
 use super::programs::programs;
@@ -370,6 +371,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
         }),
         hot: Box::new(hot(&mut section)),
         overlap: overlap(&mut section).map(Box::new),
+        gates: gates(&mut section).map(Box::new),
     };
     let waits = policy.hot.old_code != OldCode::Wait || section.has("old_code_wait");
     if waits && policy.hot.old_code_wait >= policy.progress_deadline {

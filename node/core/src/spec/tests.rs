@@ -52,6 +52,7 @@ fn two_lines_are_enough() {
     assert_eq!(
         spec.upgrade,
         UpgradePolicy {
+            gates: None,
             overlap: None,
             method: MethodPolicy::Auto,
             canary: 1,

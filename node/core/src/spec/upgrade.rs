@@ -1,5 +1,6 @@
 //! `[upgrade]`: how a rollout proceeds.
 
+use super::gates::Gates;
 use super::listen::Overlap;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +39,9 @@ pub struct UpgradePolicy {
     /// `None`: a restart stops the app first. Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlap: Option<Box<Overlap>>,
+    /// `None`: the defaults. Since format 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gates: Option<Box<Gates>>,
 }
 
 /// How a hot upgrade treats the app's processes.

@@ -2,6 +2,7 @@
 
 use super::app::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Probe, ServiceKind};
 use super::distribution::Distribution;
+use super::gates::{Gates, Signal};
 use super::listen::Listen;
 use super::programs::{Hooks, Task};
 use super::upgrade::{Orphan, UpgradePolicy};
@@ -183,6 +184,9 @@ fn upgrade(policy: &UpgradePolicy) -> Table {
             policy.preflight.require_hardening.iter().cloned().collect::<Vec<_>>(),
         );
     }
+    if let Some(policy) = &policy.gates {
+        set(&mut table, "gates", gates(policy));
+    }
     match policy.orphan {
         Orphan::Hold => set(&mut table, "orphan", "hold"),
         Orphan::Revert { after, stagger } => {
@@ -190,6 +194,19 @@ fn upgrade(policy: &UpgradePolicy) -> Table {
             set(&mut table, "orphan_after", duration(after));
             set(&mut table, "orphan_stagger", duration(stagger));
         }
+    }
+    table
+}
+
+fn gates(gates: &Gates) -> Table {
+    let mut table = Table::new();
+    for signal in Signal::ALL {
+        set(&mut table, signal.key(), word(gates.action(signal)));
+    }
+    set(&mut table, "min_requests", gates.min_requests);
+    if !gates.prometheus.is_empty() {
+        let checks = Value::try_from(&gates.prometheus).expect("a check has the fields of its table");
+        set(&mut table, "prometheus", checks);
     }
     table
 }

@@ -110,6 +110,13 @@ impl App {
         }
     }
 
+    /// Whether both versions have been committed, and `one` first.
+    #[must_use]
+    pub fn was_committed_before(&self, one: &ReleaseVersion, other: &ReleaseVersion) -> bool {
+        let order = |version| self.committed.iter().position(|known| known == version);
+        order(one).zip(order(other)).is_some_and(|(one, other)| one < other)
+    }
+
     /// Whether the revisions differ at most in their settings ids, as after a restart.
     #[must_use]
     pub fn is_same(&self, one: &RevisionId, other: &RevisionId) -> bool {

@@ -2,6 +2,7 @@
 
 use super::ClusterState;
 use super::command::{Command, Entry, Report};
+use super::failure::Failure;
 use super::rejection::Rejection;
 use crate::format::{Change, DecodeError, Format};
 use crate::ids::{CommandId, Digest};
@@ -20,6 +21,12 @@ impl Command {
             }
             Self::AttachToRelease { .. } | Self::Report { report: Report::NeedsRestart { .. }, .. } => {
                 Change::DerivedRelups.since()
+            }
+            Self::Report { report: Report::Failed { failure: Failure::Gate { .. } }, .. } => {
+                Change::Gates.since()
+            }
+            Self::Observe { noted: Some(noted), .. } if !noted.notes.warnings.is_empty() => {
+                Change::Gates.since()
             }
             Self::ApplyApp { spec } if !spec.fits_format_11() => Format::OF_0_3,
             _ if self.fits_format_1() => Format::FIRST,
@@ -89,6 +96,7 @@ impl AppSpec {
             Probe::Tcp { .. } | Probe::Exec { .. } => true,
         };
         self.health.checks.iter().all(is_plain_http)
+            && self.upgrade.gates.is_none()
             && self.upgrade.hot.safe_modules.is_empty()
             && self.upgrade.hot.restart_children.is_empty()
             && !DATA_CHECKS.iter().any(|check| self.upgrade.preflight.checks.contains_key(*check))

@@ -1,5 +1,6 @@
 //! Why a step failed on a node.
 
+use super::finding::Finding;
 use crate::driver::{Condition, Observation, Revision};
 use crate::format::FactOrText;
 use crate::ids::BootNonce;
@@ -27,6 +28,10 @@ pub enum Failure {
     /// Old code could not be drained, or the release not made permanent.
     Commit {
         reason: FactOrText<Cause>,
+    },
+    /// A gate that is set to fail found this. Since format 12.
+    Gate {
+        finding: Box<Finding>,
     },
 }
 
@@ -146,6 +151,8 @@ impl Failure {
             // Lingering processes run the previous release's code, and a host that cannot make this release permanent
             // would fail with any other too.
             Self::Commit { .. } => false,
+            // The evidence is statistical, so an operator may try the release again.
+            Self::Gate { .. } => false,
             Self::Install { reason: told }
             | Self::Verify { reason: told }
             | Self::VmDied { detail: told } => {

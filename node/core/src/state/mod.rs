@@ -10,6 +10,7 @@ mod credentials;
 mod encoding;
 pub mod event;
 pub mod failure;
+pub mod finding;
 pub mod incident;
 pub mod invariants;
 mod legality;

@@ -4,6 +4,7 @@ pub use super::failure::{Accident, Cause, Failure, Interruption};
 
 use super::actor::Actor;
 use super::app::Order;
+use super::finding::Finding;
 use super::purpose::Purpose;
 use super::release::RevisionId;
 use super::task::TaskRun;
@@ -385,6 +386,9 @@ pub struct Notes {
     pub measured: Option<Measured>,
     /// Processes that still run old code.
     pub old_code: Vec<String>,
+    /// Findings that do not fail the node. Since format 12.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<Finding>,
 }
 
 /// A node's progress within a rollout. `generation` identifies the order that started the step.

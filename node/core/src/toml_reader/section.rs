@@ -153,6 +153,22 @@ impl<'t, 'p> Section<'t, 'p> {
             })
     }
 
+    /// A finite number, with or without a fraction.
+    pub fn number(&mut self, key: &'static str) -> Option<f64> {
+        let number = match self.take(key)? {
+            DeValue::Integer(number) => {
+                i64::from_str_radix(number.as_str(), number.radix()).ok().map(|n| n as f64)
+            }
+            DeValue::Float(number) => number.as_str().parse().ok(),
+            other => return self.wrong_type(key, "a number", &other),
+        };
+        let finite = number.filter(|number| number.is_finite());
+        if finite.is_none() {
+            self.reject(key, "not a finite number");
+        }
+        finite
+    }
+
     /// `None` if the key is missing or is not a list of numbers in range. The caller reports the error.
     pub fn integers(&mut self, key: &'static str, allowed: RangeInclusive<u16>) -> Option<Vec<u16>> {
         let DeValue::Array(array) = self.take(key)? else { return None };

@@ -1,5 +1,6 @@
 //! Describes failures, observations and actors.
 
+use super::finding::finding;
 use super::names::whole_seconds;
 use crate::driver::{Condition, Observation, Revision, Running};
 use crate::format::FactOrText;
@@ -33,6 +34,7 @@ pub fn failure(failure: &Failure) -> String {
         Failure::Health { check, reason } => format!("health check {check} failed: {reason}"),
         Failure::VmDied { detail } => format!("the VM died: {}", why(detail)),
         Failure::Commit { reason } => format!("could not make the release permanent: {}", why(reason)),
+        Failure::Gate { finding: found } => finding(found),
     }
 }
 

@@ -93,7 +93,7 @@ fn failure_to_text(failure: &mut Failure) {
         | Failure::Verify { reason }
         | Failure::VmDied { detail: reason }
         | Failure::Commit { reason } => to_text(reason, cause),
-        Failure::Health { .. } => {}
+        Failure::Health { .. } | Failure::Gate { .. } => {}
     }
 }
 

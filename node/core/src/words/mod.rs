@@ -3,6 +3,7 @@
 
 mod event;
 mod failure;
+mod finding;
 mod format_1;
 pub(crate) mod names;
 mod rejection;
@@ -10,6 +11,7 @@ mod rollout;
 
 pub use event::{event, task_end};
 pub use failure::{actor, failure, old_instance, seen, torn};
+pub use finding::{crash_site, finding};
 pub use rejection::rejection;
 pub use rollout::{
     because, halt_reason, left_out, refusal, refusal_remedy, stranded, stranded_remedy, waiting,

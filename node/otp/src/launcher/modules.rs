@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 16] = [
+const MODULES: [(&str, &[u8]); 18] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
@@ -23,6 +23,8 @@ const MODULES: [(&str, &[u8]); 16] = [
     ("relupd_convert", include_bytes!("../vm/relupd_convert.beam")),
     ("relupd_load", include_bytes!("../vm/relupd_load.beam")),
     ("relupd_upgrade", include_bytes!("../vm/relupd_upgrade.beam")),
+    ("relupd_crashes", include_bytes!("../vm/relupd_crashes.beam")),
+    ("relupd_collector", include_bytes!("../vm/relupd_collector.beam")),
     ("relupd_link", include_bytes!("../vm/relupd_link.beam")),
 ];
 

@@ -225,7 +225,7 @@ pub(super) fn loaded_module(term: &Term) -> Option<LoadedModule> {
     Some(LoadedModule { name: name.as_atom()?.to_owned(), md5 })
 }
 
-pub(super) fn atoms<'a>(names: impl IntoIterator<Item = &'a str>) -> Term {
+pub(crate) fn atoms<'a>(names: impl IntoIterator<Item = &'a str>) -> Term {
     Term::List(names.into_iter().map(Term::atom).collect())
 }
 

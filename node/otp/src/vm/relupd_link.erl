@@ -41,6 +41,7 @@
 start(SocketPath) ->
     case whereis(?MODULE) of
         undefined ->
+            relupd_collector:start(),
             Starter = self(),
             Keeper = spawn(?MODULE, keeper, [Starter, SocketPath]),
             receive {Keeper, started} -> ok after 5000 -> {error, timeout} end;
@@ -299,6 +300,8 @@ query(reload_handler) ->
     end;
 query({observe, Request}) ->
     relupd_inspect:observe(Request);
+query({sample, Platform}) ->
+    relupd_collector:sample(Platform);
 query(connections) ->
     relupd_cluster:connections();
 query({clients, Function, Argument}) ->

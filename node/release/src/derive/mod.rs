@@ -18,6 +18,7 @@ mod written;
 
 pub use build::BuildInfo;
 pub use changes::{Changes, Load, Reason};
+pub use modules::changed_modules;
 pub use observation::{HeldFun, HeldShape, Holder, Observation};
 pub use program::{PLATFORM, Release, is_platform};
 pub use relup::{Appups, DerivedRelup, Direction, Upgrade};

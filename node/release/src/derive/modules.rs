@@ -1,6 +1,6 @@
 //! Finds the modules and functions that differ between two releases.
 
-use super::program::Program;
+use super::program::{Files, Program, ReadEntry, Release};
 use crate::beam::{self, Bodies, FunctionId};
 use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
@@ -16,6 +16,17 @@ pub(super) struct ChangedModule<'p> {
     pub(super) is_removed: bool,
     pub(super) before: Rc<Bodies>,
     pub(super) after: Rc<Bodies>,
+}
+
+/// The modules that were added or removed, or that behave differently.
+pub fn changed_modules(
+    [from, to]: [Release<'_>; 2],
+    read: ReadEntry<'_>,
+) -> Result<BTreeSet<String>, ReleaseError> {
+    let files = Files::new(read);
+    let (from, to) = (Program::open(from, &files)?, Program::open(to, &files)?);
+    let modules = changed(&from, &to)?;
+    Ok(modules.iter().filter(|module| !module.is_rebuilt()).map(|module| module.name.to_owned()).collect())
 }
 
 pub(super) fn changed<'p>(

@@ -93,6 +93,7 @@ names! {
         HaltReason::NodeFailed { failure: Failure::Health { .. }, .. } => "health failed",
         HaltReason::NodeFailed { failure: Failure::VmDied { .. }, .. } => "vm died",
         HaltReason::NodeFailed { failure: Failure::Commit { .. }, .. } => "commit failed",
+        HaltReason::NodeFailed { failure: Failure::Gate { .. }, .. } => "gate failed",
         HaltReason::NoProgress { .. } => "no progress",
         HaltReason::Unreachable { .. } => "unreachable",
         HaltReason::RolloutDeadline { .. } => "rollout deadline",
@@ -107,6 +108,7 @@ names! {
         Failure::Health { .. } => "health",
         Failure::VmDied { .. } => "vm died",
         Failure::Commit { .. } => "commit",
+        Failure::Gate { .. } => "gate",
     }
     Report as "report" {
         Report::Prepared { .. } => "prepared",

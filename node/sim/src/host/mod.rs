@@ -9,6 +9,7 @@ mod fault;
 mod health;
 mod release;
 mod settings;
+mod signals;
 mod slots;
 mod state;
 #[cfg(test)]

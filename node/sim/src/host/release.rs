@@ -14,6 +14,8 @@ pub struct ReleaseBehaviour {
     /// The relup from this version back to the previous one.
     pub relup_down: RelupBehaviour,
     pub boot: BootBehaviour,
+    /// Some requests crash in a way of their own, which no health check notices.
+    pub crashes: bool,
 }
 
 impl ReleaseBehaviour {
@@ -22,6 +24,7 @@ impl ReleaseBehaviour {
         relup_up: RelupBehaviour::Works,
         relup_down: RelupBehaviour::Works,
         boot: BootBehaviour::Succeeds,
+        crashes: false,
     };
 }
 
@@ -110,6 +113,7 @@ impl Catalog {
                     everywhere = flawed;
                 }
             }
+            everywhere.crashes = index > 0 && random.split(index as u64).chance(odds.flawed / 4);
             Release { version: version.clone(), everywhere, only_on }
         });
         Self { releases: releases.collect(), settings: Vec::new() }

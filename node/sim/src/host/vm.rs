@@ -28,6 +28,7 @@ pub(super) struct BootedVm {
     pub old_code_until: Duration,
     /// When the current code was loaded.
     pub since: Duration,
+    pub sampled_at: Duration,
     /// Passing health check rounds since then.
     pub rounds_passed: u64,
     /// Failed rounds since the last one that passed.
@@ -96,6 +97,7 @@ impl BootedVm {
             unmigrated: false,
             old_code_until: now,
             since: now,
+            sampled_at: now,
             rounds_passed: 0,
             rounds_failed_in_a_row: 0,
             job: None,

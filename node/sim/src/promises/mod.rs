@@ -20,6 +20,7 @@ pub use replicas::{
     ContactAttempt, a_revoked_peer_changes_nothing_and_learns_nothing, acks_and_votes_are_on_disk,
     must_be_refused,
 };
+pub use rollouts::a_gate_fails_only_a_new_release_that_crashes;
 pub use settled::{Survivor, pending_order};
 
 use crate::host::{ChangeCause, ChangedVersion, OperationId, Truth, VersionChange};

@@ -377,7 +377,8 @@ impl AgentContext for FakeContext {
         tokio::spawn(probe(self.node, self.host.clone(), Arc::clone(&self.shared), sender));
         let settings = Arc::clone(&self.shared) as Arc<dyn SettingsSource>;
         let driver = Arc::new(self.host.driver().into_driver(settings));
-        Ok(OpenedApp { driver, health, differs: watch::channel(BTreeSet::new()).1 })
+        let (differs, judgement) = (watch::channel(BTreeSet::new()).1, watch::channel(None).1);
+        Ok(OpenedApp { driver, health, differs, activity: watch::Sender::default(), judgement })
     }
 
     fn host_boot(&self) -> String {

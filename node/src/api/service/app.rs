@@ -69,6 +69,14 @@ impl v1::app_service_server::AppService for AppApi {
         inquiries::list_peers(&self.0, &request.into_inner().app).await.map(Response::new)
     }
 
+    async fn list_errors(
+        &self,
+        request: Request<v1::ListErrorsRequest>,
+    ) -> Result<Response<v1::ListErrorsResponse>, Status> {
+        self.0.admit(&request, Role::Viewer)?;
+        inquiries::list_errors(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
     async fn list_dumps(
         &self,
         request: Request<v1::ListDumpsRequest>,

@@ -1,4 +1,4 @@
-//! Requests that only an app's hosts can answer: logs, crash dumps, peers and audits.
+//! Requests that only an app's hosts can answer: logs, errors, crash dumps, peers and audits.
 
 use crate::api::context::{ApiContext, Follower};
 use crate::api::error::{invalid, refused, unavailable};
@@ -160,6 +160,26 @@ pub(super) async fn list_dumps(
     }
     dumps.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(v1::ListDumpsResponse { dumps, unanswered })
+}
+
+pub(super) async fn list_errors(
+    context: &ApiContext,
+    request: v1::ListErrorsRequest,
+) -> Result<v1::ListErrorsResponse, Status> {
+    let Replies { answers, mut unanswered } =
+        ask(context, &request.app, &request.node, Inquiry::Errors(Nothing {})).await?;
+    let mut errors = Vec::new();
+    for (node_name, answer) in answers {
+        errors.extend(
+            answer
+                .errors
+                .into_iter()
+                .map(|error| v1::AppError { node_names: vec![node_name.clone()], ..error }),
+        );
+        let reason = Some(answer.no_collector).filter(|reason| !reason.is_empty());
+        unanswered.extend(reason.map(|reason| v1::Unanswered { node_name, reason }));
+    }
+    Ok(v1::ListErrorsResponse { errors: view::gates::merged(errors), unanswered })
 }
 
 pub(super) async fn read_dump(

@@ -2,6 +2,7 @@
 //! that is unknown.
 
 pub(crate) mod cluster;
+pub(crate) mod gates;
 pub(crate) mod node;
 mod notes;
 pub(crate) mod quorum;

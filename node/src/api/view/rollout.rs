@@ -1,5 +1,6 @@
 //! Plans and rollouts.
 
+use super::gates;
 use super::{node_name, node_names, optional, optional_node_name, settings, time};
 use crate::preflight::{PreflightAnswer, expected_method};
 use relupd_core::check_names::label;
@@ -269,6 +270,7 @@ pub(crate) fn summary(state: &ClusterState, rollout: &Rollout) -> v1::RolloutSum
         started_at: Some(time(rollout.started_at)),
         ended_at: rollout.ended_at.map(time),
         goal: settings::goal(&rollout.plan).into(),
+        finding: gates::halted_by(&rollout.phase),
     }
 }
 
@@ -365,6 +367,7 @@ fn node(state: &ClusterState, rollout: &Rollout, planned: &PlanStep) -> v1::Node
         checks: progress.map(|found| found.preflight()).unwrap_or_default().iter().map(check).collect(),
         measured: progress.and_then(|progress| progress.notes.measured.as_ref()).map(measured),
         old_code: progress.map(|found| old_code_processes(found).to_vec()).unwrap_or_default(),
+        warnings: progress.iter().flat_map(|found| &found.notes.warnings).map(gates::finding).collect(),
     }
 }
 
@@ -456,7 +459,7 @@ mod tests {
             orphaned: false,
             step,
             checks: Vec::new(),
-            notes: Notes { measured: None, old_code: vec!["<0.7.0> in shop".to_owned()] },
+            notes: Notes { old_code: vec!["<0.7.0> in shop".to_owned()], ..Notes::default() },
         }
     }
 

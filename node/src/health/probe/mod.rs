@@ -233,6 +233,7 @@ fn http_client(headers: &BTreeMap<String, String>) -> Result<Client, Box<dyn Err
         .pool_max_idle_per_host(0)
         .user_agent(concat!("relupd/", env!("CARGO_PKG_VERSION")))
         .default_headers(sent)
+        .tls_built_in_root_certs(false)
         .danger_accept_invalid_certs(true);
     Ok(client.build()?)
 }
@@ -306,7 +307,7 @@ fn describe(status: StatusCode) -> String {
 }
 
 /// The HTTP client wraps its errors several times. The innermost one is the actual cause.
-fn innermost(error: &dyn Error) -> String {
+pub(crate) fn innermost(error: &dyn Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;

@@ -5,12 +5,13 @@
 mod tests;
 
 use super::action::{Action, Attempt, Authority, Effect};
-use super::decide::{Input, announce_seen, decide};
+use super::decide::{Input, activity, announce_seen, decide};
 use super::ledger::{LedgerEntry, TrialProgress};
 use super::memory::{Announcement, Backoff, Kind, Memory};
 use crate::clock::Monotonic;
 use crate::driver::{Liveness, Observation, Running};
 use crate::format::Change;
+use crate::gates::{Activity, Judgement};
 use crate::health::Health;
 use crate::ids::{AppName, Generation, NodeId};
 use crate::rollout::plan::missed;
@@ -77,6 +78,7 @@ pub struct Snapshot {
     /// As applied on this node.
     pub state: Arc<ClusterState>,
     pub health: Health,
+    pub judgement: Option<Arc<Judgement>>,
     pub liveness: Liveness,
     /// Time since the last message from a leader that had proved its quorum.
     pub contact_age: Duration,
@@ -224,14 +226,12 @@ impl Core {
         }
     }
 
-    /// The next action, or `None` if the app is not placed on this node.
-    #[must_use]
-    pub fn next(&self, snapshot: &Snapshot) -> Option<Action> {
+    fn input<'a>(&'a self, snapshot: &'a Snapshot) -> Option<Input<'a>> {
         let app = snapshot.state.apps.get(&self.app)?;
         let instance = app.instances.get(&self.node)?;
         let rollout =
             instance.assignment.as_ref().and_then(|order| snapshot.state.rollout(order.rollout).ok());
-        let input = Input {
+        Some(Input {
             node: self.node,
             app,
             instance,
@@ -242,13 +242,27 @@ impl Core {
             observed_at: self.observation.as_ref().map(|(_, at)| *at),
             liveness: &self.liveness,
             health: &snapshot.health,
+            has_gates: snapshot.state.format.has(Change::Gates),
+            judgement: snapshot.judgement.as_deref(),
             contact_age: snapshot.contact_age,
             differs: &snapshot.differs,
             shares_root: snapshot.state.leaves_root_alone(app, self.node),
             waits_for_catch_up: self.waits_for_catch_up(snapshot, app, instance),
             host_boot: &self.host_boot,
             now: snapshot.now,
-        };
+        })
+    }
+
+    /// What the app's samples mean now.
+    #[must_use]
+    pub fn activity(&self, snapshot: &Snapshot) -> Activity {
+        self.input(snapshot).map(|input| activity(&input)).unwrap_or_default()
+    }
+
+    /// The next action, or `None` if the app is not placed on this node.
+    #[must_use]
+    pub fn next(&self, snapshot: &Snapshot) -> Option<Action> {
+        let input = self.input(snapshot)?;
         let action = decide(&input);
         let kind = Kind::of(&action);
         // While an action is delayed, use the time to report the observation, e.g. that the app does not start.

@@ -1,6 +1,7 @@
 //! Once the commit is decided, the node makes `to` permanent and never gives up. If it is running something else, it
 //! reinstalls `to` in its turn. It reports only failed health checks and crashes; the leader decides what happens next.
 
+use super::gates;
 use super::input::{Input, Ordered, STARTS, is_hung, known, repairable, up, wait};
 use super::overlap;
 use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
@@ -31,7 +32,7 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
         return Some(repaired.or_else(|| hung(input, order)).unwrap_or(Attempt::Observe.into()));
     };
     let permanent = seen.permanent.as_ref() == Some(order.to());
-    if let Some(failure) = verdict(input, order, seen, permanent) {
+    if let Some(failure) = verdict(input, order, seen, permanent).or_else(|| gates::failure(input, order)) {
         return Some(order.fail(failure));
     }
     if order.reported_committed() {

@@ -1,6 +1,7 @@
 //! Handles orders to prepare, upgrade and drain: installs, verifies and bakes a release, then monitors the trial until
 //! the next order. A crashed VM is reported immediately, and an installation never starts twice.
 
+use super::gates;
 use super::input::{Input, Ordered, STARTS, announce, announcement, known, repairable, up, wait};
 use super::overlap;
 use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
@@ -327,6 +328,9 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
     if let Some(cause) = suspended_too_long(order, trial) {
         return verify_failed(order, cause);
     }
+    if let Some(failure) = gates::failure(input, order) {
+        return order.fail(failure);
+    }
     let since = input.health.proves(boot, health_from).map(|since| since.max(health_from));
     if trial.method == Method::Overlap
         && let Some(action) = overlap::forward(input, order, since.is_some())
@@ -341,14 +345,15 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
     if order.reported_healthy(boot) {
         return wait(WaitingFor::Order);
     }
-    let bake = order.spec.upgrade.bake;
-    match since {
-        Some(since) if input.now.since(since) >= bake => {
+    match (since, gates::bake(input, order)) {
+        (Some(since), Some(bake)) if input.now.since(since) >= bake => {
             let healthy = Report::Healthy { boot_nonce: boot.clone() };
             observe_then_report(input, order, since + bake, healthy)
         }
-        Some(since) => progress(order, Action::Wait { until: Some(since + bake), reason: WaitingFor::Bake }),
-        None => progress(order, wait(WaitingFor::Health)),
+        (Some(since), bake) => {
+            progress(order, Action::Wait { until: bake.map(|bake| since + bake), reason: WaitingFor::Bake })
+        }
+        (None, _) => progress(order, wait(WaitingFor::Health)),
     }
 }
 

@@ -5,6 +5,7 @@ use crate::agent::ledger::LedgerEntry;
 use crate::agent::memory::{Announcement, Memory};
 use crate::clock::Monotonic;
 use crate::driver::{Condition, Liveness, Method, Observation, Revision, Running, Transition};
+use crate::gates::Judgement;
 use crate::health::{Health, Verdict};
 use crate::ids::{BootNonce, Generation, NodeId};
 use crate::spec::AppSpec;
@@ -32,6 +33,10 @@ pub struct Input<'a> {
     /// Pushed by the driver.
     pub liveness: &'a Liveness,
     pub health: &'a Health,
+    /// Whether the cluster's format has gates.
+    pub has_gates: bool,
+    /// The gates' latest judgement, which may be about an earlier rollout.
+    pub judgement: Option<&'a Judgement>,
     /// Time since the last message from a leader that had proved its quorum.
     pub contact_age: Duration,
     /// Settings that have changed on this host since the VM started.
@@ -266,9 +271,11 @@ fn noted(input: &Input<'_>) -> Option<Box<RolloutNotes>> {
     let known = &rollout.nodes.get(&input.node)?.notes;
     let measured = input.ledger.trial_of(rollout.id).and_then(|trial| trial.measured.as_deref());
     let lingering = input.memory.lingering.as_ref();
+    let judgement = input.judgement.filter(|judgement| judgement.rollout == rollout.id);
     let notes = Notes {
         measured: measured.or(known.measured.as_ref()).cloned(),
         old_code: lingering.map(|lingering| lingering.processes.clone()).unwrap_or_default(),
+        warnings: judgement.map_or(&known.warnings, |judgement| &judgement.warnings).clone(),
     };
     (notes != *known).then(|| Box::new(RolloutNotes { rollout: rollout.id, notes }))
 }

@@ -4,6 +4,7 @@
 
 mod commit;
 mod forward;
+mod gates;
 pub(crate) mod input;
 mod overlap;
 mod revert;
@@ -11,6 +12,7 @@ mod revert;
 pub(super) mod tests;
 
 pub use forward::apply_check_policy;
+pub use gates::activity;
 
 use super::action::{Action, Attempt, Effect, RootFate, WaitingFor};
 use crate::driver::{Revision, Running};

@@ -110,6 +110,8 @@ pub(super) fn failure(failure: &Failure) -> String {
         Failure::Health { check, reason } => format!("health check {check} failed: {reason}"),
         Failure::VmDied { detail } => format!("the VM died: {}", said(detail)),
         Failure::Commit { reason } => format!("could not be made permanent: {}", said(reason)),
+        // Format 1 has no gates.
+        Failure::Gate { finding } => finding.gate().to_owned(),
     }
 }
 

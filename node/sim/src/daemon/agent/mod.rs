@@ -1,5 +1,6 @@
 //! The agent of one app on one host. Runs the daemon's own [`Work`], whose tasks complete as events instead of futures.
 
+mod gates;
 mod tasks;
 
 use super::DaemonOutput;
@@ -7,6 +8,7 @@ use super::calls::{CallId, CallResult};
 use super::context::Context;
 use crate::host::{HealthMonitor, HostEvent, SimulatedApp};
 use crate::promises::{an_effect_does_not_outlast_a_newer_order, an_effect_has_half_a_minute_to_end};
+use gates::Gates;
 use relupd::agent::ledger_file;
 use relupd::health::Health;
 use relupd_core::agent::ContextError;
@@ -33,6 +35,7 @@ pub struct Agent {
     work: Work,
     running: Option<RunningTask>,
     monitor: HealthMonitor,
+    gates: Gates,
     /// When the current round of health checks completes.
     probe_ends: Option<Monotonic>,
     seen: Option<(Arc<ClusterState>, Health)>,
@@ -67,6 +70,7 @@ impl Agent {
             work: Work::new(core, state.format),
             running: None,
             monitor,
+            gates: Gates::default(),
             probe_ends: None,
             seen: None,
             evidence: EffectEvidence::default(),
@@ -97,6 +101,9 @@ impl Agent {
     /// Runs until the agent has to wait.
     pub fn step(&mut self, state: &Arc<ClusterState>, context: &mut Context<'_>) {
         self.run_health_checks(context);
+        if self.gates.step(&self.app, context) {
+            self.seen = None;
+        }
         let now = context.now;
         if self.paused_until.take_if(|until| now >= *until).is_none() && self.paused_until.is_some() {
             return;
@@ -109,6 +116,7 @@ impl Agent {
             } else if is_due || self.has_changes(state) {
                 let snapshot = self.snapshot(state, context);
                 let next = self.work.look(&snapshot);
+                self.gates.switch(self.work.core().activity(&snapshot), &self.app, context);
                 self.follow(next, state, context);
             } else {
                 self.check_waiting(context);
@@ -184,6 +192,7 @@ impl Agent {
     fn answer(&mut self, answer: TaskResult, state: &Arc<ClusterState>, context: &mut Context<'_>) {
         let snapshot = self.snapshot(state, context);
         let next = self.work.answer(answer, &snapshot);
+        self.gates.switch(self.work.core().activity(&snapshot), &self.app, context);
         if self.work.prompts_health() {
             self.monitor.prompt(context.now);
         }
@@ -237,6 +246,7 @@ impl Agent {
         let snapshot = Snapshot {
             state: state.as_seen_by(context.me),
             health: self.monitor.health().clone(),
+            judgement: self.gates.judgement.clone(),
             liveness: context.app(&self.app).map_or(Liveness::Unknown, SimulatedApp::liveness),
             contact_age: context.contact.age(context.now),
             // Simulated hosts have no host variables.
@@ -282,7 +292,7 @@ impl Agent {
                 self.work.due().into_iter().chain(self.running.as_ref().and_then(RunningTask::until)).min()
             }
         };
-        [work, self.probe_ends, self.monitor.next_round()].into_iter().flatten().min()
+        [work, self.gates.due, self.probe_ends, self.monitor.next_round()].into_iter().flatten().min()
     }
 }
 

@@ -16,7 +16,7 @@ use relupd_core::driver::Drained;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Command, Report};
 use relupd_core::state::release::ReleaseId;
-use relupd_core::state::rollout::Stage;
+use relupd_core::state::rollout::{Failure, Stage};
 use relupd_sys::clock::Monotonic;
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,6 +102,16 @@ impl Agent {
             Task::Attempt(attempt) => {
                 self.evidence = EffectEvidence::default();
                 context.count(&attempt);
+                if let Attempt::Report { report: Report::Failed { failure: Failure::Gate { .. } }, .. } =
+                    &attempt
+                    && let Some(rollout) =
+                        self.work.core().order(state).and_then(|order| state.rollout(order.rollout).ok())
+                {
+                    let crashes =
+                        context.app(&self.app).is_some_and(|app| app.has_own_crash(&rollout.plan.to.version));
+                    let broken = promises::a_gate_fails_only_a_new_release_that_crashes(rollout, crashes);
+                    context.outputs.extend(broken.map(DaemonOutput::Broken));
+                }
                 self.attempt(attempt, state, context)
             }
             Task::Effect(effect) => {

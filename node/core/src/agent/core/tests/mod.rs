@@ -56,6 +56,7 @@ impl Script {
 
     fn snapshot(&self) -> Snapshot {
         Snapshot {
+            judgement: None,
             state: self.state().into(),
             health: self.case.health.clone(),
             liveness: self.case.liveness.clone(),

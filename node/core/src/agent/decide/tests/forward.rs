@@ -333,7 +333,7 @@ fn a_node_that_suspended_a_process_for_too_long_has_failed() {
         case.rollout.spec.upgrade.bake = Duration::from_secs(1000);
         case.rollout.spec.upgrade.hot.max_suspend = limit.map(milliseconds);
         case.ledger.trial.as_mut().unwrap().measured = measured.clone().map(Box::new);
-        case.note(Notes { measured: measured.clone(), old_code: vec![] });
+        case.note(Notes { measured: measured.clone(), ..Notes::default() });
         assert_eq!(case.baking().name(), expected, "{measured:?} {limit:?}");
     }
 }

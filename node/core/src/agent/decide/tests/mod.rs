@@ -2,6 +2,7 @@
 
 mod committed;
 mod forward;
+mod gates;
 mod orphan;
 mod overlap;
 mod prepare;
@@ -14,6 +15,7 @@ use crate::agent::ledger::{LedgerEntry, Trial, TrialProgress};
 use crate::agent::memory::Memory;
 use crate::clock::Monotonic;
 use crate::driver::{Condition, Liveness, Method, Observation, Running};
+use crate::gates::Judgement;
 use crate::health::{Health, Verdict};
 use crate::ids::{Generation, PlanId, RolloutId};
 use crate::samples::{app, boot, node, revision, spec, told, version};
@@ -42,6 +44,7 @@ pub(crate) struct Case {
     pub(crate) observed_at: Monotonic,
     pub(crate) liveness: Liveness,
     pub(crate) health: Health,
+    pub(crate) judgement: Option<Judgement>,
     pub(crate) contact_age: Duration,
     pub(crate) now: Monotonic,
 }
@@ -160,6 +163,7 @@ impl Case {
                 failing_since: None,
                 verdict: healthy(60),
             },
+            judgement: None,
             contact_age: Duration::ZERO,
             now: at(100),
         }
@@ -290,6 +294,8 @@ impl Case {
 
     pub(crate) fn input(&self) -> Input<'_> {
         Input {
+            has_gates: true,
+            judgement: self.judgement.as_ref(),
             waits_for_catch_up: false,
             node: node(2),
             app: &self.app,

@@ -1,0 +1,53 @@
+//! `relupctl app errors`.
+
+use crate::connection::{Session, answer};
+use crate::human;
+use crate::output::table;
+use clap::Args;
+use jiff::Timestamp;
+use relupd_proto::api::v1;
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Name of the app
+    app: String,
+    /// Show only this node (name or ID)
+    #[arg(long)]
+    node: Option<String>,
+}
+
+pub(super) async fn run(Arguments { app, node }: Arguments, session: &Session) -> anyhow::Result<()> {
+    let request = v1::ListErrorsRequest { app: app.clone(), node: node.unwrap_or_default() };
+    let list = answer(session.apps().list_errors(request).await)?;
+    session.format.print(&list, |list| errors_text(&app, list, human::now(), session.verbose))?;
+    for v1::Unanswered { node_name, reason } in &list.unanswered {
+        session.format.hint(&format!("current crashes on {node_name} are unknown: {reason}"));
+    }
+    Ok(())
+}
+
+fn errors_text(app: &str, list: &v1::ListErrorsResponse, now: Timestamp, verbose: bool) -> String {
+    if list.errors.is_empty() {
+        return format!("no crashes of {app} were recorded");
+    }
+    let mut table = table(&["count", "crash", "first in", "last seen", "nodes"]);
+    for error in &list.errors {
+        // Two signatures can differ only in their callers.
+        let top = |error: &v1::AppError| (error.kind.clone(), error.frames.first().cloned());
+        let is_ambiguous = list.errors.iter().filter(|other| top(other) == top(error)).count() > 1;
+        let frames = if verbose || is_ambiguous {
+            &error.frames[..]
+        } else {
+            error.frames.get(..1).unwrap_or_default()
+        };
+        let place = if frames.is_empty() { String::new() } else { format!(" in {}", frames.join(" < ")) };
+        table.add_row([
+            error.count.to_string(),
+            format!("{}{place}", error.kind),
+            error.first_version.clone(),
+            human::ago(error.last_at.as_ref(), now),
+            super::peers::names(&error.node_names),
+        ]);
+    }
+    table.text()
+}

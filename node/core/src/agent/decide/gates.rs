@@ -1,0 +1,76 @@
+//! Says which trials the gates judge, and what their judgement means for the bake.
+
+use super::input::{Input, Ordered};
+use crate::agent::ledger::TrialProgress;
+use crate::gates::{Activity, Judgement, Subject};
+use crate::state::app::Order;
+use crate::state::purpose::Purpose;
+use crate::state::rollout::Failure;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What the app's samples mean now.
+#[must_use]
+pub fn activity(input: &Input<'_>) -> Activity {
+    let running = || {
+        let known = input.memory.last_running.as_ref();
+        known.map_or(Activity::Unknown, |revision| Activity::Running(revision.version.clone()))
+    };
+    let Some(order) = Ordered::of(input) else { return running() };
+    let id = order.assignment.rollout;
+    let progress = input.ledger.trial_of(id).map(|trial| &trial.progress);
+    match (order.assignment.order, progress, &order.assignment.from) {
+        (Order::Revert, ..) => Activity::Changing,
+        (Order::Prepare, ..) | (_, None, _) => running(),
+        _ if !order.is_live() => running(),
+        _ if input.ledger.orphaned(id).is_some() => Activity::Changing,
+        (_, Some(TrialProgress::Begun | TrialProgress::Failed { .. }), _) => Activity::Changing,
+        (_, _, Some(from)) if is_judged(input, &order) => Activity::Trial(Arc::new(Subject::new(
+            id,
+            [from.release(), order.assignment.to.release()],
+            order.spec,
+        ))),
+        _ => Activity::Running(order.to().version.clone()),
+    }
+}
+
+/// Only something new is judged, and only until the decision to commit. A rollback or a catch-up restores what has run
+/// before, and undoing it would not help.
+fn is_judged(input: &Input<'_>, order: &Ordered<'_>) -> bool {
+    let (Some(rollout), Some(from)) = (order.rollout, &order.assignment.from) else { return false };
+    let (app, to) = (input.app, &order.assignment.to);
+    input.has_gates
+        && rollout.plan.purpose == Purpose::Roll
+        && order.is_live()
+        && !order.is_decided()
+        && !app.is_same(from, to)
+        && !app.was_committed_before(&to.version, &from.version)
+}
+
+fn judgement<'a>(input: &Input<'a>, order: &Ordered<'_>) -> Option<&'a Judgement> {
+    input
+        .judgement
+        .filter(|judgement| judgement.rollout == order.assignment.rollout && is_judged(input, order))
+}
+
+pub(super) fn failure(input: &Input<'_>, order: &Ordered<'_>) -> Option<Failure> {
+    Some(Failure::Gate { finding: Box::new(judgement(input, order)?.failure.clone()?) })
+}
+
+/// The length of the bake, or `None` while a gate lacks its result.
+pub(super) fn bake(input: &Input<'_>, order: &Ordered<'_>) -> Option<Duration> {
+    let policy = &order.spec.upgrade;
+    match judgement(input, order) {
+        Some(Judgement { is_pending: true, .. }) => None,
+        // The extension must not run into the deadline.
+        Some(Judgement { is_undecided: true, .. }) => {
+            Some(policy.bake + policy.bake.min(policy.progress_deadline / 2))
+        }
+        None if policy.gates.as_ref().is_some_and(|gates| gates.need_a_result())
+            && is_judged(input, order) =>
+        {
+            None
+        }
+        Some(_) | None => Some(policy.bake),
+    }
+}

@@ -1,0 +1,61 @@
+//! What a node is doing with an app, which decides what its samples mean.
+
+use crate::ids::{NodeId, ReleaseVersion, RolloutId};
+use crate::spec::{AppSpec, DriverKind, Gates};
+use crate::state::release::ReleaseId;
+use crate::state::rollout::Rollout;
+use std::sync::Arc;
+use std::time::Duration;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Activity {
+    /// The agent has not observed the app yet.
+    #[default]
+    Unknown,
+    /// It runs this release, and nothing is being judged.
+    Running(ReleaseVersion),
+    /// It is installing or rolling back. Samples would mix two releases, and what relupd itself causes.
+    Changing,
+    Trial(Arc<Subject>),
+}
+
+/// A trial that the gates judge.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Subject {
+    pub rollout: RolloutId,
+    pub from: ReleaseId,
+    pub to: ReleaseId,
+    pub gates: Gates,
+    /// Whether the app has a VM to collect signals in.
+    pub has_vm: bool,
+    pub bake: Duration,
+    /// The time between two runs of a Prometheus check.
+    pub interval: Duration,
+    /// The number of consecutive runs beyond its threshold after which it fails.
+    pub failed_after: u32,
+}
+
+impl Subject {
+    #[must_use]
+    pub fn new(rollout: RolloutId, [from, to]: [ReleaseId; 2], spec: &AppSpec) -> Self {
+        Self {
+            rollout,
+            from,
+            to,
+            gates: spec.upgrade.gates.as_deref().cloned().unwrap_or_default(),
+            has_vm: spec.driver == DriverKind::Erlang,
+            bake: spec.upgrade.bake,
+            interval: spec.health.interval,
+            failed_after: spec.health.unhealthy_after,
+        }
+    }
+}
+
+/// The nodes whose baselines `me` compares with: the next untouched ones in the plan, then those that were upgraded last.
+#[must_use]
+pub fn peers_to_ask(rollout: &Rollout, me: NodeId) -> Vec<NodeId> {
+    const PEERS: usize = 4;
+    let untouched = rollout.in_order().into_iter().filter(|(_, progress)| progress.touched.is_none());
+    let all = untouched.map(|(node, _)| node).chain(rollout.touched_newest_first());
+    all.filter(|node| *node != me).take(PEERS).collect()
+}

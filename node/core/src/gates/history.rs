@@ -1,0 +1,139 @@
+//! What a node remembers of an app's signals across samples, VMs and restarts of its daemon.
+
+use super::sample::{Rates, Sample};
+use super::signature::Signature;
+use crate::ids::ReleaseVersion;
+use jiff::{SignedDuration, Timestamp};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The limit for each table of signatures.
+const SIGNATURES: usize = 256;
+
+/// Rates are compared with the last one or two periods of this length.
+const RECENT: Duration = Duration::from_secs(300);
+
+/// How long a crash of a release that no longer runs is still listed.
+const LISTED_FOR: SignedDuration = SignedDuration::from_hours(24);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History {
+    pub(super) baseline: Option<Baseline>,
+    known: BTreeMap<Signature, Known>,
+}
+
+/// All that one release did on one node, outside of trials that were rolled back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Baseline {
+    pub(super) version: ReleaseVersion,
+    pub(super) totals: Rates,
+    pub(super) crashes: BTreeMap<Signature, u64>,
+    /// The totals when the last two periods started.
+    marks: [Rates; 2],
+}
+
+/// One signature on one node, in all releases.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Known {
+    pub count: u64,
+    pub first: (Timestamp, ReleaseVersion),
+    pub last: (Timestamp, ReleaseVersion),
+}
+
+/// What a node tells a node on trial.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerBaseline {
+    pub(super) baseline: Baseline,
+    /// Whether it still runs that release, and has just sampled it.
+    pub(super) is_current: bool,
+}
+
+impl Baseline {
+    pub(super) fn new(version: ReleaseVersion) -> Self {
+        Self { version, totals: Rates::default(), crashes: BTreeMap::new(), marks: Default::default() }
+    }
+
+    pub(super) fn add<'a>(&mut self, rates: &Rates, crashes: impl Iterator<Item = (&'a Signature, u64)>) {
+        if self.totals.since(&self.marks[1]).span >= RECENT {
+            self.marks = [self.marks[1], self.totals];
+        }
+        self.totals = self.totals.plus(rates);
+        for (signature, count) in crashes {
+            let total = entry(&mut self.crashes, signature, || 0, |count| *count);
+            *total = total.saturating_add(count);
+        }
+    }
+
+    pub(super) fn recent(&self) -> Rates {
+        self.totals.since(&self.marks[0])
+    }
+}
+
+impl History {
+    pub(super) fn note(&mut self, sample: &Sample, version: &ReleaseVersion, at: Timestamp) {
+        for crashes in &sample.signatures {
+            let now = (at, version.clone());
+            let first = || Known { count: 0, first: now.clone(), last: now.clone() };
+            let known = entry(&mut self.known, &crashes.signature, first, |known| known.last.0);
+            (known.count, known.last) = (known.count.saturating_add(crashes.count), now);
+        }
+    }
+
+    /// The crashes of the running release, and recent ones of others.
+    pub fn current(&self, now: Timestamp) -> impl Iterator<Item = (&Signature, &Known)> {
+        let running = self.baseline.as_ref().map(|baseline| &baseline.version);
+        self.known.iter().filter(move |(_, Known { last: (at, version), .. })| {
+            Some(version) == running || now.duration_since(*at) < LISTED_FOR
+        })
+    }
+
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        decode(bytes)
+    }
+}
+
+impl PeerBaseline {
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        decode(bytes)
+    }
+}
+
+/// The entry for a signature. If the table is full, a new one replaces the entry of the lowest `rank`.
+pub(super) fn entry<'t, V, R: Ord>(
+    table: &'t mut BTreeMap<Signature, V>,
+    signature: &Signature,
+    new: impl FnOnce() -> V,
+    rank: impl Fn(&V) -> R,
+) -> &'t mut V {
+    if table.len() >= SIGNATURES
+        && !table.contains_key(signature)
+        && let Some(lowest) = table.iter().min_by_key(|(_, value)| rank(value)).map(|(key, _)| key.clone())
+    {
+        table.remove(&lowest);
+    }
+    table.entry(signature.clone()).or_insert_with(new)
+}
+
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    ciborium::into_writer(value, &mut bytes).expect("writing to a Vec cannot fail, nor can these types");
+    bytes
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    ciborium::from_reader(bytes).ok()
+}

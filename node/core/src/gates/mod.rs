@@ -1,0 +1,27 @@
+//! Judges an upgraded node by what happens inside its VM: new crashes, and rates that got worse.
+//!
+//! A [`Monitor`] receives every [`Sample`] of one app on one node. Between rollouts it builds a baseline. During a trial
+//! it compares the samples with that baseline and with those of other nodes, and the agent acts on its [`Judgement`].
+
+mod activity;
+mod crashes;
+mod history;
+mod judgement;
+mod monitor;
+mod prometheus;
+mod rates;
+mod sample;
+mod signature;
+mod statistics;
+#[cfg(test)]
+mod tests;
+mod trial;
+
+pub use activity::{Activity, Subject, peers_to_ask};
+pub use crashes::LEAST_IN_CHANGED_CODE;
+pub use history::{History, Known, PeerBaseline};
+pub use judgement::Judgement;
+pub use monitor::Monitor;
+pub use prometheus::evaluate;
+pub use sample::{Crashes, LATENCY_BUCKETS, Rates, Sample};
+pub use signature::{Cause, Signature};

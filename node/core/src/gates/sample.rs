@@ -1,0 +1,89 @@
+//! What the collector in a VM counts.
+
+use super::signature::Signature;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+pub const LATENCY_BUCKETS: usize = 16;
+
+/// What happened in a VM since the previous sample, and its size now.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sample {
+    pub rates: Rates,
+    pub signatures: Vec<Crashes>,
+    /// Includes the crashes for whose signatures the collector had no room.
+    pub crashes: u64,
+    /// Of children, by their supervisors.
+    pub restarts: u64,
+    /// In bytes.
+    pub memory: u64,
+    pub processes: u64,
+    pub run_queue: u64,
+    /// Whether the app has a library that reports its requests.
+    pub sees_requests: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Crashes {
+    pub signature: Signature,
+    pub count: u64,
+    /// A hash of the remote client, if the requests of only one caused them.
+    pub client: Option<u64>,
+}
+
+/// Counts over a period.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rates {
+    pub span: Duration,
+    /// Log events at the level `error` or above.
+    pub errors: u64,
+    pub requests: u64,
+    pub server_errors: u64,
+    /// Bucket N has the requests that took less than 2^N ms, and the last one all slower ones.
+    pub latencies: [u64; LATENCY_BUCKETS],
+    /// In bytes.
+    pub memory_growth: i64,
+}
+
+impl Rates {
+    #[must_use]
+    pub fn plus(self, more: &Self) -> Self {
+        Self {
+            span: self.span.saturating_add(more.span),
+            memory_growth: self.memory_growth.saturating_add(more.memory_growth),
+            ..self.combined(more, u64::saturating_add)
+        }
+    }
+
+    /// What was added since the counts were `earlier`.
+    pub(super) fn since(self, earlier: &Self) -> Self {
+        Self {
+            span: self.span.saturating_sub(earlier.span),
+            memory_growth: self.memory_growth.saturating_sub(earlier.memory_growth),
+            ..self.combined(earlier, u64::saturating_sub)
+        }
+    }
+
+    fn combined(self, other: &Self, with: fn(u64, u64) -> u64) -> Self {
+        Self {
+            errors: with(self.errors, other.errors),
+            requests: with(self.requests, other.requests),
+            server_errors: with(self.server_errors, other.server_errors),
+            latencies: std::array::from_fn(|bucket| with(self.latencies[bucket], other.latencies[bucket])),
+            ..self
+        }
+    }
+
+    /// The number of requests that took 2^`exponent` ms or longer.
+    #[must_use]
+    pub fn slower_than(&self, exponent: usize) -> u64 {
+        self.latencies.iter().skip(exponent + 1).fold(0, |sum, count| sum.saturating_add(*count))
+    }
+
+    /// How many times as many events this period would have as `other`, at equal rates. Some events come with time and
+    /// others with requests, so this is the larger of the two ratios.
+    pub(super) fn relative_to(&self, other: &Self) -> f64 {
+        let by_time = self.span.as_secs_f64() / other.span.as_secs_f64();
+        by_time.max(self.requests as f64 / other.requests.max(1) as f64)
+    }
+}

@@ -1,0 +1,276 @@
+//! Plays seconds of traffic through a monitor, and checks its judgement.
+
+use super::{Activity, Cause, Crashes, History, Judgement, Monitor, Rates, Sample, Signature, Subject};
+use crate::clock::Monotonic;
+use crate::ids::RolloutId;
+use crate::samples::{release, spec, version};
+use crate::spec::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
+use crate::state::finding::QueryResult;
+use crate::words;
+use jiff::Timestamp;
+use relupd_release::beam::FunctionId;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// One second with 20 fast requests.
+fn quiet() -> Sample {
+    let mut rates = Rates { span: Duration::from_secs(1), requests: 20, ..Rates::default() };
+    rates.latencies[3] = 20;
+    Sample { rates, memory: 100_000_000, sees_requests: true, ..Sample::default() }
+}
+
+/// The module `cart` changes in every trial.
+fn crashing(module: &str, function: &str, cause: Cause, count: u64) -> Sample {
+    let signature = Signature::new("badkey", cause, vec![FunctionId::new(module, function, 1)]);
+    Sample { signatures: vec![Crashes { signature, count, client: None }], ..quiet() }
+}
+
+fn bug() -> Sample {
+    crashing("cart", "total", Cause::Code, 1)
+}
+
+fn with(change: impl FnOnce(&mut Rates)) -> Sample {
+    let mut sample = quiet();
+    change(&mut sample.rates);
+    sample
+}
+
+/// A node, and an untouched peer if it has one.
+struct Node {
+    monitor: Monitor,
+    peer: Option<Monitor>,
+    now: Monotonic,
+    judgement: Option<Judgement>,
+}
+
+fn running(seconds: u64, sample: &Sample) -> Monitor {
+    let mut monitor = Monitor::default();
+    monitor.switch(Activity::Running(version("1")), Monotonic::default());
+    (0..seconds).for_each(|_| monitor.record(Ok(sample), Timestamp::UNIX_EPOCH));
+    monitor
+}
+
+impl Node {
+    fn after(seconds: u64, sample: &Sample) -> Self {
+        Self { monitor: running(seconds, sample), peer: None, now: Monotonic::default(), judgement: None }
+    }
+
+    fn beside(self, peer: Monitor) -> Self {
+        Self { peer: Some(peer), ..self }
+    }
+
+    fn upgraded(self) -> Self {
+        self.upgraded_with(Gates::default())
+    }
+
+    fn upgraded_with(mut self, gates: Gates) -> Self {
+        let subject = Subject::new(RolloutId(1), [release("1"), release("2")], &spec());
+        let subject =
+            Subject { gates, has_vm: true, bake: Duration::from_secs(30), failed_after: 3, ..subject };
+        self.monitor.switch(Activity::Changing, self.now);
+        self.monitor.switch(Activity::Trial(Arc::new(subject)), self.now);
+        self.monitor.set_changed_modules(["cart".to_owned()].into());
+        Self { judgement: None, ..self }
+    }
+
+    fn play_both(&mut self, seconds: u64, here: Result<&Sample, &str>, there: &Sample) -> &mut Self {
+        for _ in 0..seconds {
+            self.now = self.now + Duration::from_secs(1);
+            self.monitor.record(here, Timestamp::UNIX_EPOCH);
+            self.peer.iter_mut().for_each(|peer| peer.record(Ok(there), Timestamp::UNIX_EPOCH));
+            if self.monitor.wants_peers(self.now) {
+                let response = self.peer.iter().map(|peer| ("web-2".to_owned(), peer.baseline().unwrap()));
+                self.monitor.hear(response.collect(), self.now);
+            }
+            self.judgement = self.monitor.judge(self.now).or(self.judgement.take());
+        }
+        self
+    }
+
+    fn play(&mut self, seconds: u64, sample: &Sample) -> &mut Self {
+        self.play_both(seconds, Ok(sample), &quiet())
+    }
+
+    fn judged(&self) -> &Judgement {
+        self.judgement.as_ref().unwrap()
+    }
+
+    fn failure(&self) -> Option<String> {
+        self.judged().failure.as_ref().map(words::finding)
+    }
+
+    /// Asserts that the node has not failed.
+    fn warnings(&self) -> String {
+        assert_eq!(self.failure(), None);
+        self.judged().warnings.iter().map(words::finding).collect::<Vec<_>>().join("; ")
+    }
+}
+
+fn settled() -> Node {
+    Node::after(600, &quiet())
+}
+
+fn failing(signal: Signal) -> Gates {
+    Gates { actions: [(signal, GateAction::Fail)].into(), ..Gates::default() }
+}
+
+#[test]
+fn a_new_crash_fails_sooner_in_changed_code() {
+    let mut node = settled().beside(running(600, &quiet())).upgraded();
+    assert!(node.play(5, &bug()).judged().is_undecided && node.warnings().contains("too rare to judge"));
+    assert_eq!(
+        node.play(1, &bug()).failure().unwrap(),
+        "new crash, 6 times in 6s (0 before, 0 on web-2): badkey in cart:total/1 (changed in this release)"
+    );
+    let (mut node, elsewhere) = (settled().upgraded(), crashing("stock", "get", Cause::Code, 1));
+    assert_eq!(node.play(9, &elsewhere).failure(), None);
+    assert!(node.play(1, &elsewhere).failure().unwrap().ends_with("badkey in stock:get/1"));
+}
+
+#[test]
+fn a_crash_of_the_previous_release_on_any_node_is_not_new() {
+    let mut node = Node::after(1, &bug());
+    assert_eq!(node.play(600, &quiet()).monitor.history().current(Timestamp::UNIX_EPOCH).count(), 1);
+    assert_eq!(node.upgraded().play(30, &bug()).warnings(), "");
+    // The peer crashes only after it was last asked.
+    let mut node = settled().beside(running(600, &quiet())).upgraded();
+    assert_eq!(node.play(5, &bug()).play_both(9, Ok(&bug()), &bug()).warnings(), "");
+}
+
+#[test]
+fn a_crash_stays_new_after_its_release_was_rolled_back_or_the_daemon_restarted() {
+    let mut node = settled().upgraded();
+    node.play(6, &bug());
+    for activity in [Activity::Changing, Activity::Running(version("1"))] {
+        node.monitor.record(Ok(&bug()), Timestamp::UNIX_EPOCH);
+        node.monitor.switch(activity, node.now);
+    }
+    node.monitor = Monitor::new(History::decode(&node.monitor.history().encode()).unwrap());
+    assert!(node.upgraded().play(6, &bug()).failure().is_some());
+}
+
+#[test]
+fn a_crash_that_was_only_renamed_is_not_new() {
+    let before = crashing("cart", "sum", Cause::Code, 1);
+    assert_eq!(Node::after(600, &before).upgraded().play(60, &bug()).warnings(), "");
+    let mut both = bug();
+    both.signatures.extend(before.signatures.clone());
+    assert!(Node::after(600, &before).upgraded().play(6, &both).failure().is_some());
+}
+
+#[test]
+fn a_burst_one_client_and_a_shutdown_do_not_fail_a_node() {
+    let burst = |count| crashing("cart", "total", Cause::Code, count);
+    assert_eq!(settled().upgraded().play(1, &burst(31)).play(60, &quiet()).failure(), None);
+    assert!(settled().upgraded().play(1, &burst(32)).failure().is_some());
+    let from = |client| {
+        let mut sample = bug();
+        sample.signatures[0].client = Some(client);
+        sample
+    };
+    let mut node = settled().upgraded();
+    assert!(node.play(30, &from(1)).warnings().contains("all from one client"));
+    assert!(node.play(1, &from(2)).failure().is_some());
+    assert_eq!(settled().upgraded().play(30, &crashing("cart", "total", Cause::Shutdown, 9)).warnings(), "");
+}
+
+#[test]
+fn only_a_busy_untouched_node_rules_out_an_outage() {
+    let outage = crashing("cart", "total", Cause::Outage, 9);
+    assert!(settled().upgraded().play(60, &outage).warnings().contains("possibly from an outage"));
+    let with_peer = || settled().beside(running(600, &quiet())).upgraded();
+    assert!(with_peer().play(10, &outage).failure().is_some());
+    let idle = with(|rates| rates.requests = 0);
+    assert_eq!(with_peer().play(21, &quiet()).play_both(30, Ok(&outage), &idle).failure(), None);
+    let mut node = with_peer();
+    node.peer.as_mut().unwrap().switch(Activity::Changing, node.now);
+    assert_eq!(node.play(30, &outage).failure(), None);
+}
+
+#[test]
+fn without_a_baseline_or_a_collector_it_warns_and_holds_nothing_up() {
+    let mut node = Node::after(5, &quiet()).upgraded();
+    assert!(node.play(30, &bug()).warnings().contains("no baseline") && !node.judged().is_undecided);
+    let mut node = settled().upgraded_with(Gates { min_requests: 1000, ..Gates::default() });
+    assert!(node.play(4, &bug()).judged().is_pending);
+    node.play_both(2, Err("it is gone"), &quiet());
+    assert_eq!(node.warnings(), "crashes and rates are unknown: it is gone");
+    assert!(!node.judged().is_pending && !node.judged().is_undecided);
+}
+
+#[test]
+fn a_bake_waits_for_requests_only_if_they_can_be_counted() {
+    let demanding = || settled().upgraded_with(Gates { min_requests: 700, ..Gates::default() });
+    let mut node = demanding();
+    assert!(
+        node.play(34, &quiet()).judged().is_pending && node.warnings().contains("waits for 700 requests")
+    );
+    assert!(!node.play(1, &quiet()).judged().is_pending);
+    let mut node = demanding();
+    node.play(1, &Sample { sees_requests: false, ..quiet() });
+    assert!(!node.judged().is_pending && node.warnings().contains("no telemetry"));
+}
+
+#[test]
+fn a_worse_rate_warns_or_fails_unless_untouched_nodes_have_it_too() {
+    for (signal, sample, text) in [
+        (Signal::Errors, with(|rates| rates.errors = 2), "more errors logged"),
+        (Signal::ServerErrors, with(|rates| rates.server_errors = 2), "more 5xx responses"),
+        (Signal::Latency, with(|rates| rates.latencies[9] = 2), "more requests slower than 256ms"),
+        (Signal::Memory, with(|rates| rates.memory_growth = 3_000_000), "memory is growing"),
+    ] {
+        assert_eq!(settled().upgraded().play(2, &sample).warnings(), "", "too few to judge");
+        assert!(settled().upgraded().play(30, &sample).warnings().starts_with(text));
+        let with_peer = || settled().beside(running(600, &quiet())).upgraded_with(failing(signal));
+        assert!(with_peer().play(30, &sample).failure().unwrap().starts_with(text));
+        assert_eq!(with_peer().play_both(30, Ok(&sample), &sample).warnings(), "");
+        assert_eq!(Node::after(600, &sample).upgraded().play(30, &sample).warnings(), "");
+        let ignored = Gates { actions: [(signal, GateAction::Ignore)].into(), ..Gates::default() };
+        assert_eq!(settled().upgraded_with(ignored).play(30, &sample).warnings(), "");
+    }
+}
+
+#[test]
+fn a_shared_problem_stays_shared_after_the_last_peer_is_upgraded() {
+    let outage = with(|rates| rates.server_errors = 10);
+    let mut node = settled().beside(running(600, &quiet())).upgraded_with(failing(Signal::ServerErrors));
+    node.play_both(30, Ok(&outage), &outage);
+    node.peer.as_mut().unwrap().switch(Activity::Changing, node.now);
+    assert_eq!(node.play(30, &quiet()).warnings(), "");
+}
+
+#[test]
+fn more_traffic_is_not_a_worse_rate() {
+    let times = |load: u64| {
+        with(|rates| (rates.requests, rates.errors, rates.server_errors) = (20 * load, load, load))
+    };
+    assert_eq!(Node::after(600, &times(1)).upgraded().play(60, &times(10)).warnings(), "");
+}
+
+#[test]
+fn a_prometheus_check_fails_on_consecutive_values_and_never_without_one() {
+    let (name, max) = ("orders".to_owned(), Threshold(1.0));
+    let (url, query) = Default::default();
+    let check = PrometheusCheck { name, url, query, min: None, max: Some(max), action: GateAction::Fail };
+    let mut node = settled().upgraded_with(Gates { prometheus: vec![check], ..Gates::default() });
+    let mut query = |results: &[&QueryResult]| {
+        results.iter().for_each(|result| node.monitor.queried("orders", (*result).clone()));
+        (node.play(1, &quiet()).judged().is_pending, node.failure())
+    };
+    let (above, unknown) =
+        (QueryResult::Above { value: Threshold(2.5), max }, QueryResult::Unknown { reason: String::new() });
+    assert_eq!(query(&[&unknown; 9]), (true, None));
+    assert_eq!(query(&[&above, &above, &QueryResult::Passed]), (false, None));
+    assert_eq!(query(&[&above, &above]), (true, None));
+    assert_eq!(query(&[&above]).1.unwrap(), "Prometheus check orders returned 2.5, but `max` is 1");
+}
+
+#[test]
+fn the_history_is_bounded_and_keeps_frequent_crashes() {
+    let mut node = Node::after(600, &bug());
+    for number in 0..2000 {
+        node.play(1, &crashing("stock", &format!("f{number}"), Cause::Code, 1));
+    }
+    assert!(node.monitor.history().encode().len() < 100_000);
+    assert_eq!(node.upgraded().play(30, &bug()).warnings(), "");
+}

@@ -1,0 +1,154 @@
+//! The evidence about one trial: its own samples, and what other nodes report about the previous release.
+
+use super::activity::Subject;
+use super::history::{Baseline, PeerBaseline, entry};
+use super::sample::{Rates, Sample};
+use super::signature::Signature;
+use crate::state::finding::QueryResult;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Crashes this close together often have one trigger, such as a request that is retried.
+const BURST: Duration = Duration::from_secs(1);
+
+/// Memory is compared at this distance, because garbage collection dominates shorter ones.
+const MEMORY_STEP: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(super) struct Trial {
+    pub(super) subject: Arc<Subject>,
+    /// `None` if the releases have not been compared.
+    pub(super) changed_modules: Option<BTreeSet<String>>,
+    pub(super) rates: Rates,
+    pub(super) crashes: BTreeMap<Signature, Occurrences>,
+    pub(super) memory: MemoryTrend,
+    /// Whether requests are reported. `None` before the first sample.
+    pub(super) sees_requests: Option<bool>,
+    /// Why the last attempt to take a sample failed.
+    pub(super) lost: Option<String>,
+    /// By node name.
+    pub(super) peers: BTreeMap<String, Peer>,
+    /// For each Prometheus check: the last result, and the number of consecutive ones beyond its thresholds.
+    pub(super) queries: BTreeMap<String, (QueryResult, u32)>,
+}
+
+/// The crashes with one signature. Times are within the trial.
+#[derive(Debug, Default)]
+pub(super) struct Occurrences {
+    pub(super) count: u64,
+    pub(super) first_at: Duration,
+    pub(super) client: Option<u64>,
+    /// The state when the peers next responded after the first crash.
+    pub(super) mark: Option<Mark>,
+    earlier_weight: u64,
+    /// The start and size of the latest burst.
+    burst: (Duration, u64),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Mark {
+    pub(super) weight: u64,
+    pub(super) here: Rates,
+    pub(super) elsewhere: Rates,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct MemoryTrend {
+    pub(super) rises: u64,
+    pub(super) falls: u64,
+    /// In bytes.
+    pub(super) latest: u64,
+    /// The time and the total growth at the last step.
+    step: (Duration, i64),
+}
+
+#[derive(Debug)]
+pub(super) struct Peer {
+    pub(super) baseline: Baseline,
+    is_current: bool,
+    /// Its totals when it first responded.
+    start: Rates,
+}
+
+impl Occurrences {
+    /// The count, with each burst counted by its number of doublings: 1 for one crash, 2 for two, 3 for four.
+    pub(super) fn weight(&self) -> u64 {
+        self.earlier_weight + self.burst.1.checked_ilog2().map_or(0, |log| u64::from(log) + 1)
+    }
+}
+
+impl Trial {
+    pub(super) fn new(subject: Arc<Subject>) -> Self {
+        let (changed_modules, rates, crashes, memory, peers, queries) = Default::default();
+        Self {
+            subject,
+            changed_modules,
+            rates,
+            crashes,
+            memory,
+            sees_requests: None,
+            lost: None,
+            peers,
+            queries,
+        }
+    }
+
+    pub(super) fn add(&mut self, sample: &Sample) {
+        let first_at = self.rates.span;
+        self.rates = self.rates.plus(&sample.rates);
+        (self.sees_requests, self.lost) = (Some(sample.sees_requests), None);
+        let now = self.rates.span;
+        for crashes in &sample.signatures {
+            let new =
+                || Occurrences { first_at, client: crashes.client, burst: (now, 0), ..Default::default() };
+            let known = entry(&mut self.crashes, &crashes.signature, new, |known| known.count);
+            if now.saturating_sub(known.burst.0) >= BURST {
+                (known.earlier_weight, known.burst) = (known.weight(), (now, 0));
+            }
+            known.burst.1 = known.burst.1.saturating_add(crashes.count);
+            known.count = known.count.saturating_add(crashes.count);
+            known.client = known.client.filter(|client| crashes.client == Some(*client));
+        }
+        let (memory, growth) = (&mut self.memory, self.rates.memory_growth);
+        memory.latest = sample.memory;
+        if now.saturating_sub(memory.step.0) >= MEMORY_STEP {
+            *(if growth > memory.step.1 { &mut memory.rises } else { &mut memory.falls }) += 1;
+            memory.step = (now, growth);
+        }
+    }
+
+    /// A node that is missing from `responses` keeps its crashes, but says nothing about the present.
+    pub(super) fn hear(&mut self, responses: Vec<(String, PeerBaseline)>) {
+        self.peers.values_mut().for_each(|peer| peer.is_current = false);
+        for (name, PeerBaseline { baseline, is_current }) in responses {
+            if baseline.version == self.subject.from.version {
+                let earlier = self.peers.get(&name).map(|peer| peer.start);
+                // Its daemon may have restarted, and lost part of its totals.
+                let start =
+                    earlier.filter(|start| start.span <= baseline.totals.span).unwrap_or(baseline.totals);
+                self.peers.insert(name, Peer { baseline, is_current, start });
+            }
+        }
+        let (here, elsewhere) = (self.rates, meanwhile(self.untouched()));
+        for known in self.crashes.values_mut().filter(|known| known.mark.is_none()) {
+            known.mark = Some(Mark { weight: known.weight(), here, elsewhere });
+        }
+    }
+
+    /// The nodes that still run the previous release.
+    pub(super) fn untouched(&self) -> impl Iterator<Item = &Peer> {
+        self.peers.values().filter(|peer| peer.is_current)
+    }
+}
+
+impl Peer {
+    /// What it did with the previous release during this trial.
+    pub(super) fn meanwhile(&self) -> Rates {
+        self.baseline.totals.since(&self.start)
+    }
+}
+
+pub(super) fn meanwhile<'p>(peers: impl Iterator<Item = &'p Peer>) -> Rates {
+    peers.fold(Rates::default(), |sum, peer| sum.plus(&peer.meanwhile()))
+}

@@ -1,0 +1,118 @@
+//! What the gates found on an upgraded node. This summary is all of its signals that the state holds. Since format 12.
+
+use crate::spec::gates::{Signal, Threshold};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Finding {
+    NewCrash(NewCrash),
+    Rate(WorseRate),
+    Prometheus {
+        check: String,
+        result: QueryResult,
+    },
+    /// The previous release has not been observed for long enough.
+    NoBaseline,
+    NoCollector {
+        reason: String,
+    },
+    /// A gate needs requests, but the app emits no telemetry for them.
+    NoTelemetry,
+    TooFewRequests {
+        served: u64,
+        wanted: u32,
+    },
+}
+
+impl Finding {
+    /// Its key in `[upgrade.gates]`, or else what is missing.
+    #[must_use]
+    pub const fn gate(&self) -> &'static str {
+        match self {
+            Self::NewCrash(_) => Signal::Crashes.key(),
+            Self::Rate(rate) => rate.signal.key(),
+            Self::Prometheus { .. } => "prometheus",
+            Self::NoBaseline => "baseline",
+            Self::NoCollector { .. } | Self::NoTelemetry => "collector",
+            Self::TooFewRequests { .. } => "min_requests",
+        }
+    }
+
+    /// The crash or the check that it is about; empty for the other gates.
+    #[must_use]
+    pub fn subject(&self) -> &str {
+        match self {
+            Self::NewCrash(NewCrash { signature: subject, .. }) | Self::Prometheus { check: subject, .. } => {
+                subject
+            }
+            _ => "",
+        }
+    }
+}
+
+/// A crash that the previous release did not produce.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewCrash {
+    /// For example, `KeyError in ShopWeb.CartLive.render/1`.
+    pub signature: String,
+    pub is_changed: bool,
+    pub count: u64,
+    pub within: Duration,
+    /// The names of the other nodes whose previous release did not produce it either.
+    pub peers: Vec<String>,
+    /// Why it does not fail the node, whatever its gate says.
+    pub doubt: Option<Doubt>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Doubt {
+    /// It may be chance.
+    TooRare,
+    OneClient,
+    /// It looks like the outage of a dependency, and no other node rules that out.
+    Outage,
+    NoBaseline,
+}
+
+/// A rate that is significantly higher than with the previous release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorseRate {
+    pub signal: Signal,
+    /// For latency: the duration from which a request counts.
+    pub slower_than: Duration,
+    pub now: Measure,
+    /// On this node, before the upgrade.
+    pub before: Option<Measure>,
+    /// On `peers`, at the same time.
+    pub elsewhere: Option<Measure>,
+    pub peers: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Measure {
+    /// Events, or bytes for memory.
+    pub count: u64,
+    pub requests: u64,
+    pub span: Duration,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum QueryResult {
+    Passed,
+    Below {
+        value: Threshold,
+        min: Threshold,
+    },
+    Above {
+        value: Threshold,
+        max: Threshold,
+    },
+    /// The query failed, or returned no value.
+    Unknown {
+        reason: String,
+    },
+}

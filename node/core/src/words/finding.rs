@@ -1,0 +1,79 @@
+//! Describes what the gates found.
+
+use super::names::whole_seconds;
+use crate::spec::Signal;
+use crate::state::finding::{Doubt, Finding, Measure, NewCrash, QueryResult, WorseRate};
+
+#[must_use]
+pub fn finding(finding: &Finding) -> String {
+    match finding {
+        Finding::NewCrash(crash) => format!("{}: {}", new_crash(crash), crash_site(crash)),
+        Finding::Rate(rate) => worse_rate(rate),
+        Finding::Prometheus { check, result } => match result {
+            QueryResult::Passed => format!("Prometheus check {check} passed"),
+            QueryResult::Below { value, min } => {
+                format!("Prometheus check {check} returned {}, but `min` is {}", value.0, min.0)
+            }
+            QueryResult::Above { value, max } => {
+                format!("Prometheus check {check} returned {}, but `max` is {}", value.0, max.0)
+            }
+            QueryResult::Unknown { reason } => format!("Prometheus check {check} has no result: {reason}"),
+        },
+        Finding::NoBaseline => {
+            "crashes and rates are not judged, because there is no baseline from the previous release"
+                .to_owned()
+        }
+        Finding::NoCollector { reason } => format!("crashes and rates are unknown: {reason}"),
+        Finding::NoTelemetry => {
+            "requests are unknown: the app emits no telemetry from Phoenix, Bandit, Plug or Cowboy".to_owned()
+        }
+        Finding::TooFewRequests { served, wanted } => {
+            format!("the bake waits for {wanted} requests (`min_requests`), {served} so far")
+        }
+    }
+}
+
+/// The end of the text for a new crash, which clients show on a line of its own.
+#[must_use]
+pub fn crash_site(NewCrash { signature, is_changed, .. }: &NewCrash) -> String {
+    format!("{signature}{}", if *is_changed { " (changed in this release)" } else { "" })
+}
+
+fn new_crash(NewCrash { count, within, peers, doubt, .. }: &NewCrash) -> String {
+    let times = format!("{count} times in {}", whole_seconds(*within));
+    let elsewhere = if peers.is_empty() { String::new() } else { format!(", 0 on {}", listed(peers)) };
+    let doubt = match doubt {
+        None => "",
+        Some(Doubt::TooRare) => ", too rare to judge",
+        Some(Doubt::OneClient) => ", all from one client",
+        Some(Doubt::Outage) => ", possibly from an outage elsewhere",
+        Some(Doubt::NoBaseline) => return format!("crash, {times}, which may be new"),
+    };
+    format!("new crash, {times} (0 before{elsewhere}){doubt}")
+}
+
+fn worse_rate(WorseRate { signal, slower_than, now, before, elsewhere, peers }: &WorseRate) -> String {
+    let amount = |Measure { count, requests, span }: &Measure| match signal {
+        Signal::Crashes | Signal::Errors => format!("{count} in {}", whole_seconds(*span)),
+        Signal::ServerErrors | Signal::Latency => format!("{count} of {requests}"),
+        Signal::Memory => format!("{} MB in {}", count / 1_000_000, whole_seconds(*span)),
+    };
+    let what = match signal {
+        Signal::Crashes => "more crashes".to_owned(),
+        Signal::Errors => "more errors logged".to_owned(),
+        Signal::ServerErrors => "more 5xx responses".to_owned(),
+        Signal::Latency => format!("more requests slower than {}", humantime::format_duration(*slower_than)),
+        Signal::Memory => "memory is growing".to_owned(),
+    };
+    let before = before.iter().map(|before| format!("{} before", amount(before)));
+    let elsewhere = elsewhere.iter().map(|elsewhere| format!("{} on {}", amount(elsewhere), listed(peers)));
+    format!("{what}, {} ({})", amount(now), before.chain(elsewhere).collect::<Vec<_>>().join(", "))
+}
+
+/// `web-2, web-3 and web-4`
+fn listed(names: &[String]) -> String {
+    match names {
+        [others @ .., last] if !others.is_empty() => format!("{} and {last}", others.join(", ")),
+        _ => names.concat(),
+    }
+}

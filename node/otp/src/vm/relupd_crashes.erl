@@ -1,0 +1,135 @@
+%% Recognizes crashes in log events, and reduces each to a few atoms. This runs in the process that logs, so it only
+%% looks at a bounded part of the event. No message, argument or state is kept.
+-module(relupd_crashes).
+-export([from_event/1, http_status/1]).
+-export_type([crash/0, client/0]).
+
+-define(FRAMES, 12).
+-define(NESTING, 8).
+
+%% code: the app's own fault. outage: something that it depends on did not respond. shutdown: a process that it called
+%% was being stopped.
+-type cause() :: code | outage | shutdown.
+%% The last element is the initial call, for crashes whose stack shows only OTP.
+-type crash() :: {Type :: atom(), cause(), Frames :: [mfa()], [mfa()]}.
+%% A hash that tells remote clients apart.
+-type client() :: non_neg_integer() | unknown.
+
+%% A server that crashes is reported by itself, by proc_lib and by its supervisor. Only proc_lib's report counts.
+-spec from_event(logger:log_event()) -> {crash(), client()} | none.
+from_event(#{msg := {report, #{label := {proc_lib, crash}, report := [Info | _]}}}) ->
+    {_, {Class, Reason, Stack}} = lists:keyfind(error_info, 1, Info),
+    Initial = frames([{M, F, A, []} || {initial_call, {M, F, A}} <- Info]),
+    case {Class, Reason} of
+        {exit, {request_error, _Why, _Text}} -> none;
+        {exit, {{Inner, InnerStack}, {_Plug, call, [#{'__struct__' := 'Elixir.Plug.Conn'} = Conn, _]}}} ->
+            in_request(Inner, InnerStack, Conn);
+        {throw, _} -> {crash({nocatch, Reason}, Stack, Initial), unknown};
+        _ -> {crash(Reason, Stack, Initial), unknown}
+    end;
+from_event(#{msg := {report, #{label := {'Elixir.Task.Supervisor', terminating}, report := #{reason := Reason}}}}) ->
+    case erlang:process_info(self(), initial_call) of
+        {_, {proc_lib, _, _}} -> none;
+        _ -> {crash(Reason, [], []), unknown}
+    end;
+from_event(#{msg := {report, #{label := {gen_event, terminate}, reason := {'EXIT', Reason}}}}) ->
+    {crash(Reason, [], []), unknown};
+%% A process that was started with a plain spawn.
+from_event(#{meta := #{error_logger := #{emulator := true}}, msg := {_Format, [Pid | Arguments]}}) when is_pid(Pid) ->
+    {crash(lists:last(Arguments), [], []), unknown};
+%% Bandit and others catch an exception, and log it with this key.
+from_event(#{meta := #{crash_reason := {Reason, Stack}} = Meta}) when is_list(Stack) ->
+    case {Meta, lists:member(bandit, maps:get(domain, Meta, []))} of
+        {#{conn := Conn}, _} -> in_request(Reason, Stack, Conn);
+        %% The client did not speak HTTP.
+        {_, true} -> none;
+        {_, false} -> {crash(Reason, Stack, []), unknown}
+    end;
+from_event(_Event) ->
+    none.
+
+in_request(Reason, Stack, Conn) ->
+    case http_status(Reason) < 500 orelse lists:prefix("Elixir.Bandit.", atom_to_list(type(Reason, ?NESTING))) of
+        true -> none;
+        false -> {crash(Reason, Stack, []), client(Conn)}
+    end.
+
+%% The status that Plug responds with.
+-spec http_status(Reason :: term()) -> non_neg_integer().
+http_status(#{'__exception__' := true} = Exception) ->
+    try plug('Elixir.Plug.Conn.Status', code, plug('Elixir.Plug.Exception', status, Exception)) catch _:_ -> 500 end;
+http_status(_Reason) ->
+    500.
+
+%% Plug is part of the app, if at all, so dialyzer cannot check these calls.
+plug(Module, Function, Argument) ->
+    Module:Function(Argument).
+
+%% A private address is probably a proxy's, and says nothing about the client.
+client(#{req_headers := Headers, remote_ip := Address}) ->
+    Agent = lists:keyfind(<<"user-agent">>, 1, Headers),
+    case {lists:keyfind(<<"x-forwarded-for">>, 1, Headers), is_private(Address)} of
+        {{_, Forwarded}, _} -> erlang:phash2({hd(binary:split(Forwarded, <<",">>)), Agent});
+        {false, false} -> erlang:phash2({Address, Agent});
+        {false, true} -> unknown
+    end;
+client(_Conn) ->
+    unknown.
+
+is_private({A, B, _, _}) ->
+    A =:= 10 orelse A =:= 127 orelse {A, B bsr 4} =:= {172, 1} orelse {A, B} =:= {192, 168} orelse {A, B bsr 6} =:= {100, 1};
+is_private({0, 0, 0, 0, 0, 16#ffff, High, _}) -> is_private({High bsr 8, High band 255, 0, 0});
+is_private({First, _, _, _, _, _, _, _}) -> First bsr 13 =/= 1;
+is_private(_Other) -> true.
+
+crash({Reason, [{M, F, _, Location} | _] = Stack}, _Outer, Initial) when is_atom(M), is_atom(F), is_list(Location) ->
+    {type(Reason, ?NESTING), cause(Reason, ?NESTING), frames(Stack), Initial};
+crash(Reason, Stack, Initial) ->
+    {type(Reason, ?NESTING), cause(Reason, ?NESTING), frames(Stack), Initial}.
+
+frames(Stack) ->
+    [{M, F, if is_list(A) -> length(A); true -> A end} || {M, F, A, _Location} <- lists:sublist(Stack, ?FRAMES),
+                                                         is_atom(M), is_atom(F), is_list(A) orelse is_integer(A)].
+
+type(Reason, _Depth) when is_atom(Reason) -> Reason;
+type(#{'__struct__' := 'Elixir.ErlangError', original := Reason}, Depth) when Depth > 0 -> type(Reason, Depth - 1);
+type(#{'__struct__' := Name}, _Depth) when is_atom(Name) -> Name;
+type(Reason, Depth) when tuple_size(Reason) > 0, Depth > 0 -> type(element(1, Reason), Depth - 1);
+type(_Reason, _Depth) -> exit.
+
+cause(_Reason, 0) ->
+    code;
+%% The exit of a call.
+cause({Reason, {M, F, Arguments}}, Depth) when is_atom(M), is_atom(F), is_list(Arguments) ->
+    case {type(Reason, 1), Arguments} of
+        {Type, _} when Type =:= normal; Type =:= shutdown; Type =:= nodedown; Type =:= noconnection -> shutdown;
+        %% The process may have been on another node.
+        {noproc, [Name | _]} when is_tuple(Name); node(Name) =/= node() -> outage;
+        _ -> cause(Reason, Depth - 1)
+    end;
+cause({erpc, noconnection}, _Depth) ->
+    shutdown;
+cause({Reason, [{_, _, _, _} | _]}, Depth) ->
+    cause(Reason, Depth - 1);
+cause({Tag, Reason}, Depth) when Tag =:= badmatch; Tag =:= case_clause; Tag =:= with_clause; Tag =:= try_clause;
+                                 Tag =:= error; Tag =:= badrpc; Tag =:= erpc ->
+    cause(Reason, Depth - 1);
+cause(#{'__struct__' := 'Elixir.KeyError'}, _Depth) ->
+    code;
+cause(#{'__struct__' := Name} = Exception, Depth) when is_atom(Name) ->
+    IsTransport = lists:any(fun(End) -> lists:suffix(End, atom_to_list(Name)) end, ["ConnectionError", "TransportError"]),
+    case Exception of
+        _ when IsTransport -> outage;
+        #{postgres := #{code := Code}} -> cause(Code, Depth - 1);
+        #{term := Reason} -> cause(Reason, Depth - 1);
+        #{original := Reason} -> cause(Reason, Depth - 1);
+        #{reason := Reason} -> cause(Reason, Depth - 1);
+        #{} -> code
+    end;
+cause(Reason, _Depth) when is_atom(Reason) ->
+    Outages = [timeout, closed, econnrefused, econnreset, etimedout, ehostunreach, enetunreach, nxdomain, nodedown,
+               admin_shutdown, crash_shutdown, cannot_connect_now, too_many_connections, query_canceled,
+               read_only_sql_transaction],
+    case lists:member(Reason, Outages) of true -> outage; false -> code end;
+cause(_Reason, _Depth) ->
+    code.

@@ -1,0 +1,54 @@
+//! Feeds the daemon's own [`Monitor`] with the samples of a simulated VM. It asks no peers, so each node is judged by its
+//! own past.
+
+use crate::daemon::context::Context;
+use jiff::Timestamp;
+use relupd_core::clock::Monotonic;
+use relupd_core::gates::{Activity, Judgement, Monitor};
+use relupd_core::ids::AppName;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The daemon samples more often, which would only slow the simulation down.
+const SAMPLE_EVERY: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct Gates {
+    monitor: Monitor,
+    pub(super) judgement: Option<Arc<Judgement>>,
+    /// The time of the next sample, during a trial.
+    pub(super) due: Option<Monotonic>,
+}
+
+impl Gates {
+    pub(super) fn switch(&mut self, next: Activity, app: &AppName, context: &mut Context<'_>) {
+        if *self.monitor.activity() == next {
+            return;
+        }
+        if self.monitor.samples_before(&next) {
+            self.sample(app, context);
+        }
+        self.due = matches!(next, Activity::Trial(_)).then(|| context.now + SAMPLE_EVERY);
+        self.monitor.switch(next, context.now);
+    }
+
+    /// Returns whether there is a new judgement.
+    pub(super) fn step(&mut self, app: &AppName, context: &mut Context<'_>) -> bool {
+        let now = context.now;
+        if self.due.is_none_or(|due| now < due) {
+            return false;
+        }
+        self.due = Some(now + SAMPLE_EVERY);
+        self.sample(app, context);
+        self.monitor.hear(Vec::new(), now);
+        let Some(judgement) = self.monitor.judge(now) else { return false };
+        self.judgement = Some(Arc::new(judgement));
+        true
+    }
+
+    fn sample(&mut self, app: &AppName, context: &mut Context<'_>) {
+        if let Some(sample) = context.apps.get_mut(app).map(|app| app.sample(context.at)) {
+            self.monitor.record(sample.as_ref().map_err(|reason| *reason), Timestamp::UNIX_EPOCH);
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! What the collector in a simulated VM counts. Every release has one common crash, and some have one of their own.
+
+use super::SimulatedApp;
+use relupd_core::gates::{Cause, Crashes, Rates, Sample, Signature};
+use relupd_core::ids::ReleaseVersion;
+use std::time::Duration;
+
+impl SimulatedApp {
+    /// What happened since the last sample, or since the running code was loaded.
+    pub fn sample(&mut self, now: Duration) -> Result<Sample, &'static str> {
+        self.advance_to(now);
+        let mut state = self.state.borrow_mut();
+        let vm = state.linked_vm().ok_or("no VM is connected")?;
+        let (span, version) = (now.saturating_sub(vm.since.max(vm.sampled_at)), vm.code.clone());
+        let own = version.filter(|version| state.catalog.on(state.setup.host, version).crashes);
+        // One of each at every full second.
+        let count = now.as_secs() - now.saturating_sub(span).as_secs();
+        let crashes = |kind: &str| Crashes {
+            signature: Signature::new(kind, Cause::Code, Vec::new()),
+            count,
+            client: None,
+        };
+        let kinds = own.as_ref().map(ReleaseVersion::as_str).into_iter().chain(["common"]);
+        let signatures = kinds.filter(|_| count > 0).map(crashes).collect();
+        if let Some(vm) = state.vm_mut() {
+            vm.sampled_at = now;
+        }
+        let rates = Rates { span, requests: 20 * count, ..Rates::default() };
+        Ok(Sample { rates, signatures, sees_requests: true, ..Sample::default() })
+    }
+
+    /// Whether this release has a crash of its own here. Only for the promises.
+    pub fn has_own_crash(&self, version: &ReleaseVersion) -> bool {
+        let state = self.state.borrow();
+        state.catalog.on(state.setup.host, version).crashes
+    }
+}

@@ -1,0 +1,214 @@
+//! The loop that feeds one app's monitor.
+
+use super::{peers, prometheus};
+use crate::cluster::{Cluster, node_variables};
+use crate::config::Settings;
+use crate::releases::NodeReleases;
+use crate::telemetry::Metrics;
+use futures::future::join_all;
+use relupd_core::chain;
+use relupd_core::gates::{Activity, History, Judgement, Monitor, PeerBaseline, Subject};
+use relupd_core::ids::AppName;
+use relupd_core::spec::{GateAction, PrometheusCheck};
+use relupd_net::peers::Peers;
+use relupd_otp::app_vm::AppVm;
+use relupd_sys::clock::{monotonic, wall};
+use std::future::pending;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, MutexGuard, watch};
+use tokio::time::sleep;
+
+const SAVE_EVERY: Duration = Duration::from_secs(60);
+
+#[derive(Clone)]
+pub(crate) struct MonitorContext {
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) cluster: Cluster,
+    pub(crate) releases: Arc<NodeReleases>,
+    pub(crate) peers: Peers,
+    pub(crate) metrics: Metrics,
+}
+
+pub(crate) struct AppMonitor {
+    context: MonitorContext,
+    app: AppName,
+    /// `None` if the driver has no link to a VM.
+    vm: Option<Arc<AppVm>>,
+    /// Locked while a sample is taken, so that the sample is filed under the activity that it was taken in.
+    monitor: Arc<Mutex<Monitor>>,
+}
+
+impl AppMonitor {
+    /// `earlier` is the monitor from before the app was reopened.
+    pub(crate) fn open(
+        context: MonitorContext,
+        app: AppName,
+        vm: Option<Arc<AppVm>>,
+        earlier: Option<&Self>,
+    ) -> Self {
+        let state = context.cluster.state();
+        let instance = state.apps.get(&app).and_then(|app| app.instances.get(&context.cluster.me()));
+        let monitor = match earlier {
+            // An earlier app with the same name may have left its history.
+            _ if instance.is_none_or(|instance| instance.is_empty()) => Arc::default(),
+            Some(earlier) => Arc::clone(&earlier.monitor),
+            None => {
+                let saved =
+                    std::fs::read(file(&context, &app)).ok().and_then(|bytes| History::decode(&bytes));
+                Arc::new(Mutex::new(Monitor::new(saved.unwrap_or_default())))
+            }
+        };
+        Self { context, app, vm, monitor }
+    }
+
+    /// Runs for as long as the app is open.
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        mut activities: watch::Receiver<Activity>,
+        judged: watch::Sender<Option<Arc<Judgement>>>,
+    ) {
+        loop {
+            let next = activities.borrow_and_update().clone();
+            let interval = self.switch(next.clone()).await;
+            let follow = async {
+                match (&next, interval) {
+                    (Activity::Trial(subject), Some(interval)) => {
+                        self.follow_trial(subject, interval, &judged).await
+                    }
+                    (_, Some(interval)) if self.vm.is_some() => self.follow_release(interval).await,
+                    _ => pending().await,
+                }
+            };
+            tokio::select! {
+                changed = activities.changed() => if changed.is_err() { return },
+                () = follow => {}
+            }
+        }
+    }
+
+    /// The history, and why it may be outdated.
+    pub(crate) async fn history(&self) -> (History, Option<String>) {
+        let (monitor, problem) = self.sampled().await;
+        (monitor.history().clone(), problem)
+    }
+
+    pub(crate) async fn baseline(&self) -> Option<PeerBaseline> {
+        self.sampled().await.0.baseline()
+    }
+
+    /// Returns the time between samples from now on.
+    async fn switch(&self, next: Activity) -> Option<Duration> {
+        let mut monitor = self.monitor.lock().await;
+        if monitor.samples_before(&next) {
+            self.sample(&mut monitor).await;
+        }
+        monitor.switch(next, monotonic());
+        self.save(monitor.history()).await;
+        monitor.sample_interval()
+    }
+
+    async fn follow_release(&self, interval: Duration) {
+        let mut saved_at = monotonic();
+        loop {
+            sleep(interval).await;
+            let (monitor, _problem) = self.sampled().await;
+            if monotonic().since(saved_at) >= SAVE_EVERY {
+                self.save(monitor.history()).await;
+                saved_at = monotonic();
+            }
+        }
+    }
+
+    async fn follow_trial(
+        &self,
+        subject: &Subject,
+        interval: Duration,
+        judged: &watch::Sender<Option<Arc<Judgement>>>,
+    ) {
+        let checks = subject.gates.prometheus.iter().filter(|check| check.action != GateAction::Ignore);
+        let queries = join_all(checks.map(|check| self.follow_check(check, subject.interval)));
+        let judging = async {
+            loop {
+                if let Some(judgement) = self.judge(subject).await {
+                    self.context.metrics.apps.judged(&self.app, &judgement);
+                    judged.send_replace(Some(Arc::new(judgement)));
+                }
+                sleep(interval).await;
+            }
+        };
+        tokio::join!(Box::pin(self.compare_releases(subject)), queries, judging);
+    }
+
+    async fn judge(&self, subject: &Subject) -> Option<Judgement> {
+        let mut monitor = self.sampled().await.0;
+        if monitor.wants_peers(monotonic()) {
+            // Those nodes may be asking this one at the same time.
+            drop(monitor);
+            let MonitorContext { cluster, peers, .. } = &self.context;
+            let responses = peers::baselines(cluster, peers, subject.rollout).await;
+            monitor = self.monitor.lock().await;
+            monitor.hear(responses, monotonic());
+        }
+        monitor.judge(monotonic())
+    }
+
+    async fn compare_releases(&self, Subject { from, to, has_vm, .. }: &Subject) {
+        if !has_vm {
+            return;
+        }
+        match self.context.releases.changed_modules(from, to).await {
+            Ok(modules) => self.monitor.lock().await.set_changed_modules(modules),
+            Err(error) => {
+                tracing::info!(app = %self.app, error = chain(&error), "cannot tell which modules changed")
+            }
+        }
+    }
+
+    async fn follow_check(&self, check: &PrometheusCheck, interval: Duration) {
+        let MonitorContext { settings, cluster, .. } = &self.context;
+        let query = prometheus::Query::new(check, &node_variables(settings, &cluster.state(), cluster.me()));
+        loop {
+            let result = query.run().await;
+            self.monitor.lock().await.queried(&check.name, result);
+            sleep(interval).await;
+        }
+    }
+
+    /// The monitor after a new sample, unless that would be discarded, and why there was none.
+    async fn sampled(&self) -> (MutexGuard<'_, Monitor>, Option<String>) {
+        let mut monitor = self.monitor.lock().await;
+        let problem =
+            if monitor.sample_interval().is_some() { self.sample(&mut monitor).await } else { None };
+        (monitor, problem)
+    }
+
+    async fn sample(&self, monitor: &mut Monitor) -> Option<String> {
+        let sample = self.vm.as_ref()?.sample().await;
+        monitor.record(sample.as_ref().map_err(String::as_str), wall());
+        self.context.metrics.apps.sampled(&self.app, sample.as_ref().ok());
+        sample.err()
+    }
+
+    /// The file is not synced: losing it only shortens the next baseline.
+    async fn save(&self, history: &History) {
+        if self.vm.is_none() {
+            return;
+        }
+        let path = file(&self.context, &self.app);
+        let saved = async {
+            let temporary = path.with_extension("crashes.tmp");
+            tokio::fs::create_dir_all(path.with_file_name("")).await?;
+            tokio::fs::write(&temporary, history.encode()).await?;
+            tokio::fs::rename(temporary, &path).await
+        };
+        if let Err(error) = saved.await {
+            tracing::debug!(app = %self.app, %error, "cannot save the crash history");
+        }
+    }
+}
+
+fn file(context: &MonitorContext, app: &AppName) -> PathBuf {
+    context.settings.state_dir.join("apps").join(format!("{app}.crashes"))
+}

@@ -1,0 +1,31 @@
+//! Asks other nodes of an app what the previous release does there.
+
+use crate::cluster::Cluster;
+use crate::inquiry::{Inquiry, ask_peer};
+use futures::future::join_all;
+use relupd_core::gates::{PeerBaseline, peers_to_ask};
+use relupd_core::ids::{NodeId, RolloutId};
+use relupd_core::words::Names as _;
+use relupd_net::peers::Peers;
+use relupd_proto::peer::v1::{AppQuestion, Nothing};
+use std::time::Duration;
+
+/// A failure waits this long for a node that does not respond.
+const TIMEOUT: Duration = Duration::from_millis(600);
+
+/// The baselines of the nodes that responded, by name.
+pub(super) async fn baselines(
+    cluster: &Cluster,
+    peers: &Peers,
+    rollout: RolloutId,
+) -> Vec<(String, PeerBaseline)> {
+    let state = &*cluster.state();
+    let Ok(rollout) = state.rollout(rollout) else { return Vec::new() };
+    let question =
+        &AppQuestion { app: rollout.plan.app.to_string(), inquiry: Some(Inquiry::Baseline(Nothing {})) };
+    let ask = |node: NodeId| async move {
+        let answer = tokio::time::timeout(TIMEOUT, ask_peer(peers, node, question)).await.ok()?.ok()?;
+        Some((state.of(node), PeerBaseline::decode(&answer.data)?))
+    };
+    join_all(peers_to_ask(rollout, cluster.me()).into_iter().map(ask)).await.into_iter().flatten().collect()
+}

@@ -1,0 +1,50 @@
+//! Runs the query of a Prometheus check.
+
+use crate::health::probe::innermost;
+use relupd_core::gates::evaluate;
+use relupd_core::spec::{NodeVariables, PrometheusCheck};
+use relupd_core::state::finding::QueryResult;
+use reqwest::Client;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_BODY: usize = 1 << 20;
+
+pub(super) struct Query<'c> {
+    check: &'c PrometheusCheck,
+    /// The client, the endpoint and the expression, or why the check cannot run on this node.
+    request: Result<(Client, String, String), String>,
+}
+
+impl<'c> Query<'c> {
+    /// Unlike a health check, it verifies the server's certificate, with the host's CAs.
+    pub(super) fn new(check: &'c PrometheusCheck, node: &NodeVariables) -> Self {
+        let request = check.on(node).map_err(|error| error.to_string()).and_then(|(url, query)| {
+            let client =
+                Client::builder().no_proxy().timeout(TIMEOUT).build().map_err(|error| innermost(&error))?;
+            Ok((client, format!("{}/api/v1/query", url.trim_end_matches('/')), query))
+        });
+        Self { check, request }
+    }
+
+    pub(super) async fn run(&self) -> QueryResult {
+        match self.get().await {
+            Ok((status, body)) => evaluate(self.check, status, &body),
+            Err(reason) => QueryResult::Unknown { reason },
+        }
+    }
+
+    async fn get(&self) -> Result<(u16, Vec<u8>), String> {
+        let (client, endpoint, query) = self.request.as_ref()?;
+        let failed = |error: reqwest::Error| format!("GET {endpoint}: {}", innermost(&error));
+        let mut response = client.get(endpoint).query(&[("query", query)]).send().await.map_err(failed)?;
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(failed)? {
+            body.extend_from_slice(&chunk);
+            if body.len() > MAX_BODY {
+                return Err("the query returned too many series; aggregate them, e.g. with `max`".to_owned());
+            }
+        }
+        Ok((response.status().as_u16(), body))
+    }
+}
