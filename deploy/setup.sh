@@ -4,7 +4,7 @@
 #
 # Debian's rebar3 depends on all of Erlang, and so on GTK. It is a single file that needs a tenth of it, so its package is
 # unpacked into target/tools, and the libraries that it does need are installed. So is devscripts, for hardening-check, and so are
-# etcd and serf for `make compare`, because etcd's package would start a server. What Debian lacks goes to target/tools, too.
+# Prometheus, etcd and serf, because their packages would start a server. What Debian lacks goes to target/tools, too.
 set -eu
 cd "$(dirname "$0")/.."
 tools=target/tools/usr/bin
@@ -85,6 +85,7 @@ cargo_tool() { # cargo_tool COMMAND: a binary takes seconds, a build several min
 is_for lint || unpack rebar3 rebar3
 if is_for test test-all; then
     unpack hardening-check devscripts
+    unpack prometheus prometheus
     cargo_tool cargo-nextest
 fi
 if is_for lint; then

@@ -349,6 +349,14 @@ pub struct SummaryJson {
     pub reason: String,
     /// Empty unless an operator has paused it.
     pub paused_by: String,
+    /// Only if a gate has halted the rollout.
+    pub finding: Option<FindingJson>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct FindingJson {
+    pub gate: String,
+    pub text: String,
 }
 
 impl SummaryJson {
@@ -371,6 +379,9 @@ pub struct ProgressJson {
     pub measured: Option<MeasuredJson>,
     /// Processes that still run old code.
     pub old_code: Vec<String>,
+    /// Released versions have no such key.
+    #[serde(default)]
+    pub warnings: Vec<FindingJson>,
 }
 
 #[derive(Clone, Debug, Deserialize)]

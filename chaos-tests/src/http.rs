@@ -28,7 +28,17 @@ pub async fn get(address: SocketAddr, path: &str) -> anyhow::Result<HttpResponse
 }
 
 pub async fn get_within(address: SocketAddr, path: &str, patience: Duration) -> anyhow::Result<HttpResponse> {
-    match timeout(patience, exchange(address, path)).await {
+    get_with(address, path, "", patience).await
+}
+
+/// `headers` are lines that end in CRLF.
+pub(crate) async fn get_with(
+    address: SocketAddr,
+    path: &str,
+    headers: &str,
+    patience: Duration,
+) -> anyhow::Result<HttpResponse> {
+    match timeout(patience, exchange(address, path, headers)).await {
         Ok(answer) => answer,
         Err(_) => bail!("no answer from {address} within {patience:?}"),
     }
@@ -58,9 +68,9 @@ impl Drop for TakenAddress {
     }
 }
 
-async fn exchange(address: SocketAddr, path: &str) -> anyhow::Result<HttpResponse> {
+async fn exchange(address: SocketAddr, path: &str, headers: &str) -> anyhow::Result<HttpResponse> {
     let mut stream = TcpStream::connect(address).await.context("cannot connect")?;
-    let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n{headers}connection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.context("cannot send the request")?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).await.context("cannot read the answer")?;

@@ -4,6 +4,7 @@
 
 pub mod artifacts;
 pub mod bench;
+pub mod canary;
 pub mod changes;
 pub mod choir;
 pub mod cluster;

@@ -68,6 +68,12 @@ impl Figure {
         Self::new(name, value, unit, Some(bound), value <= bound)
     }
 
+    /// A speed, relative to a control from the same run.
+    #[must_use]
+    pub fn at_least_ratio(name: &str, value: f64, bound: f64) -> Self {
+        Self::new(name, value, "ratio", Some(bound), value >= bound)
+    }
+
     #[must_use]
     pub fn with_suffix(self, suffix: &str) -> Self {
         Self { name: self.name + suffix, ..self }
@@ -75,7 +81,7 @@ impl Figure {
 
     /// Whether it measures time, memory or CPU.
     fn is_cost(&self) -> bool {
-        matches!(self.unit.as_str(), "ms" | "s" | "times" | "MB" | "%" | "% of a core")
+        matches!(self.unit.as_str(), "ms" | "s" | "times" | "ratio" | "MB" | "%" | "% of a core")
     }
 
     /// Adds up the same count over two parts of a run. Its bound is zero, or a minimum.
@@ -206,12 +212,14 @@ impl RunReport {
         for figure in &self.figures {
             let must_be = match (figure.bound, figure.unit.as_str()) {
                 (Some(bound), "count") => bound.to_string(),
+                (Some(bound), "ratio") => format!(">= {bound}"),
                 (Some(bound), unit) => format!("<= {bound} {unit}"),
                 (None, "count") => "> 0".to_owned(),
                 (None, _) => String::new(),
             };
             let value = match figure.unit.as_str() {
                 "count" => figure.value.to_string(),
+                "ratio" => format!("{:.3}", figure.value),
                 unit if figure.value.fract() != 0.0 && figure.value < 2.0 => {
                     format!("{:.2} {unit}", figure.value)
                 }

@@ -2,6 +2,7 @@
 //! and fsync. Times are taken where things happen: from the daemons' logs, or right before this program kills
 //! something.
 
+mod canary;
 mod console;
 mod costs;
 mod cuts;
@@ -18,7 +19,7 @@ use jiff::Timestamp;
 use std::path::PathBuf;
 
 /// In the order in which they are measured.
-pub const FIGURES: [&str; 30] = [
+pub const FIGURES: [&str; 34] = [
     costs::RSS,
     costs::CPU,
     decisions::OVERHEAD,
@@ -49,6 +50,10 @@ pub const FIGURES: [&str; 30] = [
     console::RPC,
     processes::CPU,
     processes::MEMORY,
+    canary::THROUGHPUT,
+    canary::CAUGHT,
+    canary::FALSE,
+    canary::HALT,
 ];
 
 #[derive(Debug)]
@@ -90,6 +95,9 @@ impl Benchmarks {
         }
         if self.wants(&[processes::CPU, processes::MEMORY]) {
             failed.extend(processes::measure(self, report).await.err());
+        }
+        if self.wants(&FIGURES[30..]) {
+            failed.extend(canary::measure(self, report).await.err());
         }
         failed
     }

@@ -12,8 +12,8 @@ use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Removed before a run. The sample app stays, since building it takes long.
-const CLUSTERS: [&str; 10] =
-    ["idle", "fake", "real", "driver", "cuts", "looks", "websockets", "mix", "large", "crowd"];
+const CLUSTERS: [&str; 11] =
+    ["idle", "fake", "real", "driver", "cuts", "looks", "websockets", "mix", "large", "crowd", "canary"];
 
 #[derive(Debug, Parser)]
 #[command(name = "chaos-bench", about = "Measures relupd on this machine against its bounds")]
@@ -87,6 +87,12 @@ fn remove_earlier_run(directory: &Path) -> anyhow::Result<()> {
     for name in CLUSTERS {
         let cluster = directory.join(name);
         cluster::clean_up(&cluster);
+        // The canary benchmark runs several clusters side by side.
+        fs::read_dir(&cluster)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .for_each(|inner| cluster::clean_up(&inner.path()));
         if cluster.exists() {
             fs::remove_dir_all(&cluster).with_context(|| format!("cannot remove {}", cluster.display()))?;
         }

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use std::fs;
 use std::path::Path;
 
-pub(super) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/changes");
+pub(crate) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/changes");
 
 /// Each has a project, and a file of changes to it.
 pub const LANGUAGES: [&str; 2] = ["erlang", "elixir"];
@@ -105,7 +105,7 @@ impl Change {
 }
 
 impl Edit {
-    pub(super) fn apply(&self, project: &Path) -> anyhow::Result<()> {
+    pub(crate) fn apply(&self, project: &Path) -> anyhow::Result<()> {
         let path = project.join(&self.file);
         if self.delete {
             return Ok(fs::remove_file(path)?);

@@ -11,6 +11,7 @@ pub mod stage;
 pub use play::Played;
 pub use probes::Requests;
 pub use project::Toolchain;
+pub(crate) use project::copy;
 
 use crate::artifacts::Binaries;
 use crate::cluster::clean_up;

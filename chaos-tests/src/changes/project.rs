@@ -47,7 +47,7 @@ impl Toolchain {
     }
 
     /// Returns the last line of the output.
-    pub(super) async fn run(&self, directory: &Path, script: &str) -> anyhow::Result<String> {
+    pub(crate) async fn run(&self, directory: &Path, script: &str) -> anyhow::Result<String> {
         let ended = self.shell(directory, script).output().await?;
         let (output, errors) =
             (String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
@@ -106,7 +106,7 @@ impl Project {
 }
 
 /// Replaces `to` with a copy that keeps the times, so that a build in it is incremental.
-pub(super) async fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
+pub(crate) async fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     if to.exists() {
         tokio::fs::remove_dir_all(to).await?;
     }

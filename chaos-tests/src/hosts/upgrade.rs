@@ -277,6 +277,7 @@ async fn try_what_needs_the_new_format(hosts: &ContainerHosts) -> anyhow::Result
         format!("{check}\"http://127.0.0.1/\"\nheaders = {{ x-forwarded-proto = \"https\" }}"),
         "upgrade.checks.P17 = \"warn\"".to_owned(),
         "upgrade.checks.P20 = \"warn\"".to_owned(),
+        "upgrade.gates.http_5xx = \"fail\"".to_owned(),
         "upgrade.safe_modules = [\"shop_routes\"]".to_owned(),
         "upgrade.restart_children = [\"shop_http\"]".to_owned(),
     ] {

@@ -13,6 +13,7 @@ mod data;
 mod distribution;
 mod drains;
 mod elixir;
+mod gates;
 mod logs;
 mod long_running;
 mod membership;

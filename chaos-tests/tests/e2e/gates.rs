@@ -1,0 +1,194 @@
+//! The gates, with real VMs and a real Prometheus. `make bench` measures how often they are right.
+
+use crate::support::assert_says;
+use chaos_tests::artifacts::Binaries;
+use chaos_tests::canary::alone::Alone;
+use chaos_tests::canary::releases::{BASE, BROKEN, HARMLESS, Releases};
+use chaos_tests::canary::stage::{NO_BAKE, Stage};
+use chaos_tests::canary::traffic::{CRASHES, Request, Traffic};
+use chaos_tests::cluster::{APP, free_port};
+use chaos_tests::ctl::RolloutJson;
+use chaos_tests::{http, wait};
+use relupd_core::gates::{Cause, Sample};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::process::Stdio;
+use std::time::Duration;
+use tempfile::TempDir;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A bake that only a gate ends within the test.
+const LONG_BAKE: &str = "health.interval = \"100ms\"\nupgrade.bake = \"100s\"";
+
+async fn releases(harmless: usize) -> (TempDir, Releases) {
+    let directory = tempfile::Builder::new().prefix("relupd-e2e-").tempdir().unwrap();
+    let releases = Releases::build(directory.path(), harmless).await.unwrap();
+    (directory, releases)
+}
+
+async fn stage(nodes: u8, version: &str) -> (TempDir, Stage) {
+    let (directory, releases) = releases(usize::from(version != BROKEN)).await;
+    let binaries = Binaries::of_this_build().unwrap();
+    let stage =
+        Stage::set_up(&directory.path().join("cluster"), binaries, nodes, (&releases, &[version])).await;
+    (directory, stage.unwrap())
+}
+
+async fn start(stage: &Stage, version: &str) -> String {
+    stage.ctl.start(&stage.ctl.plan(APP, version).await.unwrap()).await.unwrap()
+}
+
+async fn until_warning(stage: &Stage, id: &str, text: &str) -> RolloutJson {
+    let warns =
+        |rollout: &RolloutJson| rollout.nodes[0].warnings.iter().any(|warning| warning.text.contains(text));
+    stage.ctl.wait_for_rollout(id, text, warns).await.unwrap()
+}
+
+/// Lets each node serve the old release until it has this many of its usual crash.
+async fn build_a_baseline(stage: &Stage, crashes: u64) {
+    stage.traffic.send_replace(Traffic { is_noisy: true, ..Traffic::default() });
+    wait::until("the old release has crashed often enough", PATIENCE * 3, async || {
+        let list: serde_json::Value = stage.ctl.json(&["app", "errors", APP]).await?;
+        Ok((list["errors"][0]["count"].as_u64() >= Some(crashes)).then_some(()))
+    })
+    .await
+    .unwrap();
+}
+
+/// Sends a request, and takes samples until they hold a crash.
+async fn crash_of(vm: &Alone, request: &Request) -> Sample {
+    request.send(vm.address).await.unwrap();
+    let crashed = async || Ok(Some(vm.sample().await?).filter(|sample| !sample.signatures.is_empty()));
+    wait::closely(&format!("{request:?} crashes"), PATIENCE, crashed).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_collector_sees_each_crash_once_and_survives_a_storm() {
+    let (_directory, releases) = releases(0).await;
+    let vm = Alone::boot(&releases.path(BROKEN)).await.unwrap();
+    let mut seen = Vec::new();
+    for step in CRASHES {
+        let sample = crash_of(&vm, &Request::checkout(step)).await;
+        seen.extend(sample.signatures.iter().map(|one| format!("{step}: {} x {}", one.count, one.signature)));
+    }
+    assert_eq!(
+        seen,
+        [
+            "key: 1 x KeyError in Shop.Checkout.run/1",
+            "match: 1 x MatchError in Shop.Checkout.run/1",
+            "clause: 1 x FunctionClauseError in Shop.Checkout.discount/1",
+            "arithmetic: 1 x ArithmeticError in Shop.Checkout.run/1",
+            "undefined: 1 x UndefinedFunctionError in Shop.Stock.cost/1",
+            "library: 1 x ArgumentError in Shop.Checkout.run/1",
+            "throw: 1 x nocatch in Shop.Checkout.run/1",
+            "spawn: 1 x KeyError in Shop.Checkout.run/1",
+            "task: 1 x KeyError in Shop.Checkout.run/1",
+            "view: 1 x KeyError in Shop.View.render/1",
+            "machine: 1 x KeyError in Shop.Payment.open/3",
+            "server: 1 x ArithmeticError in Shop.Stock.handle_cast/2",
+        ]
+    );
+    for path in ["/legacy/database", "/legacy/cache"] {
+        assert_eq!(crash_of(&vm, &Request::to(path)).await.signatures[0].signature.cause, Cause::Outage);
+    }
+    for (path, status) in [("*", 400), ("/legacy/missing", 404), ("/checkout/status", 503)] {
+        assert_eq!(Request::to(path).send(vm.address).await.unwrap(), status);
+    }
+    let Sample { crashes, rates, .. } = vm.sample().await.unwrap();
+    assert_eq!((crashes, rates.errors, rates.server_errors), (0, 2, 1));
+
+    let storm = vm.control("storm/100000").await.unwrap();
+    assert!(storm.ends_with(" 256 0"), "microseconds, rows and messages: {storm}");
+    assert_eq!(vm.sample().await.unwrap().crashes, 100_000);
+    vm.control("kill").await.unwrap();
+    assert_eq!(Request::checkout("key").send(vm.address).await.unwrap(), 500);
+    vm.sample().await.unwrap();
+    assert_eq!(crash_of(&vm, &Request::checkout("key")).await.crashes, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_crash_rolls_the_canary_back_whatever_the_method() {
+    let (_directory, stage) = stage(2, BROKEN).await;
+    let [a, b] = [(); 2].map(|()| stage.cluster.another_app_port().unwrap());
+    let port = stage.canary().port();
+    let listen = format!(
+        "listen = {{ address = \"{{{{node.address}}}}:{port}\", by = \"socket\", ports = [{a}, {b}] }}"
+    );
+    let listen = format!("{listen}\nupgrade.restart = \"overlap\"\nupgrade.drain = \"1s\"");
+    stage.apply(&format!("{NO_BAKE}\n{listen}")).await.unwrap();
+    stage.ctl.carry_out(&stage.ctl.plan_settings(APP).await.unwrap()).await.unwrap();
+    build_a_baseline(&stage, 60).await;
+    stage.traffic.send_modify(|traffic| traffic.checkout = Some(("view", 0.8)));
+    for (policy, method) in [("auto", "hot"), ("restart", "overlap")] {
+        stage.apply(&format!("{LONG_BAKE}\n{listen}\nupgrade.method = \"{policy}\"")).await.unwrap();
+        let id = start(&stage, BROKEN).await;
+        let watched = stage.ctl.try_run(&["rollout", "watch", &id]).await.unwrap().stdout;
+        assert_says(
+            &watched,
+            &[
+                "n1: new crash, ",
+                "(0 before, 0 on n2)\n  KeyError in Shop.View.render/1 (changed in this release)",
+            ],
+        );
+        let RolloutJson { summary, nodes, .. } = stage.ctl.rollout(&id).await.unwrap();
+        assert_eq!((&*summary.phase, &*nodes[0].method, nodes[1].touched), ("reverted", method, false));
+    }
+    assert_eq!(stage.ctl.status().await.unwrap().quarantines.len(), 0);
+    let errors = stage.ctl.run(&["app", "errors", APP]).await.unwrap().stdout;
+    for (crash, first) in
+        [("KeyError in Shop.View.render/1", BROKEN), ("ArgumentError in Shop.Legacy.run/1", BASE)]
+    {
+        assert!(errors.lines().any(|line| line.contains(crash) && line.contains(first)), "{errors}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bake_waits_for_requests_and_for_a_result_from_prometheus() {
+    let (directory, stage) = stage(1, HARMLESS[0]).await;
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port(&[Ipv4Addr::LOCALHOST]).unwrap()));
+    let start_with = async |query: &str| {
+        let check = format!(
+            "{{ name = \"orders\", url = \"http://{address}\", query = '{query}', min = 1, max = 5 }}"
+        );
+        stage
+            .apply(&format!("{NO_BAKE}\nupgrade.gates = {{ min_requests = 200, prometheus = [{check}] }}"))
+            .await
+            .unwrap();
+        start(&stage, HARMLESS[0]).await
+    };
+    let stays_unknown = async |query, reason| {
+        let id = start_with(query).await;
+        assert_eq!(until_warning(&stage, &id, reason).await.nodes[0].step, "baking");
+        stage.ctl.run(&["rollout", "abort", &id]).await.unwrap();
+        stage.ctl.watch_to_end(&id).await.unwrap();
+    };
+    stays_unknown("vector(2)", "Connection refused").await;
+
+    std::fs::write(directory.path().join("prometheus.yml"), "").unwrap();
+    let mut server = tokio::process::Command::new("prometheus");
+    server.args([
+        "--config.file=prometheus.yml",
+        "--storage.tsdb.path=data",
+        &format!("--web.listen-address={address}"),
+    ]);
+    let _server =
+        server.current_dir(directory.path()).stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();
+    let is_ready = async || Ok((http::get(address, "/-/ready").await?.status == 200).then_some(()));
+    wait::until("Prometheus is ready", PATIENCE, is_ready).await.unwrap();
+    stays_unknown("orders_total", "returned no series").await;
+    stays_unknown("sum(", "parse error").await;
+    stays_unknown("vector(0) / 0", "returned NaN").await;
+
+    let id = start_with(r#"vector(3) or label_replace(vector(7.5), "node", "{{node.name}}", "", "")"#).await;
+    let ended = stage.ctl.watch_to_end(&id).await.unwrap().summary;
+    assert_eq!(
+        (&*ended.phase, &*ended.reason),
+        ("reverted", "n1: Prometheus check orders returned 7.5, but `max` is 5")
+    );
+    let id = start_with("1 + 1").await;
+    until_warning(&stage, &id, "waits for 200 requests").await;
+    assert_eq!(stage.ctl.watch_to_end(&id).await.unwrap().summary.phase, "completed");
+    // A rollback is never judged.
+    stage.apply(&format!("{NO_BAKE}\nupgrade.gates.min_requests = 1_000_000")).await.unwrap();
+    assert_eq!(stage.ctl.roll_by(&["rollback", APP]).await.unwrap().summary.phase, "completed");
+}
