@@ -10,6 +10,7 @@ defmodule Shop.MixProject do
         shop: [
           version: System.get_env("SHOP_RELEASE_VERSION", "0.0.0"),
           include_executables_for: [:unix],
+          applications: [runtime_tools: :load],
           cookie: "unused"
         ]
       ]

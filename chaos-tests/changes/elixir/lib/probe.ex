@@ -10,6 +10,8 @@ defmodule Shop.Probe do
     Shop.Wishlist.add("kettle")
     Shop.Catalog.put(Shop.Product.new("tea", 4))
     Shop.Mailer.deliver(2)
+    Shop.Shelf.put(1, 2)
+    Shop.Visits.open("ann")
     Shop.Greeter.greet(5)
     for user <- ["ann", "bob", "eve"], do: {:ok, _} = DynamicSupervisor.start_child(Shop.Workers, {Shop.Session, user})
     for view <- [Shop.CounterLive, Shop.PagerLive], _ <- 1..3, do: Shop.Browser.click(view, "up")
@@ -93,6 +95,14 @@ defmodule Shop.Probe do
       "view.pager": fn -> Shop.Browser.render(Shop.PagerLive) end,
       "view.pager.update": fn -> click_and_undo(Shop.PagerLive) end,
       "desk.seats": fn -> Shop.Desk.seats(:front_desk) end,
+      warmer: fn -> :persistent_term.get(:shop_warm) end,
+      "shelf.row": fn -> Shop.Shelf.get(1) end,
+      "shelf.size": fn -> GenServer.call(Shop.Shelf, :size) end,
+      "shelf.terms": fn -> GenServer.call(Shop.Shelf, :terms) end,
+      visit: fn -> Shop.Visits.describe() end,
+      "env.included": fn -> Application.get_env(:shop, :limit) end,
+      "runtime_tools.started": fn -> List.keymember?(Application.started_applications(), :runtime_tools, 0) end,
+      "children.cache": fn -> children(:cache) end,
       "children.top": fn -> children(Shop.Supervisor) end,
       "children.office": fn -> children(Shop.Office) end,
       "children.endpoint": fn -> children(Shop.Endpoint) end,

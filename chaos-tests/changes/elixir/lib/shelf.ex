@@ -1,0 +1,26 @@
+defmodule Shop.Shelf do
+  @moduledoc "Keeps plain tuples in its state and in a table, and the path of priv."
+  use GenServer
+
+  def start_link(_), do: GenServer.start_link(__MODULE__, [], name: __MODULE__)
+  def put(id, count), do: :ets.insert(:shelf, {id, count})
+  def get(id), do: for({_, count} <- :ets.lookup(:shelf, id), do: count)
+
+  @impl true
+  def init([]) do
+    :ets.new(:shelf, [:named_table, :public])
+    Process.put(:priv, :code.priv_dir(:shop))
+    {:ok, Shop.Shelf.Empty.state()}
+  end
+
+  @impl true
+  def handle_call(:reset, _from, _state), do: {:reply, :ok, Shop.Shelf.Empty.state()}
+  def handle_call(:size, _from, state), do: {:reply, size(state), state}
+  def handle_call(:terms, _from, state), do: {:reply, File.read!(Path.join(Process.get(:priv), "terms.txt")), state}
+
+  defp size({_items, size}), do: size
+end
+
+defmodule Shop.Shelf.Empty do
+  def state, do: {[], 0}
+end
