@@ -16,7 +16,7 @@ MEASURE ?= --measure
 all:
 	$(CARGO) build --release
 
-# Installs missing Debian packages, and changes nothing else on the machine.
+# Installs missing Debian packages. As root, it also adds the user that sshd needs.
 setup:
 	./deploy/setup.sh
 

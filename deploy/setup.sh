@@ -4,7 +4,7 @@
 #
 # Debian's rebar3 depends on all of Erlang, and so on GTK. It is a single file that needs a tenth of it, so its package is
 # unpacked into target/tools, and the libraries that it does need are installed. So is devscripts, for hardening-check, and so are
-# Prometheus, etcd and serf, because their packages would start a server. What Debian lacks goes to target/tools, too.
+# Prometheus, sshd, etcd and serf, because their packages would start a server. What Debian lacks goes to target/tools, too.
 set -eu
 cd "$(dirname "$0")/.."
 tools=target/tools/usr/bin
@@ -28,6 +28,7 @@ if ! is_for lint; then
         missing="$missing erlang-crypto erlang-eunit erlang-inets erlang-parsetools erlang-ssl erlang-syntax-tools erlang-tools"
     need mix elixir
     need sqlite3 sqlite3
+    need git git
 fi
 ! is_for lint || need shellcheck shellcheck
 ! is_for dialyzer || need dialyzer erlang-dialyzer
@@ -36,6 +37,8 @@ if is_for test test-all compare; then
     need tmux tmux
     need readelf binutils
     need xz xz-utils
+    need ssh openssh-client
+    command -v sshd >/dev/null 2>&1 || missing="$missing libwrap0"
     # Only root can boot hosts and mount disks. For others, `make test` lists those tests as skipped.
     if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null 2>&1; then
         need debootstrap debootstrap
@@ -48,7 +51,6 @@ if is_for test test-all compare; then
 fi
 if is_for test-all compare; then
     need ansible-playbook ansible-core
-    need ssh openssh-client
     need curl curl
     need patch patch
 fi
@@ -86,6 +88,10 @@ is_for lint || unpack rebar3 rebar3
 if is_for test test-all; then
     unpack hardening-check devscripts
     unpack prometheus prometheus
+    unpack sshd openssh-server
+    command -v sshd >/dev/null 2>&1 || ln -s ../sbin/sshd "$tools/sshd"
+    # As root, sshd refuses to start without the user that its package would have added.
+    [ "$(id -u)" != 0 ] || id sshd >/dev/null 2>&1 || useradd --system --home-dir /run/sshd --shell /usr/sbin/nologin sshd
     cargo_tool cargo-nextest
 fi
 if is_for lint; then

@@ -47,6 +47,11 @@ impl Ctl {
     }
 
     #[must_use]
+    pub fn program(&self) -> &Path {
+        &self.relupctl
+    }
+
+    #[must_use]
     pub fn socket(&self) -> &Path {
         &self.socket
     }

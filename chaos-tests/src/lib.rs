@@ -6,6 +6,7 @@ pub mod artifacts;
 pub mod bench;
 pub mod canary;
 pub mod changes;
+pub mod checkout;
 pub mod choir;
 pub mod cluster;
 pub mod compare;

@@ -1,18 +1,20 @@
 //! Defines the global options, the top-level commands and the layout of their help.
 
-use crate::commands::{app, cluster, node, operator, plan, release, rollback, rollout, status, upgrade};
-use crate::connection::{Session, TargetArgs};
-use crate::output::OutputFormat;
-use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use crate::commands::scope::Global;
+use crate::commands::{
+    app, cluster, deploy, init, local, node, operator, plan, release, rollback, rollout, status, upgrade,
+};
+use crate::project::{LOCAL, Project};
+use clap::error::ErrorKind;
+use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use std::path::PathBuf;
 use std::time::Duration;
 
 const EXAMPLE_AND_EXIT_CODES: &str = "\
-Example: upgrade an app
-  relupctl release push shop-0.2.0.tar.gz
-  relupctl plan shop 0.2.0
-  relupctl rollout start p2 --watch
+Example: deploy the project in this directory
+  relupctl init
+  relupctl deploy
 
 Exit codes:
   0  success
@@ -34,7 +36,7 @@ See `relupctl --help` for global options, such as --output{after-help}";
 /// Deploy and hot-upgrade Erlang and Elixir releases on your servers
 ///
 /// By default, relupctl connects to the relupd daemon on this host. From another machine, authenticate with --identity,
-/// or select a cluster with --context.
+/// or select a cluster with --context. In a project that has a relupd.app.toml, commands default to its app.
 #[derive(Debug, Parser)]
 #[command(
     name = "relupctl",
@@ -49,29 +51,27 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct Global {
-    /// Output format
-    #[arg(long, short, global = true, value_enum, default_value_t = OutputFormat::Table)]
-    pub(crate) output: OutputFormat,
-    /// Show all checks, IDs and full digests
-    #[arg(long, short, global = true)]
-    pub(crate) verbose: bool,
-    /// How long to wait, e.g. 30s or 10m [default: 30s; no limit while watching]
-    #[arg(long, global = true, value_name = "DURATION", value_parser = humantime::parse_duration)]
-    pub(crate) timeout: Option<Duration>,
-    #[command(flatten)]
-    pub(crate) target: TargetArgs,
-}
-
-impl Global {
-    pub(crate) async fn connect(self) -> anyhow::Result<Session> {
-        Session::open(self.target.resolve()?, self.output, self.verbose, self.timeout).await
-    }
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Write a spec for the project in this directory
+    ///
+    /// Inspects a mix or rebar3 project, writes relupd.app.toml, and lists what the project lacks for hot upgrades. It
+    /// changes no other file, and needs no cluster.
+    #[command(after_long_help = "Example:\n  relupctl init")]
+    Init(init::InitArgs),
+    /// Build this project and roll it out
+    ///
+    /// Builds the release, uploads the files that changed, shows the plan and asks. The upgrade is hot if that is safe,
+    /// and otherwise a restart. The spec is applied only when the rollout starts.
+    #[command(
+        after_long_help = "Example:\n  relupctl deploy\n  relupctl deploy --local\n  relupctl deploy --env production --from staging"
+    )]
+    Deploy(deploy::DeployArgs),
+    /// Manage the project's private cluster on this machine
+    ///
+    /// `relupctl deploy --local` starts it. With --local, every other command works on it too.
+    #[command(subcommand, after_long_help = "Example:\n  relupctl local stop")]
+    Local(local::Command),
     /// Show the status of the cluster, its apps and their rollouts
     ///
     /// Start here when troubleshooting: the notes list current problems, how many nodes the cluster can lose, and what
@@ -178,13 +178,15 @@ impl Command {
             Self::Node(node::Command::Drain(_)) => None,
             // Sending a large release over a slow link takes a long time.
             Self::Events(_)
+            | Self::Init(_)
+            | Self::Deploy(_)
             | Self::Release(release::Command::Push(_))
             | Self::Plan(_)
             | Self::Cluster(cluster::Command::Upgrade(_)) => None,
             // The user may have to look up the password first.
             Self::App(app::Command::Daemon(app::DaemonCommand::Secret(_))) => None,
             // Joining includes the transfer of the cluster state.
-            Self::Cluster(cluster::Command::Join { .. }) => Some(Duration::from_secs(120)),
+            Self::Cluster(cluster::Command::Join { .. }) | Self::Local(_) => Some(Duration::from_secs(120)),
             Self::Status
             | Self::Audit { .. }
             | Self::Cluster(_)
@@ -205,10 +207,37 @@ impl Command {
 impl Cli {
     /// Parses the command line. Exits on `--help` or a usage error.
     pub(crate) fn from_command_line() -> Self {
-        let mut definition = definition();
-        let matches = definition.get_matches_mut();
-        Self::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut definition).exit())
+        let parsed = Self::parse_with(definition()).or_else(|error| match error.kind() {
+            ErrorKind::MissingRequiredArgument => Self::with_app_of_project().ok_or(error),
+            _ => Err(error),
+        });
+        parsed.unwrap_or_else(|error| error.exit())
     }
+
+    fn parse_with(mut definition: clap::Command) -> Result<Self, clap::Error> {
+        let matches = definition.try_get_matches_from_mut(std::env::args_os())?;
+        Self::from_arg_matches(&matches).map_err(|error| error.format(&mut definition))
+    }
+
+    /// The app's name depends on the environment, so the options are parsed first.
+    fn with_app_of_project() -> Option<Self> {
+        let project = Project::find().ok()??;
+        let Global { target, .. } = Self::parse_with(with_app(definition(), "")).ok()?.global;
+        let environment = if target.local { Some(LOCAL) } else { target.env.as_deref() };
+        Self::parse_with(with_app(definition(), &project.app(environment)?)).ok()
+    }
+}
+
+/// Fills in the app wherever a command requires one. Removing an app takes its name.
+fn with_app(command: clap::Command, app: &str) -> clap::Command {
+    let command = command.mut_subcommands(|subcommand| with_app(subcommand, app));
+    let is_removal = command.get_name() == "remove" && command.get_positionals().count() == 1;
+    command.mut_args(|argument| {
+        match argument.get_id() == "app" && argument.is_required_set() && !is_removal {
+            true => argument.long("app").required(false).default_value(app.to_owned()),
+            false => argument,
+        }
+    })
 }
 
 /// The command definition. Subcommands accept the global options, but only `relupctl --help` lists them. Completions
@@ -227,6 +256,7 @@ fn with_subcommand_help(command: clap::Command) -> clap::Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::OutputFormat;
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {
         Cli::from_arg_matches(&definition().try_get_matches_from(line.split_whitespace())?)

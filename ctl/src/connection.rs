@@ -46,7 +46,7 @@ pub(crate) struct Remote {
     pub(crate) addresses: Vec<String>,
 }
 
-#[derive(Debug, Default, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct TargetArgs {
     /// Socket of the local daemon [default: /run/relupd/relupd.sock]
@@ -61,9 +61,27 @@ pub(crate) struct TargetArgs {
     /// Identity directory, as created by `relupctl operator add`
     #[arg(long, global = true, value_name = "DIR", env = "RELUPCTL_IDENTITY", hide_env_values = true)]
     identity: Option<PathBuf>,
+    /// Use this environment from relupd.app.toml, and its context
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) env: Option<String>,
+    /// Use the project's private cluster on this machine
+    #[arg(long, global = true, conflicts_with = "env")]
+    pub(crate) local: bool,
 }
 
 impl TargetArgs {
+    /// The cluster of an environment. An identity only stands in for a context that this machine lacks, as in CI, so that
+    /// a variable left in a shell cannot send one environment's spec to another's cluster.
+    pub(crate) fn resolve_context(self, context: &str) -> anyhow::Result<Target> {
+        if let Some(other) = self.context.as_deref().filter(|other| *other != context) {
+            bail!("the environment uses context {context}, but --context or RELUPCTL_CONTEXT names {other}");
+        }
+        if self.identity.is_some() && !read_contexts(&contexts_path())?.contexts.contains_key(context) {
+            return self.resolve();
+        }
+        Self { context: Some(context.to_owned()), ..Self::default() }.resolve()
+    }
+
     /// In order of precedence: `--identity`, `--context`, `--socket`, the default context, the default socket.
     pub(crate) fn resolve(self) -> anyhow::Result<Target> {
         if let Some(identity) = self.identity {

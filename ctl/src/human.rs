@@ -2,6 +2,9 @@
 
 use jiff::Timestamp;
 use prost_types::Timestamp as WireTime;
+use relupd_core::state::release::Commit;
+use relupd_core::words;
+use relupd_proto::api::v1;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -12,6 +15,11 @@ pub(crate) const NOTHING: &str = "-";
 #[expect(clippy::disallowed_methods, reason = "the one place that reads the wall clock")]
 pub(crate) fn now() -> Timestamp {
     Timestamp::now()
+}
+
+pub(crate) fn commit(commit: &v1::Commit) -> String {
+    let v1::Commit { id, subject, author, dirty } = commit.clone();
+    words::commit(&Commit { id, subject, author, is_dirty: dirty })
 }
 
 pub(crate) fn or_dash(text: &str) -> String {

@@ -6,7 +6,9 @@ mod connection;
 mod exit;
 mod files;
 mod human;
+mod local;
 mod output;
+mod project;
 
 use cli::Cli;
 use output::OutputFormat;

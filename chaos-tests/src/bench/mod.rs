@@ -7,6 +7,7 @@ mod console;
 mod costs;
 mod cuts;
 mod decisions;
+mod deploy;
 mod fake;
 mod hot;
 mod logs;
@@ -19,7 +20,7 @@ use jiff::Timestamp;
 use std::path::PathBuf;
 
 /// In the order in which they are measured.
-pub const FIGURES: [&str; 34] = [
+pub const FIGURES: [&str; 36] = [
     costs::RSS,
     costs::CPU,
     decisions::OVERHEAD,
@@ -54,6 +55,8 @@ pub const FIGURES: [&str; 34] = [
     canary::CAUGHT,
     canary::FALSE,
     canary::HALT,
+    deploy::OVERHEAD,
+    deploy::UPLOADED,
 ];
 
 #[derive(Debug)]
@@ -96,8 +99,11 @@ impl Benchmarks {
         if self.wants(&[processes::CPU, processes::MEMORY]) {
             failed.extend(processes::measure(self, report).await.err());
         }
-        if self.wants(&FIGURES[30..]) {
+        if self.wants(&FIGURES[30..34]) {
             failed.extend(canary::measure(self, report).await.err());
+        }
+        if self.wants(&[deploy::OVERHEAD, deploy::UPLOADED]) {
+            failed.extend(deploy::measure(self, report).await.err());
         }
         failed
     }

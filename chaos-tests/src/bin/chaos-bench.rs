@@ -12,8 +12,20 @@ use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Removed before a run. The sample app stays, since building it takes long.
-const CLUSTERS: [&str; 11] =
-    ["idle", "fake", "real", "driver", "cuts", "looks", "websockets", "mix", "large", "crowd", "canary"];
+const CLUSTERS: [&str; 12] = [
+    "idle",
+    "fake",
+    "real",
+    "driver",
+    "cuts",
+    "looks",
+    "websockets",
+    "mix",
+    "large",
+    "crowd",
+    "canary",
+    "deploy",
+];
 
 #[derive(Debug, Parser)]
 #[command(name = "chaos-bench", about = "Measures relupd on this machine against its bounds")]

@@ -74,6 +74,11 @@ async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
         None => Binaries::of_this_build()?,
     };
     remove_earlier_run(&directory)?;
+    show.heading("1. One command deploys an edit, and the app keeps its state and its connections");
+    scenes::deploy_one_line(&directory.join("developer"), &binaries.relupctl, show)
+        .await
+        .context("scene 1")?;
+    show.say("");
     show.say("building five versions of the sample app with rebar3, unless they are cached");
     let samples = Samples::shared().await?;
     let cluster = LocalCluster::prepare(&directory, binaries, 3)?;
@@ -101,25 +106,25 @@ async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
 async fn play(context: &mut SceneContext, report: &mut RunReport) -> anyhow::Result<()> {
     let show = context.show;
     let quick = SpecConfig { bake: Duration::from_secs(1), ..SpecConfig::default() };
-    show.heading("1. Three daemons become a cluster");
-    scenes::form_cluster(context).await.context("scene 1")?;
-    show.heading("2. Five releases are pushed, 0.1.0 is installed and started");
-    scenes::install_first(context, &quick, &VERSIONS).await.context("scene 2")?;
-    show.heading("3. 0.2.0 is rolled hot, under load");
-    report.extend(scenes::upgrade_hot(context).await.context("scene 3")?);
-    show.heading("4. 0.3.0 fails its health checks on the second node");
-    report.extend(scenes::revert_unhealthy_release(context).await.context("scene 4")?);
-    show.heading("5. The code_change of 0.3.1 crashes");
-    report.extend(scenes::crash_code_change(context).await.context("scene 5")?);
-    show.heading("6. The leader's daemon is killed during a hot rollout back to 0.1.0");
+    show.heading("2. Three daemons become a cluster");
+    scenes::form_cluster(context).await.context("scene 2")?;
+    show.heading("3. Five releases are pushed, 0.1.0 is installed and started");
+    scenes::install_first(context, &quick, &VERSIONS).await.context("scene 3")?;
+    show.heading("4. 0.2.0 is rolled hot, under load");
+    report.extend(scenes::upgrade_hot(context).await.context("scene 4")?);
+    show.heading("5. 0.3.0 fails its health checks on the second node");
+    report.extend(scenes::revert_unhealthy_release(context).await.context("scene 5")?);
+    show.heading("6. The code_change of 0.3.1 crashes");
+    report.extend(scenes::crash_code_change(context).await.context("scene 6")?);
+    show.heading("7. The leader's daemon is killed during a hot rollout back to 0.1.0");
     // The leader must die while a node bakes, so this scene bakes longer.
     let slower = context.cluster.write_spec(&SpecConfig::default())?;
-    context.cluster.ctl(0).run(&["app", "apply", &slower.to_string_lossy()]).await.context("scene 6")?;
-    report.extend(scenes::kill_leader(context).await.context("scene 6")?);
-    show.heading("7. 0.2.0 comes with another port, and fails on the second node");
-    report.extend(scenes::revert_version_and_port(context, &quick).await.context("scene 7")?);
-    show.heading("8. An Elixir app migrates its database, and a migration fails");
-    report.extend(scenes::migrate_database(context).await.context("scene 8")?);
+    context.cluster.ctl(0).run(&["app", "apply", &slower.to_string_lossy()]).await.context("scene 7")?;
+    report.extend(scenes::kill_leader(context).await.context("scene 7")?);
+    show.heading("8. 0.2.0 comes with another port, and fails on the second node");
+    report.extend(scenes::revert_version_and_port(context, &quick).await.context("scene 8")?);
+    show.heading("9. An Elixir app migrates its database, and a migration fails");
+    report.extend(scenes::migrate_database(context).await.context("scene 9")?);
     Ok(())
 }
 

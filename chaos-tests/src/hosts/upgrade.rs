@@ -286,6 +286,17 @@ async fn try_what_needs_the_new_format(hosts: &ContainerHosts) -> anyhow::Result
         let refusal = hosts.ctl(0)?.expect_refusal(&["app", "apply", &path.to_string_lossy()]).await?;
         ensure!(refusal.contains("raise-format"), "{keys}: {refusal}");
     }
+    let path = hosts.directory().join("early.toml").to_string_lossy().into_owned();
+    fs::write(&path, "name = \"early\"")?;
+    for arguments in [&["app", "apply", &path][..], &["deploy", "--yes", "--spec", &path]] {
+        let refusal = hosts.ctl(0)?.expect_refusal(arguments).await?;
+        ensure!(refusal.contains("raise-format"), "{arguments:?}: {refusal}");
+    }
+    let secret = hosts.ctl(0)?.run_with_input(&["app", "secret", "set", "early", "KEY"], "value").await;
+    ensure!(
+        secret.is_err_and(|error| error.to_string().contains("raise-format")),
+        "a secret was set before its app"
+    );
     let derive = ["release", "relup", "--derive", "--from", "0.1.0", "--to", "0.2.0"];
     let refusal = hosts.ctl(0)?.expect_refusal(&derive).await?;
     ensure!(refusal.contains("raise-format"), "--derive: {refusal}");

@@ -2,9 +2,11 @@
 //! and returns what it has counted.
 
 mod database;
+mod deploy;
 mod settings;
 
 pub use database::migrate_database;
+pub use deploy::deploy_one_line;
 pub use settings::revert_version_and_port;
 
 use crate::artifacts::Samples;

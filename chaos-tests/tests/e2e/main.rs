@@ -10,6 +10,7 @@ mod console;
 mod crash_cells;
 mod damage;
 mod data;
+mod deploys;
 mod distribution;
 mod drains;
 mod elixir;

@@ -2,8 +2,12 @@
 
 pub(crate) mod app;
 mod audit;
+mod checks;
 pub(crate) mod cluster;
 mod confirm;
+pub(crate) mod deploy;
+pub(crate) mod init;
+pub(crate) mod local;
 pub(crate) mod node;
 pub(crate) mod operator;
 pub(crate) mod plan;
@@ -11,15 +15,18 @@ pub(crate) mod release;
 pub(crate) mod rollback;
 pub(crate) mod rollout;
 mod rollout_text;
+pub(crate) mod scope;
 pub(crate) mod status;
 pub(crate) mod upgrade;
 mod watch;
 
-use crate::cli::{Cli, Command, Global};
+use crate::cli::{Cli, Command};
 use crate::exit::Exit;
+use crate::project::Project;
 use crate::{human, output};
 use anyhow::{Context as _, bail};
 use clap::CommandFactory as _;
+use scope::{Global, Scope};
 use std::path::Path;
 
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<Exit> {
@@ -38,24 +45,84 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<Exit> {
 
 /// Runs a command, connecting to a daemon only if the command needs one.
 async fn dispatch(command: Command, global: Global) -> anyhow::Result<Exit> {
+    let scope = Scope::new(global, changes_the_cluster(&command), named_project(&command)?)?;
     match command {
-        Command::Status => status::run(&global.connect().await?).await,
-        Command::Cluster(command) => cluster::run(command, global.connect().await?).await,
-        Command::Operator(command) => operator::run(command, &global.connect().await?).await,
-        Command::Node(command) => node::run(command, &global.connect().await?).await,
-        Command::Release(command) => release::run(command, &global.connect().await?).await,
-        Command::App(app::Command::Setup(args)) => app::setup::run(args, global.output),
-        Command::App(app::Command::Daemon(command)) => app::run(command, global.connect().await?).await,
-        Command::Plan(args) => plan::run(args, &global.connect().await?).await,
-        Command::Rollout(command) => rollout::run(command, global.connect().await?).await,
-        Command::Rollback(args) => rollback::run(args, global.connect().await?).await,
-        Command::Quarantine(command) => release::run_quarantine(command, &global.connect().await?).await,
-        Command::Events(args) => status::run_events(args, &global.connect().await?).await,
-        Command::Audit { app } => audit::run(app.unwrap_or_default(), &global.connect().await?).await,
-        Command::Upgrade(command) => upgrade::run(command, global.target.resolve(), global.output),
+        Command::Init(args) => init::run(&args, scope.global.output),
+        Command::Deploy(args) => Box::pin(deploy::run(args, &scope)).await,
+        Command::Local(command) => local::run(command, scope.project()?, scope.global.output).await,
+        Command::Status => status::run(&scope.connect().await?).await,
+        Command::Cluster(command) => cluster::run(command, scope.connect().await?).await,
+        Command::Operator(command) => operator::run(command, &scope.connect().await?).await,
+        Command::Node(command) => node::run(command, &scope.connect().await?).await,
+        Command::Release(command) => release::run(command, &scope.connect().await?).await,
+        Command::App(app::Command::Setup(args)) => app::setup::run(args, scope.global.output),
+        Command::App(app::Command::Daemon(command)) => app::run(command, &scope).await,
+        Command::Plan(args) => plan::run(args, &scope.connect().await?).await,
+        Command::Rollout(command) => rollout::run(command, scope.connect().await?).await,
+        Command::Rollback(args) => rollback::run(args, scope.connect().await?).await,
+        Command::Quarantine(command) => release::run_quarantine(command, &scope.connect().await?).await,
+        Command::Events(args) => status::run_events(args, &scope.connect().await?).await,
+        Command::Audit { app } => audit::run(app.unwrap_or_default(), &scope.connect().await?).await,
+        Command::Upgrade(command) => {
+            upgrade::run(command, scope.global.target.resolve(), scope.global.output)
+        }
         Command::Completion { shell } => completion(shell),
         Command::Manual { directory } => manual(&directory),
     }
+}
+
+fn named_project(command: &Command) -> anyhow::Result<Option<Project>> {
+    match command {
+        Command::Deploy(arguments) => arguments.spec.as_deref().map(Project::read).transpose(),
+        Command::Local(_) => Project::find(),
+        // The daemon reports the errors of an ordinary spec.
+        Command::App(app::Command::Daemon(app::DaemonCommand::Apply { file })) if file.is_file() => {
+            Ok(Project::read(file).ok().filter(|project| !project.is_plain()))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// A command that is not listed counts as a change. So does a console, in which anything can be done.
+const fn changes_the_cluster(command: &Command) -> bool {
+    use app::DaemonCommand as App;
+    !matches!(
+        command,
+        Command::Init(_)
+            | Command::Local(_)
+            | Command::Status
+            | Command::Events(_)
+            | Command::Audit { .. }
+            | Command::Upgrade(_)
+            | Command::Completion { .. }
+            | Command::Manual { .. }
+            | Command::Cluster(cluster::Command::Status { .. } | cluster::Command::Backup { .. })
+            | Command::Operator(operator::Command::List)
+            | Command::Node(node::Command::List | node::Command::Show { .. })
+            | Command::Release(
+                release::Command::List { .. } | release::Command::Show { .. } | release::Command::Diff { .. }
+            )
+            | Command::Quarantine(release::QuarantineCommand::List)
+            | Command::Rollout(
+                rollout::Command::Watch(_)
+                    | rollout::Command::Why(_)
+                    | rollout::Command::List { .. }
+                    | rollout::Command::Show(_)
+            )
+            | Command::App(
+                app::Command::Setup(_)
+                    | app::Command::Daemon(
+                        App::List
+                            | App::Show { .. }
+                            | App::Diff { .. }
+                            | App::Logs(_)
+                            | App::Errors(_)
+                            | App::Dumps(_)
+                            | App::Peers { .. }
+                            | App::Secret(app::secret::Command::List { .. })
+                    )
+            )
+    )
 }
 
 fn completion(shell: clap_complete::Shell) -> anyhow::Result<Exit> {

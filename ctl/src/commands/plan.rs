@@ -1,15 +1,14 @@
-//! `relupctl plan`, and the formatting of preflight checks.
+//! `relupctl plan`.
 
+use super::checks::{Grouped, checks_text};
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use crate::human;
-use crate::output::{table, with_hints};
+use crate::output::table;
 use anyhow::{bail, ensure};
 use clap::Args;
-use relupd_core::check_names;
 use relupd_core::driver::Check;
 use relupd_proto::api::v1;
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -45,27 +44,33 @@ pub(super) async fn show(
     command: &str,
     session: &Session,
 ) -> anyhow::Result<Exit> {
+    let (created, incomplete) = create(request, session).await?;
+    let plan = present(created.plan)?;
+    session.format.print(&plan, |plan| plan_text(plan, session.verbose))?;
+    session.format.hint(&incomplete.unwrap_or_else(|| next_command(&plan, command)));
+    Ok(Exit::Done)
+}
+
+/// Creates a plan and waits for its preflight checks. Also returns why some of them did not complete.
+pub(super) async fn create(
+    request: v1::CreatePlanRequest,
+    session: &Session,
+) -> anyhow::Result<(v1::CreatePlanResponse, Option<String>)> {
     let timeout = session.timeout.unwrap_or(DEFAULT_TIMEOUT);
-    let mut time_is_up = pin!(sleep(timeout));
-    let creating = async { anyhow::Ok(present(answer(session.plans().create_plan(request).await)?.plan)?) };
-    let mut plan = tokio::select! {
-        created = creating => created?,
+    let (mut time_is_up, mut client) = (pin!(sleep(timeout)), session.plans());
+    let mut created = tokio::select! {
+        created = client.create_plan(request) => answer(created)?,
         () = &mut time_is_up => bail!(
             "planning timed out after {}; hint: check `relupctl status`, or raise --timeout",
             human::span(timeout)
         ),
     };
-    // The plan exists at this point, so print it even if its checks do not complete.
-    let hint = tokio::select! {
-        completed = complete(session, &mut plan) => match completed {
-            Ok(()) => next_command(&plan, command),
-            Err(error) => format!("some checks did not complete: {error:#}"),
-        },
-        () = time_is_up => "some checks did not complete in time\nhint: run the same command again".to_owned(),
+    let Some(plan) = &mut created.plan else { return Ok((created, None)) };
+    let incomplete = tokio::select! {
+        completed = complete(session, plan) => completed.err().map(|error| format!("some checks did not complete: {error:#}")),
+        () = time_is_up => Some("some checks did not complete in time\nhint: run the same command again".to_owned()),
     };
-    session.format.print(&plan, |plan| plan_text(plan, session.verbose))?;
-    session.format.hint(&hint);
-    Ok(Exit::Done)
+    Ok((created, incomplete))
 }
 
 /// Polls the nodes that are still fetching the release, until they have it and can run every check.
@@ -99,8 +104,12 @@ async fn complete(session: &Session, plan: &mut v1::Plan) -> anyhow::Result<()> 
     }
 }
 
+pub(super) fn would_be_refused(plan: &v1::Plan) -> bool {
+    plan.steps.iter().any(|step| has(step, v1::CheckResult::Failed) || cannot_be_hot(step))
+}
+
 fn next_command(plan: &v1::Plan, command: &str) -> String {
-    if plan.steps.iter().any(|step| has(step, v1::CheckResult::Failed) || cannot_be_hot(step)) {
+    if would_be_refused(plan) {
         format!("no changes made\nhint: fix the failed checks, then run `{command}` again")
     } else {
         format!("no changes made yet; start the rollout with `relupctl rollout start {} --watch`", plan.id)
@@ -113,10 +122,15 @@ fn cannot_be_hot(step: &v1::PlanStep) -> bool {
 
 /// The summary, then each node, then the check results.
 fn plan_text(plan: &v1::Plan, verbose: bool) -> String {
-    let mut parts =
-        vec![verdicts(&plan.steps).into_iter().chain([headline(plan)]).collect::<Vec<_>>().join("\n")];
+    let head = verdicts(&plan.steps).into_iter().chain([headline(plan)]).collect::<Vec<_>>().join("\n");
+    let table = (!plan.steps.is_empty()).then(|| steps_table(&plan.steps));
+    [head].into_iter().chain(table).chain(details(plan, verbose)).collect::<Vec<_>>().join("\n\n")
+}
+
+/// The reasons for restarts, what else the rollout does, and the check results.
+pub(super) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
+    let mut parts = Vec::new();
     if !plan.steps.is_empty() {
-        parts.push(steps_table(&plan.steps));
         parts.extend(reasons_text(&plan.steps, verbose));
         if !plan.tasks.is_empty() {
             let tasks = human::count(plan.tasks.len(), "task");
@@ -153,11 +167,11 @@ fn plan_text(plan: &v1::Plan, verbose: bool) -> String {
     if let Some(text) = checks_text(before, verbose) {
         parts.push(format!("their results from the last rollout of this version:\n{text}"));
     }
-    parts.join("\n\n")
+    parts
 }
 
 /// The verdicts on a derived relup. Nodes are named only if their verdicts differ.
-fn verdicts(steps: &[v1::PlanStep]) -> Vec<String> {
+pub(super) fn verdicts(steps: &[v1::PlanStep]) -> Vec<String> {
     let mut grouped = Grouped::default();
     for step in steps.iter().filter(|step| !step.verdict.is_empty()) {
         grouped.add(step.verdict.clone(), &step.node_name);
@@ -222,7 +236,7 @@ fn headline(plan: &v1::Plan) -> String {
 }
 
 /// `, hot`, or `, 2 hot, 1 by restart`
-fn methods(plan: &v1::Plan) -> String {
+pub(super) fn methods(plan: &v1::Plan) -> String {
     let mut methods: Vec<(&str, usize)> = Vec::new();
     for step in &plan.steps {
         let method = match step.method() {
@@ -244,7 +258,7 @@ fn methods(plan: &v1::Plan) -> String {
 }
 
 /// The concurrency and the total bake time. The duration of the other steps is not known in advance.
-fn pace(plan: &v1::Plan) -> String {
+pub(super) fn pace(plan: &v1::Plan) -> String {
     let at_a_time = usize::try_from(plan.max_in_flight).unwrap_or(usize::MAX);
     if at_a_time == 0 {
         return String::new();
@@ -264,7 +278,7 @@ fn pace(plan: &v1::Plan) -> String {
 }
 
 /// The overall result of the checks; empty if none were run.
-fn verdict(plan: &v1::Plan) -> String {
+pub(super) fn verdict(plan: &v1::Plan) -> String {
     if plan.steps.iter().all(|step| step.preflight.is_none()) {
         return String::new();
     }
@@ -279,7 +293,7 @@ fn verdict(plan: &v1::Plan) -> String {
     let not_hot = names(&cannot_be_hot);
     if !not_hot.is_empty() {
         return format!(
-            "; would be refused: {} cannot be hot-upgraded, and the spec does not allow a restart",
+            "; would be refused: {} cannot be hot-upgraded, and a restart is not allowed",
             not_hot.join(", ")
         );
     }
@@ -299,7 +313,7 @@ fn has(step: &v1::PlanStep, result: v1::CheckResult) -> bool {
     current_checks(step).iter().any(|check| check.result() == result)
 }
 
-fn steps_table(steps: &[v1::PlanStep]) -> String {
+pub(super) fn steps_table(steps: &[v1::PlanStep]) -> String {
     let mut table = table(&["node", "from", "method", "rollback"]);
     for step in steps {
         let strategies: Vec<&str> = step.way_back().map(strategy_name).collect();
@@ -355,74 +369,4 @@ fn no_answer(step: &v1::PlanStep) -> Option<String> {
         reason => reason,
     };
     Some(format!("- {}: {reason}", step.node_name))
-}
-
-/// Lists the worst results first, grouping nodes with the same result. Passed checks appear only with `--verbose`.
-pub(super) fn checks_text<'a>(
-    nodes: impl Iterator<Item = (&'a str, &'a [v1::Check])>,
-    verbose: bool,
-) -> Option<String> {
-    use v1::CheckResult::{Failed, NotHot, Passed, Unknown, Unspecified, Warning};
-    let nodes: Vec<(&str, &[v1::Check])> = nodes.collect();
-    let mut found = Grouped::default();
-    for result in [Failed, NotHot, Unspecified, Warning] {
-        for (node, checks) in &nodes {
-            for check in checks.iter().filter(|check| check.result() == result) {
-                let mut text = format!("{}: {}", check_names::label(&check.name), human::label(result));
-                let details = [("", &check.reason), ("hint: ", &check.remedy)];
-                for (label, detail) in details.into_iter().filter(|(_, detail)| !detail.is_empty()) {
-                    text += &format!("\n  {label}{}", with_hints(detail));
-                }
-                found.add(text, node);
-            }
-        }
-    }
-    for (node, checks) in &nodes {
-        let unknown = checks.iter().filter(|check| check.result() == Unknown);
-        for (reason, keys) in keys_by_reason(unknown) {
-            found.add(format!("{}: unknown\n  {}", keys.join(", "), with_hints(reason)), node);
-        }
-    }
-    if verbose {
-        for (node, checks) in &nodes {
-            let passed = checks.iter().filter(|check| check.result() == Passed);
-            for keys in keys_by_reason(passed).into_values() {
-                found.add(format!("{}: passed", keys.join(", ")), node);
-            }
-        }
-    }
-    found.text()
-}
-
-/// Groups check keys (`P3`) by reason.
-fn keys_by_reason<'a>(checks: impl Iterator<Item = &'a v1::Check>) -> BTreeMap<&'a str, Vec<&'a str>> {
-    let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for check in checks {
-        let key = check_names::name(check.name.split(' ').next().unwrap_or(&check.name));
-        let keys = reasons.entry(&check.reason).or_default();
-        if !keys.contains(&key) {
-            keys.push(key);
-        }
-    }
-    reasons
-}
-
-/// Messages in insertion order, each with the nodes it applies to.
-#[derive(Default)]
-pub(super) struct Grouped(Vec<(String, Vec<String>)>);
-
-impl Grouped {
-    pub(super) fn add(&mut self, text: String, node: &str) {
-        match self.0.iter_mut().find(|(known, _)| *known == text) {
-            Some((_, nodes)) => nodes.push(node.to_owned()),
-            None => self.0.push((text, vec![node.to_owned()])),
-        }
-    }
-
-    /// `- web-1, web-2: TEXT`, one per line; `None` if there is no text.
-    pub(super) fn text(&self) -> Option<String> {
-        let lines: Vec<String> =
-            self.0.iter().map(|(text, nodes)| format!("- {}: {text}", nodes.join(", "))).collect();
-        (!lines.is_empty()).then(|| lines.join("\n"))
-    }
 }

@@ -1,6 +1,7 @@
 //! Formats rollouts for people and for JSON.
 
-use super::plan::{Grouped, checks_text, ending, node_name, purpose};
+use super::checks::{Grouped, checks_text};
+use super::plan::{ending, node_name, purpose};
 use crate::connection::present;
 use crate::exit::Exit;
 use crate::human;

@@ -234,5 +234,5 @@ pub(super) fn plan_with(steps: Vec<v1::PlanStep>, change: impl FnOnce(&mut v1::P
         ..Default::default()
     };
     change(&mut plan);
-    Prepared::default().with(v1::CreatePlanResponse { plan: Some(plan) })
+    Prepared::default().with(v1::CreatePlanResponse { plan: Some(plan), ..Default::default() })
 }

@@ -199,6 +199,8 @@ service! { ReleaseService {
     diff_releases(DiffReleasesRequest) -> DiffReleasesResponse,
     make_relup(MakeRelupRequest) -> MakeRelupResponse,
     derive_relup(DeriveRelupRequest) -> DeriveRelupResponse,
+    get_manifest(GetManifestRequest) -> GetManifestResponse,
+    read_file(ReadFileRequest) -> ReadFileResponse,
     remove_release(RemoveReleaseRequest) -> RemoveReleaseResponse,
 }
     async fn upload_files(

@@ -255,7 +255,7 @@ async fn a_release_is_pushed_and_shown() {
     let daemon = Prepared::default()
         .with(v1::CheckManifestResponse { missing: Vec::new() })
         .with(v1::CommitPushResponse { release: Some(release("0.2.0")) })
-        .with(v1::ListReleasesResponse { releases: vec![release("0.2.0"), failed] })
+        .with(v1::ListReleasesResponse { releases: vec![release("0.2.0"), failed], retired: Vec::new() })
         .with(v1::DescribeReleaseResponse { description: Some(description) })
         .listen();
     make_release(&daemon.directory().join("shop"));

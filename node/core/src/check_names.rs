@@ -1,6 +1,6 @@
 //! The names of the preflight checks. The state and the API identify a check by its number, such as `P7`.
 
-const NAMES: [(&str, &str); 30] = [
+const NAMES: [(&str, &str); 31] = [
     ("P1", "release-present"),
     ("P1b", "release-intact"),
     ("P2", "same-erts"),
@@ -31,6 +31,7 @@ const NAMES: [(&str, &str); 30] = [
     ("P22", "host-variables"),
     ("P23", "adopted-variables"),
     ("P24", "derived-relup"),
+    ("P25", "host-setup"),
 ];
 
 /// The name of the check with this number. Other text is returned unchanged.

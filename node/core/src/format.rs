@@ -94,6 +94,8 @@ pub enum Change {
     DerivedRelups,
     /// Crashes, rates and Prometheus checks can fail an upgraded node.
     Gates,
+    /// Releases record their origin, plans can bring their own spec, and secrets can be set before an app exists.
+    Deploys,
 }
 
 impl Change {
@@ -114,9 +116,12 @@ impl Change {
             | Self::Consoles
             | Self::Slots
             | Self::Journal => Format::OF_0_2,
-            Self::QuorumGuard | Self::DataChecks | Self::CatchUpFirst | Self::DerivedRelups | Self::Gates => {
-                Format::OF_0_3
-            }
+            Self::QuorumGuard
+            | Self::DataChecks
+            | Self::CatchUpFirst
+            | Self::DerivedRelups
+            | Self::Gates
+            | Self::Deploys => Format::OF_0_3,
         }
     }
 }

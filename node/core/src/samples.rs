@@ -74,6 +74,7 @@ pub fn pushed(text: &str, hot: &[&str]) -> ReleaseRecord {
         made_from: None,
         has_run: false,
         attachments: Attachments::default(),
+        origin: None,
     }
 }
 
@@ -231,6 +232,7 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
         made_at: Timestamp::UNIX_EPOCH,
         leaving: vec![],
         runs_tasks: false,
+        proposal: None,
     };
     let progress = |(position, (node, step)): (u32, (NodeId, Step))| {
         let progress = NodeProgress {

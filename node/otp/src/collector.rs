@@ -49,6 +49,7 @@ pub fn parse(answer: &Term, mask: impl Fn(&str) -> String) -> Option<Sample> {
         processes: number("processes")?,
         run_queue: number("run_queue")?,
         sees_requests: flag(answer, "sees_requests"),
+        follows_gap: flag(answer, "follows_gap"),
     })
 }
 

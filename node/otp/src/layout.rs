@@ -149,6 +149,18 @@ impl Layout {
         boot_stem(&self.release(version))
     }
 
+    pub(super) fn built_as(&self, version: &ReleaseVersion) -> ReleaseVersion {
+        built_as(self.tree(version).root(), version)
+    }
+
+    /// The boot script to use in place of a shipped one. Only the release handler's copy names the version that the
+    /// release was given, by which relupd recognizes what a VM has booted.
+    pub(super) fn boot_instead_of(view: &Path, shipped: &Path) -> Option<PathBuf> {
+        let copy = view.join(shipped.file_name()?);
+        let is_labelled = shipped.parent()?.file_name() != view.file_name();
+        (is_labelled && copy.with_added_extension("boot").exists()).then_some(copy)
+    }
+
     /// The shipped configuration, even if a rendered one has replaced it.
     pub(super) fn shipped_config(&self, version: &ReleaseVersion) -> PathBuf {
         let own = self.tree(version).release(version);
@@ -182,7 +194,7 @@ impl ReleaseTree {
 
     /// A release's own directory, as it was shipped.
     pub(super) fn release(&self, version: &ReleaseVersion) -> PathBuf {
-        self.root.join("releases").join(version.as_str())
+        self.root.join("releases").join(built_as(&self.root, version).as_str())
     }
 
     pub(super) fn runtime(&self, erts: &ErtsVersion) -> PathBuf {
@@ -193,6 +205,12 @@ impl ReleaseTree {
     pub(super) fn is_whole(&self, layout: &Layout) -> bool {
         self.root != layout.root
     }
+}
+
+/// The version in the files of this tree. If the release was given another one, `releases/VERSION` is a link.
+pub(super) fn built_as(tree: &Path, version: &ReleaseVersion) -> ReleaseVersion {
+    let target = std::fs::read_link(tree.join("releases").join(version.as_str())).ok();
+    target.and_then(|target| target.to_str()?.parse().ok()).unwrap_or_else(|| version.clone())
 }
 
 /// The shipped configuration of a format 1 release, in the release's own directory.

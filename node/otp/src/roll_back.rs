@@ -282,7 +282,7 @@ fn rebuild(
         let entry = RegisteredRelease::unpacked(&rel);
         if placed
             && &rel.name == name
-            && rel.version == version
+            && rel.version == layout.built_as(&version)
             && missing(layout, &version, &entry)?.is_none()
         {
             registered = registered.with(&version, entry);

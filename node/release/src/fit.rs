@@ -56,7 +56,7 @@ pub fn check_runtime_system(manifest: &Manifest) -> Result<(), UnbootableRelease
 /// The path of a ready-to-use configuration, as opposed to a template.
 #[must_use]
 pub fn configuration_path(manifest: &Manifest) -> String {
-    format!("releases/{}/sys.config", manifest.version())
+    manifest.own_path("sys.config")
 }
 
 /// Whether the configuration contains variables (`${NAME}`). OTP may be unable to parse the file until the relx start
@@ -81,7 +81,7 @@ pub fn check_configuration(path: &str, content: &[u8]) -> Result<(), UnbootableR
 
 #[must_use]
 pub fn arguments_path(manifest: &Manifest) -> String {
-    format!("releases/{}/vm.args", manifest.version())
+    manifest.own_path("vm.args")
 }
 
 /// Rejects a `vm.args` in which an argument starts with an invisible or lookalike character. The VM reads raw bytes,

@@ -87,7 +87,7 @@ impl ReleaseInfo {
         let content = content(manifest, &rel_path, &mut read)?
             .ok_or_else(|| ReleaseError::Missing { path: rel_path.clone() })?;
         let rel = Rel::parse(&content).map_err(|source| format(&rel_path, source))?;
-        if rel.name != *manifest.name() || rel.version != *manifest.version() {
+        if rel.name != *manifest.name() || rel.version != manifest.built_as() {
             let found = format!("{} {}", rel.name, rel.version);
             return Err(ReleaseError::Describes { path: rel_path, found });
         }
@@ -102,7 +102,7 @@ impl ReleaseInfo {
             size: manifest.size(),
             files: manifest.file_count() as u64,
             name: rel.name,
-            version: rel.version,
+            version: manifest.version().clone(),
             erts: rel.erts,
             applications: rel.applications,
             permanent: rel.permanent,
@@ -152,7 +152,11 @@ pub(crate) fn relup(
     manifest: &Manifest,
     read: &mut impl FnMut(&ManifestEntry) -> io::Result<Vec<u8>>,
 ) -> Result<Option<Relup>, ReleaseError> {
-    let path = format!("releases/{}/relup", manifest.version());
+    // It names the version that the release was built as, which is another release to the cluster.
+    if manifest.label().is_some() {
+        return Ok(None);
+    }
+    let path = manifest.own_path("relup");
     let Some(content) = content(manifest, &path, read)? else { return Ok(None) };
     let relup = Relup::parse(&content).map_err(|source| format(&path, source))?;
     if relup.version == *manifest.version() {
@@ -163,7 +167,7 @@ pub(crate) fn relup(
 }
 
 fn configuration(manifest: &Manifest) -> Configuration {
-    let has = |name: &str| manifest.entry(&format!("releases/{}/{name}", manifest.version())).is_some();
+    let has = |name: &str| manifest.entry(&manifest.own_path(name)).is_some();
     if has("sys.config") {
         Configuration::Ready
     } else if has("sys.config.src") {
@@ -270,7 +274,7 @@ fn config_providers(
     manifest: &Manifest,
     read: &mut impl FnMut(&ManifestEntry) -> io::Result<Vec<u8>>,
 ) -> Result<Vec<String>, ReleaseError> {
-    let file = |name: &str| format!("releases/{}/{name}", manifest.version());
+    let file = |name: &str| manifest.own_path(name);
     let mut providers = Vec::new();
     if let Some(config) = content(manifest, &file("sys.config"), read)? {
         providers.extend(consult_one(&config).iter().flat_map(elixir_providers));

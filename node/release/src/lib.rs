@@ -15,6 +15,7 @@ pub mod manifest;
 mod noise;
 pub mod order;
 pub mod package;
+pub mod platform;
 pub mod pointer;
 pub mod rel;
 pub mod relup;

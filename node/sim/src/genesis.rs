@@ -341,6 +341,7 @@ pub fn record(app: &AppSpec, of: &ReleaseVersion) -> ReleaseRecord {
         made_from: None,
         has_run: false,
         attachments: Attachments::default(),
+        origin: None,
     }
 }
 

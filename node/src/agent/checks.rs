@@ -198,6 +198,15 @@ pub fn omission_checks(omissions: &Omissions, may_refuse: bool, has_booted: bool
     code.into_iter().chain(configuration).collect()
 }
 
+pub const STARTUP: &str = "P4 the relup applies changes to start-up code";
+
+/// Only a warning, because the author of an appup may know that the difference does not matter.
+#[must_use]
+pub fn startup_check(missed: &[String]) -> Option<Check> {
+    let reason = format!("{}; hint: run `relupctl app restart APP` afterwards", join_names(missed.iter()));
+    (!missed.is_empty()).then(|| Check { name: STARTUP.to_owned(), result: CheckResult::Warning { reason } })
+}
+
 /// A check for releases that could not be compared.
 #[must_use]
 pub fn unknown_check(name: &str, reason: &str) -> Check {

@@ -42,11 +42,16 @@ pub(crate) fn plan<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Plan, 
     state.plans.get(&id).map(Arc::as_ref).ok_or_else(|| not_found(Rejection::NoSuchPlan(id).to_string()))
 }
 
-/// The newest plan that an operator created for the app with this name, unless it was already started.
+/// The newest plan that an operator created for the app with this name, unless it was already started. The plan of
+/// a deploy does not count: it may have been declined.
 pub(crate) fn newest_plan(state: &ClusterState, text: &str) -> Result<PlanId, Status> {
     let unknown = || invalid(format!("{text:?} is neither a plan ID, such as p7, nor the name of an app"));
     let app = app(state, text).map_err(|_| unknown())?.name();
-    let newest = state.plans.values().rev().find(|plan| plan.app == *app && plan.purpose != Purpose::CatchUp);
+    let newest = state
+        .plans
+        .values()
+        .rev()
+        .find(|plan| plan.app == *app && plan.purpose != Purpose::CatchUp && plan.proposal.is_none());
     let newest = newest.filter(|plan| state.rollouts.values().all(|rollout| rollout.plan.id != plan.id));
     let missing =
         || not_found(format!("app {app} has no plan to start; hint: run `relupctl plan {app} VERSION`"));

@@ -3,6 +3,7 @@
 
 use super::open::OpenDrivers;
 use crate::cluster::Cluster;
+use crate::config::Settings;
 use crate::releases::NodeReleases;
 use crate::store::StoreError;
 use relupd_core::driver::DriverError;
@@ -28,6 +29,7 @@ const MAX_DELAY: Duration = Duration::from_secs(300);
 const MAX_LISTED: usize = 3;
 
 pub(crate) struct ReleaseCleaner {
+    pub(crate) settings: Arc<Settings>,
     pub(crate) cluster: Cluster,
     pub(crate) releases: Arc<NodeReleases>,
     pub(crate) open: OpenDrivers,
@@ -123,7 +125,10 @@ impl ReleaseCleaner {
     ) -> Result<(), CleanupError> {
         // Hold the driver only briefly: the worker cannot open the app's next driver until this one is dropped.
         let driver = || self.open.get(app.name()).ok_or(CleanupError::Closed);
-        let root = state.nodes.get(&self.cluster.me()).and_then(|me| root_on(&app.spec, me));
+        let root = state
+            .nodes
+            .get(&self.cluster.me())
+            .and_then(|me| root_on(&*self.settings.complete(&app.spec).ok()?, me));
         let remains = Remains::of(&root.ok_or(CleanupError::Closed)?);
         let (cluster, name) = (self.cluster.clone(), app.name().clone());
         let is_wanted: Wanted = Arc::new(move |version| {

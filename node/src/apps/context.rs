@@ -90,14 +90,7 @@ impl HostContext {
     }
 
     fn try_open(&self, spec: &AppSpec) -> Result<OpenedApp, Box<dyn Error + Send + Sync>> {
-        let app = self.node.resolve(spec)?;
-        if !self.settings.allows_root(&app.root) {
-            let root = app.root.display();
-            let reason = format!(
-                "release root {root} is not under any of `releases.roots` in this node's relupd.toml; hint: add it there, or choose another root"
-            );
-            return Err(reason.into());
-        }
+        let app = self.node.resolve_to_open(spec)?;
         // Older formats have no `may_leave_children`, and always allow it.
         let may_leave_children =
             app.may_leave_children || !self.cluster.state().format.has(Change::WholeUpgrades);

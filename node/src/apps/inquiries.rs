@@ -100,7 +100,7 @@ impl AppHost for HostContext {
     }
 }
 
-fn app_error((signature, Known { count, first, last }): (&Signature, &Known)) -> v1::AppError {
+fn app_error((signature, Known { count, first, last, .. }): (&Signature, &Known)) -> v1::AppError {
     v1::AppError {
         kind: signature.kind.clone(),
         frames: signature.frames.iter().map(ToString::to_string).collect(),

@@ -6,16 +6,23 @@ use super::settings::NodeSettings;
 use crate::preflight::{PATIENCE, PreflightAnswer, PreflightQuestion, Responder, with_policy};
 use async_trait::async_trait;
 use relupd_core::chain;
+use relupd_core::driver::Check;
 use relupd_core::driver::{CheckResult, DriverError, Method, Outlook, PlannedCheck, Revision, Transition};
 use relupd_core::format::Change;
-use relupd_core::ids::SettingsId;
+use relupd_core::ids::{PlanId, SettingsId};
+use relupd_core::spec::{AppSpec, HotPolicy};
+use relupd_core::state::ClusterState;
 use relupd_host::driver::backend::{NextStart, PlannedTransition};
+use relupd_host::driver::checks;
 use relupd_sys::clock::monotonic;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// How long a request waits for the release to be placed. Placing continues, so a later request will find it.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(3);
+
+const PLAN_ARRIVES_WITHIN: Duration = Duration::from_secs(2);
 
 /// Both rounds of checks must finish before the requesting node times out.
 const CHECKS_TIMEOUT: Duration = PATIENCE.saturating_sub(Duration::from_secs(1));
@@ -26,14 +33,74 @@ pub(crate) struct LocalResponder {
     pub(crate) placement: PlanPlacement,
 }
 
+impl LocalResponder {
+    /// The state with the plan's spec. This node may apply the plan a moment after the one that asks.
+    async fn planned_state(&self, plan: Option<PlanId>) -> Result<Arc<ClusterState>, String> {
+        let Some(plan) = plan else { return Ok(self.node.cluster.state()) };
+        let mut states = self.node.cluster.states();
+        let _or_unknown =
+            timeout(PLAN_ARRIVES_WITHIN, states.wait_for(|state| state.plans.contains_key(&plan)))
+                .await
+                .map(drop);
+        let state = self.node.cluster.state();
+        let proposal = state.plans.get(&plan).and_then(|plan| plan.proposal.as_deref());
+        let proposal =
+            proposal.ok_or_else(|| format!("plan {plan} is not known here yet; hint: plan again"))?;
+        state.supposing(proposal).map(Arc::new).map_err(|rejection| rejection.to_string())
+    }
+
+    /// For an app that this node does not have yet. Opening its driver would create files.
+    fn setup_checks(&self, spec: &AppSpec) -> Vec<PlannedCheck> {
+        let outlook = match self.node.resolve_to_open(spec) {
+            Ok(_) => Outlook::Known(CheckResult::Passed),
+            Err(error) => {
+                let (reason, remedy) = error.split_once("; hint: ").unwrap_or((&error, ""));
+                Outlook::Known(CheckResult::Failed { reason: reason.to_owned(), remedy: remedy.to_owned() })
+            }
+        };
+        let later = Outlook::Unknown {
+            reason: "the app is new here, so the rollout runs the other checks".to_owned(),
+        };
+        [(checks::SET_UP, outlook), (checks::PLACED, later)]
+            .map(|(name, outlook)| PlannedCheck { name: name.to_owned(), outlook })
+            .into()
+    }
+
+    /// The driver has judged a derived relup by the applied spec, but the rollout will use the proposed one.
+    async fn judge_by_proposal(
+        &self,
+        question: &PreflightQuestion,
+        hot: &HotPolicy,
+        found: &mut [PlannedCheck],
+    ) -> Result<(), DriverError> {
+        let differs = self
+            .node
+            .cluster
+            .state()
+            .apps
+            .get(&question.app)
+            .is_some_and(|app| *app.spec.upgrade.hot != *hot);
+        if let Some(check) = found.iter_mut().find(|check| differs && check.name == Check::DERIVED)
+            && let Some((erlang, from)) = self.open.erlang(&question.app).zip(question.from.as_ref())
+            && let Some(judged) = erlang.check_derived_under([from, &question.to.version], hot).await?
+        {
+            *check = judged;
+        }
+        Ok(())
+    }
+}
+
 #[async_trait]
 impl Responder for LocalResponder {
     async fn answer(&self, question: &PreflightQuestion) -> PreflightAnswer {
-        let state = self.node.cluster.state();
+        let state = self.planned_state(question.proposed_in).await?;
         let app = state.apps.get(&question.app);
         let app =
             app.ok_or_else(|| format!("app {} is not known here yet; hint: plan again", question.app))?;
         let driver = self.open.get(&question.app);
+        if driver.is_none() && question.proposed_in.is_some() {
+            return Ok(self.setup_checks(&app.spec));
+        }
         let driver = driver.ok_or_else(|| {
             format!("cannot manage app {0}; hint: see `relupctl app show {0}` for the reason", question.app)
         })?;
@@ -69,6 +136,7 @@ impl Responder for LocalResponder {
                 Err(outlook) => report_missing(&mut found, &outlook),
             }
         }
+        self.judge_by_proposal(question, &app.spec.upgrade.hot, &mut found).await.map_err(cannot_check)?;
         // A hot upgrade may turn out to need a restart. If it does not, the requesting node drops these checks.
         let may_restart = question.method == Method::Hot && question.settings.is_some();
         let may_overlap =
@@ -79,7 +147,7 @@ impl Responder for LocalResponder {
         if question.settings.is_some() && found.iter().any(is_placed) {
             let settings = self
                 .node
-                .start_settings(&app.spec_with(to), to)
+                .start_settings_in(&state, &app.spec_with(to), to)
                 .ok()
                 .filter(|_| state.format.has(Change::Revisions));
             let next = NextStart { transition: &planned.transition, settings, may_overlap };

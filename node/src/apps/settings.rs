@@ -11,6 +11,7 @@ use relupd_core::format::Change;
 use relupd_core::ids::SettingsId;
 use relupd_core::slots::{Role, Slot};
 use relupd_core::spec::{AppSpec, HealthPolicy, ResolveError, ResolvedSpec, resolve_for, secret_variables};
+use relupd_core::state::ClusterState;
 use relupd_core::state::rejection::Rejection;
 use relupd_host::driver::backend::SettingsSource;
 use relupd_host::redact::Redactor;
@@ -35,8 +36,24 @@ impl NodeSettings {
         self.resolve_for(Slot::A, spec)
     }
 
+    /// Also checks that this node may use the release root.
+    pub(super) fn resolve_to_open(&self, spec: &AppSpec) -> Result<ResolvedSpec, String> {
+        let app = self.resolve(spec).map_err(|error| chain(&error))?;
+        if self.node.allows_root(&app.root) {
+            return Ok(app);
+        }
+        let root = app.root.display();
+        Err(format!(
+            "release root {root} is not under any of `releases.roots` in this node's relupd.toml; hint: add it there, or choose another root"
+        ))
+    }
+
     fn resolve_for(&self, slot: Slot, spec: &AppSpec) -> Result<ResolvedSpec, ResolveError> {
-        resolve_for(slot, spec, &node_variables(&self.node, &self.cluster.state(), self.cluster.me()))
+        resolve_for(
+            slot,
+            &*self.node.complete(spec)?,
+            &node_variables(&self.node, &self.cluster.state(), self.cluster.me()),
+        )
     }
 
     /// Registers all of the app's settings with its redactor, since a VM or a crash dump may predate this daemon.
@@ -59,10 +76,18 @@ impl NodeSettings {
         spec: &AppSpec,
         settings: SettingsId,
     ) -> Result<StartSettings, DriverError> {
+        self.start_settings_in(&self.cluster.state(), spec, settings)
+    }
+
+    pub(super) fn start_settings_in(
+        &self,
+        state: &ClusterState,
+        spec: &AppSpec,
+        settings: SettingsId,
+    ) -> Result<StartSettings, DriverError> {
         let failed = |reason| DriverError::Failed { what: "resolving the app's settings", reason };
         let app = self.resolve(spec).map_err(|error| failed(chain(&error)))?;
         let ResolvedSpec { mut environment, network, arguments, user, .. } = app;
-        let state = self.cluster.state();
         let unset = spec.used_secrets().into_iter().find(|(_, version)| version.is_none());
         if let Some((name, _)) = unset.filter(|_| state.format.has(Change::Secrets)) {
             let (app, names) = (spec.name.clone(), vec![name.to_owned()]);
@@ -71,7 +96,7 @@ impl NodeSettings {
         let known = state.apps.get(&spec.name);
         let values = known.map(|app| self.secrets.open_all(app, settings)).transpose();
         let values = values.map_err(|error| failed(chain(&error)))?.unwrap_or_default();
-        let node = node_variables(&self.node, &state, self.cluster.me());
+        let node = node_variables(&self.node, state, self.cluster.me());
         let secrets = secret_variables(spec, &node, &values).map_err(|error| failed(chain(&error)))?;
         let redactor = Redactor::of(spec.name.as_str());
         redactor.add_secrets(values);

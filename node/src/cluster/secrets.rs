@@ -70,7 +70,7 @@ impl SecretKeeper {
     ) -> BTreeMap<AppName, Vec<SealedFor>> {
         let mut sealed: BTreeMap<AppName, Vec<SealedFor>> = BTreeMap::new();
         for (app, name, version, nodes) in state.unsealed(self.me, leader, voters) {
-            let secret = state.apps.get(&app).and_then(|app| app.secrets.get(&name)?.get(&version));
+            let secret = state.secrets(&app).and_then(|secrets| secrets.get(&name)?.get(&version));
             let Some(key) = secret.and_then(|secret| self.key(secret).ok()) else { continue };
             for node in nodes {
                 let public =

@@ -1,5 +1,6 @@
 //! Loads relupd.toml into [`Settings`]: parses it strictly, applies command-line overrides and validates the result.
 
+mod app_setup;
 mod parse;
 pub(crate) mod settings;
 

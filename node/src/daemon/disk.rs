@@ -1,21 +1,22 @@
 //! Detects low space on the disks that relupd writes to.
 
 use crate::cluster::Cluster;
+use crate::config::Settings;
 use relupd_core::spec::root_on;
 use rustix::fs::statvfs;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// A disk is low on space if less than a tenth of it, and less than this many bytes, is free.
 const LOW_SPACE: u64 = 5 << 30;
 
 /// The state directory, and the release roots of apps on this host.
-pub(super) fn places(cluster: &Cluster, state_dir: &Path) -> BTreeSet<PathBuf> {
+pub(super) fn places(cluster: &Cluster, settings: &Settings) -> BTreeSet<PathBuf> {
     let state = cluster.state();
     let here = state.nodes.get(&cluster.me());
     let apps = state.apps.values().filter(|app| app.instances.contains_key(&cluster.me()));
-    let roots = apps.filter_map(|app| root_on(&app.spec, here?));
-    roots.chain([state_dir.to_owned()]).collect()
+    let roots = apps.filter_map(|app| root_on(&*settings.complete(&app.spec).ok()?, here?));
+    roots.chain([settings.state_dir.clone()]).collect()
 }
 
 /// Describes the first of these paths whose disk is low on space.

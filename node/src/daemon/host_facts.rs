@@ -3,12 +3,12 @@
 use super::disk;
 use crate::apps::problems::{AppProblems, HostProblems};
 use crate::cluster::Cluster;
+use crate::config::Settings;
 use relupd_core::driver::Running;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::Instance;
 use relupd_net::membership::{AppGossip, Gossip, NodeFacts};
 use relupd_sys::program::program;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct HostFacts {
     pub(super) cluster: Cluster,
-    pub(super) state_dir: PathBuf,
+    pub(super) settings: Arc<Settings>,
     pub(super) app_problems: watch::Receiver<HostProblems>,
     /// A note about the leftovers of removed releases.
     pub(super) remains: watch::Receiver<Option<String>>,
@@ -32,7 +32,7 @@ impl HostFacts {
     pub(super) async fn publish(mut self, gossip: Arc<Gossip>) {
         let mut states = self.cluster.states();
         loop {
-            let filling = disk::filling(&disk::places(&self.cluster, &self.state_dir));
+            let filling = disk::filling(&disk::places(&self.cluster, &self.settings));
             let filling = filling.map(|disk| {
                 format!("disk space is low: {disk}; free some, for example with `relupctl release rm`")
             });

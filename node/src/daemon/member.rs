@@ -184,18 +184,15 @@ impl RunningMember {
         let (troubles, app_problems) = watch::channel(HostProblems::new());
         let (told, remains) = watch::channel(None);
         let cleaner = ReleaseCleaner {
+            settings: Arc::clone(settings),
             cluster: cluster.clone(),
             releases: Arc::clone(&releases),
             open: open.clone(),
             told,
         };
         tasks.spawn(cleaner.run());
-        let facts = HostFacts {
-            cluster: cluster.clone(),
-            state_dir: settings.state_dir.clone(),
-            app_problems,
-            remains,
-        };
+        let facts =
+            HostFacts { cluster: cluster.clone(), settings: Arc::clone(settings), app_problems, remains };
         tasks.spawn(facts.publish(Arc::clone(&gossip)));
         tasks.spawn(rotate_logs(settings.state_dir.join("apps")));
         let history = EventHistory::new(&settings.state_dir);

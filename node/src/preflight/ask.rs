@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use relupd_core::driver::{Method, PlannedCheck};
-use relupd_core::ids::{AppName, NodeId, ReleaseVersion, SettingsId};
+use relupd_core::ids::{AppName, NodeId, PlanId, ReleaseVersion, SettingsId};
 use relupd_core::state::release::ReleaseId;
 use relupd_host::driver::backend::Description;
 use std::collections::BTreeMap;
@@ -28,6 +28,8 @@ pub struct PreflightQuestion {
     pub settings: Option<[SettingsId; 2]>,
     /// The `.rel` file and the relup of `to`, if the requesting node has them.
     pub description: Option<Arc<Description>>,
+    /// The plan, if it brings its own spec.
+    pub proposed_in: Option<PlanId>,
 }
 
 /// Why a node returned no checks. It is plain text because it comes from a node that may run another version.

@@ -3,7 +3,6 @@
 use super::ask::{Budget, PreflightAnswer, PreflightPeers, PreflightQuestion, ask_all};
 use super::wire::LONGEST_DESCRIPTION;
 use crate::agent::checks;
-use crate::cluster::Cluster;
 use crate::releases::NodeReleases;
 use relupd_core::agent::decide::apply_check_policy;
 use relupd_core::chain;
@@ -12,6 +11,7 @@ use relupd_core::format::FactOrText;
 use relupd_core::ids::{NodeId, ReleaseVersion, SettingsId};
 use relupd_core::rollout::method::restart_method;
 use relupd_core::spec::{AppSpec, MethodPolicy};
+use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::release::{ReleaseId, RevisionId};
 use relupd_core::state::rollout::{Because, Plan, PlanStep};
@@ -30,7 +30,7 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Requests the checks from every node of a plan, and adds those that compare the two releases.
 pub(crate) async fn ask_plan(
-    cluster: &Cluster,
+    state: &ClusterState,
     releases: &NodeReleases,
     peers: Arc<dyn PreflightPeers>,
     plan: &Plan,
@@ -48,10 +48,10 @@ pub(crate) async fn ask_plan(
             plan.to.settings,
         ]),
         description: description.clone(),
+        proposed_in: plan.proposal.is_some().then_some(plan.id),
     };
     let questions = plan.steps.iter().map(|step| (step.node, question(step))).collect();
     let mut answers = ask_all(peers, questions, Budget::default()).await;
-    let state = cluster.state();
     let Some(app) = state.apps.get(&plan.app) else { return answers };
     // Nodes that upgrade from the same release share one comparison.
     let mut by_source = BTreeMap::new();

@@ -132,6 +132,7 @@ mod tests {
             method,
             settings: Some([SettingsId(1), SettingsId(2)]),
             description,
+            proposed_in: (method == Method::Hot).then_some(relupd_core::ids::PlanId(7)),
         }
     }
 

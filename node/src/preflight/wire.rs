@@ -3,7 +3,7 @@
 use super::ask::{NoAnswer, PreflightAnswer, PreflightQuestion};
 use prost::Message;
 use relupd_core::driver::{CheckResult, Method, Outlook, PlannedCheck};
-use relupd_core::ids::{Digest, SettingsId};
+use relupd_core::ids::{Digest, PlanId, SettingsId};
 use relupd_core::state::release::ReleaseId;
 use relupd_host::driver::backend::Description;
 use relupd_proto::peer::v1::{
@@ -39,6 +39,7 @@ pub(super) fn request(question: &PreflightQuestion) -> Vec<u8> {
         method: method.into(),
         from_settings: question.settings.map(|[from, _]| from.0).unwrap_or_default(),
         to_settings: question.settings.map(|[_, to]| to.0),
+        proposed_in: question.proposed_in.map(|plan| plan.0),
         description: question.description.as_ref().map(|described| ReleaseDescription {
             rel: described.rel.clone(),
             relup: described.relup.clone(),
@@ -66,7 +67,15 @@ pub(super) fn question(request: &[u8]) -> Result<PreflightQuestion, NoAnswer> {
         .description
         .map(|described| Arc::new(Description { rel: described.rel, relup: described.relup }));
     let settings = request.to_settings.map(|to| [request.from_settings, to].map(SettingsId));
-    Ok(PreflightQuestion { app, to, from, method, settings, description })
+    Ok(PreflightQuestion {
+        app,
+        to,
+        from,
+        method,
+        settings,
+        description,
+        proposed_in: request.proposed_in.map(PlanId),
+    })
 }
 
 pub(super) fn reply(answer: PreflightAnswer) -> Vec<u8> {

@@ -28,7 +28,8 @@ impl NodeReleases {
         let file = ManifestEntry { path: PATH.parse().map_err(internal)?, kind };
         // Every manifest has a `.rel` file.
         let of_release = self.partly_fetched(release, |_| false).await?;
-        let entries = of_release.entry(&of_release.rel_path()).cloned().into_iter().chain([file]).collect();
+        let identity = [of_release.entry(&of_release.rel_path()), of_release.label()];
+        let entries = identity.into_iter().flatten().cloned().chain([file]).collect();
         let manifest =
             Manifest::new(release.name.clone(), release.version.clone(), entries).map_err(internal)?;
         self.hold(&manifest).await;

@@ -10,6 +10,7 @@ use relupd_otp::derived::analyses::{Analyses, AnalysisError};
 use relupd_release::ApplicationName;
 use relupd_release::derive::{
     Appups, Changes, DerivedRelup, Omissions, Release, Upgrade, changed_modules, is_platform,
+    missed_until_boot,
 };
 use relupd_release::diff::ReleaseDiff;
 use relupd_release::info::{ReleaseError, ReleaseInfo};
@@ -144,6 +145,19 @@ impl NodeReleases {
         script: RelupScript,
     ) -> Result<Omissions, RequestError> {
         self.compare(from, to, move |pair, read| Omissions::of(pair, &script, read)).await
+    }
+
+    /// What such a script leaves until the next boot.
+    pub(crate) async fn missed_until_boot(
+        &self,
+        from: &ReleaseId,
+        to: &ReleaseId,
+        script: RelupScript,
+    ) -> Result<Vec<String>, RequestError> {
+        for release in [from, to] {
+            self.partly_fetched(release, is_own_module).await?;
+        }
+        self.compare(from, to, move |pair, read| missed_until_boot(pair, &script, read)).await
     }
 
     pub(crate) async fn changed_modules(

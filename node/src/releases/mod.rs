@@ -223,11 +223,14 @@ impl NodeReleases {
 
     /// The `.rel` file and the relup of a release. Nothing else of it is fetched.
     pub(crate) async fn describe(&self, release: &ReleaseId) -> Result<Description, StageError> {
-        let relup = format!("releases/{}/relup", release.version);
-        let rel = format!("releases/{}/{}.rel", release.version, release.name);
-        let wanted =
-            |entry: &ManifestEntry| [&rel, &relup].iter().any(|path| entry.path.as_str() == path.as_str());
+        let wanted = |entry: &ManifestEntry| {
+            let path = &entry.path;
+            path.as_str().starts_with("releases/")
+                && (path.file_name() == "relup" || path.file_name().ends_with(".rel"))
+        };
         let manifest = self.partly_fetched(release, wanted).await?;
+        // A release with another version than it was built as has no usable relup.
+        let (rel, relup) = (manifest.rel_path(), format!("releases/{}/relup", release.version));
         let described = self.content_of(&manifest, &rel).await?;
         let described = described.ok_or_else(|| StageError::NoRel { release: release.clone(), path: rel })?;
         let relup = self.content_of(&manifest, &relup).await?.map(Vec::from);
@@ -265,6 +268,10 @@ impl NodeReleases {
         };
         checks.extend(checks::process_checks(&diff, state.format.has(Change::WholeUpgrades)));
         let Some(script) = diff.script else { return checks };
+        match self.missed_until_boot(from, to, script.clone()).await {
+            Ok(missed) => checks.extend(checks::startup_check(&missed)),
+            Err(error) => checks.push(checks::unknown_check(checks::STARTUP, &chain(&error))),
+        }
         match self.omissions(from, to, script).await {
             Ok(omissions) => {
                 let may_refuse = state.format.has(Change::DerivedRelups);
@@ -341,6 +348,7 @@ fn record(manifest: &Manifest, info: ReleaseInfo, who: &str) -> ReleaseRecord {
         made_from: None,
         has_run: false,
         attachments: Attachments::default(),
+        origin: None,
     }
 }
 

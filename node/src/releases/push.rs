@@ -4,13 +4,15 @@
 use super::{NodeReleases, RequestError, parse, record};
 use crate::store::{StoreError, StoreKey};
 use bytes::Bytes;
+use relupd_core::chain;
+use relupd_core::format::Change;
 use relupd_core::ids::Digest;
 use relupd_core::spec::DriverKind;
 use relupd_core::state::app::App;
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::release::{ReleaseId, ReleaseRecord};
+use relupd_core::state::release::{Origin, ReleaseId, ReleaseRecord};
 use relupd_release::fit;
-use relupd_release::manifest::{Manifest, ManifestEntry};
+use relupd_release::manifest::Manifest;
 use relupd_sys::clock::monotonic;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,14 +23,32 @@ const PUSH_TIME: Duration = Duration::from_hours(1);
 impl NodeReleases {
     /// Returns the manifest's files that this node lacks. Before any file is sent, rejects a release that no host could
     /// start, and a different build of a known version unless `replaces` is set.
-    pub(crate) async fn missing(&self, manifest: &[u8], replaces: bool) -> Result<Vec<Digest>, RequestError> {
-        let manifest = parse(manifest)?;
-        self.refuse_unfit(&manifest)?;
+    pub(crate) async fn missing(
+        &self,
+        manifest: &Manifest,
+        replaces: bool,
+    ) -> Result<Vec<Digest>, RequestError> {
+        self.refuse_unfit(manifest)?;
         if !replaces {
-            self.refuse_other(&manifest).await?;
+            self.refuse_other(manifest).await?;
         }
-        self.hold(&manifest).await;
-        Ok(self.store.missing_of(&manifest).await?)
+        self.hold(manifest).await;
+        Ok(self.store.missing_of(manifest).await?)
+    }
+
+    /// Parses the manifest of a push, which is a delta if it has a base.
+    pub(crate) async fn offered(&self, bytes: &[u8], base: Option<Digest>) -> Result<Manifest, RequestError> {
+        let Some(base) = base else { return parse(bytes) };
+        self.store
+            .manifest(base)
+            .await?
+            .with_delta(bytes)
+            .map_err(|error| RequestError::Invalid(chain(&error)))
+    }
+
+    /// Fetches the manifest, and with `is_whole` all files.
+    pub(crate) async fn listed(&self, release: &ReleaseId, is_whole: bool) -> Result<Manifest, RequestError> {
+        Ok(self.partly_fetched(release, |_| is_whole).await?)
     }
 
     /// Rejects a different build of a version that the cluster already has.
@@ -65,10 +85,9 @@ impl NodeReleases {
     }
 
     /// Stores a manifest whose files are all present, and returns the record to register.
-    pub(crate) async fn seal(&self, bytes: &[u8], who: &str) -> Result<ReleaseRecord, RequestError> {
-        let manifest = parse(bytes)?;
-        self.hold(&manifest).await;
-        let missing = self.store.missing_of(&manifest).await?;
+    pub(crate) async fn seal(&self, manifest: &Manifest, who: &str) -> Result<ReleaseRecord, RequestError> {
+        self.hold(manifest).await;
+        let missing = self.store.missing_of(manifest).await?;
         if !missing.is_empty() {
             let count = missing.len();
             return Err(RequestError::Invalid(format!(
@@ -77,12 +96,15 @@ impl NodeReleases {
                 manifest.version()
             )));
         }
-        let info = self.info(&manifest).await?;
-        self.store.put_manifest(Bytes::copy_from_slice(bytes)).await?;
-        Ok(record(&manifest, info, who))
+        let info = self.info(manifest).await?;
+        self.store.put_manifest(manifest.to_bytes().into()).await?;
+        // An older format refuses the record, as it must if the release has another version than it was built as.
+        let has_origin = self.cluster.state().format.has(Change::Deploys) || manifest.label().is_some();
+        let origin = Origin { built_as: manifest.built_as(), content: manifest.content(), commit: None };
+        Ok(ReleaseRecord { origin: has_origin.then(|| origin.into()), ..record(manifest, info, who) })
     }
 
-    /// Returns the registered release that differs from this one only in its cookie, if any.
+    /// Returns the registered release that is another build of the same source, if any.
     pub(crate) async fn pushed_before(&self, record: &ReleaseRecord) -> Option<ReleaseId> {
         let state = self.cluster.state();
         let known = state.release(&record.id.name, &record.id.version).ok()?;
@@ -90,11 +112,11 @@ impl NodeReleases {
         self.is_rebuilt(known, &now).await.then(|| known.id.clone())
     }
 
-    /// `mix release` generates a new cookie for each build. Builds that differ in nothing else are the same release.
     async fn is_rebuilt(&self, known: &ReleaseRecord, now: &Manifest) -> bool {
-        let Ok(before) = self.store.manifest(known.pushed_manifest()).await else { return false };
-        let others = |entry: &&ManifestEntry| entry.path.as_str() != "releases/COOKIE";
-        before.entries().iter().filter(others).eq(now.entries().iter().filter(others))
+        self.store
+            .manifest(known.pushed_manifest())
+            .await
+            .is_ok_and(|before| before.content() == now.content())
     }
 
     /// Waits for any running sweep, and protects the release's files from later ones.

@@ -79,6 +79,12 @@ impl NodeReleases {
             missing.extend(missing_appups(&diff, &target, &appups));
             sources.push(self.fetched(id).await?);
         }
+        if let Some(labelled) = sources.iter().chain([&target]).find(|one| one.label().is_some()) {
+            let (version, built_as) = (labelled.version(), labelled.built_as());
+            return Err(RequestError::Invalid(format!(
+                "{version} was built as {built_as}, so systools cannot make a relup for it; hint: add --derive, which also uses appups"
+            )));
+        }
         check_appups(&target, &self.info(&target).await?.applications, &appups)?;
         if !missing.is_empty() {
             return Ok(MadeRelup::Missing(missing));
@@ -117,8 +123,9 @@ impl NodeReleases {
         let me = self.cluster.me();
         let of_release = |app: &&App| app.spec.release == *release && app.instances.contains_key(&me);
         let here = state.apps.values().filter(of_release).find_map(|app| {
-            let ServiceKind::Systemd { unit } = &app.spec.service else { return None };
-            Some((resolve(&app.spec, &node_variables(&self.settings, &state, me)).ok()?, unit.clone()))
+            let spec = self.settings.complete(&app.spec).ok()?;
+            let ServiceKind::Systemd { unit } = &spec.service else { return None };
+            Some((resolve(&spec, &node_variables(&self.settings, &state, me)).ok()?, unit.clone()))
         });
         let (app, unit) = here.ok_or_else(|| {
             RequestError::Unavailable(format!(
@@ -197,7 +204,8 @@ impl NodeReleases {
         tree: &Path,
         runs: bool,
     ) -> Result<PathBuf, RequestError> {
-        let wanted = |entry: &&ManifestEntry| is_wanted(entry.path.as_str(), runs);
+        let wanted =
+            |entry: &&ManifestEntry| is_wanted(entry.path.as_str(), runs) || manifest.label() == Some(entry);
         let entries: Vec<ManifestEntry> = manifest.entries().iter().filter(wanted).cloned().collect();
         let part = Manifest::new(manifest.name().clone(), manifest.version().clone(), entries)
             .map_err(|error| RequestError::Invalid(chain(&error)))?;
@@ -239,7 +247,8 @@ impl NodeReleases {
         let entries = others.chain([ManifestEntry { path, kind }]).collect();
         let manifest = Manifest::new(target.name().clone(), target.version().clone(), entries)
             .map_err(|error| RequestError::Invalid(chain(&error)))?;
-        let mut record = self.seal(&manifest.to_bytes(), who).await?;
+        let mut record = self.seal(&manifest, who).await?;
+        record.origin.clone_from(&present.origin);
         let earlier = present.made_from.iter().flat_map(|made| made.versions.iter().cloned());
         record.made_from = Some(Box::new(MadeFrom {
             replaces: present.id.manifest,

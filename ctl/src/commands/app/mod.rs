@@ -1,18 +1,20 @@
 //! `relupctl app`.
 
 mod console;
+mod dotenv;
 mod dumps;
 mod errors;
 mod logs;
 mod peers;
 mod rpc;
-mod secret;
+pub(super) mod secret;
 mod settings;
 pub(crate) mod setup;
 
 use super::confirm::confirmed;
 use super::node::{instances_text, running};
 use super::rollback::plan_and_start;
+use super::scope::Scope;
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use crate::output::{fields, table};
@@ -193,10 +195,11 @@ impl DaemonCommand {
     }
 }
 
-pub(crate) async fn run(command: DaemonCommand, session: Session) -> anyhow::Result<Exit> {
+pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result<Exit> {
+    let session = scope.connect().await?;
     let mut apps = session.apps();
     match command {
-        DaemonCommand::Apply { file } => apply(&session, &file).await?,
+        DaemonCommand::Apply { file } => apply(&session, scope, &file).await?,
         DaemonCommand::List => {
             let list = answer(apps.list_apps(v1::ListAppsRequest {}).await)?;
             session.format.print(&list.apps, |apps| apps_table(apps))?;
@@ -260,8 +263,12 @@ struct AppliedSpec {
     changes: Vec<v1::SpecChange>,
 }
 
-async fn apply(session: &Session, file: &Path) -> anyhow::Result<()> {
-    let spec = files::read_text(file)?;
+async fn apply(session: &Session, scope: &Scope, file: &Path) -> anyhow::Result<()> {
+    let is_project = scope.project.as_ref().is_some_and(|project| {
+        std::path::absolute(file).is_ok_and(|file| file == project.path)
+            && (!project.is_plain() || scope.global.target.local)
+    });
+    let spec = if is_project { scope.select()?.text } else { files::read_text(file)? };
     let applied = session.apps().apply_app(v1::ApplyAppRequest { spec }).await;
     let v1::ApplyAppResponse { app, unheeded, changes } =
         answer(applied).with_context(|| file.display().to_string())?;
@@ -325,7 +332,10 @@ pub(super) fn apps_table(apps: &[v1::App]) -> String {
             human::or_dash(&app.rollout),
         ]);
     }
-    table.text()
+    let commits = apps
+        .iter()
+        .filter_map(|app| Some(format!("{} is at {}", app.name, human::commit(app.commit.as_ref()?))));
+    [table.text(), commits.collect::<Vec<_>>().join("\n")].join("\n\n").trim_end().to_owned()
 }
 
 const fn desired(app: &v1::App) -> &'static str {
@@ -351,13 +361,14 @@ fn versions(instances: &[v1::Instance]) -> String {
 }
 
 fn app_text(app: &v1::App, verbose: bool) -> String {
-    let head = fields(&[
+    let mut head = vec![
         ("app", app.name.clone()),
         ("release", app.release.clone()),
         ("version", human::or_dash(&app.current)),
-        ("desired", desired(app).to_owned()),
-        ("rollout", human::or_dash(&app.rollout)),
-    ]);
+    ];
+    head.extend(app.commit.as_ref().map(|commit| ("commit", human::commit(commit))));
+    head.extend([("desired", desired(app).to_owned()), ("rollout", human::or_dash(&app.rollout))]);
+    let head = fields(&head);
     let nodes = if app.instances.is_empty() {
         "no nodes match this app's labels".to_owned()
     } else {

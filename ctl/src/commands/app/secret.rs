@@ -1,17 +1,20 @@
 //! `relupctl app secret`.
 
+use super::dotenv;
 use crate::connection::{Session, answer, present};
 use crate::output::table;
 use crate::{files, human};
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use clap::Subcommand;
 use jiff::Timestamp;
+use relupd_core::spec::check_secret;
 use relupd_proto::api::v1;
 use relupd_release::saved::read_at_most;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::termios::{LocalModes, OptionalActions, QueueSelector, tcflush, tcgetattr, tcsetattr};
 use serde::Serialize;
 use std::io::{self, IsTerminal as _};
+use std::path::{Path, PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
@@ -31,6 +34,17 @@ pub(crate) enum Command {
         /// Optional, and has no effect: the value is always read from stdin
         #[arg(value_name = "-")]
         from: Option<String>,
+    },
+    /// Set secrets from a .env file
+    ///
+    /// Each NAME=VALUE becomes a secret. Comments, `export`, quotes and quoted values with several lines work as usual,
+    /// but variables are not expanded. If any line is invalid, nothing is set.
+    #[command(after_long_help = "Example:\n  relupctl app secret import shop .env.production")]
+    Import {
+        /// Name of the app
+        app: String,
+        /// File to read, or `-` for stdin
+        file: PathBuf,
     },
     /// List an app's secrets, without their values
     ///
@@ -75,6 +89,7 @@ pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<(
             })?;
             session.format.hint(&hint(&set.secret));
         }
+        Command::Import { app, file } => import(session, &app, &file).await?,
         Command::List { app } => {
             let list = answer(apps.list_secrets(v1::ListSecretsRequest { app: app.clone() }).await)?;
             session.format.print(&list.secrets, |secrets| secrets_text(&app, secrets, human::now()))?;
@@ -86,6 +101,34 @@ pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<(
             session.format.hint("instances keep the value until the next rollout; a rollback can restore it");
         }
     }
+    Ok(())
+}
+
+async fn import(session: &Session, app: &str, file: &Path) -> anyhow::Result<()> {
+    let text = if file == Path::new("-") { files::read_stdin()? } else { files::read_text(file)? };
+    let invalid = || format!("no secret was set from {}", file.display());
+    let (empty, variables): (Vec<_>, Vec<_>) =
+        dotenv::parse(&text).with_context(invalid)?.into_iter().partition(|(_, value)| value.is_empty());
+    ensure!(!variables.is_empty(), "{}: it has no values", invalid());
+    for (name, value) in &variables {
+        check_secret(name, value.as_bytes()).with_context(|| name.clone()).with_context(invalid)?;
+    }
+    let mut all = Vec::new();
+    for (name, value) in variables {
+        if value.contains("${") {
+            session.format.hint(&format!("note: {name} contains `${{`, which is not expanded"));
+        }
+        let request = v1::SetSecretRequest { app: app.to_owned(), name: name.clone(), value: value.into() };
+        let set = answer(session.apps().set_secret(request).await);
+        let v1::SetSecretResponse { secret, unchanged } =
+            set.with_context(|| format!("cannot set {name}, after {} others", all.len()))?;
+        all.push(SetSecret { secret: present(secret)?, unchanged });
+    }
+    let line = |SetSecret { secret, unchanged }: &SetSecret| {
+        format!("secret {} {} for app {app}\n", secret.name, if *unchanged { "unchanged" } else { "set" })
+    };
+    session.format.print(&all, |all| all.iter().map(line).collect())?;
+    empty.iter().for_each(|(name, _)| session.format.hint(&format!("skipped {name}, which is empty")));
     Ok(())
 }
 
@@ -154,7 +197,9 @@ async fn typed_value() -> anyhow::Result<Vec<u8>> {
 fn hint(secret: &v1::Secret) -> String {
     let name = &secret.name;
     if secret.variables.is_empty() {
-        format!("not used yet; add `{{{{secret.{name}}}}}` to [environment] in the spec and apply it")
+        format!(
+            "not used yet; it takes effect once a spec with `{{{{secret.{name}}}}}` in [environment] is deployed"
+        )
     } else if secret.runs == secret.version {
         "the app already uses this value".to_owned()
     } else {

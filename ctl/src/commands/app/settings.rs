@@ -65,15 +65,19 @@ pub(super) fn history_text(app: &v1::App, revisions: &[v1::PastPair], now: Times
     } else if revisions.is_empty() {
         return "history is not enabled\nhint: run `relupctl cluster raise-format`".to_owned();
     }
-    let mut table = table(&["version", "settings", "since", "by", "changed"]);
+    let columns = ["version", "settings", "since", "by", "changed", "commit"];
+    let shown = columns.len() - usize::from(revisions.iter().all(|revision| revision.commit.is_none()));
+    let mut table = table(&columns[..shown]);
     for revision in revisions {
-        table.add_row([
+        let cells = [
             revision.version.clone(),
             revision.settings.clone(),
             human::ago(revision.since.as_ref(), now),
             human::or_dash(&revision.by),
             human::or_dash(&revision.changed.join(", ")),
-        ]);
+            human::or_dash(&revision.commit.as_ref().map(human::commit).unwrap_or_default()),
+        ];
+        table.add_row(cells.into_iter().take(shown));
     }
     let unusable = revisions.iter().filter(|revision| !revision.unusable.is_empty());
     let unusable: Vec<String> = unusable.map(|revision| format!("- {}", revision_text(revision))).collect();

@@ -1,9 +1,10 @@
-//! Collects what only the build directory knows about a release: where it was built, and the field names of its records.
+//! Collects what a release's manifest does not show: its platform, where it was built, and the field names of its records.
 
 use relupd_proto::api::v1;
 use relupd_release::archive::Sink;
 use relupd_release::derive::{BuildInfo, is_platform};
 use relupd_release::manifest::{MemberPath, Mode};
+use relupd_release::platform::Platform;
 use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ pub(super) struct Collector {
     /// The `lib` directory of each build profile.
     libraries: Vec<PathBuf>,
     info: BuildInfo,
+    platform: Option<Platform>,
 }
 
 impl Collector {
@@ -27,20 +29,29 @@ impl Collector {
         Self {
             libraries: profiles.map(|profile| profile.path().join("lib")).collect(),
             info: BuildInfo { directory, ..BuildInfo::default() },
+            platform: None,
         }
     }
 
-    pub(super) fn finish(self) -> v1::BuildInfo {
+    pub(super) fn finish(self) -> (v1::BuildInfo, Option<Platform>) {
         let definition = |(name, fields)| v1::RecordDefinition { name, fields };
         let modules = self.info.records.into_iter().map(|(module, records)| {
             (module, v1::ModuleRecords { records: records.into_iter().map(definition).collect() })
         });
-        v1::BuildInfo { directory: self.info.directory.unwrap_or_default(), modules: modules.collect() }
+        (
+            v1::BuildInfo { directory: self.info.directory.unwrap_or_default(), modules: modules.collect() },
+            self.platform,
+        )
     }
 }
 
 impl Sink for Collector {
     fn file(&mut self, path: &MemberPath, _: Mode, _: u64, content: &mut dyn Read) -> io::Result<()> {
+        if Platform::is_shown_by(path.as_str()) {
+            let mut program = Vec::new();
+            content.read_to_end(&mut program)?;
+            self.platform = Platform::of(&program);
+        }
         let ["lib", library, "ebin", file] = *path.as_str().split('/').collect::<Vec<_>>() else {
             return Ok(());
         };

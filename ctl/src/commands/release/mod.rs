@@ -1,9 +1,10 @@
 //! `relupctl release` and `relupctl quarantine`.
 
 mod build_info;
-mod push;
-mod relup;
+pub(super) mod push;
+pub(super) mod relup;
 mod show;
+mod source;
 
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
@@ -151,18 +152,24 @@ pub(crate) async fn run_quarantine(command: QuarantineCommand, session: &Session
 }
 
 async fn push(session: &Session, args: PushArgs) -> anyhow::Result<()> {
-    let pushing = push::push(session, args.file, args.replace);
-    let pushed = match session.timeout {
+    let pushing = async {
+        // Its hosts may differ from the contacted one, so the platform is left to the plan.
+        let mut offer = push::Offer::of_file(args.file).await?;
+        offer.platform = None;
+        let missing = offer.missing(session, None, args.replace).await?;
+        anyhow::Ok((offer.summary(&missing), offer.send(session, missing).await?))
+    };
+    let (sent, release) = match session.timeout {
         None => pushing.await?,
         Some(limit) => tokio::time::timeout(limit, pushing).await.with_context(|| {
             format!("push timed out after {}; hint: rerun the command to resume", human::span(limit))
         })??,
     };
-    session.format.print(&pushed.release, |release| {
+    session.format.print(&release, |release| {
         let digest = human::digest(&release.manifest, session.verbose);
         format!("pushed {} {} ({digest})", release.name, release.version)
     })?;
-    session.format.hint(&pushed.sent);
+    session.format.hint(&sent);
     Ok(())
 }
 

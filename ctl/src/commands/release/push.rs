@@ -1,25 +1,22 @@
-//! `relupctl release push`. A directory is packed first. The archive is read twice: once for its manifest, and once for
-//! the files that the daemon is missing. Every call is idempotent; only the last one registers the release.
+//! Pushes a release. An archive is read twice: once for its manifest, and once for the files that the daemon is missing.
+//! Every call is idempotent; only the last one registers the release.
 
 use super::build_info::Collector;
+use super::source::ReleaseSource;
 use crate::connection::{Session, answer, present};
 use crate::human;
 use anyhow::Context as _;
-use flate2::Compression;
-use flate2::write::GzEncoder;
-use indicatif::{ProgressBar, ProgressStyle};
+use futures::{StreamExt as _, stream};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use relupd_proto::api::v1;
 use relupd_release::Digest;
 use relupd_release::archive::{self, Archive, ArchiveError, Limits, Sink};
 use relupd_release::manifest::{EntryKind, MAX_PUSHED_FILE, Manifest, MemberPath, Mode};
-use relupd_release::pointer::StartErl;
-use relupd_release::rel::Rel;
+use relupd_release::platform::Platform;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::fs::{self, DirEntry, File};
-use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write as _};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::io::{self, Read};
+use std::path::PathBuf;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
@@ -33,56 +30,167 @@ const AHEAD: usize = 8;
 /// The size limit for a response, which lists each missing file by its 64-character digest.
 const MAX_ANSWER: usize = 64 << 20;
 
-pub(super) struct Pushed {
-    pub(super) release: v1::Release,
-    /// A human-readable summary of what was sent and what was skipped.
-    pub(super) sent: String,
+/// A release that is ready to be pushed.
+pub(crate) struct Offer {
+    pub(crate) manifest: Manifest,
+    pub(crate) commit: Option<v1::Commit>,
+    /// If set, the cluster must be able to run it.
+    pub(crate) platform: Option<Platform>,
+    build: v1::BuildInfo,
+    files: Files,
 }
 
-pub(super) async fn push(session: &Session, file: PathBuf, replace: bool) -> anyhow::Result<Pushed> {
-    let source = spawn_blocking(|| ReleaseSource::of(file)).await??;
-    let (manifest, build) = manifest_of(source.clone()).await?;
-    let bytes = manifest.to_bytes();
-    let mut client = session.releases().max_decoding_message_size(MAX_ANSWER);
-    let request = v1::CheckManifestRequest { manifest: bytes.clone(), replace };
-    let missing = parse_digests(&answer(client.check_manifest(request).await)?.missing)?;
-    let sizes = manifest.contents();
-    let total: u64 = missing.iter().filter_map(|digest| sizes.get(digest)).sum();
-    let mut sent = format!(
-        "sent {} of {} files, {} of {}",
-        missing.len(),
-        sizes.len(),
-        human::size(total),
-        human::size(manifest.size())
-    );
-    if let Some(version) = source.chosen() {
-        let _ = write!(sent, "; {} has several versions, using last build {version}", source.name());
+enum Files {
+    Archive(ReleaseSource),
+    Cluster(Box<Session>),
+}
+
+/// The files that the daemon lacks.
+pub(crate) struct Missing {
+    digests: BTreeSet<Digest>,
+    pub(crate) bytes: u64,
+    request: v1::CommitPushRequest,
+}
+
+impl Offer {
+    /// Reads the whole archive or directory: none of it can be trusted until the end is reached.
+    pub(crate) async fn of_file(file: PathBuf) -> anyhow::Result<Self> {
+        spawn_blocking(|| {
+            let source = ReleaseSource::of(file)?;
+            let mut found = Collector::near(&source.given);
+            let limits = Limits { member_size: MAX_PUSHED_FILE, ..Limits::default() };
+            let Archive { manifest, .. } = archive::read(source.open()?, limits, &mut found)
+                .with_context(|| format!("cannot push {}", source.name()))?;
+            let (build, platform) = found.finish();
+            Ok(Self { manifest, commit: None, platform, build, files: Files::Archive(source) })
+        })
+        .await?
     }
-    if !source.left_out().is_empty() {
-        let _ = write!(
-            sent,
-            "; skipped generated files: {} (push an archive to include them)",
-            source.left_out().join(", ")
+
+    /// A release in another cluster.
+    pub(crate) async fn of_cluster(session: Session, app: v1::App) -> anyhow::Result<Self> {
+        let (manifest, build) = get_manifest(&session, &app.release, &app.current, true).await?;
+        let runtime = manifest.entries().iter().find_map(|entry| match entry.kind {
+            EntryKind::File { digest, .. } if Platform::is_shown_by(entry.path.as_str()) => Some(digest),
+            _ => None,
+        });
+        let platform = match runtime {
+            Some(digest) => Platform::of(&read_file(&session, digest).await?),
+            None => None,
+        };
+        Ok(Self { manifest, commit: app.commit, platform, build, files: Files::Cluster(Box::new(session)) })
+    }
+
+    /// `base` is a release of the cluster that is probably similar.
+    pub(crate) async fn missing(
+        &self,
+        session: &Session,
+        base: Option<&Manifest>,
+        replace: bool,
+    ) -> anyhow::Result<Missing> {
+        let manifest = base.map_or_else(|| self.manifest.to_bytes(), |base| self.manifest.delta_from(base));
+        let base = base.map(|base| base.digest().to_string()).unwrap_or_default();
+        let platform = self.platform.as_ref().map(serde_json::to_vec).transpose()?.unwrap_or_default();
+        let request =
+            v1::CheckManifestRequest { manifest: manifest.clone(), replace, base: base.clone(), platform };
+        let checked = session.releases().max_decoding_message_size(MAX_ANSWER).check_manifest(request).await;
+        let (digests, sizes) = (parse_digests(&answer(checked)?.missing)?, self.manifest.contents());
+        let (build, commit) = (Some(self.build.clone()), self.commit.clone());
+        Ok(Missing {
+            bytes: digests.iter().filter_map(|digest| sizes.get(digest)).sum(),
+            digests,
+            request: v1::CommitPushRequest { manifest, replace, build, base, commit },
+        })
+    }
+
+    pub(crate) async fn send(
+        self,
+        session: &Session,
+        Missing { digests, bytes, request }: Missing,
+    ) -> anyhow::Result<v1::Release> {
+        match self.files {
+            _ if digests.is_empty() => {}
+            Files::Archive(source) => {
+                upload(session, source, Outgoing::new(self.manifest, digests, bytes)).await?
+            }
+            Files::Cluster(source) => copy(&source, session, digests, bytes).await?,
+        }
+        present(answer(session.releases().commit_push(request).await)?.release)
+    }
+
+    /// What is sent, and what was skipped.
+    pub(super) fn summary(&self, missing: &Missing) -> String {
+        let [sent, size] = [missing.bytes, self.manifest.size()].map(human::size);
+        let mut text = format!(
+            "sent {} of {} files, {sent} of {size}",
+            missing.digests.len(),
+            self.manifest.contents().len()
         );
+        let Files::Archive(source) = &self.files else { return text };
+        if let Some(version) = source.chosen() {
+            let _ = write!(text, "; {} has several versions, using last build {version}", source.name());
+        }
+        if !source.left_out().is_empty() {
+            let _ = write!(
+                text,
+                "; skipped generated files: {} (push an archive to include them)",
+                source.left_out().join(", ")
+            );
+        }
+        text
     }
-    if !missing.is_empty() {
-        upload(session, source, Outgoing::new(manifest, missing, total)).await?;
-    }
-    let committed =
-        client.commit_push(v1::CommitPushRequest { manifest: bytes, replace, build: Some(build) }).await;
-    Ok(Pushed { release: present(answer(committed)?.release)?, sent })
 }
 
-/// Reads the whole archive: none of it can be trusted until the end is reached.
-async fn manifest_of(source: ReleaseSource) -> anyhow::Result<(Manifest, v1::BuildInfo)> {
-    spawn_blocking(move || {
-        let mut build = Collector::near(&source.given);
-        let limits = Limits { member_size: MAX_PUSHED_FILE, ..Limits::default() };
-        let archive: Archive = archive::read(source.open()?, limits, &mut build)
-            .with_context(|| format!("cannot push {}", source.name()))?;
-        Ok((archive.manifest, build.finish()))
-    })
-    .await?
+pub(crate) async fn get_manifest(
+    session: &Session,
+    name: &str,
+    version: &str,
+    to_copy: bool,
+) -> anyhow::Result<(Manifest, v1::BuildInfo)> {
+    let request = v1::GetManifestRequest { name: name.to_owned(), version: version.to_owned(), to_copy };
+    let found = answer(session.releases().max_decoding_message_size(MAX_ANSWER).get_manifest(request).await)?;
+    Ok((Manifest::parse(&found.manifest)?, found.build.unwrap_or_default()))
+}
+
+async fn read_file(session: &Session, digest: Digest) -> anyhow::Result<Vec<u8>> {
+    let mut client = session.releases().max_decoding_message_size(2 * MAX_PUSHED_FILE as usize);
+    Ok(answer(client.read_file(v1::ReadFileRequest { digest: digest.to_string() }).await)?.content)
+}
+
+/// The receiving daemon checks each file against its digest.
+async fn copy(from: &Session, to: &Session, digests: BTreeSet<Digest>, total: u64) -> anyhow::Result<()> {
+    let ((parts, receiver), progress) = (mpsc::channel(AHEAD), progress_bar(total));
+    let reading = async move {
+        let mut files =
+            stream::iter(digests).map(async |digest| (digest, read_file(from, digest).await)).buffered(AHEAD);
+        while let Some((digest, content)) = files.next().await {
+            let content = content?;
+            for chunk in content.chunks(CHUNK).chain([&[][..]]) {
+                let part = v1::UploadFilesRequest {
+                    digest: digest.to_string(),
+                    chunk: chunk.to_vec(),
+                    last: chunk.is_empty(),
+                };
+                // The daemon has stopped reading, and its response has the reason.
+                if parts.send(part).await.is_err() {
+                    return Ok(());
+                }
+                progress.inc(chunk.len() as u64);
+            }
+        }
+        anyhow::Ok(())
+    };
+    let mut client = to.releases();
+    let (uploaded, read) = tokio::join!(client.upload_files(ReceiverStream::new(receiver)), reading);
+    read.and_then(|()| Ok(answer(uploaded).map(drop)?))
+}
+
+/// It is only drawn on a terminal.
+fn progress_bar(total: u64) -> ProgressBar {
+    let style = ProgressStyle::with_template("{bar:30} {decimal_bytes}/{decimal_total_bytes} {eta}");
+    ProgressBar::new(total)
+        .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+        .with_finish(ProgressFinish::AndClear)
 }
 
 async fn upload(session: &Session, source: ReleaseSource, outgoing: Outgoing) -> anyhow::Result<()> {
@@ -91,7 +199,6 @@ async fn upload(session: &Session, source: ReleaseSource, outgoing: Outgoing) ->
         let read = source.open()?;
         let mut sender = Sender { outgoing, parts };
         let result = archive::read(read, Limits::default(), &mut sender).map(drop);
-        sender.outgoing.progress.finish_and_clear();
         anyhow::Ok(result)
     });
     let mut client = session.releases();
@@ -126,14 +233,7 @@ impl Outgoing {
                 EntryKind::Directory | EntryKind::Symlink { .. } => None,
             })
             .collect();
-        // The bar is only drawn on a terminal.
-        let progress = ProgressBar::new(total);
-        if let Ok(style) =
-            ProgressStyle::with_template("{bar:30} {decimal_bytes}/{decimal_total_bytes} {eta}")
-        {
-            progress.set_style(style);
-        }
-        Self { digests, missing, progress }
+        Self { digests, missing, progress: progress_bar(total) }
     }
 
     /// The file's digest, if it is still to be sent. Identical files are sent once.
@@ -167,266 +267,5 @@ impl Sink for Sender {
                 return Ok(());
             }
         }
-    }
-}
-
-/// A release to push, as an archive that can be read repeatedly.
-#[derive(Clone, Debug)]
-struct ReleaseSource {
-    given: PathBuf,
-    /// The archive built from a directory. The file is unnamed, so Ctrl-C leaves nothing behind.
-    packed: Option<Arc<File>>,
-    left_out: Vec<String>,
-    chosen: Option<String>,
-}
-
-impl ReleaseSource {
-    /// Packs `given` if it is a directory. Blocking.
-    fn of(given: PathBuf) -> anyhow::Result<Self> {
-        if !given.is_dir() {
-            return Ok(Self { given, packed: None, left_out: Vec::new(), chosen: None });
-        }
-        let newest = Newest::of_several(&given);
-        let chosen = newest.as_ref().map(|newest| newest.version.clone());
-        let (packed, left_out) = pack(&given, newest)?;
-        Ok(Self { given, packed: Some(packed.into()), left_out, chosen })
-    }
-
-    fn name(&self) -> std::path::Display<'_> {
-        self.given.display()
-    }
-
-    /// The files that were skipped when packing a directory.
-    fn left_out(&self) -> &[String] {
-        &self.left_out
-    }
-
-    /// The selected version, if the directory contains several.
-    fn chosen(&self) -> Option<&str> {
-        self.chosen.as_deref()
-    }
-
-    fn open(&self) -> anyhow::Result<BufReader<File>> {
-        let opened = match &self.packed {
-            Some(packed) => packed.try_clone().and_then(|mut packed| packed.rewind().map(|()| packed)),
-            None => File::open(&self.given),
-        };
-        let opened = opened.with_context(|| format!("cannot read {}", self.name()))?;
-        Ok(BufReader::new(opened))
-    }
-}
-
-/// What a running mix, relx or Distillery release writes in its root. `tmp` holds generated configuration, which
-/// includes secrets.
-const WRITTEN: [&str; 4] = ["erl_crash.dump", "log", "tmp", "var"];
-
-/// relx's start script generates these next to their templates (`NAME.src`), from that host's variables.
-const GENERATED: [&str; 2] = ["sys.config", "vm.args"];
-
-/// The most recently built version in a directory that contains several, as after `rebar3 relup`.
-struct Newest {
-    version: String,
-    /// The directories of its runtime system and applications.
-    parts: BTreeSet<String>,
-}
-
-impl Newest {
-    /// `None` if there is only one version, or `start_erl.data` names none.
-    fn of_several(directory: &Path) -> Option<Self> {
-        let releases = directory.join("releases");
-        let rels = |version: &Path| -> Vec<Rel> {
-            let files = fs::read_dir(version).into_iter().flatten().flatten().map(|file| file.path());
-            let described = files.filter(|path| path.extension().is_some_and(|extension| extension == "rel"));
-            described.filter_map(|path| Rel::parse(&fs::read(path).ok()?).ok()).collect()
-        };
-        let versions =
-            fs::read_dir(&releases).ok()?.flatten().filter(|entry| !rels(&entry.path()).is_empty());
-        if versions.count() < 2 {
-            return None;
-        }
-        let version =
-            StartErl::parse(&fs::read(releases.join("start_erl.data")).ok()?).ok()?.release.to_string();
-        let described = rels(&releases.join(&version)).into_iter().next()?;
-        let libraries = described.applications.iter().map(ToString::to_string);
-        let parts = libraries.chain([format!("erts-{}", described.erts)]).collect();
-        Some(Self { version, parts })
-    }
-
-    /// Whether the file belongs to this version; `name` is its path within the release.
-    fn has(&self, path: &Path, name: &Path) -> bool {
-        let parts: Vec<_> = name.components().map(|part| part.as_os_str().to_string_lossy()).collect();
-        match parts.as_slice() {
-            [first, version] if first == "releases" => *version == *self.version || !path.is_dir(),
-            [first, library] if first == "lib" => self.parts.contains(library.as_ref()),
-            [first] if first.starts_with("erts-") => self.parts.contains(first.as_ref()),
-            _ => true,
-        }
-    }
-}
-
-struct Packer {
-    archive: tar::Builder<GzEncoder<BufWriter<File>>>,
-    newest: Option<Newest>,
-    left_out: Vec<String>,
-}
-
-/// Returns the archive, and what was left out of it.
-fn pack(directory: &Path, newest: Option<Newest>) -> anyhow::Result<(File, Vec<String>)> {
-    let packing = || -> io::Result<(File, Vec<String>)> {
-        let file = tempfile::tempfile()?;
-        let packed = GzEncoder::new(BufWriter::new(file.try_clone()?), Compression::fast());
-        let mut archive = tar::Builder::new(packed);
-        // Keep symlinks, as the release tools do in their archives.
-        archive.follow_symlinks(false);
-        // A file with holes would become a sparse member, which releases cannot contain.
-        archive.sparse(false);
-        let mut packer = Packer { archive, newest, left_out: Vec::new() };
-        packer.append_directory(directory, Path::new(""))?;
-        packer.archive.into_inner()?.finish()?.flush()?;
-        Ok((file, packer.left_out))
-    };
-    packing().with_context(|| format!("cannot pack {}", directory.display()))
-}
-
-impl Packer {
-    fn append_directory(&mut self, directory: &Path, name: &Path) -> io::Result<()> {
-        let mut entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
-        entries.sort_by_key(DirEntry::file_name);
-        for entry in entries {
-            let inner = name.join(entry.file_name());
-            if is_written(&entry.path(), &inner) {
-                self.left_out.push(inner.display().to_string());
-            } else if self.newest.as_ref().is_none_or(|newest| newest.has(&entry.path(), &inner)) {
-                self.append(&entry, &inner)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn append(&mut self, entry: &DirEntry, name: &Path) -> io::Result<()> {
-        let (path, kind) = (entry.path(), entry.file_type()?);
-        if kind.is_dir() {
-            self.archive.append_dir(name, &path)?;
-            return self.append_directory(&path, name);
-        }
-        // Opening a named pipe would block.
-        if !kind.is_file() && !kind.is_symlink() {
-            let what = "is not a regular file, directory or symlink";
-            return Err(io::Error::other(format!("{} {what}; hint: remove it", path.display())));
-        }
-        if entry.metadata()?.len() > MAX_PUSHED_FILE {
-            let limit = MAX_PUSHED_FILE >> 20;
-            return Err(io::Error::other(format!(
-                "{} exceeds the limit of {limit} MiB per file",
-                path.display()
-            )));
-        }
-        self.archive.append_path_with_name(&path, name)
-    }
-}
-
-/// Whether a file was generated from the release or by running it; `name` is its path within the release.
-fn is_written(path: &Path, name: &Path) -> bool {
-    let parts: Vec<_> = name.components().map(|part| part.as_os_str().to_string_lossy()).collect();
-    match parts.iter().map(AsRef::as_ref).collect::<Vec<&str>>().as_slice() {
-        // `rebar3 tar` writes its archives into the release directory.
-        [root] => WRITTEN.contains(root) || root.ends_with(".tar.gz"),
-        ["releases", _version, file] => GENERATED.contains(file) && path.with_added_extension("src").exists(),
-        _ => false,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::os::unix::fs::symlink;
-    use std::os::unix::net::UnixListener;
-
-    fn release() -> tempfile::TempDir {
-        let directory = tempfile::tempdir().unwrap();
-        for file in [
-            "bin/shop",
-            "lib/shop-0.1.0/tmp/kept",
-            "log/erlang.log.1",
-            "releases/0.1.0/sys.config",
-            "releases/0.1.0/sys.config.src",
-            "releases/0.1.0/vm.args",
-            "tmp/sys.config",
-        ] {
-            let path = directory.path().join(file);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, file).unwrap();
-        }
-        symlink("shop", directory.path().join("bin/link")).unwrap();
-        directory
-    }
-
-    #[test]
-    fn what_a_running_release_has_written_is_left_out() {
-        let directory = release();
-        let source = ReleaseSource::of(directory.path().to_owned()).unwrap();
-        let mut packed = tar::Archive::new(flate2::read::GzDecoder::new(source.open().unwrap()));
-        let members: BTreeSet<_> = packed
-            .entries()
-            .unwrap()
-            .map(|entry| entry.unwrap().path().unwrap().to_string_lossy().trim_end_matches('/').to_owned())
-            .collect();
-        let files: Vec<_> = members.iter().filter(|member| !directory.path().join(member).is_dir()).collect();
-        let expected = [
-            "bin/link",
-            "bin/shop",
-            "lib/shop-0.1.0/tmp/kept",
-            "releases/0.1.0/sys.config.src",
-            "releases/0.1.0/vm.args",
-        ];
-        assert_eq!(files, expected);
-        assert_eq!(source.left_out(), ["log", "releases/0.1.0/sys.config", "tmp"]);
-    }
-
-    #[test]
-    fn of_several_versions_the_one_that_was_built_last_is_taken() {
-        let directory = release();
-        let root = directory.path();
-        for version in ["0.1.0", "0.2.0"] {
-            let rel =
-                format!("{{release,{{\"shop\",\"{version}\"}},{{erts,\"13.1\"}},[{{shop,\"{version}\"}}]}}.");
-            fs::create_dir_all(root.join("releases").join(version)).unwrap();
-            fs::write(root.join("releases").join(version).join("shop.rel"), rel).unwrap();
-            fs::create_dir_all(root.join(format!("lib/shop-{version}/ebin"))).unwrap();
-        }
-        fs::write(root.join("releases/start_erl.data"), "13.1 0.2.0").unwrap();
-        let newest = Newest::of_several(root).unwrap();
-        assert_eq!(newest.version, "0.2.0");
-        let is_taken = |name: &str| newest.has(&root.join(name), Path::new(name));
-        assert!(
-            ["lib/shop-0.2.0", "releases/0.2.0", "releases/start_erl.data", "bin"].into_iter().all(is_taken)
-        );
-        assert!(!["lib/shop-0.1.0", "releases/0.1.0"].into_iter().any(is_taken));
-        fs::remove_dir_all(root.join("releases/0.1.0")).unwrap();
-        assert!(Newest::of_several(root).is_none());
-    }
-
-    #[test]
-    fn a_special_file_is_refused_by_name() {
-        let directory = release();
-        let _listening = UnixListener::bind(directory.path().join("bin/socket")).unwrap();
-        let error = ReleaseSource::of(directory.path().to_owned()).unwrap_err();
-        assert!(format!("{error:#}").contains("bin/socket is not a regular file"), "{error:#}");
-    }
-
-    #[test]
-    fn a_file_with_holes_is_packed_as_an_ordinary_one_and_an_oversized_one_is_refused_by_name() {
-        let directory = release();
-        let file = File::create(directory.path().join("table.dets")).unwrap();
-        file.set_len(1 << 20).unwrap();
-        let source = ReleaseSource::of(directory.path().to_owned()).unwrap();
-        let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(source.open().unwrap()));
-        assert!(
-            archive.entries().unwrap().all(|entry| !entry.unwrap().header().entry_type().is_gnu_sparse())
-        );
-
-        file.set_len(MAX_PUSHED_FILE + 1).unwrap();
-        let refusal = format!("{:#}", ReleaseSource::of(directory.path().to_owned()).unwrap_err());
-        assert!(refusal.ends_with("table.dets exceeds the limit of 256 MiB per file"), "{refusal}");
     }
 }

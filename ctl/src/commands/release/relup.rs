@@ -12,6 +12,7 @@ use clap::Args;
 use relupd_proto::api::v1::{self, Appup, MissingAppup};
 use relupd_release::appup::{self, AppupError};
 use relupd_release::{FormatError, saved};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The project directories that contain applications; the project's own come first.
@@ -68,29 +69,38 @@ pub(super) async fn make_relup(session: &Session, args: RelupArgs) -> anyhow::Re
 /// A verdict of `restart` is not a failure: the relup is stored, and each plan decides again.
 async fn derive(session: &Session, args: RelupArgs, appups: Vec<Appup>) -> anyhow::Result<Exit> {
     let mut all = Vec::new();
-    for from in args.from {
+    for from in BTreeSet::from_iter(args.from) {
         let (name, to) = (args.name.clone().unwrap_or_default(), args.to.clone());
-        let mut request = v1::DeriveRelupRequest { name, from, to, appups: appups.clone() };
-        let mut derived = answer(session.releases().derive_relup(request.clone()).await)?;
-        let changed = derived.derived.iter().map(|one| MissingAppup {
-            application: one.name.clone(),
-            from: one.from.clone(),
-            to: one.to.clone(),
-            template: String::new(),
-        });
-        let mut found = find_appups(Path::new(""), &changed.collect::<Vec<_>>(), session.format);
-        // An appup from the last version bump says nothing about a later change under the same version.
-        found.retain(|found| {
-            derived.derived.iter().any(|one| one.name == found.appup.application && covers(&found.appup, one))
-        });
-        if !found.is_empty() {
-            request.appups.extend(announce(found, session.format));
-            derived = answer(session.releases().derive_relup(request).await)?;
-        }
-        all.push(derived);
+        let request = v1::DeriveRelupRequest { name, from, to, appups: appups.clone(), skip_verdict: false };
+        all.push(derive_one(session, request, Path::new("")).await?);
     }
     session.format.print(&all, |all| all.iter().map(derived_text).collect::<Vec<_>>().join("\n\n"))?;
     Ok(Exit::Done)
+}
+
+/// Derives a relup, and does it again if the project has appups for the applications that changed.
+pub(crate) async fn derive_one(
+    session: &Session,
+    mut request: v1::DeriveRelupRequest,
+    project: &Path,
+) -> anyhow::Result<v1::DeriveRelupResponse> {
+    let derived = answer(session.releases().derive_relup(request.clone()).await)?;
+    let changed = derived.derived.iter().map(|one| MissingAppup {
+        application: one.name.clone(),
+        from: one.from.clone(),
+        to: one.to.clone(),
+        template: String::new(),
+    });
+    let mut found = find_appups(project, &changed.collect::<Vec<_>>(), session.format);
+    // An appup from the last version bump says nothing about a later change under the same version.
+    found.retain(|found| {
+        derived.derived.iter().any(|one| one.name == found.appup.application && covers(&found.appup, one))
+    });
+    if found.is_empty() {
+        return Ok(derived);
+    }
+    request.appups.extend(announce(found, session.format));
+    Ok(answer(session.releases().derive_relup(request).await)?)
 }
 
 fn covers(appup: &Appup, application: &v1::ApplicationChange) -> bool {

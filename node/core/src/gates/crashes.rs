@@ -1,6 +1,6 @@
 //! Finds the crashes that the previous release did not produce, and that repeat too often to be chance.
 
-use super::history::Baseline;
+use super::history::{Baseline, History};
 use super::sample::Rates;
 use super::signature::{Cause, Signature};
 use super::statistics::chance;
@@ -19,6 +19,9 @@ const ELSEWHERE: Bar = (10, 1e-6);
 /// From here on, the bake is extended.
 const SUSPICIOUS: Bar = (3, 0.1);
 
+/// A crash this many times as frequent as one that it replaces is not the same one.
+const MORE_THAN_RENAMED: f64 = 2.0;
+
 /// The time that other nodes get to notice an outage. Their requests may first wait for a timeout.
 const OUTAGE_SPREADS: Duration = Duration::from_secs(5);
 
@@ -28,14 +31,16 @@ const SHORTEST_BASELINE: Duration = Duration::from_secs(10);
 pub(super) struct Reference<'r> {
     baselines: Vec<&'r Baseline>,
     totals: Rates,
+    history: &'r History,
 }
 
 impl<'r> Reference<'r> {
-    pub(super) fn new(own: Option<&'r Baseline>, trial: &'r Trial) -> Self {
+    pub(super) fn new(history: &'r History, trial: &'r Trial) -> Self {
+        let own = history.baseline_of(&trial.subject.from.version);
         let baselines: Vec<_> =
             own.into_iter().chain(trial.peers.values().map(|peer| &peer.baseline)).collect();
         let totals = baselines.iter().fold(Rates::default(), |sum, one| sum.plus(&one.totals));
-        Self { baselines, totals }
+        Self { baselines, totals, history }
     }
 
     pub(super) fn is_usable(&self) -> bool {
@@ -58,14 +63,18 @@ impl<'r> Reference<'r> {
         1.0 + self.signatures().filter(|signature| self.count(signature) == 1).count() as f64
     }
 
-    /// The count of the most frequent crash in changed code that has not recurred. After a refactoring, it may only look
-    /// different.
-    fn vanished(&self, trial: &Trial) -> u64 {
-        let has_vanished = |signature: &&Signature| {
-            trial.changed_modules.as_ref().is_none_or(|changed| signature.frame_in(changed).is_some())
-                && !trial.crashes.contains_key(signature)
+    /// The count of the most frequent crash in changed code that has not recurred, and that has this one's type or
+    /// function. After a refactoring, it may only look different.
+    fn vanished(&self, trial: &Trial, new: &Signature) -> u64 {
+        let place = |signature: &Signature| match &trial.changed_modules {
+            Some(changed) => signature.frame_in(changed).cloned(),
+            None => signature.frames.first().cloned(),
         };
-        self.signatures().filter(has_vanished).map(|signature| self.count(signature)).max().unwrap_or(0)
+        let is_alike = |old: &&Signature| {
+            let is_related = old.kind == new.kind || place(old) == place(new);
+            place(old).is_some() && is_related && old.cause == new.cause && !trial.crashes.contains_key(old)
+        };
+        self.signatures().filter(is_alike).map(|old| self.count(old)).max().unwrap_or(0)
     }
 }
 
@@ -93,18 +102,26 @@ fn judge(
 ) -> Option<NewCrash> {
     let changed = trial.changed_modules.as_ref().and_then(|changed| signature.frame_in(changed));
     let bar = if changed.is_some() { IN_CHANGED_CODE } else { ELSEWHERE };
-    let by_chance =
-        chance(seen.weight(), reference.vanished(trial), trial.rates.relative_to(&reference.totals));
+    let (ratio, unseen) = (trial.rates.relative_to(&reference.totals), reference.unseen_crashes());
+    let by_chance = chance(seen.weight(), 0, ratio);
+    let is_significant = clears(bar, seen.weight(), by_chance * unseen);
+    let vanished = reference.vanished(trial, signature);
+    let may_be_renamed =
+        vanished > 0 && chance(seen.count, vanished, MORE_THAN_RENAMED * ratio) * unseen > bar.1;
     let doubt = if !reference.is_usable() {
         Some(Doubt::NoBaseline)
-    } else if by_chance > SUSPICIOUS.1 {
+    } else if by_chance > SUSPICIOUS.1 || (may_be_renamed && !is_significant) {
         return None;
+    } else if may_be_renamed {
+        Some(Doubt::Renamed)
+    } else if reference.history.had(signature, &trial.subject.from.version, changed.is_some()) {
+        Some(Doubt::SeenBefore)
     } else if seen.client.is_some() {
         Some(Doubt::OneClient)
     } else if signature.cause == Cause::Outage && !is_only_here(trial, seen) {
         Some(Doubt::Outage)
     } else {
-        (!clears(bar, seen.weight(), by_chance * reference.unseen_crashes())).then_some(Doubt::TooRare)
+        (!is_significant).then_some(Doubt::TooRare)
     };
     Some(NewCrash {
         signature: changed
@@ -125,7 +142,9 @@ fn is_only_here(trial: &Trial, seen: &Occurrences) -> bool {
         (trial.rates.since(&mark.here), meanwhile(trial.untouched()).since(&mark.elsewhere));
     let weight = seen.weight() - mark.weight;
     let by_chance = chance(weight, 0, here.relative_to(&elsewhere));
-    here.span >= OUTAGE_SPREADS && elsewhere.requests > 0 && clears(ELSEWHERE, weight, by_chance)
+    // Without telemetry, all that is known is that they run.
+    let is_busy = elsewhere.requests > 0 || (trial.sees_requests == Some(false) && !elsewhere.span.is_zero());
+    here.span >= OUTAGE_SPREADS && is_busy && clears(ELSEWHERE, weight, by_chance)
 }
 
 fn clears((least, level): Bar, weight: u64, by_chance: f64) -> bool {

@@ -40,6 +40,8 @@ pub struct Known {
     pub count: u64,
     pub first: (Timestamp, ReleaseVersion),
     pub last: (Timestamp, ReleaseVersion),
+    /// The last release that had it while it was not on trial.
+    settled_in: Option<ReleaseVersion>,
 }
 
 /// What a node tells a node on trial.
@@ -72,13 +74,35 @@ impl Baseline {
 }
 
 impl History {
-    pub(super) fn note(&mut self, sample: &Sample, version: &ReleaseVersion, at: Timestamp) {
+    pub(super) fn note(
+        &mut self,
+        sample: &Sample,
+        version: &ReleaseVersion,
+        is_settled: bool,
+        at: Timestamp,
+    ) {
         for crashes in &sample.signatures {
             let now = (at, version.clone());
-            let first = || Known { count: 0, first: now.clone(), last: now.clone() };
+            let first = || Known { count: 0, first: now.clone(), last: now.clone(), settled_in: None };
             let known = entry(&mut self.known, &crashes.signature, first, |known| known.last.0);
             (known.count, known.last) = (known.count.saturating_add(crashes.count), now);
+            if is_settled {
+                known.settled_in = Some(version.clone());
+            }
         }
+    }
+
+    pub(super) fn baseline_of(&self, version: &ReleaseVersion) -> Option<&Baseline> {
+        self.baseline.as_ref().filter(|baseline| baseline.version == *version)
+    }
+
+    /// Whether a crash predates the upgrade from `previous`, although the baseline lacks it. In changed code, a crash of an
+    /// older release may have been fixed and brought back.
+    pub(super) fn had(&self, signature: &Signature, previous: &ReleaseVersion, is_changed: bool) -> bool {
+        self.known.get(signature).is_some_and(|Known { first, settled_in, .. }| {
+            first.1 == *previous
+                || settled_in.as_ref().is_some_and(|version| version == previous || !is_changed)
+        })
     }
 
     /// The crashes of the running release, and recent ones of others.

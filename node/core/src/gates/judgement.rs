@@ -1,7 +1,7 @@
 //! Applies an app's gates to the evidence about a trial.
 
 use super::crashes::{Reference, new_crashes};
-use super::history::Baseline;
+use super::history::{Baseline, History};
 use super::rates::worse;
 use super::trial::Trial;
 use crate::ids::RolloutId;
@@ -23,13 +23,12 @@ pub struct Judgement {
 }
 
 impl Judgement {
-    /// `own` is this node's baseline of the previous release.
-    pub(super) fn of(trial: &Trial, own: Option<&Baseline>) -> Self {
+    pub(super) fn of(trial: &Trial, history: &History) -> Self {
         let rollout = trial.subject.rollout;
         let mut judgement =
             Self { rollout, failure: None, warnings: Vec::new(), is_undecided: false, is_pending: false };
         if trial.subject.has_vm {
-            judgement.add_signals(trial, own);
+            judgement.add_signals(trial, history);
         }
         judgement.add_requests(trial);
         judgement.add_queries(trial);
@@ -44,13 +43,19 @@ impl Judgement {
         }
     }
 
-    fn add_signals(&mut self, trial: &Trial, own: Option<&Baseline>) {
-        let (gates, reference) = (&trial.subject.gates, Reference::new(own, trial));
+    fn add_signals(&mut self, trial: &Trial, history: &History) {
+        let (gates, reference) = (&trial.subject.gates, Reference::new(history, trial));
         if Signal::ALL.iter().all(|signal| gates.action(*signal) == GateAction::Ignore) {
             return;
         }
         if let Some(reason) = trial.lost.clone() {
             return self.add(GateAction::Warn, Finding::NoCollector { reason });
+        }
+        if trial.has_gap {
+            self.add(
+                GateAction::Warn,
+                Finding::NoCollector { reason: "the collector exited, and was restarted".to_owned() },
+            );
         }
         let action = gates.action(Signal::Crashes);
         for crash in new_crashes(trial, &reference).into_iter().take(LISTED_CRASHES) {
@@ -62,7 +67,9 @@ impl Judgement {
             return self.add(GateAction::Warn, Finding::NoBaseline);
         }
         for signal in Signal::ALL {
-            if let Some(rate) = worse(signal, trial, own.map(Baseline::recent)) {
+            if let Some(rate) =
+                worse(signal, trial, history.baseline_of(&trial.subject.from.version).map(Baseline::recent))
+            {
                 self.add(gates.action(signal), Finding::Rate(rate));
             }
         }

@@ -99,14 +99,14 @@ impl Monitor {
         (self.is_sampling, self.has_asked) = (sample.is_ok(), false);
         match (&self.activity, sample, &mut self.trial) {
             (Activity::Running(version), Ok(sample), _) => {
-                self.history.note(sample, version, at);
+                self.history.note(sample, version, true, at);
                 let crashes = sample.signatures.iter().map(|crashes| (&crashes.signature, crashes.count));
                 if let Some(baseline) = &mut self.history.baseline {
                     baseline.add(&sample.rates, crashes);
                 }
             }
             (Activity::Trial(subject), Ok(sample), Some(trial)) => {
-                self.history.note(sample, &subject.to.version, at);
+                self.history.note(sample, &subject.to.version, false, at);
                 trial.add(sample);
             }
             (Activity::Trial(_), Err(reason), Some(trial)) => trial.lost = Some(reason.to_owned()),
@@ -188,7 +188,6 @@ impl Monitor {
 
     fn evaluate(&self) -> Option<Judgement> {
         let trial = self.trial.as_ref().filter(|_| matches!(self.activity, Activity::Trial(_)))?;
-        let own = self.history.baseline.as_ref().filter(|own| own.version == trial.subject.from.version);
-        Some(Judgement::of(trial, own))
+        Some(Judgement::of(trial, &self.history))
     }
 }

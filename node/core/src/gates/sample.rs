@@ -21,6 +21,8 @@ pub struct Sample {
     pub run_queue: u64,
     /// Whether the app has a library that reports its requests.
     pub sees_requests: bool,
+    /// The collector had exited, and its counts were lost.
+    pub follows_gap: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -152,10 +152,56 @@ fn a_crash_stays_new_after_its_release_was_rolled_back_or_the_daemon_restarted()
 #[test]
 fn a_crash_that_was_only_renamed_is_not_new() {
     let before = crashing("cart", "sum", Cause::Code, 1);
-    assert_eq!(Node::after(600, &before).upgraded().play(60, &bug()).warnings(), "");
+    assert!(
+        Node::after(600, &before)
+            .upgraded()
+            .play(60, &bug())
+            .warnings()
+            .contains("an old crash that has moved")
+    );
     let mut both = bug();
     both.signatures.extend(before.signatures.clone());
     assert!(Node::after(600, &before).upgraded().play(6, &both).failure().is_some());
+}
+
+#[test]
+fn a_fixed_crash_does_not_hide_a_worse_or_an_unrelated_one() {
+    let fixed = crashing("cart", "sum", Cause::Code, 10);
+    assert!(
+        Node::after(600, &fixed)
+            .upgraded()
+            .play(3, &crashing("cart", "total", Cause::Code, 100))
+            .failure()
+            .is_some()
+    );
+    let mut unrelated = bug();
+    unrelated.signatures[0].signature.kind = "badarith".to_owned();
+    assert!(Node::after(600, &fixed).upgraded().play(6, &unrelated).failure().is_some());
+    let outage = crashing("cart", "total", Cause::Outage, 10);
+    assert!(Node::after(600, &outage).upgraded().play(6, &bug()).failure().is_some());
+}
+
+#[test]
+fn a_crash_of_an_older_release_is_new_only_in_changed_code() {
+    for (module, fails) in [("stock", false), ("cart", true)] {
+        let (mut node, crash) = (Node::after(0, &quiet()), crashing(module, "get", Cause::Code, 1));
+        node.monitor.switch(Activity::Running(version("0")), node.now);
+        node.play(1, &crash).monitor.switch(Activity::Running(version("1")), Monotonic::default());
+        node.play(600, &quiet());
+        assert_eq!(node.upgraded().play(30, &crash).failure().is_some(), fails);
+    }
+}
+
+#[test]
+fn a_gap_is_reported_for_the_rest_of_the_trial() {
+    let mut node = settled().upgraded();
+    assert!(
+        node.play(1, &Sample { follows_gap: true, ..quiet() })
+            .play(9, &quiet())
+            .warnings()
+            .contains("collector exited")
+    );
+    assert!(node.play(6, &bug()).failure().is_some());
 }
 
 #[test]

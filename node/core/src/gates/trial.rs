@@ -27,6 +27,8 @@ pub(super) struct Trial {
     pub(super) sees_requests: Option<bool>,
     /// Why the last attempt to take a sample failed.
     pub(super) lost: Option<String>,
+    /// Whether some events were lost.
+    pub(super) has_gap: bool,
     /// By node name.
     pub(super) peers: BTreeMap<String, Peer>,
     /// For each Prometheus check: the last result, and the number of consecutive ones beyond its thresholds.
@@ -89,6 +91,7 @@ impl Trial {
             memory,
             sees_requests: None,
             lost: None,
+            has_gap: false,
             peers,
             queries,
         }
@@ -98,6 +101,7 @@ impl Trial {
         let first_at = self.rates.span;
         self.rates = self.rates.plus(&sample.rates);
         (self.sees_requests, self.lost) = (Some(sample.sees_requests), None);
+        self.has_gap |= sample.follows_gap;
         let now = self.rates.span;
         for crashes in &sample.signatures {
             let new =

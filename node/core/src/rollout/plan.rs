@@ -13,8 +13,9 @@ use crate::state::node::NodeRecord;
 use crate::state::purpose::Purpose;
 use crate::state::rejection::Rejection;
 use crate::state::release::{ReleaseId, ReleaseRecord, RevisionId};
-use crate::state::rollout::{Because, PlanStep};
+use crate::state::rollout::{Because, PlanStep, Proposal};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,13 +48,14 @@ pub struct Draft {
     /// Nodes that the app is removed from when the rollout completes, because the spec does not match them.
     pub leaving: Vec<NodeId>,
     pub runs_tasks: bool,
+    pub proposal: Option<Arc<Proposal>>,
 }
 
 impl Draft {
     #[must_use]
     pub fn into_command(self) -> Command {
-        let Self { app, basis, to, steps, purpose, renews_settings, leaving, runs_tasks } = self;
-        Command::SavePlan { app, basis, to, steps, purpose, renews_settings, leaving, runs_tasks }
+        let Self { app, basis, to, steps, purpose, renews_settings, leaving, runs_tasks, proposal } = self;
+        Command::SavePlan { app, basis, to, steps, purpose, renews_settings, leaving, runs_tasks, proposal }
     }
 }
 
@@ -118,6 +120,7 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
         renews_settings: target.renews_settings,
         leaving,
         runs_tasks,
+        proposal: None,
     })
 }
 
@@ -407,6 +410,7 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
             renews_settings: false,
             leaving: Vec::new(),
             runs_tasks: false,
+            proposal: None,
         })
     })
 }

@@ -139,11 +139,17 @@ fn prometheus(table: &mut Section<'_, '_>) -> Option<PrometheusCheck> {
     check_text(table, "url", &url, |text| {
         check::is_plain(text).and_then(|()| check::http_url(text)).map(drop)
     });
-    if check::http_url(&url).is_ok_and(|url| url.password().is_some()) {
-        table.reject(
-            "url",
-            "contains a password, which every viewer could read; query through a proxy that adds it",
-        );
+    match check::http_url(&url) {
+        Ok(url) if url.password().is_some() || !url.username().is_empty() => {
+            table.reject(
+                "url",
+                "contains credentials, which every viewer could read; query through a proxy that adds them",
+            );
+        }
+        Ok(url) if url.query().or(url.fragment()).is_some() || url.path().contains("/api/v1") => {
+            table.reject("url", "must be the server's base URL, such as \"http://127.0.0.1:9090\"");
+        }
+        Ok(_) | Err(_) => {}
     }
     check_text(table, "query", &query, |_| Ok(()));
     if query.trim().is_empty() {
@@ -180,6 +186,17 @@ mod tests {
         let (url, query) = gates.prometheus[0].on(&NodeVariables::sample()).unwrap();
         assert_eq!((&*url, &*query), ("http://192.0.2.1:9090", r#"sum(rate(orders{node="node"}[1m]))"#));
         assert_eq!(parse(&to_toml(&read)), Ok(read));
+    }
+
+    #[test]
+    fn a_url_has_no_credentials_and_nothing_after_its_base() {
+        for url in
+            ["http://token@host", "http://a:b@host", "http://host/?token=a", "http://host/api/v1/query"]
+        {
+            let error = spec(&format!("[[upgrade.gates.prometheus]]\nurl = '{url}'\nquery = 'up'\nmin = 1"))
+                .unwrap_err();
+            assert!(error.contains("url: ") && !error.contains("token"), "{error}");
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod parse;
 mod programs;
 pub(crate) mod resolve;
 mod settings;
+mod setup;
 pub(crate) mod template;
 pub(crate) mod upgrade;
 mod write;
@@ -22,6 +23,7 @@ pub use listen::{LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, SOCKET_D
 pub use parse::{SpecErrors, parse, trimmed};
 pub use programs::{AFTER_START, BEFORE_STOP_FAILED, Hooks, IfUnknown, Programs, Task};
 pub use resolve::{Network, ResolveError, ResolvedSpec, resolve, resolve_for, root_on, secret_variables};
+pub use setup::HostSetup;
 pub use template::{NodeVariables, secrets_in};
 pub use write::to_toml;
 

@@ -50,7 +50,8 @@ pub fn parse(text: &str) -> Result<AppSpec, SpecErrors> {
 fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
     let name = app_name(root);
     let release = release_name(root, name.as_ref());
-    let release_root = root.required("root", "\"/opt/shop\"");
+    let follows_setup = !root.has("root");
+    let release_root = root.string("root");
     if let Some(text) = &release_root {
         check_text(root, "root", text, |text| {
             check::is_plain(text).and_then(|()| check::root(text)).map(drop)
@@ -67,7 +68,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
     let placement = trimmed(nodes.string_map("labels"));
     nodes.finish();
     let (driver, arguments) = driver(root);
-    let (service, stop_grace) = service(root, name.as_ref());
+    let (service, stop_grace) = service(root, name.as_ref(), follows_setup);
     let environment = environment(root);
     let listen = listen(root).map(Box::new);
     let health = health(root, listen.is_some());
@@ -79,7 +80,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         name: name?,
         release: release?,
         placement,
-        root: release_root?,
+        root: release_root.or_else(|| follows_setup.then(String::new))?,
         driver: driver?,
         service: service?,
         user,
@@ -177,9 +178,17 @@ fn driver(root: &mut Section<'_, '_>) -> (Option<DriverKind>, Vec<String>) {
     (driver, arguments)
 }
 
-fn service(root: &mut Section<'_, '_>, app: Option<&AppName>) -> (Option<ServiceKind>, Duration) {
+fn service(
+    root: &mut Section<'_, '_>,
+    app: Option<&AppName>,
+    follows_setup: bool,
+) -> (Option<ServiceKind>, Duration) {
     let mut section = root.section("service");
-    let systemd = section.choice("kind", &[("child", false), ("systemd", true)], false);
+    let systemd = section.choice("kind", &[("child", false), ("systemd", true)], follows_setup);
+    if follows_setup && !systemd {
+        section
+            .reject("kind", "\"child\" needs `root`, e.g. `root = \"/opt/shop\"` above the first [section]");
+    }
     let unit = section.string("unit");
     let grace = section.duration("stop_grace", POSITIVE, DEFAULT_STOP_GRACE);
     let service = match (systemd, unit, app) {

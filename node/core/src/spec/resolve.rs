@@ -75,6 +75,10 @@ pub enum ResolveError {
     /// The string is invalid once this node's values are filled in.
     #[error("app {app}, `{field}` on node {node}: {reason}")]
     Invalid { app: AppName, field: String, node: String, reason: Unfit },
+    #[error(
+        "app {app} is not set up on this host ({reason}); hint: run `relupctl app setup {app}` there as root, or set `root` in its spec"
+    )]
+    NotSetUp { app: AppName, reason: String },
 }
 
 pub fn resolve(spec: &AppSpec, node: &NodeVariables) -> Result<ResolvedSpec, ResolveError> {

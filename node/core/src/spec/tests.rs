@@ -101,12 +101,11 @@ fn round_trips_through_toml() {
 fn reports_all_errors_with_their_lines() {
     let errors =
         parse("name = \"Shop\"\n[health]\ninterval = \"0s\"\n[upgrade]\nbake = \"soon\"\ncanari = 1\n")
-            .expect_err("five errors");
+            .expect_err("four errors");
     let keys: Vec<_> = errors.problems.iter().map(|problem| (problem.line, problem.key.as_str())).collect();
     assert_eq!(
         keys,
         [
-            (None, "root"),
             (Some(1), "name"),
             (Some(3), "health.interval"),
             (Some(5), "upgrade.bake"),
@@ -122,8 +121,8 @@ fn warns_of_a_setting_in_the_wrong_section() {
         .unwrap();
     let warnings = spec.ignored_settings();
     assert!(matches!(&warnings[..], [one] if one.contains("`user` is in `[environment]`")), "{warnings:?}");
-    let missing = parse("name = \"shop\"\n[environment]\nroot = \"/opt/shop\"").unwrap_err().to_string();
-    assert!(missing.contains("above the first [section]"), "{missing}");
+    let missing = parse("name = \"shop\"\n[environment]\nroot = \"/opt/shop\"").unwrap().ignored_settings();
+    assert!(missing[0].contains("above the first [section]"), "{missing:?}");
 }
 
 #[test]

@@ -17,7 +17,9 @@ pub fn to_toml(spec: &AppSpec) -> String {
     let mut root = Table::new();
     set(&mut root, "name", spec.name.as_str());
     set(&mut root, "release", spec.release.as_str());
-    set(&mut root, "root", spec.root.as_str());
+    if !spec.follows_setup() {
+        set(&mut root, "root", spec.root.as_str());
+    }
     if let Some(user) = &spec.user {
         set(&mut root, "user", user.as_str());
     }

@@ -9,7 +9,7 @@ use super::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, To
 use super::purpose::Purpose;
 use super::release::{Attachment, ReleaseId, ReleaseRecord, RevisionId};
 use super::rollout::{
-    AbortMode, Elapsed, Failure, HaltReason, LeftOut, Notes, PlanStep, Refusal, Stage, Stranded,
+    AbortMode, Elapsed, Failure, HaltReason, LeftOut, Notes, PlanStep, Proposal, Refusal, Stage, Stranded,
     TriedStrategy,
 };
 use super::secret::SealedFor;
@@ -24,6 +24,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// A log entry: a command, its proposer and a timestamp.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -174,6 +175,8 @@ pub enum Command {
         /// Whether the app's tasks run before any node changes. Since format 11.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         runs_tasks: bool,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        proposal: Option<Arc<Proposal>>,
     },
     StartRollout {
         plan: PlanId,

@@ -28,6 +28,8 @@ impl Command {
             Self::Observe { noted: Some(noted), .. } if !noted.notes.warnings.is_empty() => {
                 Change::Gates.since()
             }
+            Self::SavePlan { proposal: Some(_), .. } => Change::Deploys.since(),
+            Self::RegisterRelease { release, .. } if release.origin.is_some() => Change::Deploys.since(),
             Self::ApplyApp { spec } if !spec.fits_format_11() => Format::OF_0_3,
             _ if self.fits_format_1() => Format::FIRST,
             _ => Format::OF_0_2,
@@ -96,6 +98,7 @@ impl AppSpec {
             Probe::Tcp { .. } | Probe::Exec { .. } => true,
         };
         self.health.checks.iter().all(is_plain_http)
+            && !self.follows_setup()
             && self.upgrade.gates.is_none()
             && self.upgrade.hot.safe_modules.is_empty()
             && self.upgrade.hot.restart_children.is_empty()

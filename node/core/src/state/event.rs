@@ -11,6 +11,7 @@ use super::task::TaskEnd;
 use crate::driver::{Method, RollbackStrategy};
 use crate::format::{FactOrText, Format};
 use crate::ids::{AppName, NodeId, ReleaseVersion, RolloutId, TokenId};
+use crate::state::release::Commit;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -121,6 +122,9 @@ pub enum EventDetail {
     },
     RolloutStarted {
         version: ReleaseVersion,
+        /// Since format 12.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        commit: Option<Box<Commit>>,
     },
     Paused,
     Resumed,

@@ -71,6 +71,10 @@ pub struct NewCrash {
 pub enum Doubt {
     /// It may be chance.
     TooRare,
+    /// It may be a crash of the previous release that has disappeared, under another signature.
+    Renamed,
+    /// This node had it before the baseline began.
+    SeenBefore,
     OneClient,
     /// It looks like the outage of a dependency, and no other node rules that out.
     Outage,

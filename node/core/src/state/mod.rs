@@ -60,6 +60,9 @@ pub struct ClusterState {
     /// Releases that no rollout may use, by manifest.
     pub quarantine: BTreeMap<Digest, Quarantine>,
     pub apps: BTreeMap<AppName, App>,
+    /// The secrets of apps that have no spec yet, with one version each. Since format 12.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub early_secrets: BTreeMap<AppName, secret::Secrets>,
     /// The newest plans.
     pub plans: BTreeMap<PlanId, Arc<Plan>>,
     /// Running rollouts, and the newest ended ones.
@@ -134,6 +137,12 @@ impl ClusterState {
         state
     }
 
+    /// The commit that a revision's release was built from.
+    #[must_use]
+    pub fn commit_of(&self, revision: &RevisionId) -> Option<&release::Commit> {
+        self.release(&revision.name, &revision.version).ok()?.origin.as_ref()?.commit.as_ref()
+    }
+
     /// The state of a node that has not received one from the leader yet.
     #[must_use]
     pub fn awaited(cluster: ClusterId) -> Self {
@@ -152,6 +161,7 @@ impl ClusterState {
             removed: Arc::default(),
             quarantine: BTreeMap::new(),
             apps: BTreeMap::new(),
+            early_secrets: BTreeMap::new(),
             plans: BTreeMap::new(),
             rollouts: BTreeMap::new(),
             events: VecDeque::new(),

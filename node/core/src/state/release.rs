@@ -92,6 +92,28 @@ pub struct ReleaseRecord {
     pub has_run: bool,
     #[serde(default, skip_serializing_if = "Attachments::is_empty")]
     pub attachments: Attachments,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Box<Origin>>,
+}
+
+/// What a release was built from. Since format 12.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The version in its files.
+    pub built_as: ReleaseVersion,
+    /// The same for every build of the same source.
+    pub content: Digest,
+    pub commit: Option<Commit>,
+}
+
+/// A git commit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Commit {
+    pub id: String,
+    pub subject: String,
+    pub author: String,
+    /// Whether the checkout had uncommitted changes.
+    pub is_dirty: bool,
 }
 
 /// What is stored beside a release, each as the digest of a manifest of its own. The release's files stay as they are,
@@ -133,6 +155,12 @@ impl ReleaseRecord {
     #[must_use]
     pub fn library(&self, name: &str) -> Option<&str> {
         self.applications.iter().find_map(|known| known.strip_prefix(name)?.strip_prefix('-'))
+    }
+
+    /// The version to order it by: a commit that was added to it says nothing about order.
+    #[must_use]
+    pub fn built_as(&self) -> &ReleaseVersion {
+        self.origin.as_ref().map_or(&self.id.version, |origin| &origin.built_as)
     }
 
     /// The manifest as pushed, before the cluster generated any relup.

@@ -11,7 +11,7 @@ use super::task::TaskRun;
 use crate::driver::{Check, Measured, Method, RollbackStrategy};
 use crate::format::FactOrText;
 use crate::ids::{AppName, BootNonce, Generation, NodeId, PlanId, ReleaseVersion, RolloutId};
-use crate::spec::AppSpec;
+use crate::spec::{AppSpec, MethodPolicy};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -38,6 +38,16 @@ pub struct Plan {
     /// Whether the app's tasks run before any node changes. Since format 11.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runs_tasks: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proposal: Option<Arc<Proposal>>,
+}
+
+/// A spec that is applied only if the plan that was made for it starts. Since format 12.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proposal {
+    pub spec: AppSpec,
+    /// Replaces the spec's `upgrade.method` for this rollout only.
+    pub method: Option<MethodPolicy>,
 }
 
 /// One node's part of a plan.

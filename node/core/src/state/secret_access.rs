@@ -3,9 +3,9 @@
 use super::ClusterState;
 use super::app::App;
 use super::node::NodeRecord;
-use super::secret::SecretVersion;
+use super::secret::{SecretVersion, Secrets};
 use crate::ids::{AppName, NodeId, RaftId, SettingsId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl App {
@@ -50,11 +50,25 @@ impl ClusterState {
     /// The nodes that can unseal an app's secrets: the voters and the app's nodes. With a single voter, all nodes can,
     /// because one of the others may have to take over from it.
     #[must_use]
-    pub fn keepers(&self, app: &App, voters: &BTreeSet<RaftId>) -> BTreeSet<NodeId> {
-        let is_keeper = |node: &&NodeRecord| {
-            voters.len() == 1 || voters.contains(&node.raft_id) || app.instances.contains_key(&node.id)
-        };
+    pub fn keepers(&self, app: &AppName, voters: &BTreeSet<RaftId>) -> BTreeSet<NodeId> {
+        let runs_it = |node| self.apps.get(app).is_some_and(|app| app.instances.contains_key(&node));
+        let is_keeper =
+            |node: &&NodeRecord| voters.len() == 1 || voters.contains(&node.raft_id) || runs_it(node.id);
         self.present_nodes().filter(is_keeper).map(|node| node.id).collect()
+    }
+
+    /// The secrets of an app, whether or not it has a spec yet.
+    #[must_use]
+    pub fn secrets(&self, app: &AppName) -> Option<&Secrets> {
+        self.apps.get(app).map(|app| &app.secrets).or_else(|| self.early_secrets.get(app))
+    }
+
+    /// The newest version of each secret that is set.
+    #[must_use]
+    pub fn secret_versions(&self, app: &AppName) -> BTreeMap<String, u64> {
+        let early = self.early_secrets.get(app).into_iter().flatten();
+        let early = early.filter_map(|(name, versions)| Some((name.clone(), *versions.keys().next()?)));
+        self.apps.get(app).map_or_else(|| early.collect(), |app| app.spec.secrets.clone())
     }
 
     /// The version keys that `holder` must seal for keepers that lack them. The leader does this; if the leader lacks a
@@ -67,9 +81,11 @@ impl ClusterState {
         voters: &BTreeSet<RaftId>,
     ) -> Vec<(AppName, String, u64, Vec<NodeId>)> {
         let mut found = Vec::new();
-        for app in self.apps.values() {
+        for (app, secrets) in
+            self.apps.iter().map(|(name, app)| (name, &app.secrets)).chain(&self.early_secrets)
+        {
             let keepers = self.keepers(app, voters);
-            let versions = app.secrets.iter().flat_map(|(name, all)| all.iter().map(move |one| (name, one)));
+            let versions = secrets.iter().flat_map(|(name, all)| all.iter().map(move |one| (name, one)));
             for (name, (version, secret)) in versions {
                 let leader_does_it = leader.is_some_and(|leader| secret.keys.contains_key(&leader));
                 if !secret.keys.contains_key(&holder) || (leader_does_it && leader != Some(holder)) {
@@ -78,7 +94,7 @@ impl ClusterState {
                 let lacking = keepers.iter().filter(|node| !secret.keys.contains_key(node));
                 let lacking: Vec<NodeId> = lacking.copied().collect();
                 if !lacking.is_empty() {
-                    found.push((app.name().clone(), name.clone(), *version, lacking));
+                    found.push((app.clone(), name.clone(), *version, lacking));
                 }
             }
         }

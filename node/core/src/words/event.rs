@@ -8,6 +8,7 @@ use crate::state::app::Order;
 use crate::state::command::TurnLoss;
 use crate::state::event::{Answer, Ending, Event, EventDetail};
 use crate::state::incident::{Incident, Visit};
+use crate::state::release::Commit;
 use crate::state::rollout::{AbortMode, Stage};
 use crate::state::task::TaskEnd;
 
@@ -75,7 +76,10 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::OperatorAdded { name } => format!("operator {name} added"),
         EventDetail::OperatorRevoked { name } => format!("operator {name} revoked"),
         EventDetail::FormatRaised { from, to } => format!("format raised from {from} to {to}"),
-        EventDetail::RolloutStarted { version } => format!("rollout {rollout} of {app} to {version} started"),
+        EventDetail::RolloutStarted { version, commit: of } => {
+            let of = of.as_deref().map(|of| format!(": {}", commit(of))).unwrap_or_default();
+            format!("rollout {rollout} of {app} to {version} started{of}")
+        }
         EventDetail::Paused => "paused".to_owned(),
         EventDetail::Resumed => "resumed".to_owned(),
         EventDetail::Promoted => "promoted".to_owned(),
@@ -162,4 +166,11 @@ impl Order {
             Self::Revert => "roll back",
         }
     }
+}
+
+/// `9f2c1ab "Show the stock" by Ada, with uncommitted changes`
+#[must_use]
+pub fn commit(Commit { id, subject, author, is_dirty }: &Commit) -> String {
+    let dirty = if *is_dirty { ", with uncommitted changes" } else { "" };
+    format!("{id:.7} \"{subject}\" by {author}{dirty}")
 }

@@ -45,6 +45,8 @@ fn new_crash(NewCrash { count, within, peers, doubt, .. }: &NewCrash) -> String 
     let doubt = match doubt {
         None => "",
         Some(Doubt::TooRare) => ", too rare to judge",
+        Some(Doubt::Renamed) => ", possibly an old crash that has moved",
+        Some(Doubt::SeenBefore) => return format!("crash, {times}, which is not new"),
         Some(Doubt::OneClient) => ", all from one client",
         Some(Doubt::Outage) => ", possibly from an outage elsewhere",
         Some(Doubt::NoBaseline) => return format!("crash, {times}, which may be new"),

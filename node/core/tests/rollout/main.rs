@@ -13,6 +13,7 @@ mod identities;
 mod limits;
 mod placement;
 mod planning;
+mod proposals;
 mod recorded;
 mod remembered;
 mod removals;

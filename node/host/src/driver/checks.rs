@@ -73,6 +73,7 @@ pub const STARTS: &str = "P14 the start script starts the VM";
 pub const HARDENED: &str = "P15 programs and NIFs are hardened";
 
 pub const NEW_VM_NAME: &str = "P17 name and reach of the VM";
+pub const SET_UP: &str = "P25 the host is set up for the app";
 pub const PRIVATE: &str = "P16 secrets are closed to other users";
 
 /// The checks of every hot upgrade.

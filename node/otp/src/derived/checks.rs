@@ -1,10 +1,12 @@
 //! Asks the VM whether it can be upgraded hot.
 
 use crate::driver::{ErlangDriver, from_link};
+use crate::settings::ErlangSettings;
 use crate::vm::LinkVersion;
 use relupd_core::chain;
 use relupd_core::driver::{Check, CheckResult, DriverError, Outlook, PlannedCheck};
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::spec::HotPolicy;
 use relupd_host::driver::checks::{self, check, not_hot};
 use relupd_release::ApplicationName;
 use relupd_release::beam::source_name;
@@ -29,11 +31,20 @@ impl ErlangDriver {
 
     /// Observes the VM, and judges the changes by it. The new release does not have to be on this node.
     pub async fn verdict(&self, changes: &Changes) -> Result<Verdict, DriverError> {
-        let policy = Policy { safe_modules: &self.settings.safe_modules };
+        self.verdict_under(changes, &self.policy()).await
+    }
+
+    fn policy(&self) -> HotPolicy {
+        let ErlangSettings { safe_modules, restart_children, .. } = self.settings.clone();
+        HotPolicy { safe_modules, restart_children, ..HotPolicy::default() }
+    }
+
+    async fn verdict_under(&self, changes: &Changes, hot: &HotPolicy) -> Result<Verdict, DriverError> {
+        let policy = Policy { safe_modules: &hot.safe_modules };
         if self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.link < LinkVersion::DERIVES {
             return Ok(Verdict::Restart(vec![OLD_LINK.to_owned()]));
         }
-        Ok(match self.vm.observe(changes, &self.settings.restart_children).await {
+        Ok(match self.vm.observe(changes, &hot.restart_children).await {
             Ok(seen) => Verdict::of(changes, Some(&seen), policy),
             Err(error) => Verdict::Restart(vec![format!("cannot inspect the VM: {error}")]),
         })
@@ -42,8 +53,26 @@ impl ErlangDriver {
     /// `derived-relup`: the verdict. `None` if no relup was derived for these versions.
     pub(crate) async fn check_derived(
         &self,
+        pair: [&ReleaseVersion; 2],
+        is_running: bool,
+    ) -> Result<Option<PlannedCheck>, DriverError> {
+        self.derived_check(pair, is_running, &self.policy()).await
+    }
+
+    /// The same under the policy of a spec that has not been applied.
+    pub async fn check_derived_under(
+        &self,
+        pair: [&ReleaseVersion; 2],
+        hot: &HotPolicy,
+    ) -> Result<Option<PlannedCheck>, DriverError> {
+        self.derived_check(pair, self.link.boot_nonce().is_some(), hot).await
+    }
+
+    async fn derived_check(
+        &self,
         [from, to]: [&ReleaseVersion; 2],
         is_running: bool,
+        hot: &HotPolicy,
     ) -> Result<Option<PlannedCheck>, DriverError> {
         let verdict = match self.derived(from, to).await {
             Ok(None) => return Ok(None),
@@ -52,7 +81,7 @@ impl ErlangDriver {
             }
             Ok(Some(upgrade)) => match self.leftover(from, |_| true).await? {
                 Some(reason) => Verdict::Restart(vec![reason]),
-                None => self.verdict(&upgrade.changes).await?,
+                None => self.verdict_under(&upgrade.changes, hot).await?,
             },
             Err(DriverError::NeedsRestart { reason }) => Verdict::Restart(vec![reason]),
             Err(error) => return Err(error),

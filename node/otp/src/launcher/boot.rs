@@ -72,6 +72,7 @@ fn direct_command(
     let binaries = there(tree.runtime(&pointer.erts).join("bin"))?;
     let boot = boot_stem(&release);
     there(boot.with_added_extension("boot"))?;
+    let boot = Layout::boot_instead_of(&layout.release(&pointer.release), &boot).unwrap_or(boot);
     let config = release.join("sys");
     there(config.with_added_extension("config"))?;
     let vm_args = release.join("vm.args");
@@ -83,7 +84,7 @@ fn direct_command(
     // mix's start script sets these, and Elixir's configuration providers read them.
     command
         .env("RELEASE_ROOT", tree.root())
-        .env("RELEASE_VSN", pointer.release.as_str())
+        .env("RELEASE_VSN", layout.built_as(&pointer.release).as_str())
         .env("RELEASE_SYS_CONFIG", &config)
         .env("RELEASE_VM_ARGS", &vm_args)
         .env("RELEASE_MODE", "embedded");

@@ -7,6 +7,7 @@ use super::modules::LinkCode;
 use super::render::{self, try_vm};
 use super::script::{ErlexecTask, HANDOVER, Handover, PROGRAM_VARIABLE, TEMPORARY_NAME};
 use super::{dumps, evaluate, identity, managed, slot};
+use crate::layout::Layout;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::execute;
 use relupd_host::service::slots::SlotsFile;
@@ -99,7 +100,15 @@ fn exec_app(
     given: &[OsString],
     handover: &Handover,
 ) -> Result<Infallible, LaunchError> {
-    let (all, is_local) = with_distribution(given, handover, is_name_taken)?;
+    let mut given = given.to_vec();
+    if let Some(boot) = given.iter_mut().skip_while(|argument| *argument != "-boot").nth(1)
+        && let Some(own) =
+            Layout::boot_instead_of(&handover.releases.join(&handover.release), Path::new(boot))
+                .filter(|_| handover.tree.join("releases").join(&handover.release).is_symlink())
+    {
+        *boot = own.into();
+    }
+    let (all, is_local) = with_distribution(&given, handover, is_name_taken)?;
     let resolver = handover.private.join(RESOLVER);
     if is_local {
         command.envs(epmd_variables());

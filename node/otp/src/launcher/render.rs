@@ -110,7 +110,7 @@ pub fn render(
     command.env("ROOTDIR", tree.root()).env("BINDIR", &binaries).env("EMU", "beam").env("PROGNAME", "relupd");
     for (name, value) in [
         ("RELEASE_ROOT", text(tree.root())),
-        ("RELEASE_VSN", version.as_str().into()),
+        ("RELEASE_VSN", layout.built_as(version).as_str().into()),
         ("RELEASE_SYS_CONFIG", text(&release.join("sys"))),
     ] {
         command.env(name, value);

@@ -6,7 +6,7 @@ mod whole;
 
 use crate::disk::{self, RegisteredRelease, RegisteredReleases, ReleasesFile};
 use crate::driver::{ErlangDriver, from_link};
-use crate::layout::{INCOMING, Layout, SCRIPT_IS_OURS, script_tree};
+use crate::layout::{INCOMING, Layout, SCRIPT_IS_OURS, built_as, script_tree};
 use crate::vm::HandlerStatus;
 use crate::writable;
 use async_trait::async_trait;
@@ -138,7 +138,7 @@ impl ErlangDriver {
         let rel = Rel::parse(&bytes).map_err(|error| {
             refused(format!("cannot parse {}: {error}", path.display()), "rebuild the release")
         })?;
-        if &rel.name == name && rel.version == release.version {
+        if &rel.name == name && rel.version == built_as(&release.tree, &release.version) {
             Ok(rel)
         } else {
             let reason = format!("{} declares release {} {}", path.display(), rel.name, rel.version);

@@ -3,7 +3,7 @@
 //! other, nested in that view, is the tree that the release's start script sees.
 
 use super::shared::fill;
-use crate::layout::{INCOMING, Layout, START_ERL, boot_stem, script_tree};
+use crate::layout::{INCOMING, Layout, START_ERL, boot_stem, built_as, script_tree};
 use crate::writable;
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::backend::StagedRelease;
@@ -168,6 +168,9 @@ const RELUP: &str = "relup";
 
 /// The relup in a staged tree: the shipped one, or one that the cluster generated.
 fn staged_relup(tree: &Path, version: &ReleaseVersion) -> Result<Option<Vec<u8>>, PathError> {
+    if built_as(tree, version) != *version {
+        return Ok(None);
+    }
     let path = tree.join("releases").join(version.as_str()).join(RELUP);
     read_optional(&path).at(&path)
 }
@@ -194,20 +197,21 @@ fn make_handler_view(
     }
     let tree = layout.whole(version);
     let shipped = tree.release(version);
-    let boot = boot_stem(&shipped).with_added_extension("boot");
+    let (boot, built_as) = (boot_stem(&shipped).with_added_extension("boot"), built_as(tree.root(), version));
     for entry in fs::read_dir(&shipped).at(&shipped)? {
         let (path, name) = entry.map(|entry| (entry.path(), entry.file_name())).at(&shipped)?;
         let target = new.join(&name);
-        if path == boot {
+        if path == boot || (built_as != *version && path.extension() == boot.extension()) {
             let content = fs::read(&path).at(&path)?;
-            let absolute = with_absolute_paths(&content, tree.root());
+            let absolute =
+                with_absolute_paths(&content, tree.root(), (built_as != *version).then_some(version));
             durable::replace(&target, &absolute.unwrap_or(content), 0o644).at(&target)?;
         } else if !exists(&target)? && name != RELUP {
             let from = Path::new("../../versions").join(version.as_str()).join("releases");
-            symlink(from.join(version.as_str()).join(&name), &target).at(&target)?;
+            symlink(from.join(built_as.as_str()).join(&name), &target).at(&target)?;
         }
     }
-    make_script_tree(tree.root(), version, &new)?;
+    make_script_tree(tree.root(), &built_as, &new)?;
     if !is_registered || !exists(&view)? {
         sync_tree(&new)?;
         remove_tree(&view)?;
@@ -241,9 +245,15 @@ fn fill_handler_view(new: &Path, view: &Path) -> Result<(), PathError> {
 
 /// Expands the variables in a boot file's paths to this tree, or returns `None` if it cannot be parsed. After a hot
 /// upgrade, `init:restart` boots the new release while `$ROOT` still points to the one that the VM was started from.
-fn with_absolute_paths(content: &[u8], tree: &Path) -> Option<Vec<u8>> {
-    let tree = tree.to_str()?;
-    external::decode(content).ok().map(|script| external::encode(&with_paths_in(script, tree)))
+/// `label` replaces the script's version.
+fn with_absolute_paths(content: &[u8], tree: &Path, label: Option<&ReleaseVersion>) -> Option<Vec<u8>> {
+    let mut script = with_paths_in(external::decode(content).ok()?, tree.to_str()?);
+    if let (Some(label), Term::Tuple(parts)) = (label, &mut script)
+        && let Some(Term::Tuple(id)) = parts.get_mut(1)
+    {
+        *id.get_mut(1)? = Term::string(label.as_str());
+    }
+    Some(external::encode(&script))
 }
 
 fn with_paths_in(term: Term, tree: &str) -> Term {
@@ -369,7 +379,7 @@ mod tests {
         let tree = "/opt/shop/versions/1";
         let expected =
             [&format!("{tree}/lib/shop-1/ebin"), &format!("{tree}/lib/elixir-1/ebin"), "/usr/lib/$ROOT/x"];
-        assert_eq!(with_absolute_paths(&shipped, Path::new(tree)), Some(script(expected)));
-        assert_eq!(with_absolute_paths(b"no boot file", Path::new(tree)), None);
+        assert_eq!(with_absolute_paths(&shipped, Path::new(tree), None), Some(script(expected)));
+        assert_eq!(with_absolute_paths(b"no boot file", Path::new(tree), None), None);
     }
 }

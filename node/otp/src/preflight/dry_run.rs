@@ -108,7 +108,7 @@ impl ErlangDriver {
         described: &Description,
     ) -> Option<ReleasePair> {
         let rel = Rel::parse(&described.rel).ok()?;
-        let is_it = rel.name == self.settings.release && rel.version == *to;
+        let is_it = rel.name == self.settings.release;
         is_it.then(|| ReleasePair {
             unplaced: Some(UnplacedRelease { relup: described.relup.clone() }),
             ..ReleasePair::placed(registered.with(to, RegisteredRelease::unpacked(&rel)), from, to)

@@ -53,6 +53,9 @@ pub(crate) fn shapes(changes: &Changes, is_wanted: impl Fn(&ShapeChange) -> bool
             Shape::Tuple { tag, size } => {
                 [Term::atom("tuple"), Term::atom(tag), Term::Integer((*size).into())]
             }
+            Shape::Plain { size, tables } => {
+                [Term::atom("plain"), Term::Integer((*size).into()), names(tables)]
+            }
             Shape::Map { has, lacks } => [Term::atom("map"), names(has), Term::atom(lacks)],
         };
         Term::Map(map([

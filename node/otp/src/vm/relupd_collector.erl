@@ -35,11 +35,12 @@ start() ->
 %% What happened since the last sample. The frames of these applications are left out of crashes.
 -spec sample(Platform :: [atom()]) -> #{atom() => term()}.
 sample(Platform) ->
+    WasLost = whereis(?MODULE) =:= undefined,
     Collector = start(),
     Monitor = erlang:monitor(process, Collector),
     Collector ! {sample, self(), Monitor, Platform},
     receive
-        {Monitor, Sample} -> erlang:demonitor(Monitor, [flush]), Sample;
+        {Monitor, Sample} -> erlang:demonitor(Monitor, [flush]), Sample#{follows_gap => WasLost};
         {'DOWN', Monitor, process, _, _} -> throw(collector_exited)
     end.
 
@@ -150,14 +151,18 @@ log(#{level := Level} = Event, Counters) when Level =:= error; Level =:= critica
 log(_Event, _Counters) ->
     ignore.
 
-count_error(#{msg := {report, #{label := {supervisor, child_terminated}, report := Report}}}, Counters) ->
+count_error(#{msg := {report, #{label := {supervisor, child_terminated}, report := Report}}} = Event, Counters) ->
     counters:add(Counters, ?ERRORS, 1),
     case proplists:get_value(restart_type, proplists:get_value(offender, Report, [])) of
         temporary -> ok;
         _ -> counters:add(Counters, ?RESTARTS, 1)
-    end;
+    end,
+    count_if_crash(Event, Counters);
 count_error(Event, Counters) ->
     counters:add(Counters, ?ERRORS, 1),
+    count_if_crash(Event, Counters).
+
+count_if_crash(Event, Counters) ->
     case relupd_crashes:from_event(Event) of
         none -> ok;
         {Crash, Client} -> counters:add(Counters, ?CRASHES, 1), count_crash(Crash, Client)

@@ -6,6 +6,8 @@
 
 -define(FRAMES, 12).
 -define(NESTING, 8).
+-define(LINKS, 16).
+-define(FIRST_EPHEMERAL, 32768).
 
 %% code: the app's own fault. outage: something that it depends on did not respond. shutdown: a process that it called
 %% was being stopped.
@@ -24,8 +26,14 @@ from_event(#{msg := {report, #{label := {proc_lib, crash}, report := [Info | _]}
         {exit, {request_error, _Why, _Text}} -> none;
         {exit, {{Inner, InnerStack}, {_Plug, call, [#{'__struct__' := 'Elixir.Plug.Conn'} = Conn, _]}}} ->
             in_request(Inner, InnerStack, Conn);
-        {throw, _} -> {crash({nocatch, Reason}, Stack, Initial), unknown};
-        _ -> {crash(Reason, Stack, Initial), unknown}
+        {throw, _} -> {crash({nocatch, Reason}, Stack, Initial), linked_client(self(), 1)};
+        _ -> {crash(Reason, Stack, Initial), linked_client(self(), 1)}
+    end;
+%% A process that is killed reports nothing itself. Who killed it is unknown, so it counts like an outage.
+from_event(#{msg := {report, #{label := {supervisor, child_terminated}, report := Report}}}) ->
+    case {lists:keyfind(reason, 1, Report), lists:keyfind(mfargs, 1, proplists:get_value(offender, Report, []))} of
+        {{_, killed}, {_, {M, F, A}}} -> {{killed, outage, frames([{M, F, if is_list(A) -> A; true -> 0 end, []}]), []}, unknown};
+        _ -> none
     end;
 from_event(#{msg := {report, #{label := {'Elixir.Task.Supervisor', terminating}, report := #{reason := Reason}}}}) ->
     case erlang:process_info(self(), initial_call) of
@@ -76,6 +84,23 @@ client(#{req_headers := Headers, remote_ip := Address}) ->
 client(_Conn) ->
     unknown.
 
+%% The client whose connection this process owns, or the process that it serves, as with Cowboy. A connection that this
+%% host opened has an ephemeral port on this side.
+linked_client(Pid, Hops) ->
+    case erlang:process_info(Pid, links) of
+        {links, Links} when length(Links) =< ?LINKS ->
+            Peers = [Address || Port <- Links, is_port(Port), erlang:port_info(Port, name) =:= {name, "tcp_inet"},
+                                {ok, {_, Own}} <- [inet:sockname(Port)], Own < ?FIRST_EPHEMERAL,
+                                {ok, {Address, _}} <- [inet:peername(Port)], not is_private(Address)],
+            case {Peers, Links} of
+                {[Address], _} -> erlang:phash2(Address);
+                {[], [Parent]} when Hops > 0, is_pid(Parent), node(Parent) =:= node() -> linked_client(Parent, Hops - 1);
+                _ -> unknown
+            end;
+        _ ->
+            unknown
+    end.
+
 is_private({A, B, _, _}) ->
     A =:= 10 orelse A =:= 127 orelse {A, B bsr 4} =:= {172, 1} orelse {A, B} =:= {192, 168} orelse {A, B bsr 6} =:= {100, 1};
 is_private({0, 0, 0, 0, 0, 16#ffff, High, _}) -> is_private({High bsr 8, High band 255, 0, 0});
@@ -111,6 +136,10 @@ cause({erpc, noconnection}, _Depth) ->
     shutdown;
 cause({Reason, [{_, _, _, _} | _]}, Depth) ->
     cause(Reason, Depth - 1);
+%% Clients add their own details to an error, as in `{failed_connect, Details}` and `{shutdown, econnrefused}`.
+cause({error, Reason}, Depth) when is_tuple(Reason) ->
+    Parts = lists:sublist(tuple_to_list(Reason), 4),
+    case lists:any(fun(Part) -> cause(Part, Depth - 1) =:= outage end, Parts) of true -> outage; false -> code end;
 cause({Tag, Reason}, Depth) when Tag =:= badmatch; Tag =:= case_clause; Tag =:= with_clause; Tag =:= try_clause;
                                  Tag =:= error; Tag =:= badrpc; Tag =:= erpc ->
     cause(Reason, Depth - 1);
@@ -128,6 +157,8 @@ cause(#{'__struct__' := Name} = Exception, Depth) when is_atom(Name) ->
     end;
 cause(Reason, _Depth) when is_atom(Reason) ->
     Outages = [timeout, closed, econnrefused, econnreset, etimedout, ehostunreach, enetunreach, nxdomain, nodedown,
+               econnaborted, enotconn, epipe, failed_connect, socket_closed_remotely, no_connection, connect_timeout,
+               checkout_timeout, sock_closed, sock_error, tcp_closed, disconnected,
                admin_shutdown, crash_shutdown, cannot_connect_now, too_many_connections, query_canceled,
                read_only_sql_transaction],
     case lists:member(Reason, Outages) of true -> outage; false -> code end;

@@ -184,7 +184,7 @@ in_rows(Table, Query, Until) ->
     try
         %% Otherwise a table that is resized meanwhile could hide rows.
         ets:safe_fixtable(Table, true),
-        try in_rows(ets:select(Table, [{'_', [], ['$_']}], ?ROWS_AT_ONCE), Query, Until, [])
+        try in_rows(ets:select(Table, [{'_', [], ['$_']}], ?ROWS_AT_ONCE), ets:info(Table, name), Query, Until, [])
         after ets:safe_fixtable(Table, false)
         end
     catch
@@ -192,11 +192,12 @@ in_rows(Table, Query, Until) ->
         error:badarg -> [too_large || ets:info(Table, size) =/= undefined]
     end.
 
-in_rows('$end_of_table', _Query, _Until, Found) ->
+in_rows('$end_of_table', _Name, _Query, _Until, Found) ->
     Found;
-in_rows({Rows, Continuation}, Query, Until, Found) ->
+in_rows({Rows, Continuation}, Name, Query, Until, Found) ->
     case relupd_sys:now_ms() < Until of
-        true -> in_rows(ets:select(Continuation), Query, Until, lists:usort(relupd_terms:find(Rows, undefined, Query) ++ Found));
+        true -> in_rows(ets:select(Continuation), Name, Query, Until,
+                        lists:usort(relupd_terms:find_in_rows(Rows, Name, Query) ++ Found));
         false -> [too_large | Found]
     end.
 

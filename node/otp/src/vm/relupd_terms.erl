@@ -1,6 +1,6 @@
 %% Searches a term for funs and for values of an outdated shape. The search runs where the term is, so nothing is copied.
 -module(relupd_terms).
--export([query/2, find/3, find_in_state/3]).
+-export([query/2, find/3, find_in_state/3, find_in_rows/3]).
 -export_type([shape/0, query/0, finding/0]).
 
 %% A search of this many terms occupies the searched process for some tens of milliseconds.
@@ -8,6 +8,7 @@
 
 -type pattern() :: {struct, module(), Keys :: [atom()]}
                  | {tuple, Tag :: atom(), Size :: pos_integer()}
+                 | {plain, Size :: pos_integer(), Tables :: [atom()]}
                  | {map, Has :: [atom()], Lacks :: atom()}.
 %% A local shape counts only in the processes of its modules.
 -type shape() :: #{id := non_neg_integer(), pattern := pattern(), modules := [module()], is_local := boolean()}.
@@ -18,6 +19,7 @@
 
 -record(query, {structs :: #{module() => {non_neg_integer(), [atom()]}},
                 tuples :: #{{atom(), pos_integer()} => shape()},
+                plain :: [shape()],
                 maps :: [shape()],
                 atoms :: #{atom() => true},
                 %% The callback module of the process that holds the term.
@@ -28,12 +30,20 @@
 query(Shapes, Atoms) ->
     #query{structs = maps:from_list([{Module, {Id, Keys}} || #{id := Id, pattern := {struct, Module, Keys}} <- Shapes]),
            tuples = maps:from_list([{{Tag, Size}, Shape} || #{pattern := {tuple, Tag, Size}} = Shape <- Shapes]),
+           plain = [Shape || #{pattern := {plain, _, _}} = Shape <- Shapes],
            maps = [Shape || #{pattern := {map, _, _}} = Shape <- Shapes],
            atoms = maps:from_keys(Atoms, true)}.
 
 -spec find(term(), Holder :: module(), query()) -> [finding()].
 find(Term, Holder, Query) ->
     maps:keys(walk([Term], [], ?BUDGET, Query#query{holder = Holder}, #{})).
+
+%% The first element of a row is its key, even if that is an atom.
+-spec find_in_rows([tuple()], Table :: atom(), query()) -> [finding()].
+find_in_rows(Rows, Table, #query{plain = Plain} = Query) ->
+    [{shape, Id} || #{id := Id, pattern := {plain, Size, Tables}} <- Plain, lists:member(Table, Tables),
+                    lists:any(fun(Row) -> tuple_size(Row) =:= Size end, Rows)]
+        ++ find(Rows, undefined, Query).
 
 %% Every other server has a record named `state`, so a whole state is only compared with its own module's records.
 -spec find_in_state(term(), Holder :: module(), query()) -> [finding()].
@@ -81,6 +91,9 @@ in_tuple(Tuple, #query{tuples = Tuples} = Query, Found) when map_size(Tuples) > 
         {ok, Shape} -> matched(Shape, Query, Found);
         error -> Found
     end;
+in_tuple(Tuple, #query{plain = [_ | _] = Plain} = Query, Found) when not is_atom(element(1, Tuple)) ->
+    Outdated = [Shape || #{pattern := {plain, Size, _}} = Shape <- Plain, Size =:= tuple_size(Tuple)],
+    lists:foldl(fun(Shape, Acc) -> matched(Shape, Query, Acc) end, Found, Outdated);
 in_tuple(_Tuple, _Query, Found) ->
     Found.
 

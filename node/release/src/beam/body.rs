@@ -16,6 +16,22 @@ const MAX_TEXT: usize = 256;
 /// How many instructions before a call may set up its arguments.
 const ARGUMENT_SETUP: usize = 6;
 
+/// Functions with these names take a module and a function, and run it once.
+const STARTERS: [&str; 9] = [
+    "apply",
+    "async",
+    "spawn",
+    "spawn_link",
+    "spawn_monitor",
+    "spawn_opt",
+    "start",
+    "start_child",
+    "start_link",
+];
+
+/// A function that mentions one of these may build a child spec.
+const OF_CHILD_SPECS: [&str; 4] = ["start", "permanent", "transient", "temporary"];
+
 pub(crate) type Keys = BTreeSet<String>;
 
 /// A function, together with its funs and comprehensions.
@@ -27,12 +43,16 @@ pub(crate) struct Body {
     pub(crate) texts: BTreeSet<String>,
     /// The functions of the same module that it calls.
     pub(crate) local_calls: BTreeSet<FunctionId>,
+    /// The modules and functions that it starts by name: in a child spec, or as the arguments of a call.
+    pub(crate) starts: BTreeSet<(String, String)>,
     /// The atom keys of each plain map that it builds, and of all its map updates together.
     pub(crate) built_maps: BTreeSet<Keys>,
     /// The atom keys that it looks up without a default.
     pub(crate) required_keys: Keys,
     /// The tags and sizes of the tuples that it matches. A record is such a tuple.
     pub(crate) tagged_tuples: BTreeSet<(String, u64)>,
+    /// The sizes of the other tuples that it matches.
+    pub(crate) tuple_sizes: BTreeSet<u64>,
     /// Whether it contains an operation that only records compile to.
     pub(crate) uses_records: bool,
     /// Whether it does no more than return its arguments in one tuple.
@@ -83,13 +103,15 @@ impl Body {
             atoms: BTreeSet::new(),
             texts: BTreeSet::new(),
             local_calls: BTreeSet::new(),
+            starts: BTreeSet::new(),
+            tuple_sizes: BTreeSet::new(),
             built_maps: BTreeSet::new(),
             required_keys: Keys::new(),
             tagged_tuples: BTreeSet::new(),
             uses_records: false,
             is_trivial: is_trivial(&code.functions[*functions.first()?]),
         };
-        let mut updated = Keys::new();
+        let (mut updated, mut triples) = (Keys::new(), Vec::new());
         for &index in functions {
             let instructions = &code.functions[index].instructions;
             for (position, instruction) in instructions.iter().enumerate() {
@@ -97,7 +119,11 @@ impl Body {
                 let argument = |register| atom_in(code, index, &instructions[..position], register);
                 operands.iter().for_each(|operand| body.mention(code, operand));
                 body.inspect(instruction.number, &operands, argument, &mut updated);
+                triples.extend(named_functions(instruction.number, &operands));
             }
+        }
+        if OF_CHILD_SPECS.iter().any(|atom| body.atoms.contains(*atom)) {
+            body.starts.extend(triples);
         }
         body.built_maps.insert(updated);
         body.built_maps.retain(|keys| !keys.is_empty() && !keys.contains("__struct__"));
@@ -162,6 +188,14 @@ impl Body {
             (opcode::IS_TAGGED_TUPLE, [_, _, Resolved::Other(size), Resolved::Atom(tag)]) => {
                 self.tagged_tuples.extend(size.number().map(|size| ((*tag).to_owned(), size)));
             }
+            (opcode::TEST_ARITY, [_, _, Resolved::Other(size)]) => self.tuple_sizes.extend(size.number()),
+            (opcode::SELECT_TUPLE_ARITY, [_, _, _, pairs @ ..]) => {
+                self.tuple_sizes.extend(
+                    pairs
+                        .iter()
+                        .filter_map(|one| if let Resolved::Other(size) = one { size.number() } else { None }),
+                );
+            }
             (opcode::BADRECORD, _) => self.uses_records = true,
             (_, [_, Resolved::Import(module, name, arity), rest @ ..]) => match (*module, *name, arity, rest)
             {
@@ -171,11 +205,29 @@ impl Body {
                 ("maps", "get", 2, _) | ("maps", "update", 3, _) => self.required_keys.extend(argument(0)),
                 ("Elixir.Map", "fetch!" | "update!", _, _) => self.required_keys.extend(argument(1)),
                 ("maps", "put", 3, _) => updated.extend(argument(0)),
+                (_, name, 3.., _) if STARTERS.contains(&name) => {
+                    self.starts.extend((0..2).filter_map(|first| argument(first).zip(argument(first + 1))));
+                }
                 _ => {}
             },
             _ => {}
         }
     }
+}
+
+/// The first two elements of each tuple `{Module, Function, Arguments}` that an instruction builds or holds.
+fn named_functions(number: u8, operands: &[Resolved<'_>]) -> Vec<(String, String)> {
+    if let (opcode::PUT_TUPLE2, [.., Resolved::Atom(module), Resolved::Atom(name), _]) = (number, operands) {
+        return vec![((*module).to_owned(), (*name).to_owned())];
+    }
+    let literals = operands
+        .iter()
+        .filter_map(|one| if let Resolved::Literal(literal) = one { literal.term() } else { None });
+    let named = |part: &Term| match part.as_tuple()? {
+        [Term::Atom(module), Term::Atom(name), _] => Some((module.clone(), name.clone())),
+        _ => None,
+    };
+    literals.flat_map(Term::parts).filter_map(named).collect()
 }
 
 fn is_trivial(function: &FunctionCode<'_>) -> bool {

@@ -22,6 +22,8 @@ pub(super) mod opcode {
     pub(crate) const CALLS: [u8; 3] = [4, 5, 6];
     /// `wait` and `wait_timeout`, which a `receive` compiles to.
     pub(crate) const WAITS: [u8; 2] = [25, 26];
+    pub(crate) const TEST_ARITY: u8 = 58;
+    pub(crate) const SELECT_TUPLE_ARITY: u8 = 60;
     pub(crate) const MOVE: u8 = 64;
     pub(crate) const BS_MATCH_STRING: u8 = 132;
     pub(crate) const ON_LOAD: u8 = 149;

@@ -14,6 +14,8 @@ pub struct Interface {
     /// The atoms of a module and a function, and an arity.
     imports: Vec<[u32; 3]>,
     thunks: Vec<FunctionId>,
+    /// The modules of the tuples `{Module, Function, Arguments}` in its literals, among other atoms.
+    in_literals: BTreeSet<String>,
     /// The atom of a function, its arity and its label.
     exports: Vec<[u32; 3]>,
     atoms: Vec<String>,
@@ -27,6 +29,7 @@ impl Interface {
             behaviours: behaviours(chunks),
             imports: triples(chunks, b"ImpT").collect(),
             thunks: thunks(&literals).collect(),
+            in_literals: external::tags_of_triples(&literals).collect(),
             exports: triples(chunks, b"ExpT").collect(),
             atoms,
         })
@@ -67,6 +70,11 @@ impl Interface {
     /// Whether its instructions contain this atom. Literals are not searched.
     pub(crate) fn mentions(&self, name: &str) -> bool {
         self.atoms.iter().any(|atom| atom == name)
+    }
+
+    /// Whether it may start a function of this module by name.
+    pub(crate) fn may_start(&self, module: &str) -> bool {
+        self.in_literals.contains(module) || self.mentions(module)
     }
 
     #[must_use]

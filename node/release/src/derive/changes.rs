@@ -1,21 +1,18 @@
 //! What the files of two releases show about a hot upgrade in one direction.
 
-use super::environment::Environment;
+use super::environment::{Environment, PrivateFile};
 use super::graph::Graph;
 use super::modules::{self, ChangedModule, Conversion};
 use super::program::Program;
 use super::shapes::{Shape, ShapeChange, Shapes};
 use super::startup::{Startup, StartupChange};
-use super::written::{Omissions, converted_by};
+use super::written::{Omissions, converted_by, left_unstarted};
 use crate::beam::{FunctionId, source_name};
 use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
 use crate::relup::RelupScript;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Phoenix maps each asset to its digested name in this file, and reads it when an endpoint starts.
-const ASSET_MANIFEST: &str = "cache_manifest.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -97,13 +94,15 @@ impl Changes {
             changes.add_conversion(if is_downgrade { from } else { to }, module, is_downgrade)?;
         }
         let mut graph = Graph::of(from)?;
-        let startup = Startup::compare(from, &mut graph, &derived, &environment.files, &changes.conversions)?;
+        let analyzed = [&derived[..], &left_unstarted(appups.script, &written)].concat();
+        let startup =
+            Startup::compare(from, &mut graph, &analyzed, &environment.files, &changes.conversions)?;
         changes.startup.extend(startup.changes);
         changes.remounts = startup.remounts;
         changes.conversions.extend(converted_by(appups.script, [from, to], &written, is_downgrade)?);
         changes.add_shapes(Shapes::compare([from, to], &modules, true)?, &graph);
         changes.add_system_loops(from, &graph)?;
-        changes.has_new_assets = environment.files.iter().any(|file| file.path.ends_with(ASSET_MANIFEST));
+        changes.has_new_assets = environment.files.iter().any(PrivateFile::lists_assets);
         let with_files = environment.files.iter().map(|file| &file.application.name);
         let touched: BTreeSet<_> =
             derived.iter().filter_map(|one| one.application.as_ref()).chain(with_files).collect();

@@ -5,6 +5,7 @@ use crate::beam::{Beam, source_name};
 use crate::diff::side::same;
 use crate::diff::{ChangeKind, compare_parameters};
 use crate::elf::is_elf;
+use crate::ids::Digest;
 use crate::info::{ReleaseError, elixir_providers};
 use crate::manifest::{EntryKind, ManifestEntry};
 use crate::noise::Noise;
@@ -24,6 +25,13 @@ pub(super) struct PrivateFile {
     pub(super) application: Application,
     /// Relative to `priv`.
     pub(super) path: String,
+}
+
+impl PrivateFile {
+    /// Phoenix maps each asset to its digested name in this file, and reads it when an endpoint starts.
+    pub(super) fn lists_assets(&self) -> bool {
+        self.path.ends_with("cache_manifest.json")
+    }
 }
 
 #[derive(Default)]
@@ -60,6 +68,11 @@ impl Environment {
                 [_, None] => found.restart.push(format!("application {name} was removed")),
             }
         }
+        let (before, after) = (start_types(from)?, start_types(to)?);
+        let differing = before.iter().filter(|(name, old)| after.get(*name).is_some_and(|new| new != *old));
+        found
+            .restart
+            .extend(differing.map(|(name, _)| format!("the start type of application {name} changed")));
         found
             .restart
             .extend(changed_configuration(from, to)?.iter().map(|what| format!("configuration {what}")));
@@ -72,9 +85,6 @@ impl Environment {
         (to, after): (&Program<'_, '_>, &Application),
     ) -> Result<(), ReleaseError> {
         let name = &after.name;
-        if from.info.permanent.contains(name) != to.info.permanent.contains(name) {
-            self.restart.push(format!("the start type of application {name} changed"));
-        }
         if is_platform(name.as_str()) && before.version != after.version {
             self.restart.push(format!("{name} changes from {} to {}", before.version, after.version));
             return Ok(());
@@ -113,6 +123,19 @@ impl Environment {
         self.restart.extend(keys.iter().map(|key| format!("configuration {key} in {name}.app")));
         Ok(())
     }
+}
+
+fn start_types(program: &Program<'_, '_>) -> Result<BTreeMap<String, String>, ReleaseError> {
+    let rel = consult_one(&program.file(&program.manifest.rel_path())?.unwrap_or_default());
+    let applications =
+        rel.iter().filter_map(|rel| rel.as_tuple()?.get(3)?.as_list()).flatten().filter_map(Term::as_tuple);
+    let start_type = |parts: &[Term]| {
+        Some((
+            parts.first()?.as_atom()?.to_owned(),
+            parts.get(2).and_then(Term::as_atom).unwrap_or("permanent").to_owned(),
+        ))
+    };
+    Ok(applications.filter_map(start_type).collect())
 }
 
 /// The properties in an application's `.app` file.
@@ -177,7 +200,38 @@ pub(super) fn changed_configuration(
             changed.push(format!("{name} changed"));
         }
     }
+    let (before, after) = (named_files(from)?, named_files(to)?);
+    let differing = before.iter().filter(|(name, old)| after.get(*name).is_some_and(|new| new != *old));
+    changed.extend(differing.map(|(name, _)| format!("{name} changed")));
     Ok(changed)
+}
+
+/// The other files that the configuration names, with their digests. An include or a provider reads them at boot.
+fn named_files<'p>(program: &Program<'p, '_>) -> Result<BTreeMap<&'p str, BTreeSet<Digest>>, ReleaseError> {
+    let own = || READ_AT_BOOT.into_iter().chain([("sys.config", '%')]);
+    let mut lines = Vec::new();
+    for (name, comment) in own() {
+        lines.extend(significant(program.own_file(name)?, comment));
+    }
+    let words = BTreeSet::from_iter(
+        lines.iter().flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && !"._-".contains(c))),
+    );
+    let mut files = BTreeMap::<_, BTreeSet<_>>::new();
+    for entry in program.manifest.entries() {
+        let (name, path) = (entry.path.file_name(), entry.path.as_str());
+        // OTP adds the extension to the name of an included file.
+        let is_named =
+            name.contains('.') && (words.contains(name) || words.contains(name.trim_end_matches(".config")));
+        let is_compared =
+            own().any(|(own, _)| own == name) || path.contains("/ebin/") || path.contains("/priv/static/");
+        if let EntryKind::File { digest, .. } = entry.kind
+            && is_named
+            && !is_compared
+        {
+            files.entry(name).or_default().insert(digest);
+        }
+    }
+    Ok(files)
 }
 
 fn included_files(configuration: &Term) -> Vec<String> {

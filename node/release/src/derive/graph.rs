@@ -73,6 +73,8 @@ pub(super) struct Graph<'g, 'p, 'r> {
     importers: BySymbol<&'p str>,
     /// Filled module by module, because most modules never reach a changed function.
     callers: BySymbol<Symbol>,
+    /// By module: those that may start one of its functions by name.
+    namers: FxHashMap<String, Vec<&'p str>>,
     /// The modules in `callers`.
     decoded: FxHashMap<String, Rc<Calls>>,
 }
@@ -103,6 +105,7 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
             runtime_configuration: String::from_utf8_lossy(&runtime_configuration).into_owned(),
             importers,
             callers: BySymbol::default(),
+            namers: FxHashMap::default(),
             decoded: FxHashMap::default(),
         })
     }
@@ -128,7 +131,14 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
                 found.entries.push(symbol);
                 continue;
             }
-            let callers = self.used_callers(symbol)?;
+            let mut callers = self.used_callers(symbol)?;
+            if callers.is_empty() && self.exporter(&function).is_some() {
+                if self.starts_a_supervisor(&function.module, symbol)? {
+                    found.roots.insert(function, (symbol, Root::Supervisor));
+                    continue;
+                }
+                callers = self.starters(&function)?;
+            }
             if (callers.is_empty() || function.name.starts_with("handle_"))
                 && self.exporter(&function).is_some()
             {
@@ -140,6 +150,37 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
             }
         }
         Ok(found)
+    }
+
+    /// The functions that start this one by name. Few modules can, so only those are decoded.
+    fn starters(
+        &mut self,
+        FunctionId { module, name, .. }: &FunctionId,
+    ) -> Result<Vec<Symbol>, ReleaseError> {
+        let (interfaces, mut starters) = (&self.interfaces, Vec::new());
+        let namers = self.namers.entry(module.clone()).or_insert_with(|| {
+            interfaces
+                .iter()
+                .filter(|(_, interface)| interface.may_start(module))
+                .map(|(namer, _)| *namer)
+                .collect()
+        });
+        for namer in namers {
+            for (function, body) in &self.program.bodies(namer)?.functions {
+                if body.starts.iter().any(|started| (&started.0, &started.1) == (module, name)) {
+                    starters.push(self.program.files.symbols.borrow_mut().of_id(function));
+                }
+            }
+        }
+        Ok(starters)
+    }
+
+    fn starts_a_supervisor(&mut self, module: &str, function: Symbol) -> Result<bool, ReleaseError> {
+        let (calls, symbols) = (self.decode(module)?, self.program.files.symbols.borrow());
+        let is_it = |callee: FunctionId| {
+            callee.name == "start_link" && ["supervisor", "Elixir.Supervisor"].contains(&&*callee.module)
+        };
+        Ok(calls.of_function(function).any(|callee| is_it(symbols.id(callee))))
     }
 
     /// The other arities that Elixir generates for default arguments are often unused.
@@ -249,6 +290,15 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
             // Such a supervisor names a template for children, and starts none.
             let body =
                 bodies.functions.get(&function).filter(|body| !body.atoms.contains("simple_one_for_one"));
+            for (other, name) in body.iter().flat_map(|body| &body.starts) {
+                let Some(interface) =
+                    self.interfaces.get(other.as_str()).filter(|one| !one.is_lasting_server())
+                else {
+                    continue;
+                };
+                next.extend(interface.exported().filter(|one| one.name == *name));
+                started.insert(other.clone());
+            }
             let named = body
                 .into_iter()
                 .flat_map(|body| &body.atoms)

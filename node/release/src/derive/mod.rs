@@ -25,4 +25,4 @@ pub use relup::{Appups, DerivedRelup, Direction, Upgrade};
 pub use shapes::{Shape, ShapeChange};
 pub use startup::StartupChange;
 pub use verdict::{HotUpgrade, Policy, Verdict, unconverted_state};
-pub use written::Omissions;
+pub use written::{Omissions, missed_until_boot};

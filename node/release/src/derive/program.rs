@@ -127,7 +127,7 @@ impl<'p, 'r> Program<'p, 'r> {
         let own = info.applications.iter().filter(|one| !is_platform(one.name.as_str()));
         let libraries = own.map(|one| (format!("lib/{one}/ebin/"), Some(one.name.clone())));
         // Consolidated protocols come first in the code path, so they replace the modules of the same name.
-        let protocols = (format!("releases/{}/consolidated/", info.version), None);
+        let protocols = (manifest.own_path("consolidated/"), None);
         let mut modules = BTreeMap::new();
         for (directory, application) in libraries.chain([protocols]) {
             for (name, entry) in manifest.below(&directory) {
@@ -155,7 +155,7 @@ impl<'p, 'r> Program<'p, 'r> {
 
     /// A file in the release's own directory, `releases/VSN`.
     pub(super) fn own_file(&self, name: &str) -> Result<Option<Vec<u8>>, ReleaseError> {
-        self.file(&format!("releases/{}/{name}", self.info.version))
+        self.file(&self.manifest.own_path(name))
     }
 
     pub(super) fn interface(&self, module: &str) -> Result<Option<Rc<Interface>>, ReleaseError> {

@@ -5,7 +5,7 @@ use super::program::Program;
 use crate::beam::{Bodies, Body, Keys, Records, is_elixir, source_name};
 use crate::info::ReleaseError;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Tuples with these tags are results and messages, not records.
 const COMMON_TAGS: [&str; 12] =
@@ -18,6 +18,8 @@ pub enum Shape {
     Struct { module: String, keys: BTreeSet<String> },
     /// Tuples with this tag and size.
     Tuple { tag: String, size: u64 },
+    /// Tuples of this size without a tag, and the rows of this size in tables with these names.
+    Plain { size: u64, tables: BTreeSet<String> },
     /// Plain maps that have all of these keys, but not the one that is required now.
     Map { has: BTreeSet<String>, lacks: String },
 }
@@ -27,7 +29,7 @@ pub struct ShapeChange {
     pub shape: Shape,
     /// For example, `struct Shop.Cart gained :adds`.
     pub description: String,
-    /// The changed modules that define or build it.
+    /// The changed modules that define, build or require it.
     pub modules: BTreeSet<String>,
     /// Whether it is so common that it only counts in the processes of these modules.
     pub is_local: bool,
@@ -62,6 +64,7 @@ impl Shapes {
                 shapes.compare_records(module.name, before, after);
             }
             shapes.compare_tuples(module);
+            shapes.compare_plain_tuples(module);
             if is_erlang && records.is_none() && guesses {
                 shapes.suspect_records(module);
             }
@@ -128,6 +131,24 @@ impl Shapes {
         }
     }
 
+    /// Such tuples are everywhere, so they only count in the module's own processes, and in the tables that it names.
+    fn compare_plain_tuples(&mut self, module: &ChangedModule<'_>) {
+        for function in module.changed_functions() {
+            let (before, Some(after)) =
+                (&module.before.functions[function], module.after.functions.get(function))
+            else {
+                continue;
+            };
+            let Some(new) = after.tuple_sizes.difference(&before.tuple_sizes).next() else { continue };
+            for &size in before.tuple_sizes.difference(&after.tuple_sizes) {
+                let tables =
+                    module.before.functions.values().flat_map(|body| body.atoms.iter().cloned()).collect();
+                let description = format!("{function} matches tuples of {new} elements instead of {size}");
+                self.add(module.name, Shape::Plain { size, tables }, description, [true, false]);
+            }
+        }
+    }
+
     /// Code that only matches a record looks like code that matches any other tagged tuple.
     fn suspect_records(&mut self, module: &ChangedModule<'_>) {
         if module.before.functions.values().any(|body| body.uses_records) {
@@ -142,23 +163,24 @@ impl Shapes {
     /// A map has no declaration. Its shape has changed if a function now adds a key to it, and the new code looks that key
     /// up without a default.
     fn compare_maps(&mut self, modules: &[ChangedModule<'_>]) {
-        let bodies = modules.iter().flat_map(|module| module.after.functions.values());
-        let required: BTreeSet<&String> = bodies.flat_map(|body| &body.required_keys).collect();
+        let mut required = BTreeMap::<&String, BTreeSet<&str>>::new();
+        for module in modules {
+            for key in module.after.functions.values().flat_map(|body| &body.required_keys) {
+                required.entry(key).or_default().insert(module.name);
+            }
+        }
         for module in modules {
             for function in module.changed_functions() {
                 let Some(after) = module.after.functions.get(function) else { continue };
                 for (has, lacks) in extended_maps(&module.before.functions[function], after) {
-                    if required.contains(lacks) {
-                        let sigil = if is_elixir(module.name) { ":" } else { "" };
-                        let description =
-                            format!("the map built by {function} gained the required key {sigil}{lacks}");
-                        let is_local = has.len() < 3;
-                        self.add(
-                            module.name,
-                            Shape::Map { has, lacks: lacks.clone() },
-                            description,
-                            [is_local, true],
-                        );
+                    let Some(readers) = required.get(lacks) else { continue };
+                    let sigil = if is_elixir(module.name) { ":" } else { "" };
+                    let description =
+                        format!("the map built by {function} gained the required key {sigil}{lacks}");
+                    let (is_local, shape) = (has.len() < 3, Shape::Map { has, lacks: lacks.clone() });
+                    // A small map only counts in the processes of these modules.
+                    for holder in readers.iter().filter(|_| is_local).chain([&module.name]) {
+                        self.add(holder, shape.clone(), description.clone(), [is_local, true]);
                     }
                 }
             }

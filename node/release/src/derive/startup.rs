@@ -100,7 +100,7 @@ fn describe(what: &str, cause: &FunctionId, function: &FunctionId, root: Root) -
     }
 }
 
-/// The functions that may read a changed file: those that name it or, if none does, those that look up `priv`.
+/// The functions that may read a changed file: those that name it, and those that look up `priv` for others.
 fn readers(
     program: &Program<'_, '_>,
     graph: &Graph<'_, '_, '_>,
@@ -122,9 +122,13 @@ fn readers(
         }
         for PrivateFile { path, .. } in files.iter().filter(|file| file.application.name == *application) {
             let is_suspect = !NOT_READ_AT_START.iter().any(|directory| path.starts_with(directory));
-            let readers = named_by.get(file_name(path)).or(is_suspect.then_some(&looks_up));
+            let namers = named_by.get(file_name(path));
+            // A function that does not look the directory up may have been given one that was looked up at start.
+            let is_found_anew =
+                namers.is_some_and(|namers| namers.iter().all(|namer| looks_up.contains(namer)));
+            let readers = namers.into_iter().chain((is_suspect && !is_found_anew).then_some(&looks_up));
             let what = format!("priv/{path} of {application} changed");
-            found.extend(readers.into_iter().flatten().map(|reader| (reader.clone(), what.clone())));
+            found.extend(readers.flatten().map(|reader| (reader.clone(), what.clone())));
         }
     }
     Ok(found)

@@ -1,9 +1,11 @@
 //! Checks the instructions of hand-written appups against what actually changed.
 
-use super::environment::changed_configuration;
+use super::environment::{Environment, PrivateFile, changed_configuration};
+use super::graph::Graph;
 use super::modules::{self, ChangedModule};
 use super::program::{Files, Program, ReadEntry, Release};
 use super::shapes::{ShapeChange, Shapes};
+use super::startup::Startup;
 use crate::beam::source_name;
 use crate::info::ReleaseError;
 use crate::relup::{CodeChange, RelupScript};
@@ -81,4 +83,39 @@ pub(super) fn converted_by(
         }
     }
     Ok(converted)
+}
+
+/// The modules whose start-up code the script certainly does not run again. What a script applies is unknown.
+pub(super) fn left_unstarted<'m, 'p>(
+    script: &RelupScript,
+    modules: &[&'m ChangedModule<'p>],
+) -> Vec<&'m ChangedModule<'p>> {
+    let is_only_loaded =
+        |module: &&ChangedModule<'_>| script.converted_modules().all(|(name, _)| name != module.name);
+    let may_do_anything = !script.applied_functions().is_empty();
+    modules.iter().copied().filter(|module| !may_do_anything && is_only_loaded(module)).collect()
+}
+
+/// The changes to what every boot runs or reads that the script leaves until the next one. Needs all modules.
+pub fn missed_until_boot(
+    [from, to]: [Release<'_>; 2],
+    script: &RelupScript,
+    read: ReadEntry<'_>,
+) -> Result<Vec<String>, ReleaseError> {
+    if !script.applied_functions().is_empty() {
+        return Ok(Vec::new());
+    }
+    let files = Files::new(read);
+    let (from, to) = (&Program::open(from, &files)?, &Program::open(to, &files)?);
+    let (modules, private) = (modules::changed(from, to)?, Environment::compare(from, to)?.files);
+    let loaded = left_unstarted(script, &Vec::from_iter(&modules));
+    let updated = script.converted_modules().map(|(name, _)| name.to_owned()).collect();
+    let startup = Startup::compare(from, &mut Graph::of(from)?, &loaded, &private, &updated)?;
+    let missed =
+        startup.changes.into_iter().filter(|change| change.runs_at_boot && !updated.contains(&change.module));
+    let assets = private
+        .iter()
+        .any(PrivateFile::lists_assets)
+        .then(|| "the asset manifest changed, and it is only read at start".to_owned());
+    Ok(Vec::from_iter(BTreeSet::from_iter(missed.map(|change| change.description).chain(assets))))
 }

@@ -55,9 +55,9 @@ impl<'m, R: FnMut(&ManifestEntry) -> io::Result<Vec<u8>>> Side<'m, R> {
     pub fn open(manifest: &'m Manifest, mut read: R) -> Result<Self, ReleaseError> {
         let info = ReleaseInfo::extract(manifest, &mut read)?;
         let relup = relup(manifest, &mut read)?;
-        let path = format!("releases/{}/sys.config", manifest.version());
+        let path = manifest.own_path("sys.config");
         let bytes = content(manifest, &path, &mut read)?;
-        let is_completed = manifest.entry(&format!("releases/{}/{TEMPLATE}", manifest.version())).is_some();
+        let is_completed = manifest.entry(&manifest.own_path(TEMPLATE)).is_some();
         let configuration = match bytes {
             Some(bytes) => crate::terms::consult_one(&bytes).ok(),
             None => (!is_completed).then(|| Term::List(Vec::new())),
@@ -71,7 +71,7 @@ impl<'m, R: FnMut(&ManifestEntry) -> io::Result<Vec<u8>>> Side<'m, R> {
 
     /// A file in the release's own directory, `releases/VSN`.
     pub(crate) fn own_file(&self, name: &str) -> Option<&'m ManifestEntry> {
-        self.manifest.entry(&format!("releases/{}/{name}", self.info.version))
+        self.manifest.entry(&self.manifest.own_path(name))
     }
 
     pub(crate) fn beam(&mut self, entry: &ManifestEntry) -> Result<Option<Beam>, ReleaseError> {

@@ -130,7 +130,7 @@ where
 }
 
 fn consolidated<'m, R>(side: &Side<'m, R>) -> BTreeMap<String, &'m ManifestEntry> {
-    let directory = format!("releases/{}/consolidated/", side.manifest.version());
+    let directory = side.manifest.own_path("consolidated/");
     let below =
         |entry: &'m ManifestEntry| Some((entry.path.as_str().strip_prefix(&directory)?.to_owned(), entry));
     side.manifest.entries().iter().filter_map(below).collect()

@@ -14,6 +14,8 @@
 //! A [`Manifest`] is always valid: its paths are unique and stay within the release, no entry is under a
 //! file or a link, and sizes are limited.
 
+mod delta;
+mod label;
 mod path;
 
 pub use path::{InvalidLinkTarget, InvalidMemberPath, LinkTarget, MemberPath};
@@ -125,10 +127,15 @@ impl Manifest {
         Digest::of(&self.to_bytes())
     }
 
-    /// `releases/VSN/NAME.rel`.
+    /// The path of a file in the release's own directory, `releases/VSN`.
+    #[must_use]
+    pub fn own_path(&self, file: &str) -> String {
+        format!("releases/{}/{file}", self.built_as())
+    }
+
     #[must_use]
     pub fn rel_path(&self) -> String {
-        format!("releases/{}/{}.rel", self.version, self.name)
+        self.own_path(&format!("{}.rel", self.name))
     }
 }
 
@@ -183,6 +190,10 @@ impl Manifest {
     /// The canonical encoding.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
+        self.to_text().into_bytes()
+    }
+
+    fn to_text(&self) -> String {
         let mut text = format!("{FORMAT}\nname {}\nversion {}\n", self.name, self.version);
         for entry in &self.entries {
             let path = &entry.path;
@@ -195,7 +206,7 @@ impl Manifest {
                 EntryKind::Directory => writeln!(text, "directory {path}"),
             };
         }
-        text.into_bytes()
+        text
     }
 
     /// Parses a manifest from an untrusted source. Accepts only the canonical encoding of a valid manifest.

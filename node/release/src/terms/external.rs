@@ -65,6 +65,15 @@ pub(crate) fn decode_fun(rest: &[u8]) -> Option<Term> {
     is_atom.then(|| Reader { rest, budget: 3 }.fun(0).ok())?
 }
 
+/// The atoms that begin tuples of three elements in encoded terms, found without decoding anything else.
+pub(crate) fn tags_of_triples(encoded: &[u8]) -> impl Iterator<Item = String> {
+    let starts =
+        encoded.windows(3).enumerate().filter(|(_, bytes)| matches!(bytes, [104, 3, 100 | 115 | 118 | 119]));
+    starts.filter_map(|(at, _)| {
+        Some(Reader { rest: &encoded[at + 2..], budget: 1 }.term(0).ok()?.as_atom()?.to_owned())
+    })
+}
+
 struct Reader<'b> {
     rest: &'b [u8],
     /// How many more terms may follow.

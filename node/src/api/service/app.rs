@@ -1,26 +1,19 @@
-//! Apps, and plans for their upgrades.
+//! Apps and their secrets.
 
 use super::inquiries::{self, LogsWanted, nodes_of, send_logs};
 use crate::api::context::{Answers, ApiContext, Follower, peer};
-use crate::api::error::{internal, invalid, refused};
+use crate::api::error::{internal, invalid, not_found};
 use crate::api::{resolve, view};
 use crate::cluster::{Sealed, SecretKeeper};
-use crate::preflight::{PreflightAnswer, ask_plan, emulator_restarts};
 use relupd_core::format::Change;
-use relupd_core::ids::{AppName, NodeId};
-use relupd_core::rollout::plan::{self, Goal};
-use relupd_core::spec::{self, AppSpec};
-use relupd_core::state::ClusterState;
+use relupd_core::ids::AppName;
+use relupd_core::spec::{self};
 use relupd_core::state::actor::Actor;
-use relupd_core::state::app::{App, Removal};
-use relupd_core::state::command::{Applied, Command};
+use relupd_core::state::app::Removal;
+use relupd_core::state::command::Command;
 use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::release::RevisionId;
-use relupd_core::state::rollout::Plan;
 use relupd_proto::api::v1;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 pub(crate) struct AppApi(pub(crate) ApiContext);
@@ -216,14 +209,18 @@ impl v1::app_service_server::AppService for AppApi {
         spec::check_secret(&name, &value).map_err(|error| invalid(error.to_string()))?;
         let member = self.0.member()?;
         let state = self.0.fresh_state().await?;
-        let record = state.app(&app).map_err(|rejection| self.0.status(rejection))?;
-        let newest =
-            record.spec.secrets.get(&name).and_then(|version| record.secrets.get(&name)?.get(version));
+        if !state.format.has(Change::Deploys) && !state.apps.contains_key(&app) {
+            return Err(not_found(format!(
+                "app {app} not found; hint: apply its spec first, or run `relupctl cluster raise-format` to set secrets before that"
+            )));
+        }
+        let version = state.secret_versions(&app).remove(&name);
+        let newest = version.and_then(|version| state.secrets(&app)?.get(&name)?.get(&version));
         if newest.is_some_and(|newest| member.secrets.open(newest).is_ok_and(|known| known == value)) {
             let secret = Some(self.secret(&app, &name)?);
             return Ok(Response::new(v1::SetSecretResponse { secret, unchanged: true }));
         }
-        let keepers = state.keepers(record, &member.cluster.raft_status().membership.voters);
+        let keepers = state.keepers(&app, &member.cluster.raft_status().membership.voters);
         let sealed = SecretKeeper::seal(&state, &value, &keepers);
         let Sealed { value, keys } = sealed.map_err(|error| internal(error.to_string()))?;
         self.0
@@ -239,7 +236,11 @@ impl v1::app_service_server::AppService for AppApi {
     ) -> Result<Response<v1::ListSecretsResponse>, Status> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.fresh_state().await?;
-        let secrets = view::secrets::secrets(resolve::app(&state, &request.into_inner().app)?);
+        let name = request.into_inner().app;
+        let secrets = match name.parse().ok().and_then(|app| view::secrets::secrets(&state, &app)) {
+            Some(secrets) => secrets,
+            None => resolve::app(&state, &name).map(|_| Vec::new())?,
+        };
         Ok(Response::new(v1::ListSecretsResponse { secrets }))
     }
 
@@ -257,126 +258,7 @@ impl v1::app_service_server::AppService for AppApi {
 impl AppApi {
     fn secret(&self, app: &AppName, name: &str) -> Result<v1::Secret, Status> {
         let state = self.0.local_state()?;
-        let secrets = view::secrets::secrets(resolve::app(&state, app.as_str())?);
+        let secrets = view::secrets::secrets(&state, app).unwrap_or_default();
         secrets.into_iter().find(|secret| secret.name == name).ok_or_else(|| internal("secret not found"))
     }
-}
-
-pub(crate) struct PlanApi(pub(crate) ApiContext);
-
-impl PlanApi {
-    /// Runs the preflight checks on every node of a plan. Empty if this node was removed from the cluster.
-    async fn preflight(&self, plan: &Plan) -> BTreeMap<NodeId, PreflightAnswer> {
-        let Ok(member) = self.0.member() else { return BTreeMap::new() };
-        ask_plan(&member.cluster, &member.releases, Arc::clone(&member.preflight_peers), plan).await
-    }
-
-    async fn view(
-        &self,
-        state: &ClusterState,
-        plan: &Plan,
-        answers: &BTreeMap<NodeId, PreflightAnswer>,
-    ) -> v1::Plan {
-        let restarts = match self.0.member() {
-            Ok(member) => emulator_restarts(&member.releases, plan).await,
-            Err(_) => BTreeSet::new(),
-        };
-        view::rollout::plan(state, plan, answers, &restarts)
-    }
-
-    /// Rejects a release that lacks a program that one of the app's tasks runs.
-    async fn refuse_missing_programs(&self, spec: &AppSpec, to: &RevisionId) -> Result<(), Status> {
-        let member = self.0.member()?;
-        for task in &spec.programs.tasks {
-            let Some(program) = task.run.first() else { continue };
-            let has_it = member.releases.has_program(&to.release(), program).await;
-            if !has_it.map_err(|error| self.0.status(error))? {
-                return Err(refused(format!(
-                    "release {} has no executable {program:?} for task {} of app {}; hint: fix `run` in the spec, \
-                     or add the program to the release",
-                    to.version, task.name, spec.name
-                )));
-            }
-        }
-        Ok(())
-    }
-}
-
-#[tonic::async_trait]
-impl v1::plan_service_server::PlanService for PlanApi {
-    async fn create_plan(
-        &self,
-        request: Request<v1::CreatePlanRequest>,
-    ) -> Result<Response<v1::CreatePlanResponse>, Status> {
-        let actor = self.0.admit(&request, Role::Operator)?;
-        let request = request.into_inner();
-        let app = resolve::parse(&request.app)?;
-        inquiries::await_variables(&self.0, &app).await;
-        let state = self.0.fresh_state().await?;
-        let draft = plan::draft(&state, &app, &goal(&state, &request)?);
-        let draft = draft.map_err(|rejection| self.0.status(rejection))?;
-        if draft.runs_tasks {
-            self.refuse_missing_programs(
-                &state.app(&app).map_err(|rejection| self.0.status(rejection))?.spec,
-                &draft.to,
-            )
-            .await?;
-        }
-        let command = draft.into_command();
-        let Applied::Plan(id) = self.0.propose(actor, command).await? else {
-            return Err(internal("the plan was saved, but the cluster did not return its id"));
-        };
-        let state = self.0.local_state()?;
-        let plan = resolve::plan(&state, &id.to_string())?;
-        let answers = if request.unchecked { BTreeMap::new() } else { self.preflight(plan).await };
-        Ok(Response::new(v1::CreatePlanResponse { plan: Some(self.view(&state, plan, &answers).await) }))
-    }
-
-    async fn get_plan(
-        &self,
-        request: Request<v1::GetPlanRequest>,
-    ) -> Result<Response<v1::GetPlanResponse>, Status> {
-        let asks = !request.get_ref().ask.is_empty();
-        self.0.admit(&request, if asks { Role::Operator } else { Role::Viewer })?;
-        let request = request.into_inner();
-        let state = self.0.fresh_state().await?;
-        let plan = resolve::plan(&state, &request.id)?;
-        let is_current = state.apps.get(&plan.app).is_some_and(|app| app.basis == plan.basis);
-        let answers = if asks && is_current {
-            let steps = plan.steps.iter().filter(|step| request.ask.contains(&step.node.to_string()));
-            let asked = Plan { steps: steps.cloned().collect(), ..plan.clone() };
-            self.preflight(&asked).await
-        } else {
-            BTreeMap::new()
-        };
-        let shown = self.view(&state, plan, &answers).await;
-        Ok(Response::new(v1::GetPlanResponse { plan: Some(shown) }))
-    }
-}
-
-fn goal(state: &ClusterState, request: &v1::CreatePlanRequest) -> Result<Goal, Status> {
-    Ok(match request.goal() {
-        v1::PlanGoal::Unspecified | v1::PlanGoal::Version => Goal::Version(resolve::parse(&request.version)?),
-        v1::PlanGoal::Settings => Goal::Settings,
-        v1::PlanGoal::Restart if request.node.is_empty() => Goal::Restart { only: None },
-        v1::PlanGoal::Restart => {
-            let app = resolve::app(state, &request.app)?;
-            Goal::Restart { only: Some(node_of(state, app, &request.node)?) }
-        }
-        v1::PlanGoal::Earlier => Goal::Earlier,
-        v1::PlanGoal::Adopt => Goal::Adopt,
-    })
-}
-
-/// A node that has the app installed.
-fn node_of(state: &ClusterState, app: &App, text: &str) -> Result<NodeId, Status> {
-    let node = resolve::node(state, text)?;
-    if app.instances.get(&node.id).is_some_and(|instance| !instance.is_empty()) {
-        return Ok(node.id);
-    }
-    let name = app.name();
-    Err(refused(format!(
-        "app {name} is not installed on {}; hint: see `relupctl app show {name}`",
-        node.name
-    )))
 }

@@ -6,6 +6,8 @@ mod console;
 mod event;
 mod inquiries;
 mod node;
+mod plan;
+mod quarantine;
 mod release;
 mod rollout;
 mod verdicts;
@@ -44,9 +46,9 @@ pub(crate) fn routes(context: &ApiContext) -> Routes {
         .add_service(OperatorServiceServer::new(cluster::OperatorApi(context.clone())))
         .add_service(releases.max_decoding_message_size(MAX_MANIFEST_MESSAGE))
         .add_service(AppServiceServer::new(app::AppApi(context.clone())))
-        .add_service(PlanServiceServer::new(app::PlanApi(context.clone())))
+        .add_service(PlanServiceServer::new(plan::PlanApi(context.clone())))
         .add_service(RolloutServiceServer::new(rollout::RolloutApi(context.clone())))
-        .add_service(QuarantineServiceServer::new(release::QuarantineApi(context.clone())))
+        .add_service(QuarantineServiceServer::new(quarantine::QuarantineApi(context.clone())))
         .add_service(EventServiceServer::new(event::EventApi(context.clone())))
         .add_service(UpgradeServiceServer::new(node::UpgradeApi(context.clone())))
         .add_service(AuditServiceServer::new(inquiries::AuditApi(context.clone())))

@@ -1,9 +1,10 @@
-//! Releases (the catalog, the three steps of a push, relups and diffs) and quarantines.
+//! Releases: the catalog, the three steps of a push, relups and diffs.
 
 use super::verdicts;
 use crate::api::context::{ApiContext, peer};
 use crate::api::error::{invalid, unavailable};
 use crate::api::{resolve, view};
+use crate::releases::RequestError;
 use crate::releases::relup::MadeRelup;
 use bytes::{Bytes, BytesMut};
 use relupd_core::format::Change;
@@ -13,7 +14,8 @@ use relupd_core::state::command::Command;
 use relupd_core::state::node::Role;
 use relupd_core::state::release::{Attachment, ReleaseId};
 use relupd_proto::api::v1;
-use relupd_release::manifest::MAX_PUSHED_FILE;
+use relupd_release::manifest::{MAX_PUSHED_FILE, Manifest};
+use relupd_release::platform::Platform;
 use relupd_release::{ApplicationName, order};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,11 +38,30 @@ impl ReleaseApi {
         Self { context, uploads: Semaphore::new(MAX_UPLOADS) }
     }
 
+    async fn offered(&self, manifest: &[u8], base: &str) -> Result<Manifest, Status> {
+        let base = (!base.is_empty()).then(|| resolve::parse(base)).transpose()?;
+        self.context
+            .member()?
+            .releases
+            .offered(manifest, base)
+            .await
+            .map_err(|error| self.context.status(error))
+    }
+
     /// Registers a pushed release once all of its files are on this node.
-    async fn register(&self, actor: Actor, manifest: &[u8], replaces: bool) -> Result<ReleaseId, Status> {
+    async fn register(
+        &self,
+        actor: Actor,
+        manifest: &Manifest,
+        commit: Option<v1::Commit>,
+        replaces: bool,
+    ) -> Result<ReleaseId, Status> {
         let member = self.context.member()?;
         let sealed = member.releases.seal(manifest, &actor.to_string()).await;
-        let release = sealed.map_err(|error| self.context.status(error))?;
+        let mut release = sealed.map_err(|error| self.context.status(error))?;
+        if let Some(origin) = &mut release.origin {
+            origin.commit = commit.map(view::release::stored_commit);
+        }
         if let Some(known) = member.releases.pushed_before(&release).await {
             member.releases.registered(release.id.manifest).await;
             return Ok(known);
@@ -86,7 +107,9 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         request: Request<v1::CheckManifestRequest>,
     ) -> Result<Response<v1::CheckManifestResponse>, Status> {
         self.context.admit(&request, Role::Operator)?;
-        let v1::CheckManifestRequest { manifest, replace } = request.into_inner();
+        let v1::CheckManifestRequest { manifest, replace, base, platform } = request.into_inner();
+        let manifest = self.offered(&manifest, &base).await?;
+        refuse_other_platform(&platform).await?;
         let asked = self.context.member()?.releases.missing(&manifest, replace).await;
         let missing = asked.map_err(|error| self.context.status(error))?;
         let missing = missing.iter().map(ToString::to_string).collect();
@@ -126,8 +149,9 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         request: Request<v1::CommitPushRequest>,
     ) -> Result<Response<v1::CommitPushResponse>, Status> {
         let actor = self.context.admit(&request, Role::Operator)?;
-        let v1::CommitPushRequest { manifest, replace, build } = request.into_inner();
-        let id = self.register(actor.clone(), &manifest, replace).await?;
+        let v1::CommitPushRequest { manifest, replace, build, base, commit } = request.into_inner();
+        let id =
+            self.register(actor.clone(), &self.offered(&manifest, &base).await?, commit, replace).await?;
         if let Some(build) = build {
             self.attach_build(actor, &id, build).await?;
         }
@@ -147,10 +171,45 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         let mut records: Vec<_> = wanted.flat_map(|(_, versions)| versions.values()).collect();
         records.sort_by(|one, other| {
             let names = one.id.name.cmp(&other.id.name);
-            names.then_with(|| order::compare(one.id.version.as_str(), other.id.version.as_str()))
+            names
+                .then_with(|| order::compare(one.built_as().as_str(), other.built_as().as_str()))
+                .then(one.pushed_at.cmp(&other.pushed_at))
         });
         let releases = records.into_iter().map(|record| view::release::release(&state, record)).collect();
-        Ok(Response::new(v1::ListReleasesResponse { releases }))
+        let removed = state
+            .removed
+            .iter()
+            .filter(|(found, _)| found.as_str() == name)
+            .flat_map(|(_, versions)| versions);
+        let retired =
+            removed.filter(|(_, removed)| removed.ran_as.is_some()).map(|(version, _)| version.to_string());
+        Ok(Response::new(v1::ListReleasesResponse { releases, retired: retired.collect() }))
+    }
+
+    async fn get_manifest(
+        &self,
+        request: Request<v1::GetManifestRequest>,
+    ) -> Result<Response<v1::GetManifestResponse>, Status> {
+        self.context.admit(&request, Role::Operator)?;
+        let v1::GetManifestRequest { name, version, to_copy } = request.into_inner();
+        let (state, releases) = (self.context.fresh_state().await?, &self.context.member()?.releases);
+        let id = &resolve::release(&state, &name, &version)?.id;
+        let manifest =
+            releases.listed(id, to_copy).await.map_err(|error| self.context.status(error))?.to_bytes();
+        let build =
+            if to_copy { Some(view::release::build_info(releases.build_info(id).await)) } else { None };
+        Ok(Response::new(v1::GetManifestResponse { manifest, build }))
+    }
+
+    async fn read_file(
+        &self,
+        request: Request<v1::ReadFileRequest>,
+    ) -> Result<Response<v1::ReadFileResponse>, Status> {
+        self.context.admit(&request, Role::Operator)?;
+        let read =
+            self.context.member()?.releases.store().read(resolve::parse(&request.get_ref().digest)?).await;
+        let content = read.map_err(|error| self.context.status(RequestError::from(error)))?.into();
+        Ok(Response::new(v1::ReadFileResponse { content }))
     }
 
     async fn get_release(
@@ -258,6 +317,21 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
     }
 }
 
+async fn refuse_other_platform(platform: &[u8]) -> Result<(), Status> {
+    if platform.is_empty() {
+        return Ok(());
+    }
+    let platform: Platform =
+        serde_json::from_slice(platform).map_err(|error| invalid(format!("platform: {error}")))?;
+    match tokio::task::spawn_blocking(move || platform.mismatch()).await.ok().flatten() {
+        None => Ok(()),
+        Some(why) => Err(invalid(format!(
+            "the release would not start on the cluster: {why}; hint: build it on a system like the hosts', with `host` or \
+             `command` in [build]"
+        ))),
+    }
+}
+
 fn appups(given: Vec<v1::Appup>) -> Result<BTreeMap<ApplicationName, Vec<u8>>, Status> {
     let named = given.into_iter().map(|appup| {
         let name = appup.application.parse().map_err(|error| invalid(format!("appup: {error}")))?;
@@ -310,31 +384,5 @@ impl PartialFile {
             None => Ok(()),
             Some(digest) => Err(invalid(format!("file {digest} is incomplete; hint: push again"))),
         }
-    }
-}
-
-pub(crate) struct QuarantineApi(pub(crate) ApiContext);
-
-#[tonic::async_trait]
-impl v1::quarantine_service_server::QuarantineService for QuarantineApi {
-    async fn list_quarantines(
-        &self,
-        request: Request<v1::ListQuarantinesRequest>,
-    ) -> Result<Response<v1::ListQuarantinesResponse>, Status> {
-        self.0.admit(&request, Role::Viewer)?;
-        let state = self.0.fresh_state().await?;
-        Ok(Response::new(v1::ListQuarantinesResponse { quarantines: view::release::quarantines(&state) }))
-    }
-
-    async fn lift_quarantine(
-        &self,
-        request: Request<v1::LiftQuarantineRequest>,
-    ) -> Result<Response<v1::LiftQuarantineResponse>, Status> {
-        let actor = self.0.admit(&request, Role::Operator)?;
-        let state = self.0.fresh_state().await?;
-        let digest = resolve::quarantined(&state, &request.into_inner().digest)?;
-        self.0.propose(actor, Command::LiftQuarantine { digest }).await?;
-        let lifted = state.quarantine.get(&digest).map(|found| view::release::quarantine(&digest, found));
-        Ok(Response::new(v1::LiftQuarantineResponse { lifted }))
     }
 }

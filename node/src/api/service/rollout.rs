@@ -10,7 +10,7 @@ use relupd_core::state::actor::Actor;
 use relupd_core::state::command::{Applied, Command};
 use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::rollout::AbortMode;
+use relupd_core::state::rollout::{AbortMode, NodeProgress};
 use relupd_core::state::task::TaskEnd;
 use relupd_net::membership::{GossipView, PeerLiveness};
 use relupd_proto::api::v1;
@@ -83,16 +83,20 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
         let rollout = resolve::rollout(&state, &request.into_inner().rollout)?;
         let waiting = waits_of(&self.0, rollout.id)?;
         let observed = self.0.observed();
-        let trouble = |node: &NodeId| {
-            Some(v1::Condition {
+        // A gate that lacks its result holds up the bake.
+        let troubles = |(node, progress): (&NodeId, &Arc<NodeProgress>)| {
+            let of_host = observed.trouble(&state, *node, &rollout.plan.app).map(str::to_owned);
+            let texts =
+                of_host.into_iter().chain(progress.notes.warnings.iter().map(relupd_core::words::finding));
+            Vec::from_iter(texts.map(|text| v1::Condition {
                 node_id: node.to_string(),
                 node_name: view::node_name(&state, *node),
-                text: observed.trouble(&state, *node, &rollout.plan.app)?.to_owned(),
-            })
+                text,
+            }))
         };
-        let active = rollout.nodes.keys().filter(|_| !rollout.phase.is_terminal());
+        let active = rollout.nodes.iter().filter(|_| !rollout.phase.is_terminal());
         Ok(Response::new(v1::ExplainRolloutResponse {
-            troubles: active.filter_map(trouble).collect(),
+            troubles: active.flat_map(troubles).collect(),
             rollout: Some(view::rollout::rollout(&state, rollout)),
             waiting_for: conditions(&state, &waiting),
         }))

@@ -49,7 +49,11 @@ pub(super) async fn derive_relup(
     Ok(v1::DeriveRelupResponse {
         release: Some(view::release::release(&state, record)),
         from: from.id.version.to_string(),
-        verdict: verdict(context, &state, &from.id, &changes).await?,
+        verdict: if request.skip_verdict {
+            String::new()
+        } else {
+            verdict(context, &state, &from.id, &changes).await?
+        },
         by_appup: derived.by_appup.iter().map(ToString::to_string).collect(),
         derived: view::release::derived_applications(&changes, [from, to]),
     })

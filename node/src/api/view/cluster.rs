@@ -60,6 +60,7 @@ fn cluster(input: &StatusInput<'_>, state: &ClusterState) -> v1::ClusterStatus {
     let nodes = state.present_nodes().map(|record| node(state, input.observed, record));
     v1::ClusterStatus {
         cluster_id: state.cluster.to_string(),
+        format: state.format.0.into(),
         this_node: input.me.to_string(),
         leader: optional(leader.as_ref()),
         term: raft.map_or(0, |raft| raft.term),

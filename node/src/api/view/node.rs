@@ -109,6 +109,7 @@ pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::A
         instances,
         spec: to_toml(&app.spec),
         being_removed: app.removal.is_some(),
+        commit: app.current.as_ref().and_then(|current| state.commit_of(current)).map(super::release::commit),
     }
 }
 

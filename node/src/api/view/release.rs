@@ -3,10 +3,12 @@
 use super::{optional, time};
 use crate::releases::relup::MissingAppup;
 use relupd_core::ids::{Digest, ReleaseName};
+use relupd_core::state::release::Commit;
 use relupd_core::state::release::ReleaseRecord;
 use relupd_core::state::{ClusterState, Quarantine};
 use relupd_core::words;
 use relupd_proto::api::v1;
+use relupd_release::derive::BuildInfo;
 use relupd_release::derive::Changes;
 use relupd_release::diff::{
     ApplicationChange, ChangeKind, Children, KeyChange, ModuleChange, ReleaseDiff, SupervisorChange,
@@ -32,9 +34,31 @@ pub(crate) fn release(state: &ClusterState, record: &ReleaseRecord) -> v1::Relea
         pushed_at: Some(time(record.pushed_at)),
         relup_made_for: record.made_from.iter().flat_map(|made| texts(&made.versions)).collect(),
         pushed_manifest: optional(record.made_from.as_ref().map(|made| &made.pushed)),
+        built_as: record.built_as().to_string(),
+        content: optional(record.origin.as_ref().map(|origin| &origin.content)),
+        commit: record.origin.as_ref().and_then(|origin| origin.commit.as_ref()).map(commit),
         derived_from: record.attachments.relups.keys().map(ToString::to_string).collect(),
         quarantined: quarantine.map(|quarantine| quarantine.reason.words(words::failure)).unwrap_or_default(),
     }
+}
+
+pub(crate) fn commit(commit: &Commit) -> v1::Commit {
+    let Commit { id, subject, author, is_dirty } = commit.clone();
+    v1::Commit { id, subject, author, dirty: is_dirty }
+}
+
+/// Shortens the texts, because the state keeps them.
+pub(crate) fn stored_commit(v1::Commit { id, subject, author, dirty }: v1::Commit) -> Commit {
+    let [id, subject, author] = [id, subject, author].map(|text| text.chars().take(120).collect());
+    Commit { id, subject, author, is_dirty: dirty }
+}
+
+pub(crate) fn build_info(info: BuildInfo) -> v1::BuildInfo {
+    let definition = |(name, fields)| v1::RecordDefinition { name, fields };
+    let modules = info.records.into_iter().map(|(module, records)| {
+        (module, v1::ModuleRecords { records: records.into_iter().map(definition).collect() })
+    });
+    v1::BuildInfo { directory: info.directory.unwrap_or_default(), modules: modules.collect() }
 }
 
 pub(crate) fn missing_appup(missing: MissingAppup) -> v1::MissingAppup {

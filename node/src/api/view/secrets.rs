@@ -1,13 +1,31 @@
 //! An app's secrets, without their values.
 
 use super::time;
+use relupd_core::ids::AppName;
 use relupd_core::spec::secrets_in;
+use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
+use relupd_core::state::secret::SecretVersion;
 use relupd_proto::api::v1;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// `None` if the app has neither a spec nor a secret.
+pub(crate) fn secrets(state: &ClusterState, app: &AppName) -> Option<Vec<v1::Secret>> {
+    let early = |(name, versions): (&String, &BTreeMap<u64, Arc<SecretVersion>>)| {
+        let (version, secret) = versions.first_key_value()?;
+        Some(v1::Secret {
+            name: name.clone(),
+            version: *version,
+            set_at: Some(time(secret.set_at)),
+            ..Default::default()
+        })
+    };
+    state.apps.get(app).map(of_app).or_else(|| state.early_secrets.get(app)?.iter().map(early).collect())
+}
 
 /// The secrets that are set, or that the spec or the current revision refers to.
-pub(crate) fn secrets(app: &App) -> Vec<v1::Secret> {
+fn of_app(app: &App) -> Vec<v1::Secret> {
     let spec = &app.spec;
     let used = spec.used_secrets();
     let runs = app.current.as_ref().and_then(|current| app.settings.get(&current.settings));

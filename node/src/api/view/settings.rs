@@ -79,6 +79,10 @@ pub(crate) fn diff(state: &ClusterState, app: &App, current: &RevisionId) -> v1:
     }
 }
 
+pub(crate) fn changed_keys(applied: &AppSpec, proposed: &AppSpec) -> Vec<String> {
+    keys(differences(applied, &AppSpec { secrets: applied.secrets.clone(), ..proposed.clone() }))
+}
+
 fn keys(differences: Vec<v1::SettingDiff>) -> Vec<String> {
     differences.into_iter().map(|difference| difference.key).collect()
 }
@@ -151,6 +155,7 @@ fn past_revision(
         rollout: optional(past.rollout.as_ref()),
         changed: before.map(|before| changed(app, &before.revision, &past.revision)).unwrap_or_default(),
         unusable: unusable(state, &past.revision),
+        commit: state.commit_of(&past.revision).map(super::release::commit),
     }
 }
 

@@ -37,12 +37,12 @@ fn part(content: &[u8], chunk: &[u8], last: bool) -> v1::UploadFilesRequest {
 }
 
 async fn missing(client: &mut ReleaseServiceClient<Channel>) -> usize {
-    let request = v1::CheckManifestRequest { manifest: manifest(), replace: false };
+    let request = v1::CheckManifestRequest { manifest: manifest(), ..Default::default() };
     client.check_manifest(request).await.unwrap().into_inner().missing.len()
 }
 
 fn commit() -> v1::CommitPushRequest {
-    v1::CommitPushRequest { manifest: manifest(), replace: false, build: None }
+    v1::CommitPushRequest { manifest: manifest(), ..Default::default() }
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 
 use super::plan::{DAEMON_USER, Setup};
 use anyhow::{Context as _, bail, ensure};
+use relupd_core::spec::HostSetup;
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
@@ -33,6 +34,7 @@ impl HostFile {
                 format!("# {written}\n[Service]\nUser={}\n", setup.user),
             ),
             Self::ours(tmpfiles(setup), format!("# {written}\n{}", tmpfiles_text(setup, group))),
+            Self::ours(environment(setup).with_extension("setup"), format!("# {written}\n{}", record(setup))),
             Self {
                 path: environment(setup),
                 content: format!(
@@ -60,6 +62,12 @@ impl HostFile {
     pub(super) fn ours(path: PathBuf, content: String) -> Self {
         Self { path, content, mode: 0o644, is_user_edited: false }
     }
+}
+
+/// What the daemon fills in for a spec without `root`.
+fn record(Setup { root, user, unit, .. }: &Setup) -> String {
+    let record = HostSetup { root: root.display().to_string(), user: user.clone(), unit: unit.clone() };
+    toml::to_string(&record).unwrap_or_default()
 }
 
 /// Reconstructs an app's setup from the files that `app setup` wrote.

@@ -121,11 +121,9 @@ fn report(setup: &Setup, steps: Vec<Step>, format: OutputFormat) -> anyhow::Resu
     if !setup.root.starts_with("/opt") && report.changed {
         format.hint("add the root to `releases.roots` in relupd.toml and run `systemctl restart relupd`");
     }
-    let unit = if setup.is_template() { String::new() } else { format!(", unit = {:?}", setup.unit) };
     format.hint(&format!(
-        "add this to the app's spec:\n  user = {:?}\n  service = {{ kind = \"systemd\"{unit} }}\n\
-         set variables in its `[environment]`, secrets with `relupctl app secret set`, and host variables in {}",
-        setup.user,
+        "a spec without `root` uses this root, user and unit; set variables in its `[environment]`, secrets with \
+         `relupctl app secret set`, and host variables in {}",
         host::environment(setup).display()
     ));
     Ok(Exit::Done)

@@ -134,7 +134,7 @@ impl Core {
         &self.entry
     }
 
-    /// A rollout keeps the spec it started with; a changed spec takes effect between rollouts.
+    /// A spec does not change during a rollout, but it may be applied in the same step in which one starts.
     #[must_use]
     pub fn spec_changed(&self, state: &ClusterState) -> bool {
         let differs = |app: &App| match state.format.has(Change::Revisions) {
@@ -148,7 +148,8 @@ impl Core {
             true => app.spec != self.spec && app.spec.with_settings_of(&self.spec) != self.spec,
             false => app.spec != self.spec,
         };
-        state.apps.get(&self.app).is_some_and(|app| app.rollout.is_none() && differs(app))
+        let is_preparing = |id| state.rollout(id).is_ok_and(|rollout| rollout.phase == Phase::Preparing);
+        state.apps.get(&self.app).is_some_and(|app| app.rollout.is_none_or(is_preparing) && differs(app))
     }
 
     #[must_use]

@@ -23,9 +23,18 @@ const MAX_EVENTS_PER_KIND: usize = 200;
 
 impl ClusterState {
     pub(super) fn apply_app(&mut self, context: Context<'_>, spec: &AppSpec) -> Outcome {
+        if let Some(event) = self.store_spec(spec)? {
+            self.add_event(context, About::app(&spec.name), event);
+            self.remove_surplus(context, &spec.release);
+        }
+        DONE
+    }
+
+    /// Returns the event to record, or `None` if the app already has this spec.
+    pub(super) fn store_spec(&mut self, spec: &AppSpec) -> Result<Option<EventDetail>, Rejection> {
         let name = &spec.name;
         // Secrets are set by a separate command.
-        let secrets = self.apps.get(name).map(|app| app.spec.secrets.clone()).unwrap_or_default();
+        let secrets = self.secret_versions(name);
         let spec = &AppSpec { secrets, ..spec.clone() };
         if let Some(app) = self.apps.get(name).filter(|app| app.removal.is_some()) {
             let nodes = app.instances.keys().copied().collect();
@@ -44,12 +53,13 @@ impl ClusterState {
             self.refuse_shared_root(spec)?;
         }
         let cluster = self.cluster_for(spec)?;
-        match self.apps.get_mut(name) {
+        let event = match self.apps.get_mut(name) {
             None => {
-                self.apps.insert(name.clone(), App { cluster, ..new_app(spec) });
-                self.add_event(context, About::app(name), EventDetail::AppCreated);
+                let secrets = self.early_secrets.remove(name).unwrap_or_default();
+                self.apps.insert(name.clone(), App { cluster, secrets, ..new_app(spec) });
+                EventDetail::AppCreated
             }
-            Some(app) if app.spec == *spec => return DONE,
+            Some(app) if app.spec == *spec => return Ok(None),
             Some(app) => {
                 if let Some(field) = locked_field(app, spec)? {
                     let (app, when) = (name.clone(), self.told(SpecLock::Installed, first::spec_lock));
@@ -66,12 +76,11 @@ impl ClusterState {
                 app.spec = spec.clone();
                 app.cluster = cluster;
                 app.basis += 1;
-                self.add_event(context, About::app(name), EventDetail::SpecChanged);
+                EventDetail::SpecChanged
             }
-        }
+        };
         self.place_apps();
-        self.remove_surplus(context, &spec.release);
-        DONE
+        Ok(Some(event))
     }
 
     pub(super) fn set_running(&mut self, context: Context<'_>, name: &AppName, running: bool) -> Outcome {
@@ -237,8 +246,11 @@ fn locked_field(app: &App, spec: &AppSpec) -> Result<Option<&'static str>, Rejec
         return Err(Rejection::RolloutRunning { app: spec.name.clone(), rollout });
     }
     let settled = app.instances.values().any(|instance| instance.settled.is_some());
+    // A unit starts the app from the root that `app setup` was given, so a spec that names one names that one.
+    let names_the_same =
+        (app.spec.follows_setup() || spec.follows_setup()) && app.spec.service == spec.service;
     let changed = [
-        ("root", app.spec.root != spec.root),
+        ("root", app.spec.root != spec.root && !names_the_same),
         ("release", app.spec.release != spec.release),
         ("driver", app.spec.driver != spec.driver),
     ];

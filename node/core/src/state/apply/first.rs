@@ -56,7 +56,9 @@ pub(super) fn event(about: &About<'_>, what: &EventDetail) -> String {
         EventDetail::OperatorAdded { name } => format!("operator {name} added"),
         EventDetail::OperatorRevoked { name } => format!("operator {name} revoked"),
         EventDetail::FormatRaised { from, to } => format!("format raised from {from} to {to}"),
-        EventDetail::RolloutStarted { version } => format!("rollout {rollout} of {app} to {version} started"),
+        EventDetail::RolloutStarted { version, .. } => {
+            format!("rollout {rollout} of {app} to {version} started")
+        }
         EventDetail::Paused => "paused".to_owned(),
         EventDetail::Resumed => "resumed".to_owned(),
         EventDetail::Promoted => "promoted".to_owned(),

@@ -11,6 +11,7 @@ mod first;
 mod identities;
 mod operators;
 mod placement;
+mod proposals;
 mod releases;
 mod reports;
 mod secrets;
@@ -20,9 +21,10 @@ mod tasks;
 use super::actor::Actor;
 use super::command::{Applied, Command, Entry};
 use super::event::{Event, EventDetail};
+use super::rollout::Plan;
 use super::{ClusterState, Outcome};
 use crate::format::{Change, FactOrText};
-use crate::ids::CommandId;
+use crate::ids::{CommandId, PlanId};
 use about::About;
 use jiff::Timestamp;
 use std::sync::Arc;
@@ -103,10 +105,29 @@ impl ClusterState {
             }
             Command::ApplyApp { spec } => self.apply_app(context, spec),
             Command::SetRunning { app, running } => self.set_running(context, app, *running),
-            Command::SavePlan { app, basis, to, steps, purpose, renews_settings, leaving, runs_tasks } => {
-                let to = if *renews_settings { self.with_next_settings(to) } else { to.clone() };
-                self.save_plan(context, app, *basis, to, steps, purpose, leaving, *runs_tasks)
-            }
+            Command::SavePlan {
+                app,
+                basis,
+                to,
+                steps,
+                purpose,
+                renews_settings,
+                leaving,
+                runs_tasks,
+                proposal,
+            } => self.save_plan(Plan {
+                id: PlanId(self.next.plan),
+                app: app.clone(),
+                basis: *basis,
+                to: if *renews_settings { self.with_next_settings(to) } else { to.clone() },
+                steps: steps.clone(),
+                purpose: purpose.clone(),
+                made_by: self.told(context.actor.clone(), first::actor),
+                made_at: context.at,
+                leaving: leaving.clone(),
+                runs_tasks: *runs_tasks,
+                proposal: proposal.clone(),
+            }),
             Command::StartRollout { plan } => self.start_rollout(context, *plan),
             Command::Pause { rollout } => self.pause(context, *rollout),
             Command::Resume { rollout } => self.resume(context, *rollout),

@@ -2,12 +2,10 @@
 
 use super::about::About;
 use super::{Context, DONE, first};
-use crate::ids::{AppName, NodeId, PlanId, RolloutId};
+use crate::ids::{NodeId, PlanId, RolloutId};
 use crate::state::command::Applied;
 use crate::state::event::EventDetail;
-use crate::state::purpose::Purpose;
 use crate::state::rejection::{Rejection, RolloutAction};
-use crate::state::release::RevisionId;
 use crate::state::rollout::{
     AbortMode, Elapsed, HaltReason, LeftOut, NodeProgress, Notes, Paused, Phase, Plan, PlanStep, Rollout,
     Step,
@@ -22,39 +20,13 @@ const PLANS: usize = 64;
 const ENDED: usize = 64;
 
 impl ClusterState {
-    #[expect(clippy::too_many_arguments, reason = "the fields of one command")]
-    pub(super) fn save_plan(
-        &mut self,
-        context: Context<'_>,
-        name: &AppName,
-        basis: u64,
-        to: RevisionId,
-        steps: &[PlanStep],
-        purpose: &Purpose,
-        leaving: &[NodeId],
-        runs_tasks: bool,
-    ) -> Outcome {
-        let app = self.app(name)?;
-        let id = PlanId(self.next.plan);
-        if app.basis != basis {
-            return Err(stale(id, name, basis, app.basis, &to));
-        }
+    pub(super) fn save_plan(&mut self, plan: Plan) -> Outcome {
+        self.refuse_stale(&plan)?;
+        let (id, to) = (plan.id, &plan.to);
         self.refuse_quarantined(&to.release())?;
         if self.removed_release(&to.name, &to.version).is_some() {
-            return Err(Rejection::NoSuchRelease { name: to.name, version: to.version });
+            return Err(Rejection::NoSuchRelease { name: to.name.clone(), version: to.version.clone() });
         }
-        let plan = Plan {
-            id,
-            app: name.clone(),
-            basis,
-            to,
-            steps: steps.to_vec(),
-            purpose: purpose.clone(),
-            made_by: self.told(context.actor.clone(), first::actor),
-            made_at: context.at,
-            leaving: leaving.to_vec(),
-            runs_tasks,
-        };
         self.next.plan += 1;
         self.plans.insert(id, Arc::new(plan));
         while self.plans.len() > PLANS {
@@ -65,17 +37,18 @@ impl ClusterState {
 
     pub(super) fn start_rollout(&mut self, context: Context<'_>, id: PlanId) -> Outcome {
         let plan = Arc::clone(self.plans.get(&id).ok_or(Rejection::NoSuchPlan(id))?);
-        let app = self.app(&plan.app)?;
-        if let Some(rollout) = app.rollout {
+        if let Some(rollout) = self.apps.get(&plan.app).and_then(|app| app.rollout) {
             return Err(Rejection::RolloutRunning { app: plan.app.clone(), rollout });
         }
-        if app.basis != plan.basis {
-            return Err(stale(id, &plan.app, plan.basis, app.basis, &plan.to));
-        }
+        self.refuse_stale(&plan)?;
         self.refuse_quarantined(&plan.to.release())?;
+        self.apply_proposal(context, &plan)?;
         self.keep_settings(context, &plan);
         let app = self.app(&plan.app)?;
         let rollout = RolloutId(self.next.rollout);
+        let mut spec = app.spec_with(plan.to.settings);
+        spec.upgrade.method =
+            plan.proposal.as_ref().and_then(|one| one.method).unwrap_or(spec.upgrade.method);
         let begun = Rollout {
             id: rollout,
             nodes: plan
@@ -84,7 +57,7 @@ impl ClusterState {
                 .zip(0..)
                 .map(|(step, position)| (step.node, Arc::new(new_progress(step, position))))
                 .collect(),
-            spec: app.spec_with(plan.to.settings),
+            spec,
             previous: app.current.clone(),
             sequence: 0,
             phase: Phase::Preparing,
@@ -103,7 +76,10 @@ impl ClusterState {
             app.rollout = Some(rollout);
         }
         self.forget_ended_rollouts();
-        let started = EventDetail::RolloutStarted { version: plan.to.version.clone() };
+        let started = EventDetail::RolloutStarted {
+            version: plan.to.version.clone(),
+            commit: self.commit_of(&plan.to).cloned().map(Box::new),
+        };
         self.add_event(context, About::rollout(&plan.app, rollout), started);
         if plan.steps.is_empty() && !plan.leaving.is_empty() {
             // The plan only removes the app from nodes.
@@ -225,10 +201,6 @@ fn new_progress(step: &PlanStep, position: u32) -> NodeProgress {
         checks: vec![],
         notes: Notes::default(),
     }
-}
-
-fn stale(plan: PlanId, app: &AppName, was: u64, is: u64, to: &RevisionId) -> Rejection {
-    Rejection::StalePlan { plan, app: app.clone(), was, is, version: to.version.clone() }
 }
 
 pub(super) fn wrong_phase(rollout: &Rollout, what: RolloutAction) -> Rejection {

@@ -207,7 +207,7 @@ impl ClusterState {
         let rank =
             |record: &ReleaseRecord| app.committed.iter().position(|version| *version == record.id.version);
         let is_ahead = |record: &ReleaseRecord| {
-            let is_higher = order::compare(record.id.version.as_str(), current.id.version.as_str()).is_gt();
+            let is_higher = order::compare(record.built_as().as_str(), current.built_as().as_str()).is_gt();
             record.pushed_at > current.pushed_at || (is_higher && rank(record).is_none())
         };
         let mut behind: Vec<_> =

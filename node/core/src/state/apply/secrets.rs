@@ -2,6 +2,7 @@
 
 use super::about::About;
 use super::{Context, DONE};
+use crate::format::Change;
 use crate::ids::{AppName, NodeId};
 use crate::state::event::EventDetail;
 use crate::state::rejection::Rejection;
@@ -20,21 +21,34 @@ impl ClusterState {
         value: &[u8],
         keys: &BTreeMap<NodeId, Vec<u8>>,
     ) -> Outcome {
-        self.app(name)?;
+        if !self.format.has(Change::Deploys) {
+            self.app(name)?;
+        }
         // Never reused, even after the secret or the app is removed: a late `SealSecrets` may still refer to it.
         let version = self.next.event;
+        let sealed =
+            Arc::new(SecretVersion { value: value.to_vec(), keys: keys.clone(), set_at: context.at });
         if let Some(app) = self.apps.get_mut(name) {
-            let sealed = SecretVersion { value: value.to_vec(), keys: keys.clone(), set_at: context.at };
-            app.secrets.entry(secret.to_owned()).or_default().insert(version, Arc::new(sealed));
+            app.secrets.entry(secret.to_owned()).or_default().insert(version, sealed);
             app.spec.secrets.insert(secret.to_owned(), version);
             app.basis += 1;
             app.forget_secrets();
+        } else {
+            self.early_secrets
+                .entry(name.clone())
+                .or_default()
+                .insert(secret.to_owned(), [(version, sealed)].into());
         }
         self.add_event(context, About::app(name), EventDetail::SecretSet { name: secret.to_owned() });
         DONE
     }
 
     pub(super) fn remove_secret(&mut self, context: Context<'_>, name: &AppName, secret: &str) -> Outcome {
+        if self.early_secrets.get_mut(name).and_then(|early| early.remove(secret)).is_some() {
+            self.early_secrets.retain(|_, early| !early.is_empty());
+            self.add_event(context, About::app(name), EventDetail::SecretRemoved { name: secret.to_owned() });
+            return DONE;
+        }
         let app = self.app(name)?;
         if !app.spec.secrets.contains_key(secret) {
             return Err(Rejection::NoSuchSecret { app: name.clone(), name: secret.to_owned() });
@@ -53,10 +67,17 @@ impl ClusterState {
 
     /// Ignores versions that have been dropped.
     pub(super) fn seal_secrets(&mut self, name: &AppName, sealed: &[SealedFor]) -> Outcome {
-        self.app(name)?;
+        if !self.early_secrets.contains_key(name) {
+            self.app(name)?;
+        }
         for SealedFor { node, name: secret, version, key } in sealed {
             let is_present = self.present(*node).is_ok();
-            let versions = self.apps.get_mut(name).and_then(|app| app.secrets.get_mut(secret));
+            let versions = self
+                .apps
+                .get_mut(name)
+                .map(|app| &mut app.secrets)
+                .or(self.early_secrets.get_mut(name))
+                .and_then(|secrets| secrets.get_mut(secret));
             if let Some(secret) =
                 versions.and_then(|versions| versions.get_mut(version)).filter(|_| is_present)
             {

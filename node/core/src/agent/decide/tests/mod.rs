@@ -99,6 +99,7 @@ impl Case {
             made_at: Timestamp::UNIX_EPOCH,
             leaving: vec![],
             runs_tasks: false,
+            proposal: None,
         };
         let progress = NodeProgress {
             position: 1,

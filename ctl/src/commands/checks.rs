@@ -1,0 +1,77 @@
+//! Lists the results of preflight checks.
+
+use crate::human;
+use crate::output::with_hints;
+use relupd_core::check_names;
+use relupd_proto::api::v1;
+use std::collections::BTreeMap;
+
+/// Lists the worst results first, grouping nodes with the same result. Passed checks appear only with `--verbose`.
+pub(super) fn checks_text<'a>(
+    nodes: impl Iterator<Item = (&'a str, &'a [v1::Check])>,
+    verbose: bool,
+) -> Option<String> {
+    use v1::CheckResult::{Failed, NotHot, Passed, Unknown, Unspecified, Warning};
+    let nodes: Vec<(&str, &[v1::Check])> = nodes.collect();
+    let mut found = Grouped::default();
+    for result in [Failed, NotHot, Unspecified, Warning] {
+        for (node, checks) in &nodes {
+            for check in checks.iter().filter(|check| check.result() == result) {
+                let mut text = format!("{}: {}", check_names::label(&check.name), human::label(result));
+                let details = [("", &check.reason), ("hint: ", &check.remedy)];
+                for (label, detail) in details.into_iter().filter(|(_, detail)| !detail.is_empty()) {
+                    text += &format!("\n  {label}{}", with_hints(detail));
+                }
+                found.add(text, node);
+            }
+        }
+    }
+    for (node, checks) in &nodes {
+        let unknown = checks.iter().filter(|check| check.result() == Unknown);
+        for (reason, keys) in keys_by_reason(unknown) {
+            found.add(format!("{}: unknown\n  {}", keys.join(", "), with_hints(reason)), node);
+        }
+    }
+    if verbose {
+        for (node, checks) in &nodes {
+            let passed = checks.iter().filter(|check| check.result() == Passed);
+            for keys in keys_by_reason(passed).into_values() {
+                found.add(format!("{}: passed", keys.join(", ")), node);
+            }
+        }
+    }
+    found.text()
+}
+
+/// Groups check keys (`P3`) by reason.
+fn keys_by_reason<'a>(checks: impl Iterator<Item = &'a v1::Check>) -> BTreeMap<&'a str, Vec<&'a str>> {
+    let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for check in checks {
+        let key = check_names::name(check.name.split(' ').next().unwrap_or(&check.name));
+        let keys = reasons.entry(&check.reason).or_default();
+        if !keys.contains(&key) {
+            keys.push(key);
+        }
+    }
+    reasons
+}
+
+/// Messages in insertion order, each with the nodes it applies to.
+#[derive(Default)]
+pub(super) struct Grouped(pub(super) Vec<(String, Vec<String>)>);
+
+impl Grouped {
+    pub(super) fn add(&mut self, text: String, node: &str) {
+        match self.0.iter_mut().find(|(known, _)| *known == text) {
+            Some((_, nodes)) => nodes.push(node.to_owned()),
+            None => self.0.push((text, vec![node.to_owned()])),
+        }
+    }
+
+    /// `- web-1, web-2: TEXT`, one per line; `None` if there is no text.
+    pub(super) fn text(&self) -> Option<String> {
+        let lines: Vec<String> =
+            self.0.iter().map(|(text, nodes)| format!("- {}: {text}", nodes.join(", "))).collect();
+        (!lines.is_empty()).then(|| lines.join("\n"))
+    }
+}

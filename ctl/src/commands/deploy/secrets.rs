@@ -1,0 +1,43 @@
+//! Checks that the secrets of a spec are set, before anything is built.
+
+use crate::connection::{Session, TargetArgs, answer};
+use anyhow::bail;
+use relupd_core::spec::AppSpec;
+use relupd_proto::api::v1;
+use relupd_release::Digest;
+
+/// Phoenix signs cookies with it, so on one machine any random value will do.
+const SIGNING_KEY: &str = "SECRET_KEY_BASE";
+
+pub(super) async fn require(session: &Session, spec: &AppSpec, target: &TargetArgs) -> anyhow::Result<()> {
+    let app = spec.name.to_string();
+    let known = match answer(session.apps().list_secrets(v1::ListSecretsRequest { app: app.clone() }).await) {
+        Err(error) if error.has_code("not-found") => Vec::new(),
+        listed => listed?.secrets,
+    };
+    let mut missing = Vec::from_iter(spec.used_secrets().into_keys());
+    missing.retain(|name| !known.iter().any(|secret| secret.name == *name && secret.version > 0));
+    if target.local && missing.contains(&SIGNING_KEY) {
+        let value = Digest::from_bytes(rand::random()).to_string().into();
+        answer(
+            session
+                .apps()
+                .set_secret(v1::SetSecretRequest { app: app.clone(), name: SIGNING_KEY.to_owned(), value })
+                .await,
+        )?;
+        missing.retain(|name| *name != SIGNING_KEY);
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let options = match &target.env {
+        Some(environment) => format!(" --env {environment}"),
+        None if target.local => " --local".to_owned(),
+        None => String::new(),
+    };
+    bail!(
+        "these secrets of {app} are not set: {}; hint: run `relupctl app secret import {app} FILE{options}` with a .env file, or \
+         `relupctl app secret set {app} NAME{options}` for each",
+        missing.join(", ")
+    )
+}

@@ -1,0 +1,109 @@
+//! What a deploy says before it asks.
+
+use crate::commands::plan;
+use crate::human;
+use crate::project::git::Ancestry;
+use relupd_core::spec::{AppSpec, Probe};
+use relupd_proto::api::v1;
+use serde::Serialize;
+use std::collections::BTreeSet;
+
+/// What a deploy would do. The first line of its JSON output.
+#[derive(Serialize)]
+pub(super) struct Preview {
+    pub(super) release: v1::Release,
+    /// `None` if no node would change.
+    pub(super) plan: Option<v1::Plan>,
+    /// The keys in which the spec differs from the applied one.
+    pub(super) changed_keys: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// `app` is the app before the deploy.
+pub(super) fn preview(
+    Preview { plan, changed_keys, warnings, .. }: &Preview,
+    app: Option<&v1::App>,
+    verbose: bool,
+) -> String {
+    let mut lines = match (plan, app) {
+        (Some(plan), _) if !plan.steps.is_empty() => {
+            let is_mixed = plan
+                .steps
+                .iter()
+                .any(|step| step.method != plan.steps[0].method || step.from != plan.steps[0].from);
+            let table = (verbose || is_mixed).then(|| plan::steps_table(&plan.steps));
+            [headline(plan)]
+                .into_iter()
+                .chain(plan::verdicts(&plan.steps))
+                .chain(table)
+                .chain(plan::details(plan, verbose))
+                .collect()
+        }
+        (Some(plan), _) => {
+            vec![format!("No instance restarts, but {}", plan::ending(&plan.app, &plan.leaving))]
+        }
+        (None, _) if !changed_keys.is_empty() => {
+            vec!["No instance restarts; the new spec takes effect immediately".to_owned()]
+        }
+        (None, Some(v1::App { name, running: false, .. })) => {
+            vec![format!("Nothing to do, but {name} is stopped; start it with `relupctl app start {name}`")]
+        }
+        (None, _) => vec!["Nothing to do: this release and spec are deployed".to_owned()],
+    };
+    if !changed_keys.is_empty() {
+        lines.push(format!("spec changes: {}", changed_keys.join(", ")));
+    }
+    lines.extend(warnings.iter().map(|warning| format!("warning: {}", crate::output::with_hints(warning))));
+    lines.join("\n")
+}
+
+/// `Hot upgrade from 1.4.0 on 3 nodes, one at a time, at least 1m 30s; all checks passed`
+fn headline(plan: &v1::Plan) -> String {
+    let from =
+        BTreeSet::from_iter(plan.steps.iter().map(|step| step.from.as_str()).filter(|from| !from.is_empty()));
+    let (from, nodes) = (Vec::from_iter(from).join(" and "), human::count(plan.steps.len(), "node"));
+    let what = match Vec::from_iter(BTreeSet::from_iter(plan.steps.iter().map(v1::PlanStep::method)))[..] {
+        [v1::Method::First] => format!("First installation on {nodes}"),
+        [v1::Method::Hot] if from == plan.version => {
+            format!("New health checks on {nodes}, without a restart")
+        }
+        _ if from == plan.version => format!("New settings on {nodes}{}", plan::methods(plan)),
+        [v1::Method::Hot] => format!("Hot upgrade from {from} on {nodes}"),
+        _ => format!("Upgrade from {from} on {nodes}{}", plan::methods(plan)),
+    };
+    format!("{what}{}{}", plan::pace(plan), plan::verdict(plan))
+}
+
+pub(super) fn ancestry(deployed: &v1::Commit, ancestry: Ancestry) -> Option<String> {
+    let deployed = human::commit(deployed);
+    match ancestry {
+        Ancestry::Ancestor => None,
+        Ancestry::Unrelated => Some(format!(
+            "the deployed commit is not an ancestor of this one, so this may undo it: {deployed}"
+        )),
+        Ancestry::Unknown => Some(format!(
+            "this checkout lacks the history to tell whether it includes the deployed commit: {deployed}; hint: fetch all of it"
+        )),
+    }
+}
+
+/// How to reach and stop the local cluster.
+pub(super) fn local(spec: &AppSpec, is_running: bool) -> String {
+    let checked = spec.health.checks.iter().find_map(|check| match &check.probe {
+        Probe::Http { url, .. } => url.split('/').nth(2),
+        Probe::Tcp { address } => Some(address.as_str()),
+        Probe::Exec { .. } => None,
+    });
+    let address = spec.listen.as_ref().map(|listen| listen.address.as_str()).or(checked);
+    let at = address
+        .and_then(|address| address.rsplit_once(':'))
+        .map(|(_, port)| format!(" at http://localhost:{port}"));
+    let runs = if is_running {
+        format!("{} is running{}\n", spec.name, at.unwrap_or_default())
+    } else {
+        String::new()
+    };
+    format!(
+        "\n{runs}add --local to any command, as in `relupctl app logs --local`; stop everything with `relupctl local stop`"
+    )
+}

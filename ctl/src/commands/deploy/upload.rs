@@ -1,0 +1,106 @@
+//! Gets a build and its relups into the cluster.
+
+use super::version::{Build, Choice, choose};
+use crate::commands::release::push::{Offer, get_manifest};
+use crate::commands::release::relup::derive_one;
+use crate::connection::{Session, answer};
+use crate::human;
+use anyhow::{Context as _, ensure};
+use relupd_core::spec::AppSpec;
+use relupd_proto::api::v1;
+use relupd_release::Manifest;
+use relupd_release::manifest::{EntryKind, ManifestEntry};
+use std::collections::BTreeSet;
+use std::path::Path;
+
+async fn catalog(session: &Session, name: &str) -> anyhow::Result<v1::ListReleasesResponse> {
+    Ok(answer(session.releases().list_releases(v1::ListReleasesRequest { name: name.to_owned() }).await)?)
+}
+
+pub(super) async fn push(
+    session: &Session,
+    spec: &AppSpec,
+    app: Option<&v1::App>,
+    mut offer: Offer,
+) -> anyhow::Result<v1::Release> {
+    let name = offer.manifest.name().to_string();
+    ensure!(
+        name == spec.release.as_str(),
+        "the release is named {name}, but the spec expects {}; hint: set `release = \"{name}\"` in the spec",
+        spec.release
+    );
+    let (mut catalog, current) = (catalog(session, &name).await?, app.map_or("", |app| &app.current));
+    let mut base = None;
+    if let Some(running) = catalog.releases.iter_mut().find(|release| release.version == current) {
+        let manifest = base.insert(get_manifest(session, &name, current, false).await?.0);
+        if running.content.is_empty() {
+            running.content = manifest.content().to_string();
+        }
+    }
+    let (built_as, content) = (offer.manifest.built_as(), offer.manifest.content().to_string());
+    let build = Build {
+        version: offer.manifest.version().as_str(),
+        built_as: built_as.as_str(),
+        content: &content,
+        commit: offer.commit.as_ref(),
+    };
+    let announce = |version: &str, commit: Option<&v1::Commit>, what: &str| {
+        let dirty = |commit: &v1::Commit| if commit.dirty { " with uncommitted changes" } else { "" };
+        let subject =
+            commit.map(|commit| format!(" \"{}\"{}", commit.subject, dirty(commit))).unwrap_or_default();
+        session.format.hint(&format!("{} {version}{subject}: {what}", spec.name));
+    };
+    let version = match choose(&catalog, current, build) {
+        Choice::Known(release) => {
+            announce(&release.version, release.commit.as_ref(), "already uploaded");
+            return Ok(release.clone());
+        }
+        Choice::New(version) => version,
+    };
+    offer.manifest = offer.manifest.with_version(&version.parse()?)?;
+    let missing = offer.missing(session, base.as_ref(), false).await?;
+    let files = match &base {
+        Some(base) => format!("{} changed", human::count(changed_files(base, &offer.manifest), "file")),
+        None => human::count(offer.manifest.file_count(), "file"),
+    };
+    announce(&version, offer.commit.as_ref(), &format!("{files}, {} to upload", human::size(missing.bytes)));
+    offer.send(session, missing).await
+}
+
+/// Added, changed or removed. A file that only moved to a directory with another version does not count.
+fn changed_files(before: &Manifest, after: &Manifest) -> usize {
+    fn identity(entry: &ManifestEntry) -> Option<(&str, relupd_release::Digest)> {
+        let EntryKind::File { digest, .. } = entry.kind else { return None };
+        Some((entry.path.file_name(), digest))
+    }
+    let [before, after] =
+        [before, after].map(|manifest| BTreeSet::from_iter(manifest.significant().filter_map(identity)));
+    before.symmetric_difference(&after).map(|(name, _)| name).collect::<BTreeSet<_>>().len()
+}
+
+/// Derives a relup from each version that a node runs, unless there is one.
+pub(super) async fn derive_relups(
+    session: &Session,
+    app: &v1::App,
+    to: &v1::Release,
+    project: &Path,
+) -> anyhow::Result<()> {
+    let covers = |one: &v1::Release, other: &v1::Release| {
+        let is_own = one.hot_up_from.contains(&other.version) && one.hot_down_to.contains(&other.version);
+        is_own || one.derived_from.contains(&other.version)
+    };
+    for from in catalog(session, &to.name).await?.releases {
+        let runs = app
+            .instances
+            .iter()
+            .any(|instance| [&instance.permanent, &instance.settled].contains(&&from.version));
+        if runs && from.version != to.version && !covers(to, &from) && !covers(&from, to) {
+            let failed =
+                format!("cannot derive the relup from {}; hint: --restart deploys without one", from.version);
+            let (name, from, to) = (from.name, from.version, to.version.clone());
+            let request = v1::DeriveRelupRequest { name, from, to, appups: Vec::new(), skip_verdict: true };
+            derive_one(session, request, project).await.context(failed)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,69 @@
+//! Inspects a mix project. `mix.exs` is a program, so Elixir evaluates it.
+
+use super::facts::{Facts, choose_release, sources};
+use crate::project::tool::Tool;
+use anyhow::{Context as _, ensure};
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+pub(super) fn inspect(project: &Path, wanted: Option<&str>) -> anyhow::Result<Facts> {
+    let mut command = Command::new("elixir");
+    command
+        .args(["-e", include_str!("describe.exs")])
+        .current_dir(project)
+        .env("MIX_ENV", "prod")
+        .stdin(Stdio::null());
+    let ran = command.output().context("cannot run elixir to read mix.exs; hint: install Elixir")?;
+    ensure!(
+        ran.status.success(),
+        "cannot read mix.exs:\n{}",
+        String::from_utf8_lossy(&ran.stderr).trim_end()
+    );
+    let printed = String::from_utf8_lossy(&ran.stdout);
+    let facts = |kind: &str| {
+        let start = format!("fact\t{kind}\t");
+        Vec::from_iter(printed.lines().filter_map(|line| line.strip_prefix(&start)?.split_once('\t')))
+    };
+    let about = |kind, subject: &str| {
+        Vec::from_iter(facts(kind).into_iter().filter(|fact| fact.0 == subject).map(|fact| fact.1))
+    };
+    let (releases, own) =
+        (Vec::from_iter(facts("release").into_iter().map(|fact| fact.0)), facts("application"));
+    ensure!(
+        !releases.is_empty(),
+        "the umbrella defines no release; hint: add `releases: [NAME: [applications: [{}sasl: :permanent]]]` to project/0 in mix.exs",
+        own.iter().map(|(app, _)| format!("{app}: :permanent, ")).collect::<String>()
+    );
+    let release = choose_release(&releases, wanted.or_else(|| facts("default").first().map(|fact| fact.0)))?;
+    let is_umbrella = own.iter().any(|(_, path)| *path != ".");
+    let mut uses = BTreeSet::from_iter(about("includes", release));
+    uses.extend(own.iter().filter(|_| !is_umbrella).map(|(app, _)| app));
+    for _ in &own {
+        uses.extend(Vec::from_iter(uses.iter().flat_map(|app| about("uses", app))));
+    }
+    let mut lacks = Vec::new();
+    if !uses.contains("sasl") {
+        let place = if is_umbrella {
+            "`sasl: :permanent` to the release's `applications`"
+        } else {
+            "`:sasl` to `extra_applications`"
+        };
+        lacks.push(format!(":sasl, without which every deploy is a restart; add {place} in mix.exs"));
+    }
+    if about("release", release) == ["false"] {
+        lacks.push("its own runtime system; remove `include_erts: false` from mix.exs".to_owned());
+    }
+    let own = Vec::from_iter(own.into_iter().filter(|(app, _)| uses.contains(app)));
+    Ok(Facts {
+        tool: Tool::Mix,
+        release: release.to_owned(),
+        sources: sources(
+            project,
+            own.iter().map(|(_, path)| format!("{path}/lib")).chain(["config".to_owned()]),
+        ),
+        applications: own.iter().map(|(app, _)| (*app).to_owned()).collect(),
+        uses: uses.into_iter().map(str::to_owned).collect(),
+        lacks,
+    })
+}

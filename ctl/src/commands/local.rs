@@ -1,0 +1,73 @@
+//! `relupctl local`.
+
+use crate::connection::{Session, Target, answer};
+use crate::exit::Exit;
+use crate::local::{Local, POLL};
+use crate::output::OutputFormat;
+use crate::project::Project;
+use anyhow::Context as _;
+use clap::Subcommand;
+use relupd_proto::api::v1;
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs;
+use tokio::time::sleep;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Stop the app and the local cluster
+    ///
+    /// Its releases, secrets and the app's files are kept, and the next `relupctl deploy --local` starts it again.
+    #[command(after_long_help = "Example:\n  relupctl local stop")]
+    Stop {
+        /// Also delete its releases, its secrets and the app's files
+        #[arg(long)]
+        purge: bool,
+    },
+}
+
+pub(super) async fn run(
+    Command::Stop { purge }: Command,
+    project: &Project,
+    format: OutputFormat,
+) -> anyhow::Result<Exit> {
+    let local = Local::of(project)?;
+    // An app outlives a daemon that was killed, and only a daemon can stop it.
+    if local.run.exists() {
+        local.start(OutputFormat::Json).await?;
+        stop_apps(&Session::open(Target::Socket(local.socket()), format, false, None).await?).await?;
+        let daemon = local.daemon().await.and_then(Pid::from_raw).context("the local relupd has exited")?;
+        kill_process(daemon, Signal::TERM)?;
+        while fs::read_link(format!("/proc/{}/exe", daemon.as_raw_nonzero())).is_ok() {
+            sleep(POLL).await;
+        }
+        fs::remove_dir_all(&local.run)?;
+    }
+    if purge && local.directory.exists() {
+        fs::remove_dir_all(&local.directory)
+            .with_context(|| format!("cannot delete {}", local.directory.display()))?;
+    }
+    let deleted = if purge { " and deleted" } else { "" };
+    format.print(&serde_json::json!({ "deleted": purge }), |_| {
+        format!("the local cluster is stopped{deleted}")
+    })?;
+    Ok(Exit::Done)
+}
+
+async fn stop_apps(session: &Session) -> anyhow::Result<()> {
+    loop {
+        let apps = answer(session.apps().list_apps(v1::ListAppsRequest {}).await)?.apps;
+        let is_down = |app: &v1::App| {
+            !app.running && app.instances.iter().all(|one| one.run_state() == v1::RunState::Down)
+        };
+        let Some(v1::App { name, rollout, running, .. }) = apps.into_iter().find(|app| !is_down(app)) else {
+            return Ok(());
+        };
+        if !rollout.is_empty() {
+            let request = v1::AbortRolloutRequest { rollout, mode: v1::AbortMode::Revert.into() };
+            let _or_ended = session.rollouts().abort_rollout(request).await;
+        } else if running {
+            answer(session.apps().stop_app(v1::StopAppRequest { name }).await)?;
+        }
+        sleep(POLL).await;
+    }
+}

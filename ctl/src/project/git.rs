@@ -1,0 +1,68 @@
+//! Asks git about a checkout.
+
+use anyhow::{Context as _, ensure};
+use relupd_proto::api::v1;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Git<'p>(pub(crate) &'p Path);
+
+/// How the deployed commit relates to the one that replaces it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ancestry {
+    Ancestor,
+    Unrelated,
+    /// The checkout lacks part of the history.
+    Unknown,
+}
+
+impl Git<'_> {
+    pub(crate) fn command(self, arguments: &[&str]) -> Command {
+        let mut command = Command::new("git");
+        command.current_dir(self.0).args(arguments).stdin(Stdio::null());
+        command
+    }
+
+    pub(crate) fn run(self, arguments: &[&str]) -> anyhow::Result<String> {
+        output(&mut self.command(arguments))
+    }
+
+    /// Fails without git, a repository or a commit.
+    pub(crate) fn head(self) -> anyhow::Result<v1::Commit> {
+        let line = self.run(&["-c", "log.showSignature=false", "log", "-1", "--format=%H%x00%an%x00%s"])?;
+        let mut fields = line.splitn(3, '\0').map(str::to_owned);
+        let [id, author, subject] = [(); 3].map(|()| fields.next().unwrap_or_default());
+        // The build directory counts as ignored even if the project has not said so.
+        let changes =
+            self.run(&["status", "--porcelain", "--untracked-files=normal", "--", ":/", ":(exclude)_build"])?;
+        Ok(v1::Commit { id, subject, author, dirty: !changes.is_empty() })
+    }
+
+    pub(crate) fn ancestry(self, deployed: &str, next: &str) -> Ancestry {
+        // The IDs come from a cluster, and must not be read as options.
+        if ![deployed, next].iter().all(|id| id.chars().all(|c| c.is_ascii_hexdigit())) {
+            return Ancestry::Unknown;
+        }
+        if deployed == next || self.run(&["merge-base", "--is-ancestor", deployed, next]).is_ok() {
+            return Ancestry::Ancestor;
+        }
+        let is_complete =
+            self.run(&["rev-parse", "--is-shallow-repository"]).is_ok_and(|text| text == "false");
+        if is_complete && self.run(&["cat-file", "-e", next]).is_ok() {
+            Ancestry::Unrelated
+        } else {
+            Ancestry::Unknown
+        }
+    }
+}
+
+pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
+    let ran = command.output().context("cannot run git")?;
+    ensure!(
+        ran.status.success(),
+        "{}",
+        String::from_utf8_lossy(&ran.stderr).trim().trim_start_matches("fatal: ")
+    );
+    Ok(String::from_utf8_lossy(&ran.stdout).trim_end().to_owned())
+}

@@ -1,0 +1,235 @@
+//! A project's `relupd.app.toml`: an app spec, plus the two sections that only relupctl reads, `[build]` and `[env.*]`.
+
+pub(crate) mod git;
+pub(crate) mod tool;
+
+use crate::files;
+use anyhow::{Context as _, bail, ensure};
+use relupd_core::spec::{self, AppSpec};
+use serde::Deserialize;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use toml::{Table, Value};
+
+pub(crate) const SPEC_FILE: &str = "relupd.app.toml";
+
+/// The environment that `--local` uses. It has no context.
+pub(crate) const LOCAL: &str = "local";
+
+#[derive(Clone, Debug)]
+pub(crate) struct Project {
+    /// Of the spec; absolute.
+    pub(crate) path: PathBuf,
+    text: String,
+    table: Table,
+}
+
+/// The `[build]` section.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Build {
+    pub(crate) command: Option<String>,
+    pub(crate) archive: Option<String>,
+    pub(crate) host: Option<String>,
+}
+
+/// A valid spec for one environment.
+#[derive(Clone, Debug)]
+pub(crate) struct Selected {
+    /// What the cluster gets.
+    pub(crate) text: String,
+    pub(crate) spec: AppSpec,
+    pub(crate) build: Build,
+}
+
+impl Project {
+    /// Searches the current directory and those above it, up to the root of the repository.
+    pub(crate) fn find() -> anyhow::Result<Option<Self>> {
+        let Ok(here) = std::env::current_dir() else { return Ok(None) };
+        // Anybody could leave a file there, and its build command would run as this user.
+        let is_shared =
+            |path: &Path| path.metadata().is_ok_and(|found| found.permissions().mode() & 0o1002 == 0o1002);
+        for directory in here.ancestors().take_while(|directory| *directory == here || !is_shared(directory))
+        {
+            if directory.join(SPEC_FILE).is_file() {
+                return Self::read(&directory.join(SPEC_FILE)).map(Some);
+            }
+            if directory.join(".git").exists() {
+                break;
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn require(found: Option<&Self>) -> anyhow::Result<&Self> {
+        found.with_context(|| {
+            format!("there is no {SPEC_FILE} here; hint: run `relupctl init` in a mix or rebar3 project")
+        })
+    }
+
+    pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
+        Self::parse(std::path::absolute(path)?, files::read_text(path)?)
+    }
+
+    fn parse(path: PathBuf, text: String) -> anyhow::Result<Self> {
+        let table = text.parse().map_err(|error| files::explain_toml(&error, &text));
+        Ok(Self { table: table.with_context(|| format!("cannot parse {}", path.display()))?, path, text })
+    }
+
+    pub(crate) fn directory(&self) -> &Path {
+        self.path.parent().unwrap_or(Path::new("/"))
+    }
+
+    /// Whether the cluster can take the file as it is.
+    pub(crate) fn is_plain(&self) -> bool {
+        !self.table.contains_key("build") && !self.table.contains_key("env")
+    }
+
+    /// The names that `--env` accepts.
+    pub(crate) fn environments(&self) -> Vec<&str> {
+        let all = self.table.get("env").and_then(Value::as_table).into_iter().flatten();
+        all.filter(|(name, value)| *name != LOCAL && value.is_table())
+            .map(|(name, _)| name.as_str())
+            .collect()
+    }
+
+    /// The app's name, even if the rest of the spec is invalid.
+    pub(crate) fn app(&self, environment: Option<&str>) -> Option<String> {
+        let own = environment.and_then(|name| self.section(name)?.remove("name"));
+        Some(own.as_ref().or_else(|| self.table.get("name"))?.as_str()?.to_owned())
+    }
+
+    /// The context that an environment names, or else its own name.
+    pub(crate) fn context(&self, environment: &str) -> anyhow::Result<String> {
+        match self.overrides(environment)?.remove("context") {
+            None => Ok(environment.to_owned()),
+            Some(Value::String(context)) => Ok(context),
+            Some(_) => bail!("{}: env.{environment}.context: expected a string", self.path.display()),
+        }
+    }
+
+    fn overrides(&self, environment: &str) -> anyhow::Result<Table> {
+        let (known, path) = (self.environments(), self.path.display());
+        ensure!(environment != LOCAL, "[env.{LOCAL}] is for the cluster on this machine; hint: use --local");
+        ensure!(!known.is_empty(), "{path} has no environments; hint: add [env.{environment}] to it");
+        self.section(environment).with_context(|| {
+            format!("{path} has no [env.{environment}]; hint: choose from {}", known.join(", "))
+        })
+    }
+
+    fn section(&self, environment: &str) -> Option<Table> {
+        self.table.get("env")?.get(environment)?.as_table().cloned()
+    }
+
+    pub(crate) fn select(&self, environment: Option<&str>) -> anyhow::Result<Selected> {
+        let mut overrides = environment.map(|name| self.overrides(name)).transpose()?.unwrap_or_default();
+        overrides.remove("context");
+        self.finish(merged(self.table.clone(), overrides))
+    }
+
+    /// `adapt` changes the spec before `[env.local]` applies.
+    pub(crate) fn select_local(&self, adapt: impl FnOnce(Table) -> Table) -> anyhow::Result<Selected> {
+        self.finish(merged(adapt(self.table.clone()), self.section(LOCAL).unwrap_or_default()))
+    }
+
+    fn finish(&self, mut table: Table) -> anyhow::Result<Selected> {
+        let mut checked = || {
+            let is_sections =
+                |all: Value| all.as_table().is_some_and(|all| all.values().all(Value::is_table));
+            ensure!(
+                table.remove("env").is_none_or(is_sections),
+                "env: expected sections such as [env.staging]; hint: put variables in [environment]"
+            );
+            let build =
+                table.remove("build").map(Build::of).transpose().context("[build]")?.unwrap_or_default();
+            let is_unchanged = table == self.table;
+            let text = if is_unchanged { self.text.clone() } else { toml::to_string(&table)? };
+            let spec = spec::parse(&text).map_err(|mut errors| {
+                // The lines of a generated text would mislead.
+                errors.problems.iter_mut().filter(|_| !is_unchanged).for_each(|problem| problem.line = None);
+                errors
+            })?;
+            anyhow::Ok(Selected { text, spec, build })
+        };
+        checked().with_context(|| self.path.display().to_string())
+    }
+}
+
+impl Build {
+    fn of(section: Value) -> anyhow::Result<Self> {
+        let build: Self =
+            section.try_into().map_err(|error| anyhow::anyhow!("{}", error.to_string().trim_end()))?;
+        ensure!(
+            build.command.is_some() == build.archive.is_some(),
+            "`command` and `archive` go together; hint: set `archive` to the file or directory that `command` writes"
+        );
+        if let Some(host) = &build.host {
+            let is_plain = |c: char| c.is_ascii_alphanumeric() || "@._-".contains(c);
+            ensure!(
+                host.starts_with(|c: char| c.is_ascii_alphanumeric()) && host.chars().all(is_plain),
+                "host: {host:?} is not HOST or USER@HOST; hint: set a port or other options in ~/.ssh/config"
+            );
+            let is_inside =
+                |path: &String| !path.starts_with('/') && !path.split('/').any(|part| part == "..");
+            ensure!(
+                build.archive.iter().all(is_inside),
+                "with `host`, `archive` must be a path within the project"
+            );
+        }
+        Ok(build)
+    }
+}
+
+/// Tables are merged key by key. Anything else, including a list, is replaced.
+pub(crate) fn merged(mut base: Table, overrides: Table) -> Table {
+    for (key, value) in overrides {
+        let value = match (base.remove(&key), value) {
+            (Some(Value::Table(base)), Value::Table(overrides)) => Value::Table(merged(base, overrides)),
+            (_, value) => value,
+        };
+        base.insert(key, value);
+    }
+    base
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) fn project(text: &str) -> Project {
+        Project::parse("/shop/relupd.app.toml".into(), format!("name = 'shop'\n{text}")).unwrap()
+    }
+
+    #[test]
+    fn an_environment_overrides_single_keys_and_the_cluster_sees_neither_section() {
+        let project = project(
+            "environment = { A = '1', B = '2' }\nbuild.host = 'ci@builder'\n[env.staging]\ncontext = 'test'\n\
+             environment.B = '3'\nbuild.host = 'other'\n[env.production]\n[env.local]",
+        );
+        assert_eq!(project.environments(), ["production", "staging"]);
+        let staging = project.select(Some("staging")).unwrap();
+        assert_eq!(staging.text, "name = \"shop\"\n\n[environment]\nA = \"1\"\nB = \"3\"\n");
+        assert_eq!(staging.build.host.unwrap(), "other");
+        assert_eq!(
+            ["staging", "production"].map(|name| project.context(name).unwrap()),
+            ["test", "production"]
+        );
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        for (text, environment, expected) in [
+            ("[env.staging]", Some("stagign"), "choose from staging"),
+            ("", Some("staging"), "has no environments"),
+            ("[env]\nPORT = '80'", None, "put variables in [environment]"),
+            ("build.command = 'make'", None, "go together"),
+            ("build.hots = 'a'", None, "unknown field `hots`"),
+            ("build.host = '-oProxyCommand=x'", None, "is not HOST"),
+            ("\nkeep = 0", None, "line 3: keep"),
+            ("[env.a]\nkeep = 0", Some("a"), "spec:\n  keep"),
+        ] {
+            let error = format!("{:#}", project(text).select(environment).unwrap_err());
+            assert!(error.contains(expected), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Creates plans, and asks their nodes for the preflight checks.
+
+use super::inquiries::{self};
+use crate::api::context::ApiContext;
+use crate::api::error::{internal, invalid, refused};
+use crate::api::{resolve, view};
+use crate::preflight::{PreflightAnswer, ask_plan, emulator_restarts};
+use relupd_core::format::Change;
+use relupd_core::ids::NodeId;
+use relupd_core::rollout::plan::{self, Draft, Goal};
+use relupd_core::spec::{self, AppSpec, MethodPolicy};
+use relupd_core::state::ClusterState;
+use relupd_core::state::app::App;
+use relupd_core::state::command::Applied;
+use relupd_core::state::node::Role;
+use relupd_core::state::rejection::Rejection;
+use relupd_core::state::release::RevisionId;
+use relupd_core::state::rollout::{Plan, Proposal};
+use relupd_proto::api::v1;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tonic::{Request, Response, Status};
+
+pub(crate) struct PlanApi(pub(crate) ApiContext);
+
+impl PlanApi {
+    fn proposal(
+        &self,
+        state: &ClusterState,
+        request: &v1::CreatePlanRequest,
+    ) -> Result<Option<Arc<Proposal>>, Status> {
+        if request.spec.is_empty() {
+            return Ok(None);
+        }
+        if !state.format.has(Change::Deploys) {
+            return Err(self.0.status(Rejection::FormatNotRaised {
+                needs: Change::Deploys.since(),
+                format: state.format,
+            }));
+        }
+        let spec = spec::parse(&request.spec).map_err(|errors| invalid(errors.to_string()))?;
+        let is_forward = matches!(request.goal(), v1::PlanGoal::Unspecified | v1::PlanGoal::Version);
+        if spec.name.as_str() != request.app || !is_forward {
+            return Err(invalid("a plan with a spec must deploy a version of the app that the spec names"));
+        }
+        let method = match request.method() {
+            v1::Method::Unspecified => None,
+            v1::Method::Hot => Some(MethodPolicy::Hot),
+            v1::Method::Restart => Some(MethodPolicy::Restart),
+            v1::Method::First | v1::Method::Overlap => {
+                return Err(invalid("the method must be hot or restart"));
+            }
+        };
+        Ok(Some(Arc::new(Proposal { spec, method })))
+    }
+
+    fn supposing(
+        &self,
+        state: Arc<ClusterState>,
+        proposal: Option<&Proposal>,
+    ) -> Result<Arc<ClusterState>, Status> {
+        let Some(proposal) = proposal else { return Ok(state) };
+        state.supposing(proposal).map(Arc::new).map_err(|rejection| self.0.status(rejection))
+    }
+
+    /// Runs the preflight checks on every node of a plan. Empty if this node was removed from the cluster.
+    async fn preflight(&self, state: &ClusterState, plan: &Plan) -> BTreeMap<NodeId, PreflightAnswer> {
+        let Ok(member) = self.0.member() else { return BTreeMap::new() };
+        ask_plan(state, &member.releases, Arc::clone(&member.preflight_peers), plan).await
+    }
+
+    async fn view(
+        &self,
+        state: &ClusterState,
+        plan: &Plan,
+        answers: &BTreeMap<NodeId, PreflightAnswer>,
+    ) -> v1::Plan {
+        let restarts = match self.0.member() {
+            Ok(member) => emulator_restarts(&member.releases, plan).await,
+            Err(_) => BTreeSet::new(),
+        };
+        view::rollout::plan(state, plan, answers, &restarts)
+    }
+
+    /// Rejects a release that lacks a program that one of the app's tasks runs.
+    async fn refuse_missing_programs(&self, spec: &AppSpec, to: &RevisionId) -> Result<(), Status> {
+        let member = self.0.member()?;
+        for task in &spec.programs.tasks {
+            let Some(program) = task.run.first() else { continue };
+            let has_it = member.releases.has_program(&to.release(), program).await;
+            if !has_it.map_err(|error| self.0.status(error))? {
+                return Err(refused(format!(
+                    "release {} has no executable {program:?} for task {} of app {}; hint: fix `run` in the spec, \
+                     or add the program to the release",
+                    to.version, task.name, spec.name
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl v1::plan_service_server::PlanService for PlanApi {
+    async fn create_plan(
+        &self,
+        request: Request<v1::CreatePlanRequest>,
+    ) -> Result<Response<v1::CreatePlanResponse>, Status> {
+        let actor = self.0.admit(&request, Role::Operator)?;
+        let request = request.into_inner();
+        let app = resolve::parse(&request.app)?;
+        inquiries::await_variables(&self.0, &app).await;
+        let state = self.0.fresh_state().await?;
+        let mut response = v1::CreatePlanResponse::default();
+        let proposal = self.proposal(&state, &request)?;
+        if let Some(Proposal { spec, .. }) = proposal.as_deref() {
+            let applied = state.apps.get(&app).map(|app| view::settings::changed_keys(&app.spec, spec));
+            (response.changed_keys, response.unheeded) =
+                (applied.unwrap_or_default(), view::settings::ignored(spec, state.format));
+        }
+        let state = self.supposing(state, proposal.as_deref())?;
+        let draft = match plan::draft(&state, &app, &goal(&state, &request)?) {
+            Err(Rejection::NothingToDo { .. }) if proposal.is_some() => return Ok(Response::new(response)),
+            draft => Draft { proposal, ..draft.map_err(|rejection| self.0.status(rejection))? },
+        };
+        if draft.runs_tasks {
+            self.refuse_missing_programs(
+                &state.app(&app).map_err(|rejection| self.0.status(rejection))?.spec,
+                &draft.to,
+            )
+            .await?;
+        }
+        let command = draft.into_command();
+        let Applied::Plan(id) = self.0.propose(actor, command).await? else {
+            return Err(internal("the plan was saved, but the cluster did not return its id"));
+        };
+        let state = self.0.local_state()?;
+        let plan = resolve::plan(&state, &id.to_string())?;
+        let state = self.supposing(Arc::clone(&state), plan.proposal.as_deref())?;
+        let answers = if request.unchecked { BTreeMap::new() } else { self.preflight(&state, plan).await };
+        Ok(Response::new(v1::CreatePlanResponse {
+            plan: Some(self.view(&state, plan, &answers).await),
+            ..response
+        }))
+    }
+
+    async fn get_plan(
+        &self,
+        request: Request<v1::GetPlanRequest>,
+    ) -> Result<Response<v1::GetPlanResponse>, Status> {
+        let asks = !request.get_ref().ask.is_empty();
+        self.0.admit(&request, if asks { Role::Operator } else { Role::Viewer })?;
+        let request = request.into_inner();
+        let state = self.0.fresh_state().await?;
+        let plan = resolve::plan(&state, &request.id)?;
+        let is_current = state.basis_of(&plan.app) == plan.basis;
+        let state = self.supposing(Arc::clone(&state), plan.proposal.as_deref().filter(|_| is_current))?;
+        let answers = if asks && is_current {
+            let steps = plan.steps.iter().filter(|step| request.ask.contains(&step.node.to_string()));
+            let asked = Plan { steps: steps.cloned().collect(), ..plan.clone() };
+            self.preflight(&state, &asked).await
+        } else {
+            BTreeMap::new()
+        };
+        let shown = self.view(&state, plan, &answers).await;
+        Ok(Response::new(v1::GetPlanResponse { plan: Some(shown) }))
+    }
+}
+
+fn goal(state: &ClusterState, request: &v1::CreatePlanRequest) -> Result<Goal, Status> {
+    Ok(match request.goal() {
+        v1::PlanGoal::Unspecified | v1::PlanGoal::Version => Goal::Version(resolve::parse(&request.version)?),
+        v1::PlanGoal::Settings => Goal::Settings,
+        v1::PlanGoal::Restart if request.node.is_empty() => Goal::Restart { only: None },
+        v1::PlanGoal::Restart => {
+            let app = resolve::app(state, &request.app)?;
+            Goal::Restart { only: Some(node_of(state, app, &request.node)?) }
+        }
+        v1::PlanGoal::Earlier => Goal::Earlier,
+        v1::PlanGoal::Adopt => Goal::Adopt,
+    })
+}
+
+/// A node that has the app installed.
+fn node_of(state: &ClusterState, app: &App, text: &str) -> Result<NodeId, Status> {
+    let node = resolve::node(state, text)?;
+    if app.instances.get(&node.id).is_some_and(|instance| !instance.is_empty()) {
+        return Ok(node.id);
+    }
+    let name = app.name();
+    Err(refused(format!(
+        "app {name} is not installed on {}; hint: see `relupctl app show {name}`",
+        node.name
+    )))
+}
