@@ -3,8 +3,8 @@ defmodule Shop.Shelf do
   use GenServer
 
   def start_link(_), do: GenServer.start_link(__MODULE__, [], name: __MODULE__)
-  def put(id, count), do: :ets.insert(:shelf, {id, count})
-  def get(id), do: for({_, count} <- :ets.lookup(:shelf, id), do: count)
+  defdelegate put(id, count), to: Shop.Shelf.Rows
+  defdelegate get(id), to: Shop.Shelf.Rows
 
   @impl true
   def init([]) do
@@ -23,4 +23,9 @@ end
 
 defmodule Shop.Shelf.Empty do
   def state, do: {[], 0}
+end
+
+defmodule Shop.Shelf.Rows do
+  def put(id, count), do: :ets.insert(:shelf, {id, count})
+  def get(id), do: for({_, count} <- :ets.lookup(:shelf, id), do: count)
 end
