@@ -109,7 +109,7 @@ pub fn quick_spec(first: &str, port: u16) -> String {
 {first}
 distribution.mode = "off"
 environment = {{ ADDRESS = "{{{{node.address}}}}", PORT = "{port}" }}
-health = {{ interval = "100ms", unhealthy_after = 100, check = [{{ tcp = "{{{{node.address}}}}:{port}" }}] }}
+health = {{ interval = "100ms", healthy_after = 1, unhealthy_after = 100, check = [{{ tcp = "{{{{node.address}}}}:{port}" }}] }}
 upgrade.bake = "0s"
 "#
     )

@@ -70,6 +70,16 @@ pub(crate) struct TargetArgs {
 }
 
 impl TargetArgs {
+    /// How the user named the cluster, if by name.
+    pub(crate) fn flag(&self) -> Option<String> {
+        match self {
+            Self { local: true, .. } => Some("--local".to_owned()),
+            Self { env: Some(name), .. } => Some(format!("--env {name}")),
+            Self { context: Some(name), identity: None, .. } => Some(format!("--context {name}")),
+            Self { .. } => None,
+        }
+    }
+
     /// The cluster of an environment. An identity only stands in for a context that this machine lacks, as in CI, so that
     /// a variable left in a shell cannot send one environment's spec to another's cluster.
     pub(crate) fn resolve_context(self, context: &str) -> anyhow::Result<Target> {

@@ -2,6 +2,7 @@
 
 use crate::connection::{Session, Target, answer};
 use crate::output::OutputFormat;
+use crate::project::tool::Tool;
 use crate::project::{Project, Selected, merged};
 use anyhow::{Context as _, bail, ensure};
 use relupd_proto::api::v1;
@@ -27,13 +28,24 @@ pub(crate) struct Local {
 }
 
 impl Local {
-    pub(crate) fn of(project: &Project) -> anyhow::Result<Self> {
-        let variable = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-        let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
-        let state = state.context("cannot place the local cluster; hint: set HOME or XDG_STATE_HOME")?;
-        let id = |path: &Path| Digest::of(path.as_os_str().as_encoded_bytes()).short();
-        let directory = state.join("relupctl/local").join(id(&project.directory().canonicalize()?));
-        Ok(Self { run: Path::new("/tmp").join(format!("relupd-{}", id(&directory))), directory })
+    /// It belongs to the mix or rebar3 project, wherever the spec is, so that a command without `--spec` finds it too.
+    pub(crate) fn of(project: Option<&Project>) -> anyhow::Result<Self> {
+        let here = std::env::current_dir()?;
+        let base = project.map_or(here.as_path(), Project::directory);
+        let root = Tool::around(base)
+            .or_else(|_| Tool::around(&here))
+            .map_or_else(|_| base.to_owned(), |found| found.1);
+        Ok(Self::at(all_directory()?.join(id(&root.canonicalize()?))))
+    }
+
+    /// Those of all of this user's projects.
+    pub(crate) fn all() -> anyhow::Result<Vec<Self>> {
+        let entries = fs::read_dir(all_directory()?).into_iter().flatten();
+        entries.map(|entry| Ok(Self::at(entry?.path()))).collect()
+    }
+
+    fn at(directory: PathBuf) -> Self {
+        Self { run: Path::new("/tmp").join(format!("relupd-{}", id(&directory))), directory }
     }
 
     pub(crate) fn socket(&self) -> PathBuf {
@@ -146,6 +158,18 @@ impl Local {
             releases.roots = [roots]
         })
     }
+}
+
+fn all_directory() -> anyhow::Result<PathBuf> {
+    let variable = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
+    Ok(state
+        .context("cannot place the local cluster; hint: set HOME or XDG_STATE_HOME")?
+        .join("relupctl/local"))
+}
+
+fn id(path: &Path) -> String {
+    Digest::of(path.as_os_str().as_encoded_bytes()).short()
 }
 
 fn program() -> PathBuf {

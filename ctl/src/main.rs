@@ -9,6 +9,7 @@ mod human;
 mod local;
 mod output;
 mod project;
+mod suggestions;
 
 use cli::Cli;
 use output::OutputFormat;
@@ -17,6 +18,7 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     let cli = Cli::from_command_line();
     let format = cli.global.output;
+    cli.global.target.flag().into_iter().for_each(suggestions::stay_on);
     match run(cli) {
         Ok(exit) => exit.into(),
         Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,

@@ -1,5 +1,6 @@
 //! Prints results to stdout, as text or JSON. Everything else goes to stderr.
 
+use crate::suggestions::on_this_cluster;
 use comfy_table::{Cell, ColumnConstraint, ContentArrangement, LineStyle, TableStyle, Width};
 use relupd_core::hint;
 use relupd_proto::api::v1;
@@ -44,8 +45,13 @@ impl OutputFormat {
 
     /// Prints a note or a next step to stderr, unless the output is JSON.
     pub(crate) fn hint(self, text: &str) {
+        self.progress(&hint::on_own_lines(&on_this_cluster(text), ""));
+    }
+
+    /// Like [`Self::hint`], but leaves the text as it is.
+    pub(crate) fn progress(self, text: &str) {
         if self == Self::Table {
-            eprintln!("{}", printable(&hint::on_own_lines(text, "")));
+            eprintln!("{}", printable(text));
         }
     }
 }
@@ -66,7 +72,7 @@ pub(crate) fn printable(text: &str) -> String {
 
 /// A daemon's message as part of a result: its hints go on indented lines below it.
 pub(crate) fn with_hints(message: &str) -> String {
-    hint::on_own_lines(message, "  ")
+    hint::on_own_lines(&on_this_cluster(message), "  ")
 }
 
 /// Like [`printable`], but also escapes newlines.

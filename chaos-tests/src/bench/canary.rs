@@ -239,7 +239,7 @@ async fn halts(stage: &Stage, report: &mut RunReport) -> anyhow::Result<()> {
 
 /// Short rounds with and without the collector take turns in one VM, so that the machine's drift cancels out.
 async fn throughput(releases: &Releases, report: &mut RunReport) -> anyhow::Result<()> {
-    const PAIRS: usize = 120;
+    const PAIRS: usize = 480;
     const ROUND: Duration = Duration::from_millis(250);
     let vm = Alone::boot(&releases.path(BASE)).await?;
     let round = async |has_collector| {
@@ -259,18 +259,18 @@ async fn throughput(releases: &Releases, report: &mut RunReport) -> anyhow::Resu
         };
         anyhow::Ok(try_join_all((0..16).map(client)).await?.iter().sum::<f64>())
     };
-    let (mut ratios, mut served) = (Timings::default(), 0.0);
+    let mut pairs = Vec::new();
     for pair in 0..PAIRS {
         let first = pair % 2 == 0;
         let (one, other) = (round(first).await?, round(!first).await?);
-        ratios.push(if first { one / other } else { other / one });
-        served += one + other;
+        pairs.push(if first { (one, other) } else { (other, one) });
     }
-    report.push(Figure::at_least_ratio(THROUGHPUT, ratios.percentile(50), 0.98));
-    let rate = served / (2.0 * PAIRS as f64 * ROUND.as_secs_f64());
-    let [low, high] = [25, 75].map(|percent| ratios.percentile(percent));
-    report.note(format!(
-        "{THROUGHPUT}: median of {PAIRS} pairs at {rate:.0} requests/s; quartiles {low:.3} and {high:.3}"
-    ));
+    // Single rounds vary by a tenth, far more than the effect, so the figure comes with its standard error.
+    let (with, without) = pairs.iter().fold((0.0, 0.0), |sum, pair| (sum.0 + pair.0, sum.1 + pair.1));
+    let ratio = with / without;
+    let error = pairs.iter().map(|pair| (pair.0 - ratio * pair.1).powi(2)).sum::<f64>().sqrt() / without;
+    report.push(Figure::at_least_ratio(THROUGHPUT, ratio, 0.98));
+    let rate = without / (PAIRS as f64 * ROUND.as_secs_f64());
+    report.note(format!("{THROUGHPUT}: {PAIRS} pairs at {rate:.0} requests/s; standard error {error:.3}"));
     Ok(())
 }

@@ -10,8 +10,8 @@ use chaos_tests::hosts::image::{Image, Suite, build_root};
 use chaos_tests::hosts::sandbox::{self, Sandbox};
 use chaos_tests::hosts::walk::{self, WalkOptions};
 use chaos_tests::hosts::{
-    ContainerHosts, ansible, audit, deploys, distribution, install, moves, overlap, recovery, servicing,
-    smoke, upgrade,
+    ContainerHosts, ansible, audit, distribution, install, moves, overlap, recovery, servicing, smoke,
+    upgrade,
 };
 use chaos_tests::needs;
 use chaos_tests::report::{RunReport, Show};
@@ -260,10 +260,7 @@ async fn play(
             let today = Binaries::in_directory(to)?;
             report.extend(upgrade::play(hosts, samples, &today, Show::Stdout).await?);
         }
-        Scene::Smoke { full } => {
-            report.extend(smoke::play(hosts, samples, *full, Show::Stdout).await?);
-            deploys::play(hosts, Show::Stdout).await?;
-        }
+        Scene::Smoke { full } => report.extend(smoke::play(hosts, samples, *full, Show::Stdout).await?),
     }
     Ok(report)
 }

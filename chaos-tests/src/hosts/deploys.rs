@@ -5,8 +5,7 @@ use crate::checkout::{Checkout, GREETING, SPEC, quick_spec};
 use crate::report::Show;
 use anyhow::ensure;
 
-pub async fn play(hosts: &ContainerHosts, show: Show) -> anyhow::Result<()> {
-    show.heading("A checkout is deployed with a spec that has no root");
+pub(super) async fn play(hosts: &ContainerHosts, show: Show) -> anyhow::Result<()> {
     let ctl = hosts.ctl(0)?;
     let mut checkout = Checkout::of_hello(&hosts.directory().join("developer"), ctl.program()).await?;
     checkout.socket = ctl.socket().to_owned();
@@ -29,6 +28,6 @@ pub async fn play(hosts: &ContainerHosts, show: Show) -> anyhow::Result<()> {
     let running = checkout.expect(0, "app list").await?;
     ensure!(running.contains(&format!("1.0.0+g{commit} on {}", hosts.all().len())), "{running}");
     checkout.expect(0, "app remove hello --yes --purge").await?;
-    show.confirmed("each host used its own root and user; the second deploy was hot, and it boots");
+    show.confirmed("a spec without a root used each host's setup; its second deploy was hot, and boots");
     Ok(())
 }

@@ -6,7 +6,7 @@ pub mod audit;
 pub mod cells;
 pub mod chaos;
 pub mod checks;
-pub mod deploys;
+mod deploys;
 pub mod distribution;
 mod elixir;
 pub mod faults;

@@ -58,6 +58,7 @@ pub async fn play(
     } else {
         programs::give_secret(hosts, show).await?;
     }
+    super::deploys::play(hosts, show).await?;
     restarted_daemon(hosts).await?;
     show.confirmed(
         "the daemon was killed, then stopped as leader: it handed over leadership and came back, \

@@ -49,6 +49,7 @@ async fn a_checkout_goes_through_a_day_of_deploys() {
     says(&checkout, 1, "deploy --yes", &["these secrets of hello are not set: A, B"]).await;
     assert!(!checkout.directory.join("_build").exists());
     checkout.write(".env", "export A='p$ss word' # comment\r\nB=\"one\ntwo\"\nC=\n").unwrap();
+    says(&checkout, 1, "app secret import helo .env", &["this project's app is hello"]).await;
     says(&checkout, 0, "app secret import .env", &["secret B set for app hello", "skipped C"]).await;
     checkout.commit("Use secrets").await.unwrap();
     says(
@@ -185,6 +186,7 @@ async fn the_bytes_from_staging_are_promoted_to_production() {
     for command in ["deploy --yes", "app stop", "app apply relupd.app.toml", "rollback"] {
         says(&checkout, 1, command, &["choose one with --env: production, staging"]).await;
     }
+    says(&checkout, 1, "rollout start p9 --env staging", &["`relupctl --env staging plan "]).await;
     says(&checkout, 1, "deploy --yes --env production --context staging", &["uses context live"]).await;
     says(&checkout, 1, "deploy --yes --env production --from staging", &["nothing has been deployed there"])
         .await;
@@ -258,10 +260,10 @@ async fn init_says_what_a_project_lacks() {
     checkout.shell("echo y | mix new . --umbrella; cd apps; mix new web --sup").await.unwrap();
     says(&checkout, 1, "init", &["the umbrella defines no release", "web: :permanent"]).await;
     let releases =
-        "releases: [a: [applications: [web: :permanent]], B: [applications: [sasl: :permanent]]], apps_path:";
+        "releases: [a: [applications: [sasl: :load]], B: [applications: [web: :permanent]]], apps_path:";
     checkout.edit("mix.exs", "apps_path:", releases).unwrap();
     says(&checkout, 1, "init", &["choose one with --release: a, B"]).await;
-    says(&checkout, 0, "init --release a", &["add `sasl: :permanent` to the release's `applications`"]).await;
+    says(&checkout, 0, "init --release a", &["remove `sasl` from the release's `applications`"]).await;
     checkout.shell("rm relupd.app.toml").await.unwrap();
     assert!(!checkout.expect(0, "init --release B").await.unwrap().contains("lacks"));
     assert_says(&checkout.shell("cat relupd.app.toml").await.unwrap(), &["name = \"b\"\nrelease = \"B\""]);

@@ -22,15 +22,35 @@ pub(crate) enum Command {
         /// Also delete its releases, its secrets and the app's files
         #[arg(long)]
         purge: bool,
+        /// Stop the local clusters of all your projects, including moved and deleted ones
+        #[arg(long)]
+        all: bool,
     },
 }
 
 pub(super) async fn run(
-    Command::Stop { purge }: Command,
-    project: &Project,
+    Command::Stop { purge, all }: Command,
+    project: Option<&Project>,
     format: OutputFormat,
 ) -> anyhow::Result<Exit> {
-    let local = Local::of(project)?;
+    let mut chosen = if all { Local::all()? } else { vec![Local::of(project)?] };
+    chosen.retain(|local| local.directory.exists());
+    for local in &chosen {
+        stop(local, purge, format).await?;
+    }
+    let deleted = if purge { " and deleted" } else { "" };
+    format.print(&serde_json::json!({ "clusters": chosen.len(), "deleted": purge }), |_| {
+        match chosen.len() {
+            0 if all => "there is no local cluster".to_owned(),
+            0 => "this project has no local cluster; --all stops those of other projects".to_owned(),
+            1 => format!("the local cluster is stopped{deleted}"),
+            count => format!("{count} local clusters are stopped{deleted}"),
+        }
+    })?;
+    Ok(Exit::Done)
+}
+
+async fn stop(local: &Local, purge: bool, format: OutputFormat) -> anyhow::Result<()> {
     // An app outlives a daemon that was killed, and only a daemon can stop it.
     if local.run.exists() {
         local.start(OutputFormat::Json).await?;
@@ -42,15 +62,11 @@ pub(super) async fn run(
         }
         fs::remove_dir_all(&local.run)?;
     }
-    if purge && local.directory.exists() {
+    if purge {
         fs::remove_dir_all(&local.directory)
             .with_context(|| format!("cannot delete {}", local.directory.display()))?;
     }
-    let deleted = if purge { " and deleted" } else { "" };
-    format.print(&serde_json::json!({ "deleted": purge }), |_| {
-        format!("the local cluster is stopped{deleted}")
-    })?;
-    Ok(Exit::Done)
+    Ok(())
 }
 
 async fn stop_apps(session: &Session) -> anyhow::Result<()> {

@@ -49,7 +49,7 @@ async fn dispatch(command: Command, global: Global) -> anyhow::Result<Exit> {
     match command {
         Command::Init(args) => init::run(&args, scope.global.output),
         Command::Deploy(args) => Box::pin(deploy::run(args, &scope)).await,
-        Command::Local(command) => local::run(command, scope.project()?, scope.global.output).await,
+        Command::Local(command) => local::run(command, scope.project.as_ref(), scope.global.output).await,
         Command::Status => status::run(&scope.connect().await?).await,
         Command::Cluster(command) => cluster::run(command, scope.connect().await?).await,
         Command::Operator(command) => operator::run(command, &scope.connect().await?).await,

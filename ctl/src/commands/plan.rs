@@ -132,10 +132,7 @@ pub(super) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
     let mut parts = Vec::new();
     if !plan.steps.is_empty() {
         parts.extend(reasons_text(&plan.steps, verbose));
-        if !plan.tasks.is_empty() {
-            let tasks = human::count(plan.tasks.len(), "task");
-            parts.push(format!("{tasks} will run on one node before any upgrade: {}", plan.tasks.join(", ")));
-        }
+        parts.extend(tasks(plan));
         if !plan.leaving.is_empty() {
             parts.push(format!("after the rollout, {}", ending(&plan.app, &plan.leaving)));
         }
@@ -306,6 +303,12 @@ pub(super) fn verdict(plan: &v1::Plan) -> String {
     } else {
         "; all checks passed".to_owned()
     }
+}
+
+pub(super) fn tasks(v1::Plan { tasks, .. }: &v1::Plan) -> Option<String> {
+    let count = human::count(tasks.len(), "task");
+    (!tasks.is_empty())
+        .then(|| format!("{count} will run on one node before any upgrade: {}", tasks.join(", ")))
 }
 
 /// Whether any of the node's current checks has this result.

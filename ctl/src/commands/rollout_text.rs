@@ -211,7 +211,7 @@ fn cost_table(nodes: &[v1::NodeProgress]) -> Option<String> {
 fn remedies_text(remedies: &[v1::Remedy]) -> String {
     let line = |remedy: &v1::Remedy| {
         let at = if remedy.node_name.is_empty() { String::new() } else { format!("{}: ", remedy.node_name) };
-        format!("- {at}{}\n  hint: {}", with_hints(&remedy.reason), remedy.remedy)
+        format!("- {at}{}\n  hint: {}", with_hints(&remedy.reason), with_hints(&remedy.remedy))
     };
     let lines: Vec<String> = remedies.iter().map(line).collect();
     format!("problems:\n{}", lines.join("\n"))

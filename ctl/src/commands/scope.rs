@@ -55,7 +55,11 @@ impl Scope {
     /// The project's spec for the chosen environment.
     pub(super) fn select(&self) -> anyhow::Result<Selected> {
         let (project, target) = (self.project()?, &self.global.target);
-        if target.local { Local::of(project)?.select(project) } else { project.select(target.env.as_deref()) }
+        if target.local {
+            Local::of(Some(project))?.select(project)
+        } else {
+            project.select(target.env.as_deref())
+        }
     }
 
     pub(super) async fn connect(&self) -> anyhow::Result<Session> {
@@ -69,8 +73,9 @@ impl Scope {
     }
 
     async fn local(&self) -> anyhow::Result<Target> {
-        let local = Local::of(self.project()?)?;
-        if self.is_change {
+        let local = Local::of(self.project.as_ref())?;
+        // Outside a project, a mistake must not start a cluster.
+        if self.is_change && (self.project.is_some() || local.directory.exists()) {
             local.start(self.global.output).await?;
         } else if local.daemon().await.is_none() {
             bail!("the local cluster is not running; hint: start it with `relupctl deploy --local`");

@@ -12,7 +12,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
         let number = text[..text.len() - rest.len()].matches('\n').count() + 1;
         if rest.is_empty() {
             return Ok(variables);
-        } else if rest.starts_with('#') {
+        } else if rest.starts_with('#') || only_exports(line(rest).0) {
             rest = line(rest).1;
         } else {
             let (name, value, after) = assignment(rest).with_context(|| format!("line {number}"))?;
@@ -22,16 +22,24 @@ pub(super) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
     }
 }
 
+/// Files that a shell reads have such lines. They set no value.
+fn only_exports(line: &str) -> bool {
+    match line.split_whitespace().take_while(|word| !word.starts_with('#')).collect::<Vec<_>>()[..] {
+        ["set", "-a" | "+a"] | ["set", "-o" | "+o", "allexport"] => true,
+        ["export", ref names @ ..] => names.iter().all(|name| is_name(name)),
+        _ => false,
+    }
+}
+
 fn line(text: &str) -> (&str, &str) {
     text.split_at(text.find('\n').unwrap_or(text.len()))
 }
 
 /// Returns the name, the value and the text that follows.
 fn assignment(text: &str) -> anyhow::Result<(&str, String, &str)> {
-    let end = line(text)
-        .0
-        .find('=')
-        .context("expected NAME=VALUE; hint: put a value that has several lines in quotes")?;
+    let end = line(text).0.find('=').context(
+        "expected NAME=VALUE; hint: remove shell commands, and put a value that has several lines in quotes",
+    )?;
     let name = match text[..end].split_whitespace().collect::<Vec<_>>()[..] {
         [name] | ["export", name] if is_name(name) => name,
         _ => bail!(
@@ -92,6 +100,7 @@ mod tests {
             ("# comment\r\n\r\n  export A = b c \r\n", "b c"),
             ("A=p$ss#word # comment", "p$ss#word"),
             ("A=#start", "#start"),
+            ("set -a # all\nA=b\nexport A B\nset +o allexport", "b"),
             ("A= # only a comment", ""),
             ("A=first\nA=ecto://u:p@h/db?ssl=true", "ecto://u:p@h/db?ssl=true"),
             (r#"A="one\ntwo \"x\" \d # kept" # comment"#, "one\ntwo \"x\" \\d # kept"),

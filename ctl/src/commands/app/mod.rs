@@ -18,6 +18,7 @@ use super::scope::Scope;
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use crate::output::{fields, table};
+use crate::project::LOCAL;
 use crate::{files, human};
 use anyhow::{Context as _, bail};
 use clap::Subcommand;
@@ -226,7 +227,16 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
         DaemonCommand::Peers { app } => peers::run(app, &session).await?,
         DaemonCommand::Console(arguments) => console::run(arguments, &session).await?,
         DaemonCommand::Rpc(arguments) => return rpc::run(arguments, &session).await,
-        DaemonCommand::Secret(command) => secret::run(command, &session).await?,
+        DaemonCommand::Secret(command) => {
+            let target = &scope.global.target;
+            let environment = if target.local { Some(LOCAL) } else { target.env.as_deref() };
+            secret::run(
+                command,
+                &session,
+                scope.project.as_ref().and_then(|project| project.app(environment)),
+            )
+            .await?;
+        }
         DaemonCommand::Start { app } => {
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;
             print_request(&session, &present(started.app)?, "start")?;

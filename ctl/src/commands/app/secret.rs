@@ -66,8 +66,12 @@ pub(crate) enum Command {
     },
 }
 
-pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<()> {
+/// `own` is the app of the project in this directory.
+pub(super) async fn run(command: Command, session: &Session, own: Option<String>) -> anyhow::Result<()> {
     let mut apps = session.apps();
+    if let Command::Set { app, .. } | Command::Import { app, .. } = &command {
+        check_app(session, app, own).await?;
+    }
     match command {
         Command::Set { app, name, from } => {
             if from.is_some_and(|from| from != "-") {
@@ -99,6 +103,21 @@ pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<(
             let removed = answer(apps.remove_secret(request).await)?;
             session.format.print(&removed, |_| format!("secret {name} removed from app {app}"))?;
             session.format.hint("instances keep the value until the next rollout; a rollback can restore it");
+        }
+    }
+    Ok(())
+}
+
+/// An app can get secrets before its first spec, so the cluster cannot catch a mistyped name.
+async fn check_app(session: &Session, app: &str, own: Option<String>) -> anyhow::Result<()> {
+    let found = answer(session.apps().get_app(v1::GetAppRequest { name: app.to_owned() }).await);
+    if found.is_err_and(|error| error.has_code("not-found")) {
+        match own {
+            Some(own) => ensure!(
+                own == app,
+                "no secret was set: app {app} does not exist, and this project's app is {own}"
+            ),
+            None => session.format.hint(&format!("note: app {app} does not exist yet")),
         }
     }
     Ok(())

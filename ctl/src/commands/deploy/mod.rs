@@ -51,7 +51,7 @@ pub(crate) struct DeployArgs {
 }
 
 enum Next {
-    Start(String),
+    Start { plan: String, changes_spec: bool },
     ApplySpec,
     End(Exit),
 }
@@ -77,7 +77,13 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     };
     let format = session.format;
     let exit = match next {
-        Next::Start(plan) => rollout::start(session, plan, true).await?,
+        Next::Start { plan, changes_spec } => {
+            let exit = rollout::start(session, plan, true).await?;
+            if changes_spec && matches!(exit, Exit::Refused | Exit::Halted) {
+                format.hint("note: the cluster keeps the new spec for the next rollout; fix it or undo it, and deploy again");
+            }
+            exit
+        }
         Next::ApplySpec => {
             answer(session.apps().apply_app(v1::ApplyAppRequest { spec: selected.text }).await)?;
             format.hint("spec applied");
@@ -130,7 +136,7 @@ async fn decide(args: &DeployArgs, preview: Preview) -> anyhow::Result<Next> {
         }
         None if preview.changed_keys.is_empty() => return Ok(Next::End(Exit::Done)),
         _ if args.dry_run => return Ok(Next::End(Exit::Done)),
-        Some(plan) => Next::Start(plan.id),
+        Some(plan) => Next::Start { plan: plan.id, changes_spec: !preview.changed_keys.is_empty() },
         None => Next::ApplySpec,
     };
     ensure!(

@@ -30,14 +30,9 @@ pub(super) async fn require(session: &Session, spec: &AppSpec, target: &TargetAr
     if missing.is_empty() {
         return Ok(());
     }
-    let options = match &target.env {
-        Some(environment) => format!(" --env {environment}"),
-        None if target.local => " --local".to_owned(),
-        None => String::new(),
-    };
     bail!(
-        "these secrets of {app} are not set: {}; hint: run `relupctl app secret import {app} FILE{options}` with a .env file, or \
-         `relupctl app secret set {app} NAME{options}` for each",
+        "these secrets of {app} are not set: {}; hint: run `relupctl app secret import {app} FILE` with a .env file, or \
+         `relupctl app secret set {app} NAME` for each",
         missing.join(", ")
     )
 }

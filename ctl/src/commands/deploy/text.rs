@@ -2,6 +2,7 @@
 
 use crate::commands::plan;
 use crate::human;
+use crate::output::with_hints;
 use crate::project::git::Ancestry;
 use relupd_core::spec::{AppSpec, Probe};
 use relupd_proto::api::v1;
@@ -26,6 +27,13 @@ pub(super) fn preview(
     verbose: bool,
 ) -> String {
     let mut lines = match (plan, app) {
+        // No host has the app yet, so most checks cannot run.
+        (Some(plan), None) if !verbose && !plan::would_be_refused(plan) => {
+            let steps = plan.steps.iter().map(|step| v1::PlanStep { preflight: None, ..step.clone() });
+            let plan = v1::Plan { steps: steps.collect(), ..plan.clone() };
+            let headline = format!("{}; the rollout runs the checks first", headline(&plan));
+            [headline].into_iter().chain(plan::tasks(&plan)).collect()
+        }
         (Some(plan), _) if !plan.steps.is_empty() => {
             let is_mixed = plan
                 .steps
@@ -46,14 +54,16 @@ pub(super) fn preview(
             vec!["No instance restarts; the new spec takes effect immediately".to_owned()]
         }
         (None, Some(v1::App { name, running: false, .. })) => {
-            vec![format!("Nothing to do, but {name} is stopped; start it with `relupctl app start {name}`")]
+            vec![with_hints(&format!(
+                "Nothing to do, but {name} is stopped; hint: run `relupctl app start {name}`"
+            ))]
         }
         (None, _) => vec!["Nothing to do: this release and spec are deployed".to_owned()],
     };
     if !changed_keys.is_empty() {
         lines.push(format!("spec changes: {}", changed_keys.join(", ")));
     }
-    lines.extend(warnings.iter().map(|warning| format!("warning: {}", crate::output::with_hints(warning))));
+    lines.extend(warnings.iter().map(|warning| format!("warning: {}", with_hints(warning))));
     lines.join("\n")
 }
 

@@ -48,11 +48,17 @@ pub(super) async fn push(
         let dirty = |commit: &v1::Commit| if commit.dirty { " with uncommitted changes" } else { "" };
         let subject =
             commit.map(|commit| format!(" \"{}\"{}", commit.subject, dirty(commit))).unwrap_or_default();
-        session.format.hint(&format!("{} {version}{subject}: {what}", spec.name));
+        session.format.progress(&format!("{} {version}{subject}: {what}", spec.name));
     };
     let version = match choose(&catalog, current, build) {
         Choice::Known(release) => {
             announce(&release.version, release.commit.as_ref(), "already uploaded");
+            let v1::Release { version, quarantined, .. } = release;
+            ensure!(
+                quarantined.is_empty() || version == current,
+                "this build is quarantined, because an earlier rollout of it failed: {quarantined}; hint: if you have fixed \
+                 that in the spec or a secret, run `relupctl quarantine lift {name} {version}` and deploy again"
+            );
             return Ok(release.clone());
         }
         Choice::New(version) => version,

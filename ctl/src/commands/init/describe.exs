@@ -22,7 +22,7 @@ end
 for {name, options} <- config[:releases] || List.wrap(config[:app] && {config[:app], []}) do
   options = if is_function(options), do: options.(), else: options
   say.(["release", name, options[:include_erts] != false])
-  for {app, _} <- options[:applications] || [], do: say.(["includes", name, app])
+  for {app, type} <- options[:applications] || [], do: say.([if(type in [:load, :none], do: "idles", else: "includes"), name, app])
 end
 
 if config[:default_release], do: say.(["default", config[:default_release], ""])

@@ -32,8 +32,8 @@ pub(super) fn inspect(project: &Path, wanted: Option<&str>) -> anyhow::Result<Fa
         (Vec::from_iter(facts("release").into_iter().map(|fact| fact.0)), facts("application"));
     ensure!(
         !releases.is_empty(),
-        "the umbrella defines no release; hint: add `releases: [NAME: [applications: [{}sasl: :permanent]]]` to project/0 in mix.exs",
-        own.iter().map(|(app, _)| format!("{app}: :permanent, ")).collect::<String>()
+        "the umbrella defines no release; hint: add `releases: [NAME: [applications: [{}]]]` to project/0 in mix.exs",
+        own.iter().map(|(app, _)| format!("{app}: :permanent")).collect::<Vec<_>>().join(", ")
     );
     let release = choose_release(&releases, wanted.or_else(|| facts("default").first().map(|fact| fact.0)))?;
     let is_umbrella = own.iter().any(|(_, path)| *path != ".");
@@ -43,13 +43,10 @@ pub(super) fn inspect(project: &Path, wanted: Option<&str>) -> anyhow::Result<Fa
         uses.extend(Vec::from_iter(uses.iter().flat_map(|app| about("uses", app))));
     }
     let mut lacks = Vec::new();
-    if !uses.contains("sasl") {
-        let place = if is_umbrella {
-            "`sasl: :permanent` to the release's `applications`"
-        } else {
-            "`:sasl` to `extra_applications`"
-        };
-        lacks.push(format!(":sasl, without which every deploy is a restart; add {place} in mix.exs"));
+    // mix starts it unless the release says otherwise.
+    if about("idles", release).contains(&"sasl") {
+        let remedy = "remove `sasl` from the release's `applications` in mix.exs";
+        lacks.push(format!("a running :sasl, without which every deploy is a restart; {remedy}"));
     }
     if about("release", release) == ["false"] {
         lacks.push("its own runtime system; remove `include_erts: false` from mix.exs".to_owned());

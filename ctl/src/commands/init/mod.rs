@@ -36,8 +36,10 @@ pub(super) fn run(args: &InitArgs, format: OutputFormat) -> anyhow::Result<Exit>
     written.with_context(|| format!("cannot write {}", path.display()))?;
     format.print(&draft, |draft| {
         let list = |title: &str, items: &[String]| {
-            let items: String =
-                items.iter().map(|item| format!("\n- {}", item.replace('\n', "\n  ").replace("\n  \n", "\n\n"))).collect();
+            let items: String = items
+                .iter()
+                .map(|item| format!("\n- {}", item.replace('\n', "\n  ").replace("\n  \n", "\n\n")))
+                .collect();
             if items.is_empty() { items } else { format!("\n\n{title}{items}") }
         };
         let wrote = format!("wrote {} for release {}", path.display(), facts.release);

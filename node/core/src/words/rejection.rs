@@ -108,8 +108,8 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
             format!("plan {plan} not found; hint: create one with `relupctl plan APP VERSION`")
         }
         Rejection::StalePlan { plan, app, was: _, is: _, version } => format!(
-            "plan {plan} is stale: app {app} has changed since the plan was created; hint: create the plan again, \
-             e.g. with `relupctl plan {app} {version}`"
+            "plan {plan} is stale: app {app} has changed since the plan was created; hint: deploy again, or create \
+             another plan with `relupctl plan {app} {version}`"
         ),
         Rejection::NothingToDo { app, version } => {
             format!("nothing to do: app {app} already has {version} on every eligible node")
@@ -124,8 +124,8 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
             "app {app} has no earlier revision to roll back to; hint: see `relupctl app show {app} --history`"
         ),
         Rejection::SettingsNeedRestart { app, version, names } => format!(
-            "changing {} requires a restart, but app {app} has `method = \"hot\"`; hint: roll out the settings first \
-             with `relupctl plan {app}`, then run `relupctl plan {app} {version}`",
+            "changing {} requires a restart, but only a hot upgrade is allowed; hint: remove --hot or `method = \"hot\"`, \
+             or roll out the settings of {app} first, and then {version}",
             names.join(", ")
         ),
         Rejection::SecretsNotSet { app, names } => {

@@ -235,7 +235,7 @@ pub(super) fn last_of_each(tried: &[TriedStrategy]) -> String {
 pub fn because(because: &Because) -> String {
     match because {
         Because::First => "nothing is installed yet".to_owned(),
-        Because::Policy => "the spec sets `method = \"restart\"`".to_owned(),
+        Because::Policy => "`method = \"restart\"` or --restart requires it".to_owned(),
         Because::Driver => "the app's driver only supports restarts".to_owned(),
         Because::Fake => "the fake driver always supports hot upgrades".to_owned(),
         Because::Unknown { version } => format!("{version} is not in the catalog"),
@@ -269,7 +269,7 @@ pub fn because(because: &Because) -> String {
         Because::Adopted => "the app is not managed by relupd yet".to_owned(),
         Because::Ordered => "a restart was requested".to_owned(),
         Because::Insists { against } => {
-            format!("the spec sets `method = \"hot\"`, but {}", self::because(against))
+            format!("only a hot upgrade is allowed, but {}", self::because(against))
         }
     }
 }
