@@ -8,11 +8,13 @@ use crate::ctl::Ctl;
 use anyhow::ensure;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use relupd_sys::clock::monotonic;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 /// Ends a bake as soon as the app is healthy.
 pub const NO_BAKE: &str = "health.interval = \"100ms\"\nupgrade.bake = \"0s\"";
@@ -80,12 +82,12 @@ health.check = [{{ http = "http://{{{{node.address}}}}:{port}/health", timeout =
 
 /// Slow responses do not lower the rate, and failed requests are expected.
 async fn send(mut clients: Clients, app: SocketAddr, traffic: watch::Receiver<Traffic>) {
-    let (began, mut open) = (Instant::now(), JoinSet::new());
-    let mut at = began;
+    let (began, mut open) = (monotonic(), JoinSet::new());
+    let mut at = Duration::ZERO;
     loop {
-        let (pause, requests) = clients.next(&traffic.borrow(), at - began);
+        let (pause, requests) = clients.next(&traffic.borrow(), at);
         at += pause;
-        sleep_until(at).await;
+        sleep(at.saturating_sub(monotonic().since(began))).await;
         open.spawn(async move {
             for request in requests {
                 let _failed = request.send(app).await;
