@@ -5,6 +5,7 @@ use super::{ContainerHosts, checks, figures, install, sandbox};
 use crate::artifacts::{Binaries, Samples};
 use crate::cluster::APP;
 use crate::ctl::CommandOutput;
+use crate::ctl::Ctl;
 use crate::load::LoadClient;
 use crate::report::{Figure, Show};
 use crate::wait;
@@ -83,6 +84,8 @@ pub async fn play(
     figures.push(Figure::exactly("failed_requests_in_upgrades_of_relupd", failed, 0));
     figures.push(roll_broken(hosts, &packages, show).await?);
     cut_power_during_check(hosts, &packages, show).await?;
+    roll(hosts, &packages, NEXT, show).await?;
+    try_what_needs_the_new_format(hosts, next).await?;
     back_during_a_rollout(hosts, samples, &packages, show).await?;
     raise_format(hosts, samples, &packages, show).await?;
     Ok(figures)
@@ -270,7 +273,9 @@ async fn cut_power_during_check(
 }
 
 /// Whatever is refused here leaves nothing behind that the released relupd cannot read.
-async fn try_what_needs_the_new_format(hosts: &ContainerHosts) -> anyhow::Result<()> {
+async fn try_what_needs_the_new_format(hosts: &ContainerHosts, next: &Binaries) -> anyhow::Result<()> {
+    // The released relupctl lacks some of these commands.
+    let ctl = Ctl::new(&next.relupctl, hosts.ctl(0)?.socket());
     let check = "[[health.check]]\nname = \"ready\"\nhttp = ";
     for keys in [
         format!("{check}\"https://127.0.0.1/\""),
@@ -283,22 +288,22 @@ async fn try_what_needs_the_new_format(hosts: &ContainerHosts) -> anyhow::Result
     ] {
         let path = hosts.directory().join("early.toml");
         fs::write(&path, format!("name = \"early\"\nroot = \"/opt/early\"\n{keys}\n"))?;
-        let refusal = hosts.ctl(0)?.expect_refusal(&["app", "apply", &path.to_string_lossy()]).await?;
+        let refusal = ctl.expect_refusal(&["app", "apply", &path.to_string_lossy()]).await?;
         ensure!(refusal.contains("raise-format"), "{keys}: {refusal}");
     }
     let path = hosts.directory().join("early.toml").to_string_lossy().into_owned();
     fs::write(&path, "name = \"early\"")?;
     for arguments in [&["app", "apply", &path][..], &["deploy", "--yes", "--spec", &path]] {
-        let refusal = hosts.ctl(0)?.expect_refusal(arguments).await?;
+        let refusal = ctl.expect_refusal(arguments).await?;
         ensure!(refusal.contains("raise-format"), "{arguments:?}: {refusal}");
     }
-    let secret = hosts.ctl(0)?.run_with_input(&["app", "secret", "set", "early", "KEY"], "value").await;
+    let secret = ctl.run_with_input(&["app", "secret", "set", "early", "KEY"], "value").await;
     ensure!(
         secret.is_err_and(|error| error.to_string().contains("raise-format")),
         "a secret was set before its app"
     );
     let derive = ["release", "relup", "--derive", "--from", "0.1.0", "--to", "0.2.0"];
-    let refusal = hosts.ctl(0)?.expect_refusal(&derive).await?;
+    let refusal = ctl.expect_refusal(&derive).await?;
     ensure!(refusal.contains("raise-format"), "--derive: {refusal}");
     Ok(())
 }
@@ -311,9 +316,7 @@ async fn back_during_a_rollout(
     packages: &Packages,
     show: Show,
 ) -> anyhow::Result<()> {
-    roll(hosts, packages, NEXT, show).await?;
     hosts.apply_spec("manual").await?;
-    try_what_needs_the_new_format(hosts).await?;
     let ctl = hosts.ctl(0)?;
     ctl.run(&["release", "push", &samples.archive("0.2.0").to_string_lossy()]).await?;
     let id = ctl.start(&ctl.plan(APP, "0.2.0").await?).await?;
