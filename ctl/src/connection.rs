@@ -80,7 +80,7 @@ impl TargetArgs {
         }
     }
 
-    /// The cluster of an environment. An identity only stands in for a context that this machine lacks, as in CI, so that
+    /// The cluster of an environment. An identity is used only if this machine has no such context, as in CI, so that
     /// a variable left in a shell cannot send one environment's spec to another's cluster.
     pub(crate) fn resolve_context(self, context: &str) -> anyhow::Result<Target> {
         if let Some(other) = self.context.as_deref().filter(|other| *other != context) {

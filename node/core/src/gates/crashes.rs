@@ -135,7 +135,7 @@ fn judge(
 }
 
 /// An outage can start at any time, so the past cannot rule it out. Only untouched nodes can, by serving enough requests
-/// without this crash while it goes on.
+/// without this crash during the same period.
 fn is_only_here(trial: &Trial, seen: &Occurrences) -> bool {
     let Some(mark) = seen.mark else { return false };
     let (here, elsewhere) =
