@@ -7,7 +7,7 @@ export CARGO_PROFILE_DEV_INCREMENTAL ?= false
 export PATH := $(PATH):$(CURDIR)/target/tools/usr/bin
 
 .PHONY: all setup demo clean-demo test test-slow test-all lint debug harness bench sim sim-bugs hosts programs chaos upgrade \
-	rehearsals zoo changes distribution overlap compare walk crash-matrix deb link
+	rehearsals zoo changes distribution overlap compare walk crash-matrix deb dist arm64 link
 
 # A suite also fails if it misses a target for time, memory or CPU. With MEASURE= it only reports the miss.
 MEASURE ?= --measure
@@ -88,6 +88,7 @@ chaos: setup hosts
 	mkdir -p target/chaos
 	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json chaos $(if $(FULL),--full) $(if $(GO_ON),--go-on)
 	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json moves
+	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json setup
 	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json servicing
 	$(HOSTS) $(MEASURE) --hosts 1 --report target/chaos/report.json audit
 	$(if $(FULL),$(MAKE) distribution overlap upgrade rehearsals)
@@ -161,6 +162,15 @@ deb: programs
 	package=$$(./deploy/debian/build.sh target/dist target/deb) && echo $$package && \
 		if command -v lintian >/dev/null; then lintian --fail-on error $$package; \
 		else echo 'SKIPPED: lintian is not installed (apt-get install lintian)'; fi
+
+# Builds the files of a release in target/artifacts: the package, a tarball of relupctl, and checksums.
+dist: programs
+	package=$$(./deploy/debian/build.sh target/dist target/deb) && ./deploy/dist.sh $$package
+
+# Cross-builds for arm64, and deploys and hot-upgrades an arm64 release under emulation. Needs root and Linux 6.7.
+arm64:
+	./deploy/setup.sh arm64
+	./deploy/arm64.sh
 
 # Compiles the Erlang modules that are embedded in the daemon.
 link: setup

@@ -39,6 +39,10 @@ lint_shell() {
     shellcheck --external-sources "${scripts[@]}"
 }
 
+lint_perl() {
+    checked_files '*.pl' | xargs -d '\n' perlcritic --quiet --stern
+}
+
 lint_erlang() {
     local modules earlier out=target/dialyzer
     mapfile -t modules < <(checked_files 'node/*.erl' 'ctl/*.erl' ':!*/tests/*')
@@ -59,7 +63,7 @@ lint_erlang() {
 
 lint_workflows() {
     if command -v actionlint >/dev/null; then
-        actionlint
+        actionlint && actionlint deploy/examples/github-actions.yml
     else
         skip "actionlint" "it is not installed, and neither is micromamba, which would install it"
     fi
@@ -83,7 +87,7 @@ lint_clippy() {
 }
 
 lints=("$@")
-[ $# -gt 0 ] || lints=(format planted_bugs shell erlang workflows dependencies advisories clippy)
+[ $# -gt 0 ] || lints=(format planted_bugs shell perl erlang workflows dependencies advisories clippy)
 git rev-parse --git-dir >/dev/null || {
     echo "the lints need a git checkout, to know which files to check" >&2
     exit 2

@@ -1,5 +1,5 @@
 #!/bin/sh
-# setup.sh [demo|test|test-all|compare|lint|dialyzer|newest-otp]: installs what is missing on Debian for that purpose; the default is test.
+# setup.sh [demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64]: installs what is missing on Debian for that purpose; the default is test.
 # Does nothing where all of it is there.
 #
 # Debian's rebar3 depends on all of Erlang, and so on GTK. It is a single file that needs a tenth of it, so its package is
@@ -21,7 +21,7 @@ purpose=${1:-test}
 is_for() { # is_for PURPOSE...
     case " $* " in *" $purpose "*) ;; *) return 1 ;; esac
 }
-is_for demo test test-all compare lint dialyzer newest-otp || { echo "usage: $0 [demo|test|test-all|compare|lint|dialyzer|newest-otp]" >&2; exit 2; }
+is_for demo test test-all compare lint dialyzer newest-otp arm64 || { echo "usage: $0 [demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64]" >&2; exit 2; }
 if ! is_for lint; then
     need erlc erlang-base
     command -v rebar3 >/dev/null 2>&1 ||
@@ -31,12 +31,19 @@ if ! is_for lint; then
     need git git
 fi
 ! is_for lint || need shellcheck shellcheck
+! is_for lint || need perlcritic libperl-critic-perl
 ! is_for dialyzer || need dialyzer erlang-dialyzer
+if is_for arm64; then
+    need aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+    need mmdebstrap mmdebstrap
+    need ip iproute2
+fi
 if is_for test test-all compare; then
     need faketime faketime
     need tmux tmux
     need readelf binutils
     need xz xz-utils
+    need curl curl
     need ssh openssh-client
     command -v sshd >/dev/null 2>&1 || missing="$missing libwrap0"
     # Only root can boot hosts and mount disks. For others, `make test` lists those tests as skipped.
@@ -51,7 +58,6 @@ if is_for test test-all compare; then
 fi
 if is_for test-all compare; then
     need ansible-playbook ansible-core
-    need curl curl
     need patch patch
 fi
 if [ -n "$missing" ]; then

@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.."
 . deploy/skips.sh
 
 # Each is a target of the Makefile.
-all=(test-slow sim changes upgrade rehearsals distribution overlap zoo chaos crash-matrix sim-bugs)
+all=(test-slow sim changes upgrade rehearsals distribution overlap zoo chaos arm64 crash-matrix sim-bugs)
 without_hosts=" test-slow sim changes crash-matrix sim-bugs "
 out=target/test-all
 

@@ -23,6 +23,8 @@ pub struct Checkout {
     pub directory: PathBuf,
     /// The daemon that commands use by default.
     pub socket: PathBuf,
+    /// Commands run in the network and mounts of this process, and use no socket.
+    pub(crate) machine: Option<u32>,
     relupctl: PathBuf,
 }
 
@@ -30,7 +32,7 @@ impl Checkout {
     pub fn empty(home: &Path, relupctl: &Path) -> anyhow::Result<Self> {
         let (directory, socket) = (home.join("hello"), home.join("none.sock"));
         fs::create_dir_all(&directory)?;
-        Ok(Self { home: home.to_owned(), directory, socket, relupctl: relupctl.to_owned() })
+        Ok(Self { home: home.to_owned(), directory, socket, machine: None, relupctl: relupctl.to_owned() })
     }
 
     pub async fn of_hello(home: &Path, relupctl: &Path) -> anyhow::Result<Self> {
@@ -41,16 +43,18 @@ impl Checkout {
         Ok(checkout)
     }
 
-    fn program(&self, program: &Path) -> Command {
+    pub(crate) fn program(&self, program: &Path) -> Command {
         let path =
             format!("{}/bin:{}:{TOOLS}", self.home.display(), std::env::var("PATH").unwrap_or_default());
-        let mut command = Command::new(program);
+        let mut command = Command::new(if self.machine.is_some() { Path::new("nsenter") } else { program });
         command.env_clear().envs([("PATH", &*path), ("LANG", "C.UTF-8")]).env("HOME", &self.home);
-        command
-            .env("RELUPCTL_SOCKET", &self.socket)
-            .current_dir(&self.directory)
-            .stdin(Stdio::null())
-            .kill_on_drop(true);
+        match self.machine {
+            Some(pid) => command
+                .args([&format!("--target={pid}"), "--net", "--mount", "env", "--chdir"])
+                .args([&self.directory, program]),
+            None => command.env("RELUPCTL_SOCKET", &self.socket),
+        };
+        command.current_dir(&self.directory).stdin(Stdio::null()).kill_on_drop(true);
         command
     }
 

@@ -23,6 +23,11 @@ mod needs_hosts {
         run(env!("CARGO_BIN_EXE_chaos-hosts"), &["--hosts", "3", "smoke", "--full"]);
     }
 
+    #[test]
+    fn bare_hosts_are_set_up_and_reached_over_ssh() {
+        run(env!("CARGO_BIN_EXE_chaos-hosts"), &["--hosts", "5", "setup"]);
+    }
+
     /// `make zoo` runs the others.
     #[test]
     fn an_ordinary_release_is_deployed_unmodified() {

@@ -2,7 +2,8 @@
 
 use crate::commands::scope::Global;
 use crate::commands::{
-    app, cluster, deploy, init, local, node, operator, plan, release, rollback, rollout, status, upgrade,
+    app, cluster, deploy, init, local, node, operator, plan, release, rollback, rollout, setup, status,
+    upgrade,
 };
 use crate::project::{LOCAL, Project};
 use clap::error::ErrorKind;
@@ -14,6 +15,7 @@ use std::time::Duration;
 const EXAMPLE_AND_EXIT_CODES: &str = "\
 Example: deploy the project in this directory
   relupctl init
+  relupctl setup root@203.0.113.7
   relupctl deploy
 
 Exit codes:
@@ -59,6 +61,15 @@ pub(crate) enum Command {
     /// changes no other file, and needs no cluster.
     #[command(after_long_help = "Example:\n  relupctl init")]
     Init(init::InitArgs),
+    /// Install relupd on hosts over ssh, and form a cluster
+    ///
+    /// Inspects the hosts, shows the plan and asks. It then installs the package, forms the cluster on their private
+    /// network, prepares this project's app, and saves an identity and a context for you. Run it again to add a host or
+    /// an app, or after an interruption. For a second cluster, name a new context with --context.
+    #[command(
+        after_long_help = "Example:\n  relupctl setup root@203.0.113.7 root@203.0.113.8 root@203.0.113.9\n  relupctl setup --ci-key ci.pub"
+    )]
+    Setup(setup::SetupArgs),
     /// Build this project and roll it out
     ///
     /// Builds the release, uploads the files that changed, shows the plan and asks. The upgrade is hot if that is safe,
@@ -179,6 +190,7 @@ impl Command {
             // Sending a large release over a slow link takes a long time.
             Self::Events(_)
             | Self::Init(_)
+            | Self::Setup(_)
             | Self::Deploy(_)
             | Self::Release(release::Command::Push(_))
             | Self::Plan(_)

@@ -7,6 +7,7 @@ use crate::project::{Project, Selected, merged};
 use anyhow::{Context as _, bail, ensure};
 use relupd_proto::api::v1;
 use relupd_release::Digest;
+use rustix::process::Pid;
 use std::fs::{self, DirBuilder, File};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
@@ -86,6 +87,7 @@ impl Local {
 
     /// Starts the daemon and its apps, unless it runs.
     pub(crate) async fn start(&self, format: OutputFormat) -> anyhow::Result<()> {
+        let program = program()?;
         for directory in [&self.directory, &self.run] {
             DirBuilder::new()
                 .recursive(true)
@@ -97,7 +99,7 @@ impl Local {
         }
         let is_started = self.daemon().await.is_none();
         if is_started {
-            self.spawn().await?;
+            self.spawn(&program).await?;
         }
         let session = Session::open(Target::Socket(self.socket()), format, false, None).await?;
         match answer(session.cluster().init_cluster(v1::InitClusterRequest {}).await) {
@@ -117,10 +119,10 @@ impl Local {
         Ok(())
     }
 
-    async fn spawn(&self) -> anyhow::Result<()> {
+    async fn spawn(&self, program: &Path) -> anyhow::Result<()> {
         let (configuration, log) = (self.directory.join("relupd.toml"), self.directory.join("relupd.log"));
         fs::write(&configuration, self.configuration()?.to_string())?;
-        let mut command = Command::new(program());
+        let mut command = Command::new(program);
         command.arg("--config").arg(configuration).current_dir(&self.directory).stdin(Stdio::null());
         // Its own process group keeps it running after Ctrl-C. It must not take itself for a systemd unit.
         command
@@ -129,9 +131,7 @@ impl Local {
             .process_group(0)
             .env_clear()
             .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-        let mut daemon = command
-            .spawn()
-            .context("cannot start relupd; hint: install it next to relupctl; it needs Linux")?;
+        let mut daemon = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
         while self.daemon().await.is_none() {
             if daemon.try_wait()?.is_some() {
                 bail!("the local relupd exited: {}", fs::read_to_string(&log).unwrap_or_default().trim_end());
@@ -172,10 +172,31 @@ fn id(path: &Path) -> String {
     Digest::of(path.as_os_str().as_encoded_bytes()).short()
 }
 
-fn program() -> PathBuf {
+#[cfg(target_os = "linux")]
+fn program() -> anyhow::Result<PathBuf> {
     let beside = std::env::current_exe().map(|own| own.with_file_name("relupd")).ok();
-    let mut known = beside.into_iter().chain([PathBuf::from("/usr/sbin/relupd")]);
-    known.find(|path| path.is_file()).unwrap_or_else(|| "relupd".into())
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let on_path = std::env::split_paths(&path).map(|directory| directory.join("relupd"));
+    beside.into_iter().chain(on_path).find(|path| path.is_absolute() && path.is_file()).context(
+        "--local needs the relupd program, which is neither next to relupctl nor on the PATH; \
+         hint: install relupd's Debian package, or run `cargo install` for both relupd and relupctl",
+    )
+}
+
+#[cfg(not(target_os = "linux"))]
+fn program() -> anyhow::Result<PathBuf> {
+    bail!("--local needs Linux; hint: use a Linux VM, or a host from `relupctl setup`")
+}
+
+/// Whether the process runs. Unlike a signal, this does not count a zombie.
+#[cfg(target_os = "linux")]
+pub(crate) fn is_running(process: Pid) -> bool {
+    fs::read_link(format!("/proc/{}/exe", process.as_raw_nonzero())).is_ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn is_running(process: Pid) -> bool {
+    rustix::process::test_kill_process(process).is_ok()
 }
 
 /// `path` is a key, or `SECTION.KEY`.

@@ -6,9 +6,11 @@ mod connection;
 mod exit;
 mod files;
 mod human;
+mod identity;
 mod local;
 mod output;
 mod project;
+mod ssh;
 mod suggestions;
 
 use cli::Cli;

@@ -10,7 +10,7 @@ use chaos_tests::hosts::image::{Image, Suite, build_root};
 use chaos_tests::hosts::sandbox::{self, Sandbox};
 use chaos_tests::hosts::walk::{self, WalkOptions};
 use chaos_tests::hosts::{
-    ContainerHosts, ansible, audit, distribution, install, moves, overlap, recovery, servicing, smoke,
+    ContainerHosts, ansible, audit, distribution, install, moves, overlap, recovery, servicing, setup, smoke,
     upgrade,
 };
 use chaos_tests::needs;
@@ -56,6 +56,8 @@ enum Scene {
         #[arg(long)]
         full: bool,
     },
+    /// Set up bare hosts over ssh from a laptop on their public network, and deploy from there and from CI; on five hosts
+    Setup,
     /// Run both phases of the Ansible role, each of them twice
     Ansible,
     /// Recover from a lost quorum and a lost cluster, as documented; works with two hosts, too
@@ -246,6 +248,7 @@ async fn play(
             return walk::play(hosts, samples, walk_options, Show::Stdout).await;
         }
         Scene::Ansible => report.extend(ansible::play(hosts, samples, Show::Stdout).await?),
+        Scene::Setup => report.extend(setup::play(hosts, Show::Stdout).await?),
         Scene::Moves => report.extend(moves::play(hosts, samples, Show::Stdout).await?),
         Scene::Overlap { requests } => {
             report.extend(overlap::play(hosts, samples, *requests, Show::Stdout).await?)

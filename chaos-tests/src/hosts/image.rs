@@ -41,7 +41,7 @@ impl Suite {
 
 /// For a server, for relupd's package, for the Erlang VM, and for Ansible. libfaketime sets the clock of a
 /// single program.
-const PACKAGES: [&str; 17] = [
+const PACKAGES: [&str; 18] = [
     "systemd",
     "systemd-sysv",
     "dbus",
@@ -57,6 +57,7 @@ const PACKAGES: [&str; 17] = [
     "libstdc++6",
     "zlib1g",
     "openssh-server",
+    "sudo",
     "python3",
     "python3-apt",
     "libfaketime",

@@ -23,6 +23,7 @@ pub mod recovery;
 pub mod sandbox;
 pub mod servicing;
 mod settings;
+pub mod setup;
 pub mod smoke;
 pub mod upgrade;
 pub mod walk;

@@ -2,7 +2,7 @@
 
 use crate::connection::{Session, Target, answer};
 use crate::exit::Exit;
-use crate::local::{Local, POLL};
+use crate::local::{Local, POLL, is_running};
 use crate::output::OutputFormat;
 use crate::project::Project;
 use anyhow::Context as _;
@@ -57,7 +57,7 @@ async fn stop(local: &Local, purge: bool, format: OutputFormat) -> anyhow::Resul
         stop_apps(&Session::open(Target::Socket(local.socket()), format, false, None).await?).await?;
         let daemon = local.daemon().await.and_then(Pid::from_raw).context("the local relupd has exited")?;
         kill_process(daemon, Signal::TERM)?;
-        while fs::read_link(format!("/proc/{}/exe", daemon.as_raw_nonzero())).is_ok() {
+        while is_running(daemon) {
             sleep(POLL).await;
         }
         fs::remove_dir_all(&local.run)?;

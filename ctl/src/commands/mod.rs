@@ -6,6 +6,7 @@ mod checks;
 pub(crate) mod cluster;
 mod confirm;
 pub(crate) mod deploy;
+mod hidden;
 pub(crate) mod init;
 pub(crate) mod local;
 pub(crate) mod node;
@@ -16,6 +17,7 @@ pub(crate) mod rollback;
 pub(crate) mod rollout;
 mod rollout_text;
 pub(crate) mod scope;
+pub(crate) mod setup;
 pub(crate) mod status;
 pub(crate) mod upgrade;
 mod watch;
@@ -48,6 +50,7 @@ async fn dispatch(command: Command, global: Global) -> anyhow::Result<Exit> {
     let scope = Scope::new(global, changes_the_cluster(&command), named_project(&command)?)?;
     match command {
         Command::Init(args) => init::run(&args, scope.global.output),
+        Command::Setup(args) => Box::pin(setup::run(args, &scope)).await,
         Command::Deploy(args) => Box::pin(deploy::run(args, &scope)).await,
         Command::Local(command) => local::run(command, scope.project.as_ref(), scope.global.output).await,
         Command::Status => status::run(&scope.connect().await?).await,

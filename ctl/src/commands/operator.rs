@@ -2,20 +2,23 @@
 
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
-use crate::output::table;
-use crate::{files, human};
+use crate::files::MAX_TEXT_MIB;
+use crate::human;
+use crate::identity::{self, Identity, Issued, VARIABLE};
+use crate::output::{self, table};
 use clap::{Subcommand, ValueEnum};
 use jiff::Timestamp;
 use relupd_proto::api::v1;
-use std::fs;
-use std::path::{Path, PathBuf};
+use relupd_release::saved::read_at_most;
+use std::path::PathBuf;
+use std::{fs, io};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Add an operator and create an identity for remote access
     ///
     /// Creates a directory with a private key and a certificate that is valid for a year. Move the directory to the
-    /// operator's machine and pass it with --identity.
+    /// operator's machine and pass it with --identity. For CI, use --print.
     #[command(after_long_help = "Example:\n  relupctl operator add ada --role operator --out /root/ada")]
     Add {
         /// Name of the operator: a letter, followed by a-z 0-9 . _ -
@@ -26,7 +29,13 @@ pub(crate) enum Command {
         /// Identity directory to create [default: ./NAME]
         #[arg(long, value_name = "DIR")]
         out: Option<PathBuf>,
+        /// Print the identity as one line for RELUPCTL_IDENTITY_DATA, instead of creating a directory
+        #[arg(long, conflicts_with = "out")]
+        print: bool,
     },
+    /// Add an admin for the certificate request on stdin; `relupctl setup` runs this on a host
+    #[command(hide = true)]
+    Sign { name: String },
     /// List operators and when their certificates expire
     ///
     /// Check this regularly: operator certificates are not renewed automatically.
@@ -85,7 +94,19 @@ impl From<RoleArg> for v1::Role {
 
 pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<Exit> {
     match command {
-        Command::Add { name, role, out } => add(session, name, role, out).await?,
+        Command::Add { name, role, print: true, .. } => {
+            let line = create(session, name, role).await?.0.encode()?;
+            session.format.print(&serde_json::json!({ "identity_data": line }), |_| line.clone())?;
+            session
+                .format
+                .hint(&format!("this line contains a private key; store it as the secret {VARIABLE}"));
+        }
+        Command::Add { name, role, out, print: false } => add(session, name, role, out).await?,
+        Command::Sign { name } => {
+            let request = read_at_most(io::stdin(), MAX_TEXT_MIB)?;
+            let added = sign(session, name, RoleArg::Admin, request).await?;
+            output::line(&serde_json::to_string(&Issued::from(&added))?)?;
+        }
         Command::List => {
             let list = answer(session.operators().list_operators(v1::ListOperatorsRequest {}).await)?;
             session
@@ -117,8 +138,10 @@ async fn set_right(
 
 async fn add(session: &Session, name: String, role: RoleArg, out: Option<PathBuf>) -> anyhow::Result<()> {
     let directory = out.unwrap_or_else(|| PathBuf::from(&name));
-    files::create_identity(&directory)?;
-    let written = add_into(session, name, role, &directory).await;
+    identity::create_directory(&directory)?;
+    let written = create(session, name, role)
+        .await
+        .and_then(|(identity, operator)| identity.write(&directory).map(|()| operator));
     if written.is_err() {
         // The directory is useless without a certificate, and its key has not been used.
         let _ = fs::remove_dir_all(&directory);
@@ -135,17 +158,20 @@ async fn add(session: &Session, name: String, role: RoleArg, out: Option<PathBuf
     Ok(())
 }
 
-async fn add_into(
+async fn create(session: &Session, name: String, role: RoleArg) -> anyhow::Result<(Identity, v1::Operator)> {
+    let (key, request) = identity::new_key()?;
+    let added = sign(session, name, role, request).await?;
+    Ok((Identity { key: key.serialize_pem(), issued: Issued::from(&added) }, present(added.operator)?))
+}
+
+async fn sign(
     session: &Session,
     name: String,
     role: RoleArg,
-    directory: &Path,
-) -> anyhow::Result<v1::Operator> {
-    let (key, certificate_request) = files::new_key()?;
+    certificate_request: Vec<u8>,
+) -> anyhow::Result<v1::AddOperatorResponse> {
     let request = v1::AddOperatorRequest { name, role: v1::Role::from(role).into(), certificate_request };
-    let added = answer(session.operators().add_operator(request).await)?;
-    files::write_identity(directory, &key, &added)?;
-    present(added.operator)
+    Ok(answer(session.operators().add_operator(request).await)?)
 }
 
 fn operators_table(operators: &[v1::Operator], now: Timestamp, verbose: bool) -> String {

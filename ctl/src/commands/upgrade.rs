@@ -12,7 +12,7 @@ use relupd_release::Digest;
 use serde::Serialize;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 /// The default directory in which the daemon and the installer look for trusted keys.
@@ -67,7 +67,7 @@ impl Signer {
     pub(crate) fn open(args: &SignerArgs, target: &Target) -> anyhow::Result<Self> {
         let pem = match (&args.key, target) {
             (Some(path), _) => files::read_text(path)?,
-            (None, Target::Remote(remote)) => files::read_credentials(&remote.identity)?.key,
+            (None, Target::Remote(remote)) => remote.identity.key.clone(),
             (None, Target::Socket(_)) => bail!(
                 "no signing key; hint: pass --identity DIR, or --key FILE (see `relupctl upgrade new-key`)"
             ),
@@ -132,9 +132,10 @@ fn is_ed25519(line: &str) -> bool {
 }
 
 fn trust(file: &Path, name: Option<String>, keys: &Path, format: OutputFormat) -> anyhow::Result<()> {
-    // /proc/self is owned by the effective user.
-    let own = fs::metadata("/proc/self").context("cannot read /proc")?;
-    ensure!(own.uid() == 0, "only root can trust a signing key; hint: run this command as root on the host");
+    ensure!(
+        rustix::process::geteuid().is_root(),
+        "only root can trust a signing key; hint: run this command as root on the host"
+    );
     let text = files::read_text(file)?;
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let pem = format!("{}\n", lines.join("\n"));

@@ -1,6 +1,7 @@
 //! `relupctl app secret`.
 
 use super::dotenv;
+use crate::commands::hidden::hidden_line;
 use crate::connection::{Session, answer, present};
 use crate::output::table;
 use crate::{files, human};
@@ -10,13 +11,9 @@ use jiff::Timestamp;
 use relupd_core::spec::check_secret;
 use relupd_proto::api::v1;
 use relupd_release::saved::read_at_most;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::termios::{LocalModes, OptionalActions, QueueSelector, tcflush, tcgetattr, tcsetattr};
 use serde::Serialize;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::oneshot;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -160,7 +157,14 @@ struct SetSecret {
 
 async fn value() -> anyhow::Result<Vec<u8>> {
     if io::stdin().is_terminal() {
-        return typed_value().await;
+        ensure!(
+            io::stderr().is_terminal(),
+            "cannot prompt for the value: stderr is not a terminal; hint: pipe the value into the command"
+        );
+        let line = hidden_line("Value (one line, hidden): ").await.context("secret not set")?;
+        return line.map(Vec::from).context(
+            "secret not set: the value does not fit on one line; hint: read it from a file with `< FILE`",
+        );
     }
     let read = read_at_most(io::stdin(), files::MAX_TEXT_MIB).context("cannot read the value from stdin")?;
     Ok(piped_value(&read).to_vec())
@@ -172,45 +176,6 @@ fn piped_value(read: &[u8]) -> &[u8] {
     let value = read.strip_prefix("\u{feff}".as_bytes()).unwrap_or(read);
     let line = value.strip_suffix(b"\r\n").or_else(|| value.strip_suffix(b"\n"));
     line.filter(|line| !line.contains(&b'\n')).unwrap_or(value)
-}
-
-/// The longest line that a terminal delivers.
-const LONGEST_LINE: usize = 4095;
-
-/// The rest of a paste arrives within this time.
-const REST_OF_PASTE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
-
-async fn typed_value() -> anyhow::Result<Vec<u8>> {
-    if !io::stderr().is_terminal() {
-        bail!("cannot prompt for the value: stderr is not a terminal; hint: pipe the value into the command");
-    }
-    let stdin = io::stdin();
-    let usual = tcgetattr(&stdin)?;
-    let mut silent = usual.clone();
-    silent.local_modes.remove(LocalModes::ECHO);
-    eprint!("Value (one line, hidden): ");
-    let mut interrupts = signal(SignalKind::interrupt())?;
-    tcsetattr(&stdin, OptionalActions::Now, &silent)?;
-    // Use a plain thread: the runtime would wait for a blocking task before exiting.
-    let (typed, line) = oneshot::channel();
-    std::thread::spawn(|| typed.send(io::stdin().lines().next().transpose()));
-    let read = tokio::select! {
-    line = line => line?,
-    _ = interrupts.recv() => Err(io::ErrorKind::Interrupted.into()),
-    };
-    let has_more =
-        poll(&mut [PollFd::new(&stdin, PollFlags::IN)], Some(&REST_OF_PASTE)).unwrap_or_default() > 0;
-    if has_more {
-        // Otherwise the shell would run the remaining input.
-        tcflush(&stdin, QueueSelector::IFlush)?;
-    }
-    tcsetattr(&stdin, OptionalActions::Now, &usual)?;
-    eprintln!();
-    let line = read.context("secret not set")?.unwrap_or_default();
-    if has_more || line.len() + 1 >= LONGEST_LINE {
-        bail!("secret not set: the value does not fit on one line; hint: read it from a file with `< FILE`");
-    }
-    Ok(line.trim_end_matches(['\r', '\n']).into())
 }
 
 fn hint(secret: &v1::Secret) -> String {

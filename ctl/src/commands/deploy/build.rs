@@ -106,6 +106,8 @@ impl Step {
 
     async fn run(&self, mut command: Command) -> anyhow::Result<()> {
         let program = command.as_std().get_program().display().to_string();
+        // A build runs the code of every dependency.
+        command.env_remove(crate::identity::VARIABLE);
         let status =
             command.stdin(Stdio::null()).stderr(self.log.try_clone()?).kill_on_drop(true).status().await;
         let status = status.with_context(|| format!("cannot run {program}"))?;

@@ -45,6 +45,6 @@ pub(super) fn run(args: &InitArgs, format: OutputFormat) -> anyhow::Result<Exit>
         let wrote = format!("wrote {} for release {}", path.display(), facts.release);
         wrote + &list("the project lacks:", &draft.lacks) + &list("notes:", &draft.notes)
     })?;
-    format.hint("\nnext: try it on this machine with `relupctl deploy --local`, or run `relupctl deploy`");
+    format.hint("\nnext: try it on this machine with `relupctl deploy --local`, or prepare your hosts with `relupctl setup HOST...`");
     Ok(Exit::Done)
 }

@@ -185,9 +185,10 @@ fn polkit_text(setup: &Setup) -> String {
 }
 
 pub(super) fn ensure_root() -> anyhow::Result<()> {
-    // /proc/self is owned by the effective user.
-    let own = fs::metadata("/proc/self").context("cannot read /proc")?;
-    ensure!(own.uid() == 0, "cannot create users and units; hint: run this as root on the app's host");
+    ensure!(
+        rustix::process::geteuid().is_root(),
+        "cannot create users and units; hint: run this as root on the app's host, or use `relupctl setup`"
+    );
     Ok(())
 }
 

@@ -1,7 +1,8 @@
 //! The root-only setup for an app with `[listen]`: a unit for slot b, and a privileged port or a redirect.
 
+use super::args::ListenArgs;
 use super::host::{self, HostFile};
-use super::plan::{ListenArgs, Setup, Step};
+use super::plan::{Setup, Step};
 use anyhow::{Context as _, ensure};
 use std::ffi::OsString;
 use std::fs;
@@ -122,7 +123,7 @@ fn share_drop_ins(setup: &Setup) -> anyhow::Result<Step> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::app::setup::plan::two_ports;
+    use crate::commands::app::setup::args::two_ports;
 
     #[test]
     fn what_was_allowed_stays_and_is_written_once() {

@@ -1,8 +1,7 @@
 //! What `app setup` sets up, and the record of each step.
 
-use clap::Args;
+use super::args::ListenArgs;
 use serde::Serialize;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// The user that relupd runs as. It owns the release roots.
@@ -20,24 +19,15 @@ pub(super) struct Setup {
     pub(crate) listen: ListenArgs,
 }
 
+impl Setup {
+    /// Whether the unit is the package's own template.
+    pub(super) fn is_template(&self) -> bool {
+        self.unit == format!("relupd-app@{}.service", self.app)
+    }
+}
+
 #[derive(Debug, Serialize)]
 pub(crate) struct Step {
     pub(crate) what: String,
     pub(crate) changed: bool,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
-pub(super) struct ListenArgs {
-    /// Allow the spec's `listen.address`, if its port is below 1024 or redirected; adds to earlier addresses
-    #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["all", "unit", "program"])]
-    pub(crate) listen: Option<SocketAddr>,
-    /// With by = "redirect": the spec's `listen.ports`, the only ports that relupd may redirect the address to
-    #[arg(long, value_name = "PORT,PORT", requires = "listen", value_parser = two_ports)]
-    pub(crate) redirect_to: Option<[u16; 2]>,
-}
-
-pub(super) fn two_ports(text: &str) -> Result<[u16; 2], &'static str> {
-    let port = |text: &str| text.trim().parse().ok().filter(|port| *port >= 1024);
-    let ports = text.split_once(',').and_then(|(a, b)| Some([port(a)?, port(b)?]));
-    ports.filter(|[a, b]| a != b).ok_or("expected two different ports above 1023, e.g. 4001,4002")
 }

@@ -1,0 +1,262 @@
+//! Validates the arguments, and runs the steps.
+
+use super::args::SetupArgs;
+use super::host::{self, HostFile};
+use super::listen;
+use super::plan::{DAEMON_USER, Setup, Step};
+use crate::exit::Exit;
+use crate::output::OutputFormat;
+use anyhow::Context as _;
+use anyhow::{bail, ensure};
+use serde::Serialize;
+use std::path::Path;
+
+#[derive(Debug, Serialize)]
+struct Report {
+    changed: bool,
+    steps: Vec<Step>,
+}
+
+pub(crate) fn run(args: SetupArgs, format: OutputFormat) -> anyhow::Result<Exit> {
+    host::ensure_root()?;
+    if !args.all {
+        return set_up(&Setup::check(args, host::user_of_unit)?, format);
+    }
+    let mut failed = Vec::new();
+    for app in host::apps()? {
+        if let Err(error) = host::recover(&app).and_then(|setup| set_up_again(&setup, format)) {
+            failed.push(format!("{app}: {error:#}"));
+        }
+    }
+    ensure!(failed.is_empty(), "setup failed for some apps: {}", failed.join("; "));
+    Ok(Exit::Done)
+}
+
+/// Does not enable the unit: the operator may have disabled it on purpose.
+fn set_up_again(setup: &Setup, format: OutputFormat) -> anyhow::Result<Exit> {
+    let steps = make(setup)?;
+    report(setup, steps, format)
+}
+
+fn set_up(setup: &Setup, format: OutputFormat) -> anyhow::Result<Exit> {
+    refuse_root_in_use(setup)?;
+    let mut steps = make(setup)?;
+    let what = format!("{} starts at boot", setup.unit);
+    steps.push(Step { what, changed: host::ensure_enabled(&setup.unit)? });
+    report(setup, steps, format)
+}
+
+/// Only one app's user can read the releases, so another app running from the same root could not restart.
+fn refuse_root_in_use(setup: &Setup) -> anyhow::Result<()> {
+    for app in host::apps()?.iter().filter(|app| **app != setup.app) {
+        let Ok(other) = host::recover(app) else { continue };
+        let loses_access = other.root == setup.root && other.user != setup.user;
+        if loses_access
+            && (host::is_active(&other.unit)? || host::is_active(&format!("relupd-app-b@{app}.service"))?)
+        {
+            bail!(
+                "app {app} runs from {} as user {}; hint: run `relupctl app stop {app}`, or use another --root",
+                setup.root.display(),
+                other.user
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Creates or corrects the user, directories and files.
+fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
+    let mut steps = Vec::new();
+    let mut step = |what: String, changed: bool| steps.push(Step { what, changed });
+
+    step(format!("user {}", setup.user), host::ensure_user(setup)?);
+    step(format!("release root {}", setup.root.display()), host::ensure_release_root(&setup.root)?);
+    let group = host::group_of(&setup.user)?;
+    step(setup.root.join("versions").display().to_string(), host::ensure_versions(&setup.root, group)?);
+    for file in HostFile::all_of(setup, group) {
+        step(file.path.display().to_string(), host::ensure_file(&file)?);
+    }
+    let run = host::run_directory(setup);
+    step(run.display().to_string(), host::ensure_run_directory(&run, &host::tmpfiles(setup))?);
+    steps.extend(listen::make(setup)?);
+    if steps.iter().any(|step| step.changed && step.what.starts_with("/etc/systemd")) {
+        host::reload_units()?;
+    }
+    Ok(steps)
+}
+
+fn report(setup: &Setup, steps: Vec<Step>, format: OutputFormat) -> anyhow::Result<Exit> {
+    let report = Report { changed: steps.iter().any(|step| step.changed), steps };
+    format.print(&report, |report| report_text(&setup.app, report))?;
+    if !setup.root.starts_with("/opt") && report.changed {
+        format.hint("add the root to `releases.roots` in relupd.toml and run `systemctl restart relupd`");
+    }
+    format.hint(&format!(
+        "a spec without `root` uses this root, user and unit; set variables in its `[environment]`, secrets with \
+         `relupctl app secret set`, and host variables in {}",
+        host::environment(setup).display()
+    ));
+    Ok(Exit::Done)
+}
+
+fn report_text(app: &str, report: &Report) -> String {
+    if !report.changed {
+        return format!("app {app} is already set up on this host");
+    }
+    let changed = report.steps.iter().filter(|step| step.changed);
+    let lines: Vec<String> = changed.map(|step| format!("- {}", step.what)).collect();
+    format!("app {app} is set up on this host; created or changed:\n{}", lines.join("\n"))
+}
+
+impl Setup {
+    /// `user_of` returns the user that a unit runs as; `None` is root.
+    fn check(
+        args: SetupArgs,
+        user_of: impl FnOnce(&str) -> anyhow::Result<Option<String>>,
+    ) -> anyhow::Result<Self> {
+        let SetupArgs { app, all: _, user, root, unit, program, arguments, listen } = args;
+        listen.check()?;
+        let app = app.unwrap_or_default();
+        ensure!(
+            is_app_name(&app),
+            "invalid app name {app:?}: expected a letter, followed by up to 39 of a-z 0-9 - _"
+        );
+        let user = match (user, &unit) {
+            (Some(user), _) => user,
+            (None, None) => app.clone(),
+            (None, Some(unit)) => user_of(unit)?.with_context(|| {
+                format!("{unit} runs as root; hint: give the app its own user with --user")
+            })?,
+        };
+        if user == "root" || user == DAEMON_USER {
+            bail!("{app} needs its own user: {user} can modify releases; hint: pass another --user");
+        }
+        ensure!(is_user_name(&user), "invalid user name {user:?}");
+        let root = root.unwrap_or_else(|| Path::new("/opt").join(&app));
+        let is_deep = root.is_absolute() && root.components().count() >= 3;
+        let is_plain = root.components().all(|part| !matches!(part, std::path::Component::ParentDir));
+        // relupd will own the root and everything in it, so it must not be a system directory.
+        let system = [
+            "/usr", "/etc", "/boot", "/bin", "/sbin", "/lib", "/lib64", "/home", "/root", "/var/lib",
+            "/var/log",
+        ];
+        let is_of_system = system.iter().any(|system| root.starts_with(system));
+        ensure!(
+            is_deep && is_plain && !is_of_system && root.to_str().is_some_and(is_word),
+            "{} cannot be a release root; hint: choose a dedicated directory, such as /opt/{app}",
+            root.display()
+        );
+        if let Some(unit) = &unit {
+            ensure!(
+                unit.ends_with(".service") && is_word(unit) && !unit.contains('/'),
+                "{unit:?} is not the full name of a service unit"
+            );
+        }
+        let words =
+            program.iter().filter_map(|path| path.to_str()).chain(arguments.iter().map(String::as_str));
+        for word in words {
+            ensure!(
+                is_word(word),
+                "{word:?} would need quoting in a unit; hint: move it into a file in the release"
+            );
+        }
+        let unit = unit.unwrap_or_else(|| format!("relupd-app@{app}.service"));
+        Ok(Self { app, user, root, unit, program, arguments, listen })
+    }
+}
+
+/// The daemon has the same rule.
+fn is_app_name(text: &str) -> bool {
+    text.len() <= 40
+        && text.starts_with(|c: char| c.is_ascii_lowercase())
+        && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-_".contains(&b))
+}
+
+fn is_user_name(text: &str) -> bool {
+    (1..=32).contains(&text.len())
+        && text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+}
+
+/// Whether `text` is safe unquoted in a unit, a polkit rule and a tmpfiles line. None of them is written with quoting.
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_./:=,@+".contains(&b))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::args::ListenArgs;
+    use super::*;
+
+    fn args(app: &str) -> SetupArgs {
+        SetupArgs {
+            app: Some(app.to_owned()),
+            all: false,
+            user: None,
+            root: None,
+            unit: None,
+            program: None,
+            arguments: Vec::new(),
+            listen: ListenArgs::default(),
+        }
+    }
+
+    fn no_unit(_: &str) -> anyhow::Result<Option<String>> {
+        bail!("unexpected unit lookup")
+    }
+
+    #[test]
+    fn an_app_has_a_user_and_a_root_of_its_own_name() {
+        let setup = Setup::check(args("shop"), no_unit).unwrap();
+        assert_eq!((setup.user.as_str(), setup.root.as_path()), ("shop", Path::new("/opt/shop")));
+        assert!(setup.is_template());
+    }
+
+    #[test]
+    fn an_adopted_unit_keeps_its_user() {
+        let adopted = SetupArgs { unit: Some("web.service".to_owned()), ..args("shop") };
+        let setup = Setup::check(adopted, |unit| {
+            assert_eq!(unit, "web.service");
+            Ok(Some("www".to_owned()))
+        });
+        assert_eq!(setup.unwrap().user, "www");
+    }
+
+    #[test]
+    fn an_app_is_never_root_nor_the_daemon() {
+        for user in ["root", "relupd"] {
+            let error = Setup::check(SetupArgs { user: Some(user.to_owned()), ..args("shop") }, no_unit);
+            assert!(error.unwrap_err().to_string().contains("its own user"));
+        }
+        let adopted = SetupArgs { unit: Some("web.service".to_owned()), ..args("shop") };
+        let error = Setup::check(adopted, |_| Ok(None)).unwrap_err().to_string();
+        assert!(error.contains("--user"), "{error}");
+    }
+
+    #[test]
+    fn what_would_have_to_be_quoted_is_refused() {
+        for app in ["Shop", "", "a b", "a/b", "-a"] {
+            assert!(Setup::check(args(app), no_unit).is_err(), "{app:?}");
+        }
+        for root in ["/", "/opt", "opt/shop", "/opt/../etc", "/opt/a b", "/opt/%i"] {
+            let refused = Setup::check(SetupArgs { root: Some(root.into()), ..args("shop") }, no_unit);
+            assert!(refused.is_err(), "{root:?}");
+        }
+        let program = SetupArgs {
+            program: Some("bin/server".into()),
+            arguments: vec!["$HOME".to_owned()],
+            ..args("shop")
+        };
+        assert!(Setup::check(program, no_unit).is_err());
+    }
+
+    #[test]
+    fn a_report_names_what_was_changed() {
+        let step = |what: &str, changed| Step { what: what.to_owned(), changed };
+        let first = Report { changed: true, steps: vec![step("user shop", true), step("/opt/shop", false)] };
+        let text = report_text("shop", &first);
+        assert_eq!(text, "app shop is set up on this host; created or changed:\n- user shop");
+        let second = Report { changed: false, steps: vec![step("user shop", false)] };
+        assert_eq!(report_text("shop", &second), "app shop is already set up on this host");
+    }
+}

@@ -1,0 +1,160 @@
+//! Carries out the plan. Every step can be repeated, and a host that fails one skips the rest.
+
+use super::access::Access;
+use super::ci;
+use super::facts::Status;
+use super::package::Package;
+use super::plan::{Failure, Node, Plan};
+use super::shell::Shell;
+use crate::exit;
+use crate::output::OutputFormat;
+use crate::ssh::Host;
+use anyhow::{Context as _, ensure};
+use futures::{StreamExt as _, stream};
+use rcgen::KeyPair;
+use std::collections::BTreeMap;
+
+/// Uploads share the user's link.
+const HOSTS_AT_ONCE: usize = 8;
+
+/// The plan, and all that was gathered to carry it out.
+pub(super) struct Work {
+    pub(super) plan: Plan,
+    pub(super) shells: BTreeMap<Host, Shell>,
+    pub(super) package: Option<Package>,
+    /// The name of the identity to create.
+    pub(super) operator: Option<String>,
+    pub(super) ci_keys: Option<String>,
+    pub(super) trusts_upgrade_key: bool,
+    pub(super) format: OutputFormat,
+}
+
+impl Work {
+    pub(super) fn changes_anything(&self) -> bool {
+        self.plan.nodes.iter().any(|node| node.installs || node.joins || node.app_setup.is_some())
+            || self.operator.is_some()
+            || self.ci_keys.is_some()
+            || self.trusts_upgrade_key
+    }
+
+    /// Returns the cluster's ID.
+    pub(super) async fn run(
+        &self,
+        access: &mut Access,
+        failures: &mut Vec<Failure>,
+    ) -> anyhow::Result<String> {
+        let started =
+            on_each(self.plan.nodes.clone(), HOSTS_AT_ONCE, failures, async |node| self.start(node).await)
+                .await;
+        let first = started.first().context("no host was set up")?.clone();
+        if first.joins {
+            ensure!(self.plan.cluster.is_none(), "no node of the cluster is left to admit new hosts");
+            let created = self.shell(&first).relupctl(&["cluster", "init"], &[]).await;
+            created.with_context(|| format!("cannot create the cluster on {}", first.host))?;
+            self.report(&first, "created the cluster");
+        }
+        // With the context saved, a run after an interruption cannot create a second cluster.
+        if let Some(name) = &self.operator {
+            access.create_identity(name, &first, self.shell(&first)).await?;
+        }
+        let members = on_each(started, 1, failures, async |node| self.join(node, &first).await).await;
+        let status = self.shell(&first).relupctl(&["--output=json", "cluster", "status"], &[]).await;
+        let status: Status =
+            serde_json::from_str(&status.with_context(|| format!("cannot query {}", first.host))?)?;
+        let addresses: Vec<String> = status.nodes.iter().map(|node| node.address.to_string()).collect();
+        access.record(&members, &addresses)?;
+        let ready = on_each(members, HOSTS_AT_ONCE, failures, async |node| {
+            self.finish(node, access, &addresses).await
+        })
+        .await;
+        let missing = access.verify(&ready).await;
+        for node in missing
+            .with_context(|| format!("the hosts are set up, but context {} does not work", access.context))?
+        {
+            let error = "the cluster does not report it alive; hint: run `relupctl status` on it".to_owned();
+            failures.push(Failure { host: node.host.clone(), error });
+        }
+        Ok(status.cluster_id)
+    }
+
+    async fn start(&self, node: &Node) -> anyhow::Result<()> {
+        if let Some(Package { bytes, version, .. }) = self.package.as_ref().filter(|_| node.installs) {
+            let installed = self
+                .shell(node)
+                .run(include_str!("scripts/install.sh"), &[&bytes.len().to_string()], bytes)
+                .await;
+            installed.context("cannot install the package; hint: check that apt-get works there")?;
+            self.report(node, &format!("installed relupd {version}"));
+        }
+        if node.joins {
+            let status =
+                self.shell(node).run(include_str!("scripts/start.sh"), &[&node.configuration], &[]).await;
+            let status = status.context("cannot start relupd; hint: see `journalctl -u relupd` there")?;
+            // Its configuration may name another state directory, or a join token.
+            let Status { cluster_id, .. } = serde_json::from_str(&status)?;
+            ensure!(
+                cluster_id.is_empty(),
+                "once started, relupd reported that it is in cluster {cluster_id}"
+            );
+        }
+        Ok(())
+    }
+
+    async fn join(&self, node: &Node, member: &Node) -> anyhow::Result<()> {
+        if node.joins && node.host != member.host {
+            let token = self.shell(member).relupctl(&["cluster", "token", "--ttl=5m"], &[]).await;
+            let token = token.with_context(|| format!("cannot create its join token on {}", member.host))?;
+            let joined = self.shell(node).relupctl(&["cluster", "join", "-"], token.as_bytes()).await;
+            joined.context("cannot join the cluster")?;
+            self.report(node, &format!("joined as {}", node.name));
+        }
+        Ok(())
+    }
+
+    async fn finish(&self, node: &Node, access: &Access, addresses: &[String]) -> anyhow::Result<()> {
+        let shell = self.shell(node);
+        if let Some(arguments) = &node.app_setup {
+            let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+            shell.relupctl(&arguments, &[]).await.context("cannot prepare the app")?;
+            self.report(node, "prepared the app's user and unit");
+        }
+        if let Some(keys) = &self.ci_keys {
+            ci::allow(shell, keys, addresses).await?;
+            self.report(node, &format!("the CI key can log in as {}", ci::USER));
+        }
+        if let Some(remote) = access.remote.as_ref().filter(|_| self.trusts_upgrade_key) {
+            let key = KeyPair::from_pem(&remote.identity.key)?.public_key_pem();
+            let name = format!("--name={}", remote.identity.issued.profile.name.replace('.', "-"));
+            let trusted = shell.relupctl(&["upgrade", "trust", "/dev/stdin", &name], key.as_bytes()).await;
+            trusted.context("cannot trust your key for upgrades")?;
+            self.report(node, "trusts your key for upgrades of relupd");
+        }
+        Ok(())
+    }
+
+    fn shell(&self, node: &Node) -> &Shell {
+        &self.shells[&node.host]
+    }
+
+    fn report(&self, node: &Node, what: &str) {
+        self.format.progress(&format!("{}: {what}", node.host));
+    }
+}
+
+/// Returns the nodes on which the step succeeded, in their order.
+async fn on_each(
+    nodes: Vec<Node>,
+    at_once: usize,
+    failures: &mut Vec<Failure>,
+    step: impl AsyncFn(&Node) -> anyhow::Result<()>,
+) -> Vec<Node> {
+    let results: Vec<_> = stream::iter(&nodes).map(|node| step(node)).buffered(at_once).collect().await;
+    let mut succeeded = Vec::new();
+    for (node, result) in nodes.into_iter().zip(results) {
+        match result {
+            Ok(()) => succeeded.push(node),
+            Err(error) => failures.push(Failure { host: node.host, error: exit::text(&error) }),
+        }
+    }
+    succeeded
+}

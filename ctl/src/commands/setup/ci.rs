@@ -1,0 +1,79 @@
+//! The ssh account for CI, which can only forward to the API.
+
+use super::shell::Shell;
+use crate::files;
+use anyhow::{Context as _, ensure};
+use data_encoding::BASE64;
+use std::path::Path;
+
+pub(super) const USER: &str = "relupd-tunnel";
+
+/// Returns the keys without their comments.
+pub(super) fn read_keys(path: &Path) -> anyhow::Result<String> {
+    keys(&files::read_text(path)?).with_context(|| {
+        format!("cannot use {}; hint: pass the .pub file that `ssh-keygen -t ed25519` writes", path.display())
+    })
+}
+
+/// No error quotes the text, which may be a private key.
+fn keys(text: &str) -> anyhow::Result<String> {
+    ensure!(!text.contains("PRIVATE KEY"), "it is a private key");
+    let mut keys = String::new();
+    for (index, line) in text.lines().enumerate() {
+        let mut words = line.split_whitespace();
+        let Some(kind) = words.next().filter(|word| !word.starts_with('#')) else { continue };
+        let encoded = words.next().unwrap_or_default();
+        let is_key = BASE64.decode(encoded.as_bytes()).is_ok_and(|key| is_public_key(kind, &key));
+        ensure!(is_key, "line {} is not an OpenSSH public key", index + 1);
+        keys += &format!("{kind} {encoded}\n");
+    }
+    ensure!(!keys.is_empty(), "it has no key");
+    Ok(keys)
+}
+
+/// A key is a sequence of fields, each preceded by its length. The first repeats the kind (RFC 4253, 6.6).
+fn is_public_key(kind: &str, mut key: &[u8]) -> bool {
+    let mut fields = Vec::new();
+    while let Some((length, rest)) = key.split_first_chunk() {
+        let Some((field, rest)) = rest.split_at_checked(u32::from_be_bytes(*length) as usize) else {
+            return false;
+        };
+        fields.push(field);
+        key = rest;
+    }
+    key.is_empty() && fields.len() > 1 && fields[0] == kind.as_bytes()
+}
+
+pub(super) async fn allow(shell: &Shell, keys: &str, addresses: &[String]) -> anyhow::Result<()> {
+    let script = include_str!("scripts/tunnel-account.sh");
+    shell.run(script, &[&addresses.join(" ")], keys.as_bytes()).await.map(drop).with_context(|| {
+        format!(
+            "cannot create the account {USER}; hint: /etc/ssh/sshd_config must include sshd_config.d/*.conf, \
+             before any Match block that applies to this account"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_public_keys_are_accepted() {
+        let key = format!("ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAI{}", "A".repeat(43));
+        assert_eq!(
+            keys(&format!("# CI\r\n\r\n  {key} ci@example\r\n{key}")).unwrap(),
+            format!("{key}\n{key}\n")
+        );
+        let private = "-----BEGIN OPENSSH PRIVATE KEY-----\nb3Bl";
+        for bad in [
+            "",
+            private,
+            &key[..key.len() - 4],
+            &format!("command=\"sh\" {key}"),
+            &key.replacen("ed25519", "rsa", 1),
+        ] {
+            assert!(keys(bad).is_err(), "{bad}");
+        }
+    }
+}

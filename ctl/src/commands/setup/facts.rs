@@ -1,0 +1,255 @@
+//! What inspecting a host finds, and whether relupd can run there.
+
+use crate::human;
+use anyhow::{Context as _, bail, ensure};
+use ipnet::IpNet;
+use jiff::Timestamp;
+use relupd_core::spec::HostSetup;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+pub(super) const SCRIPT: &str = include_str!("scripts/inspect.sh");
+
+/// As the package requires.
+const OLDEST_SYSTEMD: u32 = 252;
+
+/// Certificates are backdated by an hour, so no two machines may differ by more.
+const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(30 * 60);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Facts {
+    pub(super) hostname: String,
+    pub(super) system: String,
+    /// Debian's name for it.
+    pub(super) architecture: String,
+    pub(super) clock_offset: Duration,
+    pub(super) addresses: Vec<Address>,
+    /// The version of the installed package.
+    pub(super) package: Option<String>,
+    /// From a relupd.toml that already exists.
+    pub(super) configured: Option<Configured>,
+    /// `None` unless the daemon runs.
+    pub(super) status: Option<Status>,
+    /// The cluster's operators; `None` if the host cannot list them.
+    pub(super) operators: Option<Vec<String>>,
+    pub(super) app: AppFacts,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Address {
+    pub(super) interface: String,
+    pub(super) net: IpNet,
+    /// Whether ssh arrived on this interface.
+    pub(super) is_outward: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Configured {
+    pub(super) name: String,
+    pub(super) listen: SocketAddr,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct AppFacts {
+    pub(super) is_prepared: bool,
+    pub(super) setup: Option<HostSetup>,
+    pub(super) has_low_ports: bool,
+}
+
+/// The part of `relupctl cluster status --output json` that matters here.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(super) struct Status {
+    /// Empty outside a cluster.
+    pub(super) cluster_id: String,
+    pub(super) this_node: String,
+    pub(super) leader: String,
+    pub(super) nodes: Vec<Node>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Node {
+    pub(super) id: String,
+    pub(super) name: String,
+    pub(super) address: SocketAddr,
+}
+
+impl Facts {
+    /// Fails if relupd cannot run on the host. `arrival` is the address that ssh connected to.
+    pub(super) fn parse(output: &str, arrival: Option<IpAddr>, now: Timestamp) -> anyhow::Result<Self> {
+        let parts: Vec<&str> = output.split('\0').collect();
+        let all: BTreeMap<&str, &str> = parts.chunks_exact(2).map(|pair| (pair[0], pair[1].trim())).collect();
+        let optional = |name: &str| all.get(name).copied().filter(|value| !value.is_empty());
+        let fact = |name: &str| optional(name).unwrap_or_default();
+        let system = optional("system").unwrap_or("an unknown system");
+        check_system(system, fact("architecture"), optional("systemd"))?;
+        let addresses = addresses(fact("interfaces"), arrival)?;
+        let hostname = fact("hostname");
+        let configured =
+            optional("configuration").map(|text| configured(text, hostname, &addresses)).transpose();
+        let configured =
+            configured.context("cannot use /etc/relupd/relupd.toml; hint: correct it, or delete it")?;
+        let status = optional("status").map(serde_json::from_str).transpose().context("unexpected status")?;
+        ensure!(
+            status.is_some() || optional("identity").is_none(),
+            "it has the state of a cluster, but relupd does not report its status; \
+             hint: run `systemctl start relupd` and `relupctl status` there"
+        );
+        let operators = serde_json::from_str::<Vec<Named>>(fact("operators")).ok();
+        Ok(Self {
+            hostname: hostname.to_owned(),
+            system: system.to_owned(),
+            architecture: fact("architecture").to_owned(),
+            clock_offset: clock_offset(fact("clock"), now)?,
+            addresses,
+            package: fact("package").strip_prefix("installed ").map(str::to_owned),
+            configured,
+            status,
+            operators: operators.map(|all| all.into_iter().map(|operator| operator.name).collect()),
+            app: AppFacts {
+                is_prepared: optional("app-files").is_some(),
+                setup: toml::from_str(fact("app-setup")).ok(),
+                has_low_ports: optional("app-low-ports").is_some(),
+            },
+        })
+    }
+
+    /// The status of the cluster that the host belongs to.
+    pub(super) fn cluster(&self) -> Option<&Status> {
+        self.status.as_ref().filter(|status| !status.cluster_id.is_empty())
+    }
+
+    /// The name and address that the host already has, which setup never changes.
+    pub(super) fn fixed(&self) -> Option<Configured> {
+        let own =
+            self.cluster().and_then(|status| status.nodes.iter().find(|node| node.id == status.this_node));
+        own.map(|node| Configured { name: node.name.clone(), listen: node.address })
+            .or_else(|| self.configured.clone())
+    }
+}
+
+#[derive(Deserialize)]
+struct Named {
+    name: String,
+}
+
+fn check_system(system: &str, architecture: &str, systemd: Option<&str>) -> anyhow::Result<()> {
+    let hint = "use Debian 12 or newer";
+    ensure!(!architecture.is_empty(), "it runs {system}, which has no Debian packages; hint: {hint}");
+    ensure!(
+        ["amd64", "arm64"].contains(&architecture),
+        "its architecture is {architecture}; hint: use amd64 or arm64"
+    );
+    let Some(systemd) = systemd else {
+        bail!("it runs {system} without systemd; hint: boot it with systemd")
+    };
+    let version: u32 =
+        systemd.split_whitespace().nth(1).and_then(|word| word.parse().ok()).unwrap_or_default();
+    ensure!(
+        version >= OLDEST_SYSTEMD,
+        "it runs {system} with systemd {version}, but relupd needs {OLDEST_SYSTEMD}; hint: {hint}"
+    );
+    Ok(())
+}
+
+fn clock_offset(clock: &str, now: Timestamp) -> anyhow::Result<Duration> {
+    let seconds: i64 = clock.parse().context("the inspection was cut off")?;
+    let offset = Duration::from_secs(seconds.abs_diff(now.as_second()));
+    ensure!(
+        offset <= MAX_CLOCK_OFFSET,
+        "its clock is {} {} this machine's, so certificates would be refused; \
+         hint: run `timedatectl set-ntp true` on the machine that is wrong",
+        human::span(offset),
+        if seconds > now.as_second() { "ahead of" } else { "behind" }
+    );
+    Ok(offset)
+}
+
+fn addresses(json: &str, arrival: Option<IpAddr>) -> anyhow::Result<Vec<Address>> {
+    // `ip` prints an empty object for whatever its filter leaves out.
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Interface {
+        ifname: String,
+        addr_info: Vec<Info>,
+    }
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Info {
+        local: Option<IpAddr>,
+        prefixlen: u8,
+        temporary: bool,
+    }
+    let interfaces: Vec<Interface> =
+        serde_json::from_str(json).ok().context("cannot list its addresses; hint: install iproute2")?;
+    let mut all = Vec::new();
+    for Interface { ifname, addr_info } in interfaces {
+        let is_outward = arrival.is_some() && addr_info.iter().any(|info| info.local == arrival);
+        let lasting = addr_info.iter().filter(|info| !info.temporary);
+        let nets = lasting.filter_map(|info| IpNet::new(info.local?, info.prefixlen).ok());
+        all.extend(nets.map(|net| Address { interface: ifname.clone(), net, is_outward }));
+    }
+    Ok(all)
+}
+
+fn configured(text: &str, hostname: &str, addresses: &[Address]) -> anyhow::Result<Configured> {
+    let table: toml::Table =
+        text.parse().map_err(|error: toml::de::Error| anyhow::anyhow!("{}", error.message()))?;
+    let listen = table.get("listen").and_then(toml::Value::as_str).context("it has no `listen`")?;
+    let of_interface = || {
+        let (interface, port) = listen.rsplit_once(':')?;
+        let address = addresses.iter().find(|address| address.interface == interface)?;
+        Some(SocketAddr::new(address.net.addr(), port.parse().ok()?))
+    };
+    let address = listen.parse().ok().or_else(of_interface);
+    let name = table.get("node").and_then(|node| node.get("name")?.as_str()).unwrap_or(hostname);
+    let listen = address.with_context(|| format!("`listen` names no address of this host: {listen:?}"))?;
+    Ok(Configured { name: name.to_owned(), listen })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn inspect(changes: &[(&str, &str)]) -> anyhow::Result<Facts> {
+        let interfaces = r#"[{}, {"ifname":"eth0","addr_info":[{"local":"203.0.113.7","prefixlen":24},{}]},
+            {"ifname":"eth1","addr_info":[{"local":"10.0.0.7","prefixlen":24}]}]"#;
+        let usual = [
+            ("system", "Debian 12"),
+            ("architecture", "amd64"),
+            ("systemd", "systemd 252 (252.39-1)\n+PAM"),
+            ("interfaces", interfaces),
+            ("clock", "10000"),
+        ];
+        let output: String =
+            usual.iter().chain(changes).map(|(name, value)| format!("{name}\0{value}\n\0")).collect();
+        Facts::parse(&output, "203.0.113.7".parse().ok(), Timestamp::from_second(10_005).unwrap())
+    }
+
+    #[test]
+    fn an_existing_configuration_fixes_the_address() {
+        let facts =
+            inspect(&[("configuration", "listen = 'eth1:7500'"), ("package", "half-configured 1")]).unwrap();
+        assert_eq!(facts.fixed().unwrap().listen.to_string(), "10.0.0.7:7500");
+        assert_eq!(Vec::from_iter(facts.addresses.iter().map(|address| address.is_outward)), [true, false]);
+        assert_eq!(facts.package, None);
+    }
+
+    #[test]
+    fn a_host_that_cannot_run_relupd_is_refused_with_the_reason() {
+        for (name, value, expected) in [
+            ("architecture", "", "no Debian packages"),
+            ("architecture", "armhf", "amd64 or arm64"),
+            ("systemd", "", "without systemd"),
+            ("systemd", "systemd 249 (249.11-0ubuntu3)", "systemd 249"),
+            ("clock", "2000", "behind this machine's"),
+            ("interfaces", "", "install iproute2"),
+            ("configuration", "listen = 'eth9:7400'", "names no address"),
+            ("identity", "/var/lib/relupd/identity.json", "state of a cluster"),
+        ] {
+            let error = format!("{:#}", inspect(&[(name, value)]).unwrap_err());
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! `relupctl setup`: takes bare hosts to a cluster that is ready for a deploy. Nothing changes until the user agrees.
+
+mod access;
+mod app;
+mod apply;
+mod ci;
+mod facts;
+mod network;
+mod package;
+mod plan;
+mod probe;
+mod shell;
+mod survey;
+mod text;
+
+use super::confirm::confirmed;
+use super::scope::Scope;
+use crate::exit::{self, Exit};
+use crate::human;
+use crate::output::OutputFormat;
+use crate::ssh::Host;
+use access::Access;
+use anyhow::{anyhow, ensure};
+use apply::Work;
+use clap::Args;
+use ipnet::IpNet;
+use package::Package;
+use plan::{Failure, Request};
+use relupd_core::spec::AppSpec;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal as _};
+use std::path::PathBuf;
+use tokio::signal::unix::{SignalKind, signal};
+
+#[derive(Debug, Args)]
+pub(crate) struct SetupArgs {
+    /// Hosts to add, as you pass them to ssh; those of the context are always included
+    #[arg(value_name = "[USER@]HOST")]
+    hosts: Vec<Host>,
+    /// Network on which the nodes talk to each other, e.g. 10.0.0.0/24 [default: the private one that they share]
+    #[arg(long, value_name = "CIDR")]
+    network: Option<IpNet>,
+    /// Debian package to install [default: the one next to relupctl, or in target/]
+    #[arg(long, value_name = "FILE")]
+    package: Option<PathBuf>,
+    /// Let this ssh public key log in as relupd-tunnel, only to forward to the API
+    #[arg(long, value_name = "FILE")]
+    ci_key: Option<PathBuf>,
+    /// Let your identity sign packages for `relupctl cluster upgrade`, which the hosts install as root
+    #[arg(long)]
+    trust_upgrade_key: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+    /// Inspect the hosts and show the plan, but change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(super) async fn run(args: SetupArgs, scope: &Scope) -> anyhow::Result<Exit> {
+    let (mut failures, mut interrupts) = (Vec::new(), signal(SignalKind::interrupt())?);
+    let result = tokio::select! {
+        // A password prompt must see the signal first, to restore the terminal.
+        biased;
+        result = Box::pin(set_up(&args, scope, &mut failures)) => result,
+        _ = interrupts.recv() => {
+            scope.global.output.hint("");
+            Err(anyhow!("interrupted; hint: run the same command again to continue"))
+        }
+    };
+    // These are often the reason for the error.
+    result.map_err(|error| match scope.global.output {
+        OutputFormat::Json => {
+            failures.iter().fold(error, |error, failure| error.context(text::failure("host", failure)))
+        }
+        OutputFormat::Table => {
+            show(&args, scope, &failures);
+            error
+        }
+    })
+}
+
+/// `unshown` holds the failures that the user has not seen yet.
+async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> anyhow::Result<Exit> {
+    let format = scope.global.output;
+    let mut access = load_access(scope)?;
+    ensure!(
+        !args.hosts.is_empty() || !access.ssh().is_empty(),
+        "no hosts are given, and context {} names none; hint: run `relupctl setup USER@HOST...`",
+        access.context
+    );
+    ensure!(
+        args.yes || args.dry_run || io::stdin().is_terminal(),
+        "cannot ask for confirmation: stdin is not a terminal; hint: pass --yes to proceed, or --dry-run to see the plan"
+    );
+    let spec = scope.project.as_ref().map(|_| scope.select()).transpose()?.map(|selected| selected.spec);
+    let work = prepare(args, scope, &access, spec.as_ref(), unshown).await?;
+    let preview = json!({ "context": access.context, "network": work.plan.network.to_string(), "nodes": work.plan.nodes, "failures": unshown });
+    format.print_next(&preview, |_| text::plan(&work, &access.context, spec.as_ref()))?;
+    show(args, scope, unshown);
+    let left_out = std::mem::take(unshown);
+    let is_named = |failure: &&Failure| args.hosts.contains(&failure.host);
+    if args.dry_run {
+        return Ok(if left_out.iter().any(|failure| is_named(&failure)) {
+            Exit::Incomplete
+        } else {
+            Exit::Done
+        });
+    }
+    ensure!(
+        args.yes
+            || !work.changes_anything()
+            || tokio::task::spawn_blocking(|| confirmed("Continue? [y/N] ")).await??,
+        "cancelled; nothing was changed"
+    );
+    let cluster = work.run(&mut access, unshown).await?;
+    let ready = work.plan.nodes.len() - unshown.len();
+    let failures: Vec<&Failure> = left_out.iter().filter(is_named).chain(unshown.iter()).collect();
+    let result = json!({ "cluster": cluster, "context": access.context, "ready": ready, "changed": work.changes_anything(), "failures": failures });
+    format.print_next(&result, |_| {
+        let unchanged = if work.changes_anything() { "" } else { "nothing to do; " };
+        format!("{unchanged}{} ready in context {}", human::count(ready, "host"), access.context)
+    })?;
+    if failures.is_empty() {
+        spec.inspect(|_| format.hint("next: `relupctl deploy`"));
+        return Ok(Exit::Done);
+    }
+    // The earlier ones are repeated if progress has scrolled them away.
+    let repeated = if work.changes_anything() { failures } else { unshown.iter().collect() };
+    repeated.iter().for_each(|failure| format.hint(&text::failure("error", failure)));
+    format.hint("after you fix this, run the same command again");
+    Ok(Exit::Incomplete)
+}
+
+fn load_access(scope: &Scope) -> anyhow::Result<Access> {
+    let target = &scope.global.target;
+    ensure!(!target.local, "--local needs no setup; hint: run `relupctl deploy --local`");
+    ensure!(
+        !target.overrides_contexts(),
+        "setup saves a context, but an identity or a socket is given, which later commands would use instead; \
+         hint: drop that flag, or unset RELUPCTL_IDENTITY, RELUPCTL_IDENTITY_DATA and RELUPCTL_SOCKET"
+    );
+    let Some(environment) = &target.env else { return Access::load(target.context.clone(), false) };
+    let context = scope.project()?.context(environment)?;
+    target.expect_context(&context)?;
+    Access::load(Some(context), true)
+}
+
+async fn prepare(
+    args: &SetupArgs,
+    scope: &Scope,
+    access: &Access,
+    spec: Option<&AppSpec>,
+    failures: &mut Vec<Failure>,
+) -> anyhow::Result<Work> {
+    let format = scope.global.output;
+    let given = args.package.as_deref().map(Package::read).transpose()?;
+    let ci_keys = args.ci_key.as_deref().map(ci::read_keys).transpose()?;
+    let hosts = access::distinct(args.hosts.iter().chain(access.ssh()).cloned());
+    format.progress(&format!("Inspecting {}...", human::count(hosts.len(), "host")));
+    let inspected = survey::inspect(&hosts, spec.map_or("", |spec| spec.name.as_str())).await?;
+    let (mut shells, mut usable) = (BTreeMap::new(), Vec::new());
+    for (host, result) in hosts.into_iter().zip(inspected) {
+        match result {
+            Ok((shell, facts)) => {
+                shells.insert(host.clone(), shell);
+                usable.push((host, facts));
+            }
+            Err(error) => failures.push(Failure { host, error: exit::text(&error) }),
+        }
+    }
+    let request = Request {
+        named: &args.hosts,
+        context: &access.context,
+        cluster: access.cluster(),
+        network: args.network,
+        spec,
+    };
+    let mut plan = plan::make(&request, usable, failures)?;
+    failures.extend(probe::run(&plan.nodes, &shells).await);
+    plan.nodes.retain(|node| failures.iter().all(|failure| failure.host != node.host));
+    ensure!(!plan.nodes.is_empty(), "no host can be set up");
+    let installs = plan.nodes.iter().any(|node| node.installs);
+    let package = installs.then(|| Package::choose(given, &plan.architecture)).transpose()?;
+    let operator = access.new_operator(plan.nodes.iter().find_map(|node| node.facts.operators.as_deref()));
+    Ok(Work { plan, shells, package, operator, ci_keys, trusts_upgrade_key: args.trust_upgrade_key, format })
+}
+
+/// A host that only the context names may be a jump host, or gone for good, so it does not fail the command.
+fn show(args: &SetupArgs, scope: &Scope, failures: &[Failure]) {
+    for failure in failures {
+        let label = if args.hosts.contains(&failure.host) { "error" } else { "skipped" };
+        scope.global.output.hint(&text::failure(label, failure));
+    }
+}

@@ -1,0 +1,83 @@
+//! Finds the package to install.
+
+use crate::files;
+use anyhow::{Context as _, ensure};
+use relupd_release::package;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// A package of a debug build has 100 MiB.
+const MAX_MIB: u64 = 1024;
+
+/// Where `make dist` and `make deb` write, below `target`.
+const BUILT: [&str; 2] = ["artifacts", "deb"];
+
+pub(super) struct Package {
+    pub(super) path: PathBuf,
+    pub(super) version: String,
+    architecture: String,
+    pub(super) bytes: Vec<u8>,
+}
+
+impl Package {
+    pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
+        let bytes = files::read(path, MAX_MIB)?;
+        let info = package::read(&*bytes).with_context(|| format!("cannot use {}", path.display()))?;
+        ensure!(info.name == package::NAME, "{} is the package {}, not relupd", path.display(), info.name);
+        Ok(Self { path: path.to_owned(), version: info.version, architecture: info.architecture, bytes })
+    }
+
+    /// Without `given`, searches for the package that belongs to this relupctl.
+    pub(super) fn choose(given: Option<Self>, architecture: &str) -> anyhow::Result<Self> {
+        let package = match given {
+            Some(package) => package,
+            None => Self::read(&find(&directories(), architecture)?)?,
+        };
+        ensure!(
+            package.architecture == architecture,
+            "{} is for {}, but the hosts are {architecture}; hint: pass their package with --package",
+            package.path.display(),
+            package.architecture
+        );
+        Ok(package)
+    }
+}
+
+fn directories() -> Vec<PathBuf> {
+    let beside = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.to_owned()));
+    let own_target = beside.as_deref().and_then(Path::parent).filter(|parent| parent.ends_with("target"));
+    let targets = own_target.into_iter().chain([Path::new("target")]);
+    beside.iter().cloned().chain(targets.flat_map(|target| BUILT.map(|built| target.join(built)))).collect()
+}
+
+fn find(directories: &[PathBuf], architecture: &str) -> anyhow::Result<PathBuf> {
+    let (start, end) = (format!("relupd_{}-", env!("CARGO_PKG_VERSION")), format!("_{architecture}.deb"));
+    let entries = directories.iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten().flatten();
+    let fitting = entries.filter(|entry| {
+        entry.file_name().to_str().is_some_and(|name| name.starts_with(&start) && name.ends_with(&end))
+    });
+    let newest = fitting.max_by_key(|entry| entry.metadata().and_then(|found| found.modified()).ok());
+    newest.map(|entry| entry.path()).with_context(|| {
+        format!(
+            "there is no {start}*{end} next to relupctl or in target/; hint: download it from where you got relupctl, \
+             or run `make deb` in relupd's repository on Debian for {architecture}; then pass it with --package"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_package_of_this_version_and_the_hosts_architecture_is_found() {
+        let directory = tempfile::tempdir().unwrap();
+        let own = format!("relupd_{}-1_arm64.deb", env!("CARGO_PKG_VERSION"));
+        for name in [&own, "relupd_0.2.0-1_amd64.deb"] {
+            fs::write(directory.path().join(name), "").unwrap();
+        }
+        let places = ["/nonexistent".into(), directory.path().to_owned()];
+        assert_eq!(find(&places, "arm64").unwrap(), directory.path().join(own));
+        assert!(find(&places, "amd64").unwrap_err().to_string().contains("make deb"));
+    }
+}

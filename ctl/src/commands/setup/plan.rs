@@ -1,0 +1,246 @@
+//! Decides which cluster the hosts form, and what each of them needs.
+
+use super::app;
+use super::facts::{Facts, Status};
+use super::network::{self, Network};
+use crate::ssh::Host;
+use anyhow::{bail, ensure};
+use ipnet::IpNet;
+use relupd_core::spec::AppSpec;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+const PORT: u16 = 7400;
+
+/// Leaves room for a number within the 63 characters of a node's name.
+const MAX_NAME: usize = 56;
+
+pub(super) struct Request<'a> {
+    /// From the command line. The other hosts come from the context, and are used only if they are members.
+    pub(super) named: &'a [Host],
+    pub(super) context: &'a str,
+    /// The ID of the context's cluster, in any case.
+    pub(super) cluster: Option<&'a str>,
+    pub(super) network: Option<IpNet>,
+    pub(super) spec: Option<&'a AppSpec>,
+}
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    /// `None` if it is to be created.
+    pub(super) cluster: Option<Status>,
+    /// Members come first.
+    pub(super) nodes: Vec<Node>,
+    pub(super) network: IpNet,
+    pub(super) architecture: String,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Node {
+    pub(super) host: Host,
+    pub(super) name: String,
+    pub(super) address: SocketAddr,
+    pub(super) installs: bool,
+    pub(super) joins: bool,
+    /// The arguments of `relupctl app setup`.
+    pub(super) app_setup: Option<Vec<String>>,
+    #[serde(skip)]
+    pub(super) configuration: String,
+    #[serde(skip)]
+    pub(super) facts: Facts,
+}
+
+/// A host that is left out, or on which a step failed.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Failure {
+    pub(super) host: Host,
+    pub(super) error: String,
+}
+
+/// Adds the hosts that it leaves out to `failures`. An error means that nothing can be done.
+pub(super) fn make(
+    request: &Request<'_>,
+    mut hosts: Vec<(Host, Facts)>,
+    failures: &mut Vec<Failure>,
+) -> anyhow::Result<Plan> {
+    ensure!(!hosts.is_empty(), "no host can be set up");
+    // One machine may be known by two names.
+    let mut seen = Vec::new();
+    hosts.retain(|(_, facts)| {
+        let machine =
+            (facts.hostname.clone(), facts.addresses.iter().map(|address| address.net).collect::<Vec<_>>());
+        seen.push(machine.clone());
+        seen.iter().filter(|other| **other == machine).count() == 1
+    });
+    let cluster = cluster_of(request, &hosts)?;
+    hosts.retain(|(host, facts)| {
+        let why = exclusion(request, cluster.as_ref(), host, facts);
+        failures.extend(why.clone().map(|error| Failure { host: host.clone(), error }));
+        why.is_none()
+    });
+    hosts.sort_by_key(|(_, facts)| {
+        (facts.cluster().is_none(), facts.cluster().is_some_and(|own| own.leader.is_empty()))
+    });
+    let architecture = architecture(&hosts)?;
+    let is_alone = request.named.len() == 1 && hosts.len() == 1;
+    let all: Vec<_> = hosts.iter().map(|(host, facts)| (host, facts)).collect();
+    let Network { net, addresses } = network::choose(&all, request.network, is_alone)?;
+    let members = cluster.iter().flat_map(|cluster| &cluster.nodes).map(|node| node.name.clone());
+    let mut taken: BTreeSet<String> =
+        members.chain(all.iter().filter_map(|(_, facts)| Some(facts.fixed()?.name))).collect();
+    let nodes = hosts.into_iter().zip(addresses).map(|((host, facts), ip)| {
+        let (name, address) = match facts.fixed() {
+            Some(fixed) => (fixed.name, fixed.listen),
+            None => (free_name(&node_name(&facts.hostname), &mut taken), SocketAddr::new(ip, PORT)),
+        };
+        Node {
+            configuration: configuration(&name, address, request.spec.map(|spec| &spec.placement)),
+            installs: facts.package.is_none(),
+            joins: facts.cluster().is_none(),
+            app_setup: request.spec.and_then(|spec| app::arguments(spec, &facts.app)),
+            host,
+            name,
+            address,
+            facts,
+        }
+    });
+    Ok(Plan { nodes: nodes.collect(), cluster, network: net, architecture })
+}
+
+fn cluster_of(request: &Request<'_>, hosts: &[(Host, Facts)]) -> anyhow::Result<Option<Status>> {
+    let mut members = hosts.iter().filter_map(|(host, facts)| Some((host, facts.cluster()?)));
+    if let Some(id) = request.cluster {
+        let Some((_, status)) = members.find(|(_, status)| status.cluster_id.eq_ignore_ascii_case(id)) else {
+            bail!(
+                "none of the hosts that respond is in the cluster of context {}; hint: to add hosts to it, also name \
+                 one of its nodes; for a separate cluster, pass --context with a new name",
+                request.context
+            );
+        };
+        return Ok(Some(status.clone()));
+    }
+    let Some((host, status)) = members.next() else { return Ok(None) };
+    if let Some((other, _)) = members.find(|(_, other)| other.cluster_id != status.cluster_id) {
+        bail!("{host} and {other} are in different clusters; hint: leave one of them out");
+    }
+    Ok(Some(status.clone()))
+}
+
+fn exclusion(request: &Request<'_>, cluster: Option<&Status>, host: &Host, facts: &Facts) -> Option<String> {
+    match facts.cluster() {
+        Some(own) if cluster.is_some_and(|cluster| cluster.cluster_id == own.cluster_id) => None,
+        Some(own) => Some(format!(
+            "it is in another cluster, {}; hint: leave it out, or remove it from that cluster and purge its package",
+            own.cluster_id
+        )),
+        None if request.named.contains(host) => None,
+        None => Some("it is in the context, but not in the cluster; hint: to add it, name it".to_owned()),
+    }
+}
+
+/// A release runs on only one architecture.
+fn architecture(hosts: &[(Host, Facts)]) -> anyhow::Result<String> {
+    let [(first, facts), others @ ..] = hosts else { bail!("no host can be set up") };
+    if let Some((other, different)) =
+        others.iter().find(|(_, other)| other.architecture != facts.architecture)
+    {
+        bail!(
+            "the hosts have mixed architectures: {first} is {}, and {other} is {}; hint: use a cluster for each",
+            facts.architecture,
+            different.architecture
+        );
+    }
+    Ok(facts.architecture.clone())
+}
+
+fn node_name(hostname: &str) -> String {
+    let short = hostname.split('.').next().unwrap_or_default().trim_start_matches(['-', '_']);
+    let name: String =
+        short.chars().filter(|c| c.is_ascii_alphanumeric() || "-_".contains(*c)).take(MAX_NAME).collect();
+    if name.starts_with(|c: char| c.is_ascii_alphanumeric()) { name } else { "node".to_owned() }
+}
+
+/// `wanted`, or else the first free one of `wanted-2`, `wanted-3` and so on.
+pub(super) fn free_name(wanted: &str, taken: &mut BTreeSet<String>) -> String {
+    let mut names =
+        std::iter::once(wanted.to_owned()).chain((2_u32..).map(|number| format!("{wanted}-{number}")));
+    names.find(|name| taken.insert(name.clone())).unwrap_or_default()
+}
+
+fn configuration(name: &str, address: SocketAddr, labels: Option<&BTreeMap<String, String>>) -> String {
+    let labels =
+        labels.filter(|labels| !labels.is_empty()).and_then(|labels| toml::Value::try_from(labels).ok());
+    let labels = labels.map(|labels| format!("labels = {labels}\n")).unwrap_or_default();
+    format!(
+        "# Written once by `relupctl setup`. All settings: /usr/share/doc/relupd/examples/relupd.toml\n\
+         listen = \"{address}\"\n\n[node]\nname = \"{name}\"\n{labels}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::setup::network::tests::facts;
+    use crate::project::tests::project;
+
+    /// Host `hN` has address 10.0.0.N.
+    fn host(number: u8, cluster: &str) -> (Host, Facts) {
+        let mut facts = facts(&format!("eth1=10.0.0.{number}/24"));
+        facts.status = Some(Status { cluster_id: cluster.to_owned(), ..Status::default() });
+        (format!("h{number}").parse().unwrap(), facts)
+    }
+
+    fn planned(named: &str, cluster: Option<&str>, hosts: Vec<(Host, Facts)>) -> String {
+        let named: Vec<Host> = named.split_whitespace().map(|host| host.parse().unwrap()).collect();
+        let (request, mut failures) =
+            (Request { named: &named, context: "prod", cluster, network: None, spec: None }, Vec::new());
+        let nodes = match make(&request, hosts, &mut failures) {
+            Ok(plan) => plan.nodes,
+            Err(error) => return error.to_string(),
+        };
+        let nodes = nodes
+            .iter()
+            .map(|node| format!("{}={}{}", node.host, node.name, if node.joins { "+" } else { "" }));
+        nodes.chain(failures.iter().map(|failure| format!("!{}", failure.host))).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn hosts_with_one_hostname_get_different_names_and_an_alias_is_one_host() {
+        let alias = ("alias".parse().unwrap(), host(1, "").1);
+        assert_eq!(planned("h1 h2 alias", None, vec![host(1, ""), host(2, ""), alias]), "h1=web+ h2=web-2+");
+        assert_eq!(
+            ["Web_1.example.com", "(none)", "", "ä-"].map(node_name),
+            ["Web_1", "none", "node", "node"]
+        );
+    }
+
+    #[test]
+    fn no_host_leaves_its_cluster_and_a_context_never_gets_a_second_one() {
+        assert_eq!(planned("h1 h2", None, vec![host(1, ""), host(2, "A")]), "h2=web h1=web-2+");
+        assert!(planned("h1 h2", None, vec![host(1, "A"), host(2, "B")]).contains("different clusters"));
+        assert_eq!(planned("h1", Some("b"), vec![host(1, "A"), host(2, "B")]), "h2=web !h1");
+        assert!(planned("h1", Some("b"), vec![host(1, "")]).contains("--context with a new name"));
+    }
+
+    #[test]
+    fn a_jump_host_in_the_context_is_left_alone() {
+        assert_eq!(planned("h1", Some("a"), vec![host(1, "A"), host(2, "")]), "h1=web !h2");
+    }
+
+    #[test]
+    fn mixed_architectures_are_refused() {
+        let mut other = host(2, "");
+        other.1.architecture = "arm64".into();
+        assert!(planned("h2", Some("a"), vec![other, host(1, "A")]).contains("h1 is amd64, and h2 is arm64"));
+    }
+
+    #[test]
+    fn a_new_host_gets_the_labels_that_the_spec_selects() {
+        let spec = project("nodes.labels = { role = 'a \"b\"' }").select(None).unwrap().spec;
+        let written: toml::Table =
+            configuration("web", "[fd00::7]:7400".parse().unwrap(), Some(&spec.placement)).parse().unwrap();
+        assert_eq!(written["node"]["labels"]["role"].as_str(), Some("a \"b\""));
+        assert_eq!(written["listen"].as_str(), Some("[fd00::7]:7400"));
+    }
+}

@@ -1,0 +1,91 @@
+//! What setup shows before it asks.
+
+use super::apply::Work;
+use super::plan::{Failure, Node};
+use super::{app, ci, network};
+use crate::connection::contexts;
+use crate::human;
+use crate::output::{table, with_hints};
+use relupd_core::spec::AppSpec;
+use std::time::Duration;
+
+/// The inspection itself takes a few seconds.
+const NOTABLE_CLOCK_OFFSET: Duration = Duration::from_secs(60);
+
+pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String {
+    let plan = &work.plan;
+    let mut hosts = table(&["host", "node", "address", "system", "steps"]);
+    for (index, node) in plan.nodes.iter().enumerate() {
+        let steps = steps(node, index == 0, spec);
+        hosts.add_row([
+            node.host.to_string(),
+            node.name.clone(),
+            node.address.to_string(),
+            node.facts.system.clone(),
+            steps,
+        ]);
+    }
+    let title = match &plan.cluster {
+        Some(cluster) => format!("Cluster {} (context {context})", cluster.cluster_id),
+        None => format!("New cluster (context {context})"),
+    };
+    let also = [
+        work.package.as_ref().map(|package| format!("The package is {}.", package.path.display())),
+        work.operator.as_ref().map(|name| format!("You will be the operator {name:?}, with the admin role, through {}.", contexts::path().display())),
+        work.ci_keys.as_ref().map(|_| {
+            format!("sshd will let the CI key log in as {}, only to forward to the API. It replaces earlier keys.", ci::USER)
+        }),
+        work.trusts_upgrade_key.then(|| "The hosts will install relupd packages that your identity signs.".to_owned()),
+    ];
+    let notes = notes(work, spec).into_iter().map(|note| format!("note: {}", with_hints(&note)));
+    let lines: Vec<String> = also.into_iter().flatten().chain(notes).collect();
+    format!("{title} on {}, {}\n\n{}\n\n{}", plan.network, plan.architecture, hosts.text(), lines.join("\n"))
+}
+
+fn steps(node: &Node, is_first: bool, spec: Option<&AppSpec>) -> String {
+    let steps = [
+        node.installs.then(|| "install".to_owned()),
+        node.joins.then(|| if is_first { "create cluster" } else { "join" }.to_owned()),
+        node.app_setup.as_ref().and(spec).map(|spec| format!("prepare {}", spec.name)),
+    ];
+    let steps: Vec<String> = steps.into_iter().flatten().collect();
+    if steps.is_empty() { "none".to_owned() } else { steps.join(", ") }
+}
+
+fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<String> {
+    let nodes = &work.plan.nodes;
+    let new = || nodes.iter().filter(|node| node.joins).map(|node| node.address.ip());
+    let mut notes = Vec::new();
+    if new().any(|ip| ip.is_loopback()) {
+        notes.push("this host has no private network, so relupd will listen on loopback; hint: to add hosts later, pass --network now".to_owned());
+    }
+    if new().any(|ip| !network::is_private(ip)) {
+        notes.push(
+            "relupd will listen on a public network; hint: restrict its port to these hosts with a firewall"
+                .to_owned(),
+        );
+    }
+    for Node { host, facts, .. } in nodes.iter().filter(|node| node.facts.clock_offset > NOTABLE_CLOCK_OFFSET)
+    {
+        notes.push(format!(
+            "the clock of {host} differs from this machine's by {}",
+            human::span(facts.clock_offset)
+        ));
+    }
+    let installed = nodes.iter().find_map(|node| node.facts.package.as_ref());
+    if let Some((old, new)) = installed.zip(work.package.as_ref()).filter(|(old, new)| **old != new.version) {
+        notes.push(format!(
+            "other hosts keep relupd {old}, but the package is {}; hint: upgrade them with `relupctl cluster upgrade`",
+            new.version
+        ));
+    }
+    match spec {
+        Some(spec) => notes.extend(app::redirect_note(spec)),
+        None => notes.push("there is no spec here, so no app is prepared; hint: run `relupctl init` in your project, then `relupctl setup` again".to_owned()),
+    }
+    notes
+}
+
+pub(super) fn failure(label: &str, Failure { host, error }: &Failure) -> String {
+    format!("{label}: {host}: {error}")
+}

@@ -1,0 +1,203 @@
+//! `~/.config/relupctl/contexts.toml`: the clusters that this user knows by name.
+
+use super::remote::Remote;
+use crate::files;
+use crate::identity::{self, Identity};
+use crate::ssh::Host;
+use anyhow::{Context as _, bail};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::env;
+use std::fs::{DirBuilder, File};
+use std::io::Write as _;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use tempfile::NamedTempFile;
+use toml_edit::{Array, DocumentMut, Item, Table, value};
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Contexts {
+    default: Option<String>,
+    #[serde(default)]
+    contexts: BTreeMap<String, Entry>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Entry {
+    /// The operator's identity directory.
+    identity: PathBuf,
+    /// IP:PORT. Defaults to the addresses in the identity directory.
+    #[serde(default)]
+    addresses: Vec<String>,
+    #[serde(default)]
+    ssh: Vec<Host>,
+}
+
+impl Contexts {
+    pub(crate) fn read() -> anyhow::Result<Self> {
+        let Some(text) = files::read_optional_text(&path())? else { return Ok(Self::default()) };
+        toml::from_str(&text)
+            .map_err(|error| files::explain_toml(&error, &text))
+            .with_context(|| format!("cannot parse {}", path().display()))
+    }
+
+    pub(crate) fn default_name(&self) -> Option<&str> {
+        self.default.as_deref()
+    }
+
+    pub(crate) fn names(&self) -> Vec<&str> {
+        self.contexts.keys().map(String::as_str).collect()
+    }
+
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.contexts.contains_key(name)
+    }
+
+    pub(crate) fn remote(&self, name: &str) -> anyhow::Result<Remote> {
+        let Some(entry) = self.contexts.get(name) else {
+            let known = if self.contexts.is_empty() { "none".to_owned() } else { self.names().join(", ") };
+            bail!("context {name:?} not found in {} (available: {known})", path().display());
+        };
+        let identity = Identity::read(&locate(&entry.identity))?;
+        let addresses = if entry.addresses.is_empty() {
+            identity.issued.profile.addresses.clone()
+        } else {
+            identity::check_addresses(&entry.addresses, &path())?
+        };
+        Ok(Remote { identity, addresses, ssh: entry.ssh.clone() })
+    }
+}
+
+/// What to write into a context. Its other keys, and the rest of the file, are kept.
+pub(crate) struct Update<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) identity: Option<&'a Identity>,
+    pub(crate) addresses: &'a [String],
+    pub(crate) ssh: &'a [Host],
+    /// Applies only to the first context, so that no command changes its cluster.
+    pub(crate) may_be_default: bool,
+}
+
+/// Creates the directory for contexts and identities. Call this before anything is signed, to be sure that it is writable.
+pub(crate) fn ensure_writable() -> anyhow::Result<()> {
+    let identities = directory().join("identities");
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&identities);
+    created.and_then(|()| tempfile::tempfile_in(&identities)).map(drop).with_context(|| {
+        format!("cannot write to {}; hint: check its owner, or set XDG_CONFIG_HOME", identities.display())
+    })
+}
+
+impl Update<'_> {
+    pub(crate) fn save(&self) -> anyhow::Result<()> {
+        // Dotfile managers make it a symlink.
+        let file = path().canonicalize().unwrap_or_else(|_| path());
+        let save = || {
+            let identity = self.identity.map(store).transpose()?;
+            let text = self.applied(&files::read_optional_text(&file)?.unwrap_or_default(), identity)?;
+            let parent = file.parent().unwrap_or(Path::new("/"));
+            let mut new = NamedTempFile::new_in(parent)?;
+            new.write_all(text.as_bytes())?;
+            new.as_file().sync_all()?;
+            new.persist(&file)?;
+            anyhow::Ok(File::open(parent)?.sync_all()?)
+        };
+        save().with_context(|| format!("cannot write {}", file.display()))
+    }
+
+    fn applied(&self, text: &str, identity: Option<String>) -> anyhow::Result<String> {
+        let mut document: DocumentMut = text.parse()?;
+        let table = |is_implicit| {
+            let mut table = Table::new();
+            table.set_implicit(is_implicit);
+            Item::Table(table)
+        };
+        let all = document["contexts"].or_insert(table(true)).as_table_like_mut();
+        let all = all.context("`contexts` is not a table")?;
+        let is_first = all.is_empty();
+        if !all.contains_key(self.name) {
+            all.insert(self.name, table(false));
+        }
+        let entry = &mut document["contexts"][self.name];
+        if let Some(identity) = identity {
+            entry["identity"] = value(identity);
+        }
+        entry["addresses"] = value(Array::from_iter(self.addresses));
+        if !self.ssh.is_empty() {
+            entry["ssh"] = value(Array::from_iter(self.ssh.iter().map(Host::to_string)));
+        }
+        if is_first && self.may_be_default {
+            document["default"].or_insert(value(self.name));
+        }
+        Ok(document.to_string())
+    }
+}
+
+/// Writes an identity to a new directory, and returns its path relative to the contexts file.
+fn store(identity: &Identity) -> anyhow::Result<String> {
+    let name: String = identity.issued.profile.name.chars().filter(char::is_ascii_alphanumeric).collect();
+    let relative = format!("identities/{name}-{:08x}", rand::random::<u32>());
+    identity::create_directory(&directory().join(&relative))?;
+    identity.write(&directory().join(&relative))?;
+    File::open(directory().join("identities"))?.sync_all()?;
+    Ok(relative)
+}
+
+/// Resolves `~`, and paths that are relative to the working directory or to the contexts file.
+fn locate(identity: &Path) -> PathBuf {
+    if let (Ok(below), Some(home)) = (identity.strip_prefix("~"), env::var_os("HOME")) {
+        return Path::new(&home).join(below);
+    }
+    if identity.exists() { identity.to_owned() } else { directory().join(identity) }
+}
+
+pub(crate) fn path() -> PathBuf {
+    directory().join("contexts.toml")
+}
+
+fn directory() -> PathBuf {
+    let in_home = || env::var_os("HOME").map(|home| Path::new(&home).join(".config"));
+    // Without a home directory there are no contexts, but the socket still works.
+    let config = env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).or_else(in_home);
+    config.unwrap_or_else(|| "/nonexistent".into()).join("relupctl")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn update(text: &str, identity: Option<&str>) -> String {
+        let (addresses, ssh) = (["10.0.0.7:7400".to_owned()], ["root@web".parse().unwrap()]);
+        let update = Update {
+            name: "my prod",
+            identity: None,
+            addresses: &addresses,
+            ssh: &ssh,
+            may_be_default: true,
+        };
+        update.applied(text, identity.map(str::to_owned)).unwrap()
+    }
+
+    #[test]
+    fn only_the_first_context_becomes_the_default() {
+        let first: Contexts = toml::from_str(&update("", Some("new"))).unwrap();
+        assert_eq!(first.default_name(), Some("my prod"));
+        for other in [
+            "[contexts.a]\nidentity = 'a'",
+            "contexts = { a = { identity = 'a' } }",
+            "contexts.a.identity = 'a'",
+        ] {
+            let second: Contexts = toml::from_str(&update(other, Some("new"))).unwrap();
+            assert_eq!((second.default_name(), second.names()), (None, vec!["a", "my prod"]), "{other}");
+        }
+    }
+
+    #[test]
+    fn an_update_keeps_what_the_user_wrote() {
+        let written = "# Ours\n[contexts.'my prod']\nidentity = '~/ada' # until May\n";
+        let updated = update(written, None);
+        assert_eq!(updated, format!("{written}addresses = [\"10.0.0.7:7400\"]\nssh = [\"root@web\"]\n"));
+        assert_eq!(update(&updated, None), updated);
+    }
+}

@@ -1,0 +1,120 @@
+//! Connects to a daemon, over the local socket or over TLS to any node of a cluster.
+
+pub(crate) mod contexts;
+mod remote;
+mod target;
+mod tunnel;
+
+pub(crate) use remote::Remote;
+pub(crate) use target::{DEFAULT_SOCKET, Target, TargetArgs};
+
+use crate::exit::ServerError;
+use crate::output::OutputFormat;
+use anyhow::{Context as _, bail};
+use hyper_util::rt::TokioIo;
+use relupd_proto::api::v1;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Duration;
+use tokio::net::UnixStream;
+use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::{Response, Status};
+use tower::service_fn;
+
+impl Target {
+    async fn connect(&self) -> anyhow::Result<Channel> {
+        match self {
+            Self::Socket(path) => connect_socket(path).await,
+            Self::Remote(remote) => remote.connect().await,
+        }
+    }
+}
+
+async fn connect_socket(path: &Path) -> anyhow::Result<Channel> {
+    // Connect directly first, because a channel's error does not include the cause.
+    if let Err(error) = UnixStream::connect(path).await {
+        let remedy = match error.kind() {
+            ErrorKind::PermissionDenied => "run relupctl as root or as the daemon's user",
+            ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
+                "start relupd, or specify its socket with --socket"
+            }
+            _ => "specify another socket with --socket",
+        };
+        bail!("cannot connect to relupd at {}: {error}; hint: {remedy}", path.display());
+    }
+    let path = path.to_owned();
+    let connector = service_fn(move |_: Uri| {
+        let path = path.clone();
+        async move { UnixStream::connect(path).await.map(TokioIo::new) }
+    });
+    // HTTP/2 needs a name; it is never looked up.
+    let endpoint = Endpoint::from_static("http://relupd.local");
+    Ok(endpoint.connect_with_connector(connector).await?)
+}
+
+/// A connection to a daemon, and the output options.
+pub(crate) struct Session {
+    target: Target,
+    channel: Channel,
+    pub(crate) format: OutputFormat,
+    pub(crate) verbose: bool,
+    /// As given with --timeout.
+    pub(crate) timeout: Option<Duration>,
+}
+
+impl Session {
+    pub(crate) async fn open(
+        target: Target,
+        format: OutputFormat,
+        verbose: bool,
+        timeout: Option<Duration>,
+    ) -> anyhow::Result<Self> {
+        let channel = target.connect().await?;
+        Ok(Self { target, channel, format, verbose, timeout })
+    }
+
+    pub(crate) const fn target(&self) -> &Target {
+        &self.target
+    }
+
+    /// Reconnects, possibly to another node.
+    pub(crate) async fn reconnect(&mut self) -> anyhow::Result<()> {
+        self.channel = self.target.connect().await?;
+        Ok(())
+    }
+}
+
+macro_rules! clients {
+    ($($name:ident: $module:ident :: $client:ident),* $(,)?) => {
+        impl Session {
+            $(pub(crate) fn $name(&self) -> v1::$module::$client<Channel> {
+                v1::$module::$client::new(self.channel.clone())
+            })*
+        }
+    };
+}
+
+clients! {
+    cluster: cluster_service_client::ClusterServiceClient,
+    nodes: node_service_client::NodeServiceClient,
+    operators: operator_service_client::OperatorServiceClient,
+    releases: release_service_client::ReleaseServiceClient,
+    apps: app_service_client::AppServiceClient,
+    plans: plan_service_client::PlanServiceClient,
+    upgrades: upgrade_service_client::UpgradeServiceClient,
+    rollouts: rollout_service_client::RolloutServiceClient,
+    quarantines: quarantine_service_client::QuarantineServiceClient,
+    events: event_service_client::EventServiceClient,
+    consoles: console_service_client::ConsoleServiceClient,
+    audits: audit_service_client::AuditServiceClient,
+}
+
+/// Unwraps a response, or converts the daemon's error.
+pub(crate) fn answer<T>(result: Result<Response<T>, Status>) -> Result<T, ServerError> {
+    Ok(result.map_err(ServerError::from)?.into_inner())
+}
+
+/// Unwraps a response field that every daemon sets.
+pub(crate) fn present<T>(part: Option<T>) -> anyhow::Result<T> {
+    part.context("incomplete response from the daemon; hint: check that relupctl and relupd versions match")
+}

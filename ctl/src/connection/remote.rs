@@ -1,0 +1,186 @@
+//! Connects to whichever node of a cluster answers first, directly or through ssh. Either way, TLS ends at the daemon,
+//! which authenticates the operator's certificate.
+
+use super::tunnel::{self, Tunnel};
+use crate::exit;
+use crate::identity::Identity;
+use crate::ssh::{self, Host, Prompts};
+use anyhow::{Context as _, anyhow, bail, ensure};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use hyper_util::rt::TokioIo;
+use std::collections::BTreeSet;
+use std::future::ready;
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::transport::{self, Certificate, Channel, ClientTlsConfig, Endpoint, Uri};
+use tower::service_fn;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Includes the login, possibly through jump hosts.
+const TUNNEL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A host that is down never responds, so the next route is tried in parallel after this delay.
+const HEAD_START: Duration = Duration::from_millis(250);
+const TUNNEL_HEAD_START: Duration = Duration::from_secs(1);
+
+/// A watch detects a dead node within this interval plus `CONNECT_TIMEOUT`.
+const KEEPALIVE: Duration = Duration::from_secs(10);
+
+/// Each costs a login.
+const NODES_PER_SSH_HOST: usize = 3;
+
+pub(crate) struct Remote {
+    pub(crate) identity: Identity,
+    pub(crate) addresses: Vec<String>,
+    /// If empty, relupctl connects directly.
+    pub(crate) ssh: Vec<Host>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Route<'a> {
+    through: Option<&'a Host>,
+    address: &'a str,
+}
+
+/// Each ssh host first tries the address at its own position, which `relupctl setup` makes its own.
+fn routes<'a>(ssh: &'a [Host], addresses: &'a [String]) -> Vec<Route<'a>> {
+    if ssh.is_empty() {
+        return addresses.iter().map(|address| Route { through: None, address }).collect();
+    }
+    let (hosts, nodes) = (ssh.len(), addresses.len());
+    let rounds = nodes.min(NODES_PER_SSH_HOST.max((nodes + 1).saturating_sub(hosts)));
+    let round = |shift: usize| {
+        let shifted = addresses.iter().cycle().skip(shift);
+        ssh.iter().zip(shifted).map(|(host, address)| Route { through: Some(host), address })
+    };
+    (0..rounds).flat_map(round).collect()
+}
+
+impl Route<'_> {
+    /// Whether another address is pointless after this failure. Repeated failed logins can get the user banned.
+    fn rules_out(&self, failure: &str, other: &Self) -> bool {
+        self.through.is_some() && self.through == other.through && !tunnel::is_behind_host(failure)
+    }
+
+    fn name(&self) -> String {
+        self.through.map_or_else(|| self.address.to_owned(), Host::to_string)
+    }
+}
+
+impl Remote {
+    pub(super) async fn connect(&self) -> anyhow::Result<Channel> {
+        ensure!(
+            !self.addresses.is_empty(),
+            "no node addresses are configured; hint: specify one with --address HOST:PORT"
+        );
+        let mut failures = match self.race().await {
+            Ok(channel) => return Ok(channel),
+            Err(failures) => failures,
+        };
+        let mut named = BTreeSet::new();
+        failures.retain(|(route, _)| named.insert(route.name()));
+        for (route, failure) in failures.iter_mut().filter(|(_, failure)| ssh::can_ask(failure)) {
+            match self.open(*route, Prompts::Allowed).await {
+                Ok(channel) => return Ok(channel),
+                Err(error) => *failure = exit::text(&error),
+            }
+        }
+        let hint = match self.ssh.first() {
+            None => "try another --address HOST:PORT, or reach the cluster with --ssh HOST".to_owned(),
+            Some(_) if failures.iter().any(|(_, failure)| failure.contains("prohibited")) => {
+                "check AllowTcpForwarding and PermitOpen in the hosts' sshd_config".to_owned()
+            }
+            Some(host) => format!("check that `ssh {host}` works, and that relupd runs there"),
+        };
+        let failures: Vec<String> =
+            failures.iter().map(|(route, failure)| format!("{}: {failure}", route.name())).collect();
+        bail!("cannot connect to any node ({}); hint: {hint}", failures.join("; "))
+    }
+
+    async fn race(&self) -> Result<Channel, Vec<(Route<'_>, String)>> {
+        let head_start = if self.ssh.is_empty() { HEAD_START } else { TUNNEL_HEAD_START };
+        let mut later = routes(&self.ssh, &self.addresses).into_iter();
+        let (mut attempts, mut failures) = (FuturesUnordered::new(), Vec::<(Route<'_>, String)>::new());
+        loop {
+            let next = later.find(|route| !failures.iter().any(|(failed, why)| failed.rules_out(why, route)));
+            attempts.extend(next.map(async |route| (route, self.open(route, Prompts::Never).await)));
+            let finished = match next {
+                Some(_) => timeout(head_start, attempts.next()).await.ok(),
+                None => Some(attempts.next().await),
+            };
+            match finished {
+                None => {}
+                Some(None) => return Err(failures),
+                Some(Some((_, Ok(channel)))) => return Ok(channel),
+                Some(Some((route, Err(error)))) => failures.push((route, exit::text(&error))),
+            }
+        }
+    }
+
+    async fn open(&self, Route { through, address }: Route<'_>, prompts: Prompts) -> anyhow::Result<Channel> {
+        let endpoint = self.endpoint(address)?;
+        let Some(host) = through else {
+            return Ok(endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await?);
+        };
+        let log = tempfile::tempfile().context("cannot create a temporary file")?;
+        let (host, address, stderr) = (host.clone(), address.to_owned(), log.try_clone()?);
+        let connector = service_fn(move |_: Uri| {
+            ready(Tunnel::open(&host, &address, prompts, &stderr).map(TokioIo::new))
+        });
+        let endpoint =
+            if prompts == Prompts::Never { endpoint.connect_timeout(TUNNEL_TIMEOUT) } else { endpoint };
+        endpoint.connect_with_connector(connector).await.map_err(|error| {
+            // A certificate error is not in ssh's output, which may be just a banner.
+            let own = exit::text(&error.into());
+            anyhow!(tunnel::failure(&log).filter(|_| !own.contains("certificate")).unwrap_or(own))
+        })
+    }
+
+    fn endpoint(&self, address: &str) -> anyhow::Result<Endpoint> {
+        let Identity { key, issued } = &self.identity;
+        let tls = ClientTlsConfig::new()
+            .ca_certificate(Certificate::from_pem(&issued.authority))
+            .identity(transport::Identity::from_pem(&issued.certificate, key))
+            .domain_name(&issued.profile.server_name);
+        // ssh would take a path for a Unix socket, such as the daemon's, which needs no certificate.
+        let endpoint = Endpoint::from_shared(format!("https://{address}"))
+            .ok()
+            .filter(|endpoint| endpoint.uri().port().is_some() && !address.contains('/'))
+            .context("invalid address: expected HOST:PORT")?
+            .tls_config(tls)
+            .context("the identity has an invalid certificate or key")?;
+        Ok(endpoint.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(CONNECT_TIMEOUT))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn order(ssh: &str, addresses: &str) -> String {
+        let ssh: Vec<Host> = ssh.chars().map(|name| name.to_string().parse().unwrap()).collect();
+        let addresses: Vec<String> = addresses.chars().map(String::from).collect();
+        let routes = routes(&ssh, &addresses);
+        Vec::from_iter(routes.iter().map(|route| route.name() + route.address)).join(" ")
+    }
+
+    #[test]
+    fn hosts_try_their_own_node_first_and_every_node_is_tried() {
+        assert_eq!(order("abc", "123"), "a1 b2 c3 a2 b3 c1 a3 b1 c2");
+        assert_eq!(order("a", "12345"), "a1 a2 a3 a4 a5");
+        assert_eq!(order("ab", "12345"), "a1 b2 a2 b3 a3 b4 a4 b5");
+        assert_eq!(order("abc", "1"), "a1 b1 c1");
+    }
+
+    #[test]
+    fn a_host_that_refuses_the_login_is_tried_once() {
+        let (ssh, addresses) =
+            (["a".parse().unwrap(), "b".parse().unwrap()], ["1".to_owned(), "2".to_owned()]);
+        let [a1, b2, a2, _] = routes(&ssh, &addresses)[..] else { panic!() };
+        assert!(a1.rules_out("Permission denied (publickey).", &a2));
+        assert!(!a1.rules_out("Permission denied (publickey).", &b2));
+        assert!(!a1.rules_out("channel 0: open failed: connect failed: Connection refused", &a2));
+    }
+}

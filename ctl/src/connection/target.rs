@@ -1,0 +1,140 @@
+//! Selects a daemon from flags, variables and contexts.
+
+use super::contexts::Contexts;
+use super::remote::Remote;
+use crate::files;
+use crate::identity::{self, Identity};
+use crate::ssh::Host;
+use anyhow::{bail, ensure};
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+/// The socket of the packaged daemon.
+pub(crate) const DEFAULT_SOCKET: &str = "/run/relupd/relupd.sock";
+
+/// The daemon to connect to.
+pub(crate) enum Target {
+    /// The local daemon.
+    Socket(PathBuf),
+    /// Any node of a cluster.
+    Remote(Box<Remote>),
+}
+
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(next_help_heading = "Connection")]
+pub(crate) struct TargetArgs {
+    /// Socket of the local daemon [default: /run/relupd/relupd.sock]
+    #[arg(long, global = true, value_name = "PATH", env = "RELUPCTL_SOCKET", hide_env_values = true)]
+    socket: Option<PathBuf>,
+    /// Use this context from ~/.config/relupctl/contexts.toml
+    #[arg(long, global = true, value_name = "NAME", env = "RELUPCTL_CONTEXT", hide_env_values = true)]
+    pub(crate) context: Option<String>,
+    /// Connect to this node instead of those in the identity's operator.toml; requires --identity
+    #[arg(long, global = true, value_name = "HOST:PORT")]
+    address: Option<String>,
+    /// Identity directory, as created by `relupctl operator add`
+    #[arg(long, global = true, value_name = "DIR", env = "RELUPCTL_IDENTITY", hide_env_values = true)]
+    identity: Option<PathBuf>,
+    /// Only the variable's presence is kept here, because this struct is `Debug`.
+    #[arg(skip = std::env::var_os(identity::VARIABLE).is_some())]
+    has_identity_data: bool,
+    /// Reach the nodes through these ssh hosts, instead of those in the context
+    #[arg(long, global = true, value_name = "HOST,...", value_delimiter = ',')]
+    #[arg(env = "RELUPCTL_SSH", hide_env_values = true)]
+    ssh: Vec<Host>,
+    /// Use this environment from relupd.app.toml, and its context
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) env: Option<String>,
+    /// Use the project's private cluster on this machine
+    #[arg(long, global = true, conflicts_with = "env")]
+    pub(crate) local: bool,
+}
+
+impl TargetArgs {
+    /// How the user named the cluster, if by name.
+    pub(crate) fn flag(&self) -> Option<String> {
+        match self {
+            Self { local: true, .. } => Some("--local".to_owned()),
+            Self { env: Some(name), .. } => Some(format!("--env {name}")),
+            Self { context: Some(name), .. } if !self.has_identity() => Some(format!("--context {name}")),
+            Self { .. } => None,
+        }
+    }
+
+    /// The cluster of an environment. An identity is used only if this machine has no such context, as in CI, so that
+    /// a variable left in a shell cannot send one environment's spec to another's cluster.
+    pub(crate) fn resolve_context(self, context: &str) -> anyhow::Result<Target> {
+        self.expect_context(context)?;
+        if self.has_identity() && !Contexts::read()?.contains(context) {
+            return self.resolve();
+        }
+        Self { context: Some(context.to_owned()), ssh: self.ssh, ..Self::default() }.resolve()
+    }
+
+    /// Fails if the user named another context than an environment's.
+    pub(crate) fn expect_context(&self, context: &str) -> anyhow::Result<()> {
+        if let Some(other) = self.context.as_deref().filter(|other| *other != context) {
+            bail!("the environment uses context {context}, but --context or RELUPCTL_CONTEXT names {other}");
+        }
+        Ok(())
+    }
+
+    /// In order of precedence: an identity, `--context`, `--socket`, the default context, the default socket.
+    pub(crate) fn resolve(self) -> anyhow::Result<Target> {
+        let Some(mut remote) = self.remote()? else {
+            ensure!(
+                self.ssh.is_empty(),
+                "a remote node only accepts operators; hint: use --ssh with an identity"
+            );
+            return Ok(Target::Socket(self.socket.unwrap_or_else(|| DEFAULT_SOCKET.into())));
+        };
+        if !self.ssh.is_empty() {
+            remote.ssh = self.ssh;
+        }
+        Ok(Target::Remote(Box::new(remote)))
+    }
+
+    fn remote(&self) -> anyhow::Result<Option<Remote>> {
+        if let Some(identity) = self.read_identity()? {
+            let known = || identity.issued.profile.addresses.clone();
+            let addresses = self.address.clone().map_or_else(known, |address| vec![address]);
+            return Ok(Some(Remote { identity, addresses, ssh: Vec::new() }));
+        }
+        if self.address.is_some() {
+            bail!("a remote node only accepts operators; hint: use --address with --identity DIR");
+        }
+        if self.context.is_none() && self.socket.is_some() {
+            return Ok(None);
+        }
+        let contexts = match Contexts::read() {
+            // Under `sudo -u`, HOME may still belong to another user. Fall back to the socket.
+            Err(error) if self.context.is_none() && files::is_kind(&error, ErrorKind::PermissionDenied) => {
+                return Ok(None);
+            }
+            read => read?,
+        };
+        self.context
+            .as_deref()
+            .or_else(|| contexts.default_name())
+            .map(|name| contexts.remote(name))
+            .transpose()
+    }
+
+    /// Whether a command would pass over the contexts.
+    pub(crate) const fn overrides_contexts(&self) -> bool {
+        self.has_identity() || self.socket.is_some() && self.context.is_none() && self.env.is_none()
+    }
+
+    const fn has_identity(&self) -> bool {
+        self.identity.is_some() || self.has_identity_data
+    }
+
+    fn read_identity(&self) -> anyhow::Result<Option<Identity>> {
+        match (&self.identity, std::env::var_os(identity::VARIABLE).filter(|_| self.has_identity_data)) {
+            (Some(directory), _) => Identity::read(directory).map(Some),
+            (None, encoded) => {
+                encoded.map(|encoded| Identity::decode(&encoded.to_string_lossy())).transpose()
+            }
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! A TCP connection that an ssh host makes on relupctl's behalf. It is carried on ssh's stdin and stdout, so no local
+//! port is opened.
+
+use crate::ssh::{self, Host, Prompts};
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _};
+use std::pin::Pin;
+use std::process::Stdio;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::process::{Child, ChildStdin, ChildStdout};
+
+pub(super) struct Tunnel {
+    output: ChildStdout,
+    input: ChildStdin,
+    /// Killed when dropped.
+    _ssh: Child,
+}
+
+impl Tunnel {
+    /// Returns at once. If ssh fails, the stream ends, and [`failure`] finds the reason in `log`.
+    pub(super) fn open(host: &Host, address: &str, prompts: Prompts, log: &File) -> io::Result<Self> {
+        let mut command = host.command(prompts, &["-W", address]);
+        let mut ssh =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log.try_clone()?).spawn()?;
+        let (output, input) = ssh.stdout.take().zip(ssh.stdin.take()).ok_or(io::ErrorKind::BrokenPipe)?;
+        Ok(Self { output, input, _ssh: ssh })
+    }
+}
+
+/// What ssh reported, if anything.
+pub(super) fn failure(mut log: &File) -> Option<String> {
+    let mut text = Vec::new();
+    log.rewind().and_then(|()| log.read_to_end(&mut text)).ok()?;
+    Some(ssh::last_lines(&text)).filter(|text| !text.is_empty())
+}
+
+/// Whether the login worked, and only the connection from the host to the node did not.
+pub(super) fn is_behind_host(failure: &str) -> bool {
+    failure.contains("open failed") || failure.contains("forwarding")
+}
+
+impl AsyncRead for Tunnel {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.output).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Tunnel {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.input).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.input).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.input).poll_shutdown(cx)
+    }
+}

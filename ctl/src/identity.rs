@@ -1,0 +1,200 @@
+//! An operator's identity: private key, certificate, cluster CA and node addresses. It is a directory that only its
+//! owner can read or, for CI, one line in an environment variable.
+
+use crate::files::read_text;
+use anyhow::{Context as _, bail, ensure};
+use data_encoding::BASE64URL_NOPAD;
+use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ED25519};
+use relupd_proto::api::v1::AddOperatorResponse;
+use serde::{Deserialize, Serialize};
+use std::fs::{DirBuilder, File, OpenOptions};
+use std::io::Write as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+/// Holds an encoded identity. There is no flag for it, because other users can read a command's arguments.
+pub(crate) const VARIABLE: &str = "RELUPCTL_IDENTITY_DATA";
+
+/// Lets people and secret scanners recognize an encoded identity.
+const PREFIX: &str = "relupd-identity-";
+
+const KEY: &str = "key.pem";
+const CERTIFICATE: &str = "certificate.pem";
+const AUTHORITY: &str = "ca.pem";
+const PROFILE: &str = "operator.toml";
+
+/// `operator.toml`, which holds nothing secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Profile {
+    pub(crate) name: String,
+    /// The DNS name in every node's certificate.
+    pub(crate) server_name: String,
+    /// Node addresses, as IP:PORT.
+    pub(crate) addresses: Vec<String>,
+}
+
+/// The public part of an identity.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Issued {
+    pub(crate) certificate: String,
+    pub(crate) authority: String,
+    pub(crate) profile: Profile,
+}
+
+impl From<&AddOperatorResponse> for Issued {
+    fn from(added: &AddOperatorResponse) -> Self {
+        let profile = Profile {
+            name: added.operator.as_ref().map(|operator| operator.name.clone()).unwrap_or_default(),
+            server_name: added.server_name.clone(),
+            addresses: added.addresses.clone(),
+        };
+        Self { certificate: added.certificate.clone(), authority: added.authority.clone(), profile }
+    }
+}
+
+/// Not `Debug`, so that the key cannot end up in a message.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Identity {
+    pub(crate) key: String,
+    pub(crate) issued: Issued,
+}
+
+impl Identity {
+    pub(crate) fn read(directory: &Path) -> anyhow::Result<Self> {
+        let profile = read_profile(directory)?;
+        let key = read_pem(directory, KEY, "PRIVATE KEY")?;
+        let certificate = read_pem(directory, CERTIFICATE, "CERTIFICATE")?;
+        let authority = read_pem(directory, AUTHORITY, "CERTIFICATE")?;
+        Ok(Self { key, issued: Issued { certificate, authority, profile } })
+    }
+
+    /// `directory` comes from [`create_directory`].
+    pub(crate) fn write(&self, directory: &Path) -> anyhow::Result<()> {
+        write_new(directory, KEY, &self.key)?;
+        write_new(directory, CERTIFICATE, &self.issued.certificate)?;
+        write_new(directory, AUTHORITY, &self.issued.authority)?;
+        write_new(directory, PROFILE, &toml::to_string(&self.issued.profile)?)?;
+        Ok(File::open(directory)?.sync_all()?)
+    }
+
+    /// One line, in characters that CI systems can mask.
+    pub(crate) fn encode(&self) -> anyhow::Result<String> {
+        Ok(format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&serde_json::to_vec(self)?)))
+    }
+
+    /// Ignores line breaks. The error never quotes the text.
+    pub(crate) fn decode(text: &str) -> anyhow::Result<Self> {
+        let hint = "set it to the output of `relupctl operator add NAME --role operator --print`";
+        let text: String = text.split_whitespace().collect();
+        ensure!(!text.is_empty(), "{VARIABLE} is empty; hint: {hint}");
+        let json = text.strip_prefix(PREFIX).and_then(|rest| BASE64URL_NOPAD.decode(rest.as_bytes()).ok());
+        json.and_then(|json| serde_json::from_slice(&json).ok())
+            .with_context(|| format!("{VARIABLE} does not hold a complete identity; hint: {hint}"))
+    }
+}
+
+/// Generates a key and a DER-encoded signing request for it.
+pub(crate) fn new_key() -> anyhow::Result<(KeyPair, Vec<u8>)> {
+    let key = KeyPair::generate_for(&PKCS_ED25519).context("cannot generate a key")?;
+    let mut params = CertificateParams::default();
+    // The CA sets the names.
+    params.distinguished_name = DistinguishedName::new();
+    let request = params.serialize_request(&key).context("cannot create a signing request")?;
+    Ok((key, request.der().to_vec()))
+}
+
+/// Creates the identity directory. Call this before anything is signed, to be sure that it is writable.
+pub(crate) fn create_directory(directory: &Path) -> anyhow::Result<()> {
+    DirBuilder::new().mode(0o700).create(directory).with_context(|| {
+        format!("cannot create {}; hint: choose another path with --out", directory.display())
+    })
+}
+
+fn write_new(directory: &Path, name: &str, content: &str) -> anyhow::Result<()> {
+    let path = directory.join(name);
+    let write = || {
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
+        file.write_all(content.as_bytes())?;
+        file.sync_all()
+    };
+    write().with_context(|| format!("cannot write {}", path.display()))
+}
+
+fn read_profile(directory: &Path) -> anyhow::Result<Profile> {
+    let text = read_part(directory, PROFILE)?;
+    let path = directory.join(PROFILE);
+    let profile: Profile = toml::from_str(&text).with_context(|| format!("invalid {}", path.display()))?;
+    Ok(Profile { addresses: check_addresses(&profile.addresses, &path)?, ..profile })
+}
+
+/// Trims user-written addresses and checks that each has a port.
+pub(crate) fn check_addresses(addresses: &[String], file: &Path) -> anyhow::Result<Vec<String>> {
+    let addresses: Vec<String> = addresses.iter().map(|address| address.trim().to_owned()).collect();
+    if let Some(address) = addresses.iter().find(|address| !address.contains(':')) {
+        bail!("{address:?} in {} has no port; hint: add one, e.g. \"{address}:7400\"", file.display());
+    }
+    Ok(addresses)
+}
+
+/// Reads PEM keys or certificates, even if they were pasted indented or on a single line.
+fn read_pem(directory: &Path, name: &str, kind: &str) -> anyhow::Result<String> {
+    let text = read_part(directory, name)?;
+    let (begin, end) = (format!("-----BEGIN {kind}-----"), format!("-----END {kind}-----"));
+    let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
+    let blocks = text.split(&begin).skip(1).filter_map(|rest| rest.split_once(&end)).map(|(content, _)| {
+        let content: String = content.split_whitespace().collect();
+        content.chars().all(is_base64).then(|| format!("{begin}\n{content}\n{end}\n"))
+    });
+    let blocks: Option<String> = blocks.collect();
+    blocks.filter(|blocks| !blocks.is_empty()).with_context(|| {
+        let path = directory.join(name);
+        format!(
+            "{} is incomplete; hint: copy it again, or create a new identity with `relupctl operator add`",
+            path.display()
+        )
+    })
+}
+
+fn read_part(directory: &Path, name: &str) -> anyhow::Result<String> {
+    read_text(&directory.join(name)).with_context(|| {
+        format!("cannot load identity {}; hint: create one with `relupctl operator add`", directory.display())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn a_pasted_key_is_accepted_and_a_truncated_one_is_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let read = |text: &str| {
+            fs::write(directory.path().join(KEY), text).unwrap();
+            read_pem(directory.path(), KEY, "PRIVATE KEY")
+        };
+        let clean = "-----BEGIN PRIVATE KEY-----\nMC4CAQ==\n-----END PRIVATE KEY-----\n";
+        let indented = clean.replace('\n', "\r\n    ");
+        for copied in [clean, &indented, &clean.replace('\n', " "), &format!("ada's key:\n{clean}")] {
+            assert_eq!(read(copied).unwrap(), clean);
+        }
+        for damaged in ["", &clean[..50], &clean.replace("PRIVATE", "PUBLIC"), &clean.replace("MC4C", "M…C")]
+        {
+            let error = format!("{:#}", read(damaged).unwrap_err());
+            assert!(error.contains("key.pem is incomplete"), "{error}");
+        }
+    }
+
+    #[test]
+    fn an_encoded_identity_survives_wrapping_and_a_damaged_one_is_not_quoted() {
+        let profile = Profile { name: "ci".into(), server_name: "a".into(), addresses: vec!["b:1".into()] };
+        let issued = Issued { certificate: "c\n".into(), authority: "d\n".into(), profile };
+        let line = Identity { key: "secret".into(), issued: issued.clone() }.encode().unwrap();
+        let wrapped = Identity::decode(&format!(" {}\r\n{}\n", &line[..30], &line[30..])).unwrap();
+        assert_eq!((&*wrapped.key, wrapped.issued), ("secret", issued));
+        for damaged in ["", &line[..line.len() - 4], &line[1..], &format!("{line}…")] {
+            let error = format!("{:#}", Identity::decode(damaged).err().unwrap());
+            assert!(error.starts_with(VARIABLE) && !error.contains(&line[20..28]), "{error}");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Runs the system's `ssh`, so that the user's configuration, agent, jump hosts and host key checks apply.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::io::{self, IsTerminal as _};
+use std::str::FromStr;
+use tokio::process::Command;
+
+/// An ssh destination that can never be read as an option, or by a shell that a `ProxyCommand` starts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct Host(String);
+
+impl FromStr for Host {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        let url = text.strip_prefix("ssh://");
+        let is_name = |name: &str, others: &str| {
+            !name.is_empty()
+                && !name.starts_with('-')
+                && name.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c))
+        };
+        let (user, host) = match url.unwrap_or(text).rsplit_once('@') {
+            Some((user, host)) => (Some(user), host),
+            None => (None, url.unwrap_or(text)),
+        };
+        let others = if url.is_some() { "._-:[]" } else { "._-:" };
+        if !user.is_none_or(|user| is_name(user, "._-@")) || !is_name(host, others) {
+            return Err(format!("{text:?} is not HOST, USER@HOST or ssh://USER@HOST:PORT"));
+        }
+        // An IPv6 address has more colons.
+        if url.is_none() && host.matches(':').count() == 1 {
+            return Err(format!("ssh takes a port only in a URL, such as ssh://{text}"));
+        }
+        Ok(Self(text.to_owned()))
+    }
+}
+
+impl TryFrom<String> for Host {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(formatter)
+    }
+}
+
+/// Whether ssh may ask for a password, a passphrase or trust in a host key. Only one ssh at a time can.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Prompts {
+    Never,
+    Allowed,
+}
+
+impl Host {
+    /// `options` must not contain user input. Append the remote command, if any.
+    pub(crate) fn command(&self, prompts: Prompts, options: &[&str]) -> Command {
+        let mut command = match prompts {
+            Prompts::Allowed => Command::new("ssh"),
+            // Ctrl-C reaches every process on the terminal, but in a console it must not end the connection.
+            Prompts::Never => {
+                let mut shell = Command::new("sh");
+                shell.args(["-c", r#"trap '' INT; exec ssh "$@""#, "sh", "-oBatchMode=yes"]);
+                shell
+            }
+        };
+        // Settings for interactive logins would garble the data.
+        command.args(["-T", "-oRemoteCommand=none", "-oClearAllForwardings=yes", "-oPermitLocalCommand=no"]);
+        command.args(options).args(["--", &self.0]).env_remove(crate::identity::VARIABLE).kill_on_drop(true);
+        command
+    }
+}
+
+/// Whether somebody is at the terminal who could answer the prompt that this failure calls for.
+pub(crate) fn can_ask(failure: &str) -> bool {
+    io::stdin().is_terminal()
+        && ["Host key verification failed", "Permission denied"].iter().any(|sign| failure.contains(sign))
+}
+
+/// The last lines of a program's stderr, which name the cause, as one line.
+pub(crate) fn last_lines(stderr: &[u8]) -> String {
+    let text = String::from_utf8_lossy(stderr);
+    let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    lines[lines.len().saturating_sub(3)..].join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_is_never_an_option_or_shell_code() {
+        for good in ["web", "root@203.0.113.7", "a.b@c.example@web-1", "2001:db8::1", "ssh://ada@[::1]:2222"]
+        {
+            assert_eq!(good.parse::<Host>().unwrap().to_string(), good);
+        }
+        let options = ["-oProxyCommand=x", "root@-oX", "-l@web", "ssh://-oX", "ssh://a@-oX"];
+        for bad in options.into_iter().chain(["", "@web", "root@", "a b", "a;b", "$(a)", "a\nb", "web:22"]) {
+            assert!(bad.parse::<Host>().is_err(), "{bad:?}");
+        }
+    }
+}

@@ -1,0 +1,48 @@
+# Copy this to .github/workflows/deploy.yml. docs/hosts.md explains the secrets and variables.
+name: Deploy
+
+on:
+  push:
+    branches: [main]
+
+permissions:
+  contents: read
+
+concurrency: deploy
+
+jobs:
+  deploy:
+    runs-on: ubuntu-latest
+    # The release must be built on a system that is no newer than your hosts.
+    container: elixir:1.18
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - name: Install relupctl
+        env:
+          RELUPCTL_URL: ${{ vars.RELUPCTL_URL }}
+          RELUPCTL_SHA256: ${{ vars.RELUPCTL_SHA256 }}
+        run: |
+          mkdir -p ~/tools
+          curl -fsSL "$RELUPCTL_URL" -o ~/tools/relupctl.tar.gz
+          echo "$RELUPCTL_SHA256  $HOME/tools/relupctl.tar.gz" | sha256sum --check
+          tar -xzf ~/tools/relupctl.tar.gz -C ~/tools relupctl
+      - name: Set up ssh, with pinned host keys
+        env:
+          SSH_KEY: ${{ secrets.SSH_KEY }}
+          SSH_KNOWN_HOSTS: ${{ vars.SSH_KNOWN_HOSTS }}
+        # ssh ignores HOME, which is another directory in a container job.
+        run: |
+          umask 077
+          mkdir -p ~root/.ssh
+          printf '%s\n' "$SSH_KEY" | tr -d '\r' >~root/.ssh/deploy
+          printf '%s\n' "$SSH_KNOWN_HOSTS" | tr -d '\r' >~root/.ssh/known_hosts
+          printf '%s\n' 'IdentityFile ~/.ssh/deploy' 'StrictHostKeyChecking yes' >~root/.ssh/config
+      - name: Deploy
+        env:
+          RELUPCTL_IDENTITY_DATA: ${{ secrets.RELUPCTL_IDENTITY_DATA }}
+          RELUPCTL_SSH: ${{ vars.RELUPCTL_SSH }}
+        run: |
+          git config --global --add safe.directory "$PWD"
+          ~/tools/relupctl deploy --yes

@@ -1,0 +1,24 @@
+# Copy this into .gitlab-ci.yml. docs/hosts.md explains the variables; give SSH_KEY the type File.
+deploy:
+  # The release must be built on a system that is no newer than your hosts.
+  image: elixir:1.18
+  rules:
+    - if: $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH
+  resource_group: deploy
+  variables:
+    GIT_DEPTH: "0"
+  script:
+    - |
+      mkdir -p ~/tools
+      curl -fsSL "$RELUPCTL_URL" -o ~/tools/relupctl.tar.gz
+      echo "$RELUPCTL_SHA256  $HOME/tools/relupctl.tar.gz" | sha256sum --check
+      tar -xzf ~/tools/relupctl.tar.gz -C ~/tools relupctl
+    # Pins the host keys.
+    - |
+      install -d -m 700 ~/.ssh
+      (umask 077 && printf '%s\n' "$(tr -d '\r' <"$SSH_KEY")" >~/.ssh/deploy)
+      printf '%s\n' "$SSH_KNOWN_HOSTS" | tr -d '\r' >~/.ssh/known_hosts
+      printf '%s\n' 'IdentityFile ~/.ssh/deploy' 'StrictHostKeyChecking yes' >~/.ssh/config
+      chmod 600 ~/.ssh/config
+    - |
+      ~/tools/relupctl deploy --yes
