@@ -171,7 +171,9 @@ async fn sign(
     certificate_request: Vec<u8>,
 ) -> anyhow::Result<v1::AddOperatorResponse> {
     let request = v1::AddOperatorRequest { name, role: v1::Role::from(role).into(), certificate_request };
-    Ok(answer(session.operators().add_operator(request).await)?)
+    // Only voters hold the CA's key.
+    let voter = session.with_voter().await;
+    Ok(answer(voter.as_ref().unwrap_or(session).operators().add_operator(request).await)?)
 }
 
 fn operators_table(operators: &[v1::Operator], now: Timestamp, verbose: bool) -> String {

@@ -77,6 +77,21 @@ impl Session {
         &self.target
     }
 
+    /// A session with a voter, if this one is with a remote learner and a voter can be reached.
+    pub(crate) async fn with_voter(&self) -> Option<Self> {
+        let Target::Remote(remote) = &self.target else { return None };
+        let cluster =
+            answer(self.cluster().get_status(v1::GetStatusRequest::default()).await).ok()?.cluster?;
+        let voters: Vec<_> =
+            cluster.nodes.into_iter().filter(|node| node.raft_role() == v1::RaftRole::Voter).collect();
+        if voters.iter().any(|voter| voter.id == cluster.this_node) {
+            return None;
+        }
+        let addresses = voters.into_iter().map(|voter| voter.address).collect();
+        let target = Target::Remote(Box::new(Remote { addresses, ..(**remote).clone() }));
+        Self::open(target, self.format, self.verbose, self.timeout).await.ok()
+    }
+
     /// Reconnects, possibly to another node.
     pub(crate) async fn reconnect(&mut self) -> anyhow::Result<()> {
         self.channel = self.target.connect().await?;

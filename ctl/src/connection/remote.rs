@@ -31,6 +31,7 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 /// Each costs a login.
 const NODES_PER_SSH_HOST: usize = 3;
 
+#[derive(Clone)]
 pub(crate) struct Remote {
     pub(crate) identity: Identity,
     pub(crate) addresses: Vec<String>,

@@ -18,7 +18,10 @@ pub(super) async fn play(hosts: &ContainerHosts, admin: &Laptop, show: Show) -> 
     only_forwards(hosts, admin).await?;
     show.confirmed("the CI key gets no shell, no files and no other port");
 
-    let added = admin.checkout.command("operator add ci --role operator --print").output().await?;
+    // The fourth node is a learner, which cannot sign.
+    let mut add = admin.checkout.command("operator add ci --role operator --print");
+    shell(&format!("cp -r ~/.config ~/learner-first; sed -i 's/^addresses.*/addresses = [\"{}:7400\"]/' ~/learner-first/*/*.toml", hosts.all()[3].cluster_address())).await?;
+    let added = add.env("XDG_CONFIG_HOME", admin.checkout.home.join("learner-first")).output().await?;
     ensure!(added.status.success(), "{}", String::from_utf8_lossy(&added.stderr));
     let programs = std::path::absolute(hosts.relupctl())?.with_file_name("");
     shell(&format!("tar -cf - -C '{}' relupctl | gzip -1 >~/relupctl.tar.gz", programs.display())).await?;
@@ -34,7 +37,7 @@ pub(super) async fn play(hosts: &ContainerHosts, admin: &Laptop, show: Show) -> 
     for (number, (example, key)) in (101..).zip(keys) {
         let runner = Laptop::boot(hosts, number).await?;
         fs::copy(admin.checkout.directory.join(SPEC), runner.checkout.directory.join(SPEC))?;
-        runner.checkout.edit(GREETING, "Hello", example)?;
+        runner.checkout.edit(GREETING, "Hello,", example)?;
         // A build must not see the identity.
         runner.checkout.edit(
             "mix.exs",

@@ -73,6 +73,7 @@ pub(super) struct Node {
     pub(super) id: String,
     pub(super) name: String,
     pub(super) address: SocketAddr,
+    raft_role: String,
 }
 
 impl Facts {
@@ -120,11 +121,20 @@ impl Facts {
         self.status.as_ref().filter(|status| !status.cluster_id.is_empty())
     }
 
+    fn node(&self) -> Option<&Node> {
+        self.cluster().and_then(|status| status.nodes.iter().find(|node| node.id == status.this_node))
+    }
+
+    /// Whether it can admit hosts and sign an identity.
+    pub(super) fn is_working_voter(&self) -> bool {
+        self.node().is_some_and(|node| node.raft_role == "voter")
+            && self.cluster().is_some_and(|status| !status.leader.is_empty())
+    }
+
     /// The name and address that the host already has, which setup never changes.
     pub(super) fn fixed(&self) -> Option<Configured> {
-        let own =
-            self.cluster().and_then(|status| status.nodes.iter().find(|node| node.id == status.this_node));
-        own.map(|node| Configured { name: node.name.clone(), listen: node.address })
+        self.node()
+            .map(|node| Configured { name: node.name.clone(), listen: node.address })
             .or_else(|| self.configured.clone())
     }
 }

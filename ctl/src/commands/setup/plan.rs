@@ -30,7 +30,7 @@ pub(super) struct Request<'a> {
 pub(super) struct Plan {
     /// `None` if it is to be created.
     pub(super) cluster: Option<Status>,
-    /// Members come first.
+    /// Voters come first, then the other members.
     pub(super) nodes: Vec<Node>,
     pub(super) network: IpNet,
     pub(super) architecture: String,
@@ -79,9 +79,7 @@ pub(super) fn make(
         failures.extend(why.clone().map(|error| Failure { host: host.clone(), error }));
         why.is_none()
     });
-    hosts.sort_by_key(|(_, facts)| {
-        (facts.cluster().is_none(), facts.cluster().is_some_and(|own| own.leader.is_empty()))
-    });
+    hosts.sort_by_key(|(_, facts)| (facts.cluster().is_none(), !facts.is_working_voter()));
     let architecture = architecture(&hosts)?;
     let is_alone = request.named.len() == 1 && hosts.len() == 1;
     let all: Vec<_> = hosts.iter().map(|(host, facts)| (host, facts)).collect();
