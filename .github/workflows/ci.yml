@@ -30,3 +30,11 @@ jobs:
         with:
           name: test-times
           path: target/nextest/default/junit.xml
+
+  # Finds Linux-only code in relupctl before a release does.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo clippy --locked -p relupctl -- -D warnings

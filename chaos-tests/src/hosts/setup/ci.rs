@@ -45,6 +45,7 @@ pub(super) async fn play(hosts: &ContainerHosts, admin: &Laptop, show: Show) -> 
             "use Mix.Project\nnil = System.get_env(\"RELUPCTL_IDENTITY_DATA\")",
         )?;
         let commit = runner.checkout.commit("Deploy from CI").await?;
+        // As one script, the steps for GitHub also leave the build with a strict umask.
         let script = commands(&fs::read_to_string(format!("{EXAMPLES}/{example}.yml"))?);
         let job = async |changed: &[(&str, &str)]| {
             let mut job = runner.checkout.program(Path::new("sh"));

@@ -35,6 +35,8 @@ pub(super) async fn run(
             (tool.name(), directory, recipe)
         }
     };
+    // A release keeps its files' modes, and the app's user does not own them.
+    let recipe = Recipe { script: format!("umask 022\n{}", recipe.script), ..recipe };
     // Before the build, which may write files that git does not ignore.
     let commit = Git(&directory).head();
     let _only_one = lock(&directory)?;
