@@ -37,7 +37,8 @@ fi
 
 if [ $system = linux ]; then
     # The old loader refuses a program that needs a newer symbol.
-    "$sysroot"/lib64/ld-linux-*.so.* --library-path "$sysroot/lib64:$prefix/lib" target/dist/relupctl --version >/dev/null
+    loader=("$sysroot"/lib64/ld-linux-*.so.*)
+    "${loader[0]}" --library-path "$sysroot/lib64:$prefix/lib" target/dist/relupctl --version >/dev/null
 fi
 rm -rf "$out"
 mkdir -p "$out"

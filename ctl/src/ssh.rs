@@ -6,6 +6,8 @@ use std::io::{self, IsTerminal as _};
 use std::str::FromStr;
 use tokio::process::Command;
 
+pub(crate) const MISSING: &str = "cannot run ssh; hint: install the OpenSSH client";
+
 /// An ssh destination that can never be read as an option, or by a shell that a `ProxyCommand` starts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
@@ -16,6 +18,9 @@ impl FromStr for Host {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
+        if text.is_empty() {
+            return Err("the host is empty, as it is if RELUPCTL_SSH is set to nothing".to_owned());
+        }
         let url = text.strip_prefix("ssh://");
         let is_name = |name: &str, others: &str| {
             !name.is_empty()
@@ -59,18 +64,26 @@ pub(crate) enum Prompts {
     Allowed,
 }
 
+impl Prompts {
+    /// With prompts, it includes the time that the user takes to answer a jump host.
+    pub(crate) const fn connect_timeout(self) -> &'static str {
+        match self {
+            Self::Never => "-oConnectTimeout=10",
+            Self::Allowed => "-oConnectTimeout=120",
+        }
+    }
+}
+
 impl Host {
     /// `options` must not contain user input. Append the remote command, if any.
     pub(crate) fn command(&self, prompts: Prompts, options: &[&str]) -> Command {
-        let mut command = match prompts {
-            Prompts::Allowed => Command::new("ssh"),
-            // Ctrl-C reaches every process on the terminal, but in a console it must not end the connection.
-            Prompts::Never => {
-                let mut shell = Command::new("sh");
-                shell.args(["-c", r#"trap '' INT; exec ssh "$@""#, "sh", "-oBatchMode=yes"]);
-                shell
-            }
-        };
+        let mut command = Command::new("ssh");
+        if prompts == Prompts::Never {
+            // BatchMode does not reach the ssh of a jump host, but the environment does.
+            command.arg("-oBatchMode=yes").envs([("SSH_ASKPASS_REQUIRE", "force"), ("SSH_ASKPASS", "false")]);
+            // In a console, Ctrl-C must not end the connection.
+            command.process_group(0);
+        }
         // Settings for interactive logins would garble the data.
         command.args(["-T", "-oRemoteCommand=none", "-oClearAllForwardings=yes", "-oPermitLocalCommand=no"]);
         command.args(options).args(["--", &self.0]).env_remove(crate::identity::VARIABLE).kill_on_drop(true);
@@ -80,8 +93,9 @@ impl Host {
 
 /// Whether somebody is at the terminal who could answer the prompt that this failure calls for.
 pub(crate) fn can_ask(failure: &str) -> bool {
-    io::stdin().is_terminal()
-        && ["Host key verification failed", "Permission denied"].iter().any(|sign| failure.contains(sign))
+    // The last one is all that ssh reports when the login to a jump host fails.
+    let signs = ["Host key verification failed", "Permission denied", "closed by UNKNOWN port"];
+    io::stdin().is_terminal() && signs.iter().any(|sign| failure.contains(sign))
 }
 
 /// The last lines of a program's stderr, which name the cause, as one line.

@@ -1,7 +1,7 @@
 //! Reads a secret from the terminal without showing it.
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::termios::{LocalModes, OptionalActions, QueueSelector, tcflush, tcgetattr, tcsetattr};
+use rustix::termios::{LocalModes, OptionalActions, QueueSelector, Termios, tcflush, tcgetattr, tcsetattr};
 use std::io;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -19,6 +19,7 @@ pub(super) async fn hidden_line(prompt: &str) -> anyhow::Result<Option<String>> 
     let mut silent = usual.clone();
     silent.local_modes.remove(LocalModes::ECHO);
     let mut interrupts = signal(SignalKind::interrupt())?;
+    let restore = Restore(usual);
     tcsetattr(&stdin, OptionalActions::Now, &silent)?;
     eprint!("{prompt}");
     // Use a plain thread: the runtime would wait for a blocking task before exiting.
@@ -34,8 +35,17 @@ pub(super) async fn hidden_line(prompt: &str) -> anyhow::Result<Option<String>> 
         // Otherwise the shell would run the remaining input.
         tcflush(&stdin, QueueSelector::IFlush)?;
     }
-    tcsetattr(&stdin, OptionalActions::Now, &usual)?;
+    drop(restore);
     eprintln!();
     let line = read?.unwrap_or_default();
     Ok((!has_more && line.len() + 1 < LONGEST_LINE).then(|| line.trim_end_matches(['\r', '\n']).to_owned()))
+}
+
+/// Turns the echo back on, even if the caller stops waiting.
+struct Restore(Termios);
+
+impl Drop for Restore {
+    fn drop(&mut self) {
+        let _or_hung_up = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
+    }
 }

@@ -123,14 +123,23 @@ impl Update<'_> {
         if let Some(identity) = identity {
             entry["identity"] = value(identity);
         }
-        entry["addresses"] = value(Array::from_iter(self.addresses));
+        set_list(&mut entry["addresses"], self.addresses);
         if !self.ssh.is_empty() {
-            entry["ssh"] = value(Array::from_iter(self.ssh.iter().map(Host::to_string)));
+            set_list(&mut entry["ssh"], &Vec::from_iter(self.ssh.iter().map(Host::to_string)));
         }
         if is_first && self.may_be_default {
             document["default"].or_insert(value(self.name));
         }
         Ok(document.to_string())
+    }
+}
+
+/// An unchanged list keeps its layout and comments.
+fn set_list(list: &mut Item, items: &[String]) {
+    let is_same =
+        |old: &Array| old.iter().map(|item| item.as_str()).eq(items.iter().map(|item| Some(&**item)));
+    if !list.as_array().is_some_and(is_same) {
+        *list = value(Array::from_iter(items));
     }
 }
 

@@ -41,7 +41,7 @@ pub(crate) struct TargetArgs {
     /// Reach the nodes through these ssh hosts, instead of those in the context
     #[arg(long, global = true, value_name = "HOST,...", value_delimiter = ',')]
     #[arg(env = "RELUPCTL_SSH", hide_env_values = true)]
-    ssh: Vec<Host>,
+    pub(crate) ssh: Vec<Host>,
     /// Use this environment from relupd.app.toml, and its context
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) env: Option<String>,

@@ -2,6 +2,7 @@
 //! port is opened.
 
 use crate::ssh::{self, Host, Prompts};
+use rustix::process::{Pid, Signal, kill_process_group};
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
 use std::pin::Pin;
@@ -14,17 +15,32 @@ pub(super) struct Tunnel {
     output: ChildStdout,
     input: ChildStdin,
     /// Killed when dropped.
-    _ssh: Child,
+    ssh: Child,
+    has_connected: bool,
 }
 
 impl Tunnel {
     /// Returns at once. If ssh fails, the stream ends, and [`failure`] finds the reason in `log`.
     pub(super) fn open(host: &Host, address: &str, prompts: Prompts, log: &File) -> io::Result<Self> {
-        let mut command = host.command(prompts, &["-W", address]);
-        let mut ssh =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log.try_clone()?).spawn()?;
+        let mut command = host.command(prompts, &[prompts.connect_timeout(), "-W", address]);
+        let mut ssh = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(log.try_clone()?)
+            .spawn()
+            .map_err(|_| io::Error::other(ssh::MISSING))?;
         let (output, input) = ssh.stdout.take().zip(ssh.stdin.take()).ok_or(io::ErrorKind::BrokenPipe)?;
-        Ok(Self { output, input, _ssh: ssh })
+        Ok(Self { output, input, ssh, has_connected: false })
+    }
+}
+
+impl Drop for Tunnel {
+    /// The ssh of a jump host would keep trying. Once connected, it ends by itself, or serves the user's ControlMaster.
+    fn drop(&mut self) {
+        let group = self.ssh.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+        if let Some(group) = group.filter(|_| !self.has_connected) {
+            let _or_no_leader = kill_process_group(group, Signal::KILL);
+        }
     }
 }
 
@@ -46,7 +62,9 @@ impl AsyncRead for Tunnel {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.output).poll_read(cx, buffer)
+        let polled = Pin::new(&mut self.output).poll_read(cx, buffer);
+        self.has_connected |= !buffer.filled().is_empty();
+        polled
     }
 }
 

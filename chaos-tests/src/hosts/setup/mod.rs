@@ -112,6 +112,19 @@ async fn refusals(hosts: &ContainerHosts, laptop: &Laptop) -> anyhow::Result<()>
     let mut terminal = laptop.terminal(hosts.relupctl(), &format!("setup {}", roots(&[1])))?;
     terminal.answer("Continue? [y/N] ", "n\n").await?;
     terminal.end(1).await?;
+    // The jump host has no known key under this name. ssh must ask once, not for both hosts at the same time.
+    let jump = format!(
+        "Host {} {}\n ProxyJump jump\nHost jump\n HostName {}\n HostKeyAlias jump\n",
+        public(1),
+        public(2),
+        public(3)
+    );
+    laptop.checkout.shell(&format!("cd ~/.ssh; cp config usual; printf '{jump}' >config")).await?;
+    let mut terminal = laptop.terminal(hosts.relupctl(), &format!("setup --dry-run {}", roots(&[1, 2])))?;
+    terminal.answer("continue connecting", "yes\n").await?;
+    let shown = terminal.end(0).await?;
+    ensure!(shown.matches("continue connecting").count() == 1, "{shown}");
+    laptop.checkout.shell("mv ~/.ssh/usual ~/.ssh/config").await?;
     for host in hosts.all() {
         ensure!(!host.path("/etc/relupd")?.exists(), "{} was changed", host.name());
     }

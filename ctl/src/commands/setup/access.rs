@@ -7,7 +7,7 @@ use crate::connection::{Remote, Session, Target, answer, present};
 use crate::identity::{self, Identity};
 use crate::output::OutputFormat;
 use crate::ssh::Host;
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use relupd_proto::api::v1;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,7 +35,15 @@ impl Access {
         );
         let context = context.unwrap_or_else(|| "default".to_owned());
         ensure!(!context.trim().is_empty(), "the context's name is empty");
-        let remote = contexts.contains(&context).then(|| contexts.remote(&context)).transpose()?;
+        let remote = contexts.contains(&context).then(|| contexts.remote(&context)).transpose();
+        let remote = remote.map_err(|error| {
+            anyhow!(
+                "cannot use context {context}: {}; hint: restore its identity, or delete the context from {} and \
+                 run setup with the cluster's hosts",
+                error.root_cause(),
+                contexts::path().display()
+            )
+        })?;
         Ok(Self { context, remote, may_be_default: !is_environment })
     }
 

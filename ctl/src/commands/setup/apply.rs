@@ -37,6 +37,20 @@ impl Work {
             || self.trusts_upgrade_key
     }
 
+    /// The plan, for `--output json`.
+    pub(super) fn preview(&self, context: &str, failures: &[Failure]) -> serde_json::Value {
+        serde_json::json!({
+            "context": context,
+            "network": self.plan.network.to_string(),
+            "nodes": self.plan.nodes,
+            "package": self.package.as_ref().map(|package| package.path.display().to_string()),
+            "new_operator": self.operator,
+            "ci_key": self.ci_keys.is_some(),
+            "trust_upgrade_key": self.trusts_upgrade_key,
+            "failures": failures,
+        })
+    }
+
     /// Returns the cluster's ID.
     pub(super) async fn run(
         &self,
@@ -83,7 +97,9 @@ impl Work {
                 .shell(node)
                 .run(include_str!("scripts/install.sh"), &[&bytes.len().to_string()], bytes)
                 .await;
-            installed.context("cannot install the package; hint: check that apt-get works there")?;
+            installed.context(
+                "cannot install the package; hint: check its free space, and that apt-get works there",
+            )?;
             self.report(node, &format!("installed relupd {version}"));
         }
         if node.joins {

@@ -65,6 +65,7 @@ pub(super) struct Status {
     pub(super) cluster_id: String,
     pub(super) this_node: String,
     pub(super) leader: String,
+    pub(super) as_of_index: u64,
     pub(super) nodes: Vec<Node>,
 }
 
@@ -216,6 +217,23 @@ fn configured(text: &str, hostname: &str, addresses: &[Address]) -> anyhow::Resu
     let name = table.get("node").and_then(|node| node.get("name")?.as_str()).unwrap_or(hostname);
     let listen = address.with_context(|| format!("`listen` names no address of this host: {listen:?}"))?;
     Ok(Configured { name: name.to_owned(), listen })
+}
+
+#[cfg(test)]
+impl Facts {
+    /// `text` has words such as `eth0=10.0.0.7/24`, and `listen=10.0.0.7:7400`. ssh arrives on eth0.
+    pub(super) fn sample(text: &str) -> Self {
+        let mut facts = Self { hostname: "web".into(), architecture: "amd64".into(), ..Self::default() };
+        for (name, value) in text.split(' ').filter_map(|word| word.split_once('=')) {
+            if name == "listen" {
+                facts.configured = Some(Configured { name: "web".into(), listen: value.parse().unwrap() });
+            } else {
+                let (interface, net) = (name.to_owned(), value.parse().unwrap());
+                facts.addresses.push(Address { is_outward: interface == "eth0", interface, net });
+            }
+        }
+        facts
+    }
 }
 
 #[cfg(test)]

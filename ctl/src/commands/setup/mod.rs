@@ -39,7 +39,7 @@ pub(crate) struct SetupArgs {
     #[arg(value_name = "[USER@]HOST")]
     hosts: Vec<Host>,
     /// Network on which the nodes talk to each other, e.g. 10.0.0.0/24 [default: the private one that they share]
-    #[arg(long, value_name = "CIDR")]
+    #[arg(long, value_name = "CIDR", value_parser = network::parse)]
     network: Option<IpNet>,
     /// Debian package to install [default: the one next to relupctl, or in target/]
     #[arg(long, value_name = "FILE")]
@@ -61,13 +61,13 @@ pub(crate) struct SetupArgs {
 pub(super) async fn run(args: SetupArgs, scope: &Scope) -> anyhow::Result<Exit> {
     let (mut failures, mut interrupts) = (Vec::new(), signal(SignalKind::interrupt())?);
     let result = tokio::select! {
-        // A password prompt must see the signal first, to restore the terminal.
+        // ssh may get the signal too, and its host must not be reported as failed.
         biased;
-        result = Box::pin(set_up(&args, scope, &mut failures)) => result,
         _ = interrupts.recv() => {
             scope.global.output.hint("");
             Err(anyhow!("interrupted; hint: run the same command again to continue"))
         }
+        result = Box::pin(set_up(&args, scope, &mut failures)) => result,
     };
     // These are often the reason for the error.
     result.map_err(|error| match scope.global.output {
@@ -96,7 +96,7 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
     );
     let spec = scope.project.as_ref().map(|_| scope.select()).transpose()?.map(|selected| selected.spec);
     let work = prepare(args, scope, &access, spec.as_ref(), unshown).await?;
-    let preview = json!({ "context": access.context, "network": work.plan.network.to_string(), "nodes": work.plan.nodes, "failures": unshown });
+    let preview = work.preview(&access.context, unshown);
     format.print_next(&preview, |_| text::plan(&work, &access.context, spec.as_ref()))?;
     show(args, scope, unshown);
     let left_out = std::mem::take(unshown);
@@ -140,6 +140,10 @@ fn load_access(scope: &Scope) -> anyhow::Result<Access> {
         !target.overrides_contexts(),
         "setup saves a context, but an identity or a socket is given, which later commands would use instead; \
          hint: drop that flag, or unset RELUPCTL_IDENTITY, RELUPCTL_IDENTITY_DATA and RELUPCTL_SOCKET"
+    );
+    ensure!(
+        target.ssh.is_empty(),
+        "setup takes its hosts as arguments; hint: drop --ssh, or unset RELUPCTL_SSH"
     );
     let Some(environment) = &target.env else { return Access::load(target.context.clone(), false) };
     let context = scope.project()?.context(environment)?;

@@ -20,6 +20,10 @@ pub(super) struct Network {
     pub(super) addresses: Vec<IpAddr>,
 }
 
+pub(super) fn parse(text: &str) -> Result<IpNet, &'static str> {
+    text.trim().parse().map_err(|_| "expected an address and a prefix length, such as 10.0.0.0/24")
+}
+
 fn blocks() -> impl Iterator<Item = IpNet> {
     PRIVATE.iter().filter_map(|block| block.parse().ok())
 }
@@ -56,12 +60,12 @@ pub(super) fn choose(
     let subnets: BTreeSet<IpNet> = subnets.collect();
     let shared = subnets.iter().copied().chain(blocks()).filter_map(|net| on(net, hosts));
     let (private, public): (Vec<_>, Vec<_>) = shared.partition(|network| is_private(network.net.addr()));
-    // The network that ssh does not use is more likely a dedicated one.
+    // A subnet needs no routing, and one that ssh does not use is more likely a dedicated one.
     let rank = |network: &Network| {
         let chosen = hosts.iter().zip(&network.addresses).flat_map(|((_, facts), chosen)| {
             facts.addresses.iter().filter(move |address| address.net.addr() == *chosen)
         });
-        chosen.filter(|address| address.is_outward).count()
+        (!subnets.contains(&network.net), chosen.filter(|address| address.is_outward).count())
     };
     if let Some(network) = private.into_iter().min_by_key(rank) {
         return Ok(network);
@@ -126,27 +130,12 @@ fn covering(addresses: &[IpAddr]) -> IpNet {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
-    use crate::commands::setup::facts::Configured;
-
-    /// `text` has words such as `eth0=10.0.0.7/24`, and `listen=10.0.0.7:7400`. ssh arrives on eth0.
-    pub(in crate::commands::setup) fn facts(text: &str) -> Facts {
-        let mut facts = Facts { hostname: "web".into(), architecture: "amd64".into(), ..Facts::default() };
-        for (name, value) in text.split(' ').filter_map(|word| word.split_once('=')) {
-            if name == "listen" {
-                facts.configured = Some(Configured { name: "web".into(), listen: value.parse().unwrap() });
-            } else {
-                let (interface, net) = (name.to_owned(), value.parse().unwrap());
-                facts.addresses.push(Address { is_outward: interface == "eth0", interface, net });
-            }
-        }
-        facts
-    }
 
     fn chosen(hosts: &[&str], wanted: Option<&str>) -> String {
         let (host, all): (Host, Vec<Facts>) =
-            ("web".parse().unwrap(), hosts.iter().map(|text| facts(text)).collect());
+            ("web".parse().unwrap(), hosts.iter().map(|text| Facts::sample(text)).collect());
         let hosts: Vec<_> = all.iter().map(|facts| (&host, facts)).collect();
         match choose(&hosts, wanted.map(|net| net.parse().unwrap()), hosts.len() == 1) {
             Ok(Network { net, addresses }) => format!("{net} {addresses:?}"),

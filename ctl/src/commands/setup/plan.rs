@@ -8,6 +8,7 @@ use anyhow::{bail, ensure};
 use ipnet::IpNet;
 use relupd_core::spec::AppSpec;
 use serde::Serialize;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -103,16 +104,27 @@ pub(super) fn make(
             facts,
         }
     });
-    Ok(Plan { nodes: nodes.collect(), cluster, network: net, architecture })
+    let mut nodes: Vec<Node> = nodes.collect();
+    nodes.retain(|node| {
+        let why = cluster.as_ref().and_then(|cluster| predecessor(cluster, node));
+        failures.extend(why.clone().map(|error| Failure { host: node.host.clone(), error }));
+        why.is_none()
+    });
+    Ok(Plan { nodes, cluster, network: net, architecture })
 }
 
 fn cluster_of(request: &Request<'_>, hosts: &[(Host, Facts)]) -> anyhow::Result<Option<Status>> {
-    let mut members = hosts.iter().filter_map(|(host, facts)| Some((host, facts.cluster()?)));
+    let mut members: Vec<_> =
+        hosts.iter().filter_map(|(host, facts)| Some((host, facts.cluster()?))).collect();
+    // A node that was removed has an outdated view.
+    members.sort_by_key(|(_, status)| Reverse(status.as_of_index));
+    let mut members = members.into_iter();
     if let Some(id) = request.cluster {
         let Some((_, status)) = members.find(|(_, status)| status.cluster_id.eq_ignore_ascii_case(id)) else {
             bail!(
                 "none of the hosts that respond is in the cluster of context {}; hint: to add hosts to it, also name \
-                 one of its nodes; for a separate cluster, pass --context with a new name",
+                 one of its nodes; for a separate cluster, pass --context with a new name; if the cluster is gone, \
+                 delete the context from contexts.toml",
                 request.context
             );
         };
@@ -127,7 +139,11 @@ fn cluster_of(request: &Request<'_>, hosts: &[(Host, Facts)]) -> anyhow::Result<
 
 fn exclusion(request: &Request<'_>, cluster: Option<&Status>, host: &Host, facts: &Facts) -> Option<String> {
     match facts.cluster() {
-        Some(own) if cluster.is_some_and(|cluster| cluster.cluster_id == own.cluster_id) => None,
+        Some(own) if cluster.is_some_and(|cluster| cluster.cluster_id == own.cluster_id) => {
+            let is_listed =
+                cluster.iter().flat_map(|cluster| &cluster.nodes).any(|node| node.id == own.this_node);
+            (!is_listed).then(|| "it was removed from the cluster; hint: to add it again, run `apt-get purge relupd` there first".to_owned())
+        }
         Some(own) => Some(format!(
             "it is in another cluster, {}; hint: leave it out, or remove it from that cluster and purge its package",
             own.cluster_id
@@ -135,6 +151,14 @@ fn exclusion(request: &Request<'_>, cluster: Option<&Status>, host: &Host, facts
         None if request.named.contains(host) => None,
         None => Some("it is in the context, but not in the cluster; hint: to add it, name it".to_owned()),
     }
+}
+
+/// A reinstalled host is a new node, and the one that it was must not stay behind as a dead voter.
+fn predecessor(cluster: &Status, node: &Node) -> Option<String> {
+    let name = &cluster.nodes.iter().find(|member| node.joins && member.address == node.address)?.name;
+    Some(format!(
+        "cannot join: node {name} has its address; hint: if this host was reinstalled, run `relupctl node remove {name}` first"
+    ))
 }
 
 /// A release runs on only one architecture.
@@ -179,13 +203,15 @@ fn configuration(name: &str, address: SocketAddr, labels: Option<&BTreeMap<Strin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::setup::network::tests::facts;
     use crate::project::tests::project;
+    use serde_json::json;
 
-    /// Host `hN` has address 10.0.0.N.
+    /// Host `hN` has address 10.0.0.N. In a cluster, it is the only node.
     fn host(number: u8, cluster: &str) -> (Host, Facts) {
-        let mut facts = facts(&format!("eth1=10.0.0.{number}/24"));
-        facts.status = Some(Status { cluster_id: cluster.to_owned(), ..Status::default() });
+        let mut facts = Facts::sample(&format!("eth1=10.0.0.{number}/24"));
+        let node = json!({ "id": number.to_string(), "name": "web", "address": format!("10.0.0.{number}:7400"), "raft_role": "voter" });
+        let status = json!({ "cluster_id": cluster, "this_node": node["id"], "leader": "", "as_of_index": number, "nodes": [node] });
+        facts.status = Some(serde_json::from_value(status).unwrap());
         (format!("h{number}").parse().unwrap(), facts)
     }
 
@@ -224,6 +250,15 @@ mod tests {
     #[test]
     fn a_jump_host_in_the_context_is_left_alone() {
         assert_eq!(planned("h1", Some("a"), vec![host(1, "A"), host(2, "")]), "h1=web !h2");
+    }
+
+    #[test]
+    fn a_removed_or_reinstalled_host_is_left_out() {
+        assert_eq!(planned("h1", Some("a"), vec![host(1, "A"), host(2, "A")]), "h2=web !h1");
+        let (mut member, reinstalled) = (host(1, "A"), host(2, ""));
+        let nodes = &mut member.1.status.as_mut().unwrap().nodes;
+        nodes.extend(host(2, "A").1.status.unwrap().nodes);
+        assert_eq!(planned("h2", Some("a"), vec![member, reinstalled]), "h1=web !h2");
     }
 
     #[test]

@@ -77,10 +77,12 @@ impl Shell {
         );
         let password = hidden_line(&format!("sudo password for {}: ", self.host)).await?;
         self.privilege = Privilege::Password(password.unwrap_or_default());
-        let checked = self.run("true", &[], &[]).await;
-        checked
-            .map(drop)
-            .context("cannot become root; hint: check the password, and that the user may use sudo")
+        match self.run("true", &[], &[]).await {
+            Err(error) if error.to_string().contains("incorrect password") => {
+                bail!("cannot become root: sudo rejected the password; hint: run this command again")
+            }
+            checked => checked.map(drop).context("cannot become root; hint: allow this user to use sudo"),
+        }
     }
 
     /// Returns the script's output. Other users of both machines can read `arguments`, so secrets go in `input`.
@@ -112,14 +114,12 @@ impl Shell {
         // The NUL sets the output apart from whatever the user's shell prints when it starts.
         let script = format!("printf '\\0'; export LC_ALL=C.UTF-8 PATH=\"$PATH:/usr/sbin:/sbin\"\n{script}");
         let words: Vec<String> = [&*script, "sh"].iter().chain(arguments).map(|word| quoted(word)).collect();
-        // With prompts, the timeout would include the time that the user takes to answer a jump host.
-        let timeout = if prompts == Prompts::Never { "-oConnectTimeout=10" } else { "-oConnectTimeout=120" };
         let shared = ["-oControlMaster=auto", "-oControlPersist=300", &self.control_path()];
-        let options = [&shared[..], &[timeout, "-oServerAliveInterval=10"]].concat();
+        let options = [&shared[..], &[prompts.connect_timeout(), "-oServerAliveInterval=10"]].concat();
         let mut command = self.host.command(prompts, &options);
         command.arg(format!("{sudo}sh -ec {}", words.join(" ")));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.spawn().context("cannot run ssh")
+        command.spawn().context(ssh::MISSING)
     }
 
     fn control_path(&self) -> String {

@@ -1,7 +1,5 @@
 //! The arguments, which parse on every platform.
 
-#![cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "the command runs only on Linux"))]
-
 use clap::Args;
 use std::net::SocketAddr;
 use std::path::PathBuf;

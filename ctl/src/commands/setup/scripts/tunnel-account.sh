@@ -22,6 +22,7 @@ Match User $user
     MaxSessions 0
     ForceCommand /usr/sbin/nologin
     PermitTTY no
+    DisableForwarding no
     AllowTcpForwarding local
     PermitOpen $1
     AllowStreamLocalForwarding no
@@ -38,7 +39,7 @@ for setting in "authorizedkeysfile $keys" 'maxsessions 0' 'allowtcpforwarding lo
     'allowstreamlocalforwarding no' 'permittunnel no' 'disableforwarding no'; do
     printf '%s\n' "$effective" | grep -qxF "$setting" || {
         rm -f "$rules" "$keys"
-        echo "sshd does not apply \"$setting\" to $user" >&2
+        echo "sshd does not apply \"$setting\" to $user, so no key can log in as that user now" >&2
         exit 1
     }
 done
