@@ -43,6 +43,12 @@ lint_perl() {
     checked_files '*.pl' | xargs -d '\n' perlcritic --quiet --stern
 }
 
+lint_web() {
+    local tools=target/tools/web/node_modules/.bin
+    $tools/biome lint --error-on-warnings ctl/web/*.js ctl/web/*.css &&
+        $tools/tsc --allowJs --checkJs --noEmit --strict --target es2023 --module es2022 --lib es2023,dom,dom.iterable ctl/web/*.js
+}
+
 lint_erlang() {
     local modules earlier out=target/dialyzer
     mapfile -t modules < <(checked_files 'node/*.erl' 'ctl/*.erl' ':!*/tests/*')
@@ -87,7 +93,7 @@ lint_clippy() {
 }
 
 lints=("$@")
-[ $# -gt 0 ] || lints=(format planted_bugs shell perl erlang workflows dependencies advisories clippy)
+[ $# -gt 0 ] || lints=(format planted_bugs shell perl web erlang workflows dependencies advisories clippy)
 git rev-parse --git-dir >/dev/null || {
     echo "the lints need a git checkout, to know which files to check" >&2
     exit 2

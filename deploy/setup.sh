@@ -32,6 +32,7 @@ if ! is_for lint; then
 fi
 ! is_for lint || need shellcheck shellcheck
 ! is_for lint || need perlcritic libperl-critic-perl
+! is_for lint test test-all || need npm npm
 ! is_for dialyzer || need dialyzer erlang-dialyzer
 if is_for arm64; then
     need aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu libc6-dev-arm64-cross
@@ -44,6 +45,8 @@ if is_for test test-all compare; then
     need readelf binutils
     need xz xz-utils
     need curl curl
+    need chromium chromium
+    need chromedriver chromium-driver
     need ssh openssh-client
     command -v sshd >/dev/null 2>&1 || missing="$missing libwrap0"
     # Only root can boot hosts and mount disks. For others, `make test` lists those tests as skipped.
@@ -107,6 +110,13 @@ if is_for lint; then
         exit 1
     }
     cargo_tool cargo-deny
+fi
+if is_for lint test test-all && ! cmp -s ctl/web/package.json target/tools/web/installed.json; then
+    echo "installing the dashboard's checkers from npm into target/tools"
+    mkdir -p target/tools/web
+    cp ctl/web/package.json target/tools/web
+    npm install --prefix target/tools/web --ignore-scripts --no-audit --no-fund --silent
+    cp ctl/web/package.json target/tools/web/installed.json
 fi
 if is_for compare; then
     unpack etcd etcd-server

@@ -4,6 +4,7 @@
 
 pub mod artifacts;
 pub mod bench;
+pub mod browser;
 pub mod canary;
 pub mod changes;
 pub mod checkout;

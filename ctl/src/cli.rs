@@ -2,8 +2,8 @@
 
 use crate::commands::scope::Global;
 use crate::commands::{
-    app, cluster, deploy, init, local, node, operator, plan, release, rollback, rollout, setup, status,
-    upgrade,
+    app, cluster, deploy, init, local, node, notify, operator, plan, release, rollback, rollout, setup,
+    status, upgrade, web,
 };
 use crate::project::{LOCAL, Project};
 use clap::error::ErrorKind;
@@ -89,6 +89,18 @@ pub(crate) enum Command {
     /// to do. Works on any node, even without a quorum.
     #[command(after_long_help = "Example:\n  relupctl status")]
     Status,
+    /// Serve a live dashboard on this machine
+    ///
+    /// Prints a single-use link to a page on your own loopback address, and runs until you press Ctrl-C. The page acts
+    /// with your identity and role. Press Enter for another link.
+    #[command(after_long_help = "Example:\n  relupctl web")]
+    Web(web::WebArgs),
+    /// Manage webhooks that report rollouts and problems
+    ///
+    /// The cluster sends each event at least once, as signed JSON or as text for a chat. Only admins can change
+    /// webhooks.
+    #[command(subcommand, after_long_help = "Example:\n  relupctl notify list")]
+    Notify(notify::Command),
     /// Create and maintain a cluster
     ///
     /// Create the cluster on one host, then join the other hosts with tokens. These commands also remove lost nodes,
@@ -190,6 +202,8 @@ impl Command {
             // Sending a large release over a slow link takes a long time.
             Self::Events(_)
             | Self::Init(_)
+            | Self::Web(_)
+            | Self::Notify(notify::Command::Set { .. })
             | Self::Setup(_)
             | Self::Deploy(_)
             | Self::Release(release::Command::Push(_))
@@ -202,6 +216,7 @@ impl Command {
             Self::Status
             | Self::Audit { .. }
             | Self::Cluster(_)
+            | Self::Notify(_)
             | Self::Operator(_)
             | Self::Node(_)
             | Self::Release(_)

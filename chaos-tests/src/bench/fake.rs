@@ -118,7 +118,7 @@ impl ApiClient {
 
     /// Returns the rollout's id.
     pub(super) async fn start(&self, plan: &str) -> anyhow::Result<String> {
-        let request = v1::StartRolloutRequest { plan_id: plan.to_owned() };
+        let request = v1::StartRolloutRequest { plan_id: plan.to_owned(), ..Default::default() };
         let answer = RolloutServiceClient::new(self.0.clone()).start_rollout(with_timeout(request)).await?;
         let rollout = answer.into_inner().rollout.context("the answer has no rollout")?;
         Ok(rollout.summary.context("the rollout has no summary")?.id)

@@ -13,6 +13,7 @@ mod hot;
 mod logs;
 mod ordinary;
 mod processes;
+mod web;
 
 use crate::artifacts::Binaries;
 use crate::report::RunReport;
@@ -20,7 +21,7 @@ use jiff::Timestamp;
 use std::path::PathBuf;
 
 /// In the order in which they are measured.
-pub const FIGURES: [&str; 36] = [
+pub const FIGURES: [&str; 37] = [
     costs::RSS,
     costs::CPU,
     decisions::OVERHEAD,
@@ -57,6 +58,7 @@ pub const FIGURES: [&str; 36] = [
     canary::HALT,
     deploy::OVERHEAD,
     deploy::UPLOADED,
+    web::LATENCY,
 ];
 
 #[derive(Debug)]
@@ -104,6 +106,9 @@ impl Benchmarks {
         }
         if self.wants(&[deploy::OVERHEAD, deploy::UPLOADED]) {
             failed.extend(deploy::measure(self, report).await.err());
+        }
+        if self.wants(&[web::LATENCY]) {
+            failed.extend(web::measure(self, report).await.err());
         }
         failed
     }

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Removed before a run. The sample app stays, since building it takes long.
-const CLUSTERS: [&str; 12] = [
+const CLUSTERS: [&str; 13] = [
     "idle",
     "fake",
     "real",
@@ -25,6 +25,7 @@ const CLUSTERS: [&str; 12] = [
     "crowd",
     "canary",
     "deploy",
+    "web",
 ];
 
 #[derive(Debug, Parser)]

@@ -98,7 +98,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
         path.display()
     ));
     if arguments.keep {
-        keep(&mut context, show);
+        keep(&mut context, show)?;
     }
     Ok(observed)
 }
@@ -150,7 +150,7 @@ fn remove_earlier_run(directory: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn keep(context: &mut SceneContext, show: Show) {
+fn keep(context: &mut SceneContext, show: Show) -> anyhow::Result<()> {
     context.cluster.keep();
     show.say("\nthe cluster keeps running; to talk to it:");
     for (index, (name, app)) in context.cluster.apps().into_iter().enumerate() {
@@ -160,5 +160,7 @@ fn keep(context: &mut SceneContext, show: Show) {
             ctl.socket().display()
         ));
     }
+    show.say(&format!("the dashboard, by a link that works once: {}", context.cluster.serve_dashboard()?));
     show.say("`make clean-demo` stops it, as does the next run");
+    Ok(())
 }

@@ -329,6 +329,18 @@ impl LocalCluster {
         .await
     }
 
+    /// Starts `relupctl web` on the first node, which [`clean_up`] stops. Returns its link.
+    pub fn serve_dashboard(&self) -> anyhow::Result<String> {
+        let mut command = self.ctl(0).command(&["web"]).into_std();
+        std::os::unix::process::CommandExt::process_group(&mut command, 0);
+        let directory = self.directory.join("dashboard");
+        fs::create_dir_all(&directory)?;
+        let mut process = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+        fs::write(directory.join("daemon.json"), serde_json::to_vec(&ProcessId::of(process.id()))?)?;
+        let output = std::io::BufReader::new(process.stdout.take().context("no output")?);
+        Ok(std::io::BufRead::lines(output).next().context("relupctl web has exited")??)
+    }
+
     /// Leaves everything running on drop.
     pub fn keep(&mut self) {
         self.kept = true;

@@ -284,6 +284,7 @@ async fn try_what_needs_the_new_format(hosts: &ContainerHosts, next: &Binaries) 
         "upgrade.checks.P20 = \"warn\"".to_owned(),
         "upgrade.gates.http_5xx = \"fail\"".to_owned(),
         "upgrade.safe_modules = [\"shop_routes\"]".to_owned(),
+        "upgrade.window = [\"Mon 09:00-16:00 UTC\"]".to_owned(),
         "upgrade.restart_children = [\"shop_http\"]".to_owned(),
     ] {
         let path = hosts.directory().join("early.toml");
@@ -302,6 +303,10 @@ async fn try_what_needs_the_new_format(hosts: &ContainerHosts, next: &Binaries) 
         secret.is_err_and(|error| error.to_string().contains("raise-format")),
         "a secret was set before its app"
     );
+    let freeze = ctl.expect_refusal(&["app", "freeze", "shop", "--reason", "early"]).await?;
+    ensure!(freeze.contains("raise-format"), "freeze: {freeze}");
+    let webhook = ctl.run_with_input(&["notify", "set", "early"], "http://127.0.0.1:9/").await;
+    ensure!(webhook.is_err_and(|error| error.to_string().contains("raise-format")), "a webhook was set");
     let derive = ["release", "relup", "--derive", "--from", "0.1.0", "--to", "0.2.0"];
     let refusal = ctl.expect_refusal(&derive).await?;
     ensure!(refusal.contains("raise-format"), "--derive: {refusal}");

@@ -10,6 +10,7 @@ mod hidden;
 pub(crate) mod init;
 pub(crate) mod local;
 pub(crate) mod node;
+pub(crate) mod notify;
 pub(crate) mod operator;
 pub(crate) mod plan;
 pub(crate) mod release;
@@ -21,6 +22,7 @@ pub(crate) mod setup;
 pub(crate) mod status;
 pub(crate) mod upgrade;
 mod watch;
+pub(crate) mod web;
 
 use crate::cli::{Cli, Command};
 use crate::exit::Exit;
@@ -55,6 +57,8 @@ async fn dispatch(command: Command, global: Global) -> anyhow::Result<Exit> {
         Command::Local(command) => local::run(command, scope.project.as_ref(), scope.global.output).await,
         Command::Status => status::run(&scope.connect().await?).await,
         Command::Cluster(command) => cluster::run(command, scope.connect().await?).await,
+        Command::Web(args) => Box::pin(web::run(args, scope.connect().await?)).await,
+        Command::Notify(command) => notify::run(command, &scope.connect().await?).await,
         Command::Operator(command) => operator::run(command, &scope.connect().await?).await,
         Command::Node(command) => node::run(command, &scope.connect().await?).await,
         Command::Release(command) => release::run(command, &scope.connect().await?).await,
@@ -100,6 +104,7 @@ const fn changes_the_cluster(command: &Command) -> bool {
             | Command::Completion { .. }
             | Command::Manual { .. }
             | Command::Cluster(cluster::Command::Status { .. } | cluster::Command::Backup { .. })
+            | Command::Notify(notify::Command::List)
             | Command::Operator(operator::Command::List)
             | Command::Node(node::Command::List | node::Command::Show { .. })
             | Command::Release(

@@ -1,6 +1,7 @@
 //! `relupctl rollback`, and the helper for other rollouts that start without a review of their plan.
 
-use super::{plan, rollout};
+use super::plan;
+use super::rollout::{self, Override};
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use clap::Args;
@@ -32,7 +33,7 @@ pub(crate) async fn run(args: RollbackArgs, session: Session) -> anyhow::Result<
     if dry_run {
         return plan::show(request, &command, &session).await;
     }
-    plan_and_start(request, session, watch).await
+    plan_and_start(request, session, watch, Override::default()).await
 }
 
 /// Creates a plan and starts it. The plan skips the preflight checks, because the rollout runs them.
@@ -40,6 +41,7 @@ pub(super) async fn plan_and_start(
     request: v1::CreatePlanRequest,
     session: Session,
     watch: bool,
+    exception: Override,
 ) -> anyhow::Result<Exit> {
     let request = v1::CreatePlanRequest { unchecked: true, ..request };
     let plan = present(answer(session.plans().create_plan(request).await)?.plan)?;
@@ -50,5 +52,5 @@ pub(super) async fn plan_and_start(
         }
         plan::passed_over(&plan).iter().for_each(|passed| session.format.hint(passed));
     }
-    rollout::start(session, plan.id, watch).await
+    rollout::start(session, plan.id, watch, exception).await
 }

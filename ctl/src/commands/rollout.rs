@@ -5,6 +5,7 @@ use super::watch;
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use crate::human;
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use relupd_proto::api::v1;
 
@@ -23,6 +24,8 @@ pub(crate) enum Command {
         /// Watch the rollout until it finishes
         #[arg(long, short)]
         watch: bool,
+        #[command(flatten)]
+        exception: Override,
     },
     /// Watch a rollout until it finishes
     ///
@@ -105,6 +108,13 @@ pub(crate) struct Selector {
     rollout: Option<String>,
 }
 
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct Override {
+    /// Start despite a freeze or a closed deploy window, and record this reason
+    #[arg(id = "override", long = "override", value_name = "REASON", value_parser = NonEmptyStringValueParser::new())]
+    pub(super) reason: Option<String>,
+}
+
 impl Command {
     pub(crate) const fn is_watching(&self) -> bool {
         match self {
@@ -125,7 +135,7 @@ impl Command {
 pub(crate) async fn run(command: Command, session: Session) -> anyhow::Result<Exit> {
     let mut client = session.rollouts();
     match command {
-        Command::Start { plan, watch } => return start(session, plan, watch).await,
+        Command::Start { plan, watch, exception } => return start(session, plan, watch, exception).await,
         Command::Watch(Selector { rollout }) => {
             return watch::run(session, rollout.unwrap_or_default()).await;
         }
@@ -186,8 +196,16 @@ pub(crate) async fn run(command: Command, session: Session) -> anyhow::Result<Ex
 }
 
 /// Starts a rollout and, with `watch`, waits until it finishes.
-pub(super) async fn start(session: Session, plan_id: String, watch: bool) -> anyhow::Result<Exit> {
-    let request = v1::StartRolloutRequest { plan_id: plan_id.clone() };
+pub(super) async fn start(
+    session: Session,
+    plan_id: String,
+    watch: bool,
+    exception: Override,
+) -> anyhow::Result<Exit> {
+    let request = v1::StartRolloutRequest {
+        plan_id: plan_id.clone(),
+        override_reason: exception.reason.unwrap_or_default(),
+    };
     let started = present(answer(session.rollouts().start_rollout(request).await)?.rollout)?;
     let v1::RolloutSummary { id, app, version, .. } = summary(&started)?.clone();
     if app == plan_id {

@@ -66,6 +66,7 @@ pub(crate) async fn run_events(args: EventsArgs, session: &Session) -> anyhow::R
 async fn print_events(args: EventsArgs, session: &Session) -> anyhow::Result<()> {
     let since = args.since.and_then(|since| SystemTime::from(human::now()).checked_sub(since));
     let request = v1::ListEventsRequest {
+        rollout: String::new(),
         follow: args.follow,
         last: args.last,
         app: args.app.unwrap_or_default(),

@@ -53,6 +53,7 @@ async fn connect_socket(path: &Path) -> anyhow::Result<Channel> {
 }
 
 /// A connection to a daemon, and the output options.
+#[derive(Clone)]
 pub(crate) struct Session {
     target: Target,
     channel: Channel,
@@ -122,6 +123,7 @@ clients! {
     events: event_service_client::EventServiceClient,
     consoles: console_service_client::ConsoleServiceClient,
     audits: audit_service_client::AuditServiceClient,
+    webhooks: webhook_service_client::WebhookServiceClient,
 }
 
 /// Unwraps a response, or converts the daemon's error.

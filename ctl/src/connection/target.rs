@@ -13,6 +13,7 @@ use std::path::PathBuf;
 pub(crate) const DEFAULT_SOCKET: &str = "/run/relupd/relupd.sock";
 
 /// The daemon to connect to.
+#[derive(Clone)]
 pub(crate) enum Target {
     /// The local daemon.
     Socket(PathBuf),

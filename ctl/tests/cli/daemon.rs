@@ -128,6 +128,8 @@ service! { AppService {
     start_app(StartAppRequest) -> StartAppResponse,
     stop_app(StopAppRequest) -> StopAppResponse,
     diff_app(DiffAppRequest) -> DiffAppResponse,
+    set_freeze(SetFreezeRequest) -> SetFreezeResponse,
+    list_samples(ListSamplesRequest) -> ListSamplesResponse,
     remove_app(RemoveAppRequest) -> RemoveAppResponse,
     list_peers(ListPeersRequest) -> ListPeersResponse,
     list_errors(ListErrorsRequest) -> ListErrorsResponse,
@@ -170,6 +172,7 @@ service! { NodeService {
 service! { OperatorService {
     add_operator(AddOperatorRequest) -> AddOperatorResponse,
     list_operators(ListOperatorsRequest) -> ListOperatorsResponse,
+    get_caller(GetCallerRequest) -> GetCallerResponse,
     revoke_operator(RevokeOperatorRequest) -> RevokeOperatorResponse,
     set_console_right(SetConsoleRightRequest) -> SetConsoleRightResponse,
 }}

@@ -96,6 +96,10 @@ pub enum Change {
     Gates,
     /// Releases record their origin, plans can bring their own spec, and secrets can be set before an app exists.
     Deploys,
+    /// Freezes and deploy windows keep rollouts from starting.
+    Freezes,
+    /// The cluster sends notifications.
+    Webhooks,
 }
 
 impl Change {
@@ -121,7 +125,9 @@ impl Change {
             | Self::CatchUpFirst
             | Self::DerivedRelups
             | Self::Gates
-            | Self::Deploys => Format::OF_0_3,
+            | Self::Deploys
+            | Self::Freezes
+            | Self::Webhooks => Format::OF_0_3,
         }
     }
 }

@@ -10,6 +10,7 @@ pub mod gates;
 pub mod health;
 pub mod hint;
 pub mod ids;
+pub mod notify;
 pub mod rollout;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;

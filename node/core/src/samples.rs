@@ -133,6 +133,7 @@ pub fn spec() -> AppSpec {
         },
         upgrade: UpgradePolicy {
             gates: None,
+            window: Box::default(),
             method: MethodPolicy::Auto,
             canary: 0,
             promote: Promote::Auto,
@@ -284,6 +285,7 @@ pub fn cluster_with(rollout: Rollout) -> ClusterState {
         history: vec![],
         committed: vec![],
         removal: None,
+        freeze: None,
         cluster: None,
         secrets: BTreeMap::new(),
         task: None,

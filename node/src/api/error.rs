@@ -70,6 +70,7 @@ pub(crate) fn from_control(error: &ControlError, node: &str, state: Option<&Clus
                 | Rejection::NoSuchPlan(_)
                 | Rejection::NoSuchRelease { .. }
                 | Rejection::NoSuchRollout(_)
+                | Rejection::NoSuchWebhook(_)
                 | Rejection::NoSuchSecret { .. } => not_found(text),
                 _ => refused(text),
             }

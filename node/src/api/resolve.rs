@@ -172,3 +172,23 @@ pub(crate) fn quarantined(state: &ClusterState, text: &str) -> Result<Digest, St
         _ => Err(invalid(format!("several quarantined digests start with {text}; hint: use more digits"))),
     }
 }
+
+const MAX_REASON: usize = 500;
+
+/// An operator's reason, as one line; `None` if none is given.
+pub(crate) fn reason(text: &str) -> Result<Option<String>, Status> {
+    let reason = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    if reason.len() > MAX_REASON || (reason.is_empty() && !text.is_empty()) {
+        return Err(invalid(format!("the reason must have 1 to {MAX_REASON} bytes")));
+    }
+    Ok(Some(reason).filter(|reason| !reason.is_empty()))
+}
+
+/// Parses a spec, and checks what only a host can: that its time zones exist.
+pub(crate) fn spec(text: &str) -> Result<relupd_core::spec::AppSpec, Status> {
+    let spec = relupd_core::spec::parse(text).map_err(|errors| invalid(errors.to_string()))?;
+    for window in &spec.upgrade.window {
+        crate::window::zone(window).map_err(|problem| invalid(format!("upgrade.window: {problem}")))?;
+    }
+    Ok(spec)
+}

@@ -123,6 +123,7 @@ mod tests {
             history: Vec::new(),
             committed: Vec::new(),
             removal: None,
+            freeze: None,
             cluster: None,
             secrets: BTreeMap::new(),
             task: None,

@@ -55,6 +55,12 @@ impl AppHost for HostContext {
                 answer.errors = history.current(wall()).map(app_error).collect();
                 answer.no_collector = problem.unwrap_or_default();
             }
+            Inquiry::Samples(_) => {
+                answer.samples = self.monitor(app).ok_or("the app is not open")?.samples().await
+            }
+            Inquiry::Window(_) => {
+                answer.verdict = crate::window::closed(&spec.upgrade.window, wall()).unwrap_or_default()
+            }
             Inquiry::Baseline(_) => {
                 let baseline = self.monitor(app).ok_or("the app is not open")?.baseline().await;
                 answer.data = baseline.map(|baseline| baseline.encode()).unwrap_or_default();

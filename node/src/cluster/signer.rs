@@ -111,6 +111,10 @@ impl CertificateSigner {
         Ok(Some(public.seal(&self.open(state)?.key())?.as_bytes().to_vec()))
     }
 
+    pub(crate) fn webhook_sealing(&self, state: &ClusterState) -> Result<SealingSecret, IssueError> {
+        Ok(SealingSecret::for_webhooks(&self.open(state)?.key()))
+    }
+
     fn open(&self, state: &ClusterState) -> Result<CertificateAuthority, IssueError> {
         let Some(sealed) = state.authority.sealed_keys.get(&self.cluster.me()) else {
             let voters = state.authority.sealed_keys.keys().filter_map(|node| state.nodes.get(node));

@@ -4,6 +4,7 @@ use super::disk;
 use crate::apps::problems::{AppProblems, HostProblems};
 use crate::cluster::Cluster;
 use crate::config::Settings;
+use crate::notify::LOW_DISK;
 use relupd_core::driver::Running;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::Instance;
@@ -33,9 +34,8 @@ impl HostFacts {
         let mut states = self.cluster.states();
         loop {
             let filling = disk::filling(&disk::places(&self.cluster, &self.settings));
-            let filling = filling.map(|disk| {
-                format!("disk space is low: {disk}; free some, for example with `relupctl release rm`")
-            });
+            let filling = filling
+                .map(|disk| format!("{LOW_DISK}: {disk}; free some, for example with `relupctl release rm`"));
             let notes = [filling, self.remains.borrow_and_update().clone()];
             let disk = notes.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"));
             let facts = self.facts(&states.borrow_and_update().clone(), disk);

@@ -23,6 +23,7 @@ use crate::config::Settings;
 use crate::gates::MonitorContext;
 use crate::history::EventHistory;
 use crate::inquiry::Inquiries;
+use crate::notify::Notifier;
 use crate::preflight::{PreflightServer, QuicPeers};
 use crate::releases::NodeReleases;
 use crate::store::StoreError;
@@ -199,6 +200,9 @@ impl RunningMember {
         tasks.spawn(history.clone().keep(cluster.states()));
         tasks.spawn(keep_voters(consensus.clone(), raft_members, voter_settings(settings)));
         tasks.spawn(reconciler::run(cluster.clone(), waits));
+        tasks.spawn(
+            Notifier { cluster: cluster.clone(), signer: signer.clone(), gossip: gossip.views() }.run(),
+        );
         tasks.spawn(keep_contact(cluster.clone(), contact.clone()));
         let upkeep = Upkeep {
             cluster: cluster.clone(),
@@ -348,6 +352,7 @@ fn record(member: &RunningMember, metrics: &Metrics) {
     metrics.gossip_live_nodes.set(i64::try_from(alive).unwrap_or(i64::MAX));
     let (state, gossip) = (member.cluster().state(), member.gossip_view());
     metrics.count_rollouts(&state);
+    metrics.cluster.record(&state, member.cluster().me());
     let is_alive = |node| gossip.alive().any(|(alive, _)| *alive == node);
     metrics.count_instances(&state, is_alive);
 }

@@ -1,5 +1,6 @@
 //! The loop that feeds one app's monitor.
 
+use super::recent::Recent;
 use super::{peers, prometheus};
 use crate::cluster::{Cluster, node_variables};
 use crate::config::Settings;
@@ -12,6 +13,7 @@ use relupd_core::ids::AppName;
 use relupd_core::spec::{GateAction, PrometheusCheck};
 use relupd_net::peers::Peers;
 use relupd_otp::app_vm::AppVm;
+use relupd_proto::api::v1;
 use relupd_sys::clock::{monotonic, wall};
 use std::future::pending;
 use std::path::PathBuf;
@@ -38,6 +40,7 @@ pub(crate) struct AppMonitor {
     vm: Option<Arc<AppVm>>,
     /// Locked while a sample is taken, so that the sample is filed under the activity that it was taken in.
     monitor: Arc<Mutex<Monitor>>,
+    recent: Arc<Mutex<Recent>>,
 }
 
 impl AppMonitor {
@@ -60,7 +63,13 @@ impl AppMonitor {
                 Arc::new(Mutex::new(Monitor::new(saved.unwrap_or_default())))
             }
         };
-        Self { context, app, vm, monitor }
+        Self {
+            context,
+            app,
+            vm,
+            monitor,
+            recent: earlier.map(|earlier| Arc::clone(&earlier.recent)).unwrap_or_default(),
+        }
     }
 
     /// Runs for as long as the app is open.
@@ -92,6 +101,11 @@ impl AppMonitor {
     pub(crate) async fn history(&self) -> (History, Option<String>) {
         let (monitor, problem) = self.sampled().await;
         (monitor.history().clone(), problem)
+    }
+
+    pub(crate) async fn samples(&self) -> Vec<v1::Sample> {
+        drop(self.sampled().await);
+        self.recent.lock().await.all()
     }
 
     pub(crate) async fn baseline(&self) -> Option<PeerBaseline> {
@@ -188,6 +202,9 @@ impl AppMonitor {
         let sample = self.vm.as_ref()?.sample().await;
         monitor.record(sample.as_ref().map_err(String::as_str), wall());
         self.context.metrics.apps.sampled(&self.app, sample.as_ref().ok());
+        if let Ok(sample) = &sample {
+            self.recent.lock().await.add(sample, wall());
+        }
         sample.err()
     }
 

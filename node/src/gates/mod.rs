@@ -4,5 +4,6 @@
 mod app;
 mod peers;
 mod prometheus;
+mod recent;
 
 pub(crate) use app::{AppMonitor, MonitorContext};

@@ -2,6 +2,7 @@
 //! clone, and all clones share the values.
 
 use super::apps::AppMetrics;
+use super::cluster::{ClusterMetrics, PHASE_WORDS, phase_word};
 use axum::Router;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
@@ -17,7 +18,6 @@ use relupd_core::slots::Slot;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::Order;
 use relupd_core::state::node::NodeRecord;
-use relupd_core::state::rollout::Phase;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -40,6 +40,7 @@ pub struct Metrics {
     /// The nodes that gossip considers alive, including this one.
     pub gossip_live_nodes: Gauge,
     pub(crate) apps: AppMetrics,
+    pub(crate) cluster: ClusterMetrics,
     proposals: Family<OutcomeLabels, Counter>,
     rollouts: Family<PhaseLabels, Gauge>,
     instances: Family<HealthLabels, Gauge>,
@@ -100,6 +101,7 @@ impl Metrics {
             proposal_seconds: seconds(),
             gossip_live_nodes: Gauge::default(),
             apps: AppMetrics::default(),
+            cluster: ClusterMetrics::default(),
             proposals: Family::default(),
             rollouts: Family::default(),
             instances: Family::default(),
@@ -226,6 +228,7 @@ impl Metrics {
         let help = "For each running app slot on this node, 1 if it receives new connections";
         registry.register("app_life_serves", help, self.slots.clone());
         self.apps.register(&mut registry);
+        self.cluster.register(&mut registry);
         registry
     }
 }
@@ -243,34 +246,6 @@ pub enum ProposalOutcome {
     Rejected,
     /// It did not reach a quorum, or its outcome is unknown.
     Failed,
-}
-
-const PHASE_WORDS: [&str; 10] = [
-    "preparing",
-    "rolling",
-    "committing",
-    "halted",
-    "reverting",
-    "completed",
-    "refused",
-    "reverted",
-    "held",
-    "needs-operator",
-];
-
-const fn phase_word(phase: &Phase) -> &'static str {
-    match phase {
-        Phase::Preparing => PHASE_WORDS[0],
-        Phase::Rolling => PHASE_WORDS[1],
-        Phase::Committing { .. } => PHASE_WORDS[2],
-        Phase::Halted { .. } => PHASE_WORDS[3],
-        Phase::Reverting { .. } => PHASE_WORDS[4],
-        Phase::Completed => PHASE_WORDS[5],
-        Phase::Refused { .. } => PHASE_WORDS[6],
-        Phase::Reverted { .. } => PHASE_WORDS[7],
-        Phase::Held { .. } => PHASE_WORDS[8],
-        Phase::NeedsOperator { .. } => PHASE_WORDS[9],
-    }
 }
 
 /// Buckets from 1 ms, for a commit, to about nine minutes, for a slow `code_change`.

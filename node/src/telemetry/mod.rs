@@ -1,6 +1,7 @@
 //! The daemon's log and its metrics.
 
 mod apps;
+mod cluster;
 pub mod metrics;
 
 pub use metrics::Metrics;

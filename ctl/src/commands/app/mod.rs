@@ -4,6 +4,7 @@ mod console;
 mod dotenv;
 mod dumps;
 mod errors;
+mod freeze;
 mod logs;
 mod peers;
 mod rpc;
@@ -14,6 +15,7 @@ pub(crate) mod setup;
 use super::confirm::confirmed;
 use super::node::{instances_text, running};
 use super::rollback::plan_and_start;
+use super::rollout::Override;
 use super::scope::Scope;
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
@@ -140,6 +142,8 @@ pub(crate) enum DaemonCommand {
         /// Watch the rollout until it finishes
         #[arg(long, short)]
         watch: bool,
+        #[command(flatten)]
+        exception: Override,
     },
     /// Take over an app that was started outside relupd
     ///
@@ -155,6 +159,28 @@ pub(crate) enum DaemonCommand {
         /// Show the node names and variables that would change, without starting a rollout
         #[arg(long, conflicts_with = "watch")]
         dry_run: bool,
+        #[command(flatten)]
+        exception: Override,
+    },
+    /// Keep rollouts of an app from starting
+    ///
+    /// Use this during an incident or a busy period. Rollbacks, repairs and nodes that catch up are not affected, and a
+    /// running rollout finishes. A deploy can pass --override, which is recorded.
+    #[command(after_long_help = "Example:\n  relupctl app freeze shop --reason sale")]
+    Freeze {
+        /// Name of the app
+        app: String,
+        /// Shown to whoever tries to deploy
+        #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        reason: String,
+    },
+    /// Allow rollouts of a frozen app again
+    ///
+    /// The app's deploy windows still apply.
+    #[command(after_long_help = "Example:\n  relupctl app unfreeze shop")]
+    Unfreeze {
+        /// Name of the app
+        app: String,
     },
     /// Stop an app on all of its nodes
     ///
@@ -241,20 +267,22 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;
             print_request(&session, &present(started.app)?, "start")?;
         }
-        DaemonCommand::Restart { app, node, watch } => {
+        DaemonCommand::Restart { app, node, watch, exception } => {
             let (goal, node) = (v1::PlanGoal::Restart.into(), node.unwrap_or_default());
             let request = v1::CreatePlanRequest { app, goal, node, ..Default::default() };
-            return plan_and_start(request, session, watch).await;
+            return plan_and_start(request, session, watch, exception).await;
         }
-        DaemonCommand::Adopt { app, watch, dry_run } => {
+        DaemonCommand::Adopt { app, watch, dry_run, exception } => {
             let again = format!("relupctl app adopt {app} --dry-run");
             let request =
                 v1::CreatePlanRequest { app, goal: v1::PlanGoal::Adopt.into(), ..Default::default() };
             return match dry_run {
                 true => super::plan::show(request, &again, &session).await,
-                false => plan_and_start(request, session, watch).await,
+                false => plan_and_start(request, session, watch, exception).await,
             };
         }
+        DaemonCommand::Freeze { app, reason } => freeze::set(&session, app, reason).await?,
+        DaemonCommand::Unfreeze { app } => freeze::set(&session, app, String::new()).await?,
         DaemonCommand::Stop { app } => {
             let stopped = answer(apps.stop_app(v1::StopAppRequest { name: app }).await)?;
             print_request(&session, &present(stopped.app)?, "stop")?;

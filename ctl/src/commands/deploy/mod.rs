@@ -20,6 +20,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use relupd_core::format::Change;
 use relupd_core::spec::{AppSpec, DriverKind, MethodPolicy};
+use relupd_core::state::rejection::Rejection;
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
@@ -48,6 +49,8 @@ pub(crate) struct DeployArgs {
     /// Refuse to deploy unless the upgrade is hot
     #[arg(long)]
     hot: bool,
+    #[command(flatten)]
+    exception: rollout::Override,
 }
 
 enum Next {
@@ -78,7 +81,7 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     let format = session.format;
     let exit = match next {
         Next::Start { plan, changes_spec } => {
-            let exit = rollout::start(session, plan, true).await?;
+            let exit = rollout::start(session, plan, true, args.exception.clone()).await?;
             if changes_spec && matches!(exit, Exit::Refused | Exit::Halted) {
                 format.hint("note: the cluster keeps the new spec for the next rollout; fix it or undo it, and deploy again");
             }
@@ -105,6 +108,11 @@ async fn prepare(
 ) -> anyhow::Result<Next> {
     let (spec, project) = (&selected.spec, scope.project()?);
     let app = idle_app(session, spec).await?;
+    // The cluster would refuse it too, but only after the build.
+    let is_exempt = args.dry_run || args.exception.reason.is_some();
+    if let Some(freeze) = app.as_ref().and_then(|app| app.freeze.clone()).filter(|_| !is_exempt) {
+        bail!("{}", Rejection::Frozen { app: spec.name.clone(), reason: freeze.reason });
+    }
     secrets::require(session, spec, &scope.global.target).await?;
     let offer = match (&args.release, &args.from) {
         (Some(file), _) => Offer::of_file(file.clone()).await?,

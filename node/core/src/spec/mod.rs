@@ -14,6 +14,7 @@ mod settings;
 mod setup;
 pub(crate) mod template;
 pub(crate) mod upgrade;
+mod window;
 mod write;
 
 pub use check::{InvalidSecret, Unfit, check_secret, check_variable_size, is_https};
@@ -25,6 +26,7 @@ pub use programs::{AFTER_START, BEFORE_STOP_FAILED, Hooks, IfUnknown, Programs, 
 pub use resolve::{Network, ResolveError, ResolvedSpec, resolve, resolve_for, root_on, secret_variables};
 pub use setup::HostSetup;
 pub use template::{NodeVariables, secrets_in};
+pub use window::Window;
 pub use write::to_toml;
 
 pub use app::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Paths, Probe, ServiceKind};

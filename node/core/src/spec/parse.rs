@@ -14,6 +14,7 @@ use super::upgrade::{
     AlreadyUnhealthy, CheckPolicy, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan, Permanent,
     PreflightPolicy, Promote, SOFT_CHECKS, Unreachable, UpgradePolicy,
 };
+use super::window::Window;
 use crate::check_names;
 use crate::ids::{AppName, ReleaseName};
 use crate::toml_reader::{self, NOT_NEGATIVE, POSITIVE, Problem, Section};
@@ -381,6 +382,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
         hot: Box::new(hot(&mut section)),
         overlap: overlap(&mut section).map(Box::new),
         gates: gates(&mut section).map(Box::new),
+        window: windows(&mut section),
     };
     let waits = policy.hot.old_code != OldCode::Wait || section.has("old_code_wait");
     if waits && policy.hot.old_code_wait >= policy.progress_deadline {
@@ -391,6 +393,15 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
     }
     section.finish();
     policy
+}
+
+fn windows(upgrade: &mut Section<'_, '_>) -> Box<[Window]> {
+    let texts = upgrade.strings("window");
+    if texts.as_ref().is_some_and(Vec::is_empty) {
+        upgrade.reject("window", "is empty; remove it to allow rollouts at any time");
+    }
+    let parsed = texts.into_iter().flatten().map(|text| text.parse::<Window>());
+    parsed.filter_map(|window| window.map_err(|problem| upgrade.reject("window", problem)).ok()).collect()
 }
 
 fn hot(upgrade: &mut Section<'_, '_>) -> HotPolicy {

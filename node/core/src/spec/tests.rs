@@ -53,6 +53,7 @@ fn two_lines_are_enough() {
         spec.upgrade,
         UpgradePolicy {
             gates: None,
+            window: Box::default(),
             overlap: None,
             method: MethodPolicy::Auto,
             canary: 1,

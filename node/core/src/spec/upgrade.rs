@@ -2,6 +2,7 @@
 
 use super::gates::Gates;
 use super::listen::Overlap;
+use super::window::Window;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,6 +43,9 @@ pub struct UpgradePolicy {
     /// `None`: the defaults. Since format 12.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gates: Option<Box<Gates>>,
+    /// If empty, rollouts may start at any time. Since format 12.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub window: Box<[Window]>,
 }
 
 /// How a hot upgrade treats the app's processes.

@@ -175,6 +175,9 @@ fn upgrade(policy: &UpgradePolicy) -> Table {
             set(&mut table, key, Vec::from_iter(names.clone()));
         }
     }
+    if !policy.window.is_empty() {
+        set(&mut table, "window", Vec::from_iter(policy.window.iter().map(|window| window.text.clone())));
+    }
     if !policy.preflight.checks.is_empty() {
         let words = policy.preflight.checks.iter().map(|(key, policy)| (key.clone(), word(*policy)));
         set(&mut table, "checks", Value::Table(words.collect()));

@@ -53,6 +53,17 @@ pub struct App {
     /// Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Arc<AppCluster>>,
+    /// Since format 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freeze: Option<Arc<Freeze>>,
+}
+
+/// Keeps rollouts from starting, except for rollbacks and catch-ups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Freeze {
+    pub reason: String,
+    pub by: Actor,
+    pub since: Timestamp,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

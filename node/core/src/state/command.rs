@@ -2,8 +2,10 @@
 //! proposal, because only the check at apply time is authoritative.
 
 use super::actor::Actor;
+use super::alert::Alert;
 use super::app::{Order, Removal};
 use super::app_cluster::AppCredentials;
+use super::delivery::{Delivery, WebhookSettings};
 use super::incident::{Incident, Visit};
 use super::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, TokenRecord};
 use super::purpose::Purpose;
@@ -180,6 +182,33 @@ pub enum Command {
     },
     StartRollout {
         plan: PlanId,
+    },
+    /// Starts a rollout regardless of freezes and deploy windows. This and the next five are since format 12.
+    OverrideAndStart {
+        plan: PlanId,
+        reason: String,
+    },
+    /// `None` ends the freeze.
+    SetFreeze {
+        app: AppName,
+        reason: Option<String>,
+    },
+    /// `None` removes the webhook.
+    SetWebhook {
+        name: String,
+        settings: Option<WebhookSettings>,
+    },
+    /// Queues a test event, and ends the wait before a retry.
+    TestWebhook {
+        name: String,
+    },
+    ReportDelivery {
+        name: String,
+        delivery: Delivery,
+    },
+    /// Replaces the alerts. Each new one becomes an event.
+    SetAlerts {
+        alerts: BTreeSet<Alert>,
     },
     /// Stops the rollout from advancing until it is resumed.
     Pause {

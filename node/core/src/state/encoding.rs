@@ -30,6 +30,11 @@ impl Command {
             }
             Self::SavePlan { proposal: Some(_), .. } => Change::Deploys.since(),
             Self::RegisterRelease { release, .. } if release.origin.is_some() => Change::Deploys.since(),
+            Self::OverrideAndStart { .. } | Self::SetFreeze { .. } => Change::Freezes.since(),
+            Self::SetWebhook { .. }
+            | Self::TestWebhook { .. }
+            | Self::ReportDelivery { .. }
+            | Self::SetAlerts { .. } => Change::Webhooks.since(),
             Self::ApplyApp { spec } if !spec.fits_format_11() => Format::OF_0_3,
             _ if self.fits_format_1() => Format::FIRST,
             _ => Format::OF_0_2,
@@ -53,6 +58,12 @@ impl Command {
             | Self::ReportTask(_)
             | Self::SettleTask { .. }
             | Self::RemoveApp { .. }
+            | Self::OverrideAndStart { .. }
+            | Self::SetFreeze { .. }
+            | Self::SetWebhook { .. }
+            | Self::TestWebhook { .. }
+            | Self::ReportDelivery { .. }
+            | Self::SetAlerts { .. }
             | Self::ReportGone { .. } => false,
             Self::ApplyApp { spec } => spec.fits_format_1(),
             Self::RegisterRelease { replaces, .. } => !replaces,
@@ -100,6 +111,7 @@ impl AppSpec {
         self.health.checks.iter().all(is_plain_http)
             && !self.follows_setup()
             && self.upgrade.gates.is_none()
+            && self.upgrade.window.is_empty()
             && self.upgrade.hot.safe_modules.is_empty()
             && self.upgrade.hot.restart_children.is_empty()
             && !DATA_CHECKS.iter().any(|check| self.upgrade.preflight.checks.contains_key(*check))

@@ -1,6 +1,7 @@
 //! The events that `relupctl events` shows, and the causes of node failures. No decision depends on events.
 
 use super::actor::Actor;
+use super::alert::Alert;
 use super::app::Order;
 use super::command::{Report, TurnLoss};
 use super::failure::Failure;
@@ -52,6 +53,24 @@ pub enum EventDetail {
     ConsoleRight {
         name: String,
         console: bool,
+    },
+    /// This and the next five are since format 12. `None` ends the freeze.
+    Freeze {
+        reason: Option<String>,
+    },
+    /// The rollout was started regardless of freezes and deploy windows.
+    Overridden {
+        reason: String,
+    },
+    Alert(Alert),
+    WebhookSet {
+        name: String,
+    },
+    WebhookRemoved {
+        name: String,
+    },
+    WebhookTested {
+        name: String,
     },
     AppCreated,
     SpecChanged,

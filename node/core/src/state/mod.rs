@@ -2,11 +2,13 @@
 //! the state and the entry. `node/tests/daemon/purity.rs` checks that it has no side effects.
 
 pub mod actor;
+pub mod alert;
 pub mod app;
 pub mod app_cluster;
 mod apply;
 pub mod command;
 mod credentials;
+mod delivery;
 mod encoding;
 pub mod event;
 pub mod failure;
@@ -22,6 +24,7 @@ pub mod rollout;
 pub mod secret;
 mod secret_access;
 pub mod task;
+pub mod webhook;
 
 use crate::format::{FactOrText, Format};
 use crate::ids::{
@@ -36,7 +39,7 @@ use rejection::Rejection;
 use release::{ReleaseRecord, RemovedRelease, RevisionId};
 use rollout::{Failure, Plan, Rollout};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// The result of applying an entry.
@@ -63,6 +66,12 @@ pub struct ClusterState {
     /// The secrets of apps that have no spec yet, with one version each. Since format 12.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub early_secrets: BTreeMap<AppName, secret::Secrets>,
+    /// Since format 12.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub webhooks: BTreeMap<String, Arc<webhook::Webhook>>,
+    /// Empty without webhooks. Since format 12.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub alerts: Arc<BTreeSet<alert::Alert>>,
     /// The newest plans.
     pub plans: BTreeMap<PlanId, Arc<Plan>>,
     /// Running rollouts, and the newest ended ones.
@@ -162,6 +171,8 @@ impl ClusterState {
             quarantine: BTreeMap::new(),
             apps: BTreeMap::new(),
             early_secrets: BTreeMap::new(),
+            webhooks: BTreeMap::new(),
+            alerts: Arc::default(),
             plans: BTreeMap::new(),
             rollouts: BTreeMap::new(),
             events: VecDeque::new(),

@@ -24,6 +24,12 @@ pub enum Rejection {
         token: TokenId,
         reason: FactOrText<BadToken>,
     },
+    /// This and the next are since format 12.
+    Frozen {
+        app: AppName,
+        reason: String,
+    },
+    NoSuchWebhook(String),
     OperatorExists(String),
     NoSuchOperator(String),
     /// This version already exists with different content.
@@ -360,7 +366,7 @@ impl Command {
             | Self::Certify { .. }
             | Self::UndrainNode { due: Some(_), .. }
             | Self::SealSecrets { .. } => Source::AnyDaemon,
-            Self::Decide { .. } => Source::Reconciler,
+            Self::Decide { .. } | Self::ReportDelivery { .. } | Self::SetAlerts { .. } => Source::Reconciler,
             Self::SavePlan { .. } | Self::StartRollout { .. } => Source::PersonOrReconciler,
             Self::IssueToken { .. }
             | Self::RemoveNode { .. }
@@ -381,6 +387,10 @@ impl Command {
             | Self::SetSecret { .. }
             | Self::RemoveSecret { .. }
             | Self::SettleTask { .. }
+            | Self::OverrideAndStart { .. }
+            | Self::SetFreeze { .. }
+            | Self::SetWebhook { .. }
+            | Self::TestWebhook { .. }
             | Self::Pause { .. }
             | Self::Resume { .. }
             | Self::Promote { .. }

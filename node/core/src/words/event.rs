@@ -4,6 +4,7 @@ use super::failure::failure;
 use super::names::{Names, whole_seconds};
 use super::rollout::{halt_reason, left_out};
 use crate::driver::RollbackStrategy;
+use crate::state::alert::Alert;
 use crate::state::app::Order;
 use crate::state::command::TurnLoss;
 use crate::state::event::{Answer, Ending, Event, EventDetail};
@@ -41,6 +42,13 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         }
         EventDetail::ConsoleRight { name, console: true } => format!("operator {name} gained console access"),
         EventDetail::ConsoleRight { name, console: false } => format!("operator {name} lost console access"),
+        EventDetail::Freeze { reason: Some(reason) } => format!("app {app} frozen: {reason}"),
+        EventDetail::Freeze { reason: None } => format!("app {app} unfrozen"),
+        EventDetail::Overridden { reason } => format!("freeze and deploy window overridden: {reason}"),
+        EventDetail::Alert(raised) => alert(raised, names),
+        EventDetail::WebhookSet { name } => format!("webhook {name} set"),
+        EventDetail::WebhookRemoved { name } => format!("webhook {name} removed"),
+        EventDetail::WebhookTested { name } => format!("test of webhook {name}"),
         EventDetail::AppCreated => format!("app {app} created"),
         EventDetail::SpecChanged => format!("spec of app {app} changed"),
         EventDetail::RemovalOrdered => format!("app {app}: removal requested"),
@@ -109,6 +117,21 @@ pub fn task_end(end: &TaskEnd) -> String {
         TaskEnd::Unknown => "interrupted; the result is unknown".to_owned(),
         TaskEnd::NodeRemoved => "its node left the cluster and may still be running it".to_owned(),
         TaskEnd::ToRepeat => "marked to run again".to_owned(),
+    }
+}
+
+fn alert(alert: &Alert, names: &dyn Names) -> String {
+    match alert {
+        Alert::InstanceDown { app, node } => format!("app {app} is down or unhealthy on {}", names.of(*node)),
+        Alert::CrashLoop { app, node } => format!("app {app} keeps failing on {}", names.of(*node)),
+        Alert::HostLost { node } => format!("node {} is unreachable", names.of(*node)),
+        Alert::DiskLow { node } => format!("node {} is low on disk space", names.of(*node)),
+        Alert::NodeCertificate { node } => {
+            format!("the certificate of node {} was not renewed, and expires within a week", names.of(*node))
+        }
+        Alert::OperatorCertificate { name } => {
+            format!("the certificate of operator {name} expires within 30 days")
+        }
     }
 }
 

@@ -25,6 +25,12 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
             "join token {token} cannot be used: {}; hint: create a new token with `relupctl cluster token`",
             reason.words(bad_token)
         ),
+        Rejection::Frozen { app, reason } => format!(
+            "app {app} is frozen: {reason}; hint: run `relupctl app unfreeze {app}`, or pass --override with a reason"
+        ),
+        Rejection::NoSuchWebhook(name) => {
+            format!("webhook {name:?} not found; hint: see `relupctl notify list`")
+        }
         Rejection::OperatorExists(name) => {
             format!("operator {name:?} already exists; hint: run `relupctl operator revoke {name}` first")
         }

@@ -9,6 +9,7 @@ mod bad_input;
 mod bookkeeping;
 mod derived;
 mod drains;
+mod freezes;
 mod identities;
 mod limits;
 mod placement;

@@ -115,6 +115,12 @@ impl SealingSecret {
         Self(crypto_box::SecretKey::from(bytes))
     }
 
+    /// Seals webhooks' URLs. Every voter can derive it, so a new voter needs nothing but the CA's key.
+    #[must_use]
+    pub fn for_webhooks(root: &CaKey) -> Self {
+        Self::from_bytes(blake3::derive_key("relupd 2026-12 sealing key of webhooks", root.pkcs8()))
+    }
+
     /// Write it only to files with mode 0600.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; 32] {

@@ -92,7 +92,7 @@ impl v1::app_service_server::AppService for AppApi {
         request: Request<v1::ApplyAppRequest>,
     ) -> Result<Response<v1::ApplyAppResponse>, Status> {
         let actor = self.0.admit(&request, Role::Operator)?;
-        let spec = spec::parse(&request.into_inner().spec).map_err(|errors| invalid(errors.to_string()))?;
+        let spec = resolve::spec(&request.into_inner().spec)?;
         let name = spec.name.clone();
         let mut state = self.0.local_state()?;
         if state.format.has(Change::Revisions) {
@@ -228,6 +228,31 @@ impl v1::app_service_server::AppService for AppApi {
             .await?;
         let secret = Some(self.secret(&app, &name)?);
         Ok(Response::new(v1::SetSecretResponse { secret, unchanged: false }))
+    }
+
+    async fn set_freeze(
+        &self,
+        request: Request<v1::SetFreezeRequest>,
+    ) -> Result<Response<v1::SetFreezeResponse>, Status> {
+        let actor = self.0.admit(&request, Role::Operator)?;
+        let v1::SetFreezeRequest { app: name, reason } = request.into_inner();
+        self.0
+            .propose(
+                actor,
+                Command::SetFreeze { app: resolve::parse(&name)?, reason: resolve::reason(&reason)? },
+            )
+            .await?;
+        let state = self.0.local_state()?;
+        let app = view::node::app(&state, &self.0.observed(), resolve::app(&state, &name)?);
+        Ok(Response::new(v1::SetFreezeResponse { app: Some(app) }))
+    }
+
+    async fn list_samples(
+        &self,
+        request: Request<v1::ListSamplesRequest>,
+    ) -> Result<Response<v1::ListSamplesResponse>, Status> {
+        self.0.admit(&request, Role::Viewer)?;
+        inquiries::list_samples(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_secrets(

@@ -300,6 +300,20 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
         }))
     }
 
+    async fn get_caller(
+        &self,
+        request: Request<v1::GetCallerRequest>,
+    ) -> Result<Response<v1::GetCallerResponse>, Status> {
+        let (actor, state) = (self.0.admit(&request, Role::Viewer)?, self.0.local_state()?);
+        let role = match &actor {
+            Actor::Operator(name) => {
+                state.authority.operators.get(name).map_or(0, |own| view::cluster::operator(own).role)
+            }
+            _ => v1::Role::Admin.into(),
+        };
+        Ok(Response::new(v1::GetCallerResponse { name: view::cluster::actor(&state, &actor), role }))
+    }
+
     async fn list_operators(
         &self,
         request: Request<v1::ListOperatorsRequest>,

@@ -4,7 +4,7 @@ use crate::api::context::{Answers, ApiContext, Follower, peer};
 use crate::api::error::invalid;
 use crate::api::{resolve, view};
 use jiff::Timestamp;
-use relupd_core::ids::{AppName, NodeId};
+use relupd_core::ids::{AppName, NodeId, RolloutId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::event::Event;
 use relupd_core::state::node::Role;
@@ -19,6 +19,7 @@ struct Filter {
     app: Option<AppName>,
     node: Option<NodeId>,
     since: Option<Timestamp>,
+    rollout: Option<RolloutId>,
 }
 
 impl Filter {
@@ -28,12 +29,14 @@ impl Filter {
         let node = (!request.node.is_empty()).then(|| resolve::node(state, &request.node)).transpose()?;
         let since = request.since.map(|since| Timestamp::new(since.seconds, since.nanos)).transpose();
         let since = since.map_err(|error| invalid(error.to_string()))?;
-        Ok(Self { app, node: node.map(|node| node.id), since })
+        let rollout = (!request.rollout.is_empty()).then(|| resolve::parse(&request.rollout)).transpose()?;
+        Ok(Self { app, node: node.map(|node| node.id), since, rollout })
     }
 
     fn has(&self, event: &Event) -> bool {
         self.app.as_ref().is_none_or(|app| event.app.as_ref() == Some(app))
             && self.node.is_none_or(|node| event.node == Some(node))
+            && self.rollout.is_none_or(|rollout| event.rollout == Some(rollout))
             && self.since.is_none_or(|since| event.at >= since)
     }
 }

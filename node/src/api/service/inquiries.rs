@@ -182,6 +182,53 @@ pub(super) async fn list_errors(
     Ok(v1::ListErrorsResponse { errors: view::gates::merged(errors), unanswered })
 }
 
+pub(super) async fn list_samples(
+    context: &ApiContext,
+    request: v1::ListSamplesRequest,
+) -> Result<v1::ListSamplesResponse, Status> {
+    let state = context.local_state()?;
+    let app = resolve::app(&state, &request.app)?;
+    let nodes = request.nodes.iter().filter_map(|node| resolve::node(&state, node).ok()).map(|node| node.id);
+    let Replies { answers, unanswered } =
+        ask_nodes(context, Some(app.name()), nodes.collect(), Inquiry::Samples(Nothing {})).await?;
+    let named = |(node, answer): (String, AppAnswer)| {
+        answer.samples.into_iter().map(move |sample| v1::Sample { node_name: node.clone(), ..sample })
+    };
+    Ok(v1::ListSamplesResponse { samples: answers.into_iter().flat_map(named).collect(), unanswered })
+}
+
+/// Only the leader's clock and time zone rules count, so that every node gives the same answer.
+pub(super) async fn expect_open_window(
+    context: &ApiContext,
+    state: &ClusterState,
+    app: &App,
+) -> Result<(), Status> {
+    if app.spec.upgrade.window.is_empty() {
+        return Ok(());
+    }
+    let (member, name) = (context.member()?, app.name());
+    let unknown =
+        |why: &str| unavailable(format!("cannot check the deploy window of {name}: {why}; hint: try again"));
+    let leader = member.cluster.raft_status().leader;
+    let leader = state
+        .present_nodes()
+        .find(|node| Some(node.raft_id) == leader)
+        .ok_or_else(|| unknown("there is no leader"))?;
+    let answer = member.inquiries.ask(leader.id, name, Inquiry::Window(Nothing {})).await;
+    match answer.map_err(|error| unknown(&chain(&error)))?.verdict.as_str() {
+        "" => Ok(()),
+        closed => Err(refused(relupd_core::hint::join(
+            [
+                format!(
+                    "app {name} is outside its deploy window; hint: wait for it, or pass --override with a reason"
+                ),
+                closed.to_owned(),
+            ],
+            ": ",
+        ))),
+    }
+}
+
 pub(super) async fn read_dump(
     context: &ApiContext,
     request: v1::ReadDumpRequest,

@@ -12,6 +12,7 @@ mod release;
 mod rollout;
 mod verdicts;
 mod visit;
+mod webhook;
 
 use super::context::ApiContext;
 use relupd_proto::api::v1;
@@ -28,6 +29,7 @@ use v1::quarantine_service_server::QuarantineServiceServer;
 use v1::release_service_server::ReleaseServiceServer;
 use v1::rollout_service_server::RolloutServiceServer;
 use v1::upgrade_service_server::UpgradeServiceServer;
+use v1::webhook_service_server::WebhookServiceServer;
 
 /// Fits the manifest of a large release: 50,000 files at about 300 bytes each.
 const MAX_MANIFEST_MESSAGE: usize = 16 << 20;
@@ -51,6 +53,7 @@ pub(crate) fn routes(context: &ApiContext) -> Routes {
         .add_service(QuarantineServiceServer::new(quarantine::QuarantineApi(context.clone())))
         .add_service(EventServiceServer::new(event::EventApi(context.clone())))
         .add_service(UpgradeServiceServer::new(node::UpgradeApi(context.clone())))
+        .add_service(WebhookServiceServer::new(webhook::WebhookApi(context.clone())))
         .add_service(AuditServiceServer::new(inquiries::AuditApi(context.clone())))
         .add_service(ConsoleServiceServer::new(console::ConsoleApi(context.clone(), visit::Scope::Cluster)))
 }

@@ -8,7 +8,7 @@ use crate::preflight::{PreflightAnswer, ask_plan, emulator_restarts};
 use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
 use relupd_core::rollout::plan::{self, Draft, Goal};
-use relupd_core::spec::{self, AppSpec, MethodPolicy};
+use relupd_core::spec::{AppSpec, MethodPolicy};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::command::Applied;
@@ -38,7 +38,7 @@ impl PlanApi {
                 format: state.format,
             }));
         }
-        let spec = spec::parse(&request.spec).map_err(|errors| invalid(errors.to_string()))?;
+        let spec = resolve::spec(&request.spec)?;
         let is_forward = matches!(request.goal(), v1::PlanGoal::Unspecified | v1::PlanGoal::Version);
         if spec.name.as_str() != request.app || !is_forward {
             return Err(invalid("a plan with a spec must deploy a version of the app that the spec names"));

@@ -55,7 +55,17 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
             Ok(plan) => plan,
             Err(_) => resolve::newest_plan(&*self.0.fresh_state().await?, &request.get_ref().plan_id)?,
         };
-        let Applied::Rollout(id) = self.0.propose(actor, Command::StartRollout { plan }).await? else {
+        let command = match resolve::reason(&request.get_ref().override_reason)? {
+            Some(reason) => Command::OverrideAndStart { plan, reason },
+            None => {
+                let state = self.0.fresh_state().await?;
+                if let Some(app) = state.restricting_app(plan).filter(|app| app.freeze.is_none()) {
+                    super::inquiries::expect_open_window(&self.0, &state, app).await?;
+                }
+                Command::StartRollout { plan }
+            }
+        };
+        let Applied::Rollout(id) = self.0.propose(actor, command).await? else {
             return Err(internal("the rollout was started, but the cluster did not return its id"));
         };
         Ok(Response::new(v1::StartRolloutResponse { rollout: Some(self.view(id)?) }))

@@ -1,7 +1,7 @@
 //! The cluster's status, with notes on fault tolerance and problems, and its operators and events.
 
 use super::node::{app, node};
-use super::notes::{app_notes, drain_notes};
+use super::notes::{app_notes, drain_notes, freeze_notes, webhook_notes};
 use super::quorum::tolerance;
 use super::release::quarantines;
 use super::rollout::summary;
@@ -123,6 +123,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<String> {
         );
     }
     notes.extend(drain_notes(state));
+    notes.extend(webhook_notes(state).chain(freeze_notes(state)));
     notes.extend(app_notes(state));
     notes.extend(versions(input, state));
     if let Some(next) = state.next_format() {
@@ -182,10 +183,11 @@ pub(crate) fn event(state: &ClusterState, event: &Event) -> v1::Event {
         node_name: optional_node_name(state, event.node),
         rollout: optional(event.rollout.as_ref()),
         text: words::event(event, state),
+        activity: super::activity::of(event).into(),
     }
 }
 
-fn actor(state: &ClusterState, actor: &Actor) -> String {
+pub(crate) fn actor(state: &ClusterState, actor: &Actor) -> String {
     match actor {
         Actor::Operator(name) => name.clone(),
         Actor::Local { node, uid } => format!("uid {uid} on {}", node_name(state, *node)),

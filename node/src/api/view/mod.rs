@@ -1,6 +1,7 @@
 //! Builds API messages from the replicated state, raft and gossip. Has no side effects, and never guesses at a value
 //! that is unknown.
 
+mod activity;
 pub(crate) mod cluster;
 pub(crate) mod gates;
 pub(crate) mod node;

@@ -109,6 +109,11 @@ pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::A
         instances,
         spec: to_toml(&app.spec),
         being_removed: app.removal.is_some(),
+        freeze: app.freeze.as_ref().map(|freeze| v1::Freeze {
+            reason: freeze.reason.clone(),
+            by: relupd_core::words::actor(&freeze.by),
+            since: Some(super::time(freeze.since)),
+        }),
         commit: app.current.as_ref().and_then(|current| state.commit_of(current)).map(super::release::commit),
     }
 }

@@ -32,6 +32,24 @@ pub(super) fn drain_notes(state: &ClusterState) -> Vec<String> {
     drained.map(note).collect()
 }
 
+pub(super) fn webhook_notes(state: &ClusterState) -> impl Iterator<Item = String> {
+    state.webhooks.iter().filter_map(|(name, webhook)| {
+        let (reason, waiting) = (&webhook.failure.as_ref()?.reason, webhook.pending.len());
+        Some(format!("webhook {name} is failing, with {waiting} undelivered: {reason}; hint: to retry now, run `relupctl notify test {name}`"))
+    })
+}
+
+pub(super) fn freeze_notes(state: &ClusterState) -> impl Iterator<Item = String> {
+    state.apps.iter().filter_map(|(name, app)| {
+        let freeze = app.freeze.as_ref()?;
+        let by = relupd_core::words::actor(&freeze.by);
+        Some(format!(
+            "app {name} was frozen by {by}: {}; hint: run `relupctl app unfreeze {name}`",
+            freeze.reason
+        ))
+    })
+}
+
 /// Nodes where the app is running but was not started by relupd. The reason includes the remedy.
 fn without_relupd(state: &ClusterState, app: &App) -> Vec<String> {
     let notes = app.instances.iter().filter_map(|(node, instance)| {

@@ -320,7 +320,7 @@ pub(crate) async fn start(
     channel: &Channel,
     plan_id: &str,
 ) -> Result<Response<v1::StartRolloutResponse>, tonic::Status> {
-    let request = v1::StartRolloutRequest { plan_id: plan_id.to_owned() };
+    let request = v1::StartRolloutRequest { plan_id: plan_id.to_owned(), ..Default::default() };
     RolloutServiceClient::new(channel.clone()).start_rollout(request).await
 }
 

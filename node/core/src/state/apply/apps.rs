@@ -234,6 +234,7 @@ fn new_app(spec: &AppSpec) -> App {
         history: Vec::new(),
         committed: Vec::new(),
         removal: None,
+        freeze: None,
         cluster: None,
         secrets: BTreeMap::new(),
         task: None,

@@ -30,6 +30,12 @@ pub(super) fn event(about: &About<'_>, what: &EventDetail) -> String {
         | EventDetail::Incident(_)
         | EventDetail::Visit(_)
         | EventDetail::ConsoleRight { .. }
+        | EventDetail::Freeze { .. }
+        | EventDetail::Overridden { .. }
+        | EventDetail::Alert(_)
+        | EventDetail::WebhookSet { .. }
+        | EventDetail::WebhookRemoved { .. }
+        | EventDetail::WebhookTested { .. }
         | EventDetail::SecretSet { .. }
         | EventDetail::SecretRemoved { .. }
         | EventDetail::TaskOrdered { .. }

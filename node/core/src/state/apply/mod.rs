@@ -8,6 +8,7 @@ mod cluster;
 mod decisions;
 mod drains;
 mod first;
+mod freezes;
 mod identities;
 mod operators;
 mod placement;
@@ -17,6 +18,7 @@ mod reports;
 mod secrets;
 mod settings;
 mod tasks;
+mod webhooks;
 
 use super::actor::Actor;
 use super::command::{Applied, Command, Entry};
@@ -128,7 +130,16 @@ impl ClusterState {
                 runs_tasks: *runs_tasks,
                 proposal: proposal.clone(),
             }),
-            Command::StartRollout { plan } => self.start_rollout(context, *plan),
+            Command::StartRollout { plan } => {
+                self.refuse_frozen(*plan)?;
+                self.start_rollout(context, *plan)
+            }
+            Command::OverrideAndStart { plan, reason } => self.override_and_start(context, *plan, reason),
+            Command::SetFreeze { app, reason } => self.set_freeze(context, app, reason.as_ref()),
+            Command::SetWebhook { name, settings } => self.set_webhook(context, name, settings.as_ref()),
+            Command::TestWebhook { name } => self.test_webhook(context, name),
+            Command::ReportDelivery { name, delivery } => self.report_delivery(name, delivery),
+            Command::SetAlerts { alerts } => self.set_alerts(context, alerts),
             Command::Pause { rollout } => self.pause(context, *rollout),
             Command::Resume { rollout } => self.resume(context, *rollout),
             Command::Promote { rollout } => self.promote(context, *rollout),
@@ -180,7 +191,9 @@ impl ClusterState {
             what,
         };
         self.next.event += 1;
-        self.events.push_back(Arc::new(event));
+        let event = Arc::new(event);
+        self.queue_for_webhooks(&event);
+        self.events.push_back(event);
         if self.events.len() > EVENTS {
             self.events.pop_front();
         }

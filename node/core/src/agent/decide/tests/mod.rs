@@ -147,6 +147,7 @@ impl Case {
                 history: vec![],
                 committed: vec![],
                 removal: None,
+                freeze: None,
                 cluster: None,
                 secrets: BTreeMap::new(),
                 task: None,

@@ -1,0 +1,114 @@
+//! `relupctl notify`.
+
+use super::hidden::hidden_line;
+use crate::connection::{Session, answer};
+use crate::exit::Exit;
+use crate::output::table;
+use crate::{files, human};
+use clap::Subcommand;
+use relupd_core::state::webhook::Topic;
+use relupd_proto::api::v1;
+use std::io::{self, IsTerminal as _};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Add or replace a webhook; its URL is read from stdin
+    ///
+    /// Prints the secret with which the receiver can verify signatures. Neither that nor the URL is shown again. A
+    /// replaced webhook gets a new secret, and keeps its undelivered events.
+    #[command(
+        after_long_help = "Example:\n  relupctl notify set ops --chat --event rollout-rolled-back,host-lost"
+    )]
+    Set {
+        /// Name of the webhook
+        name: String,
+        /// Send text for a Slack-compatible chat instead of JSON
+        #[arg(long)]
+        chat: bool,
+        /// Leave out the events of other apps [default: all apps]
+        #[arg(long = "app", value_name = "APP,...", value_delimiter = ',')]
+        apps: Vec<String>,
+        /// Send only these events [default: all]
+        #[arg(long = "event", value_name = "EVENT,...", value_delimiter = ',', value_parser = Topic::NAMES.map(|(name, _)| name))]
+        events: Vec<String>,
+    },
+    /// List webhooks and their undelivered events
+    ///
+    /// `relupctl status` also lists those that fail.
+    #[command(after_long_help = "Example:\n  relupctl notify list")]
+    List,
+    /// Send a test event, and wait for the result
+    ///
+    /// The leader sends it like any other event. A webhook that is failing is retried at once.
+    #[command(after_long_help = "Example:\n  relupctl notify test ops")]
+    Test {
+        /// Name of the webhook
+        name: String,
+    },
+    /// Remove a webhook
+    ///
+    /// Its undelivered events are dropped.
+    #[command(after_long_help = "Example:\n  relupctl notify remove ops")]
+    Remove {
+        /// Name of the webhook
+        #[arg(value_name = "NAME")]
+        webhook: String,
+    },
+}
+
+pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<Exit> {
+    let (mut client, format) = (session.webhooks(), session.format);
+    match command {
+        Command::Set { name, chat, apps, events } => {
+            let url = match io::stdin().is_terminal() {
+                true => hidden_line("URL (hidden): ").await?.unwrap_or_default(),
+                false => files::read_stdin()?,
+            };
+            // Only voters can seal the URL.
+            let mut client = session.with_voter().await.map_or(client, |voter| voter.webhooks());
+            let request = v1::SetWebhookRequest { name: name.clone(), url, chat, apps, events };
+            let set = answer(client.set_webhook(request).await)?;
+            format.print(&set, |set| match chat {
+                true => format!("webhook {name} set"),
+                false => format!("webhook {name} set; its signing secret is {}", set.signing_secret),
+            })?;
+            format.hint(&format!("try it with `relupctl notify test {name}`"));
+        }
+        Command::List => {
+            let list = answer(client.list_webhooks(v1::ListWebhooksRequest {}).await)?;
+            format.print(&list.webhooks, |all| list_text(all))?;
+        }
+        Command::Test { name } => {
+            let tested = answer(client.test_webhook(v1::TestWebhookRequest { name: name.clone() }).await)?;
+            format.print(&tested, |_| format!("webhook {name} accepted the test"))?;
+        }
+        Command::Remove { webhook } => {
+            let removed =
+                answer(client.remove_webhook(v1::RemoveWebhookRequest { name: webhook.clone() }).await)?;
+            format.print(&removed, |_| format!("webhook {webhook} removed"))?;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn list_text(webhooks: &[v1::Webhook]) -> String {
+    if webhooks.is_empty() {
+        return "no webhooks yet; add one with `relupctl notify set NAME`".to_owned();
+    }
+    let mut table = table(&["webhook", "format", "apps", "events", "undelivered", "failure"]);
+    let or_all = |names: &[String]| if names.is_empty() { "all".to_owned() } else { names.join(", ") };
+    for v1::Webhook { name, chat, apps, events, pending, failure, retry_at } in webhooks {
+        let retry = retry_at.map(|at| format!("; next attempt {}", human::ago(Some(&at), human::now())));
+        let failure = human::or_dash(failure) + &retry.unwrap_or_default();
+        let format = if *chat { "chat" } else { "JSON" };
+        table.add_row([
+            name.clone(),
+            format.to_owned(),
+            or_all(apps),
+            or_all(events),
+            pending.to_string(),
+            failure,
+        ]);
+    }
+    table.text()
+}

@@ -1,0 +1,188 @@
+//! One app: its instances, history, crashes, logs, peers and audit findings.
+
+use crate::commands::node::running;
+use crate::commands::plan::purpose;
+use crate::commands::web::feed::{Feed, Refresh};
+use crate::commands::web::widgets::{self, Action, Badge, Errors, Message, ROWS};
+use crate::connection::{answer, present};
+use crate::exit::ServerError;
+use crate::human;
+use crate::output::printable;
+use askama::Template;
+use regex::Regex;
+use relupd_proto::api::v1;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+use tokio_stream::StreamExt as _;
+
+pub(super) const LAYOUT: &[&str] = &["app", "history", "errors", "logs", "peers", "audit"];
+
+const REVISIONS: usize = 10;
+const LOG_LINES: usize = 300;
+
+#[derive(Template)]
+#[template(path = "app.html")]
+struct Summary {
+    app: v1::App,
+    instances: Vec<(v1::Instance, Badge)>,
+    rollouts: Vec<v1::RolloutSummary>,
+    pending: Vec<v1::SettingDiff>,
+    secrets: Vec<v1::Secret>,
+    rollback: Option<Action>,
+}
+
+#[derive(Template)]
+#[template(path = "history.html")]
+struct History<'a> {
+    /// Each with its difference from the one before, if their releases differ and the cluster still has both.
+    revisions: Vec<(&'a v1::PastPair, Option<&'a v1::ReleaseDiff>)>,
+}
+
+#[derive(Template)]
+#[template(path = "logs.html")]
+struct Logs<'a> {
+    /// Numbered, with the node's name.
+    lines: &'a VecDeque<(u64, String, String)>,
+    may_read: bool,
+}
+
+#[derive(Template)]
+#[template(path = "peers.html")]
+struct Peers(v1::ListPeersResponse);
+
+#[derive(Template)]
+#[template(path = "audit.html")]
+struct Audit {
+    /// Each finding with the nodes that have it.
+    findings: BTreeMap<(v1::FindingKind, String, String), Vec<String>>,
+    unanswered: Vec<v1::Unanswered>,
+}
+
+pub(super) async fn show(feed: &Feed, name: &str) -> anyhow::Result<()> {
+    let (app, session) = (|| name.to_owned(), &feed.session);
+    let summary =
+        feed.section("app", Refresh::Live, async || Ok(Summary::query(feed, name).await?.render()?));
+    let mut diffs = BTreeMap::new();
+    let history =
+        feed.section("history", Refresh::Seconds(2), async || history(feed, name, &mut diffs).await);
+    let errors = feed.section("errors", Refresh::Seconds(5), async || {
+        let found = answer(
+            session.apps().list_errors(v1::ListErrorsRequest { app: app(), node: String::new() }).await,
+        )?;
+        Ok(Errors { title: "Errors", found }.render()?)
+    });
+    let logs = feed.section("logs", Refresh::Seconds(5), async || logs(feed, name).await);
+    let peers = feed.section("peers", Refresh::Seconds(10), async || {
+        let mut found = answer(session.apps().list_peers(v1::ListPeersRequest { app: app() }).await)?;
+        found.peers.sort_by_key(|peer| peer.misses.is_empty());
+        Ok(Peers(found).render()?)
+    });
+    let audit = feed.section("audit", Refresh::Seconds(120), async || {
+        let v1::AuditResponse { hosts, unanswered } =
+            answer(session.audits().audit(v1::AuditRequest { app: app() }).await)?;
+        let mut findings: BTreeMap<_, Vec<String>> = BTreeMap::new();
+        for host in hosts {
+            for finding in host.findings {
+                findings
+                    .entry((finding.kind(), finding.text, finding.remedy))
+                    .or_default()
+                    .push(host.node_name.clone());
+            }
+        }
+        Ok(Audit { findings, unanswered }.render()?)
+    });
+    let events = feed.follow_events(v1::ListEventsRequest { last: 1, ..Default::default() });
+    tokio::try_join!(summary, history, errors, logs, peers, audit, events).map(drop)
+}
+
+impl Summary {
+    async fn query(feed: &Feed, name: &str) -> anyhow::Result<Self> {
+        let (session, own) = (&feed.session, || name.to_owned());
+        let (found, rollouts, diff, secrets) = tokio::join!(
+            async { session.apps().get_app(v1::GetAppRequest { name: own() }).await },
+            async { session.rollouts().list_rollouts(v1::ListRolloutsRequest { app: own() }).await },
+            async { session.apps().diff_app(v1::DiffAppRequest { name: own() }).await },
+            async { session.apps().list_secrets(v1::ListSecretsRequest { app: own() }).await },
+        );
+        let v1::GetAppResponse { app, history } = answer(found)?;
+        let app = present(app)?;
+        let mut instances: Vec<_> =
+            app.instances.iter().map(|one| (one.clone(), Badge::of_instance(one, &app))).collect();
+        instances.sort_by_cached_key(|(one, badge)| (badge.tone, one.node_name.len(), one.node_name.clone()));
+        let earlier = history.iter().skip(1).find(|revision| revision.unusable.is_empty());
+        let rollback = earlier.filter(|_| feed.may(v1::Role::Operator) && app.rollout.is_empty()).map(|to| {
+            let question = format!("Roll {name} back to {} with settings {}?", to.version, to.settings);
+            let mut action = Action::new("Roll back", "rollback", name, question);
+            action.seen = format!("{} {}", to.version, to.settings);
+            action
+        });
+        Ok(Self {
+            rollouts: answer(rollouts)?.rollouts.into_iter().take(5).collect(),
+            // An app that was never deployed has nothing to compare.
+            pending: answer(diff).map(|diff| diff.changes).unwrap_or_default(),
+            secrets: answer(secrets)?.secrets,
+            app,
+            instances,
+            rollback,
+        })
+    }
+}
+
+/// Comparing releases is expensive, so `diffs` keeps the results, and each call adds only one.
+async fn history(
+    feed: &Feed,
+    name: &str,
+    diffs: &mut BTreeMap<[String; 2], Option<v1::ReleaseDiff>>,
+) -> anyhow::Result<String> {
+    let v1::GetAppResponse { app, history } =
+        answer(feed.session.apps().get_app(v1::GetAppRequest { name: name.to_owned() }).await)?;
+    let versions = |index: usize| {
+        Some([history.get(index + 1)?.version.clone(), history[index].version.clone()])
+            .filter(|[from, to]| from != to)
+    };
+    let shown = 0..history.len().min(REVISIONS);
+    if let Some([from, to]) = shown.clone().filter_map(versions).find(|pair| !diffs.contains_key(pair)) {
+        let request =
+            v1::DiffReleasesRequest { name: present(app)?.release, from: from.clone(), to: to.clone() };
+        diffs.insert(
+            [from, to],
+            answer(feed.session.releases().diff_releases(request).await).ok().and_then(|found| found.diff),
+        );
+    }
+    let revisions =
+        shown.map(|index| (&history[index], versions(index).and_then(|pair| diffs.get(&pair)?.as_ref())));
+    Ok(History { revisions: revisions.collect() }.render()?)
+}
+
+/// Updates its section itself, for as long as the stream lasts.
+async fn logs(feed: &Feed, name: &str) -> anyhow::Result<String> {
+    let (mut lines, mut number, may_read) = (VecDeque::new(), 0, feed.may(v1::Role::Operator));
+    if may_read {
+        feed.show("logs", &Logs { lines: &lines, may_read }.render()?).await;
+        let colours = Regex::new(r"\x1b\[[0-9;]*m")?;
+        let request =
+            v1::FollowLogsRequest { app: name.to_owned(), node: String::new(), lines: 30, follow: true };
+        let stream = answer(feed.session.apps().follow_logs(request).await)?;
+        let mut batches = std::pin::pin!(stream.chunks_timeout(256, Duration::from_millis(200)));
+        while let Some(batch) = batches.next().await {
+            for part in batch {
+                let v1::FollowLogsResponse { node_name, text, trouble, notice } =
+                    part.map_err(ServerError::from)?;
+                for line in
+                    notice.lines().chain(text.lines()).chain(trouble.lines()).filter(|line| !line.is_empty())
+                {
+                    number += 1;
+                    let line = printable(
+                        &colours
+                            .replace_all(&line[..line.floor_char_boundary(2000)], "")
+                            .replace('\t', "    "),
+                    );
+                    lines.push_back((number, node_name.clone(), line));
+                }
+                lines.drain(..lines.len().saturating_sub(LOG_LINES));
+            }
+            feed.show("logs", &Logs { lines: &lines, may_read }.render()?).await;
+        }
+    }
+    Ok(Logs { lines: &lines, may_read }.render()?)
+}

@@ -1,0 +1,177 @@
+//! The small parts that all pages share.
+
+use crate::commands::node::running;
+use crate::human;
+use askama::Template;
+use relupd_core::hint;
+use relupd_proto::api::v1;
+use std::collections::BTreeMap;
+
+/// A list shows this many rows, and folds the rest away.
+pub(super) const ROWS: usize = 16;
+
+/// A CSS class. Worse ones sort first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tone {
+    Bad,
+    Warn,
+    Busy,
+    Muted,
+    Good,
+}
+
+impl Tone {
+    pub(super) const fn class(self) -> &'static str {
+        match self {
+            Self::Bad => "bad",
+            Self::Warn => "warn",
+            Self::Busy => "busy",
+            Self::Muted => "muted",
+            Self::Good => "good",
+        }
+    }
+}
+
+#[derive(Clone, Template)]
+#[template(ext = "html", source = r#"<span class="badge {{ tone.class() }}">{{ text }}</span>"#)]
+pub(super) struct Badge {
+    pub(super) tone: Tone,
+    pub(super) text: String,
+}
+
+impl Badge {
+    pub(super) fn new(tone: Tone, text: impl Into<String>) -> Self {
+        Self { tone, text: text.into() }
+    }
+
+    pub(super) fn of_rollout(rollout: &v1::RolloutSummary) -> Self {
+        match rollout.phase() {
+            v1::Phase::Completed => Self::new(Tone::Good, "completed"),
+            v1::Phase::Reverted => Self::new(Tone::Warn, "rolled back"),
+            v1::Phase::Reverting => Self::new(Tone::Warn, "rolling back"),
+            v1::Phase::NeedsOperator => Self::new(Tone::Bad, "needs an operator"),
+            phase @ (v1::Phase::Refused | v1::Phase::Halted) => Self::new(Tone::Warn, human::label(phase)),
+            v1::Phase::Held => Self::new(Tone::Bad, "held"),
+            _ if !rollout.paused_by.is_empty() => Self::new(Tone::Warn, "paused"),
+            phase => Self::new(Tone::Busy, human::label(phase)),
+        }
+    }
+
+    pub(super) fn of_instance(instance: &v1::Instance, app: &v1::App) -> Self {
+        match (instance.run_state(), instance.health()) {
+            (v1::RunState::Down, _) if instance.drained => Self::new(Tone::Muted, "drained"),
+            (v1::RunState::Down, _) if !app.running => Self::new(Tone::Muted, "stopped"),
+            (v1::RunState::Down, _) if instance.settled.is_empty() => Self::new(Tone::Muted, "not installed"),
+            (v1::RunState::Down, _) => Self::new(Tone::Bad, "down"),
+            (_, v1::Health::Failed) => Self::new(Tone::Bad, "unhealthy"),
+            (v1::RunState::Up, v1::Health::Healthy) => Self::new(Tone::Good, "healthy"),
+            _ => Self::new(Tone::Warn, "unknown"),
+        }
+    }
+
+    pub(super) fn of_app(app: &v1::App) -> Self {
+        let tones: Vec<Tone> =
+            app.instances.iter().map(|instance| Self::of_instance(instance, app).tone).collect();
+        let healthy = tones.iter().filter(|tone| **tone == Tone::Good).count();
+        match tones.iter().min() {
+            _ if !app.running => Self::new(Tone::Muted, "stopped"),
+            None => Self::new(Tone::Muted, "no instances"),
+            Some(worst) => Self::new(*worst, format!("{healthy} of {} healthy", tones.len())),
+        }
+    }
+}
+
+/// A button. The page asks `question` before it acts.
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<button type="button" data-action="{{ action }}/{{ target }}" data-question="{{ question }}" data-seen="{{ seen }}">{{ label }}</button>"#
+)]
+pub(super) struct Action {
+    label: &'static str,
+    action: &'static str,
+    target: String,
+    question: String,
+    pub(super) seen: String,
+}
+
+impl Action {
+    pub(super) fn new(label: &'static str, action: &'static str, target: &str, question: String) -> Self {
+        Self { label, action, target: target.to_owned(), question, seen: String::new() }
+    }
+}
+
+/// A daemon's message, with its remedy on a line of its own.
+#[derive(Template)]
+#[template(path = "message.html")]
+pub(super) struct Message {
+    text: String,
+    /// Every second part is a command.
+    hint: Vec<String>,
+}
+
+impl Message {
+    pub(super) fn new(message: &str) -> Self {
+        let lines = hint::on_own_lines(&crate::suggestions::on_this_cluster(message), "");
+        let (text, hint) = lines.split_once("\nhint: ").unwrap_or((&lines, ""));
+        Self { text: text.to_owned(), hint: hint.split_terminator('`').map(str::to_owned).collect() }
+    }
+}
+
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<p class="notice warn">Cannot show the {{ subject }}: {{ Message::new(text)|safe }}</p>"#
+)]
+pub(super) struct Problem<'a> {
+    pub(super) subject: &'a str,
+    pub(super) text: String,
+}
+
+#[derive(Template)]
+#[template(path = "events.html")]
+pub(super) struct Events<'a> {
+    /// Newest first.
+    pub(super) events: Vec<&'a v1::Event>,
+}
+
+/// The crashes of an app, or only those that a version introduced.
+#[derive(Template)]
+#[template(path = "errors.html")]
+pub(super) struct Errors<'a> {
+    pub(super) title: &'a str,
+    pub(super) found: v1::ListErrorsResponse,
+}
+
+pub(super) fn ago(at: &Option<prost_types::Timestamp>) -> String {
+    human::ago(at.as_ref(), human::now())
+}
+
+pub(super) fn clock(at: &Option<prost_types::Timestamp>) -> String {
+    human::clock_time(at.as_ref()).rsplit(' ').next().unwrap_or_default().to_owned()
+}
+
+pub(super) fn commit(commit: &Option<v1::Commit>) -> String {
+    commit.as_ref().map(human::commit).unwrap_or_default()
+}
+
+/// A few names, and the number of the others.
+pub(super) fn few(names: &[String]) -> String {
+    match names.split_at_checked(5) {
+        Some((first, others)) if others.len() > 1 => {
+            format!("{} and {} more", first.join(", "), others.len())
+        }
+        _ => names.join(", "),
+    }
+}
+
+/// The names of the nodes, by the version and the settings that they run.
+pub(super) fn by_revision(app: &v1::App) -> BTreeMap<(String, String), Vec<String>> {
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for instance in &app.instances {
+        let settings =
+            if instance.run_state() == v1::RunState::Up { instance.settings.clone() } else { String::new() };
+        groups.entry((running(instance), settings)).or_default().push(instance.node_name.clone());
+    }
+    groups
+}

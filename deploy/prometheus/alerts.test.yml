@@ -1,0 +1,77 @@
+# Run with `promtool test rules`.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - name: an election is no alert, but a lost quorum is
+    interval: 1m
+    input_series:
+      - { series: 'up{job="relupd",instance="a"}', values: 1x30 }
+      - { series: 'relupd_raft_is_leader{job="relupd",instance="a"}', values: 1 0 1 1 0x20 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing"}) or vector(0)
+        eval_time: 1m
+        exp_samples: [{ labels: "{}", value: 0 }]
+      - expr: count(ALERTS{alertstate="firing"}) or vector(0)
+        eval_time: 3m
+        exp_samples: [{ labels: "{}", value: 0 }]
+      - expr: count(ALERTS{alertname="RelupdQuorumLost",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{ labels: "{}", value: 1 }]
+  - name: a cluster whose daemons are all down has no quorum
+    interval: 1m
+    input_series:
+      - { series: 'up{job="relupd",instance="a"}', values: 1x30 }
+      - { series: 'relupd_raft_is_leader{job="relupd",instance="a"}', values: 1x30 }
+      - { series: 'up{job="relupd-staging",instance="b"}', values: 0x30 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing"}) or vector(0)
+        eval_time: 2m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - expr: count(ALERTS{alertname="RelupdQuorumLost",alertstate="firing",job="relupd-staging"})
+        eval_time: 2m
+        exp_samples: [{ labels: "{}", value: 1 }]
+  - name: a misnamed job is noticed
+    interval: 1m
+    input_series:
+      - { series: 'up{job="other"}', values: 1x30 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="RelupdNotScraped",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{ labels: "{}", value: 1 }]
+  - name: each problem fires one alert
+    interval: 1m
+    input_series:
+      - { series: 'up{job="relupd",instance="a"}', values: 1x30 }
+      - { series: 'relupd_raft_is_leader{job="relupd",instance="a"}', values: 1x30 }
+      - { series: 'relupd_nodes{job="relupd",instance="a"}', values: 3x30 }
+      - { series: 'relupd_gossip_live_nodes{job="relupd",instance="a"}', values: 3 3 2x28 }
+      - { series: 'relupd_app_instances{job="relupd",instance="a",app="a",health="failed"}', values: 0 0 1x28 }
+      - { series: 'relupd_app_last_rollout{job="relupd",instance="a",app="a",phase="held"}', values: _ _ 1x28 }
+      - { series: 'relupd_app_last_rollout{job="relupd",instance="a",app="b",phase="reverted"}', values: _ _ 1x28 }
+      - { series: 'relupd_certificate_expiry_timestamp_seconds{job="relupd",instance="a"}', values: 0 2592000 86400x28 }
+      - { series: 'relupd_webhook_failing{job="relupd",instance="a",webhook="ops"}', values: 0 0 1x28 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing"}) or vector(0)
+        eval_time: 1m
+        exp_samples: [{ labels: "{}", value: 0 }]
+      - expr: count(ALERTS{alertstate="firing"}) or vector(0)
+        eval_time: 20m
+        exp_samples: [{ labels: "{}", value: 6 }]
+      - expr: count(ALERTS{alertname="RelupdNodeDown",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - expr: count(ALERTS{alertname="RelupdInstanceUnhealthy",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - expr: count(ALERTS{alertname="RelupdRolloutNeedsOperator",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - expr: count(ALERTS{alertname="RelupdRolledBack",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - expr: count(ALERTS{alertname="RelupdCertificateExpiring",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - expr: count(ALERTS{alertname="RelupdWebhookFailing",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: "{}", value: 1 }]

@@ -1,0 +1,51 @@
+# Alert rules for relupd. They expect a scrape job whose name starts with "relupd" for each cluster.
+groups:
+  - name: relupd
+    rules:
+      # A cluster without a quorum cannot send a webhook.
+      - alert: RelupdQuorumLost
+        expr: max by (job) (up{job=~"relupd.*"}) unless max by (job) (relupd_raft_is_leader) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }} has no leader, so it cannot deploy or roll back. Run relupctl status on a host."
+      - alert: RelupdNotScraped
+        expr: absent(up{job=~"relupd.*"})
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: No scrape job is named relupd, so no other relupd alert can fire.
+      - alert: RelupdNodeDown
+        expr: max by (job) (relupd_nodes) > max by (job) (relupd_gossip_live_nodes)
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A node of {{ $labels.job }} is unreachable and not drained."
+      - alert: RelupdInstanceUnhealthy
+        expr: max by (job, app) (relupd_app_instances{health="failed"}) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "An instance of {{ $labels.app }} is unhealthy."
+      - alert: RelupdRolloutNeedsOperator
+        expr: max by (job, app) (relupd_app_last_rollout{phase=~"needs-operator|held"}) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The last rollout of {{ $labels.app }} needs an operator. Run relupctl rollout show."
+      - alert: RelupdRolledBack
+        expr: max by (job, app) (relupd_app_last_rollout{phase="reverted"}) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "The last rollout of {{ $labels.app }} was rolled back."
+      - alert: RelupdCertificateExpiring
+        expr: (relupd_certificate_expiry_timestamp_seconds > 0) - time() < 7 * 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} was not renewed, and expires within a week."
+      - alert: RelupdWebhookFailing
+        expr: max by (job, webhook) (relupd_webhook_failing) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Deliveries to webhook {{ $labels.webhook }} fail. Run relupctl notify list."

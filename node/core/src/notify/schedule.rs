@@ -1,0 +1,72 @@
+//! When a webhook's next message or attempt is due.
+
+use crate::state::webhook::{DeliveryFailure, Topic, Webhook};
+use jiff::fmt::rfc2822::DateTimeParser;
+use jiff::{SignedDuration, Timestamp};
+
+/// Events that follow each other this closely share a message, which waits at most `LONGEST_GROUPING` for more.
+const QUIET: SignedDuration = SignedDuration::from_secs(3);
+const LONGEST_GROUPING: SignedDuration = SignedDuration::from_secs(30);
+
+const LONGEST_BACKOFF: SignedDuration = SignedDuration::from_mins(10);
+
+/// A receiver's mistake must not silence a webhook for longer.
+const LONGEST_RETRY_AFTER: SignedDuration = SignedDuration::from_hours(24);
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Due {
+    Nothing,
+    NewMessage,
+    Attempt,
+}
+
+#[must_use]
+pub fn due(webhook: &Webhook, now: Timestamp) -> Due {
+    if webhook.message.is_some() {
+        let waits = webhook.failure.as_ref().is_some_and(|failure| now < failure.retry_at);
+        return if waits { Due::Nothing } else { Due::Attempt };
+    }
+    let Some((first, last)) = webhook.pending.front().zip(webhook.pending.back()) else {
+        return Due::Nothing;
+    };
+    // The events' times are from other clocks, which may be ahead.
+    let is_complete = now.duration_since(last.at).abs() >= QUIET
+        || now.duration_since(first.at).abs() >= LONGEST_GROUPING
+        || Topic::of(last) == Some(Topic::Test);
+    if is_complete { Due::NewMessage } else { Due::Nothing }
+}
+
+/// `retry_after` is the response's header: seconds, or a date.
+#[must_use]
+pub fn failure(
+    earlier: Option<&DeliveryFailure>,
+    reason: String,
+    retry_after: Option<&str>,
+    now: Timestamp,
+) -> DeliveryFailure {
+    let attempts = earlier.map_or(1, |failure| failure.attempts.saturating_add(1));
+    let backoff = SignedDuration::from_secs(1 << attempts.min(16)).min(LONGEST_BACKOFF);
+    let asked = retry_after.map(str::trim).and_then(|text| {
+        let date = || Some(DateTimeParser::new().parse_timestamp(text).ok()?.duration_since(now));
+        text.parse().ok().map(SignedDuration::from_secs).or_else(date)
+    });
+    let wait = backoff.max(asked.unwrap_or_default().min(LONGEST_RETRY_AFTER));
+    DeliveryFailure { reason, attempts, retry_at: now.saturating_add(wait).unwrap_or(now) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_doubles_and_the_receiver_can_extend_it() {
+        let wait = |attempts, header| {
+            let earlier =
+                DeliveryFailure { reason: String::new(), attempts, retry_at: Timestamp::UNIX_EPOCH };
+            failure(Some(&earlier), String::new(), header, Timestamp::UNIX_EPOCH).retry_at.as_second()
+        };
+        assert_eq!([0, 1, 5, u32::MAX].map(|attempts| wait(attempts, None)), [2, 4, 64, 600]);
+        let headers = ["90", "Thu, 01 Jan 1970 00:05:00 GMT", "0", "-5", "soon", "9223372036854775807"];
+        assert_eq!(headers.map(|header| wait(0, Some(header))), [90, 300, 2, 2, 2, 86_400]);
+    }
+}

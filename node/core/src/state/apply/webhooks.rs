@@ -1,0 +1,102 @@
+//! Applies changes to webhooks, their queues, and the alerts.
+
+use super::about::About;
+use super::{Context, DONE};
+use crate::state::alert::Alert;
+use crate::state::event::{Event, EventDetail};
+use crate::state::rejection::Rejection;
+use crate::state::webhook::{Delivery, MAX_PENDING, Message, Topic, Webhook, WebhookSettings};
+use crate::state::{ClusterState, Outcome};
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+impl ClusterState {
+    /// A replaced webhook keeps its queue, so correcting its URL loses nothing.
+    pub(super) fn set_webhook(
+        &mut self,
+        context: Context<'_>,
+        name: &str,
+        settings: Option<&WebhookSettings>,
+    ) -> Outcome {
+        let (old, name) = (self.webhooks.remove(name).map(Arc::unwrap_or_clone), name.to_owned());
+        let event = match (settings.cloned(), old) {
+            (None, None) => return Err(Rejection::NoSuchWebhook(name)),
+            (None, Some(_)) => EventDetail::WebhookRemoved { name },
+            (Some(settings), old) => {
+                let (pending, dropped, message) =
+                    old.map_or((VecDeque::new(), 0, None), |old| (old.pending, old.dropped, old.message));
+                self.webhooks.insert(
+                    name.clone(),
+                    Arc::new(Webhook { settings, pending, dropped, message, failure: None }),
+                );
+                EventDetail::WebhookSet { name }
+            }
+        };
+        if self.webhooks.is_empty() {
+            self.alerts = Arc::default();
+        }
+        self.add_event(context, About::CLUSTER, event);
+        DONE
+    }
+
+    pub(super) fn test_webhook(&mut self, context: Context<'_>, name: &str) -> Outcome {
+        self.webhook_mut(name)?.failure = None;
+        self.add_event(context, About::CLUSTER, EventDetail::WebhookTested { name: name.to_owned() });
+        DONE
+    }
+
+    /// Ignores a report about another message than the current one, as a former leader may send.
+    pub(super) fn report_delivery(&mut self, name: &str, delivery: &Delivery) -> Outcome {
+        let webhook = self.webhook_mut(name)?;
+        match (delivery, webhook.message.map(|message| message.through)) {
+            (Delivery::Begun, None) => {
+                let last = webhook.pending.back().map(|event| event.number);
+                webhook.message =
+                    last.map(|through| Message { through, dropped: std::mem::take(&mut webhook.dropped) });
+            }
+            (Delivery::Accepted { through }, Some(current)) if *through == current => {
+                webhook.pending.retain(|event| event.number > current);
+                (webhook.message, webhook.failure) = (None, None);
+            }
+            (Delivery::Failed { through, failure }, Some(current)) if *through == current => {
+                webhook.failure = Some(failure.clone());
+            }
+            _ => {}
+        }
+        DONE
+    }
+
+    pub(super) fn set_alerts(&mut self, context: Context<'_>, alerts: &BTreeSet<Alert>) -> Outcome {
+        if !self.webhooks.is_empty() {
+            let earlier = std::mem::replace(&mut self.alerts, Arc::new(alerts.clone()));
+            for alert in alerts.difference(&earlier) {
+                let (app, node) = alert.subject();
+                self.add_event(
+                    context,
+                    About { app, node, rollout: None },
+                    EventDetail::Alert(alert.clone()),
+                );
+            }
+        }
+        DONE
+    }
+
+    pub(super) fn queue_for_webhooks(&mut self, event: &Arc<Event>) {
+        for (_, webhook) in self.webhooks.iter_mut().filter(|(name, webhook)| webhook.wants(name, event)) {
+            let webhook = Arc::make_mut(webhook);
+            // A test must go out even then, or its caller would take it for delivered.
+            if webhook.pending.len() < MAX_PENDING || Topic::of(event) == Some(Topic::Test) {
+                webhook.pending.push_back(Arc::clone(event));
+            } else {
+                webhook.dropped += 1;
+            }
+        }
+    }
+
+    fn webhook_mut(&mut self, name: &str) -> Result<&mut Webhook, Rejection> {
+        self.webhooks
+            .get_mut(name)
+            .map(Arc::make_mut)
+            .ok_or_else(|| Rejection::NoSuchWebhook(name.to_owned()))
+    }
+}

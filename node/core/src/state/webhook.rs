@@ -1,0 +1,75 @@
+//! Webhooks and their undelivered events. Both are replicated, so that a new leader continues where the last one
+//! stopped. Since format 12.
+
+use super::alert::Alert;
+pub use super::delivery::{Delivery, DeliveryFailure, Topic, WebhookSettings};
+use super::event::{Ending, Event, EventDetail};
+use crate::format::FactOrText;
+use serde::{Deserialize, Serialize};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// Bounds the state while a receiver is down. Later events are only counted.
+pub const MAX_PENDING: usize = 500;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Webhook {
+    pub settings: WebhookSettings,
+    /// Oldest first.
+    pub pending: VecDeque<Arc<Event>>,
+    /// The number of events that found the queue full, and are not part of a message yet.
+    pub dropped: u64,
+    /// Fixed before the first attempt, so that every attempt has the same ID and events.
+    pub message: Option<Message>,
+    pub failure: Option<DeliveryFailure>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Message {
+    /// The number of its last event. It has all pending events up to that one.
+    pub through: u64,
+    pub dropped: u64,
+}
+
+impl Topic {
+    /// `None` for an event that is never sent.
+    #[must_use]
+    pub const fn of(event: &Event) -> Option<Self> {
+        let FactOrText::Fact(what) = &event.what else { return None };
+        Some(match what {
+            EventDetail::RolloutStarted { .. } => Self::RolloutStarted,
+            EventDetail::Ended { outcome: Ending::Completed } => Self::RolloutCompleted,
+            EventDetail::Ended { outcome: Ending::Reverted } => Self::RolloutRolledBack,
+            EventDetail::Ended { outcome: Ending::Refused } => Self::RolloutRefused,
+            EventDetail::Ended { outcome: Ending::Held | Ending::NeedsOperator } => {
+                Self::RolloutNeedsOperator
+            }
+            EventDetail::Alert(Alert::InstanceDown { .. }) => Self::InstanceDown,
+            EventDetail::Alert(Alert::CrashLoop { .. }) => Self::CrashLoop,
+            EventDetail::Alert(Alert::HostLost { .. }) => Self::HostLost,
+            EventDetail::Alert(Alert::DiskLow { .. }) => Self::DiskLow,
+            EventDetail::Alert(Alert::NodeCertificate { .. } | Alert::OperatorCertificate { .. }) => {
+                Self::CertificateExpiring
+            }
+            EventDetail::WebhookTested { .. } => Self::Test,
+            _ => return None,
+        })
+    }
+}
+
+impl Webhook {
+    pub(super) fn wants(&self, name: &str, event: &Event) -> bool {
+        if let FactOrText::Fact(EventDetail::WebhookTested { name: tested }) = &event.what {
+            return tested == name;
+        }
+        let WebhookSettings { apps, topics, .. } = &self.settings;
+        Topic::of(event).is_some_and(|topic| topics.is_empty() || topics.contains(&topic))
+            && event.app.as_ref().is_none_or(|app| apps.is_empty() || apps.contains(app))
+    }
+
+    /// The events of the message that is being delivered.
+    pub fn sending(&self) -> impl Iterator<Item = &Event> {
+        let through = self.message.map_or(0, |message| message.through);
+        self.pending.iter().map(Arc::as_ref).take_while(move |event| event.number <= through)
+    }
+}

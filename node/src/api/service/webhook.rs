@@ -1,0 +1,125 @@
+//! Configures and tests webhooks.
+
+use crate::api::context::ApiContext;
+use crate::api::control::ControlError;
+use crate::api::error::{internal, invalid, refused, unavailable};
+use crate::api::{resolve, view};
+use crate::notify::receiver::{self, Receiver};
+use relupd_core::chain;
+use relupd_core::ids::AppName;
+use relupd_core::state::ClusterState;
+use relupd_core::state::command::Command;
+use relupd_core::state::node::Role;
+use relupd_core::state::webhook::{Topic, Webhook, WebhookSettings};
+use relupd_proto::api::v1;
+use std::sync::Arc;
+use tonic::{Request, Response, Status};
+
+const MAX_WEBHOOKS: usize = 32;
+const MAX_URL: usize = 4096;
+
+pub(crate) struct WebhookApi(pub(crate) ApiContext);
+
+#[tonic::async_trait]
+impl v1::webhook_service_server::WebhookService for WebhookApi {
+    async fn set_webhook(
+        &self,
+        request: Request<v1::SetWebhookRequest>,
+    ) -> Result<Response<v1::SetWebhookResponse>, Status> {
+        let actor = self.0.admit(&request, Role::Admin)?;
+        let v1::SetWebhookRequest { name, url, chat, apps, events } = request.into_inner();
+        // Neither error quotes its input, which may be the URL.
+        name.parse::<AppName>().map_err(|_| {
+            invalid("invalid webhook name: expected a letter, followed by up to 39 of a-z 0-9 - _")
+        })?;
+        let receiver = Receiver::new(&url).filter(|_| url.len() <= MAX_URL);
+        let receiver = receiver
+            .ok_or_else(|| invalid("invalid URL: expected one that starts with https:// or http://"))?;
+        let state = self.0.fresh_state().await?;
+        if state.webhooks.len() >= MAX_WEBHOOKS && !state.webhooks.contains_key(&name) {
+            return Err(refused(format!(
+                "the cluster already has {MAX_WEBHOOKS} webhooks; hint: remove one"
+            )));
+        }
+        let sealing = self.0.member()?.signer.webhook_sealing(&state);
+        let sealing = sealing.map_err(|error| self.0.status(ControlError::Unavailable(chain(&error))))?;
+        let settings = WebhookSettings {
+            sealed: receiver.seal(&sealing).map_err(|error| internal(error.to_string()))?,
+            is_chat: chat,
+            apps: apps
+                .iter()
+                .map(|app| Ok(resolve::app(&state, app)?.name().clone()))
+                .collect::<Result<_, Status>>()?,
+            topics: events.iter().map(|event| topic(event)).collect::<Result<_, _>>()?,
+        };
+        self.0.propose(actor, Command::SetWebhook { name, settings: Some(settings) }).await?;
+        Ok(Response::new(v1::SetWebhookResponse { signing_secret: receiver.signing_secret() }))
+    }
+
+    async fn list_webhooks(
+        &self,
+        request: Request<v1::ListWebhooksRequest>,
+    ) -> Result<Response<v1::ListWebhooksResponse>, Status> {
+        self.0.admit(&request, Role::Viewer)?;
+        let state = self.0.fresh_state().await?;
+        Ok(Response::new(v1::ListWebhooksResponse { webhooks: state.webhooks.iter().map(listed).collect() }))
+    }
+
+    async fn remove_webhook(
+        &self,
+        request: Request<v1::RemoveWebhookRequest>,
+    ) -> Result<Response<v1::RemoveWebhookResponse>, Status> {
+        let actor = self.0.admit(&request, Role::Admin)?;
+        self.0
+            .propose(actor, Command::SetWebhook { name: request.into_inner().name, settings: None })
+            .await?;
+        Ok(Response::new(v1::RemoveWebhookResponse {}))
+    }
+
+    async fn test_webhook(
+        &self,
+        request: Request<v1::TestWebhookRequest>,
+    ) -> Result<Response<v1::TestWebhookResponse>, Status> {
+        let actor = self.0.admit(&request, Role::Admin)?;
+        let name = request.into_inner().name;
+        self.0.propose(actor, Command::TestWebhook { name: name.clone() }).await?;
+        let (mut states, later) = (self.0.states()?, self.0.local_state()?.next.event);
+        let outcome = |state: &ClusterState| match state.webhooks.get(&name).map(Arc::as_ref) {
+            None => Some(Err("it was removed".to_owned())),
+            Some(Webhook { failure: Some(failure), .. }) => Some(Err(failure.reason.clone())),
+            Some(Webhook { pending, .. }) => {
+                pending.iter().all(|event| event.number >= later).then_some(Ok(()))
+            }
+        };
+        // An earlier message may have to go first.
+        let ended = tokio::time::timeout(
+            receiver::TIMEOUT * 5 / 2,
+            states.wait_for(|state| outcome(state).is_some()),
+        )
+        .await;
+        match ended.ok().and_then(Result::ok).and_then(|state| outcome(&state)) {
+            Some(Ok(())) => Ok(Response::new(v1::TestWebhookResponse {})),
+            Some(Err(reason)) => Err(refused(format!(
+                "cannot deliver to webhook {name}: {reason}; hint: the cluster keeps trying; check the URL, and that the voters can reach it"
+            ))),
+            None => Err(unavailable("the test has not been delivered yet; hint: see `relupctl notify list`")),
+        }
+    }
+}
+
+fn topic(name: &str) -> Result<Topic, Status> {
+    let found = Topic::NAMES.iter().find(|(known, _)| *known == name).map(|(_, topic)| *topic);
+    found.ok_or_else(|| invalid(format!("unknown event {name:?}; hint: see `relupctl notify set --help`")))
+}
+
+fn listed((name, webhook): (&String, &Arc<Webhook>)) -> v1::Webhook {
+    v1::Webhook {
+        name: name.clone(),
+        chat: webhook.settings.is_chat,
+        apps: webhook.settings.apps.iter().map(ToString::to_string).collect(),
+        events: webhook.settings.topics.iter().map(|topic| topic.name().to_owned()).collect(),
+        pending: u32::try_from(webhook.pending.len()).unwrap_or(u32::MAX),
+        failure: view::optional(webhook.failure.as_ref().map(|failure| &failure.reason)),
+        retry_at: webhook.failure.as_ref().map(|failure| view::time(failure.retry_at)),
+    }
+}

@@ -1,0 +1,87 @@
+//! The gauges that the alert rules in `deploy/prometheus` need from the replicated state.
+
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use relupd_core::ids::NodeId;
+use relupd_core::state::ClusterState;
+use relupd_core::state::rollout::Phase;
+use std::collections::BTreeMap;
+
+type Labelled = Family<Vec<(&'static str, String)>, Gauge>;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ClusterMetrics {
+    nodes: Gauge,
+    certificate_expiry: Gauge,
+    last_rollouts: Labelled,
+    failing_webhooks: Labelled,
+}
+
+impl ClusterMetrics {
+    pub(super) fn register(&self, registry: &mut Registry) {
+        registry.register("nodes", "Nodes in the cluster that are not drained", self.nodes.clone());
+        let help = "When this node's certificate expires";
+        registry.register("certificate_expiry_timestamp_seconds", help, self.certificate_expiry.clone());
+        registry.register(
+            "app_last_rollout",
+            "1 for the phase of each app's newest rollout",
+            self.last_rollouts.clone(),
+        );
+        registry.register(
+            "webhook_failing",
+            "1 while deliveries to a webhook fail",
+            self.failing_webhooks.clone(),
+        );
+    }
+
+    pub(crate) fn record(&self, state: &ClusterState, me: NodeId) {
+        let nodes = state.present_nodes().filter(|node| node.drain.is_none()).count();
+        self.nodes.set(i64::try_from(nodes).unwrap_or(i64::MAX));
+        let own = state.present(me).into_iter().flat_map(|node| &node.certificates);
+        self.certificate_expiry
+            .set(own.map(|certificate| certificate.not_after.as_second()).max().unwrap_or_default());
+        self.last_rollouts.clear();
+        let newest: BTreeMap<_, _> =
+            state.rollouts.values().map(|rollout| (&rollout.plan.app, &rollout.phase)).collect();
+        for (app, phase) in newest.into_iter().filter(|(app, _)| state.apps.contains_key(*app)) {
+            self.last_rollouts
+                .get_or_create(&vec![("app", app.to_string()), ("phase", phase_word(phase).to_owned())])
+                .set(1);
+        }
+        self.failing_webhooks.clear();
+        for (name, webhook) in &state.webhooks {
+            self.failing_webhooks
+                .get_or_create(&vec![("webhook", name.clone())])
+                .set(webhook.failure.is_some().into());
+        }
+    }
+}
+
+pub(super) const PHASE_WORDS: [&str; 10] = [
+    "preparing",
+    "rolling",
+    "committing",
+    "halted",
+    "reverting",
+    "completed",
+    "refused",
+    "reverted",
+    "held",
+    "needs-operator",
+];
+
+pub(super) const fn phase_word(phase: &Phase) -> &'static str {
+    match phase {
+        Phase::Preparing => PHASE_WORDS[0],
+        Phase::Rolling => PHASE_WORDS[1],
+        Phase::Committing { .. } => PHASE_WORDS[2],
+        Phase::Halted { .. } => PHASE_WORDS[3],
+        Phase::Reverting { .. } => PHASE_WORDS[4],
+        Phase::Completed => PHASE_WORDS[5],
+        Phase::Refused { .. } => PHASE_WORDS[6],
+        Phase::Reverted { .. } => PHASE_WORDS[7],
+        Phase::Held { .. } => PHASE_WORDS[8],
+        Phase::NeedsOperator { .. } => PHASE_WORDS[9],
+    }
+}

@@ -1,0 +1,41 @@
+//! Evaluates deploy windows with this host's time zone rules.
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use relupd_core::spec::Window;
+
+pub(crate) fn zone(window: &Window) -> Result<TimeZone, String> {
+    let name = &window.zone;
+    TimeZone::get(name).map_err(|_| format!("unknown time zone {name:?}; hint: use a name such as Europe/Berlin, and install tzdata on every host"))
+}
+
+/// Why no window is open; `None` if one is, or if there are none.
+pub(crate) fn closed(windows: &[Window], now: Timestamp) -> Option<String> {
+    let mut reasons = Vec::new();
+    for window in windows {
+        match zone(window).map(|zone| zone.to_datetime(now)) {
+            Ok(local) if window.is_open(local) => return None,
+            Ok(local) => reasons.push(format!("{} (now {})", window.text, local.strftime("%a %H:%M"))),
+            Err(problem) => reasons.push(problem),
+        }
+    }
+    (!reasons.is_empty()).then(|| relupd_core::hint::join(reasons, ", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_follows_daylight_saving_time_and_an_unknown_zone_is_closed() {
+        let at = |window: &str, now: &str| closed(&[window.parse().unwrap()], now.parse().unwrap());
+        let berlin = "Mon-Thu 09:00-16:00 Europe/Berlin";
+        assert_eq!(at(berlin, "2026-06-01T07:30:00Z"), None);
+        assert_eq!(at(berlin, "2026-12-07T07:30:00Z").unwrap(), format!("{berlin} (now Mon 08:30)"));
+        assert!(
+            at("Mon-Sun 00:00-24:00 Europe/Berln", "2026-06-01T07:30:00Z")
+                .unwrap()
+                .contains("unknown time zone")
+        );
+    }
+}
