@@ -120,7 +120,13 @@ impl Browser {
     pub async fn press(&self, selector: &str) -> anyhow::Result<()> {
         let button = self.client.wait().at_most(PATIENCE).for_element(Locator::Css(selector)).await?;
         button.send_keys("\n").await?;
-        Ok(self.client.find(Locator::Css("dialog[open] #confirm")).await?.send_keys("\n").await?)
+        self.client.find(Locator::Css("dialog[open] #confirm")).await?.send_keys("\n").await?;
+        wait::closely("the action is done", PATIENCE, async || {
+            let open = self.evaluate("document.querySelector('dialog[open]')?.innerText ?? null").await?;
+            ensure!(open.is_null(), "the dialog shows {open}");
+            Ok(Some(()))
+        })
+        .await
     }
 
     /// Checks accessibility and width, and saves a screenshot in `target/web`.

@@ -26,6 +26,15 @@ function setConnection(problem) {
 }
 
 /**
+ * The focus must not stay on a button that has come to stand for another action.
+ * @param {Element} one
+ * @param {Element} other
+ */
+function isSame(one, other) {
+  return one.tagName === other.tagName && one.getAttribute("data-action") === other.getAttribute("data-action");
+}
+
+/**
  * Makes the children of `old` equal those of `fresh`. Unchanged nodes stay, and with them the focus and the selection.
  * @param {Element} old
  * @param {Element | DocumentFragment} fresh
@@ -40,7 +49,7 @@ function update(old, fresh) {
     const present = old.childNodes[index];
     if (!present) {
       old.append(node);
-    } else if (present instanceof Element && node instanceof Element && present.tagName === node.tagName) {
+    } else if (present instanceof Element && node instanceof Element && isSame(present, node)) {
       for (const name of present.getAttributeNames()) {
         if (!node.hasAttribute(name) && name !== "open") present.removeAttribute(name);
       }
@@ -138,7 +147,7 @@ async function perform({ action, seen }) {
 
 page.addEventListener("click", ({ target }) => {
   if (!(target instanceof HTMLButtonElement) || document.body.classList.contains("stale")) return;
-  // The button may come to stand for another target while the dialog is open.
+  // The page keeps changing while the dialog is open.
   const action = { ...target.dataset };
   element("question").textContent = action.question ?? "";
   element("refusal").textContent = "";

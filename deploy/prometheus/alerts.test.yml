@@ -43,8 +43,7 @@ tests:
     input_series:
       - { series: 'up{job="relupd",instance="a"}', values: 1x30 }
       - { series: 'relupd_raft_is_leader{job="relupd",instance="a"}', values: 1x30 }
-      - { series: 'relupd_nodes{job="relupd",instance="a"}', values: 3x30 }
-      - { series: 'relupd_gossip_live_nodes{job="relupd",instance="a"}', values: 3 3 2x28 }
+      - { series: 'relupd_lost_nodes{job="relupd",instance="a"}', values: 0 0 1x28 }
       - { series: 'relupd_app_instances{job="relupd",instance="a",app="a",health="failed"}', values: 0 0 1x28 }
       - { series: 'relupd_app_last_rollout{job="relupd",instance="a",app="a",phase="held"}', values: _ _ 1x28 }
       - { series: 'relupd_app_last_rollout{job="relupd",instance="a",app="b",phase="reverted"}', values: _ _ 1x28 }

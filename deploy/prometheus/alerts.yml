@@ -16,7 +16,7 @@ groups:
         annotations:
           summary: No scrape job is named relupd, so no other relupd alert can fire.
       - alert: RelupdNodeDown
-        expr: max by (job) (relupd_nodes) > max by (job) (relupd_gossip_live_nodes)
+        expr: min by (job) (relupd_lost_nodes) > 0
         for: 2m
         labels: { severity: warning }
         annotations:

@@ -84,7 +84,11 @@ async fn a_signed_message_survives_its_leader_and_a_hung_receiver_delays_no_roll
     let texts = events.into_values().collect::<Vec<_>>().join("\n");
     assert_says(
         &texts,
-        &["r2 of shop to 0.2.0 started", "r2 of shop to 0.2.0 completed", "r3 of shop to 0.1.0 completed"],
+        &[
+            "r2 of shop to 0.2.0 started",
+            "r2 of shop to 0.2.0 completed",
+            "rollback r3 of shop to 0.1.0 completed",
+        ],
     );
 }
 

@@ -73,8 +73,10 @@ async fn an_operator_follows_and_controls_rollouts() {
     ctl.run(&["app", "unfreeze", APP]).await.unwrap();
 
     desk.go("overview").await.unwrap();
+    desk.shows(&["3 of 3 reachable"]).await.unwrap();
     desk.press("tr:last-child [data-action^=drain]").await.unwrap();
-    look("overview", "overview", &["Needs attention", "n3 is drained"]).await;
+    look("overview", "overview", &["Needs attention", "n3 is drained", "drained until", "drained on n3"])
+        .await;
     for index in [1, 2] {
         stage.cluster.kill_daemon(index).unwrap();
     }

@@ -133,7 +133,7 @@ pub fn spec() -> AppSpec {
         },
         upgrade: UpgradePolicy {
             gates: None,
-            window: Box::default(),
+            window: Default::default(),
             method: MethodPolicy::Auto,
             canary: 0,
             promote: Promote::Auto,

@@ -145,7 +145,7 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
         },
         upgrade: UpgradePolicy {
             gates: None,
-            window: Box::default(),
+            window: Default::default(),
             method: pick(
                 random,
                 &[MethodPolicy::Auto, MethodPolicy::Auto, MethodPolicy::Hot, MethodPolicy::Restart],

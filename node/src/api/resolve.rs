@@ -187,7 +187,7 @@ pub(crate) fn reason(text: &str) -> Result<Option<String>, Status> {
 /// Parses a spec, and checks what only a host can: that its time zones exist.
 pub(crate) fn spec(text: &str) -> Result<relupd_core::spec::AppSpec, Status> {
     let spec = relupd_core::spec::parse(text).map_err(|errors| invalid(errors.to_string()))?;
-    for window in &spec.upgrade.window {
+    for window in spec.upgrade.window.iter() {
         crate::window::zone(window).map_err(|problem| invalid(format!("upgrade.window: {problem}")))?;
     }
     Ok(spec)

@@ -29,6 +29,13 @@ pub(crate) struct AppProblems {
 /// The problems on this host, by app.
 pub(crate) type HostProblems = BTreeMap<AppName, AppProblems>;
 
+/// Whether the result of [`AppProblems::text`], which is all that gossip carries, counts at least three crashes.
+pub(crate) fn is_crash_loop(text: &str) -> bool {
+    let count =
+        |part: &str| part.strip_prefix("crashed ")?.split_once(" times, last at ")?.0.parse::<u32>().ok();
+    text.split("; ").find_map(count).is_some_and(|crashes| crashes >= 3)
+}
+
 /// Records a report from the agent.
 pub(super) fn note(troubles: &watch::Sender<HostProblems>, app: &AppName, trouble: Trouble) {
     change(troubles, app, |own| own.take(trouble, wall()));
@@ -136,5 +143,15 @@ mod tests {
         assert!(troubles.borrow()[&app].is_worse_than(&AppProblems::default()));
         note(&troubles, &app, Trouble::Health(None));
         assert!(troubles.borrow().is_empty());
+    }
+
+    #[test]
+    fn only_repeated_crashes_are_a_crash_loop() {
+        let mut problems = AppProblems::default();
+        problems.take(Trouble::Health(Some("the VM is not running".to_owned())), Timestamp::UNIX_EPOCH);
+        for is_loop in [false, false, false, true] {
+            assert_eq!(is_crash_loop(&problems.text().unwrap()), is_loop);
+            problems.take(Trouble::Crashed, Timestamp::UNIX_EPOCH);
+        }
     }
 }

@@ -352,9 +352,9 @@ fn record(member: &RunningMember, metrics: &Metrics) {
     metrics.gossip_live_nodes.set(i64::try_from(alive).unwrap_or(i64::MAX));
     let (state, gossip) = (member.cluster().state(), member.gossip_view());
     metrics.count_rollouts(&state);
-    metrics.cluster.record(&state, member.cluster().me());
     let is_alive = |node| gossip.alive().any(|(alive, _)| *alive == node);
     metrics.count_instances(&state, is_alive);
+    metrics.cluster.record(&state, member.cluster().me(), is_alive);
 }
 
 fn gauge(value: u64) -> i64 {

@@ -2,18 +2,19 @@
 
 pub(crate) mod receiver;
 
+use crate::apps::problems::is_crash_loop;
 use crate::cluster::Cluster;
 use crate::cluster::signer::CertificateSigner;
 use receiver::{Receiver, Refusal};
 use relupd_core::chain;
-use relupd_core::notify::alerts::{self, Debounce};
+use relupd_core::notify::alerts::{self, Debounce, HostReport};
 use relupd_core::notify::message;
 use relupd_core::notify::schedule::{self, Due};
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
 use relupd_core::state::webhook::{Delivery, Webhook};
-use relupd_net::membership::GossipView;
+use relupd_net::membership::{GossipPeer, GossipView};
 use relupd_sys::clock::wall;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,9 +62,7 @@ impl Notifier {
                     deliveries.spawn(self.clone().deliver(name.clone()));
                 }
             }
-            let is_low = |disk: &Option<String>| disk.as_ref().is_some_and(|disk| disk.starts_with(LOW_DISK));
-            let reachable =
-                self.gossip.borrow().alive().map(|(node, peer)| (*node, is_low(&peer.disk))).collect();
+            let reachable = self.gossip.borrow().alive().map(|(node, peer)| (*node, report(peer))).collect();
             if let Some(alerts) = debounce.next(&state.alerts, &alerts::current(&state, &reachable, now), now)
             {
                 self.propose(Command::SetAlerts { alerts }).await;
@@ -114,5 +113,13 @@ impl Notifier {
         proposed
             .inspect_err(|error| tracing::debug!(%error, "cannot record the progress of a webhook"))
             .is_ok()
+    }
+}
+
+fn report(peer: &GossipPeer) -> HostReport {
+    let looping = peer.apps.iter().filter(|(_, app)| app.trouble.as_deref().is_some_and(is_crash_loop));
+    HostReport {
+        is_low_on_space: peer.disk.as_ref().is_some_and(|disk| disk.starts_with(LOW_DISK)),
+        crash_loops: looping.map(|(name, _)| name.clone()).collect(),
     }
 }

@@ -53,7 +53,8 @@ impl Receiver {
     }
 
     pub(super) async fn post(&self, id: &str, body: String, now: Timestamp) -> Result<(), Refusal> {
-        let failed = |error: reqwest::Error| innermost(&error.without_url());
+        let failed =
+            |error: reqwest::Error| format!("the request failed: {}", innermost(&error.without_url()));
         let client = Client::builder()
             .redirect(Policy::none())
             .timeout(TIMEOUT)

@@ -5,6 +5,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
+use relupd_core::state::purpose::Purpose;
 use relupd_core::state::rollout::Phase;
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ type Labelled = Family<Vec<(&'static str, String)>, Gauge>;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterMetrics {
-    nodes: Gauge,
+    lost_nodes: Gauge,
     certificate_expiry: Gauge,
     last_rollouts: Labelled,
     failing_webhooks: Labelled,
@@ -20,7 +21,11 @@ pub(crate) struct ClusterMetrics {
 
 impl ClusterMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("nodes", "Nodes in the cluster that are not drained", self.nodes.clone());
+        registry.register(
+            "lost_nodes",
+            "Nodes that are unreachable and not drained",
+            self.lost_nodes.clone(),
+        );
         let help = "When this node's certificate expires";
         registry.register("certificate_expiry_timestamp_seconds", help, self.certificate_expiry.clone());
         registry.register(
@@ -35,15 +40,19 @@ impl ClusterMetrics {
         );
     }
 
-    pub(crate) fn record(&self, state: &ClusterState, me: NodeId) {
-        let nodes = state.present_nodes().filter(|node| node.drain.is_none()).count();
-        self.nodes.set(i64::try_from(nodes).unwrap_or(i64::MAX));
+    pub(crate) fn record(&self, state: &ClusterState, me: NodeId, is_alive: impl Fn(NodeId) -> bool) {
+        let nodes = state.present_nodes().filter(|node| node.drain.is_none() && !is_alive(node.id)).count();
+        self.lost_nodes.set(i64::try_from(nodes).unwrap_or(i64::MAX));
         let own = state.present(me).into_iter().flat_map(|node| &node.certificates);
         self.certificate_expiry
             .set(own.map(|certificate| certificate.not_after.as_second()).max().unwrap_or_default());
         self.last_rollouts.clear();
-        let newest: BTreeMap<_, _> =
-            state.rollouts.values().map(|rollout| (&rollout.plan.app, &rollout.phase)).collect();
+        let newest: BTreeMap<_, _> = state
+            .rollouts
+            .values()
+            .filter(|rollout| rollout.plan.purpose != Purpose::CatchUp)
+            .map(|rollout| (&rollout.plan.app, &rollout.phase))
+            .collect();
         for (app, phase) in newest.into_iter().filter(|(app, _)| state.apps.contains_key(*app)) {
             self.last_rollouts
                 .get_or_create(&vec![("app", app.to_string()), ("phase", phase_word(phase).to_owned())])

@@ -164,8 +164,8 @@ pub(crate) enum DaemonCommand {
     },
     /// Keep rollouts of an app from starting
     ///
-    /// Use this during an incident or a busy period. Rollbacks, repairs and nodes that catch up are not affected, and a
-    /// running rollout finishes. A deploy can pass --override, which is recorded.
+    /// Rollbacks, repairs and nodes that catch up are not affected, and a running rollout finishes. Deploys and restarts
+    /// need --override, which is recorded.
     #[command(after_long_help = "Example:\n  relupctl app freeze shop --reason sale")]
     Freeze {
         /// Name of the app

@@ -89,7 +89,11 @@ impl Feed {
 
     pub(super) async fn follow_events(&self, filter: v1::ListEventsRequest) -> anyhow::Result<()> {
         let request = v1::ListEventsRequest { follow: true, ..filter };
-        let mut stream = answer(self.session.events().list_events(request).await)?;
+        let mut stream = match answer(self.session.events().list_events(request).await) {
+            // The page's sections show what is wrong with its address.
+            Err(error) if error.has_code("invalid") => return Ok(()),
+            stream => stream?,
+        };
         while let Some(next) = stream.message().await.map_err(ServerError::from)? {
             self.events.send_modify(|events| {
                 events.extend(next.event);

@@ -105,8 +105,8 @@ impl Action {
 #[derive(Template)]
 #[template(path = "message.html")]
 pub(super) struct Message {
-    text: String,
-    /// Every second part is a command.
+    /// In both, every second part is a command.
+    text: Vec<String>,
     hint: Vec<String>,
 }
 
@@ -114,7 +114,8 @@ impl Message {
     pub(super) fn new(message: &str) -> Self {
         let lines = hint::on_own_lines(&crate::suggestions::on_this_cluster(message), "");
         let (text, hint) = lines.split_once("\nhint: ").unwrap_or((&lines, ""));
-        Self { text: text.to_owned(), hint: hint.split_terminator('`').map(str::to_owned).collect() }
+        let parts = |text: &str| text.split_terminator('`').map(str::to_owned).collect();
+        Self { text: parts(text), hint: parts(hint) }
     }
 }
 

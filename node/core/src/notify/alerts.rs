@@ -1,12 +1,9 @@
 //! Finds lasting problems in the state and in gossip.
 
 use crate::driver::Running;
-use crate::format::FactOrText;
-use crate::ids::NodeId;
+use crate::ids::{AppName, NodeId};
 use crate::state::ClusterState;
 use crate::state::alert::Alert;
-use crate::state::event::EventDetail;
-use crate::state::incident::Incident;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,24 +13,27 @@ const RAISE_AFTER: SignedDuration = SignedDuration::from_secs(15);
 /// A problem that returns sooner is not reported again.
 const CLEAR_AFTER: SignedDuration = SignedDuration::from_mins(2);
 
-const LOOP_FAILURES: usize = 3;
-const LOOP_PERIOD: SignedDuration = SignedDuration::from_mins(15);
-
 /// A node renews its certificate 15 days before it expires.
 const NODE_NOTICE: SignedDuration = SignedDuration::from_hours(7 * 24);
 const OPERATOR_NOTICE: SignedDuration = SignedDuration::from_hours(30 * 24);
 
-/// The problems at this moment. `reachable` tells for each such node whether it is low on disk space.
+/// What a reachable node gossips.
+#[derive(Debug, Default)]
+pub struct HostReport {
+    pub is_low_on_space: bool,
+    pub crash_loops: BTreeSet<AppName>,
+}
+
+/// The problems at this moment.
 #[must_use]
-pub fn current(state: &ClusterState, reachable: &BTreeMap<NodeId, bool>, now: Timestamp) -> BTreeSet<Alert> {
-    let mut alerts = crash_loops(state, now);
+pub fn current(
+    state: &ClusterState,
+    reachable: &BTreeMap<NodeId, HostReport>,
+    now: Timestamp,
+) -> BTreeSet<Alert> {
+    let mut alerts = BTreeSet::new();
     for record in state.present_nodes() {
         let node = record.id;
-        match reachable.get(&node) {
-            None if record.drain.is_none() => drop(alerts.insert(Alert::HostLost { node })),
-            Some(true) => drop(alerts.insert(Alert::DiskLow { node })),
-            None | Some(false) => {}
-        }
         if record
             .certificates
             .iter()
@@ -41,18 +41,27 @@ pub fn current(state: &ClusterState, reachable: &BTreeMap<NodeId, bool>, now: Ti
         {
             alerts.insert(Alert::NodeCertificate { node });
         }
-        // A rollout reports its own failures, and an instance on a lost host is unknown.
-        let apps =
-            state.apps.values().filter(|app| app.running && app.rollout.is_none() && !app.ends_on(node));
-        for app in apps.filter(|_| reachable.contains_key(&node) && !record.stops_apps()) {
-            let Some(instance) = app.instances.get(&node).filter(|instance| instance.settled.is_some())
-            else {
-                continue;
-            };
+        // The instances on a lost host are unknown.
+        let Some(report) = reachable.get(&node) else {
+            alerts.extend(record.drain.is_none().then_some(Alert::HostLost { node }));
+            continue;
+        };
+        alerts.extend(report.is_low_on_space.then_some(Alert::DiskLow { node }));
+        for app in state.apps.values().filter(|app| app.running && !app.ends_on(node) && !record.stops_apps())
+        {
+            // A rollout reports the failures of the nodes that it changes.
+            let progress = app.rollout.and_then(|id| state.rollouts.get(&id)?.nodes.get(&node));
+            let is_changing = progress.is_some_and(|progress| progress.touched.is_some());
+            let instance =
+                app.instances.get(&node).filter(|instance| instance.settled.is_some() && !is_changing);
+            let Some(instance) = instance else { continue };
             let is_down =
                 instance.observed.as_ref().is_some_and(|observed| observed.running == Running::Down);
             if is_down || instance.healthy == Some(false) {
                 alerts.insert(Alert::InstanceDown { app: app.name().clone(), node });
+            }
+            if report.crash_loops.contains(app.name()) {
+                alerts.insert(Alert::CrashLoop { app: app.name().clone(), node });
             }
         }
     }
@@ -61,21 +70,6 @@ pub fn current(state: &ClusterState, reachable: &BTreeMap<NodeId, bool>, now: Ti
         operators.filter(|operator| operator.certificate.not_after.duration_since(now) < OPERATOR_NOTICE);
     alerts.extend(expiring.map(|operator| Alert::OperatorCertificate { name: operator.name.clone() }));
     alerts
-}
-
-/// Nodes report a lasting crash loop only every ten minutes, so one failure keeps a raised alert.
-fn crash_loops(state: &ClusterState, now: Timestamp) -> BTreeSet<Alert> {
-    let mut failures: BTreeMap<Alert, usize> = BTreeMap::new();
-    for event in state.events.iter().rev().take_while(|event| now.duration_since(event.at) < LOOP_PERIOD) {
-        if let (FactOrText::Fact(EventDetail::Incident(Incident::Unhealthy { .. })), Some(app), Some(node)) =
-            (&event.what, &event.app, event.node)
-        {
-            *failures.entry(Alert::CrashLoop { app: app.clone(), node }).or_default() += 1;
-        }
-    }
-    let loops =
-        failures.into_iter().filter(|(alert, count)| *count >= LOOP_FAILURES || state.alerts.contains(alert));
-    loops.map(|(alert, _)| alert).collect()
 }
 
 /// Since when each alert has differed between the state and the present. Only the leader has this.
@@ -134,8 +128,12 @@ mod tests {
         (instance.settled, instance.healthy) = (Some(samples::revision("0.1.0")), Some(false));
         let expiry = state.present(node).unwrap().certificates[0].not_after;
         let early = expiry - NODE_NOTICE;
+        let report = HostReport { is_low_on_space: true, crash_loops: [samples::app()].into() };
         let down = Alert::InstanceDown { app: samples::app(), node };
-        assert_eq!(current(&state, &[(node, true)].into(), early), [down, Alert::DiskLow { node }].into());
+        assert_eq!(
+            current(&state, &[(node, report)].into(), early),
+            [down, Alert::CrashLoop { app: samples::app(), node }, Alert::DiskLow { node }].into()
+        );
         assert_eq!(
             current(&state, &BTreeMap::new(), expiry),
             [Alert::HostLost { node }, Alert::NodeCertificate { node }].into()

@@ -2,7 +2,8 @@
 
 use crate::state::ClusterState;
 use crate::state::event::Event;
-use crate::state::rollout::Phase;
+use crate::state::purpose::Purpose;
+use crate::state::rollout::{Phase, Rollout};
 use crate::state::webhook::{Message, Topic, Webhook};
 use crate::words::{self, Names as _};
 use serde_json::{Value, json};
@@ -47,6 +48,7 @@ pub fn body(state: &ClusterState, name: &str, webhook: &Webhook) -> String {
             "app": event.app,
             "node": event.node.map(|node| state.of(node)),
             "rollout": event.rollout.map(|id| id.to_string()),
+            "kind": rollout.map(kind),
             "version": rollout.map(|rollout| rollout.plan.to.version.to_string()),
             "text": text(state, event),
         })
@@ -58,10 +60,13 @@ pub fn body(state: &ClusterState, name: &str, webhook: &Webhook) -> String {
 /// Unlike the list of events, a notification must make sense on its own.
 fn text(state: &ClusterState, event: &Event) -> String {
     let rollout = event.rollout.and_then(|id| state.rollout(id).ok());
-    let Some(rollout) = rollout.filter(|_| Topic::of(event) != Some(Topic::RolloutStarted)) else {
-        return words::event(event, state);
-    };
+    let Some(rollout) = rollout else { return words::event(event, state) };
     let outcome = match &rollout.phase {
+        _ if Topic::of(event) == Some(Topic::RolloutStarted) => {
+            let commit =
+                state.commit_of(&rollout.plan.to).map(|commit| format!(": {}", words::commit(commit)));
+            format!("started{}", commit.unwrap_or_default())
+        }
         Phase::Reverted { reason } => format!("was rolled back: {}", words::halt_reason(reason, state)),
         Phase::Held { reason, .. } | Phase::NeedsOperator { reason: Some(reason), .. } => {
             format!("needs an operator: {}", words::halt_reason(reason, state))
@@ -70,7 +75,21 @@ fn text(state: &ClusterState, event: &Event) -> String {
         Phase::Refused { .. } => "was refused".to_owned(),
         _ => "completed".to_owned(),
     };
-    format!("rollout {} of {} to {} {outcome}", rollout.id, rollout.plan.app, rollout.plan.to.version)
+    format!(
+        "{} {} of {} to {} {outcome}",
+        kind(rollout),
+        rollout.id,
+        rollout.plan.app,
+        rollout.plan.to.version
+    )
+}
+
+fn kind(rollout: &Rollout) -> &'static str {
+    match rollout.plan.purpose {
+        Purpose::Roll => "rollout",
+        Purpose::Return => "rollback",
+        Purpose::CatchUp => "catch-up",
+    }
 }
 
 /// Slack's mentions and links need `<`. Other chats act on a plain `@name`, which a zero-width space prevents.

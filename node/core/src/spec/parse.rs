@@ -382,7 +382,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
         hot: Box::new(hot(&mut section)),
         overlap: overlap(&mut section).map(Box::new),
         gates: gates(&mut section).map(Box::new),
-        window: windows(&mut section),
+        window: windows(&mut section).into(),
     };
     let waits = policy.hot.old_code != OldCode::Wait || section.has("old_code_wait");
     if waits && policy.hot.old_code_wait >= policy.progress_deadline {
@@ -395,7 +395,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
     policy
 }
 
-fn windows(upgrade: &mut Section<'_, '_>) -> Box<[Window]> {
+fn windows(upgrade: &mut Section<'_, '_>) -> Vec<Window> {
     let texts = upgrade.strings("window");
     if texts.as_ref().is_some_and(Vec::is_empty) {
         upgrade.reject("window", "is empty; remove it to allow rollouts at any time");

@@ -53,7 +53,7 @@ fn two_lines_are_enough() {
         spec.upgrade,
         UpgradePolicy {
             gates: None,
-            window: Box::default(),
+            window: Default::default(),
             overlap: None,
             method: MethodPolicy::Auto,
             canary: 1,

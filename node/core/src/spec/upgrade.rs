@@ -5,6 +5,7 @@ use super::listen::Overlap;
 use super::window::Window;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,8 +45,8 @@ pub struct UpgradePolicy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gates: Option<Box<Gates>>,
     /// If empty, rollouts may start at any time. Since format 12.
-    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    pub window: Box<[Window]>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub window: Arc<Vec<Window>>,
 }
 
 /// How a hot upgrade treats the app's processes.

@@ -44,7 +44,7 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::ConsoleRight { name, console: false } => format!("operator {name} lost console access"),
         EventDetail::Freeze { reason: Some(reason) } => format!("app {app} frozen: {reason}"),
         EventDetail::Freeze { reason: None } => format!("app {app} unfrozen"),
-        EventDetail::Overridden { reason } => format!("freeze and deploy window overridden: {reason}"),
+        EventDetail::Overridden { reason } => format!("any freeze or deploy window was overridden: {reason}"),
         EventDetail::Alert(raised) => alert(raised, names),
         EventDetail::WebhookSet { name } => format!("webhook {name} set"),
         EventDetail::WebhookRemoved { name } => format!("webhook {name} removed"),
@@ -123,7 +123,7 @@ pub fn task_end(end: &TaskEnd) -> String {
 fn alert(alert: &Alert, names: &dyn Names) -> String {
     match alert {
         Alert::InstanceDown { app, node } => format!("app {app} is down or unhealthy on {}", names.of(*node)),
-        Alert::CrashLoop { app, node } => format!("app {app} keeps failing on {}", names.of(*node)),
+        Alert::CrashLoop { app, node } => format!("app {app} keeps crashing on {}", names.of(*node)),
         Alert::HostLost { node } => format!("node {} is unreachable", names.of(*node)),
         Alert::DiskLow { node } => format!("node {} is low on disk space", names.of(*node)),
         Alert::NodeCertificate { node } => {

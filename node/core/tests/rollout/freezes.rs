@@ -39,7 +39,7 @@ fn a_freeze_stops_only_new_rollouts_and_its_override_is_recorded() {
 fn nothing_of_this_is_written_before_format_12() {
     let mut world = World::in_format(Format::OF_0_2, 1, spec());
     let mut windowed = spec();
-    windowed.upgrade.window = ["Mon 09:00-10:00 UTC".parse().unwrap()].into();
+    windowed.upgrade.window = vec!["Mon 09:00-10:00 UTC".parse().unwrap()].into();
     for command in [freeze(Some("sale")), webhook("a", &[], &[]), Command::ApplyApp { spec: windowed }] {
         assert!(matches!(world.apply(command), Err(Rejection::FormatNotRaised { .. })));
     }

@@ -28,10 +28,7 @@ impl v1::webhook_service_server::WebhookService for WebhookApi {
     ) -> Result<Response<v1::SetWebhookResponse>, Status> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let v1::SetWebhookRequest { name, url, chat, apps, events } = request.into_inner();
-        // Neither error quotes its input, which may be the URL.
-        name.parse::<AppName>().map_err(|_| {
-            invalid("invalid webhook name: expected a letter, followed by up to 39 of a-z 0-9 - _")
-        })?;
+        let name = checked(name)?;
         let receiver = Receiver::new(&url).filter(|_| url.len() <= MAX_URL);
         let receiver = receiver
             .ok_or_else(|| invalid("invalid URL: expected one that starts with https:// or http://"))?;
@@ -71,7 +68,7 @@ impl v1::webhook_service_server::WebhookService for WebhookApi {
     ) -> Result<Response<v1::RemoveWebhookResponse>, Status> {
         let actor = self.0.admit(&request, Role::Admin)?;
         self.0
-            .propose(actor, Command::SetWebhook { name: request.into_inner().name, settings: None })
+            .propose(actor, Command::SetWebhook { name: checked(request.into_inner().name)?, settings: None })
             .await?;
         Ok(Response::new(v1::RemoveWebhookResponse {}))
     }
@@ -81,7 +78,7 @@ impl v1::webhook_service_server::WebhookService for WebhookApi {
         request: Request<v1::TestWebhookRequest>,
     ) -> Result<Response<v1::TestWebhookResponse>, Status> {
         let actor = self.0.admit(&request, Role::Admin)?;
-        let name = request.into_inner().name;
+        let name = checked(request.into_inner().name)?;
         self.0.propose(actor, Command::TestWebhook { name: name.clone() }).await?;
         let (mut states, later) = (self.0.states()?, self.0.local_state()?.next.event);
         let outcome = |state: &ClusterState| match state.webhooks.get(&name).map(Arc::as_ref) {
@@ -105,6 +102,12 @@ impl v1::webhook_service_server::WebhookService for WebhookApi {
             None => Err(unavailable("the test has not been delivered yet; hint: see `relupctl notify list`")),
         }
     }
+}
+
+/// A URL given by mistake must reach neither the error nor the log.
+fn checked(name: String) -> Result<String, Status> {
+    let problem = "invalid webhook name: expected a letter, followed by up to 39 of a-z 0-9 - _";
+    name.parse::<AppName>().map(|_| name).map_err(|_| invalid(problem))
 }
 
 fn topic(name: &str) -> Result<Topic, Status> {

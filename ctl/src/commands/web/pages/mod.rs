@@ -58,7 +58,9 @@ pub(super) async fn stream(page: Page, session: Session, browser: Browser, lost:
         () = heartbeat => {}
         Err(error) = sections => {
             lost.notify_one();
-            send(&browser, json!({ "offline": exit::text(&error) })).await;
+            let is_silent = error.downcast_ref().is_some_and(exit::ServerError::is_lost);
+            let reason = if is_silent { "no node responds".to_owned() } else { exit::text(&error) };
+            send(&browser, json!({ "offline": reason })).await;
         }
     }
 }

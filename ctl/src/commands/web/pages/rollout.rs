@@ -205,7 +205,7 @@ fn actions(rollout: &v1::Rollout, summary: &v1::RolloutSummary) -> Vec<Action> {
     };
     let promote = (has_others && !rollout.promoted)
         .then(|| action("Promote", "promote", "The other nodes follow once the canary is healthy."));
-    promote.into_iter().chain([pause, action("Abort", "abort", "Every changed node rolls back.")]).collect()
+    [pause, action("Abort", "abort", "Every changed node rolls back.")].into_iter().chain(promote).collect()
 }
 
 impl Charts {
