@@ -210,12 +210,25 @@ async fn accept_tls(
 
 async fn handshake(acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<Connection<TlsStream<TcpStream>>> {
     stream.set_nodelay(true)?;
-    let io = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
+    let io = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream).into_fallible()).await? {
+        Ok(io) => io,
+        Err((error, stream)) => {
+            linger(stream).await;
+            return Err(error);
+        }
+    };
     let certificate = io.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let certificate = certificate.ok_or_else(|| io::Error::other("no client certificate"))?;
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(io::Error::other)?;
     let serial = data_encoding::HEXLOWER.encode(parsed.raw_serial());
     Ok(Connection { peer: Peer::Certificate { serial: serial.into() }, io, _share: None })
+}
+
+/// With TLS 1.3, a refused client has already sent its request. Closing the socket now would reset the connection, and
+/// the client could lose the alert that tells it why.
+async fn linger(mut stream: TcpStream) {
+    const LINGER: Duration = Duration::from_secs(2);
+    let _closed = tokio::time::timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
 }
 
 /// Most `accept` errors affect a single connection. Others, such as too many open files, persist for a while, so errors
