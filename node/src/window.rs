@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use relupd_core::spec::Window;
+use relupd_core::state::app::App;
 
 pub(crate) fn zone(window: &Window) -> Result<TimeZone, String> {
     let name = &window.zone;
@@ -20,6 +21,14 @@ pub(crate) fn closed(windows: &[Window], now: Timestamp) -> Option<String> {
         }
     }
     (!reasons.is_empty()).then(|| relupd_core::hint::join(reasons, ", "))
+}
+
+/// Why a rollout of the app would need an override now; empty if it would not. Only advice: the cluster decides at the start.
+pub(crate) fn restriction(app: &App, now: Timestamp) -> String {
+    let name = app.name();
+    let frozen = app.freeze.as_ref().map(|freeze| format!("app {name} is frozen: {}", freeze.reason));
+    let outside = |why| format!("app {name} is outside its deploy window: {why}");
+    frozen.or_else(|| closed(&app.spec.upgrade.window, now).map(outside)).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ async fn a_freeze_and_a_closed_window_stop_all_but_rollbacks_and_overrides() {
     let test = TestCluster::without_vms(2).await;
     let ctl = test.cluster.ctl(1);
     let refused = async |expected| {
+        assert_says(&ctl.run(&["plan", APP, "0.2.0"]).await.unwrap().stderr, &[expected, "--override"]);
         let plan = ctl.plan(APP, "0.2.0").await.unwrap().id;
         assert_says(
             &ctl.expect_refusal(&["rollout", "start", &plan]).await.unwrap(),

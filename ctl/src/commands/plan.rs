@@ -111,6 +111,11 @@ pub(super) fn would_be_refused(plan: &v1::Plan) -> bool {
 fn next_command(plan: &v1::Plan, command: &str) -> String {
     if would_be_refused(plan) {
         format!("no changes made\nhint: fix the failed checks, then run `{command}` again")
+    } else if !plan.restriction.is_empty() {
+        let v1::Plan { restriction, id, .. } = plan;
+        format!(
+            "no changes made; {restriction}; hint: wait, or run `relupctl rollout start {id} --override REASON`"
+        )
     } else {
         format!("no changes made yet; start the rollout with `relupctl rollout start {} --watch`", plan.id)
     }

@@ -178,6 +178,8 @@ const MAX_REASON: usize = 500;
 /// An operator's reason, as one line; `None` if none is given.
 pub(crate) fn reason(text: &str) -> Result<Option<String>, Status> {
     let reason = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    // Messages that quote the reason must not take a part of it for their remedy.
+    let reason = relupd_core::hint::on_own_lines(&reason, "").replace('\n', ", ");
     if reason.len() > MAX_REASON || (reason.is_empty() && !text.is_empty()) {
         return Err(invalid(format!("the reason must have 1 to {MAX_REASON} bytes")));
     }

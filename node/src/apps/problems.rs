@@ -29,13 +29,6 @@ pub(crate) struct AppProblems {
 /// The problems on this host, by app.
 pub(crate) type HostProblems = BTreeMap<AppName, AppProblems>;
 
-/// Whether the result of [`AppProblems::text`], which is all that gossip carries, counts at least three crashes.
-pub(crate) fn is_crash_loop(text: &str) -> bool {
-    let count =
-        |part: &str| part.strip_prefix("crashed ")?.split_once(" times, last at ")?.0.parse::<u32>().ok();
-    text.split("; ").find_map(count).is_some_and(|crashes| crashes >= 3)
-}
-
 /// Records a report from the agent.
 pub(super) fn note(troubles: &watch::Sender<HostProblems>, app: &AppName, trouble: Trouble) {
     change(troubles, app, |own| own.take(trouble, wall()));
@@ -83,6 +76,10 @@ impl AppProblems {
     /// The number of crashes, and of consecutive failed steps.
     pub(super) fn counts(&self) -> (u32, u32) {
         (self.crashes.map_or(0, |(_, times)| times), self.step.as_ref().map_or(0, |(_, times)| *times))
+    }
+
+    pub(crate) fn is_crash_loop(&self) -> bool {
+        self.counts().0 >= 3
     }
 
     /// Whether a new problem has occurred since `earlier`.
@@ -150,7 +147,7 @@ mod tests {
         let mut problems = AppProblems::default();
         problems.take(Trouble::Health(Some("the VM is not running".to_owned())), Timestamp::UNIX_EPOCH);
         for is_loop in [false, false, false, true] {
-            assert_eq!(is_crash_loop(&problems.text().unwrap()), is_loop);
+            assert_eq!(problems.is_crash_loop(), is_loop);
             problems.take(Trouble::Crashed, Timestamp::UNIX_EPOCH);
         }
     }

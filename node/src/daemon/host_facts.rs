@@ -4,12 +4,13 @@ use super::disk;
 use crate::apps::problems::{AppProblems, HostProblems};
 use crate::cluster::Cluster;
 use crate::config::Settings;
-use crate::notify::LOW_DISK;
 use relupd_core::driver::Running;
+use relupd_core::ids::AppName;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::Instance;
 use relupd_net::membership::{AppGossip, Gossip, NodeFacts};
 use relupd_sys::program::program;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -34,12 +35,19 @@ impl HostFacts {
         let mut states = self.cluster.states();
         loop {
             let filling = disk::filling(&disk::places(&self.cluster, &self.settings));
-            let filling = filling
-                .map(|disk| format!("{LOW_DISK}: {disk}; free some, for example with `relupctl release rm`"));
+            let is_low_on_space = filling.is_some();
+            let filling = filling.map(|disk| {
+                format!("disk space is low: {disk}; free some, for example with `relupctl release rm`")
+            });
             let notes = [filling, self.remains.borrow_and_update().clone()];
             let disk = notes.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"));
-            let facts = self.facts(&states.borrow_and_update().clone(), disk);
-            gossip.publish(facts);
+            let apps = self.apps(&states.borrow_and_update().clone());
+            gossip.publish(NodeFacts {
+                daemon_version: Some(program().version.clone()),
+                apps,
+                disk,
+                is_low_on_space,
+            });
             tokio::time::sleep(PAUSE).await;
             tokio::select! {
                 changed = states.changed() => if changed.is_err() { return },
@@ -50,20 +58,24 @@ impl HostFacts {
         }
     }
 
-    fn facts(&mut self, state: &ClusterState, disk: Option<String>) -> NodeFacts {
-        let (me, app_problems) = (self.cluster.me(), self.app_problems.borrow_and_update());
+    fn apps(&mut self, state: &ClusterState) -> BTreeMap<AppName, AppGossip> {
+        let (me, problems) = (self.cluster.me(), self.app_problems.borrow_and_update());
         let apps = state.apps.iter().filter_map(|(name, app)| {
-            let trouble = app_problems.get(name).and_then(AppProblems::text);
-            Some((name.clone(), AppGossip { trouble, ..app_gossip(app.instances.get(&me)?) }))
+            Some((name.clone(), app_gossip(app.instances.get(&me)?, problems.get(name))))
         });
-        NodeFacts { daemon_version: Some(program().version.clone()), apps: apps.collect(), disk }
+        apps.collect()
     }
 }
 
-fn app_gossip(instance: &Instance) -> AppGossip {
+fn app_gossip(instance: &Instance, problems: Option<&AppProblems>) -> AppGossip {
     let version = instance.observed.as_ref().and_then(|observed| match &observed.running {
         Running::Up { version: revision, .. } => Some(revision.version.clone()),
         Running::Down | Running::Unknown { .. } => None,
     });
-    AppGossip { version, healthy: instance.healthy, trouble: None }
+    AppGossip {
+        version,
+        healthy: instance.healthy,
+        trouble: problems.and_then(AppProblems::text),
+        is_crash_looping: problems.is_some_and(AppProblems::is_crash_loop),
+    }
 }

@@ -2,7 +2,6 @@
 
 pub(crate) mod receiver;
 
-use crate::apps::problems::is_crash_loop;
 use crate::cluster::Cluster;
 use crate::cluster::signer::CertificateSigner;
 use receiver::{Receiver, Refusal};
@@ -23,9 +22,6 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-
-/// How a node's gossip about its disk begins if it is low on space.
-pub(crate) const LOW_DISK: &str = "disk space is low";
 
 #[derive(Clone)]
 pub(crate) struct Notifier {
@@ -117,9 +113,9 @@ impl Notifier {
 }
 
 fn report(peer: &GossipPeer) -> HostReport {
-    let looping = peer.apps.iter().filter(|(_, app)| app.trouble.as_deref().is_some_and(is_crash_loop));
+    let looping = peer.apps.iter().filter(|(_, app)| app.is_crash_looping);
     HostReport {
-        is_low_on_space: peer.disk.as_ref().is_some_and(|disk| disk.starts_with(LOW_DISK)),
+        is_low_on_space: peer.is_low_on_space,
         crash_loops: looping.map(|(name, _)| name.clone()).collect(),
     }
 }

@@ -113,6 +113,12 @@ async fn prepare(
     if let Some(freeze) = app.as_ref().and_then(|app| app.freeze.clone()).filter(|_| !is_exempt) {
         bail!("{}", Rejection::Frozen { app: spec.name.clone(), reason: freeze.reason });
     }
+    // A window may open during the build.
+    if let Some(app) =
+        app.as_ref().filter(|app| !app.restriction.is_empty() && args.exception.reason.is_none())
+    {
+        session.format.hint(&format!("warning: {}", app.restriction));
+    }
     secrets::require(session, spec, &scope.global.target).await?;
     let offer = match (&args.release, &args.from) {
         (Some(file), _) => Offer::of_file(file.clone()).await?,

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 const DAEMON_VERSION: &str = "daemon.version";
 const APP_PREFIX: &str = "app.";
 const DISK: &str = "disk";
+const LOW_SPACE: &str = "disk.low";
 
 /// The facts that a node publishes about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,6 +20,7 @@ pub struct NodeFacts {
     pub apps: BTreeMap<AppName, AppGossip>,
     /// A human-readable warning about its disks.
     pub disk: Option<String>,
+    pub is_low_on_space: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,17 +32,20 @@ pub struct AppGossip {
     /// A human-readable description of its problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_crash_looping: bool,
 }
 
 impl NodeFacts {
     pub(super) fn to_key_values(&self) -> BTreeMap<String, String> {
         let version = self.daemon_version.iter().map(|version| (DAEMON_VERSION.to_owned(), version.clone()));
         let apps = self.apps.iter().map(|(name, app)| {
-            let text = serde_json::to_string(app).expect("two optional plain values are always JSON");
+            let text = serde_json::to_string(app).expect("plain values are always JSON");
             (format!("{APP_PREFIX}{name}"), text)
         });
         let disk = self.disk.iter().map(|disk| (DISK.to_owned(), disk.clone()));
-        version.chain(apps).chain(disk).collect()
+        let low_space = self.is_low_on_space.then(|| (LOW_SPACE.to_owned(), String::new()));
+        version.chain(apps).chain(disk).chain(low_space).collect()
     }
 
     pub(super) fn from_key_values<'a>(key_values: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
@@ -50,6 +55,8 @@ impl NodeFacts {
                 facts.daemon_version = Some(value.to_owned());
             } else if key == DISK {
                 facts.disk = Some(value.to_owned());
+            } else if key == LOW_SPACE {
+                facts.is_low_on_space = true;
             } else if let Some(name) = key.strip_prefix(APP_PREFIX)
                 && let Ok(name) = name.parse()
                 && let Ok(app) = serde_json::from_str(value)
@@ -79,6 +86,7 @@ pub struct GossipPeer {
     pub apps: BTreeMap<AppName, AppGossip>,
     /// As in [`NodeFacts`].
     pub disk: Option<String>,
+    pub is_low_on_space: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,13 +151,20 @@ impl GossipView {
 
 impl GossipPeer {
     fn alive(announced: &Announcement) -> Self {
-        let NodeFacts { daemon_version, apps, disk } = announced.facts.clone();
-        Self { address: announced.address, liveness: PeerLiveness::Alive, daemon_version, apps, disk }
+        let NodeFacts { daemon_version, apps, disk, is_low_on_space } = announced.facts.clone();
+        Self {
+            address: announced.address,
+            liveness: PeerLiveness::Alive,
+            daemon_version,
+            apps,
+            disk,
+            is_low_on_space,
+        }
     }
 
     fn unknown(address: SocketAddr) -> Self {
         let (daemon_version, apps, disk) = (None, BTreeMap::new(), None);
-        Self { address, liveness: PeerLiveness::Unknown, daemon_version, apps, disk }
+        Self { address, liveness: PeerLiveness::Unknown, daemon_version, apps, disk, is_low_on_space: false }
     }
 
     fn silent(&self, address: SocketAddr, now: Monotonic) -> Self {
@@ -168,11 +183,16 @@ mod tests {
     use std::time::Duration;
 
     fn facts() -> NodeFacts {
-        let app = AppGossip { version: Some("0.2.0".parse().unwrap()), healthy: None, trouble: None };
+        let app = AppGossip {
+            version: Some("0.2.0".parse().unwrap()),
+            is_crash_looping: true,
+            ..AppGossip::default()
+        };
         NodeFacts {
             daemon_version: Some("0.1.0".to_owned()),
             apps: BTreeMap::from([("shop".parse().unwrap(), app)]),
             disk: Some("/opt has 9 MiB of 9000 MiB left".to_owned()),
+            is_low_on_space: true,
         }
     }
 

@@ -109,6 +109,7 @@ pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::A
         instances,
         spec: to_toml(&app.spec),
         being_removed: app.removal.is_some(),
+        restriction: crate::window::restriction(app, observed.wall),
         freeze: app.freeze.as_ref().map(|freeze| v1::Freeze {
             reason: freeze.reason.clone(),
             by: relupd_core::words::actor(&freeze.by),

@@ -72,6 +72,10 @@ pub(crate) fn plan(
         leaving: node_names(state, &plan.leaving),
         passed_over: passed_over.unwrap_or_default(),
         tasks: app.filter(|_| plan.runs_tasks).map(task_names).unwrap_or_default(),
+        restriction: state
+            .restricting_app(plan.id)
+            .map(|app| crate::window::restriction(app, relupd_sys::clock::wall()))
+            .unwrap_or_default(),
         drained: app.map(|app| node_names(state, &drained(state, app))).unwrap_or_default(),
     }
 }

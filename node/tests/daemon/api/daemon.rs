@@ -230,6 +230,7 @@ impl Parts {
             daemon_version: Some("0.1.0".to_owned()),
             apps: BTreeMap::new(),
             disk: None,
+            is_low_on_space: false,
         };
         let members = world.state.present_nodes().map(|record| (record.id, member.clone())).collect();
         let memory = Arc::new(MemoryCluster::new(world));
