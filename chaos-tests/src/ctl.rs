@@ -94,6 +94,12 @@ impl Ctl {
         })
     }
 
+    /// Adds an admin, and returns their identity directory.
+    pub async fn add_admin(&self, name: &str, below: &Path) -> anyhow::Result<String> {
+        let directory = below.join(name).to_string_lossy().into_owned();
+        self.run(&["operator", "add", name, "--role", "admin", "--out", &directory]).await.map(|_| directory)
+    }
+
     /// Fails unless the command exits with 0.
     pub async fn run(&self, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
         let ended = self.try_run(arguments).await?;

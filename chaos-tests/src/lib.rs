@@ -17,6 +17,7 @@ pub mod ctl;
 pub mod history;
 pub mod hosts;
 pub mod http;
+pub mod intruder;
 pub mod load;
 pub mod needs;
 pub mod overlap;

@@ -62,7 +62,7 @@ impl From<Exit> for ExitCode {
 const CODE_KEY: &str = "relupd-code";
 
 /// The error code for a certificate that the daemon rejected in the TLS handshake.
-const CERTIFICATE_REFUSED: &str = "certificate-refused";
+pub(crate) const CERTIFICATE_REFUSED: &str = "certificate-refused";
 
 /// rustls writes this before the name of a TLS alert.
 const ALERT: &str = "received fatal alert: ";

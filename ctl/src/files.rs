@@ -45,6 +45,16 @@ pub(crate) fn explain_toml(error: &toml::de::Error, text: &str) -> anyhow::Error
     anyhow::anyhow!("{error}{note}")
 }
 
+/// Replaces a file atomically and durably. Only its owner can read it.
+pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let parent = path.parent().unwrap_or(Path::new("/"));
+    let mut new = tempfile::NamedTempFile::new_in(parent)?;
+    io::Write::write_all(&mut new, text.as_bytes())?;
+    new.as_file().sync_all()?;
+    new.persist(path)?;
+    std::fs::File::open(parent)?.sync_all()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,16 +1,17 @@
 //! An operator's identity: private key, certificate, cluster CA and node addresses. It is a directory that only its
 //! owner can read or, for CI, one line in an environment variable.
 
-use crate::files::read_text;
+use crate::files::{read_text, replace};
 use anyhow::{Context as _, bail, ensure};
 use data_encoding::BASE64URL_NOPAD;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ED25519};
 use relupd_proto::api::v1::AddOperatorResponse;
+use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{DirBuilder, File, Metadata, OpenOptions};
 use std::io::Write as _;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
-use std::path::Path;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
 
 /// Holds an encoded identity. There is no flag for it, because other users can read a command's arguments.
 pub(crate) const VARIABLE: &str = "RELUPCTL_IDENTITY_DATA";
@@ -57,6 +58,9 @@ impl From<&AddOperatorResponse> for Issued {
 pub(crate) struct Identity {
     pub(crate) key: String,
     pub(crate) issued: Issued,
+    /// Where it was read from, unless that was the environment.
+    #[serde(skip)]
+    pub(crate) directory: Option<PathBuf>,
 }
 
 impl Identity {
@@ -65,7 +69,11 @@ impl Identity {
         let key = read_pem(directory, KEY, "PRIVATE KEY")?;
         let certificate = read_pem(directory, CERTIFICATE, "CERTIFICATE")?;
         let authority = read_pem(directory, AUTHORITY, "CERTIFICATE")?;
-        Ok(Self { key, issued: Issued { certificate, authority, profile } })
+        Ok(Self {
+            key,
+            issued: Issued { certificate, authority, profile },
+            directory: Some(directory.to_owned()),
+        })
     }
 
     /// `directory` comes from [`create_directory`].
@@ -75,6 +83,39 @@ impl Identity {
         write_new(directory, AUTHORITY, &self.issued.authority)?;
         write_new(directory, PROFILE, &toml::to_string(&self.issued.profile)?)?;
         Ok(File::open(directory)?.sync_all()?)
+    }
+
+    /// Whether a renewed certificate can be stored. Root could write anywhere, but would leave files that the
+    /// directory's owner cannot read.
+    pub(crate) fn is_writable(&self) -> bool {
+        let is_own = |found: Metadata| found.uid() == geteuid().as_raw() && !found.permissions().readonly();
+        self.directory.as_ref().is_some_and(|directory| {
+            let is_file = |name| directory.join(name).symlink_metadata().is_ok_and(|found| found.is_file());
+            directory.metadata().is_ok_and(is_own)
+                && [CERTIFICATE, AUTHORITY].into_iter().all(is_file)
+                && tempfile::tempfile_in(directory).is_ok()
+        })
+    }
+
+    /// Stores whichever of the two is not empty. The key stays, so any mix of old and new files works.
+    pub(crate) fn update(&mut self, authorities: &str, certificate: &str) -> anyhow::Result<()> {
+        let directory = self.directory.as_ref().context("the identity is read-only")?;
+        let Issued { authority: old_authorities, certificate: old_certificate, .. } = &mut self.issued;
+        for (name, old, new) in
+            [(AUTHORITY, old_authorities, authorities), (CERTIFICATE, old_certificate, certificate)]
+        {
+            if !new.is_empty()
+                && !old
+                    .split_whitespace()
+                    .flat_map(str::chars)
+                    .eq(new.split_whitespace().flat_map(str::chars))
+            {
+                let path = directory.join(name);
+                replace(&path, new).with_context(|| format!("cannot write {}", path.display()))?;
+                new.clone_into(old);
+            }
+        }
+        Ok(())
     }
 
     /// One line, in characters that CI systems can mask.
@@ -189,7 +230,8 @@ mod tests {
     fn an_encoded_identity_survives_wrapping_and_a_damaged_one_is_not_quoted() {
         let profile = Profile { name: "ci".into(), server_name: "a".into(), addresses: vec!["b:1".into()] };
         let issued = Issued { certificate: "c\n".into(), authority: "d\n".into(), profile };
-        let line = Identity { key: "secret".into(), issued: issued.clone() }.encode().unwrap();
+        let line =
+            Identity { key: "secret".into(), issued: issued.clone(), directory: None }.encode().unwrap();
         let wrapped = Identity::decode(&format!(" {}\r\n{}\n", &line[..30], &line[30..])).unwrap();
         assert_eq!((&*wrapped.key, wrapped.issued), ("secret", issued));
         for damaged in ["", &line[..line.len() - 4], &line[1..], &format!("{line}…")] {

@@ -32,4 +32,8 @@ join({Transport, {ok, Socket}}, Cookie) ->
     {ok, <<$N, _Flags:64, Challenge:32, _/binary>>} = Transport:recv(Socket, 0, 10000),
     ok = Transport:send(Socket, [<<$r, 1:32>>, erlang:md5(lists:concat([Cookie, Challenge]))]),
     {ok, <<$a, _/binary>>} = Transport:recv(Socket, 0, 10000),
-    true.
+    os:getenv("STAY") =:= false orelse begin io:put_chars("+"), stay(Transport, Socket) end.
+
+%% Answers everything with a tick, until the other side closes the connection.
+stay(Transport, Socket) ->
+    element(1, Transport:recv(Socket, 0)) =:= error orelse begin Transport:send(Socket, <<>>), stay(Transport, Socket) end.

@@ -10,8 +10,8 @@ use chaos_tests::hosts::image::{Image, Suite, build_root};
 use chaos_tests::hosts::sandbox::{self, Sandbox};
 use chaos_tests::hosts::walk::{self, WalkOptions};
 use chaos_tests::hosts::{
-    ContainerHosts, ansible, audit, distribution, install, moves, overlap, recovery, servicing, setup, smoke,
-    upgrade,
+    ContainerHosts, ansible, audit, distribution, install, moves, overlap, recovery, rotation, servicing,
+    setup, smoke, upgrade,
 };
 use chaos_tests::needs;
 use chaos_tests::report::{RunReport, Show};
@@ -58,6 +58,8 @@ enum Scene {
     },
     /// Set up bare hosts over ssh from a laptop on their public network, and deploy from there and from CI; on five hosts
     Setup,
+    /// Rotate the CA under load and through faults, replace it after a compromise, and outlive all certificates; on five hosts
+    Rotation,
     /// Run both phases of the Ansible role, each of them twice
     Ansible,
     /// Recover from a lost quorum and a lost cluster, as documented; works with two hosts, too
@@ -249,6 +251,9 @@ async fn play(
         }
         Scene::Ansible => report.extend(ansible::play(hosts, samples, Show::Stdout).await?),
         Scene::Setup => report.extend(setup::play(hosts, Show::Stdout).await?),
+        Scene::Rotation => {
+            report.extend(rotation::play(hosts, &arguments.choirs().await?, Show::Stdout).await?)
+        }
         Scene::Moves => report.extend(moves::play(hosts, samples, Show::Stdout).await?),
         Scene::Overlap { requests } => {
             report.extend(overlap::play(hosts, samples, *requests, Show::Stdout).await?)

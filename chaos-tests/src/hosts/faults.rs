@@ -309,7 +309,7 @@ async fn reset_clock(host: &ContainerHost) -> anyhow::Result<()> {
     systemctl(host, &["daemon-reload"]).await
 }
 
-async fn set_clock(host: &ContainerHost, offset: &str) -> anyhow::Result<()> {
+pub(super) async fn set_clock(host: &ContainerHost, offset: &str) -> anyhow::Result<()> {
     host.run(&["mkdir", "-p", "/run/systemd/system/relupd.service.d"]).await?;
     let library = host.run(&["sh", "-c", "echo /usr/lib/*/faketime/libfaketime.so.1"]).await?;
     let unit = format!(

@@ -20,6 +20,7 @@ pub mod network;
 pub mod overlap;
 mod programs;
 pub mod recovery;
+pub mod rotation;
 pub mod sandbox;
 pub mod servicing;
 mod settings;

@@ -307,6 +307,11 @@ async fn try_what_needs_the_new_format(hosts: &ContainerHosts, next: &Binaries) 
     ensure!(freeze.contains("raise-format"), "freeze: {freeze}");
     let webhook = ctl.run_with_input(&["notify", "set", "early"], "http://127.0.0.1:9/").await;
     ensure!(webhook.is_err_and(|error| error.to_string().contains("raise-format")), "a webhook was set");
+    for mode in [&[][..], &["--now", "--keep-nodes", "n1,n2,n3,n4"]] {
+        let refusal = ctl.expect_refusal(&[&["cluster", "rotate-ca", "--yes"], mode].concat()).await?;
+        ensure!(refusal.contains("raise-format"), "rotate-ca {mode:?}: {refusal}");
+    }
+    ctl.add_admin(&format!("early{}", rand::random::<u32>()), hosts.directory()).await?;
     let derive = ["release", "relup", "--derive", "--from", "0.1.0", "--to", "0.2.0"];
     let refusal = ctl.expect_refusal(&derive).await?;
     ensure!(refusal.contains("raise-format"), "--derive: {refusal}");

@@ -31,6 +31,7 @@ mod relups;
 mod relx;
 mod rollouts;
 mod room;
+mod rotation;
 mod secrets;
 mod settings;
 mod support;

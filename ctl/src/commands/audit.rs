@@ -21,7 +21,8 @@ pub(super) async fn run(app: String, session: &Session) -> anyhow::Result<Exit> 
             (open, _) => (Exit::Open, format!("{hosts} audited: {}", human::count(open, "open finding"))),
         };
     session.format.print(&audit, |audit| {
-        format!("{}\n\n{}{verdict}", sockets_text(&audit.hosts), findings_text(&audit.hosts))
+        let (sockets, holders) = (sockets_text(&audit.hosts), holders_text(&audit.ca_key_holders));
+        format!("{sockets}\n\n{holders}{}{verdict}", findings_text(&audit.hosts))
     })?;
     session.format.hint_unanswered(&audit.unanswered);
     Ok(exit)
@@ -42,6 +43,24 @@ fn sockets_text(hosts: &[v1::HostAudit]) -> String {
         }
     }
     table.text()
+}
+
+fn holders_text(holders: &[v1::KeyHolder]) -> String {
+    let name = |v1::KeyHolder { node_name, deleted, removed }: &v1::KeyHolder| match (deleted, removed) {
+        (_, true) => format!("{node_name} (removed from the cluster)"),
+        (true, false) => format!("{node_name} (has deleted it)"),
+        (false, false) => node_name.clone(),
+    };
+    let hint = match holders.iter().any(|holder| holder.removed) {
+        true => {
+            "  hint: a removed host's disk may still have it; replace it with `relupctl cluster rotate-ca`\n"
+        }
+        false => "",
+    };
+    match Vec::from_iter(holders.iter().map(name)).join(", ") {
+        names if names.is_empty() => names,
+        names => format!("hosts that have held the CA's key: {names}\n{hint}\n"),
+    }
 }
 
 /// Prints each remedy once, and each finding once for all hosts that share it.

@@ -56,7 +56,7 @@ async fn dispatch(command: Command, global: Global) -> anyhow::Result<Exit> {
         Command::Deploy(args) => Box::pin(deploy::run(args, &scope)).await,
         Command::Local(command) => local::run(command, scope.project.as_ref(), scope.global.output).await,
         Command::Status => status::run(&scope.connect().await?).await,
-        Command::Cluster(command) => cluster::run(command, scope.connect().await?).await,
+        Command::Cluster(command) => Box::pin(cluster::run(command, &scope)).await,
         Command::Web(args) => Box::pin(web::run(args, scope.connect().await?)).await,
         Command::Notify(command) => notify::run(command, &scope.connect().await?).await,
         Command::Operator(command) => operator::run(command, &scope.connect().await?).await,
@@ -103,7 +103,9 @@ const fn changes_the_cluster(command: &Command) -> bool {
             | Command::Upgrade(_)
             | Command::Completion { .. }
             | Command::Manual { .. }
-            | Command::Cluster(cluster::Command::Status { .. } | cluster::Command::Backup { .. })
+            | Command::Cluster(
+                cluster::Command::Status { .. } | cluster::Command::Ca | cluster::Command::Backup { .. }
+            )
             | Command::Notify(notify::Command::List)
             | Command::Operator(operator::Command::List)
             | Command::Node(node::Command::List | node::Command::Show { .. })

@@ -38,7 +38,7 @@ pub(crate) enum Command {
     Sign { name: String },
     /// List operators and when their certificates expire
     ///
-    /// Check this regularly: operator certificates are not renewed automatically.
+    /// A certificate is renewed when it is used in the last third of its life, unless its identity is read-only.
     #[command(after_long_help = "Example:\n  relupctl operator list")]
     List,
     /// Grant an operator a right that no role includes
@@ -161,7 +161,10 @@ async fn add(session: &Session, name: String, role: RoleArg, out: Option<PathBuf
 async fn create(session: &Session, name: String, role: RoleArg) -> anyhow::Result<(Identity, v1::Operator)> {
     let (key, request) = identity::new_key()?;
     let added = sign(session, name, role, request).await?;
-    Ok((Identity { key: key.serialize_pem(), issued: Issued::from(&added) }, present(added.operator)?))
+    Ok((
+        Identity { key: key.serialize_pem(), issued: Issued::from(&added), directory: None },
+        present(added.operator)?,
+    ))
 }
 
 async fn sign(

@@ -63,13 +63,17 @@ impl Scope {
     }
 
     pub(super) async fn connect(&self) -> anyhow::Result<Session> {
-        let Global { output, verbose, timeout, target } = &self.global;
-        let target = match &target.env {
-            _ if target.local => self.local().await?,
-            Some(environment) => target.clone().resolve_context(&self.project()?.context(environment)?)?,
-            None => target.clone().resolve()?,
-        };
-        Session::open(target, *output, *verbose, *timeout).await
+        let Global { output, verbose, timeout, .. } = &self.global;
+        Session::open(self.target().await?, *output, *verbose, *timeout).await
+    }
+
+    pub(super) async fn target(&self) -> anyhow::Result<Target> {
+        let target = &self.global.target;
+        match &target.env {
+            _ if target.local => self.local().await,
+            Some(environment) => target.clone().resolve_context(&self.project()?.context(environment)?),
+            None => target.clone().resolve(),
+        }
     }
 
     async fn local(&self) -> anyhow::Result<Target> {

@@ -9,10 +9,8 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::env;
 use std::fs::{DirBuilder, File};
-use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use tempfile::NamedTempFile;
 use toml_edit::{Array, DocumentMut, Item, Table, value};
 
 #[derive(Debug, Default, Deserialize)]
@@ -96,12 +94,7 @@ impl Update<'_> {
         let save = || {
             let identity = self.identity.map(store).transpose()?;
             let text = self.applied(&files::read_optional_text(&file)?.unwrap_or_default(), identity)?;
-            let parent = file.parent().unwrap_or(Path::new("/"));
-            let mut new = NamedTempFile::new_in(parent)?;
-            new.write_all(text.as_bytes())?;
-            new.as_file().sync_all()?;
-            new.persist(&file)?;
-            anyhow::Ok(File::open(parent)?.sync_all()?)
+            anyhow::Ok(files::replace(&file, &text)?)
         };
         save().with_context(|| format!("cannot write {}", file.display()))
     }

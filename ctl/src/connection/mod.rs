@@ -1,7 +1,9 @@
 //! Connects to a daemon, over the local socket or over TLS to any node of a cluster.
 
 pub(crate) mod contexts;
+mod fingerprint;
 mod remote;
+mod renewal;
 mod target;
 mod tunnel;
 
@@ -9,6 +11,7 @@ pub(crate) use remote::Remote;
 pub(crate) use target::{DEFAULT_SOCKET, Target, TargetArgs};
 
 use crate::exit::ServerError;
+use crate::identity::Identity;
 use crate::output::OutputFormat;
 use anyhow::{Context as _, bail};
 use hyper_util::rt::TokioIo;
@@ -25,7 +28,7 @@ impl Target {
     async fn connect(&self) -> anyhow::Result<Channel> {
         match self {
             Self::Socket(path) => connect_socket(path).await,
-            Self::Remote(remote) => remote.connect().await,
+            Self::Remote(remote) => remote.connect(None).await,
         }
     }
 }
@@ -71,7 +74,11 @@ impl Session {
         timeout: Option<Duration>,
     ) -> anyhow::Result<Self> {
         let channel = target.connect().await?;
-        Ok(Self { target, channel, format, verbose, timeout })
+        let mut session = Self { target, channel, format, verbose, timeout };
+        if let Some(warning) = session.refresh_identity().await? {
+            format.hint(&warning);
+        }
+        Ok(session)
     }
 
     pub(crate) const fn target(&self) -> &Target {
@@ -90,11 +97,17 @@ impl Session {
         }
         let addresses = voters.into_iter().map(|voter| voter.address).collect();
         let target = Target::Remote(Box::new(Remote { addresses, ..(**remote).clone() }));
-        Self::open(target, self.format, self.verbose, self.timeout).await.ok()
+        Some(Self { channel: target.connect().await.ok()?, target, ..self.clone() })
     }
 
     /// Reconnects, possibly to another node.
     pub(crate) async fn reconnect(&mut self) -> anyhow::Result<()> {
+        // Another relupctl may have renewed the identity since.
+        if let Target::Remote(remote) = &mut self.target
+            && let Some(Ok(identity)) = remote.identity.directory.as_deref().map(Identity::read)
+        {
+            remote.identity = identity;
+        }
         self.channel = self.target.connect().await?;
         Ok(())
     }
@@ -112,6 +125,7 @@ macro_rules! clients {
 
 clients! {
     cluster: cluster_service_client::ClusterServiceClient,
+    authority: authority_service_client::AuthorityServiceClient,
     nodes: node_service_client::NodeServiceClient,
     operators: operator_service_client::OperatorServiceClient,
     releases: release_service_client::ReleaseServiceClient,

@@ -1,6 +1,7 @@
 //! Connects to whichever node of a cluster answers first, directly or through ssh. Either way, TLS ends at the daemon,
 //! which authenticates the operator's certificate.
 
+use super::fingerprint::ByFingerprint;
 use super::tunnel::{self, Tunnel};
 use crate::exit;
 use crate::identity::Identity;
@@ -9,8 +10,10 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use hyper_util::rt::TokioIo;
+use relupd_core::ids::Digest;
 use std::collections::BTreeSet;
 use std::future::ready;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::transport::{self, Certificate, Channel, ClientTlsConfig, Endpoint, Uri};
@@ -71,24 +74,31 @@ impl Route<'_> {
 }
 
 impl Remote {
-    pub(super) async fn connect(&self) -> anyhow::Result<Channel> {
+    /// With a fingerprint, nodes are verified by that CA instead of the identity's.
+    pub(super) async fn connect(&self, fingerprint: Option<Digest>) -> anyhow::Result<Channel> {
         ensure!(
             !self.addresses.is_empty(),
             "no node addresses are configured; hint: specify one with --address HOST:PORT"
         );
-        let mut failures = match self.race().await {
+        let mut failures = match self.race(fingerprint).await {
             Ok(channel) => return Ok(channel),
             Err(failures) => failures,
         };
         let mut named = BTreeSet::new();
         failures.retain(|(route, _)| named.insert(route.name()));
         for (route, failure) in failures.iter_mut().filter(|(_, failure)| ssh::can_ask(failure)) {
-            match self.open(*route, Prompts::Allowed).await {
+            match self.open(*route, Prompts::Allowed, fingerprint).await {
                 Ok(channel) => return Ok(channel),
                 Err(error) => *failure = exit::text(&error),
             }
         }
         let hint = match self.ssh.first() {
+            _ if failures.iter().any(|(_, failure)| failure.contains("UnknownIssuer")) => match fingerprint {
+                Some(_) => "compare the fingerprint with `relupctl cluster ca` on a host".to_owned(),
+                None => "if the cluster's CA was replaced, ask an admin for its fingerprint, and run \
+                         `relupctl cluster rejoin --ca FINGERPRINT`"
+                    .to_owned(),
+            },
             None => "try another --address HOST:PORT, or reach the cluster with --ssh HOST".to_owned(),
             Some(_) if failures.iter().any(|(_, failure)| failure.contains("prohibited")) => {
                 "check AllowTcpForwarding and PermitOpen in the hosts' sshd_config".to_owned()
@@ -100,13 +110,14 @@ impl Remote {
         bail!("cannot connect to any node ({}); hint: {hint}", failures.join("; "))
     }
 
-    async fn race(&self) -> Result<Channel, Vec<(Route<'_>, String)>> {
+    async fn race(&self, fingerprint: Option<Digest>) -> Result<Channel, Vec<(Route<'_>, String)>> {
         let head_start = if self.ssh.is_empty() { HEAD_START } else { TUNNEL_HEAD_START };
         let mut later = routes(&self.ssh, &self.addresses).into_iter();
         let (mut attempts, mut failures) = (FuturesUnordered::new(), Vec::<(Route<'_>, String)>::new());
         loop {
             let next = later.find(|route| !failures.iter().any(|(failed, why)| failed.rules_out(why, route)));
-            attempts.extend(next.map(async |route| (route, self.open(route, Prompts::Never).await)));
+            attempts
+                .extend(next.map(async |route| (route, self.open(route, Prompts::Never, fingerprint).await)));
             let finished = match next {
                 Some(_) => timeout(head_start, attempts.next()).await.ok(),
                 None => Some(attempts.next().await),
@@ -120,8 +131,13 @@ impl Remote {
         }
     }
 
-    async fn open(&self, Route { through, address }: Route<'_>, prompts: Prompts) -> anyhow::Result<Channel> {
-        let endpoint = self.endpoint(address)?;
+    async fn open(
+        &self,
+        Route { through, address }: Route<'_>,
+        prompts: Prompts,
+        fingerprint: Option<Digest>,
+    ) -> anyhow::Result<Channel> {
+        let endpoint = self.endpoint(address, fingerprint)?;
         let Some(host) = through else {
             return Ok(endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await?);
         };
@@ -139,19 +155,21 @@ impl Remote {
         })
     }
 
-    fn endpoint(&self, address: &str) -> anyhow::Result<Endpoint> {
-        let Identity { key, issued } = &self.identity;
+    fn endpoint(&self, address: &str, fingerprint: Option<Digest>) -> anyhow::Result<Endpoint> {
+        let Identity { key, issued, .. } = &self.identity;
         let tls = ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(&issued.authority))
             .identity(transport::Identity::from_pem(&issued.certificate, key))
             .domain_name(&issued.profile.server_name);
         // ssh would take a path for a Unix socket, such as the daemon's, which needs no certificate.
         let endpoint = Endpoint::from_shared(format!("https://{address}"))
             .ok()
             .filter(|endpoint| endpoint.uri().port().is_some() && !address.contains('/'))
-            .context("invalid address: expected HOST:PORT")?
-            .tls_config(tls)
-            .context("the identity has an invalid certificate or key")?;
+            .context("invalid address: expected HOST:PORT")?;
+        let endpoint = match fingerprint {
+            Some(fingerprint) => endpoint.tls_config_with_verifier(tls, Arc::new(ByFingerprint(fingerprint))),
+            None => endpoint.tls_config(tls.ca_certificate(Certificate::from_pem(&issued.authority))),
+        };
+        let endpoint = endpoint.context("the identity has an invalid certificate or key")?;
         Ok(endpoint.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(CONNECT_TIMEOUT))
     }
 }

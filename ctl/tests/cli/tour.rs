@@ -157,6 +157,7 @@ async fn keys_sign_packages_of_relupd() {
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_are_added_listed_and_revoked() {
     let ada = v1::Operator {
+        key_recorded: true,
         name: "ada".to_owned(),
         role: v1::Role::Operator.into(),
         serial: "5f3a9c".to_owned(),

@@ -100,6 +100,8 @@ pub enum Change {
     Freezes,
     /// The cluster sends notifications.
     Webhooks,
+    /// The CA can be rotated, operators' certificates are renewed, and former voters give up their keys.
+    Rotation,
 }
 
 impl Change {
@@ -127,7 +129,8 @@ impl Change {
             | Self::Gates
             | Self::Deploys
             | Self::Freezes
-            | Self::Webhooks => Format::OF_0_3,
+            | Self::Webhooks
+            | Self::Rotation => Format::OF_0_3,
         }
     }
 }

@@ -23,6 +23,10 @@ pub struct AppPeerList {
     pub address: IpAddr,
     /// The CA certificate, in DER.
     pub authority: Vec<u8>,
+    /// Also trusted while the CA is being replaced.
+    pub other_authorities: Vec<Vec<u8>>,
+    /// The replaced CA was compromised.
+    pub expects_forgeries: bool,
     pub credentials: AppCredentials,
     /// Includes this node.
     pub peers: Vec<PeerListEntry>,
@@ -56,6 +60,11 @@ impl AppPeerList {
             ("address", address_term(self.address)),
             ("cookie", Term::atom(cookie)),
             ("authority", Term::Binary(self.authority.clone())),
+            (
+                "other_authorities",
+                Term::List(self.other_authorities.iter().cloned().map(Term::Binary).collect()),
+            ),
+            ("expects_forgeries", Term::atom(&self.expects_forgeries.to_string())),
             ("certificate", Term::Binary(self.credentials.certificate.clone())),
             ("until", Term::Integer(self.credentials.until.as_second().into())),
             ("key", Term::Binary(key)),
@@ -115,6 +124,10 @@ impl ErlangDriver {
             |_| CheckResult::Passed,
         );
         check("P21 the VM has its certificate", result)
+    }
+
+    pub fn has_peer_list(&self, content: &[u8]) -> bool {
+        std::fs::read(self.layout.peer_list()).is_ok_and(|found| found == content)
     }
 
     /// Writes the peer list so that only relupd and the app's group can read it.

@@ -1,6 +1,7 @@
 //! The context shared by all services, and the checks on every request: the caller's identity and role, and whether
 //! this node is in a cluster.
 
+use super::caller::Peer;
 use super::control::{ControlError, ControlPlane, MemberHandles};
 use super::error::{Denied, from_control, internal, unavailable};
 use super::view::Observed;
@@ -19,73 +20,6 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
-
-/// The other end of a connection, as authenticated by the listener.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Peer {
-    /// The local socket. The kernel supplies the uid.
-    Local { uid: u32 },
-    /// Mutual TLS. The certificate's chain has been verified.
-    Certificate { serial: Arc<str> },
-}
-
-/// A peer, looked up in the state.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Caller {
-    Local {
-        uid: u32,
-    },
-    Operator {
-        name: String,
-        role: Role,
-    },
-    /// Another daemon. Daemons use a separate protocol among themselves.
-    Node(NodeId),
-}
-
-/// Looks up the peer in the current state, so that a certificate revoked after the handshake is rejected.
-fn identify(peer: &Peer, state: Option<&ClusterState>, own_uid: u32) -> Result<Caller, Denied> {
-    match (peer, state) {
-        (Peer::Local { uid }, _) if *uid == 0 || *uid == own_uid => Ok(Caller::Local { uid: *uid }),
-        (Peer::Local { uid }, _) => Err(Denied::Uid(*uid)),
-        (Peer::Certificate { .. }, None) => Err(Denied::UnknownCertificate),
-        (Peer::Certificate { serial }, Some(state)) => holder(serial, state),
-    }
-}
-
-fn holder(serial: &str, state: &ClusterState) -> Result<Caller, Denied> {
-    if state.authority.revoked.contains_key(serial) {
-        return Err(Denied::Revoked);
-    }
-    let operator = state.authority.operators.values().find(|operator| operator.certificate.serial == serial);
-    if let Some(operator) = operator {
-        return Ok(Caller::Operator { name: operator.name.clone(), role: operator.role });
-    }
-    let node = state.nodes.values().find(|node| node.certificates.iter().any(|known| known.serial == serial));
-    node.map(|node| Caller::Node(node.id)).ok_or(Denied::UnknownCertificate)
-}
-
-impl Caller {
-    /// Returns the actor to record with the caller's command, if the caller has the required role.
-    fn authorize(self, needed: Role, me: NodeId) -> Result<Actor, Denied> {
-        match self {
-            Self::Local { uid } => Ok(Actor::Local { node: me, uid }),
-            Self::Operator { name, role } if role >= needed => Ok(Actor::Operator(name)),
-            Self::Operator { name, role } => {
-                Err(Denied::Role { name, role: role_name(role), needed: role_name(needed) })
-            }
-            Self::Node(node) => Err(Denied::Node(node)),
-        }
-    }
-}
-
-const fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Viewer => "viewer",
-        Role::Operator => "operator",
-        Role::Admin => "admin",
-    }
-}
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -119,16 +53,14 @@ impl ApiContext {
     /// Admits only callers on the local socket, whether or not this node is in a cluster.
     pub(crate) fn admit_local<T>(&self, request: &Request<T>) -> Result<Actor, Status> {
         match peer(request)? {
-            Peer::Certificate { .. } => Err(Denied::NotLocal.into()),
+            Peer::Certificate(_) => Err(Denied::NotLocal.into()),
             local @ Peer::Local { .. } => self.admit_peer(&local, Role::Admin),
         }
     }
 
     /// Checks a peer's role. Streams repeat this while they are open.
     pub(crate) fn admit_peer(&self, peer: &Peer, needed: Role) -> Result<Actor, Status> {
-        let state = self.state();
-        let caller = identify(peer, state.as_deref(), self.own_uid)?;
-        Ok(caller.authorize(needed, self.control.me())?)
+        Ok(peer.authorize(needed, self.state().as_deref(), self.control.me(), self.own_uid)?)
     }
 
     /// The locally applied state; `None` outside a cluster.
@@ -192,6 +124,24 @@ impl ApiContext {
             Ok(Ok(applied)) => Ok(applied),
             Ok(Err(rejection)) => Err(self.status(rejection)),
             Err(error) => Err(self.status(error)),
+        }
+    }
+
+    /// Proposes a command that is signed or sealed with the keys of a state. `build` is called again if they change.
+    pub(crate) async fn propose_fenced<T>(
+        &self,
+        actor: Actor,
+        build: impl Fn(&ClusterState) -> Result<(Command, T), Status>,
+    ) -> Result<T, Status> {
+        loop {
+            let state = self.fresh_state().await?;
+            let (command, built) = build(&state)?;
+            match self.member()?.cluster.propose(actor.clone(), state.fenced(command)).await {
+                Ok(Ok(_)) => return Ok(built),
+                Ok(Err(Rejection::KeysChanged)) => {}
+                Ok(Err(rejection)) => return Err(self.status(rejection)),
+                Err(error) => return Err(self.status(error)),
+            }
         }
     }
 

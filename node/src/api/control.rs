@@ -10,12 +10,12 @@ use crate::upgrade::Upgrades;
 use crate::upgrade::peers::UpgradeClient;
 use async_trait::async_trait;
 use bytes::Bytes;
-use relupd_core::ids::{ClusterId, NodeId};
+use relupd_core::ids::{ClusterId, Digest, NodeId};
 use relupd_core::rollout::reconciler::Waits;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::rejection::Rejection;
 use relupd_net::membership::GossipView;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -64,6 +64,16 @@ pub trait ControlPlane: Send + Sync + 'static {
 
     /// Probes this address for another node of the cluster, and keeps using the address if one authenticates there.
     async fn find_node(&self, address: SocketAddr) -> Result<NodeId, ControlError>;
+
+    /// The digests of the keys that this node and the reachable ones among `nodes` present at their recorded addresses.
+    async fn presented_keys(&self, _nodes: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Digest> {
+        BTreeMap::new()
+    }
+
+    /// Gets this node a new certificate if it needs one, and returns whether it did.
+    async fn rejoin(&self, _fingerprint: Option<Digest>) -> Result<bool, ControlError> {
+        Ok(false)
+    }
 
     /// Creates a single-node cluster.
     async fn init_cluster(&self) -> Result<ClusterId, ControlError>;

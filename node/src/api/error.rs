@@ -1,6 +1,7 @@
 //! Converts errors to gRPC statuses: a message with cause and remedy for people, and a metadata code for programs.
 
 use super::control::ControlError;
+use crate::cluster::signer::IssueError;
 use crate::releases::RequestError;
 use crate::store::StoreError;
 use relupd_core::ids::NodeId;
@@ -110,6 +111,12 @@ impl From<ReadError> for ControlError {
     }
 }
 
+impl From<IssueError> for ControlError {
+    fn from(error: IssueError) -> Self {
+        Self::Unavailable(chain(&error))
+    }
+}
+
 impl From<RequestError> for ControlError {
     fn from(error: RequestError) -> Self {
         match error {
@@ -142,6 +149,10 @@ pub(crate) enum Denied {
         "this certificate does not belong to an operator of this cluster; hint: ask an admin for one (`relupctl operator add`)"
     )]
     UnknownCertificate,
+    #[error(
+        "the CA of this certificate was retired; hint: ask an admin for the new CA's fingerprint, and run `relupctl cluster rejoin --ca FINGERPRINT`"
+    )]
+    LockedOut,
     #[error("this certificate belongs to node {0}; hint: create an operator with `relupctl operator add`")]
     Node(NodeId),
     #[error("this requires role {needed}, but operator {name} has role {role}; hint: ask an admin")]

@@ -1,6 +1,7 @@
 //! The API's listeners. Callers are identified by the kernel on local sockets, and by mutual TLS over the network.
 
-use super::context::{ApiContext, Peer};
+use super::caller::{ClientCertificate, Peer};
+use super::context::ApiContext;
 use super::control::ControlPlane;
 use super::service::{console_routes, routes};
 use rustls::ServerConfig;
@@ -219,9 +220,8 @@ async fn handshake(acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<Conne
     };
     let certificate = io.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let certificate = certificate.ok_or_else(|| io::Error::other("no client certificate"))?;
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(io::Error::other)?;
-    let serial = data_encoding::HEXLOWER.encode(parsed.raw_serial());
-    Ok(Connection { peer: Peer::Certificate { serial: serial.into() }, io, _share: None })
+    let client = ClientCertificate::parse(certificate).map_err(io::Error::other)?;
+    Ok(Connection { peer: Peer::Certificate(Arc::new(client)), io, _share: None })
 }
 
 /// With TLS 1.3, a refused client has already sent its request. Closing the socket now would reset the connection, and

@@ -1,13 +1,16 @@
 //! Keeps the peer list of an app's Erlang cluster on this host in sync with the state.
 
+use super::open::OpenDrivers;
 use super::settings::NodeSettings;
 use relupd_core::chain;
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_core::state::ClusterState;
+use relupd_core::state::rotation::Rotation;
 use relupd_net::identity::identity_number;
 use relupd_otp::driver::ErlangDriver;
 use relupd_otp::peer_list::{AppPeerList, PeerListEntry};
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Weak;
 use std::time::Duration;
@@ -38,6 +41,27 @@ pub(super) async fn keep_peer_list(node: NodeSettings, app: AppName, driver: Wea
             Err(_) => written = None,
         }
     }
+}
+
+/// For each app that is installed here and has a peer list, whether its file matches this state.
+pub(crate) fn written(
+    node: &NodeSettings,
+    open: &OpenDrivers,
+    state: &ClusterState,
+) -> BTreeMap<AppName, bool> {
+    let me = node.cluster.me();
+    let installed =
+        state.apps.values().filter(|app| app.instances.get(&me).is_some_and(|own| !own.is_empty()));
+    let check = |app: &AppName| {
+        let peer_list = peer_list_of(node, state, app)?;
+        let secrets = node.secrets.open_credentials(&peer_list.credentials).ok();
+        let content = secrets.map(|secrets| peer_list.encode(secrets.key(), &secrets.cookie()));
+        Some((
+            app.clone(),
+            content.zip(open.erlang(app)).is_some_and(|(content, erlang)| erlang.has_peer_list(&content)),
+        ))
+    };
+    installed.filter_map(|app| check(app.name())).collect()
 }
 
 async fn write(
@@ -81,6 +105,8 @@ fn peer_list_of(node: &NodeSettings, state: &ClusterState, app: &AppName) -> Opt
         // After an address change, the state is updated only once there is a quorum again.
         address: node.node.listen.ip(),
         authority: cluster.authority.clone(),
+        other_authorities: cluster.other_authorities.clone(),
+        expects_forgeries: state.authority.rotation.as_ref().is_some_and(Rotation::is_urgent),
         credentials: own.credentials.clone()?,
         peers: peers.collect(),
     })

@@ -1,6 +1,7 @@
 //! This node's access to its cluster: proposes commands, reads and watches the replicated state, and tracks the time
 //! since the last contact with each node and with the quorum.
 
+mod admission;
 mod secrets;
 pub mod signer;
 

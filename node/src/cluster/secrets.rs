@@ -5,14 +5,14 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::app_cluster::AppCredentials;
 use relupd_core::state::secret::{SealedFor, SecretVersion};
-use relupd_net::identity::{CredentialSecrets, SealError, SealingPublic, SealingSecret, random};
+use relupd_net::identity::{CredentialSecrets, Keyring, SealError, SealingPublic, SealingSecret, random};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 #[derive(Clone)]
 pub struct SecretKeeper {
     me: NodeId,
-    sealing: SealingSecret,
+    sealing: Keyring,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +37,7 @@ pub(crate) struct Sealed {
 
 impl SecretKeeper {
     #[must_use]
-    pub const fn new(me: NodeId, sealing: SealingSecret) -> Self {
+    pub const fn new(me: NodeId, sealing: Keyring) -> Self {
         Self { me, sealing }
     }
 
@@ -155,11 +155,15 @@ mod tests {
         let [one, two] = [1, 2].map(samples::node);
         state.nodes.insert(one, joined(1, &first));
         let sealed = SecretKeeper::seal(&state, b"hunter2", &[one].into()).expect("sealed");
-        let secret =
-            SecretVersion { value: sealed.value, keys: sealed.keys, set_at: jiff::Timestamp::UNIX_EPOCH };
-        let keeper = SecretKeeper::new(one, first);
+        let secret = SecretVersion {
+            value: sealed.value,
+            keys: sealed.keys,
+            set_at: jiff::Timestamp::UNIX_EPOCH,
+            former_readers: BTreeSet::new(),
+        };
+        let keeper = SecretKeeper::new(one, first.into());
         assert_eq!(keeper.open(&secret).expect("for us"), b"hunter2");
-        let other = SecretKeeper::new(two, second.clone());
+        let other = SecretKeeper::new(two, second.clone().into());
         other.open(&secret).expect_err("not for us");
 
         state.nodes.insert(two, joined(2, &second));

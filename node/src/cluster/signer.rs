@@ -1,27 +1,25 @@
-//! Signs certificates with the cluster's CA, and admits hosts that present a join token. Only voters hold the CA's key,
-//! so learners can do neither.
+//! Signs certificates with the cluster's CA, and creates its successor. Only voters hold the CA's key.
 
 use super::Cluster;
-use async_trait::async_trait;
-use relupd_core::ids::{Digest, NodeId};
+use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
-use relupd_core::state::actor::Actor;
 use relupd_core::state::app::App;
-use relupd_core::state::app_cluster::AppCredentials;
-use relupd_core::state::command::{Admission as NewNode, Applied, Command};
+use relupd_core::state::app_cluster::{AppCluster, AppCredentials};
+use relupd_core::state::command::Command;
 use relupd_core::state::node::Certificate;
+use relupd_core::state::rejection::Rejection;
+use relupd_core::state::rotation::{NewAppAuthority, NewAuthority, RotationStep};
 use relupd_net::identity::{
-    AppAuthority, AuthorityError, CertificateAuthority, InvalidPeer, OperatorName, PeerIdentity, Role,
-    SealError, SealedKey, SealingPublic, SealingSecret, Serial, check_token, pem, random,
+    AppAuthority, AuthorityError, CertificateAuthority, InvalidPeer, Keyring, OperatorName, PeerIdentity,
+    Role, SealError, SealedKey, SealingPublic, SealingSecret, Serial, pem, random,
 };
-use relupd_net::transport::join::{Admitted, JoinError, JoinHandler, JoinRequest, KnownPeer};
 use relupd_sys::clock::wall;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone)]
 pub struct CertificateSigner {
-    cluster: Cluster,
-    sealing: SealingSecret,
+    pub(super) cluster: Cluster,
+    sealing: Keyring,
 }
 
 /// Keeps raft log entries small.
@@ -37,6 +35,8 @@ pub(crate) struct Issued {
 pub(crate) enum IssueError {
     #[error("this node is not a voter and does not hold the CA's key; hint: use one of {voters}")]
     NotAVoter { voters: String },
+    #[error("{}", Rejection::AuthoritySuspended)]
+    Suspended,
     #[error("cannot parse the CA's certificate in the replicated state")]
     Certificate,
     #[error("cannot decrypt the CA's key on this node")]
@@ -50,7 +50,7 @@ pub(crate) enum IssueError {
 impl CertificateSigner {
     /// `sealing` opens this node's sealed copy of the CA's key.
     #[must_use]
-    pub fn new(cluster: Cluster, sealing: SealingSecret) -> Self {
+    pub fn new(cluster: Cluster, sealing: Keyring) -> Self {
         Self { cluster, sealing }
     }
 
@@ -59,9 +59,9 @@ impl CertificateSigner {
         state.authority.sealed_keys.contains_key(&self.cluster.me())
     }
 
-    /// The CA's public certificate, DER-encoded.
+    /// The certificate of the CA that signs for nodes, DER-encoded.
     pub(crate) fn ca_certificate(state: &ClusterState) -> Result<Vec<u8>, IssueError> {
-        pem::decode(&state.authority.certificate).map(|der| der.to_vec()).ok_or(IssueError::Certificate)
+        der(state.authority.signer(RotationStep::Renewing))
     }
 
     pub(crate) fn sign_node(
@@ -70,7 +70,12 @@ impl CertificateSigner {
         node: NodeId,
         request: &[u8],
     ) -> Result<Issued, IssueError> {
-        let der = self.open(state)?.sign_node(request, node, Serial::from_random(random()), wall())?;
+        let der = self.signing(state, RotationStep::Renewing)?.sign_node(
+            request,
+            node,
+            Serial::from_random(random()),
+            wall(),
+        )?;
         issued(&der)
     }
 
@@ -82,17 +87,44 @@ impl CertificateSigner {
         request: &[u8],
     ) -> Result<Issued, IssueError> {
         let serial = Serial::from_random(random());
-        let der = self.open(state)?.sign_operator(request, name, role, serial, wall())?;
+        let der = self.signing(state, RotationStep::Operators)?.sign_operator(
+            request,
+            name,
+            role,
+            serial,
+            wall(),
+        )?;
         issued(&der)
+    }
+
+    /// `current` is the certificate with which the operator has authenticated.
+    pub(crate) fn renew_operator(
+        &self,
+        state: &ClusterState,
+        name: &OperatorName,
+        role: Role,
+        current: &[u8],
+    ) -> Result<Issued, IssueError> {
+        let authority = self.signing(state, RotationStep::Operators)?;
+        issued(&authority.renew_operator(current, name, role, Serial::from_random(random()), wall())?)
     }
 
     /// Issues the certificates that are due in an app's Erlang cluster; `None` if there are none.
     pub(crate) fn certify(&self, state: &ClusterState, app: &App) -> Result<Option<Command>, IssueError> {
         let now = wall();
-        let due: Vec<_> =
-            app.to_certify(now).filter_map(|node| state.present(node).ok()).take(CERTIFIED_AT_ONCE).collect();
+        let due = app.to_certify(now).filter(|node| state.authority.may_seal_for(*node));
+        let due: Vec<_> = due.filter_map(|node| state.present(node).ok()).take(CERTIFIED_AT_ONCE).collect();
         let Some(cluster) = app.cluster.as_ref().filter(|_| !due.is_empty()) else { return Ok(None) };
-        let authority = AppAuthority::derive(&self.open(state)?.key(), app.name(), cluster.number, now)?;
+        // An app that got its first CA during the rotation has only the new one.
+        let root = match cluster.other_authorities.is_empty() {
+            true => self.newest(state)?,
+            false => self.signing(state, RotationStep::Renewing)?,
+        };
+        let mut authority = match cluster.authority.as_slice() {
+            [] => AppAuthority::derive(&root.key(), app.name(), cluster.number, now)?,
+            known => AppAuthority::open(&root.key(), app.name(), cluster.number, known)?,
+        };
+        authority.cookie = self.kept_cookie(state, cluster)?.unwrap_or(authority.cookie);
         let lifetime = app.spec.distribution.certificate_lifetime.try_into().unwrap_or_default();
         let mut credentials = BTreeMap::new();
         for node in due {
@@ -108,86 +140,101 @@ impl CertificateSigner {
     pub(crate) fn seal_for(&self, state: &ClusterState, node: NodeId) -> Result<Option<Vec<u8>>, IssueError> {
         let Ok(record) = state.present(node) else { return Ok(None) };
         let public = SealingPublic::from_slice(&record.sealing_key)?;
-        Ok(Some(public.seal(&self.open(state)?.key())?.as_bytes().to_vec()))
+        Ok(Some(public.seal(&self.newest(state)?.key())?.as_bytes().to_vec()))
     }
 
-    pub(crate) fn webhook_sealing(&self, state: &ClusterState) -> Result<SealingSecret, IssueError> {
-        Ok(SealingSecret::for_webhooks(&self.open(state)?.key()))
+    /// Creates the next CA, for these nodes to hold, and everything that derives from its key.
+    pub(crate) fn successor(
+        &self,
+        state: &ClusterState,
+        holders: &BTreeSet<NodeId>,
+    ) -> Result<NewAuthority, IssueError> {
+        let (old, now) = (self.newest(state)?.key(), wall());
+        let authority = CertificateAuthority::create(state.cluster, Serial::from_random(random()), now)?;
+        let key = authority.key();
+        let shared = SealingSecret::for_voters(&key).public();
+        let mut new = NewAuthority {
+            certificate: pem::encode(authority.certificate()),
+            previous_key: shared.seal(&old)?.as_bytes().to_vec(),
+            ..NewAuthority::default()
+        };
+        for node in state.present_nodes().filter(|node| holders.contains(&node.id)) {
+            let sealed = SealingPublic::from_slice(&node.sealing_key)?.seal(&key)?;
+            new.sealed_keys.insert(node.id, sealed.as_bytes().to_vec());
+        }
+        for (name, app) in &state.apps {
+            let Some(cluster) = app.cluster.as_ref().filter(|cluster| !cluster.authority.is_empty()) else {
+                continue;
+            };
+            let number = cluster.number;
+            let cookie = match self.kept_cookie(state, cluster)? {
+                Some(cookie) => cookie,
+                None => AppAuthority::derive(&old, name, number, now)?.cookie,
+            };
+            let certificate = AppAuthority::successor(&key, name, number, now)?.certificate;
+            new.apps.insert(
+                name.clone(),
+                NewAppAuthority { number, certificate, cookie: shared.seal_bytes(&cookie)? },
+            );
+        }
+        for (name, webhook) in &state.webhooks {
+            // One that cannot be opened already fails, and `status` says so.
+            if let Ok(receiver) = SealingSecret::for_voters(&old).open_bytes(&webhook.settings.sealed) {
+                new.webhooks.insert(name.clone(), shared.seal_bytes(&receiver)?);
+            }
+        }
+        Ok(new)
     }
 
-    fn open(&self, state: &ClusterState) -> Result<CertificateAuthority, IssueError> {
+    pub(crate) fn shared_sealing(&self, state: &ClusterState) -> Result<SealingSecret, IssueError> {
+        Ok(SealingSecret::for_voters(&self.newest(state)?.key()))
+    }
+
+    fn kept_cookie(
+        &self,
+        state: &ClusterState,
+        cluster: &AppCluster,
+    ) -> Result<Option<[u8; 32]>, IssueError> {
+        if cluster.cookie.is_empty() {
+            return Ok(None);
+        }
+        let cookie = self.shared_sealing(state)?.open_bytes(&cluster.cookie)?;
+        Ok(Some(cookie.try_into().map_err(|_| SealError::DoesNotOpen)?))
+    }
+
+    /// The old CA until a rotation reaches the step `from`, and otherwise the newest.
+    fn signing(&self, state: &ClusterState, from: RotationStep) -> Result<CertificateAuthority, IssueError> {
+        if state.authority.is_suspended() {
+            return Err(IssueError::Suspended);
+        }
+        match &state.authority.rotation {
+            Some(rotation) if (RotationStep::Trusting..from).contains(&rotation.step) => {
+                let key = self
+                    .shared_sealing(state)?
+                    .open(&SealedKey::from_bytes(rotation.previous_key.clone()))?;
+                Ok(CertificateAuthority::open(state.cluster, &der(state.authority.signer(from))?, &key)?)
+            }
+            _ => self.newest(state),
+        }
+    }
+
+    fn newest(&self, state: &ClusterState) -> Result<CertificateAuthority, IssueError> {
         let Some(sealed) = state.authority.sealed_keys.get(&self.cluster.me()) else {
             let voters = state.authority.sealed_keys.keys().filter_map(|node| state.nodes.get(node));
             let voters = voters.map(|node| format!("{} ({})", node.name, node.address));
             return Err(IssueError::NotAVoter { voters: voters.collect::<Vec<_>>().join(", ") });
         };
         let key = self.sealing.open(&SealedKey::from_bytes(sealed.clone()))?;
-        Ok(CertificateAuthority::open(state.cluster, &Self::ca_certificate(state)?, &key)?)
+        Ok(CertificateAuthority::open(state.cluster, &der(&state.authority.certificate)?, &key)?)
     }
+}
+
+fn der(certificate: &str) -> Result<Vec<u8>, IssueError> {
+    pem::decode(certificate).map(|der| der.to_vec()).ok_or(IssueError::Certificate)
 }
 
 pub(crate) fn issued(der: &[u8]) -> Result<Issued, IssueError> {
     let (peer, validity) = PeerIdentity::from_certificate(der)?;
     let record = Certificate { serial: peer.serial().to_string(), not_after: validity.until };
     Ok(Issued { der: der.to_vec(), record })
-}
-
-#[async_trait]
-impl JoinHandler for CertificateSigner {
-    /// Checks the token's secret. Whether the token is unused and still valid is decided when the admission
-    /// is applied.
-    async fn admit(&self, request: JoinRequest) -> Result<Admitted, JoinError> {
-        self.cluster.read_barrier().await.map_err(|error| JoinError::Unavailable(error.to_string()))?;
-        let state = self.cluster.state();
-        let record = state.authority.tokens.get(&request.token.id);
-        check_token(state.cluster, record, &request.token, request.node, wall())?;
-        let issued = self.sign_node(&state, request.node, &request.signing_request);
-        let issued = issued.map_err(|error| match error {
-            IssueError::NotAVoter { .. } => JoinError::Unavailable(error.to_string()),
-            IssueError::Certificate
-            | IssueError::Seal(_)
-            | IssueError::Authority(_)
-            | IssueError::Peer(_) => JoinError::BadRequest(error.to_string()),
-        })?;
-        let node = NewNode {
-            key: public_key_digest(&issued.der),
-            id: request.node,
-            name: request.name,
-            address: request.address,
-            labels: request.labels,
-            sealing_key: request.sealing_key.as_bytes().to_vec(),
-            certificate: issued.record,
-            daemon_version: request.software_version,
-            reads: request.reads,
-        };
-        let command = Command::AdmitNode { token: request.token.id, node };
-        let outcome = self.cluster.propose(Actor::Agent(self.cluster.me()), command).await;
-        let raft = match outcome.map_err(|error| JoinError::Unavailable(error.to_string()))? {
-            Ok(Applied::Admitted { raft_id }) => raft_id,
-            Ok(Applied::Done | Applied::Plan(_) | Applied::Rollout(_)) => {
-                return Err(JoinError::Unavailable(
-                    "the cluster returned an unexpected result for the join".to_owned(),
-                ));
-            }
-            Err(rejection) => return Err(JoinError::BadRequest(rejection.to_string())),
-        };
-        let certificate =
-            Self::ca_certificate(&state).map_err(|error| JoinError::BadRequest(error.to_string()))?;
-        let present = state.present_nodes();
-        Ok(Admitted {
-            cluster: state.cluster,
-            raft,
-            certificate: issued.der.into(),
-            ca_certificates: vec![certificate.into()],
-            peers: present
-                .map(|peer| KnownPeer { node: peer.id, raft: peer.raft_id, address: peer.address })
-                .collect(),
-        })
-    }
-}
-
-/// The certificate is for the key that the host has just proved it holds.
-fn public_key_digest(certificate: &[u8]) -> Digest {
-    let parsed = x509_parser::parse_x509_certificate(certificate);
-    parsed.map_or_else(|_| Digest::of(&[]), |(_, certificate)| Digest::of(certificate.public_key().raw))
 }

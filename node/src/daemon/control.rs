@@ -11,12 +11,12 @@ use async_trait::async_trait;
 use backon::{BackoffBuilder as _, ExponentialBuilder};
 use bytes::Bytes;
 use relupd_core::chain;
-use relupd_core::ids::{ClusterId, NodeId};
+use relupd_core::ids::{ClusterId, Digest, NodeId};
 use relupd_core::state::actor::Actor;
 use relupd_net::identity::{JoinToken, Stored};
 use relupd_net::membership::PeerLiveness;
 use relupd_sys::clock::wall;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,6 +83,32 @@ impl ControlPlane for Control {
         })
     }
 
+    async fn presented_keys(&self, nodes: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Digest> {
+        let Ok(member) = self.running_member() else { return BTreeMap::new() };
+        let state = member.cluster().state();
+        let asked = state.present_nodes().filter(|node| nodes.contains(&node.id));
+        let keys =
+            asked.map(async |node| Some((node.id, member.transport.key_of(node.id, node.address).await?)));
+        futures::future::join_all(keys).await.into_iter().flatten().collect()
+    }
+
+    async fn rejoin(&self, fingerprint: Option<Digest>) -> Result<bool, ControlError> {
+        let member = self.running_member()?;
+        let rejoiner = &member.rejoiner;
+        let has_other_ca = match fingerprint {
+            Some(fingerprint) => !rejoiner.trusts_only(fingerprint).await,
+            None => false,
+        };
+        let has_quorum = async || {
+            matches!(tokio::time::timeout(QUORUM_TIMEOUT, member.cluster().read_barrier()).await, Ok(Ok(())))
+        };
+        if !has_other_ca && !rejoiner.is_out_of_time().await && has_quorum().await {
+            return Ok(false);
+        }
+        rejoiner.rejoin(fingerprint).await.map_err(|error| ControlError::Unavailable(chain(&error)))?;
+        Ok(true)
+    }
+
     async fn init_cluster(&self) -> Result<ClusterId, ControlError> {
         self.enrollment.enter(None).await
     }
@@ -120,11 +146,23 @@ impl ControlPlane for Control {
     }
 
     async fn backup(&self) -> Result<Bytes, ControlError> {
-        let state = self.running_member()?.cluster().state();
+        let member = self.running_member()?;
+        let read = || {
+            self.enrollment
+                .daemon
+                .directory
+                .text()
+                .map_err(|error| ControlError::internal("read the identity", error))
+        };
+        // The identity must open this state, even while the node replaces its sealing key.
+        let (identity, state) = loop {
+            let (before, state) = (read()?, member.cluster().state());
+            if read()? == before {
+                break (before, state);
+            }
+        };
         let me = state.present(self.me())?;
         recovery::check_key(&state, me.id, &BTreeSet::new())?;
-        let identity = self.enrollment.daemon.directory.text();
-        let identity = identity.map_err(|error| ControlError::internal("read the identity", error))?;
         Ok(Backup::of(me.raft_id, identity, &state, wall()).to_bytes().into())
     }
 

@@ -6,7 +6,7 @@ use super::context::DaemonContext;
 use super::host_facts::HostFacts;
 use super::removal::watch_removal;
 use super::search::{call_voters, exchange_hints, search};
-use super::upkeep::Upkeep;
+use super::upkeep::{OwnIdentity, Rejoiner, Upkeep};
 use crate::api::control::MemberHandles;
 use crate::apps::address_change::{OutdatedApps, restart_outdated_apps};
 use crate::apps::cleanup::ReleaseCleaner;
@@ -38,13 +38,13 @@ use relupd_core::rollout::reconciler::Waits;
 use relupd_core::state::ClusterState;
 use relupd_host::service::child::rotate_logs;
 use relupd_host::service::systemd::SystemBus;
-use relupd_net::identity::{DirectoryError, InvalidMembership, KeyError, NodeIdentity, Revocations, random};
+use relupd_net::identity::{DirectoryError, InvalidMembership, KeyError, NodeIdentity, random};
 use relupd_net::membership::{
     GenerationError, Gossip, GossipError, GossipSettings, GossipView, NodeFacts, quic_link, raise_generation,
 };
 use relupd_net::peers::Peers;
 use relupd_net::transport::join::{JoinFailure, KnownPeer};
-use relupd_net::transport::{BindError, Credentials, CredentialsError, Protocol, Transport};
+use relupd_net::transport::{BindError, CredentialsError, Protocol, Transport};
 use relupd_raft::quic::QuicNetwork;
 use relupd_raft::voter_keeper::keep_voters;
 use relupd_raft::voters::VoterSettings;
@@ -71,6 +71,7 @@ pub(crate) struct RunningMember {
     pub(super) transport: Transport,
     gossip: Arc<Gossip>,
     pub(super) addresses: PeerAddresses,
+    pub(super) rejoiner: Rejoiner,
     /// Cancelled when this node was removed from the cluster.
     pub(super) removed: CancellationToken,
     /// Apps that still use this host's previous address.
@@ -118,8 +119,8 @@ impl RunningMember {
         peers: Vec<KnownPeer>,
     ) -> Result<Self, StartError> {
         let settings = &daemon.settings;
-        let credentials = Credentials::new(&identity, Revocations::default())?;
-        let transport = Transport::bind(&daemon.binding(), Arc::clone(&credentials), &identity.sealing)?;
+        let own = OwnIdentity::new(identity.clone(), Arc::clone(&daemon.directory))?;
+        let transport = Transport::bind(&daemon.binding(), Arc::clone(&own.credentials), &identity.sealing)?;
         let addresses = PeerAddresses::new(&peers);
         let network = QuicNetwork::new(transport.clone(), addresses.book());
         let machine = Replicated::new(ClusterState::awaited(identity.cluster));
@@ -148,8 +149,8 @@ impl RunningMember {
             stores,
         ));
         let upgrade_peers = UpgradeClient::new(peers.clone());
-        let signer = CertificateSigner::new(cluster.clone(), identity.sealing.clone());
-        let secrets = SecretKeeper::new(identity.node, identity.sealing.clone());
+        let signer = CertificateSigner::new(cluster.clone(), own.keyring.clone());
+        let secrets = SecretKeeper::new(identity.node, own.keyring.clone());
         let gossip = Arc::new(start_gossip(settings, &identity, &transport, &addresses).await?);
         transport.register(Protocol::Store, Arc::new(StoreServer::new(releases.store().clone())));
         let open = OpenDrivers::default();
@@ -204,14 +205,20 @@ impl RunningMember {
             Notifier { cluster: cluster.clone(), signer: signer.clone(), gossip: gossip.views() }.run(),
         );
         tasks.spawn(keep_contact(cluster.clone(), contact.clone()));
+        let rejoiner = Rejoiner {
+            cluster: cluster.clone(),
+            signer: signer.clone(),
+            identity: Arc::clone(&own),
+            addresses: addresses.clone(),
+            binding: daemon.binding(),
+        };
+        tasks.spawn(rejoiner.clone().run());
         let upkeep = Upkeep {
             cluster: cluster.clone(),
             signer: signer.clone(),
-            secrets: secrets.clone(),
-            credentials,
-            directory: Arc::clone(&daemon.directory),
-            identity,
-            settings: Arc::clone(settings),
+            identity: own,
+            node: node.clone(),
+            open: open.clone(),
         };
         tasks.spawn(upkeep.run());
         tasks.spawn(placement.clean_up());
@@ -249,6 +256,7 @@ impl RunningMember {
             transport,
             gossip,
             addresses,
+            rejoiner,
             removed,
             outdated_apps,
             tasks: Mutex::new(tasks),

@@ -14,7 +14,7 @@ mod removal;
 mod search;
 mod systemd;
 mod troubles;
-pub mod upkeep;
+mod upkeep;
 
 use crate::api::{self, ServeError};
 use crate::config::Settings;

@@ -30,7 +30,7 @@ pub(super) async fn find(member: &RunningMember, settings: &Settings) -> Vec<Str
     let Ok(own) = state.present(me) else { return Vec::new() };
     let renamed = (own.name != settings.node_name).then(|| renamed(&state, own, &settings.node_name));
     let rejoin = how_to_rejoin(settings);
-    let certificate = validity_problem(member.transport.credentials().validity(), wall(), &own.name, &rejoin);
+    let certificate = validity_problem(member.transport.credentials().validity(), wall());
     let outdated: Vec<String> = member
         .outdated_apps
         .borrow()
@@ -87,7 +87,7 @@ fn how_to_rejoin(settings: &Settings) -> String {
 }
 
 /// Describes the problem if the certificate is not valid according to this host's clock.
-fn validity_problem(validity: Validity, now: Timestamp, name: &str, rejoin: &str) -> Option<String> {
+fn validity_problem(validity: Validity, now: Timestamp) -> Option<String> {
     if now < validity.from {
         let from = validity.from;
         return Some(format!(
@@ -97,7 +97,7 @@ fn validity_problem(validity: Validity, now: Timestamp, name: &str, rejoin: &str
     (now > validity.until).then(|| {
         let until = validity.until;
         format!(
-            "this host's certificate expired at {until} (its clock reads {now:.0}); hint: if the clock is wrong, set it. Otherwise run `relupctl node remove {name}` on another host; then, on this one, {rejoin}. If all hosts were down for that long, first run `relupctl cluster recover --lost NODE` on one of them, naming each of the others"
+            "this host's certificate expired at {until} (its clock reads {now:.0}); hint: if the clock is wrong, set it. Otherwise run `relupctl cluster rejoin`"
         )
     })
 }
@@ -112,10 +112,13 @@ async fn diagnose(transport: &Transport, node: NodeId, name: &str, address: Sock
             "{name} is reachable at {ip} over TCP, but not over UDP; hint: open UDP port {port} in both directions"
         )),
         Err(ConnectError::TheirsOutOfTime { .. }) => Some(format!(
-            "the certificate of {name} is not valid according to this host's clock; hint: compare `date` on both hosts. If both are correct, run `relupctl node remove {name}` and join it as a new node"
+            "the certificate of {name} is not valid according to this host's clock; hint: compare `date` on both hosts. If both are correct, run `relupctl cluster rejoin` on {name}"
         )),
         Err(ConnectError::OursOutOfTime { .. }) => Some(format!(
             "this host's certificate is not valid according to the clock of {name}; hint: compare `date` on both hosts"
+        )),
+        Err(error @ ConnectError::NotTrusted { .. }) => Some(format!(
+            "{name} is unreachable: {error}; hint: if the CA was replaced while either host was away, run `relupctl cluster rejoin --ca FINGERPRINT` on that host"
         )),
         Err(error) => Some(format!("{name} is unreachable: {error}")),
     }
@@ -129,11 +132,11 @@ mod tests {
     fn an_invalid_certificate_is_reported_with_the_clock_and_the_remedy() {
         let at = |text: &str| text.parse::<Timestamp>().unwrap();
         let validity = Validity { from: at("2026-01-01T00:00:00Z"), until: at("2026-01-31T00:00:00Z") };
-        let problem = |now| validity_problem(validity, at(now), "web-1", "join again");
+        let problem = |now| validity_problem(validity, at(now));
         assert_eq!(problem("2026-01-15T00:00:00Z"), None);
         let early = problem("2021-01-01T00:00:00Z").unwrap();
         assert!(early.contains("2021-01-01") && early.contains("set the clock"), "{early}");
         let late = problem("2026-03-01T00:00:00Z").unwrap();
-        assert!(late.contains("2026-01-31") && late.contains("node remove web-1"), "{late}");
+        assert!(late.contains("2026-01-31") && late.contains("cluster rejoin"), "{late}");
     }
 }

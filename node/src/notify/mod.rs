@@ -98,7 +98,7 @@ impl Notifier {
     }
 
     async fn attempt(&self, state: &ClusterState, name: &str, webhook: &Webhook) -> Result<(), Refusal> {
-        let sealing = self.signer.webhook_sealing(state).map_err(|error| chain(&error))?;
+        let sealing = self.signer.shared_sealing(state).map_err(|error| chain(&error))?;
         let receiver = Receiver::open(&webhook.settings.sealed, &sealing)
             .ok_or_else(|| "cannot decrypt its URL".to_owned())?;
         receiver.post(&message::id(state, name, webhook), message::body(state, name, webhook), wall()).await

@@ -1,18 +1,22 @@
 //! `relupctl cluster`.
 
+mod ca;
+mod compromise;
 mod planner;
 mod upgrade;
 
 use super::confirm::confirmed;
 use super::node::nodes_table;
 use super::node::remove::{RemoveArgs, remove};
-use crate::connection::{Session, answer, present};
+use super::scope::Scope;
+use crate::connection::{Session, Target, answer, present};
 use crate::exit::Exit;
 use crate::output::{fields, with_hints};
 use crate::{files, human};
 use anyhow::{Context as _, bail, ensure};
 use clap::Subcommand;
 use jiff::Timestamp;
+use relupd_core::ids::Digest;
 use relupd_proto::api::v1;
 use serde::Serialize;
 use std::fs::File;
@@ -123,6 +127,29 @@ pub(crate) enum Command {
         #[arg(long, short)]
         yes: bool,
     },
+    /// Show the CA's fingerprint, and the progress of its rotation
+    ///
+    /// Give the fingerprint to hosts and operators that have missed a replacement of the CA.
+    #[command(after_long_help = "Example:\n  relupctl cluster ca")]
+    Ca,
+    /// Replace the cluster's CA and every node's keys
+    ///
+    /// The old CA stays trusted until every node and operator uses the new one, so nothing is interrupted. If a
+    /// rotation is running, this follows it. After a compromise, use --now.
+    #[command(
+        after_long_help = "Examples:\n  relupctl cluster rotate-ca\n  relupctl cluster rotate-ca --now"
+    )]
+    RotateCa(ca::RotateArgs),
+    /// Get a new certificate for this host or your identity
+    ///
+    /// Use this on a host that was off until its certificate expired, or with --ca if you or the host have missed a
+    /// replacement of the CA. The node keeps its identity and data.
+    #[command(after_long_help = "Example:\n  relupctl cluster rejoin")]
+    Rejoin {
+        /// Trust only the CA with this fingerprint, from `relupctl cluster ca`
+        #[arg(long, value_name = "FINGERPRINT", value_parser = ca::fingerprint)]
+        ca: Option<Digest>,
+    },
     /// Permanently remove a node from the cluster
     ///
     /// Same as `relupctl node remove`.
@@ -130,8 +157,18 @@ pub(crate) enum Command {
     Remove(RemoveArgs),
 }
 
-pub(crate) async fn run(command: Command, session: Session) -> anyhow::Result<Exit> {
+pub(super) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit> {
+    // An identity cannot connect before it has the new CA.
+    if let Command::Rejoin { ca } = command
+        && let Target::Remote(remote) = scope.target().await?
+    {
+        return ca::rejoin_operator(*remote, ca, scope.global.output).await;
+    }
+    let session = scope.connect().await?;
     match command {
+        Command::Ca => ca::show(&session).await?,
+        Command::RotateCa(args) => return ca::rotate(args, session).await,
+        Command::Rejoin { ca } => return ca::rejoin_host(&session, ca).await,
         Command::Upgrade(args) => return upgrade::run(args, session).await,
         Command::Init => init(&session).await?,
         Command::Token { ttl } => token(&session, ttl).await?,

@@ -81,7 +81,8 @@ impl Access {
                 member.host
             )
         })?;
-        let identity = Identity { key: key.serialize_pem(), issued: serde_json::from_str(&signed)? };
+        let identity =
+            Identity { key: key.serialize_pem(), issued: serde_json::from_str(&signed)?, directory: None };
         let addresses = identity.issued.profile.addresses.clone();
         let ssh = self.remote.take().map_or_else(|| vec![member.host.clone()], |remote| remote.ssh);
         self.remote = Some(Remote { identity, addresses, ssh });

@@ -3,11 +3,11 @@
 use crate::ids::NodeId;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Created by the first spec that enables TLS, and kept afterwards for rollbacks.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppCluster {
     /// Distinguishes it from the cluster of an earlier app with the same name. The CA and the cookie depend on it.
     pub number: u64,
@@ -19,6 +19,17 @@ pub struct AppCluster {
     pub authority: Vec<u8>,
     #[serde(rename = "seats")]
     pub identities: BTreeMap<NodeId, Arc<AppIdentity>>,
+    /// CAs that are also trusted during a rotation. Until it renews certificates, the last one is the new CA. This and
+    /// the following are since format 12.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_authorities: Vec<Vec<u8>>,
+    /// Nodes whose credentials are from an earlier CA.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub outdated: BTreeSet<NodeId>,
+    /// Running VMs cannot change their cookie together, so it outlives the CA that it was derived from. It is sealed
+    /// with a key that derives from the newest CA's, and empty before the first rotation.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cookie: Vec<u8>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

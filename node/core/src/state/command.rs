@@ -14,6 +14,7 @@ use super::rollout::{
     AbortMode, Elapsed, Failure, HaltReason, LeftOut, Notes, PlanStep, Proposal, Refusal, Stage, Stranded,
     TriedStrategy,
 };
+use super::rotation::KeyCommand;
 use super::secret::SealedFor;
 use super::task::TaskReport;
 use crate::driver::{Check, Method, Observation, Revision, RollbackStrategy};
@@ -100,6 +101,12 @@ pub enum Command {
         node: NodeId,
         sealed: Vec<u8>,
     },
+    /// Applies only if no key has changed since it was built. This and the next are since format 12.
+    Fenced {
+        epoch: u64,
+        command: Box<Self>,
+    },
+    Keys(Box<KeyCommand>),
     /// Makes all nodes write this format. Older daemons cannot rejoin afterwards.
     RaiseFormat {
         to: Format,

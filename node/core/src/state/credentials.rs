@@ -17,15 +17,18 @@ impl App {
         !spec.distribution.mode.has_tls() || credentials.is_some()
     }
 
-    /// Nodes whose certificate is missing, has less than half of its lifetime left, or is valid for far too long.
+    /// Nodes whose certificate is missing, is from an earlier CA, has less than half of its lifetime left, or is valid for far too long.
     pub fn to_certify(&self, now: Timestamp) -> impl Iterator<Item = NodeId> {
         let lifetime =
             SignedDuration::try_from(self.spec.distribution.certificate_lifetime).unwrap_or_default();
         let is_due = move |credentials: &AppCredentials| {
             !(lifetime / 2..lifetime * 2).contains(&now.duration_until(credentials.until))
         };
-        let identities = self.cluster.iter().flat_map(|cluster| &cluster.identities);
-        let due = identities.filter(move |(_, identity)| identity.credentials.as_ref().is_none_or(is_due));
+        let due = self.cluster.iter().flat_map(move |cluster| {
+            cluster.identities.iter().filter(move |(node, identity)| {
+                cluster.outdated.contains(node) || identity.credentials.as_ref().is_none_or(is_due)
+            })
+        });
         due.map(|(node, _)| *node).filter(|node| self.instances.contains_key(node))
     }
 }

@@ -30,6 +30,8 @@ impl Command {
             }
             Self::SavePlan { proposal: Some(_), .. } => Change::Deploys.since(),
             Self::RegisterRelease { release, .. } if release.origin.is_some() => Change::Deploys.since(),
+            Self::Fenced { .. } | Self::Keys(_) => Change::Rotation.since(),
+            Self::AddOperator { operator } if operator.key.is_some() => Change::Rotation.since(),
             Self::OverrideAndStart { .. } | Self::SetFreeze { .. } => Change::Freezes.since(),
             Self::SetWebhook { .. }
             | Self::TestWebhook { .. }
@@ -64,6 +66,8 @@ impl Command {
             | Self::TestWebhook { .. }
             | Self::ReportDelivery { .. }
             | Self::SetAlerts { .. }
+            | Self::Fenced { .. }
+            | Self::Keys(_)
             | Self::ReportGone { .. } => false,
             Self::ApplyApp { spec } => spec.fits_format_1(),
             Self::RegisterRelease { replaces, .. } => !replaces,

@@ -8,6 +8,7 @@ use super::failure::Failure;
 use super::incident::{Incident, Visit};
 use super::release::ReleaseId;
 use super::rollout::{AbortMode, HaltReason, LeftOut, Phase, Stage};
+use super::rotation::RotationStep;
 use super::task::TaskEnd;
 use crate::driver::{Method, RollbackStrategy};
 use crate::format::{FactOrText, Format};
@@ -135,6 +136,15 @@ pub enum EventDetail {
     OperatorRevoked {
         name: String,
     },
+    /// This and the next three are since format 12.
+    OperatorRenewed {
+        name: String,
+    },
+    RotationStarted {
+        is_urgent: bool,
+    },
+    RotationStep(RotationStep),
+    RotationCompleted,
     FormatRaised {
         from: Format,
         to: Format,

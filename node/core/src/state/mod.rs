@@ -6,6 +6,7 @@ pub mod alert;
 pub mod app;
 pub mod app_cluster;
 mod apply;
+pub mod authority;
 pub mod command;
 mod credentials;
 mod delivery;
@@ -17,10 +18,13 @@ pub mod incident;
 pub mod invariants;
 mod legality;
 pub mod node;
+pub mod proposer;
 pub mod purpose;
 pub mod rejection;
 pub mod release;
 pub mod rollout;
+pub mod rotation;
+pub mod sealed;
 pub mod secret;
 mod secret_access;
 pub mod task;
@@ -28,13 +32,14 @@ pub mod webhook;
 
 use crate::format::{FactOrText, Format};
 use crate::ids::{
-    AppName, ClusterId, CommandId, Digest, NodeId, PlanId, ReleaseName, ReleaseVersion, RolloutId, TokenId,
+    AppName, ClusterId, CommandId, Digest, NodeId, PlanId, ReleaseName, ReleaseVersion, RolloutId,
 };
 use app::App;
+use authority::Authority;
 use command::Applied;
 use event::Event;
 use jiff::Timestamp;
-use node::{NodeRecord, OperatorRecord, TokenRecord};
+use node::NodeRecord;
 use rejection::Rejection;
 use release::{ReleaseRecord, RemovedRelease, RevisionId};
 use rollout::{Failure, Plan, Rollout};
@@ -81,21 +86,6 @@ pub struct ClusterState {
     pub next: Counters,
     /// Outcomes of the latest commands, oldest first, so that a command that is sent twice is applied once.
     pub recent: VecDeque<(CommandId, Outcome)>,
-}
-
-/// The cluster's certificate authority, with the certificates that it signed or revoked.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Authority {
-    /// PEM.
-    pub certificate: String,
-    /// The CA's private key, sealed for each voter.
-    pub sealed_keys: BTreeMap<NodeId, Vec<u8>>,
-    /// Revoked certificates: serial number (lower-case hex) and end of validity. Expired ones are refused
-    /// anyway, so they are dropped.
-    pub revoked: BTreeMap<String, Timestamp>,
-    /// Unexpired join tokens, including used ones.
-    pub tokens: BTreeMap<TokenId, TokenRecord>,
-    pub operators: BTreeMap<String, OperatorRecord>,
 }
 
 /// A release that no rollout may use.
@@ -158,13 +148,7 @@ impl ClusterState {
         Self {
             cluster,
             format: Format::FIRST,
-            authority: Arc::new(Authority {
-                certificate: String::new(),
-                sealed_keys: BTreeMap::new(),
-                revoked: BTreeMap::new(),
-                tokens: BTreeMap::new(),
-                operators: BTreeMap::new(),
-            }),
+            authority: Arc::default(),
             nodes: BTreeMap::new(),
             releases: Arc::default(),
             removed: Arc::default(),

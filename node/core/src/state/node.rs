@@ -92,6 +92,9 @@ pub struct OperatorRecord {
     /// May run code in the apps' VMs. No role implies this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub console: bool,
+    /// The digest of the public key, which all of the operator's certificates share. Since format 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<Digest>,
 }
 
 /// An operator's permissions. Each role includes the ones before it.

@@ -1,8 +1,6 @@
 //! Reasons for rejecting a command, either when it is applied or before it enters the log.
 
-use super::actor::Actor;
 use super::app::Order;
-use super::command::{Command, Entry};
 use super::release::Need;
 use super::rollout::{Failure, Phase};
 use crate::format::{FactOrText, Format};
@@ -24,12 +22,15 @@ pub enum Rejection {
         token: TokenId,
         reason: FactOrText<BadToken>,
     },
-    /// This and the next are since format 12.
+    /// This and the next three are since format 12.
     Frozen {
         app: AppName,
         reason: String,
     },
     NoSuchWebhook(String),
+    /// The command was built for earlier keys, or for another step of a rotation.
+    KeysChanged,
+    AuthoritySuspended,
     OperatorExists(String),
     NoSuchOperator(String),
     /// This version already exists with different content.
@@ -292,186 +293,4 @@ pub enum Superseded {
     Report {
         order: Order,
     },
-}
-
-/// A node proposed a command that it is not allowed to.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ForbiddenProposal {
-    #[error("node {peer} proposed a command as node {claimed}")]
-    AnotherNode { peer: NodeId, claimed: NodeId },
-    #[error("node {peer} proposed a command on behalf of node {about}")]
-    AboutAnother { peer: NodeId, about: NodeId },
-    #[error("node {peer} proposed a rollout decision, but not as the reconciler")]
-    NotTheReconciler { peer: NodeId },
-    #[error("node {peer} proposed a command that only an operator may issue")]
-    NotAnOperator { peer: NodeId },
-}
-
-/// Who may propose a command.
-enum Source {
-    /// Only this node.
-    Node(NodeId),
-    /// Any daemon: the command carries its own proof, or `apply` checks it.
-    AnyDaemon,
-    Reconciler,
-    Person,
-    /// The reconciler proposes these for catch-ups.
-    PersonOrReconciler,
-}
-
-impl Entry {
-    /// Checks that this authenticated peer may propose the entry and does not claim another identity. An operator's
-    /// identity is not verified here: the peer is trusted to have authenticated the operator.
-    pub fn may_come_from(&self, peer: NodeId) -> Result<(), ForbiddenProposal> {
-        let (by, reconciler) = match &self.actor {
-            Actor::Operator(_) => (None, false),
-            Actor::Local { node, .. } => (Some(*node), false),
-            Actor::Agent(node) => (Some(*node), false),
-            Actor::Reconciler(node) => (Some(*node), true),
-        };
-        if let Some(claimed) = by.filter(|claimed| *claimed != peer) {
-            return Err(ForbiddenProposal::AnotherNode { peer, claimed });
-        }
-        let person = matches!(self.actor, Actor::Operator(_) | Actor::Local { .. });
-        match self.command.source() {
-            Source::Node(about) if about != peer => Err(ForbiddenProposal::AboutAnother { peer, about }),
-            Source::Reconciler if !reconciler => Err(ForbiddenProposal::NotTheReconciler { peer }),
-            Source::Person if !person => Err(ForbiddenProposal::NotAnOperator { peer }),
-            Source::PersonOrReconciler if !person && !reconciler => {
-                Err(ForbiddenProposal::NotAnOperator { peer })
-            }
-            Source::Node(_)
-            | Source::AnyDaemon
-            | Source::Reconciler
-            | Source::Person
-            | Source::PersonOrReconciler => Ok(()),
-        }
-    }
-}
-
-impl Command {
-    const fn source(&self) -> Source {
-        match self {
-            Self::DescribeNode { node, .. }
-            | Self::RequestCertificate { node, .. }
-            | Self::Report { node, .. }
-            | Self::Observe { node, .. }
-            | Self::ReportOrphan { node, .. }
-            | Self::ReportIncident { node, .. }
-            | Self::ReportGone { node, .. } => Source::Node(*node),
-            Self::ReportTask(report) => Source::Node(report.node),
-            Self::AdmitNode { .. }
-            | Self::RenewCertificate { .. }
-            | Self::SealAuthorityKey { .. }
-            | Self::Certify { .. }
-            | Self::UndrainNode { due: Some(_), .. }
-            | Self::SealSecrets { .. } => Source::AnyDaemon,
-            Self::Decide { .. } | Self::ReportDelivery { .. } | Self::SetAlerts { .. } => Source::Reconciler,
-            Self::SavePlan { .. } | Self::StartRollout { .. } => Source::PersonOrReconciler,
-            Self::IssueToken { .. }
-            | Self::RemoveNode { .. }
-            | Self::RenameNode { .. }
-            | Self::DrainNode { .. }
-            | Self::UndrainNode { due: None, .. }
-            | Self::RaiseFormat { .. }
-            | Self::AddOperator { .. }
-            | Self::RevokeOperator { .. }
-            | Self::SetConsoleRight { .. }
-            | Self::RecordVisit { .. }
-            | Self::RegisterRelease { .. }
-            | Self::AttachToRelease { .. }
-            | Self::RemoveRelease { .. }
-            | Self::ApplyApp { .. }
-            | Self::SetRunning { .. }
-            | Self::RemoveApp { .. }
-            | Self::SetSecret { .. }
-            | Self::RemoveSecret { .. }
-            | Self::SettleTask { .. }
-            | Self::OverrideAndStart { .. }
-            | Self::SetFreeze { .. }
-            | Self::SetWebhook { .. }
-            | Self::TestWebhook { .. }
-            | Self::Pause { .. }
-            | Self::Resume { .. }
-            | Self::Promote { .. }
-            | Self::Abort { .. }
-            | Self::LiftQuarantine { .. }
-            | Self::RepairNode { .. } => Source::Person,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ids::{CommandId, RolloutId};
-    use jiff::Timestamp;
-
-    fn node(number: u64) -> NodeId {
-        NodeId::from_parts(number, 0)
-    }
-
-    fn propose(actor: Actor, command: Command) -> Result<(), ForbiddenProposal> {
-        let entry = Entry { id: CommandId::from_parts(1, 1), actor, at: Timestamp::UNIX_EPOCH, command };
-        entry.may_come_from(node(1))
-    }
-
-    fn request_of(number: u64) -> Command {
-        Command::RequestCertificate { node: node(number), request: vec![] }
-    }
-
-    fn decide() -> Command {
-        Command::Decide { rollout: RolloutId(1), sequence: 0, decisions: vec![] }
-    }
-
-    #[test]
-    fn a_node_proposes_in_its_own_name_only() {
-        for actor in
-            [Actor::Agent(node(2)), Actor::Reconciler(node(2)), Actor::Local { node: node(2), uid: 0 }]
-        {
-            let result = propose(actor, Command::Pause { rollout: RolloutId(1) });
-            assert_eq!(result, Err(ForbiddenProposal::AnotherNode { peer: node(1), claimed: node(2) }));
-        }
-    }
-
-    #[test]
-    fn a_node_reports_only_on_itself() {
-        assert_eq!(propose(Actor::Agent(node(1)), request_of(1)), Ok(()));
-        for actor in [Actor::Agent(node(1)), Actor::Operator("ann".to_owned())] {
-            let result = propose(actor, request_of(2));
-            assert_eq!(result, Err(ForbiddenProposal::AboutAnother { peer: node(1), about: node(2) }));
-        }
-    }
-
-    #[test]
-    fn agents_give_no_orders_and_only_a_reconciler_decides() {
-        let pause = || Command::Pause { rollout: RolloutId(1) };
-        assert_eq!(
-            propose(Actor::Agent(node(1)), pause()),
-            Err(ForbiddenProposal::NotAnOperator { peer: node(1) })
-        );
-        assert_eq!(
-            propose(Actor::Reconciler(node(1)), pause()),
-            Err(ForbiddenProposal::NotAnOperator { peer: node(1) })
-        );
-        assert_eq!(propose(Actor::Operator("ann".to_owned()), pause()), Ok(()));
-        assert_eq!(
-            propose(Actor::Agent(node(1)), decide()),
-            Err(ForbiddenProposal::NotTheReconciler { peer: node(1) })
-        );
-        assert_eq!(propose(Actor::Reconciler(node(1)), decide()), Ok(()));
-    }
-
-    #[test]
-    fn only_operators_and_the_reconciler_start_rollouts() {
-        let start = || Command::StartRollout { plan: crate::ids::PlanId(1) };
-        let local = Actor::Local { node: node(1), uid: 0 };
-        for actor in [Actor::Operator("ann".to_owned()), local, Actor::Reconciler(node(1))] {
-            assert_eq!(propose(actor, start()), Ok(()));
-        }
-        assert_eq!(
-            propose(Actor::Agent(node(1)), start()),
-            Err(ForbiddenProposal::NotAnOperator { peer: node(1) })
-        );
-    }
 }

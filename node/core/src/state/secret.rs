@@ -4,7 +4,7 @@
 use crate::ids::NodeId;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The versions of each secret that are still needed, by name.
@@ -17,6 +17,9 @@ pub struct SecretVersion {
     /// That key, sealed for each voter and each node of the app.
     pub keys: BTreeMap<NodeId, Vec<u8>>,
     pub set_at: Timestamp,
+    /// Nodes that once had a key. Since format 12.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub former_readers: BTreeSet<NodeId>,
 }
 
 /// The key of a version, sealed for one more node.

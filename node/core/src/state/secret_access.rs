@@ -2,7 +2,6 @@
 
 use super::ClusterState;
 use super::app::App;
-use super::node::NodeRecord;
 use super::secret::{SecretVersion, Secrets};
 use crate::ids::{AppName, NodeId, RaftId, SettingsId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,14 +46,12 @@ impl App {
 }
 
 impl ClusterState {
-    /// The nodes that can unseal an app's secrets: the voters and the app's nodes. With a single voter, all nodes can,
-    /// because one of the others may have to take over from it.
+    /// The nodes that can unseal an app's secrets: those that hold the CA's key, and the app's nodes.
     #[must_use]
     pub fn keepers(&self, app: &AppName, voters: &BTreeSet<RaftId>) -> BTreeSet<NodeId> {
-        let runs_it = |node| self.apps.get(app).is_some_and(|app| app.instances.contains_key(&node));
-        let is_keeper =
-            |node: &&NodeRecord| voters.len() == 1 || voters.contains(&node.raft_id) || runs_it(node.id);
-        self.present_nodes().filter(is_keeper).map(|node| node.id).collect()
+        let own = self.apps.get(app).into_iter().flat_map(|app| app.instances.keys().copied());
+        let own = own.filter(|node| self.present(*node).is_ok() && self.authority.may_seal_for(*node));
+        own.chain(self.signers(voters)).collect()
     }
 
     /// The secrets of an app, whether or not it has a spec yet.

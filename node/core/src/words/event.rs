@@ -11,6 +11,7 @@ use crate::state::event::{Answer, Ending, Event, EventDetail};
 use crate::state::incident::{Incident, Visit};
 use crate::state::release::Commit;
 use crate::state::rollout::{AbortMode, Stage};
+use crate::state::rotation::RotationStep;
 use crate::state::task::TaskEnd;
 
 /// The text of an event. Its app, node and rollout are displayed separately.
@@ -83,6 +84,13 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::DrainEnded => "drain ended".to_owned(),
         EventDetail::OperatorAdded { name } => format!("operator {name} added"),
         EventDetail::OperatorRevoked { name } => format!("operator {name} revoked"),
+        EventDetail::OperatorRenewed { name } => format!("certificate of operator {name} renewed"),
+        EventDetail::RotationStarted { is_urgent: false } => "CA rotation started".to_owned(),
+        EventDetail::RotationStarted { is_urgent: true } => {
+            "CA rotation started; the old CA is no longer trusted".to_owned()
+        }
+        EventDetail::RotationStep(step) => format!("CA rotation: {}", rotation_step(*step)),
+        EventDetail::RotationCompleted => "CA rotation completed".to_owned(),
         EventDetail::FormatRaised { from, to } => format!("format raised from {from} to {to}"),
         EventDetail::RolloutStarted { version, commit: of } => {
             let of = of.as_deref().map(|of| format!(": {}", commit(of))).unwrap_or_default();
@@ -196,4 +204,15 @@ impl Order {
 pub fn commit(Commit { id, subject, author, is_dirty }: &Commit) -> String {
     let dirty = if *is_dirty { ", with uncommitted changes" } else { "" };
     format!("{id:.7} \"{subject}\" by {author}{dirty}")
+}
+
+#[must_use]
+pub const fn rotation_step(step: RotationStep) -> &'static str {
+    match step {
+        RotationStep::Rekeying => "replacing the nodes' sealing keys",
+        RotationStep::Trusting => "distributing the new CA",
+        RotationStep::Operators => "renewing operators' certificates",
+        RotationStep::Renewing => "renewing nodes' certificates and secrets",
+        RotationStep::Retiring => "retiring the old CA",
+    }
 }

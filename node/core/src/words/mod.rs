@@ -9,7 +9,7 @@ pub(crate) mod names;
 mod rejection;
 mod rollout;
 
-pub use event::{commit, event, task_end};
+pub use event::{commit, event, rotation_step, task_end};
 pub use failure::{actor, failure, old_instance, seen, torn};
 pub use finding::{crash_site, finding};
 pub use rejection::rejection;

@@ -31,6 +31,10 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
         Rejection::NoSuchWebhook(name) => {
             format!("webhook {name:?} not found; hint: see `relupctl notify list`")
         }
+        Rejection::KeysChanged => "the cluster's keys have changed in the meantime; hint: try again".to_owned(),
+        Rejection::AuthoritySuspended => {
+            "the CA is being replaced after a compromise; hint: try again when `relupctl cluster rotate-ca` has completed".to_owned()
+        }
         Rejection::OperatorExists(name) => {
             format!("operator {name:?} already exists; hint: run `relupctl operator revoke {name}` first")
         }

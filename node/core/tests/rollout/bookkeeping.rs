@@ -22,8 +22,14 @@ fn consoles_and_crashes_become_events() {
     let mut world = World::settled(1, spec());
     let (name, added_at) = ("ann".to_owned(), Timestamp::UNIX_EPOCH);
     let certificate = Certificate { serial: name.clone(), not_after: Timestamp::MAX };
-    let operator =
-        OperatorRecord { name: name.clone(), role: Role::Admin, certificate, added_at, console: false };
+    let operator = OperatorRecord {
+        name: name.clone(),
+        role: Role::Admin,
+        certificate,
+        added_at,
+        console: false,
+        key: None,
+    };
     world.apply(Command::AddOperator { operator }).unwrap();
     let visit = |lasted| {
         let visit = Visit { is_console: true, lasted };

@@ -20,7 +20,7 @@ pub struct AppAuthority {
     /// DER.
     pub certificate: Vec<u8>,
     issuer: Issuer<'static, KeyPair>,
-    cookie: [u8; 32],
+    pub cookie: [u8; 32],
 }
 
 /// The secret part of a node's credentials: the certificate's key, followed by the cookie.
@@ -44,13 +44,43 @@ pub fn identity_number(node: NodeId) -> u64 {
 }
 
 impl AppAuthority {
-    /// `number` distinguishes apps with the same name.
+    /// An app's first CA. `number` distinguishes apps with the same name.
     pub fn derive(root: &CaKey, app: &AppName, number: u64, now: Timestamp) -> Result<Self, AuthorityError> {
-        let material = [root.pkcs8(), &number.to_be_bytes(), app.as_str().as_bytes()].concat();
-        let key = key_pair(&blake3::derive_key("relupd 2026-12 CA of an app", &material))?;
-        let cookie = blake3::derive_key("relupd 2026-12 cookie of an app", &material);
-        let mut params =
-            params(&format!("CA of {app}"), Serial::from_random(random()), validity(now, CA_LIFETIME));
+        Self::named(&format!("CA of {app}"), root, app, number, now)
+    }
+
+    /// The CA that replaces another one. It has its own name, because VMs trust both for a while.
+    pub fn successor(
+        root: &CaKey,
+        app: &AppName,
+        number: u64,
+        now: Timestamp,
+    ) -> Result<Self, AuthorityError> {
+        Self::named(&format!("app CA {}", Serial::from_random(random())), root, app, number, now)
+    }
+
+    /// The CA whose certificate the cluster already has.
+    pub fn open(
+        root: &CaKey,
+        app: &AppName,
+        number: u64,
+        certificate: &[u8],
+    ) -> Result<Self, AuthorityError> {
+        let (key, cookie) = derived(root, app, number)?;
+        let issuer =
+            Issuer::from_ca_cert_der(&certificate.into(), key).map_err(AuthorityError::Certificate)?;
+        Ok(Self { certificate: certificate.to_vec(), issuer, cookie })
+    }
+
+    fn named(
+        name: &str,
+        root: &CaKey,
+        app: &AppName,
+        number: u64,
+        now: Timestamp,
+    ) -> Result<Self, AuthorityError> {
+        let (key, cookie) = derived(root, app, number)?;
+        let mut params = params(name, Serial::from_random(random()), validity(now, CA_LIFETIME));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let certificate = params.self_signed(&key).map_err(AuthorityError::Create)?.der().to_vec();
@@ -81,6 +111,12 @@ impl AppAuthority {
             params.signed_by(&key_pair(&secrets[..32])?, &self.issuer).map_err(AuthorityError::Sign)?;
         Ok((signed.der().to_vec(), CredentialSecrets(secrets)))
     }
+}
+
+fn derived(root: &CaKey, app: &AppName, number: u64) -> Result<(KeyPair, [u8; 32]), AuthorityError> {
+    let material = [root.pkcs8(), &number.to_be_bytes(), app.as_str().as_bytes()].concat();
+    let key = key_pair(&blake3::derive_key("relupd 2026-12 CA of an app", &material))?;
+    Ok((key, blake3::derive_key("relupd 2026-12 cookie of an app", &material)))
 }
 
 fn key_pair(seed: &[u8]) -> Result<KeyPair, AuthorityError> {

@@ -5,8 +5,8 @@ use super::key::CaKey;
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SanType,
-    SerialNumber, date_time_ymd,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ED25519, PublicKey, PublicKeyData,
+    SanType, SerialNumber, SubjectPublicKeyInfo, date_time_ymd,
 };
 use relupd_core::ids::{ClusterId, Digest, NodeId};
 use relupd_core::state::node::Role;
@@ -50,11 +50,10 @@ pub enum AuthorityError {
 }
 
 impl CertificateAuthority {
-    /// Creates the CA of a new cluster.
+    /// The serial number is part of its name, which sets it apart from the cluster's earlier CAs.
     pub fn create(cluster: ClusterId, serial: Serial, now: Timestamp) -> Result<Self, AuthorityError> {
         let key = KeyPair::generate_for(&PKCS_ED25519).map_err(AuthorityError::Create)?;
-        let mut params =
-            params(&format!("relupd CA of cluster {cluster}"), serial, validity(now, CA_LIFETIME));
+        let mut params = params(&format!("relupd CA {serial}"), serial, validity(now, CA_LIFETIME));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).map_err(AuthorityError::Create)?.der().clone();
@@ -108,7 +107,7 @@ impl CertificateAuthority {
         params.subject_alt_names = vec![uri(&identity)?, dns(api_server_name(self.cluster))?];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.sign(params, request)
+        self.sign(params, &requested_key(request)?)
     }
 
     /// Issues an operator's certificate. It is client-only, so it cannot be used to impersonate a daemon.
@@ -120,30 +119,67 @@ impl CertificateAuthority {
         serial: Serial,
         now: Timestamp,
     ) -> Result<CertificateDer<'static>, AuthorityError> {
+        self.sign(self.operator(name, role, serial, now)?, &requested_key(request)?)
+    }
+
+    /// Issues another certificate for the key of an operator's certificate.
+    pub fn renew_operator(
+        &self,
+        certificate: &[u8],
+        name: &OperatorName,
+        role: Role,
+        serial: Serial,
+        now: Timestamp,
+    ) -> Result<CertificateDer<'static>, AuthorityError> {
+        let (_, old) =
+            x509_parser::parse_x509_certificate(certificate).map_err(|_| AuthorityError::RequestKey)?;
+        let key = SubjectPublicKeyInfo::from_der(old.public_key().raw).map_err(AuthorityError::Request)?;
+        self.sign(self.operator(name, role, serial, now)?, &key)
+    }
+
+    fn operator(
+        &self,
+        name: &OperatorName,
+        role: Role,
+        serial: Serial,
+        now: Timestamp,
+    ) -> Result<CertificateParams, AuthorityError> {
         let identity = PeerIdentity::Operator { cluster: self.cluster, name: name.clone(), role, serial };
         let mut params = params(&format!("operator {name}"), serial, validity(now, OPERATOR_LIFETIME));
         params.subject_alt_names = vec![uri(&identity)?];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        self.sign(params, request)
+        Ok(params)
     }
 
     fn sign(
         &self,
         mut params: CertificateParams,
-        request: &[u8],
+        key: &impl PublicKeyData,
     ) -> Result<CertificateDer<'static>, AuthorityError> {
-        let request = CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(request))
-            .map_err(AuthorityError::Request)?;
-        if PublicKeyData::algorithm(&request.public_key) != &PKCS_ED25519 {
+        if key.algorithm() != &PKCS_ED25519 {
             return Err(AuthorityError::RequestKey);
         }
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        let certificate =
-            params.signed_by(&request.public_key, &self.issuer).map_err(AuthorityError::Sign)?;
+        let certificate = params.signed_by(key, &self.issuer).map_err(AuthorityError::Sign)?;
         Ok(certificate.into())
     }
+}
+
+/// The key of a signing request, which proves that its sender has the private key.
+fn requested_key(request: &[u8]) -> Result<PublicKey, AuthorityError> {
+    let request = CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(request));
+    Ok(request.map_err(AuthorityError::Request)?.public_key)
+}
+
+/// Whether a signing request is for the key with this digest. A cluster's first node is recorded with the digest of its
+/// raw key, and all others with that of its DER form.
+#[must_use]
+pub fn is_request_for(request: &[u8], key: Digest) -> bool {
+    requested_key(request).is_ok_and(|found| {
+        [Digest::of(found.der_bytes()), Digest::of(&found.subject_public_key_info())].contains(&key)
+    })
 }
 
 /// The DNS name in every node's certificate, for clients that accept any node of the cluster and use standard name

@@ -1,10 +1,9 @@
-//! The contents of certificates: names, serial numbers, validity and revocation.
+//! The contents of certificates: names, serial numbers and validity.
 
 use jiff::Timestamp;
-use relupd_core::ids::{ClusterId, InvalidId, NodeId};
+use relupd_core::ids::{ClusterId, Digest, InvalidId, NodeId};
 use relupd_core::state::node::Role;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 use x509_parser::extensions::GeneralName;
@@ -273,25 +272,40 @@ impl Validity {
     pub fn renewal_due(&self, now: Timestamp) -> bool {
         now >= self.renew_at()
     }
-}
 
-/// Revoked certificates and removed nodes. Every handshake checks them, and open connections to these peers are closed.
-/// Node ids are never reused, so revoking one also covers a certificate that was being renewed at the time.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Revocations {
-    /// Individual certificates, such as an operator's.
-    pub serials: BTreeSet<Serial>,
-    pub nodes: BTreeSet<NodeId>,
-}
-
-impl Revocations {
     #[must_use]
-    pub fn covers(&self, peer: &PeerIdentity) -> bool {
-        self.serials.contains(&peer.serial())
-            || match peer {
-                PeerIdentity::Node { node, .. } => self.nodes.contains(node),
-                PeerIdentity::Operator { .. } => false,
-            }
+    pub fn is_in_last_third(&self, now: Timestamp) -> bool {
+        now.duration_until(self.until) < self.from.duration_until(self.until) / 3
+    }
+}
+
+/// The digests by which a certificate is matched with a recorded key or with its CA.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CertificateDigests {
+    pub key: Digest,
+    pub subject: Digest,
+    /// The `subject` of its CA. No two CAs have the same name.
+    pub issuer: Digest,
+}
+
+impl CertificateDigests {
+    pub fn of(der: &[u8]) -> Result<Self, InvalidPeer> {
+        let (_, certificate) = x509_parser::parse_x509_certificate(der).map_err(|_| InvalidPeer::NotX509)?;
+        Ok(Self {
+            key: Digest::of(certificate.public_key().raw),
+            subject: Digest::of(certificate.subject().as_raw()),
+            issuer: Digest::of(certificate.issuer().as_raw()),
+        })
+    }
+
+    pub fn of_pem(text: &str) -> Result<Self, InvalidPeer> {
+        Self::of(&super::pem::decode(text).ok_or(InvalidPeer::NotX509)?)
+    }
+
+    /// Compares names only. The handshake verifies signatures.
+    #[must_use]
+    pub fn is_from(&self, authority_pem: &str) -> bool {
+        Self::of_pem(authority_pem).is_ok_and(|authority| authority.subject == self.issuer)
     }
 }
 
@@ -306,5 +320,6 @@ mod tests {
         assert!(!validity.renewal_due(day(114)));
         assert!(validity.renewal_due(day(115)));
         assert!(validity.renewal_due(day(131)), "an expired certificate is due as well");
+        assert!(!validity.is_in_last_third(day(120)) && validity.is_in_last_third(day(121)));
     }
 }

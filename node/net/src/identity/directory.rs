@@ -3,8 +3,9 @@
 
 use super::certificate::InvalidPeer;
 use super::key::{KeyError, PrivateKey, SealingSecret};
-use super::node::{Candidate, InvalidMembership, NodeIdentity};
+use super::node::{Candidate, InvalidMembership, NextKeys, NodeIdentity};
 use super::pem;
+use data_encoding::HEXLOWER;
 use relupd_core::ids::{ClusterId, NodeId};
 use relupd_sys::durable;
 use rustix::fs::{FlockOperation, flock};
@@ -188,14 +189,16 @@ impl IdentityDirectory {
     }
 
     fn parse(&self, content: Content) -> Result<Stored, DirectoryError> {
-        let key = PrivateKey::from_pem(&content.private_key)
-            .map_err(|source| DirectoryError::Key { path: self.file(), source })?;
-        let sealing = data_encoding::HEXLOWER
-            .decode(content.sealing_secret.as_bytes())
-            .ok()
-            .and_then(|bytes| bytes.try_into().ok())
-            .map(SealingSecret::from_bytes)
-            .ok_or_else(|| self.damaged("its sealing secret is not 64 hex digits"))?;
+        let parse_key = |text: &String| {
+            PrivateKey::from_pem(text).map_err(|source| DirectoryError::Key { path: self.file(), source })
+        };
+        let parse_sealing = |text: &String| {
+            let bytes = HEXLOWER.decode(text.as_bytes()).ok().and_then(|bytes| bytes.try_into().ok());
+            bytes
+                .map(SealingSecret::from_bytes)
+                .ok_or_else(|| self.damaged("its sealing secret is not 64 hex digits"))
+        };
+        let (key, sealing) = (parse_key(&content.private_key)?, parse_sealing(&content.sealing_secret)?);
         let candidate = Candidate { node: content.node, name: content.name, key, sealing };
         let Some(membership) = content.membership else { return Ok(Stored::Candidate(candidate)) };
         let certificate =
@@ -207,6 +210,11 @@ impl IdentityDirectory {
             .collect::<Option<_>>()
             .ok_or_else(|| self.damaged("a CA certificate is not PEM"))?;
         let identity = candidate.admitted(membership.cluster, certificate, ca_certificates);
+        let next = NextKeys {
+            keys: membership.next_private_keys.iter().map(parse_key).collect::<Result<_, _>>()?,
+            sealing: membership.next_sealing_secret.as_ref().map(parse_sealing).transpose()?,
+        };
+        let identity = identity.map(|identity| NodeIdentity { epoch: membership.epoch, next, ..identity });
         identity.map(Stored::Member).map_err(|error| match error {
             InvalidMembership::Certificate(source) => {
                 DirectoryError::Certificate { path: self.file(), source }
@@ -239,6 +247,13 @@ struct Membership {
     cluster: ClusterId,
     certificate: String,
     ca_certificates: Vec<String>,
+    /// Earlier versions ignore this and the following.
+    #[serde(default)]
+    epoch: u64,
+    #[serde(default)]
+    next_private_keys: Vec<String>,
+    #[serde(default)]
+    next_sealing_secret: Option<String>,
 }
 
 impl Content {
@@ -248,11 +263,18 @@ impl Content {
             node: candidate.node,
             name: candidate.name.clone(),
             private_key: candidate.key.to_pem(),
-            sealing_secret: data_encoding::HEXLOWER.encode(&candidate.sealing.to_bytes()),
+            sealing_secret: HEXLOWER.encode(&candidate.sealing.to_bytes()),
             membership: member.map(|member| Membership {
                 cluster: member.cluster,
                 certificate: pem::encode(&member.certificate),
                 ca_certificates: member.ca_certificates.iter().map(|ca| pem::encode(ca)).collect(),
+                epoch: member.epoch,
+                next_private_keys: member.next.keys.iter().map(PrivateKey::to_pem).collect(),
+                next_sealing_secret: member
+                    .next
+                    .sealing
+                    .as_ref()
+                    .map(|next| HEXLOWER.encode(&next.to_bytes())),
             }),
         }
     }

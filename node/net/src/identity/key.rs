@@ -3,6 +3,7 @@
 //! The CA key is stored sealed to each voter (X25519 sealed boxes). A voter's sealing secret is in its state directory,
 //! never in the replicated state, so neither the log nor a backup of the state reveals the key.
 
+use arc_swap::ArcSwap;
 use crypto_box::aead::OsRng as SealingRng;
 use rand::TryRngCore;
 use rand::rngs::OsRng;
@@ -115,9 +116,9 @@ impl SealingSecret {
         Self(crypto_box::SecretKey::from(bytes))
     }
 
-    /// Seals webhooks' URLs. Every voter can derive it, so a new voter needs nothing but the CA's key.
+    /// Seals what all voters share, such as webhooks' URLs. Every voter can derive it, so a new voter needs nothing but the CA's key.
     #[must_use]
-    pub fn for_webhooks(root: &CaKey) -> Self {
+    pub fn for_voters(root: &CaKey) -> Self {
         Self::from_bytes(blake3::derive_key("relupd 2026-12 sealing key of webhooks", root.pkcs8()))
     }
 
@@ -138,6 +139,30 @@ impl SealingSecret {
 
     pub fn open_bytes(&self, sealed: &[u8]) -> Result<Vec<u8>, SealError> {
         self.0.unseal(sealed).map_err(|_| SealError::DoesNotOpen)
+    }
+}
+
+/// A node's sealing secrets: one, or two while it replaces its key. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Keyring(Arc<ArcSwap<Vec<SealingSecret>>>);
+
+impl From<SealingSecret> for Keyring {
+    fn from(secret: SealingSecret) -> Self {
+        Self(Arc::new(ArcSwap::from_pointee(vec![secret])))
+    }
+}
+
+impl Keyring {
+    pub fn replace(&self, secrets: impl IntoIterator<Item = SealingSecret>) {
+        self.0.store(Arc::new(secrets.into_iter().collect()));
+    }
+
+    pub fn open(&self, sealed: &SealedKey) -> Result<CaKey, SealError> {
+        self.open_bytes(&sealed.0).map(CaKey)
+    }
+
+    pub fn open_bytes(&self, sealed: &[u8]) -> Result<Vec<u8>, SealError> {
+        self.0.load().iter().find_map(|secret| secret.open_bytes(sealed).ok()).ok_or(SealError::DoesNotOpen)
     }
 }
 

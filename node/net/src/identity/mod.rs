@@ -11,19 +11,23 @@ mod directory;
 mod key;
 mod node;
 pub mod pem;
+mod revocations;
 mod token;
 
 pub use app_authority::{AppAuthority, CredentialSecrets, identity_number};
 pub use authority::{
     AuthorityError, CertificateAuthority, NODE_LIFETIME, OPERATOR_LIFETIME, api_server_name,
-    certificate_digest,
+    certificate_digest, is_request_for,
 };
 pub use certificate::{
-    InvalidOperatorName, InvalidPeer, InvalidSerial, OperatorName, PeerIdentity, Revocations, Serial,
+    CertificateDigests, InvalidOperatorName, InvalidPeer, InvalidSerial, OperatorName, PeerIdentity, Serial,
     Validity,
 };
 pub use directory::{DirectoryError, IdentityDirectory, Stored};
-pub use key::{CaKey, KeyError, PrivateKey, SealError, SealedKey, SealingPublic, SealingSecret, random};
-pub use node::{Candidate, InvalidMembership, NodeIdentity};
+pub use key::{
+    CaKey, KeyError, Keyring, PrivateKey, SealError, SealedKey, SealingPublic, SealingSecret, random,
+};
+pub use node::{Candidate, InvalidMembership, NextKeys, NodeIdentity};
 pub use relupd_core::state::node::{InvalidRole, Role, TokenRecord};
+pub use revocations::{Pins, Revocations};
 pub use token::{JoinToken, PresentedToken, TokenError, TokenSecret, TokenTextError, check_token};

@@ -28,6 +28,17 @@ pub struct NodeIdentity {
     pub ca_certificates: Vec<CertificateDer<'static>>,
     /// Decrypts the CA key if this node is a voter.
     pub sealing: SealingSecret,
+    /// The cluster's epoch when `ca_certificates` last changed. An earlier state must not undo that change.
+    pub epoch: u64,
+    pub next: NextKeys,
+}
+
+/// Keys that the cluster may already have on record. They are stored before they are proposed.
+#[derive(Clone, Debug, Default)]
+pub struct NextKeys {
+    /// Oldest first.
+    pub keys: Vec<PrivateKey>,
+    pub sealing: Option<SealingSecret>,
 }
 
 impl Candidate {
@@ -40,7 +51,17 @@ impl Candidate {
         ca_certificates: Vec<CertificateDer<'static>>,
     ) -> Result<NodeIdentity, InvalidMembership> {
         let Self { node, name, key, sealing } = self;
-        let identity = NodeIdentity { cluster, node, name, key, certificate, ca_certificates, sealing };
+        let identity = NodeIdentity {
+            cluster,
+            node,
+            name,
+            key,
+            certificate,
+            ca_certificates,
+            sealing,
+            epoch: 0,
+            next: NextKeys::default(),
+        };
         identity.check().map(|_| identity)
     }
 }
@@ -91,7 +112,9 @@ impl NodeIdentity {
         key: PrivateKey,
         certificate: CertificateDer<'static>,
     ) -> Result<Self, InvalidMembership> {
-        let renewed = Self { key, certificate, ..self.clone() };
+        let mut renewed = Self { key, certificate, ..self.clone() };
+        let used = self.next.keys.iter().position(|next| next.public_key() == renewed.key.public_key());
+        renewed.next.keys.drain(..used.map_or(0, |used| used + 1));
         renewed.check().map(|_| renewed)
     }
 }

@@ -1,13 +1,13 @@
 //! Accepts connections. Each peer is checked as its protocol requires before any handler sees it.
 
-use super::connection::Connection;
+use super::connection::{Connection, peer_certificate};
 use super::credentials::Credentials;
-use super::error::{CloseCode, stable_reason};
+use super::error::{CloseCode, PeerRefusal, stable_reason};
 use super::failure_log::FailureLog;
 use super::handlers::{Handler, Handlers};
 use super::join::{self, JoinHandler};
 use super::protocol::Protocol;
-use super::shared::{TransportInner, peer_certificate};
+use super::shared::TransportInner;
 use crate::identity::{PeerIdentity, Validity};
 use prost::Message;
 use quinn::crypto::rustls::HandshakeData;
@@ -141,7 +141,11 @@ impl TransportInner {
     /// Requires a certificate that belongs to a node. The handshake has already verified any that was presented.
     fn require_node(&self, quic: &quinn::Connection) -> Result<(PeerIdentity, NodeId, Validity), CloseCode> {
         let certificate = peer_certificate(quic).ok_or(CloseCode::CertificateRequired)?;
-        let (peer, validity) = self.credentials.verify_peer(&certificate).map_err(|_| CloseCode::Revoked)?;
+        let (peer, validity) =
+            self.credentials.verify_peer(&certificate).map_err(|refusal| match refusal {
+                PeerRefusal::Retired(_) => CloseCode::Retired,
+                _ => CloseCode::Revoked,
+            })?;
         let node = match &peer {
             PeerIdentity::Node { node, .. } => *node,
             PeerIdentity::Operator { .. } => return Err(CloseCode::NotANode),

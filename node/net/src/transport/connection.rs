@@ -1,14 +1,15 @@
 //! A connection to an accepted peer. It closes when its last handle is dropped, the peer is revoked, or the peer's
-//! certificate expires.
+//! certificate expires or loses its CA.
 
 use super::credentials::Credentials;
 use super::error::{CloseCode, StreamError};
 use super::protocol::Protocol;
-use crate::identity::{PeerIdentity, Validity};
+use crate::identity::{CertificateDigests, PeerIdentity, Validity};
 use bytes::Bytes;
 use quinn::{ReadExactError, RecvStream, SendStream};
 use relupd_core::ids::NodeId;
 use relupd_sys::clock;
+use rustls::pki_types::CertificateDer;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,7 @@ struct Inner {
     quic: quinn::Connection,
     node: NodeId,
     peer: PeerIdentity,
+    digests: Option<CertificateDigests>,
     protocol: Protocol,
     credentials: Arc<Credentials>,
 }
@@ -39,7 +41,8 @@ impl Connection {
         protocol: Protocol,
         credentials: Arc<Credentials>,
     ) -> Self {
-        Self(Arc::new(Inner { quic, node, peer, protocol, credentials }))
+        let digests = peer_certificate(&quic).and_then(|der| CertificateDigests::of(&der).ok());
+        Self(Arc::new(Inner { quic, node, peer, digests, protocol, credentials }))
     }
 
     /// The remote node, according to its certificate. Check any sender that a message claims against this.
@@ -161,8 +164,8 @@ impl Connection {
     /// Returns the data unless the peer is revoked: it may have been sent just before the revocation closed the
     /// connection.
     fn accept<T>(&self, arrived: T) -> Result<T, StreamError> {
-        if self.0.credentials.is_revoked(&self.0.peer) {
-            CloseCode::Revoked.close(&self.0.quic);
+        if let Some(code) = refusal(&self.0.credentials, &self.0.peer, self.0.digests) {
+            code.close(&self.0.quic);
             return Err(StreamError::Revoked);
         }
         Ok(arrived)
@@ -171,14 +174,15 @@ impl Connection {
     /// Closes the connection when the peer's certificate is revoked or expires. Does not keep the connection alive.
     pub(super) fn guard(&self, validity: Validity) -> impl Future<Output = ()> + Send + 'static {
         let (quic, peer) = (self.0.quic.clone(), self.0.peer.clone());
-        let mut revocations = self.0.credentials.revocations();
+        let (credentials, digests) = (Arc::clone(&self.0.credentials), self.0.digests);
+        let mut revocations = credentials.revocations();
         async move {
             let left = validity.until.duration_since(clock::wall());
             let expiry = tokio::time::sleep(Duration::try_from(left).unwrap_or_default());
             tokio::pin!(expiry);
             loop {
-                if revocations.borrow_and_update().covers(&peer) {
-                    CloseCode::Revoked.close(&quic);
+                if let Some(code) = refusal(&credentials, &peer, digests) {
+                    code.close(&quic);
                     return;
                 }
                 tokio::select! {
@@ -192,6 +196,14 @@ impl Connection {
             }
         }
     }
+}
+
+fn refusal(
+    credentials: &Credentials,
+    peer: &PeerIdentity,
+    digests: Option<CertificateDigests>,
+) -> Option<CloseCode> {
+    digests.map_or(Some(CloseCode::CertificateRequired), |digests| credentials.refusal(peer, &digests))
 }
 
 /// An incoming request that has not been answered yet.
@@ -223,6 +235,12 @@ impl Exchange {
     pub fn into_streams(self) -> (SendStream, RecvStream) {
         (self.send, self.receive)
     }
+}
+
+/// The certificate that the handshake has verified.
+pub(super) fn peer_certificate(quic: &quinn::Connection) -> Option<CertificateDer<'static>> {
+    let chain = quic.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
+    chain.into_iter().next()
 }
 
 fn finish(stream: &mut SendStream) {

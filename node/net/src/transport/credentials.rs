@@ -1,10 +1,12 @@
 //! The inputs to every handshake: this node's certificate and key, the trusted CAs and the revocations. All of them can
 //! be replaced without a restart.
 
-use super::error::PeerRefusal;
-use crate::identity::{InvalidMembership, NodeIdentity, PeerIdentity, Revocations, Validity};
+use super::error::{CloseCode, PeerRefusal};
+use crate::identity::{
+    CertificateDigests, InvalidMembership, NodeIdentity, PeerIdentity, Revocations, Validity,
+};
 use arc_swap::ArcSwap;
-use relupd_core::ids::{ClusterId, NodeId};
+use relupd_core::ids::{ClusterId, Digest, NodeId};
 use rustls::RootCertStore;
 use rustls::crypto::ring::sign::any_eddsa_type;
 use rustls::crypto::{CryptoProvider, ring};
@@ -29,6 +31,8 @@ pub(super) struct Current {
     pub(super) roots: Arc<RootCertStore>,
     pub(super) clients: Arc<dyn ClientCertVerifier>,
     pub(super) validity: Validity,
+    /// The subjects of the trusted CAs.
+    authorities: Vec<Digest>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -57,20 +61,23 @@ impl Credentials {
         }))
     }
 
-    /// Uses a renewed certificate for all new handshakes. Existing connections stay open. After an error the old
-    /// certificate stays in use.
+    /// Uses a renewed certificate for all new handshakes. Existing connections stay open, unless their CA is no
+    /// longer trusted. After an error the old certificate stays in use.
     pub fn replace(&self, identity: &NodeIdentity) -> Result<(), CredentialsError> {
         if (identity.cluster, identity.node) != (self.cluster, self.node) {
             let (found, of, node, cluster) = (identity.node, identity.cluster, self.node, self.cluster);
             return Err(CredentialsError::OtherNode { found, of, node, cluster });
         }
         self.current.store(Arc::new(Current::of(identity)?));
+        self.revocations.send_modify(|_| {});
         Ok(())
     }
 
     /// Refuses these certificates in new handshakes, and closes existing connections that use them.
     pub fn set_revocations(&self, revocations: Revocations) {
-        self.revocations.send_replace(Arc::new(revocations));
+        if **self.revocations.borrow() != revocations {
+            self.revocations.send_replace(Arc::new(revocations));
+        }
     }
 
     #[must_use]
@@ -88,12 +95,22 @@ impl Credentials {
         self.current.load().validity
     }
 
-    /// Whether this peer is currently revoked. For rechecking a connection after its handshake.
-    #[must_use]
-    pub fn is_revoked(&self, peer: &PeerIdentity) -> bool {
-        self.revocations.borrow().covers(peer)
+    /// Why this peer is refused now, if it is. For rechecking a connection after its handshake.
+    pub(super) fn refusal(&self, peer: &PeerIdentity, digests: &CertificateDigests) -> Option<CloseCode> {
+        let revocations = self.revocations.borrow();
+        if revocations.covers(peer) {
+            return Some(CloseCode::Revoked);
+        }
+        let is_trusted = self.current.load().authorities.contains(&digests.issuer);
+        (!is_trusted || revocations.may_be_forged(peer, digests)).then_some(CloseCode::Retired)
     }
 
+    pub(super) fn is_locked_out(&self, certificate: &[u8]) -> bool {
+        CertificateDigests::of(certificate)
+            .is_ok_and(|found| self.revocations.borrow().locked_out.contains(&found.key))
+    }
+
+    /// Also notifies when the trusted CAs change.
     #[must_use]
     pub fn revocations(&self) -> watch::Receiver<Arc<Revocations>> {
         self.revocations.subscribe()
@@ -103,7 +120,11 @@ impl Credentials {
     pub fn verify_peer(&self, certificate: &[u8]) -> Result<(PeerIdentity, Validity), PeerRefusal> {
         let (peer, validity) =
             PeerIdentity::from_certificate(certificate).map_err(PeerRefusal::Unreadable)?;
-        Ok((check_peer(peer, self.cluster, &self.revocations.borrow())?, validity))
+        let peer = check_peer(peer, self.cluster, &self.revocations.borrow())?;
+        match self.refusal(&peer, &CertificateDigests::of(certificate).map_err(PeerRefusal::Unreadable)?) {
+            Some(_) => Err(PeerRefusal::Retired(peer)),
+            None => Ok((peer, validity)),
+        }
     }
 
     pub(super) fn current(&self) -> Arc<Current> {
@@ -142,7 +163,9 @@ impl Current {
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider())
             .build()
             .map_err(CredentialsError::Verifier)?;
-        Ok(Self { certified: Arc::new(CertifiedKey::new(chain, key)), roots, clients, validity })
+        let authorities = identity.ca_certificates.iter().filter_map(|ca| CertificateDigests::of(ca).ok());
+        let authorities = authorities.map(|ca| ca.subject).collect();
+        Ok(Self { certified: Arc::new(CertifiedKey::new(chain, key)), roots, clients, validity, authorities })
     }
 }
 

@@ -13,7 +13,7 @@ use super::quic::{endpoint, endpoint_config, server_config};
 use super::shared::{Callers, TransportInner};
 use crate::identity::SealingSecret;
 use arc_swap::ArcSwapOption;
-use relupd_core::ids::NodeId;
+use relupd_core::ids::{Digest, NodeId};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -81,7 +81,12 @@ impl Transport {
 
     /// Returns the node of this cluster that listens at an address.
     pub async fn node_at(&self, address: SocketAddr) -> Option<NodeId> {
-        self.0.node_at(address).await
+        self.0.node_at(address).await.map(|(node, _)| node)
+    }
+
+    /// The digest of the key that this node presents at this address.
+    pub async fn key_of(&self, node: NodeId, address: SocketAddr) -> Option<Digest> {
+        self.0.node_at(address).await.filter(|(found, _)| *found == node).map(|(_, key)| key)
     }
 
     #[must_use]

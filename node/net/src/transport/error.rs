@@ -17,6 +17,8 @@ pub enum PeerRefusal {
     /// The node was removed from the cluster, or the operator was revoked.
     #[error("the certificate of {0} is revoked")]
     Revoked(PeerIdentity),
+    #[error("the certificate of {0} is from a CA that is no longer trusted")]
+    Retired(PeerIdentity),
     #[error("expected node {expected}, but reached {found}")]
     OtherNode { expected: NodeId, found: PeerIdentity },
     /// The dialed name is in no certificate of this cluster.
@@ -90,6 +92,7 @@ pub(super) enum CloseCode {
     Revoked,
     Expired,
     Busy,
+    Retired,
 }
 
 impl CloseCode {
@@ -103,6 +106,7 @@ impl CloseCode {
             Self::Revoked => 5,
             Self::Expired => 6,
             Self::Busy => 7,
+            Self::Retired => 8,
         })
     }
 
@@ -115,6 +119,7 @@ impl CloseCode {
             Self::NotANode => "this protocol is for nodes only",
             Self::Revoked => "the certificate is revoked",
             Self::Expired => "the certificate expired",
+            Self::Retired => "the certificate is from a CA that is no longer trusted",
             Self::Busy => "too many hosts are joining, try again in a moment",
         }
     }

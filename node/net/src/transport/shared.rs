@@ -1,19 +1,18 @@
 //! The state that the endpoint shares with its tasks, and how it dials a peer.
 
-use super::connection::{Connection, read_message};
+use super::connection::{Connection, peer_certificate, read_message};
 use super::credentials::Credentials;
 use super::dial::{Outgoing, Target};
 use super::error::{CloseCode, ConnectError, reports_removal};
 use super::handlers::Handlers;
 use super::protocol::Protocol;
 use super::tls::node_server_name;
-use crate::identity::{PeerIdentity, api_server_name};
+use crate::identity::{CertificateDigests, PeerIdentity, api_server_name};
 use arc_swap::ArcSwapOption;
 use prost::Message;
 use quinn::{ConnectionError, Endpoint};
-use relupd_core::ids::NodeId;
+use relupd_core::ids::{Digest, NodeId};
 use relupd_proto::peer::v1::Hello;
-use rustls::pki_types::CertificateDer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -54,20 +53,23 @@ impl TransportInner {
         connected
     }
 
-    /// Returns the node of this cluster that listens at an address. Uses a new connection and closes it immediately,
+    /// Returns the node of this cluster that listens at an address, and the digest of its key. Uses a new connection and closes it immediately,
     /// because the same node may be dialed elsewhere at the same time.
-    pub(super) async fn node_at(&self, address: SocketAddr) -> Option<NodeId> {
+    pub(super) async fn node_at(&self, address: SocketAddr) -> Option<(NodeId, Digest)> {
         let endpoint = self.endpoint.load_full()?;
         let config = self.outgoing.configs.get(&Protocol::Gossip)?.clone();
         let any = api_server_name(self.credentials.cluster());
         let connecting = endpoint.connect_with(config, address, &any).ok()?;
         let quic = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.ok()?.ok()?;
-        let verified = self.credentials.verify_peer(&peer_certificate(&quic)?);
+        let certificate = peer_certificate(&quic)?;
+        let verified = self.credentials.verify_peer(&certificate);
         // The hello means that the peer has accepted us and recorded our address, even if it serves nothing yet.
         let _hello = tokio::time::timeout(CONNECT_TIMEOUT, await_hello(&quic)).await;
         CloseCode::Done.close(&quic);
         match verified.ok()? {
-            (PeerIdentity::Node { node, .. }, _) => Some(node),
+            (PeerIdentity::Node { node, .. }, _) => {
+                Some((node, CertificateDigests::of(&certificate).ok()?.key))
+            }
             (PeerIdentity::Operator { .. }, _) => None,
         }
     }
@@ -112,12 +114,6 @@ async fn await_hello(quic: &quinn::Connection) -> Result<(), ConnectionError> {
         }
         None => Err(quic.close_reason().unwrap_or(ConnectionError::Reset)),
     }
-}
-
-/// The certificate that the handshake has verified.
-pub(super) fn peer_certificate(quic: &quinn::Connection) -> Option<CertificateDer<'static>> {
-    let chain = quic.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    chain.into_iter().next()
 }
 
 pub(super) struct TransportInner {

@@ -41,8 +41,9 @@ roster() ->
 
 %% ---- TLS
 
-options(#{authority := Authority, certificate := Certificate, key := Key}) ->
-    Both = [{cacerts, [Authority]}, {cert, Certificate}, {key, {'PrivateKeyInfo', Key}}, {versions, ['tlsv1.3']},
+options(Roster = #{authority := Authority, certificate := Certificate, key := Key}) ->
+    Trusted = [Authority | maps:get(other_authorities, Roster, [])],
+    Both = [{cacerts, Trusted}, {cert, Certificate}, {key, {'PrivateKeyInfo', Key}}, {versions, ['tlsv1.3']},
             {verify, verify_peer}, {verify_fun, {fun ?MODULE:verify/3, []}}, {log_level, warning}],
     [{server, [{fail_if_no_peer_cert, true} | Both]},
      {client, [{customize_hostname_check, [{match_fun, fun ?MODULE:any_host/2}]} | Both]}].
@@ -199,7 +200,15 @@ take(Known = #{roster := Roster = #{peers := Peers}}, #{peers := Before}) ->
     Where = fun(Node, In) -> maps:with([seat, address], maps:get(Node, In, #{})) end,
     [erlang:disconnect_node(Node)
      || Node <- nodes(connected), is_map_key(Node, Before), Where(Node, Before) =/= Where(Node, Peers)],
+    maps:get(expects_forgeries, Roster, false) andalso expel_strangers(Peers),
     write_hosts().
+
+%% A stolen CA key can forge any peer's certificate. Connections from the peers' own addresses stay, to avoid a netsplit.
+expel_strangers(Peers) ->
+    Known = [Address || #{address := Address} <- maps:values(Peers)],
+    [erlang:disconnect_node(Node)
+     || Node <- nodes(connected), {ok, {net_address, {Address, _Port}, _Host, tls, _Family}} <- [net_kernel:node_info(Node, address)],
+        not lists:member(Address, Known)].
 
 %% By certificate, because a node may give any name. At each tick, because a handshake may outlast its seat.
 expel() ->

@@ -3,7 +3,6 @@
 
 use super::Daemon;
 use relupd::daemon::addresses::PeerAddresses;
-use relupd::daemon::upkeep::revocations;
 use relupd_core::ids::{NodeId, RaftId};
 use relupd_core::state::ClusterState;
 use relupd_net::identity::{PeerIdentity, Revocations};
@@ -34,7 +33,7 @@ impl PeerAccess {
         };
         if !self.seen.as_ref().is_some_and(is_same) {
             self.addresses.learn(state);
-            self.revocations = revocations(state);
+            self.revocations = Revocations::of(state);
         }
         self.seen = Some(Arc::clone(state));
     }

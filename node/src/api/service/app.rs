@@ -8,6 +8,7 @@ use crate::cluster::{Sealed, SecretKeeper};
 use relupd_core::format::Change;
 use relupd_core::ids::AppName;
 use relupd_core::spec::{self};
+use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::app::Removal;
 use relupd_core::state::command::Command;
@@ -220,12 +221,13 @@ impl v1::app_service_server::AppService for AppApi {
             let secret = Some(self.secret(&app, &name)?);
             return Ok(Response::new(v1::SetSecretResponse { secret, unchanged: true }));
         }
-        let keepers = state.keepers(&app, &member.cluster.raft_status().membership.voters);
-        let sealed = SecretKeeper::seal(&state, &value, &keepers);
-        let Sealed { value, keys } = sealed.map_err(|error| internal(error.to_string()))?;
-        self.0
-            .propose(actor, Command::SetSecret { app: app.clone(), name: name.clone(), value, keys })
-            .await?;
+        let sealed = |state: &ClusterState| {
+            let keepers = state.keepers(&app, &member.cluster.raft_status().membership.voters);
+            let sealed = SecretKeeper::seal(state, &value, &keepers);
+            let Sealed { value, keys } = sealed.map_err(|error| internal(error.to_string()))?;
+            Ok((Command::SetSecret { app: app.clone(), name: name.clone(), value, keys }, ()))
+        };
+        self.0.propose_fenced(actor, sealed).await?;
         let secret = Some(self.secret(&app, &name)?);
         Ok(Response::new(v1::SetSecretResponse { secret, unchanged: false }))
     }

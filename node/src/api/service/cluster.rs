@@ -1,4 +1,4 @@
-//! Cluster status, joining and leaving, recovery, and operators.
+//! Cluster status, joining and leaving, and recovery.
 
 use crate::api::context::ApiContext;
 use crate::api::control::ControlError;
@@ -8,16 +8,13 @@ use crate::api::{resolve, view};
 use crate::cluster::signer::CertificateSigner;
 use crate::cluster::unix_ms;
 use jiff::{SignedDuration, Timestamp};
-use relupd_core::chain;
 use relupd_core::format::Format;
 use relupd_core::ids::TokenId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
-use relupd_core::state::node::{NodeRecord, OperatorRecord, Role};
-use relupd_net::identity::{
-    JoinToken, OperatorName, TokenSecret, api_server_name, certificate_digest, pem, random,
-};
+use relupd_core::state::node::{NodeRecord, Role};
+use relupd_net::identity::{JoinToken, TokenSecret, certificate_digest, random};
 use relupd_proto::api::v1;
 use relupd_sys::clock::wall;
 use std::time::Duration;
@@ -261,95 +258,4 @@ fn token_ttl(requested: Option<prost_types::Duration>) -> Result<Duration, Statu
         return Err(invalid("ttl: must be greater than zero and at most 7 days"));
     }
     Ok(ttl)
-}
-
-pub(crate) struct OperatorApi(pub(crate) ApiContext);
-
-#[tonic::async_trait]
-impl v1::operator_service_server::OperatorService for OperatorApi {
-    async fn add_operator(
-        &self,
-        request: Request<v1::AddOperatorRequest>,
-    ) -> Result<Response<v1::AddOperatorResponse>, Status> {
-        let actor = self.0.admit(&request, Role::Admin)?;
-        let request = request.into_inner();
-        let role = role(request.role())?;
-        let member = self.0.member()?;
-        let state = member.cluster.state();
-        let name: OperatorName = request.name.parse().map_err(|error| invalid(format!("{error}")))?;
-        let issued = member
-            .signer
-            .sign_operator(&state, &name, role, &request.certificate_request)
-            .map_err(|error| self.0.status(ControlError::Unavailable(chain(&error))))?;
-        let record = OperatorRecord {
-            name: name.to_string(),
-            role,
-            certificate: issued.record,
-            added_at: wall(),
-            console: false,
-        };
-        self.0.propose(actor, Command::AddOperator { operator: record.clone() }).await?;
-        let addresses = self.0.local_state()?;
-        let addresses = addresses.present_nodes().map(|node| node.address.to_string()).collect();
-        Ok(Response::new(v1::AddOperatorResponse {
-            operator: Some(view::cluster::operator(&record)),
-            certificate: pem::encode(&issued.der.into()),
-            authority: state.authority.certificate.clone(),
-            server_name: api_server_name(state.cluster),
-            addresses,
-        }))
-    }
-
-    async fn get_caller(
-        &self,
-        request: Request<v1::GetCallerRequest>,
-    ) -> Result<Response<v1::GetCallerResponse>, Status> {
-        let (actor, state) = (self.0.admit(&request, Role::Viewer)?, self.0.local_state()?);
-        let role = match &actor {
-            Actor::Operator(name) => {
-                state.authority.operators.get(name).map_or(0, |own| view::cluster::operator(own).role)
-            }
-            _ => v1::Role::Admin.into(),
-        };
-        Ok(Response::new(v1::GetCallerResponse { name: view::cluster::actor(&state, &actor), role }))
-    }
-
-    async fn list_operators(
-        &self,
-        request: Request<v1::ListOperatorsRequest>,
-    ) -> Result<Response<v1::ListOperatorsResponse>, Status> {
-        self.0.admit(&request, Role::Viewer)?;
-        let state = self.0.fresh_state().await?;
-        let operators = state.authority.operators.values().map(view::cluster::operator).collect();
-        Ok(Response::new(v1::ListOperatorsResponse { operators }))
-    }
-
-    async fn revoke_operator(
-        &self,
-        request: Request<v1::RevokeOperatorRequest>,
-    ) -> Result<Response<v1::RevokeOperatorResponse>, Status> {
-        let actor = self.0.admit(&request, Role::Admin)?;
-        let name = request.into_inner().name;
-        self.0.propose(actor, Command::RevokeOperator { name }).await?;
-        Ok(Response::new(v1::RevokeOperatorResponse {}))
-    }
-
-    async fn set_console_right(
-        &self,
-        request: Request<v1::SetConsoleRightRequest>,
-    ) -> Result<Response<v1::SetConsoleRightResponse>, Status> {
-        let actor = self.0.admit(&request, Role::Admin)?;
-        let v1::SetConsoleRightRequest { name, console } = request.into_inner();
-        self.0.propose(actor, Command::SetConsoleRight { name, console }).await?;
-        Ok(Response::new(v1::SetConsoleRightResponse {}))
-    }
-}
-
-fn role(role: v1::Role) -> Result<Role, Status> {
-    match role {
-        v1::Role::Unspecified => Err(invalid("no role given; hint: use viewer, operator or admin")),
-        v1::Role::Viewer => Ok(Role::Viewer),
-        v1::Role::Operator => Ok(Role::Operator),
-        v1::Role::Admin => Ok(Role::Admin),
-    }
 }

@@ -279,6 +279,9 @@ impl v1::audit_service_server::AuditService for AuditApi {
         let hosts = answers
             .into_iter()
             .map(|(node_name, answer)| v1::HostAudit { node_name, ..answer.audit.unwrap_or_default() });
-        Ok(Response::new(v1::AuditResponse { hosts: hosts.collect(), unanswered }))
+        let state = self.0.local_state()?;
+        let ca_key_holders =
+            if request.get_ref().app.is_empty() { view::authority::key_holders(&state) } else { Vec::new() };
+        Ok(Response::new(v1::AuditResponse { hosts: hosts.collect(), unanswered, ca_key_holders }))
     }
 }

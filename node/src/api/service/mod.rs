@@ -1,11 +1,13 @@
 //! The API's gRPC services.
 
 mod app;
+mod authority;
 mod cluster;
 mod console;
 mod event;
 mod inquiries;
 mod node;
+mod operator;
 mod plan;
 mod quarantine;
 mod release;
@@ -19,6 +21,7 @@ use relupd_proto::api::v1;
 use tonic::service::Routes;
 use v1::app_service_server::AppServiceServer;
 use v1::audit_service_server::AuditServiceServer;
+use v1::authority_service_server::AuthorityServiceServer;
 use v1::cluster_service_server::ClusterServiceServer;
 use v1::console_service_server::ConsoleServiceServer;
 use v1::event_service_server::EventServiceServer;
@@ -45,7 +48,8 @@ pub(crate) fn routes(context: &ApiContext) -> Routes {
     let clusters = ClusterServiceServer::new(cluster::ClusterApi(context.clone()));
     Routes::new(clusters.max_decoding_message_size(MAX_BACKUP_MESSAGE))
         .add_service(NodeServiceServer::new(node::NodeApi(context.clone())))
-        .add_service(OperatorServiceServer::new(cluster::OperatorApi(context.clone())))
+        .add_service(OperatorServiceServer::new(operator::OperatorApi(context.clone())))
+        .add_service(AuthorityServiceServer::new(authority::AuthorityApi(context.clone())))
         .add_service(releases.max_decoding_message_size(MAX_MANIFEST_MESSAGE))
         .add_service(AppServiceServer::new(app::AppApi(context.clone())))
         .add_service(PlanServiceServer::new(plan::PlanApi(context.clone())))

@@ -1,7 +1,8 @@
 //! Authorizes and records sessions that run code in an app's VM.
 
 use super::inquiries::nodes_of;
-use crate::api::context::{ApiContext, Peer};
+use crate::api::caller::Peer;
+use crate::api::context::ApiContext;
 use crate::api::error::{Denied, refused};
 use crate::api::{resolve, view};
 use crate::inquiry::Inquiry;
@@ -88,7 +89,7 @@ impl Visitor {
     pub(super) fn check_again(&self) -> Result<(), Status> {
         match self.peer {
             Peer::Local { .. } => Ok(()),
-            Peer::Certificate { .. } => check_right(&self.context, &self.peer).map(drop),
+            Peer::Certificate(_) => check_right(&self.context, &self.peer).map(drop),
         }
     }
 
@@ -102,7 +103,7 @@ impl Visitor {
         match self.peer {
             Peer::Local { .. } => drop(timeout(LOCAL_TIMEOUT, recorded).await),
             // Once the event is committed, this node has applied every earlier revocation.
-            Peer::Certificate { .. } => recorded.await?,
+            Peer::Certificate(_) => recorded.await?,
         }
         let began = monotonic();
         tracing::info!(app = %self.app, by = ?self.actor, is_console, "VM session started");

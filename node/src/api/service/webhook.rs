@@ -1,11 +1,9 @@
 //! Configures and tests webhooks.
 
 use crate::api::context::ApiContext;
-use crate::api::control::ControlError;
 use crate::api::error::{internal, invalid, refused, unavailable};
 use crate::api::{resolve, view};
 use crate::notify::receiver::{self, Receiver};
-use relupd_core::chain;
 use relupd_core::ids::AppName;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
@@ -38,18 +36,21 @@ impl v1::webhook_service_server::WebhookService for WebhookApi {
                 "the cluster already has {MAX_WEBHOOKS} webhooks; hint: remove one"
             )));
         }
-        let sealing = self.0.member()?.signer.webhook_sealing(&state);
-        let sealing = sealing.map_err(|error| self.0.status(ControlError::Unavailable(chain(&error))))?;
-        let settings = WebhookSettings {
-            sealed: receiver.seal(&sealing).map_err(|error| internal(error.to_string()))?,
-            is_chat: chat,
-            apps: apps
-                .iter()
-                .map(|app| Ok(resolve::app(&state, app)?.name().clone()))
-                .collect::<Result<_, Status>>()?,
-            topics: events.iter().map(|event| topic(event)).collect::<Result<_, _>>()?,
+        let sealed = |state: &ClusterState| {
+            let sealing =
+                self.0.member()?.signer.shared_sealing(state).map_err(|error| self.0.status(error))?;
+            let settings = WebhookSettings {
+                sealed: receiver.seal(&sealing).map_err(|error| internal(error.to_string()))?,
+                is_chat: chat,
+                apps: apps
+                    .iter()
+                    .map(|app| Ok(resolve::app(state, app)?.name().clone()))
+                    .collect::<Result<_, Status>>()?,
+                topics: events.iter().map(|event| topic(event)).collect::<Result<_, _>>()?,
+            };
+            Ok((Command::SetWebhook { name: name.clone(), settings: Some(settings) }, ()))
         };
-        self.0.propose(actor, Command::SetWebhook { name, settings: Some(settings) }).await?;
+        self.0.propose_fenced(actor, sealed).await?;
         Ok(Response::new(v1::SetWebhookResponse { signing_secret: receiver.signing_secret() }))
     }
 

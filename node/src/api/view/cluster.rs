@@ -122,6 +122,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<String> {
             unhealthy.map(|(node, why)| format!("app {} on {}: {why}", app.name(), node_name(state, *node))),
         );
     }
+    notes.extend(super::authority::notes(state));
     notes.extend(drain_notes(state));
     notes.extend(webhook_notes(state).chain(freeze_notes(state)));
     notes.extend(app_notes(state));
@@ -162,6 +163,7 @@ pub(crate) fn operator(record: &OperatorRecord) -> v1::Operator {
         added_at: Some(time(record.added_at)),
         expires_at: Some(time(record.certificate.not_after)),
         console: record.console,
+        key_recorded: record.key.is_some(),
     }
 }
 

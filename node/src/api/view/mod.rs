@@ -2,6 +2,7 @@
 //! that is unknown.
 
 mod activity;
+pub(crate) mod authority;
 pub(crate) mod cluster;
 pub(crate) mod gates;
 pub(crate) mod node;

@@ -77,6 +77,7 @@ impl Remote {
                     certificate,
                     added_at,
                     console: false,
+                    key: None,
                 },
             })
             .await;
@@ -170,4 +171,25 @@ async fn a_certificate_of_a_foreign_authority_gets_no_connection() {
     assert_eq!(answer, None, "the request reached the API: {error:?}");
     // The same request succeeds with the cluster's own certificate, so the certificate was the cause.
     ask(&remote.operator("eve", Role::Admin).await).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_refused_client_that_is_still_writing_gets_the_alert() {
+    use rustls::pki_types::{PrivateKeyDer, pem::PemObject as _};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let remote = Remote::start().await;
+    let login = remote.sign(&authority(cluster()), "eve", Role::Admin);
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(remote.ca.certificate().clone()).unwrap();
+    let key = PrivateKeyDer::from_pem_slice(login.key.as_bytes()).unwrap();
+    let config = rustls::ClientConfig::builder().with_root_certificates(roots);
+    let config = config.with_client_auth_cert(vec![pem::decode(&login.certificate).unwrap()], key).unwrap();
+    let socket = tokio::net::TcpStream::connect(remote.address).await.unwrap();
+    let name = api_server_name(cluster()).try_into().unwrap();
+    let mut stream = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, socket).await.unwrap();
+    // More than the sockets' buffers hold, so the daemon has to read it. It is not encrypted, which is faster.
+    stream.get_mut().0.write_all(&vec![0; 16 << 20]).await.unwrap();
+    let error = stream.read_u8().await.unwrap_err().to_string();
+    assert!(error.contains("received fatal alert"), "{error}");
 }

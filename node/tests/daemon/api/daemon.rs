@@ -249,8 +249,8 @@ impl Parts {
             stores,
         );
         let member = MemberHandles {
-            signer: CertificateSigner::new(cluster.clone(), identity.sealing.clone()),
-            secrets: SecretKeeper::new(node(1), identity.sealing.clone()),
+            signer: CertificateSigner::new(cluster.clone(), identity.sealing.clone().into()),
+            secrets: SecretKeeper::new(node(1), identity.sealing.clone().into()),
             releases,
             upgrades: Arc::new(upgrades),
             history: EventHistory::new(&settings.state_dir),

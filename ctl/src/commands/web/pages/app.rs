@@ -78,7 +78,7 @@ pub(super) async fn show(feed: &Feed, name: &str) -> anyhow::Result<()> {
         Ok(Peers(found).render()?)
     });
     let audit = feed.section("audit", Refresh::Seconds(120), async || {
-        let v1::AuditResponse { hosts, unanswered } =
+        let v1::AuditResponse { hosts, unanswered, .. } =
             answer(session.audits().audit(v1::AuditRequest { app: app() }).await)?;
         let mut findings: BTreeMap<_, Vec<String>> = BTreeMap::new();
         for host in hosts {

@@ -137,7 +137,8 @@ impl ClusterState {
             let certificates = record.certificates.clone();
             self.revoke(context, certificates);
         }
-        Arc::make_mut(&mut self.authority).sealed_keys.remove(&node);
+        self.withdraw_authority_key(node);
+        Arc::make_mut(&mut self.authority).outdated.remove(&node);
         self.place_apps();
         self.end_tasks_on(context, node);
         self.end_removed_apps_on(context, node);
@@ -211,6 +212,7 @@ impl ClusterState {
             return Err(Rejection::NoSuchOperator(name.to_owned()));
         };
         self.revoke(context, vec![operator.certificate]);
+        self.stop_awaiting_operator(name);
         self.add_event(context, About::CLUSTER, EventDetail::OperatorRevoked { name: name.to_owned() });
         DONE
     }
@@ -242,6 +244,11 @@ impl ClusterState {
         }
         if to.has(Change::Secrets) && !self.format.has(Change::Secrets) {
             self.init_version_order();
+        }
+        if to.has(Change::Rotation) && !self.format.has(Change::Rotation) {
+            // There is no record of which removed nodes held the CA's key, so assume that all did.
+            let removed = self.nodes.values().filter(|node| !node.is_present());
+            Arc::make_mut(&mut self.authority).former_holders = removed.map(|node| node.id).collect();
         }
         self.format = to;
         DONE

@@ -33,6 +33,10 @@ pub(super) fn event(about: &About<'_>, what: &EventDetail) -> String {
         | EventDetail::Freeze { .. }
         | EventDetail::Overridden { .. }
         | EventDetail::Alert(_)
+        | EventDetail::OperatorRenewed { .. }
+        | EventDetail::RotationStarted { .. }
+        | EventDetail::RotationStep(_)
+        | EventDetail::RotationCompleted
         | EventDetail::WebhookSet { .. }
         | EventDetail::WebhookRemoved { .. }
         | EventDetail::WebhookTested { .. }

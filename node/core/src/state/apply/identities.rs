@@ -48,13 +48,7 @@ impl ClusterState {
         let naming = spec.node_name().unwrap_or(spec.release.as_str()).to_owned();
         Ok(Some(Arc::new(match known.filter(|cluster| cluster.naming == naming) {
             Some(cluster) => AppCluster { port, ..Arc::unwrap_or_clone(cluster) },
-            None => AppCluster {
-                number: self.next.event,
-                naming,
-                port,
-                authority: Vec::new(),
-                identities: BTreeMap::new(),
-            },
+            None => AppCluster { number: self.next.event, naming, port, ..AppCluster::default() },
         })))
     }
 
@@ -76,6 +70,7 @@ impl ClusterState {
         for (node, credentials) in credentials {
             if let Some(identity) = cluster.identities.get_mut(node) {
                 Arc::make_mut(identity).credentials = Some(credentials.clone());
+                cluster.outdated.remove(node);
             }
         }
         DONE

@@ -10,11 +10,13 @@ mod drains;
 mod first;
 mod freezes;
 mod identities;
+mod keys;
 mod operators;
 mod placement;
 mod proposals;
 mod releases;
 mod reports;
+mod rotation;
 mod secrets;
 mod settings;
 mod tasks;
@@ -23,6 +25,7 @@ mod webhooks;
 use super::actor::Actor;
 use super::command::{Applied, Command, Entry};
 use super::event::{Event, EventDetail};
+use super::rejection::Rejection;
 use super::rollout::Plan;
 use super::{ClusterState, Outcome};
 use crate::format::{Change, FactOrText};
@@ -53,7 +56,7 @@ impl ClusterState {
             return outcome.clone();
         }
         let outcome = match self.refuse_newer(&entry.command) {
-            Ok(()) => self.handle(entry),
+            Ok(()) => self.run(Context { id: entry.id, actor: &entry.actor, at: entry.at }, &entry.command),
             Err(rejection) => Err(rejection),
         };
         self.recent.push_back((entry.id, outcome.clone()));
@@ -64,9 +67,20 @@ impl ClusterState {
         outcome
     }
 
-    fn handle(&mut self, entry: &Entry) -> Outcome {
-        let context = Context { id: entry.id, actor: &entry.actor, at: entry.at };
-        match &entry.command {
+    fn run(&mut self, context: Context<'_>, command: &Command) -> Outcome {
+        self.refuse_newcomers(command)?;
+        let applied = self.handle(context, command)?;
+        self.count_epoch(command);
+        Ok(applied)
+    }
+
+    fn handle(&mut self, context: Context<'_>, command: &Command) -> Outcome {
+        match command {
+            Command::Fenced { epoch, command } if *epoch == self.authority.epoch => {
+                self.run(context, command)
+            }
+            Command::Fenced { .. } => Err(Rejection::KeysChanged),
+            Command::Keys(command) => self.change_keys(context, command),
             Command::IssueToken { token } => self.issue_token(context, token),
             Command::AdmitNode { token, node } => self.admit_node(context, *token, node),
             Command::DescribeNode { node, address, labels, daemon_version, reads } => {

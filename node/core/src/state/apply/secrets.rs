@@ -8,7 +8,7 @@ use crate::state::event::EventDetail;
 use crate::state::rejection::Rejection;
 use crate::state::secret::{SealedFor, SecretVersion};
 use crate::state::{ClusterState, Outcome};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl ClusterState {
@@ -26,8 +26,12 @@ impl ClusterState {
         }
         // Never reused, even after the secret or the app is removed: a late `SealSecrets` may still refer to it.
         let version = self.next.event;
-        let sealed =
-            Arc::new(SecretVersion { value: value.to_vec(), keys: keys.clone(), set_at: context.at });
+        let sealed = Arc::new(SecretVersion {
+            value: value.to_vec(),
+            keys: keys.clone(),
+            set_at: context.at,
+            former_readers: BTreeSet::new(),
+        });
         if let Some(app) = self.apps.get_mut(name) {
             app.secrets.entry(secret.to_owned()).or_default().insert(version, sealed);
             app.spec.secrets.insert(secret.to_owned(), version);

@@ -19,7 +19,7 @@ use quinn::{ConnectionError, Endpoint, EndpointConfig};
 use relupd_core::format::Format;
 use relupd_core::ids::{ClusterId, Digest};
 use relupd_proto::peer::v1::join_reply::Outcome;
-use relupd_proto::peer::v1::{JoinRefusal, JoinReply};
+use relupd_proto::peer::v1::{self as proto, JoinRefusal, JoinReply};
 use relupd_sys::clock::wall;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -46,6 +46,14 @@ pub struct JoinDetails {
     pub software_version: String,
     /// The newest log and snapshot format that it can read.
     pub reads: Format,
+}
+
+/// The nodes to ask, and how to authenticate them.
+#[derive(Clone, Debug)]
+pub struct Seeds {
+    pub cluster: ClusterId,
+    pub ca_digests: Vec<Digest>,
+    pub addresses: Vec<SocketAddr>,
 }
 
 /// The host did not join. Nothing has changed on it.
@@ -96,10 +104,16 @@ pub async fn join(
         software_version: details.software_version.clone(),
         reads: details.reads,
     };
-    // The daemon's own port may already be bound, so use any free port.
-    let binding = Binding { address: SocketAddr::new(binding.address.ip(), 0), ..binding.clone() };
-    let endpoint = endpoint(&binding, binding.udp()?, EndpointConfig::default(), None)?;
-    let admitted = ask_seeds(&endpoint, token, &request).await?;
+    if token.seeds.is_empty() {
+        return Err(JoinFailure::NoSeeds);
+    }
+    let seeds =
+        Seeds { cluster: token.cluster, ca_digests: vec![token.ca_digest], addresses: token.seeds.clone() };
+    let mismatch = format!(
+        "the seed is in another cluster, or the token is outdated: the token belongs to cluster {}",
+        token.cluster
+    );
+    let admitted = ask_seeds(binding, &seeds, &mismatch, &wire::encode_request(request)).await?;
     if !admitted.ca_certificates.iter().any(|ca| certificate_digest(ca) == token.ca_digest) {
         return Err(JoinFailure::OtherAuthority);
     }
@@ -108,22 +122,55 @@ pub async fn join(
         admitted.certificate.clone(),
         admitted.ca_certificates.clone(),
     )?;
-    Ok((identity, admitted))
+    Ok((NodeIdentity { epoch: admitted.epoch, ..identity }, admitted))
 }
 
-async fn ask_seeds(
-    endpoint: &Endpoint,
-    token: &JoinToken,
-    request: &JoinRequest,
-) -> Result<Admitted, JoinFailure> {
-    if token.seeds.is_empty() {
-        return Err(JoinFailure::NoSeeds);
+/// Gets a new certificate for a node, and the CAs that the cluster trusts now.
+pub async fn rejoin(
+    identity: &NodeIdentity,
+    seeds: &Seeds,
+    binding: &Binding,
+) -> Result<NodeIdentity, JoinFailure> {
+    let mut refusal = None;
+    // If the node went down during a renewal, the cluster has one of its next keys on record.
+    for key in [&identity.key].into_iter().chain(&identity.next.keys) {
+        let request = proto::JoinRequest {
+            node_id: identity.node.to_string(),
+            certificate_request: key.signing_request()?,
+            is_member: true,
+            ..Default::default()
+        };
+        match ask_seeds(binding, seeds, "its CA has another fingerprint", &request).await {
+            Ok(Admitted { certificate, ca_certificates, epoch, .. }) => {
+                return Ok(NodeIdentity {
+                    ca_certificates,
+                    epoch,
+                    ..identity.renewed(key.clone(), certificate)?
+                });
+            }
+            Err(refused @ JoinFailure::Refused(_)) => refusal = refusal.or(Some(refused)),
+            Err(failure) => return Err(failure),
+        }
     }
-    let mut later = token.seeds.iter().copied();
+    Err(refusal.unwrap_or(JoinFailure::NoSeeds))
+}
+
+/// `mismatch` describes a seed whose CA is not among the expected ones.
+async fn ask_seeds(
+    binding: &Binding,
+    seeds: &Seeds,
+    mismatch: &str,
+    request: &proto::JoinRequest,
+) -> Result<Admitted, JoinFailure> {
+    // The daemon's own port may already be bound, so use any free port.
+    let binding = Binding { address: SocketAddr::new(binding.address.ip(), 0), ..binding.clone() };
+    let endpoint = &endpoint(&binding, binding.udp()?, EndpointConfig::default(), None)?;
+    let config = &config(CaDigestVerifier { seeds: seeds.clone(), mismatch: mismatch.to_owned() });
+    let mut later = seeds.addresses.iter().copied();
     let (mut attempts, mut failures) = (FuturesUnordered::new(), Vec::new());
     loop {
         let next = later.next();
-        attempts.extend(next.map(async |seed| (seed, connect(endpoint, token, seed).await)));
+        attempts.extend(next.map(async |seed| (seed, connect(endpoint, config, seed).await)));
         // If a seed is slow to respond, dial the next one in parallel.
         let called = match next {
             Some(_) => tokio::time::timeout(HEAD_START, attempts.next()).await.ok(),
@@ -149,10 +196,10 @@ async fn ask_seeds(
 
 async fn connect(
     endpoint: &Endpoint,
-    token: &JoinToken,
+    config: &quinn::ClientConfig,
     seed: SocketAddr,
 ) -> Result<quinn::Connection, SeedError> {
-    let connecting = endpoint.connect_with(config(token), seed, SERVER_NAME);
+    let connecting = endpoint.connect_with(config.clone(), seed, SERVER_NAME);
     let connecting = connecting.map_err(|error| SeedError::Next(error.to_string()))?;
     match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(connected) => connected.map_err(|error| SeedError::Next(explain(&error))),
@@ -160,7 +207,7 @@ async fn connect(
     }
 }
 
-async fn ask(quic: &quinn::Connection, request: &JoinRequest) -> Result<Admitted, SeedError> {
+async fn ask(quic: &quinn::Connection, request: &proto::JoinRequest) -> Result<Admitted, SeedError> {
     let exchange = tokio::time::timeout(JOIN_TIMEOUT + CONNECT_TIMEOUT, exchange(quic, request)).await;
     let answer = match exchange {
         Ok(Ok(reply)) => read_reply(reply),
@@ -181,9 +228,9 @@ async fn why_silent(seed: SocketAddr) -> String {
     }
 }
 
-async fn exchange(quic: &quinn::Connection, request: &JoinRequest) -> Result<JoinReply, StreamError> {
+async fn exchange(quic: &quinn::Connection, request: &proto::JoinRequest) -> Result<JoinReply, StreamError> {
     let (mut send, mut receive) = quic.open_bi().await?;
-    send.write_all(&wire::encode_request(request.clone()).encode_to_vec()).await?;
+    send.write_all(&request.encode_to_vec()).await?;
     let _ = send.finish();
     let content = read_message(&mut receive, MESSAGE_LIMIT).await?;
     JoinReply::decode(content).map_err(|_| StreamError::Truncated)
@@ -232,30 +279,20 @@ fn failure_reason(quic: &quinn::Connection, error: &StreamError) -> String {
 /// Any name will do: it is not sent, and the verifier checks the CA instead.
 const SERVER_NAME: &str = "relupd.internal";
 
-fn config(token: &JoinToken) -> quinn::ClientConfig {
-    let verifier = Arc::new(CaDigestVerifier::of(token));
+fn config(verifier: CaDigestVerifier) -> quinn::ClientConfig {
+    let verifier = Arc::new(verifier);
     let mut config =
         harden(client_builder().with_custom_certificate_verifier(verifier).with_no_client_auth());
     config.alpn_protocols = vec![Protocol::Join.alpn().into()];
     client_config(config)
 }
 
-/// Accepts a node of the token's cluster whose chain ends in the CA with the token's digest.
+/// Accepts a node of the cluster whose certificate is from a CA with one of the digests.
 #[derive(Debug)]
 struct CaDigestVerifier {
-    cluster: ClusterId,
-    ca_digest: Digest,
+    seeds: Seeds,
+    mismatch: String,
 }
-
-impl CaDigestVerifier {
-    fn of(token: &JoinToken) -> Self {
-        Self { cluster: token.cluster, ca_digest: token.ca_digest }
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("the seed is in another cluster, or the token is outdated: the token belongs to cluster {0}")]
-struct OtherCluster(ClusterId);
 
 impl ServerCertVerifier for CaDigestVerifier {
     fn verify_server_cert(
@@ -266,18 +303,19 @@ impl ServerCertVerifier for CaDigestVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let foreign = || Error::Other(OtherError(Arc::new(OtherCluster(self.cluster))));
-        let ca = intermediates
-            .iter()
-            .find(|certificate| certificate_digest(certificate) == self.ca_digest)
-            .ok_or_else(foreign)?;
+        let foreign = || Error::Other(OtherError(Arc::new(std::io::Error::other(self.mismatch.clone()))));
         let mut roots = RootCertStore::empty();
-        roots.add(ca.clone().into_owned())?;
+        for ca in intermediates.iter().filter(|ca| self.seeds.ca_digests.contains(&certificate_digest(ca))) {
+            roots.add(ca.clone().into_owned())?;
+        }
+        if roots.is_empty() {
+            return Err(foreign());
+        }
         let algorithms = provider().signature_verification_algorithms.all;
         let certificate = ParsedCertificate::try_from(end_entity)?;
-        verify_server_cert_signed_by_trust_anchor(&certificate, &roots, intermediates, now, algorithms)?;
+        verify_server_cert_signed_by_trust_anchor(&certificate, &roots, &[], now, algorithms)?;
         match PeerIdentity::from_certificate(end_entity) {
-            Ok((PeerIdentity::Node { cluster, .. }, _)) if cluster == self.cluster => {
+            Ok((PeerIdentity::Node { cluster, .. }, _)) if cluster == self.seeds.cluster => {
                 Ok(ServerCertVerified::assertion())
             }
             Ok(_) | Err(_) => Err(foreign()),

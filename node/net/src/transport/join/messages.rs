@@ -5,7 +5,7 @@ use relupd_core::format::Format;
 use relupd_core::ids::{ClusterId, NodeId, RaftId};
 use rustls::pki_types::CertificateDer;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// A request or a reply contains a few certificates and labels.
@@ -32,6 +32,15 @@ pub struct JoinRequest {
     pub reads: Format,
 }
 
+/// A node's request for a new certificate for the key that the cluster has on record. Nothing in it is trusted yet.
+#[derive(Clone, Debug)]
+pub struct RejoinRequest {
+    pub node: NodeId,
+    pub signing_request: Vec<u8>,
+    /// Where the request came from.
+    pub source: IpAddr,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Admitted {
     pub cluster: ClusterId,
@@ -39,6 +48,8 @@ pub struct Admitted {
     pub certificate: CertificateDer<'static>,
     pub ca_certificates: Vec<CertificateDer<'static>>,
     pub peers: Vec<KnownPeer>,
+    /// The epoch of the state that `ca_certificates` are from.
+    pub epoch: u64,
 }
 
 /// A node of the cluster, as the admitting node knows it.

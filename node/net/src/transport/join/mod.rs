@@ -1,17 +1,18 @@
 //! The join protocol. Before it sends anything, the joining host authenticates the cluster by the CA digest in the
-//! token. The cluster authenticates the host by the token's secret.
+//! token. The cluster authenticates the host by the token's secret. A node without a valid certificate rejoins
+//! the same way, and is authenticated by its key.
 
 mod client;
 pub(crate) mod messages;
 mod wire;
 
-pub use client::{JoinDetails, JoinFailure, join};
+pub use client::{JoinDetails, JoinFailure, Seeds, join, rejoin};
 
 use super::connection::read_message;
 use super::error::StreamError;
 use super::failure_log::FailureLog;
 use async_trait::async_trait;
-pub use messages::{Admitted, JoinError, JoinRequest, KnownPeer};
+pub use messages::{Admitted, JoinError, JoinRequest, KnownPeer, RejoinRequest};
 use messages::{JOIN_TIMEOUT, MESSAGE_LIMIT};
 use prost::Message;
 use quinn::{SendStream, VarInt};
@@ -26,6 +27,8 @@ use tokio::sync::Mutex;
 pub trait JoinHandler: Send + Sync + 'static {
     /// Admits a host. Must return the same result if the same node retries with the same token.
     async fn admit(&self, request: JoinRequest) -> Result<Admitted, JoinError>;
+
+    async fn readmit(&self, request: RejoinRequest) -> Result<Admitted, JoinError>;
 }
 
 /// An unauthenticated client must send its request within this time.
@@ -45,7 +48,7 @@ pub(super) async fn serve(
         let (reply, request) = tokio::time::timeout(REQUEST_TIMEOUT, read(&quic))
             .await
             .map_err(|_| StreamError::Timeout(REQUEST_TIMEOUT))??;
-        let outcome = admit(handler, request).await;
+        let outcome = admit(handler, request, address.ip()).await;
         match &outcome {
             Ok(admitted) => {
                 not_joined.lock().await.recovered(&address.ip());
@@ -84,9 +87,13 @@ async fn read(
 async fn admit(
     handler: &dyn JoinHandler,
     request: Result<proto::JoinRequest, JoinError>,
+    source: IpAddr,
 ) -> Result<Admitted, JoinError> {
-    let request = wire::decode_request(request?)?;
-    tokio::time::timeout(JOIN_TIMEOUT, handler.admit(request)).await.unwrap_or_else(|_| {
+    let admission = match request? {
+        request if request.is_member => handler.readmit(wire::decode_rejoin(request, source)?),
+        request => handler.admit(wire::decode_request(request)?),
+    };
+    tokio::time::timeout(JOIN_TIMEOUT, admission).await.unwrap_or_else(|_| {
         Err(JoinError::Unavailable(format!(
             "the cluster did not process the request within {JOIN_TIMEOUT:?} (see `relupctl cluster status`)"
         )))

@@ -1,12 +1,13 @@
 //! Converts between wire messages and this module's types. All parsing happens here.
 
-use super::messages::{Admitted, JoinError, JoinRequest, KnownPeer};
+use super::messages::{Admitted, JoinError, JoinRequest, KnownPeer, RejoinRequest};
 use crate::identity::{PresentedToken, SealingPublic, TokenError, TokenSecret};
 use relupd_core::format::Format;
 use relupd_core::ids::RaftId;
 use relupd_proto::peer::v1 as wire;
 use relupd_proto::peer::v1::join_reply::Outcome;
 use rustls::pki_types::CertificateDer;
+use std::net::IpAddr;
 use std::str::FromStr;
 
 pub(super) fn encode_request(request: JoinRequest) -> wire::JoinRequest {
@@ -22,6 +23,7 @@ pub(super) fn encode_request(request: JoinRequest) -> wire::JoinRequest {
         software_version: request.software_version,
         cluster_id: request.token.cluster.to_string(),
         reads: request.reads.0.into(),
+        is_member: false,
     }
 }
 
@@ -43,6 +45,14 @@ pub(super) fn decode_request(request: wire::JoinRequest) -> Result<JoinRequest, 
         software_version: request.software_version,
         // Versions that omit this field read the first format.
         reads: Format(u16::try_from(request.reads).map_err(|_| malformed("format"))?).max(Format::FIRST),
+    })
+}
+
+pub(super) fn decode_rejoin(request: wire::JoinRequest, source: IpAddr) -> Result<RejoinRequest, JoinError> {
+    Ok(RejoinRequest {
+        node: parse("node id", &request.node_id)?,
+        signing_request: request.certificate_request,
+        source,
     })
 }
 
@@ -69,6 +79,7 @@ fn encode_admitted(admitted: &Admitted) -> wire::Admitted {
         cluster_id: admitted.cluster.to_string(),
         raft_id: admitted.raft.0,
         peers: admitted.peers.iter().map(peer).collect(),
+        epoch: admitted.epoch,
     }
 }
 
@@ -79,6 +90,7 @@ pub(super) fn decode_admitted(admitted: wire::Admitted) -> Result<Admitted, Join
         certificate: CertificateDer::from(admitted.certificate),
         ca_certificates: admitted.ca_certificates.into_iter().map(CertificateDer::from).collect(),
         peers: admitted.peers.into_iter().map(decode_peer).collect::<Result<_, _>>()?,
+        epoch: admitted.epoch,
     })
 }
 

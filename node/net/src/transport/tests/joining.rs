@@ -17,6 +17,10 @@ struct TokenChecker {
 
 #[async_trait]
 impl JoinHandler for TokenChecker {
+    async fn readmit(&self, _: crate::transport::join::RejoinRequest) -> Result<Admitted, JoinError> {
+        Err(JoinError::BadRequest("unknown node".to_owned()))
+    }
+
     async fn admit(&self, request: JoinRequest) -> Result<Admitted, JoinError> {
         self.asked.lock().await.push(request.clone());
         let mut tokens = self.tokens.lock().await;
@@ -31,6 +35,7 @@ impl JoinHandler for TokenChecker {
             .map_err(|error| JoinError::BadRequest(error.to_string()))?;
         let raft = RaftId(7);
         Ok(Admitted {
+            epoch: 0,
             cluster: self.cluster.id,
             raft,
             certificate,

@@ -2,6 +2,7 @@ use super::*;
 use crate::identity::{OperatorName, Role};
 use crate::transport::error::StreamError;
 use crate::transport::join::JoinHandler;
+use crate::transport::join::{Admitted, JoinError, JoinRequest, RejoinRequest};
 use crate::transport::quic;
 use crate::transport::tls::{self, node_server_name};
 use quinn::EndpointConfig;
@@ -65,11 +66,12 @@ async fn only_join_admits_a_caller_without_a_certificate() {
     struct RefuseAll;
     #[async_trait]
     impl JoinHandler for RefuseAll {
-        async fn admit(
-            &self,
-            _: crate::transport::join::JoinRequest,
-        ) -> Result<crate::transport::join::Admitted, crate::transport::join::JoinError> {
-            Err(crate::transport::join::JoinError::Unavailable("joining is disabled".into()))
+        async fn readmit(&self, _: RejoinRequest) -> Result<Admitted, JoinError> {
+            Err(JoinError::BadRequest("unknown node".to_owned()))
+        }
+
+        async fn admit(&self, _: JoinRequest) -> Result<Admitted, JoinError> {
+            Err(JoinError::Unavailable("joining is disabled".into()))
         }
     }
 
@@ -255,4 +257,17 @@ async fn a_connection_ends_when_the_peers_certificate_expires() {
         return;
     }
     panic!("no certificate was valid for long enough to connect");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn while_keys_are_pinned_the_ca_cannot_vouch_for_another_key() {
+    let cluster = Cluster::new(1);
+    let (a, b, forged) = (cluster.node(1), cluster.node(2), cluster.node(2));
+    let open = forged.connect(&a).await.unwrap();
+    let key = crate::identity::CertificateDigests::of(&b.identity.certificate).unwrap().key;
+    let pins = crate::identity::Pins { keys: [(b.id(), key)].into(), new_authority: None };
+    a.transport.credentials().set_revocations(Revocations { pins: Some(pins), ..Revocations::default() });
+    assert!(open.closed().await.to_string().contains("no longer trusted"));
+    assert!(forged.connect(&a).await.is_err() && b.connect(&a).await.is_ok());
+    assert!(forged.transport.removed_by().borrow().is_empty(), "a node that is cut off is not removed");
 }

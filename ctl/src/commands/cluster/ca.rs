@@ -1,0 +1,204 @@
+//! `relupctl cluster ca`, `rotate-ca` and `rejoin`.
+
+use super::compromise;
+use crate::commands::confirm::confirmed;
+use crate::connection::{Remote, Session, answer, present};
+use crate::exit::{Exit, ServerError};
+use crate::output::{OutputFormat, fields};
+use anyhow::ensure;
+use relupd_core::ids::Digest;
+use relupd_proto::api::v1;
+use serde::Serialize;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const POLL: Duration = Duration::from_millis(200);
+
+/// Nodes that are up confirm a step within this many polls, so only the others are named.
+const PATIENT_POLLS: u32 = 15;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RotateArgs {
+    /// End trust in the old CA at once, and keep only the nodes and operators that you confirm; run it on a voter
+    #[arg(long)]
+    pub(super) now: bool,
+    /// With --now, the nodes to keep, instead of asking for each
+    #[arg(long, value_name = "NODES", value_delimiter = ',', requires = "now")]
+    pub(super) keep_nodes: Vec<String>,
+    /// With --keep-nodes, the operators to keep
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "keep_nodes")]
+    pub(super) keep_operators: Vec<String>,
+    /// Do not wait for operators; those who have not renewed their certificate need the fingerprint afterwards
+    #[arg(long, conflicts_with = "now")]
+    force: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    pub(super) yes: bool,
+}
+
+#[derive(Serialize)]
+struct Rotated {
+    #[serde(flatten)]
+    authority: v1::Authority,
+    #[serde(flatten)]
+    replaced: Option<v1::ReplaceCaResponse>,
+}
+
+/// Accepts upper case, and the spaces or colons with which people pass fingerprints on.
+pub(super) fn fingerprint(text: &str) -> Result<Digest, String> {
+    let digits: String = text.chars().filter(|c| !c.is_whitespace() && *c != ':').collect();
+    digits
+        .to_ascii_lowercase()
+        .parse()
+        .map_err(|_| "expected the 64 hex digits that `relupctl cluster ca` prints".to_owned())
+}
+
+async fn get(session: &Session) -> anyhow::Result<v1::Authority> {
+    present(answer(session.authority().get_authority(v1::GetAuthorityRequest {}).await)?.authority)
+}
+
+pub(super) async fn show(session: &Session) -> anyhow::Result<()> {
+    let authority = get(session).await?;
+    session.format.print(&authority, text)?;
+    hints(&authority).iter().for_each(|hint| session.format.hint(hint));
+    Ok(())
+}
+
+pub(super) async fn rotate(args: RotateArgs, mut session: Session) -> anyhow::Result<Exit> {
+    let mut replaced = None;
+    if args.now {
+        replaced = Some(compromise::replace(&args, &session).await?);
+    } else if get(&session).await?.rotation.is_none() || args.force {
+        let question = match args.force {
+            true => {
+                "Replace the CA without waiting for operators? Read-only identities will stop working. [y/N] "
+            }
+            false => "Replace the CA and every node's keys? Earlier backups will be outdated. [y/N] ",
+        };
+        ensure!(args.yes || confirmed(question)?, "cancelled; nothing was changed");
+        answer(session.authority().rotate_ca(v1::RotateCaRequest { force: args.force }).await)?;
+    }
+    let (format, timeout) = (session.format, session.timeout.unwrap_or(Duration::MAX));
+    let followed = tokio::select! {
+        authority = follow(&mut session) => Some(authority?),
+        _ = tokio::signal::ctrl_c() => None,
+        () = sleep(timeout) => None,
+    };
+    let Some(authority) = followed else {
+        format.hint("\nthe rotation continues; hint: follow it with `relupctl cluster rotate-ca`");
+        return Ok(Exit::InProgress);
+    };
+    let rotated = Rotated { authority, replaced };
+    format.print(&rotated, |rotated| format!("the old CA is retired\n{}", text(&rotated.authority)))?;
+    hints(&rotated.authority).iter().for_each(|hint| format.hint(hint));
+    format.hint("next: run `relupctl cluster backup` on a voter, and destroy the earlier backups");
+    Ok(Exit::Done)
+}
+
+/// Reports each step until the rotation has completed. Outlasts elections, and the loss of the connected node.
+async fn follow(session: &mut Session) -> anyhow::Result<v1::Authority> {
+    let (mut step, mut polls, mut reported) = (0, 0, String::new());
+    loop {
+        let warning = session.refresh_identity().await?;
+        let news = match session.authority().get_authority(v1::GetAuthorityRequest {}).await {
+            Err(status) if ServerError::is_transient(&status) => {
+                let _again = session.reconnect().await;
+                Some("waiting for the cluster to respond".to_owned())
+            }
+            answered => {
+                let authority = present(answer(answered)?.authority)?;
+                let Some(rotation) = &authority.rotation else {
+                    // Drops the old CA from the identity.
+                    session.refresh_identity().await?;
+                    return Ok(authority);
+                };
+                if rotation.step != step {
+                    session.format.hint(&step_text(rotation));
+                    (step, polls, reported) = (rotation.step, 0, String::new());
+                }
+                let lines = awaited(rotation).map(|whom| format!("waiting for {whom}")).into_iter();
+                Some(Vec::from_iter(lines.chain(hints(&authority)).chain(warning)).join("\n"))
+            }
+        };
+        polls += 1;
+        if let Some(news) = news.filter(|news| polls > PATIENT_POLLS && *news != reported) {
+            session.format.hint(&news);
+            reported = news;
+        }
+        sleep(POLL).await;
+    }
+}
+
+fn step_text(v1::Rotation { step, steps, description, .. }: &v1::Rotation) -> String {
+    format!("step {step} of {steps}: {description}")
+}
+
+fn awaited(rotation: &v1::Rotation) -> Option<String> {
+    let nodes = rotation.waiting_for_nodes.iter().map(|name| format!("node {name}"));
+    let all = Vec::from_iter(
+        nodes.chain(rotation.waiting_for_operators.iter().map(|name| format!("operator {name}"))),
+    );
+    (!all.is_empty()).then(|| all.join(", "))
+}
+
+fn text(authority: &v1::Authority) -> String {
+    let mut rows = vec![("fingerprint", authority.fingerprint.clone())];
+    if let Some(rotation) = &authority.rotation {
+        rows.push(("rotation", step_text(rotation)));
+        rows.extend(awaited(rotation).map(|whom| ("waiting for", whom)));
+    }
+    for (label, names) in
+        [("absent nodes", &authority.absent_nodes), ("locked-out operators", &authority.locked_out_operators)]
+    {
+        rows.extend((!names.is_empty()).then(|| (label, names.join(", "))));
+    }
+    fields(&rows)
+}
+
+fn hints(authority: &v1::Authority) -> Vec<String> {
+    let fingerprint = &authority.fingerprint;
+    let hints = match &authority.rotation {
+        Some(rotation) if rotation.urgent => vec![],
+        Some(rotation) => vec![
+            (!rotation.waiting_for_nodes.is_empty()).then(|| "hint: start relupd on those hosts, or run `relupctl node remove` if they are gone".to_owned()),
+            (!rotation.waiting_for_operators.is_empty()).then(|| {
+                "hint: any relupctl command renews an operator's identity. Replace a read-only one with `relupctl operator add`, \
+                 and revoke it. To go on without them, pass --force to `relupctl cluster rotate-ca`".to_owned()
+            }),
+        ],
+        None => vec![(!authority.absent_nodes.is_empty() || !authority.locked_out_operators.is_empty()).then(|| {
+            format!("hint: each of them must run `relupctl cluster rejoin --ca {fingerprint}`; send it over a channel that you trust")
+        })],
+    };
+    hints.into_iter().flatten().collect()
+}
+
+pub(super) async fn rejoin_host(session: &Session, ca: Option<Digest>) -> anyhow::Result<Exit> {
+    let fingerprint = ca.map(|ca| ca.to_string()).unwrap_or_default();
+    let rejoined = answer(session.authority().rejoin(v1::RejoinRequest { fingerprint }).await)?;
+    session.format.print(&rejoined, |rejoined| {
+        match (rejoined.renewed, rejoined.confirmed) {
+            (false, true) => "this host is in its cluster; nothing to do",
+            (true, true) => "this host has a new certificate, and is back in its cluster",
+            (_, false) => "this host has a valid certificate, but no quorum responds yet",
+        }
+        .to_owned()
+    })?;
+    if !rejoined.confirmed {
+        session.format.hint("hint: start relupd on the other voters, and check `relupctl status`");
+    }
+    Ok(if rejoined.confirmed { Exit::Done } else { Exit::InProgress })
+}
+
+pub(super) async fn rejoin_operator(
+    mut remote: Remote,
+    ca: Option<Digest>,
+    format: OutputFormat,
+) -> anyhow::Result<Exit> {
+    remote.renew(ca).await?;
+    let name = &remote.identity.issued.profile.name;
+    format.print(&serde_json::json!({ "operator": name }), |_| {
+        format!("the identity of operator {name} is up to date")
+    })?;
+    Ok(Exit::Done)
+}

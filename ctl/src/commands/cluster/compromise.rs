@@ -1,0 +1,116 @@
+//! The start of `relupctl cluster rotate-ca --now`: who stays, and which secrets have to be changed.
+
+use super::ca::RotateArgs;
+use crate::commands::confirm::confirmed;
+use crate::connection::{Session, Target, answer, present};
+use crate::human;
+use anyhow::{bail, ensure};
+use relupd_proto::api::v1;
+use std::io::{self, IsTerminal as _};
+
+/// A node or an operator. An intruder may have added it.
+struct Member {
+    name: String,
+    /// What identifies it in the request.
+    id: String,
+    description: String,
+    /// Why the user has no choice.
+    must_go: Option<&'static str>,
+}
+
+pub(super) async fn replace(args: &RotateArgs, session: &Session) -> anyhow::Result<v1::ReplaceCaResponse> {
+    ensure!(
+        matches!(session.target(), Target::Socket(_)),
+        "--now cannot rely on a certificate from the old CA; hint: run it as root on a voter, without an identity or context"
+    );
+    let asks = args.keep_nodes.is_empty();
+    ensure!(
+        !asks || (!args.yes && io::stdin().is_terminal()),
+        "--now must know whom to keep; hint: run it in a terminal without --yes, or pass --keep-nodes and --keep-operators"
+    );
+    let (nodes, operators) = members(session).await?;
+    for (given, all, kind) in
+        [(&args.keep_nodes, &nodes, "node"), (&args.keep_operators, &operators, "operator")]
+    {
+        if let Some(unknown) = given.iter().find(|name| all.iter().all(|member| member.name != **name)) {
+            bail!("{kind} {unknown:?} not found; hint: see `relupctl {kind} list`");
+        }
+    }
+    let choose = |all: Vec<Member>, given: &[String]| {
+        let mut kept = Vec::new();
+        for Member { name, id, description, must_go } in all {
+            if let Some(reason) = must_go {
+                session.format.hint(&format!("remove {description}: {reason}"));
+                continue;
+            }
+            let keeps =
+                if asks { confirmed(&format!("Keep {description}? [y/N] "))? } else { given.contains(&name) };
+            if !asks {
+                session.format.hint(&format!("{} {description}", if keeps { "keep" } else { "remove" }));
+            }
+            kept.extend(keeps.then_some(id));
+        }
+        anyhow::Ok(kept)
+    };
+    let request = v1::ReplaceCaRequest {
+        nodes: choose(nodes, &args.keep_nodes)?,
+        operators: choose(operators, &args.keep_operators)?,
+    };
+    let (nodes, operators) =
+        (human::count(request.nodes.len(), "node"), human::count(request.operators.len(), "operator"));
+    let question = format!(
+        "Keep {nodes} and {operators}, remove all others permanently, and stop trusting the old CA? [y/N] "
+    );
+    ensure!(args.yes || confirmed(&question)?, "cancelled; nothing was changed");
+    let replaced = answer(session.authority().replace_ca(request).await)?;
+    session.format.hint(&exposed_text(&replaced.exposed));
+    Ok(replaced)
+}
+
+async fn members(session: &Session) -> anyhow::Result<(Vec<Member>, Vec<Member>)> {
+    let status = answer(session.cluster().get_status(v1::GetStatusRequest::default()).await)?;
+    let node = |node: v1::Node| Member {
+        description: format!(
+            "node {} ({}, {}, {}, joined {})",
+            node.name,
+            node.address,
+            human::label(node.raft_role()),
+            human::label(node.liveness()),
+            human::ago(node.joined_at.as_ref(), human::now())
+        ),
+        name: node.name,
+        id: node.id,
+        must_go: None,
+    };
+    let operator = |operator: v1::Operator| Member {
+        description: format!(
+            "operator {} ({}{}, added {})",
+            operator.name,
+            human::label(operator.role()),
+            if operator.console { ", console" } else { "" },
+            human::ago(operator.added_at.as_ref(), human::now())
+        ),
+        must_go: (!operator.key_recorded).then_some("its key is not on record, so it has to be added again"),
+        name: operator.name,
+        id: operator.serial,
+    };
+    let operators = answer(session.operators().list_operators(v1::ListOperatorsRequest {}).await)?.operators;
+    Ok((
+        present(status.cluster)?.nodes.into_iter().map(node).collect(),
+        operators.into_iter().map(operator).collect(),
+    ))
+}
+
+fn exposed_text(exposed: &[v1::ExposedSecret]) -> String {
+    if exposed.is_empty() {
+        return "no removed host could decrypt a current secret".to_owned();
+    }
+    let line = |v1::ExposedSecret { app, name, nodes }: &v1::ExposedSecret| match app.as_str() {
+        "" => format!("  the URL and signing secret of webhook {name} (on {})\n", nodes.join(", ")),
+        app => format!("  secret {name} of app {app} (on {})\n", nodes.join(", ")),
+    };
+    format!(
+        "removed hosts could decrypt:\n{}hint: change each where it is used, then run `relupctl app secret set` or `relupctl notify set`",
+        exposed.iter().map(line).collect::<String>()
+    )
+}

@@ -1,0 +1,177 @@
+//! The replacement of the cluster's CA: its steps, its commands, and what the leader does next. Since format 12.
+
+use super::ClusterState;
+use super::node::Certificate;
+use super::sealed::SealedItems;
+use crate::ids::{AppName, Digest, NodeId, RaftId};
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long each step of an urgent rotation waits for a node.
+const URGENT_PATIENCE: SignedDuration = SignedDuration::from_secs(20);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rotation {
+    /// The epoch at which it began.
+    pub number: u64,
+    pub step: RotationStep,
+    /// When the step began.
+    pub since: Timestamp,
+    /// The nodes that have the step on disk.
+    pub confirmed: BTreeSet<NodeId>,
+    /// Earlier CAs that are still trusted, in PEM, oldest first.
+    pub previous: Vec<String>,
+    /// The old CA's key while it still signs, sealed with a key that derives from the new one.
+    pub previous_key: Vec<u8>,
+    /// Operators that do not use the new CA yet.
+    pub operators: BTreeSet<String>,
+    pub waits_for_operators: bool,
+    /// The versions of secrets that are not sealed again yet.
+    pub secrets: BTreeSet<u64>,
+    /// After a compromise, an earlier CA's signature admits a node only with the key that it has here.
+    pub pins: Option<BTreeMap<NodeId, Digest>>,
+}
+
+/// Each step begins when every node has completed the one before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum RotationStep {
+    /// Nodes replace their sealing keys.
+    Rekeying,
+    /// The new CA exists. Nodes and VMs trust it beside the old one.
+    Trusting,
+    /// Operators fetch it, and a certificate from it. Nodes still present their old ones, so operators can verify them.
+    Operators,
+    /// Nodes and VMs get new keys and certificates, and secrets are sealed again.
+    Renewing,
+    /// Nodes and VMs stop trusting the old CA.
+    Retiring,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyCommand {
+    /// Begins a rotation. One that is running can only be told to stop waiting for operators.
+    Rotate {
+        waits_for_operators: bool,
+    },
+    /// Begins an urgent rotation, in place of any other. Removes the nodes and operators that are not listed.
+    Replace {
+        nodes: BTreeSet<NodeId>,
+        /// The serial numbers of their certificates, since an intruder could reuse a name.
+        operators: BTreeSet<String>,
+        pins: BTreeMap<NodeId, Digest>,
+    },
+    /// Replaces a node's sealing key. Whatever `sealed` lacks is no longer sealed for the node.
+    Rekey {
+        node: NodeId,
+        sealing_key: Vec<u8>,
+        /// The digest of what was sealed for the old key.
+        replaces: Digest,
+        sealed: SealedItems,
+    },
+    /// Ends the first step.
+    Introduce(NewAuthority),
+    /// Ends any other step.
+    Advance,
+    Confirm {
+        node: NodeId,
+        number: u64,
+        step: RotationStep,
+    },
+    /// The same value under a new key.
+    Reseal {
+        version: u64,
+        value: Vec<u8>,
+        keys: BTreeMap<NodeId, Vec<u8>>,
+    },
+    /// A new certificate for an operator's key.
+    RenewOperator {
+        name: String,
+        certificate: Certificate,
+        key: Digest,
+    },
+    /// An operator has connected with a certificate from the newest CA.
+    ConfirmOperator {
+        name: String,
+    },
+}
+
+/// The new CA, and everything that derives from its key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewAuthority {
+    pub certificate: String,
+    pub sealed_keys: BTreeMap<NodeId, Vec<u8>>,
+    pub previous_key: Vec<u8>,
+    pub apps: BTreeMap<AppName, NewAppAuthority>,
+    /// Their URLs, sealed again.
+    pub webhooks: BTreeMap<String, Vec<u8>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewAppAuthority {
+    /// Of the app's Erlang cluster.
+    pub number: u64,
+    pub certificate: Vec<u8>,
+    pub cookie: Vec<u8>,
+}
+
+/// The leader's next command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NextMove {
+    Introduce,
+    Reseal(u64),
+    Advance,
+}
+
+impl Rotation {
+    #[must_use]
+    pub const fn is_urgent(&self) -> bool {
+        self.pins.is_some()
+    }
+
+    /// The operators that the current step waits for.
+    pub fn awaited_operators(&self) -> impl Iterator<Item = &String> {
+        self.operators.iter().filter(|_| self.waits_for_operators && self.step == RotationStep::Operators)
+    }
+}
+
+impl ClusterState {
+    /// The nodes that the current step waits for.
+    #[must_use]
+    pub fn awaited_nodes(&self) -> BTreeSet<NodeId> {
+        let Some(rotation) = &self.authority.rotation else { return BTreeSet::new() };
+        let is_awaited = |node: &NodeId| match (rotation.step, self.authority.outdated.contains(node)) {
+            (RotationStep::Rekeying, is_outdated) => {
+                is_outdated && rotation.pins.as_ref().is_none_or(|pins| pins.contains_key(node))
+            }
+            (_, is_outdated) => !is_outdated && !rotation.confirmed.contains(node),
+        };
+        self.present_nodes().map(|node| node.id).filter(is_awaited).collect()
+    }
+
+    #[must_use]
+    pub fn next_move(&self, leader: NodeId, voters: &BTreeSet<RaftId>, now: Timestamp) -> Option<NextMove> {
+        let rotation = self.authority.rotation.as_ref()?;
+        let mut unsealed = self.all_secrets().filter(|found| rotation.secrets.contains(&found.version));
+        // A secret that no node can open any more must not hold up the rotation.
+        if let Some(found) =
+            unsealed.find(|found| found.secret.keys.keys().any(|node| self.present(*node).is_ok()))
+        {
+            return Some(NextMove::Reseal(found.version));
+        }
+        let awaited = self.awaited_nodes();
+        let is_ready = |node: NodeId| !awaited.contains(&node) && !self.authority.outdated.contains(&node);
+        let ready = self.present_nodes().filter(|node| voters.contains(&node.raft_id) && is_ready(node.id));
+        // Nodes that are left behind get cut off, so the others must be a quorum.
+        let gives_up = rotation.is_urgent()
+            && now.duration_since(rotation.since) > URGENT_PATIENCE
+            && 2 * ready.count() > voters.len();
+        let is_complete = is_ready(leader)
+            && (awaited.is_empty() || gives_up)
+            && rotation.awaited_operators().next().is_none();
+        is_complete.then_some(match rotation.step {
+            RotationStep::Rekeying => NextMove::Introduce,
+            _ => NextMove::Advance,
+        })
+    }
+}

@@ -1,0 +1,121 @@
+//! The CA, its rotation, and who has held its key.
+
+use super::{node_name, node_names};
+use crate::api::caller::ClientCertificate;
+use jiff::Timestamp;
+use relupd_core::format::Change;
+use relupd_core::ids::NodeId;
+use relupd_core::state::ClusterState;
+use relupd_core::state::node::OperatorRecord;
+use relupd_core::state::rotation::RotationStep;
+use relupd_core::words;
+use relupd_net::identity::{certificate_digest, pem};
+use relupd_proto::api::v1;
+use std::collections::BTreeMap;
+
+pub(crate) fn authority(state: &ClusterState) -> v1::Authority {
+    let authority = &state.authority;
+    let rotation = authority.rotation.as_ref().map(|rotation| v1::Rotation {
+        step: rotation.step as u32 + 1,
+        steps: RotationStep::Retiring as u32 + 1,
+        description: words::rotation_step(rotation.step).to_owned(),
+        urgent: rotation.is_urgent(),
+        waiting_for_nodes: node_names(state, &state.awaited_nodes()),
+        waiting_for_operators: rotation.awaited_operators().cloned().collect(),
+    });
+    let signer = pem::decode(authority.signer(RotationStep::Renewing));
+    v1::Authority {
+        fingerprint: signer.map(|signer| certificate_digest(&signer).to_string()).unwrap_or_default(),
+        absent_nodes: if rotation.is_none() { node_names(state, &authority.outdated) } else { Vec::new() },
+        locked_out_operators: authority.locked_out.iter().cloned().collect(),
+        rotation,
+    }
+}
+
+pub(super) fn notes(state: &ClusterState) -> Vec<String> {
+    if state.authority.rotation.is_none() && state.authority.outdated.is_empty() {
+        return Vec::new();
+    }
+    let v1::Authority { rotation, absent_nodes, fingerprint, .. } = authority(state);
+    let note = match rotation {
+        Some(v1::Rotation { description, .. }) => {
+            format!("a CA rotation is {description}; hint: `relupctl cluster ca` shows what it waits for")
+        }
+        None => format!(
+            "{} missed the replacement of the CA; hint: run `relupctl cluster rejoin --ca {fingerprint}` there",
+            absent_nodes.join(", ")
+        ),
+    };
+    vec![note]
+}
+
+/// What an urgent rotation has removed, and what has to be changed.
+pub(crate) fn replaced(before: &ClusterState, after: &ClusterState) -> v1::ReplaceCaResponse {
+    let removed: Vec<NodeId> =
+        after.nodes.values().filter(|node| !node.is_present()).map(|node| node.id).collect();
+    let mut exposed = BTreeMap::<(String, &str), Vec<String>>::new();
+    for node in &removed {
+        let secrets = before.ever_readable_by(*node).map(|found| (found.app.to_string(), found.name));
+        let webhooks = before.webhooks.keys().filter(|_| before.has_held_key(*node));
+        for secret in secrets.chain(webhooks.map(|name| (String::new(), name.as_str()))) {
+            exposed.entry(secret).or_default().push(node_name(after, *node));
+        }
+    }
+    let now_removed = before.present_nodes().filter(|node| removed.contains(&node.id));
+    let revoked =
+        before.authority.operators.keys().filter(|name| !after.authority.operators.contains_key(*name));
+    let secret =
+        |((app, name), nodes): ((_, &str), _)| v1::ExposedSecret { app, name: name.to_owned(), nodes };
+    v1::ReplaceCaResponse {
+        removed_nodes: now_removed.map(|node| node.name.clone()).collect(),
+        revoked_operators: revoked.cloned().collect(),
+        exposed: exposed.into_iter().map(secret).collect(),
+    }
+}
+
+pub(crate) fn key_holders(state: &ClusterState) -> Vec<v1::KeyHolder> {
+    let holders = state.nodes.values().filter(|node| state.has_held_key(node.id));
+    let holder = holders.map(|node| v1::KeyHolder {
+        node_name: node.name.clone(),
+        deleted: node.is_present() && !state.authority.sealed_keys.contains_key(&node.id),
+        removed: !node.is_present(),
+    });
+    holder.collect()
+}
+
+/// Whether the operator has yet to connect with a certificate from the newest CA.
+pub(crate) fn is_awaited(state: &ClusterState, name: &str) -> bool {
+    let authority = &state.authority;
+    authority.locked_out.contains(name)
+        || authority.rotation.iter().any(|rotation| rotation.operators.contains(name))
+}
+
+pub(crate) fn needs_certificate(
+    state: &ClusterState,
+    record: &OperatorRecord,
+    current: &ClientCertificate,
+    now: Timestamp,
+) -> bool {
+    has_old_ca(state, current) || current.validity.is_in_last_third(now) || record.key.is_none()
+}
+
+pub(crate) fn renewal(
+    state: &ClusterState,
+    record: &OperatorRecord,
+    current: &ClientCertificate,
+    now: Timestamp,
+) -> v1::Renewal {
+    if is_awaited(state, &record.name) || has_old_ca(state, current) {
+        v1::Renewal::NewCa
+    } else if current.validity.is_in_last_third(now) {
+        v1::Renewal::Expiring
+    } else if record.key.is_none() && state.format.has(Change::Rotation) {
+        v1::Renewal::Unrecorded
+    } else {
+        v1::Renewal::Unspecified
+    }
+}
+
+fn has_old_ca(state: &ClusterState, current: &ClientCertificate) -> bool {
+    !current.digests.is_from(state.authority.signer(RotationStep::Operators))
+}

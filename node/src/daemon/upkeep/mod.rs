@@ -1,0 +1,162 @@
+//! A member's routine maintenance: it reports its settings, looks after its own keys, signs and seals for other nodes,
+//! and ends expired drains.
+
+mod identity;
+mod rejoin;
+mod renewal;
+mod signing;
+
+pub(super) use identity::OwnIdentity;
+pub(super) use rejoin::Rejoiner;
+
+use crate::apps::open::OpenDrivers;
+use crate::apps::settings::NodeSettings;
+use crate::cluster::Cluster;
+use crate::cluster::signer::CertificateSigner;
+use relupd_core::format::Format;
+use relupd_core::state::ClusterState;
+use relupd_core::state::actor::Actor;
+use relupd_core::state::command::Command;
+use relupd_core::state::rejection::Rejection;
+use relupd_raft::{Leadership, ProposeError};
+use relupd_sys::clock::wall;
+use relupd_sys::program::program;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Time passes and voters change while the state stays the same.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// The delay after a proposal fails for lack of a quorum.
+const RETRY: Duration = Duration::from_secs(1);
+
+pub(super) struct Upkeep {
+    pub(super) cluster: Cluster,
+    pub(super) signer: CertificateSigner,
+    pub(super) identity: Arc<OwnIdentity>,
+    pub(super) node: NodeSettings,
+    pub(super) open: OpenDrivers,
+}
+
+impl Upkeep {
+    /// Runs until the member has stopped. Following the state never waits for a proposal, so that trust ends promptly.
+    pub(super) async fn run(self) {
+        let follow = async {
+            let mut states = States::of(&self.cluster);
+            while let Some(state) = states.next(INTERVAL).await {
+                self.identity.follow(&state).await;
+            }
+        };
+        let renew = async {
+            let (mut states, mut progress, mut pause) =
+                (States::of(&self.cluster), renewal::Progress::default(), INTERVAL);
+            while let Some(state) = states.next(pause).await {
+                pause = self.renew(&state, &mut progress).await;
+            }
+        };
+        let serve = async {
+            let (mut states, mut failures) =
+                (States::of(&self.cluster), signing::Failures::new(Duration::ZERO));
+            while let Some(state) = states.next(INTERVAL).await {
+                self.sign_and_seal(&state, &mut failures).await;
+                self.end_drains(&state).await;
+            }
+        };
+        tokio::join!(self.describe(), follow, renew, serve);
+    }
+
+    /// Reports this node's settings to the cluster once, retrying until it succeeds.
+    async fn describe(&self) {
+        let me = self.cluster.me();
+        let mut states = self.cluster.states();
+        if states.wait_for(|state| state.nodes.contains_key(&me)).await.is_err() {
+            return;
+        }
+        if let Some(record) = self.cluster.state().nodes.get(&me)
+            && record.name != self.node.node.node_name
+        {
+            let (node, host) = (&record.name, &self.node.node.node_name);
+            tracing::warn!(
+                node,
+                host,
+                "the host was renamed, but the node keeps its name; see `relupctl status`"
+            );
+        }
+        loop {
+            // The local state may predate this node's last report.
+            if self.cluster.read_barrier().await.is_err() {
+                tokio::time::sleep(RETRY).await;
+                continue;
+            }
+            let state = self.cluster.state();
+            let Some(record) = state.nodes.get(&me) else { return };
+            let version = program().version.as_str();
+            let settings = &self.node.node;
+            if record.address == settings.listen
+                && record.labels == settings.labels
+                && record.daemon_version == version
+                && record.reads == Format::NEWEST
+            {
+                return;
+            }
+            let command = Command::DescribeNode {
+                node: me,
+                address: settings.listen,
+                labels: settings.labels.clone(),
+                daemon_version: version.to_owned(),
+                reads: Format::NEWEST,
+            };
+            if self.propose(command).await.is_ok() {
+                return;
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Undrains nodes whose drain has expired. A host that is still down catches up when it returns.
+    async fn end_drains(&self, state: &ClusterState) {
+        let now = wall();
+        for node in state.present_nodes().filter(|_| self.leads()) {
+            let due = node.drain.as_ref().and_then(|drain| drain.until).filter(|until| *until <= now);
+            if due.is_some()
+                && let Err(error) = self.propose(Command::UndrainNode { node: node.id, due }).await
+            {
+                tracing::warn!(node = node.name, %error, "cannot end the node's drain");
+            }
+        }
+    }
+
+    fn leads(&self) -> bool {
+        self.cluster.leadership().borrow().is_self
+    }
+
+    async fn propose(&self, command: Command) -> Result<(), ProposeError> {
+        match self.cluster.propose(Actor::Agent(self.cluster.me()), command).await? {
+            // The state has changed, so the caller runs again.
+            Ok(_) | Err(Rejection::KeysChanged) => {}
+            Err(rejection) => tracing::warn!(%rejection, "the cluster rejected an update from this node"),
+        }
+        Ok(())
+    }
+}
+
+struct States(watch::Receiver<Arc<ClusterState>>, watch::Receiver<Leadership>);
+
+impl States {
+    fn of(cluster: &Cluster) -> Self {
+        let mut states = cluster.states();
+        states.mark_changed();
+        Self(states, cluster.leadership())
+    }
+
+    /// The state: at once the first time, then when it or the leader has changed, or after the pause.
+    async fn next(&mut self, pause: Duration) -> Option<Arc<ClusterState>> {
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            changed = self.0.changed() => changed.ok()?,
+            changed = self.1.changed() => changed.ok()?,
+        }
+        Some(self.0.borrow_and_update().clone())
+    }
+}

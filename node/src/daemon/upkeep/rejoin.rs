@@ -1,0 +1,116 @@
+//! Gets this node a certificate when its peers no longer accept the one it has.
+
+use super::identity::{OwnIdentity, UpdateError};
+use super::renewal::is_recorded;
+use crate::cluster::Cluster;
+use crate::cluster::signer::{CertificateSigner, IssueError};
+use crate::daemon::addresses::PeerAddresses;
+use relupd_core::chain;
+use relupd_core::ids::Digest;
+use relupd_net::identity::{InvalidMembership, KeyError, NodeIdentity, certificate_digest};
+use relupd_net::transport::Binding;
+use relupd_net::transport::join::{JoinFailure, Seeds, rejoin};
+use relupd_sys::clock::wall;
+use std::sync::Arc;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub(crate) struct Rejoiner {
+    pub(crate) cluster: Cluster,
+    pub(crate) signer: CertificateSigner,
+    pub(crate) identity: Arc<OwnIdentity>,
+    pub(crate) addresses: PeerAddresses,
+    pub(crate) binding: Binding,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RejoinError {
+    #[error(
+        "no voter has issued a certificate: {0}; hint: start relupd on the voters, and compare `date` on the hosts. If the CA \
+         was replaced, pass --ca with the fingerprint from `relupctl cluster ca`"
+    )]
+    NoVoter(String),
+    #[error(transparent)]
+    Join(JoinFailure),
+    #[error(transparent)]
+    Issue(#[from] IssueError),
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error(transparent)]
+    Certificate(#[from] InvalidMembership),
+    #[error(transparent)]
+    Update(#[from] UpdateError),
+}
+
+impl Rejoiner {
+    /// Rejoins whenever the certificate has expired. This needs no approval, since the node proves the same key as before.
+    pub(crate) async fn run(self) {
+        let mut logged = None;
+        loop {
+            if self.is_out_of_time().await {
+                let failure = self.rejoin(None).await.err().map(|error| chain(&error));
+                if failure.is_some() && failure != logged {
+                    tracing::warn!(error = failure, "cannot replace this node's expired certificate yet");
+                }
+                logged = failure;
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    /// A certificate that is not valid yet is replaced only if this node signed it while its clock was wrong.
+    pub(crate) async fn is_out_of_time(&self) -> bool {
+        let (validity, now) = (self.identity.credentials.validity(), wall());
+        now > validity.until
+            || (now < validity.from && !is_recorded(&self.identity.get().await, &self.cluster.state()))
+    }
+
+    pub(crate) async fn trusts_only(&self, fingerprint: Digest) -> bool {
+        self.identity.get().await.ca_certificates.iter().all(|ca| certificate_digest(ca) == fingerprint)
+    }
+
+    /// With a fingerprint, only that CA can vouch for the voter. Without one, the CAs that this node trusts can.
+    pub(crate) async fn rejoin(&self, fingerprint: Option<Digest>) -> Result<(), RejoinError> {
+        let (identity, state) = (self.identity.get().await, self.cluster.state());
+        let renewed = if fingerprint.is_none() && self.is_out_of_time().await && self.signer.can_sign(&state)
+        {
+            // If all certificates have expired, no other voter can be authenticated.
+            let issued = self.signer.sign_node(&state, identity.node, &identity.key.signing_request()?)?;
+            identity.renewed(identity.key.clone(), issued.der.into())?
+        } else {
+            self.ask_voters(&identity, fingerprint).await?
+        };
+        // The stored identity may have gained keys in the meantime.
+        let NodeIdentity { key, certificate, ca_certificates, epoch, .. } = renewed;
+        self.identity
+            .update(|now| {
+                Some(NodeIdentity { ca_certificates, epoch, ..now.renewed(key, certificate).ok()? })
+            })
+            .await?;
+        self.identity.follow(&state).await;
+        Ok(())
+    }
+
+    async fn ask_voters(
+        &self,
+        identity: &NodeIdentity,
+        fingerprint: Option<Digest>,
+    ) -> Result<NodeIdentity, RejoinError> {
+        let (state, known) = (self.cluster.state(), self.addresses.peer_list().borrow().clone());
+        let mut others: Vec<_> = known.iter().filter(|(node, _)| **node != identity.node).collect();
+        // The voters may have changed since, so the other nodes are asked too.
+        others.sort_by_key(|(node, _)| !state.authority.sealed_keys.contains_key(node));
+        let trusted = || identity.ca_certificates.iter().map(|ca| certificate_digest(ca)).collect();
+        let seeds = Seeds {
+            cluster: identity.cluster,
+            ca_digests: fingerprint.map_or_else(trusted, |fingerprint| vec![fingerprint]),
+            addresses: others.into_iter().map(|(_, address)| *address).collect(),
+        };
+        rejoin(identity, &seeds, &self.binding).await.map_err(|failure| match failure {
+            JoinFailure::NoSeed(reasons) => RejoinError::NoVoter(reasons),
+            other => RejoinError::Join(other),
+        })
+    }
+}

@@ -1,0 +1,168 @@
+//! What this node asks of the cluster for itself: a new sealing key, a new certificate, and the next step of a rotation.
+
+use super::identity::following;
+use super::{INTERVAL, RETRY, Upkeep};
+use crate::apps::peer_lists;
+use relupd_core::format::Change;
+use relupd_core::state::ClusterState;
+use relupd_core::state::app::App;
+use relupd_core::state::command::Command;
+use relupd_core::state::rotation::{KeyCommand, Rotation, RotationStep};
+use relupd_core::state::sealed::SealedItems;
+use relupd_net::identity::{
+    CertificateDigests, NodeIdentity, PeerIdentity, PrivateKey, SealingSecret, random,
+};
+use relupd_sys::clock::{Monotonic, monotonic, wall};
+use std::error::Error;
+use std::time::Duration;
+
+/// On a host whose clock is weeks ahead, each new certificate is due at once.
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Files change without the state changing.
+const POLL: Duration = Duration::from_millis(100);
+
+/// VMs look at their peer lists four times a second.
+const VM_DELAY: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Progress {
+    requested: Option<Monotonic>,
+    failure: Option<String>,
+}
+
+enum Need {
+    Rekey(SealedItems),
+    Certificate,
+    Confirm(u64, RotationStep),
+}
+
+type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
+
+impl Upkeep {
+    /// Returns when to look again.
+    pub(super) async fn renew(&self, state: &ClusterState, progress: &mut Progress) -> Duration {
+        if self.need(state, progress).await.is_none() {
+            return if self.awaited_in(state).is_some() { POLL } else { INTERVAL };
+        }
+        let failure = self.act(progress).await.err().map(|error| relupd_core::chain(&*error));
+        if failure.is_some() && failure != progress.failure {
+            tracing::warn!(error = failure, "cannot renew this node's keys yet");
+        }
+        progress.failure = failure;
+        if progress.failure.is_some() { RETRY } else { POLL }
+    }
+
+    async fn act(&self, progress: &mut Progress) -> Outcome {
+        // The local state may be far behind.
+        self.cluster.read_barrier().await?;
+        let (state, node) = (self.cluster.state(), self.cluster.me());
+        match self.need(&state, progress).await {
+            None => {}
+            Some(Need::Rekey(kept)) => self.rekey(&state, kept).await?,
+            Some(Need::Certificate) => {
+                let request = self.next_key(false).await?.signing_request()?;
+                self.propose(Command::RequestCertificate { node, request }).await?;
+                progress.requested = Some(monotonic());
+            }
+            Some(Need::Confirm(number, step)) => {
+                let changes_trust = matches!(step, RotationStep::Trusting | RotationStep::Retiring);
+                if changes_trust && !peer_lists::written(&self.node, &self.open, &state).is_empty() {
+                    tokio::time::sleep(VM_DELAY).await;
+                }
+                self.propose(Command::Keys(Box::new(KeyCommand::Confirm { node, number, step }))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn need(&self, state: &ClusterState, progress: &Progress) -> Option<Need> {
+        let (identity, me) = (self.identity.get().await, self.cluster.me());
+        let record = state.present(me).ok().filter(|_| following(&identity, state).is_none())?;
+        let membership = self.cluster.raft_status().membership;
+        if state.format.has(Change::Rotation)
+            && membership.outgoing.is_empty()
+            && let Some(kept) = state.to_rekey(me, &membership.voters)
+        {
+            return Some(Need::Rekey(kept));
+        }
+        let may_ask = progress.requested.is_none_or(|at| monotonic().since(at) > MIN_RENEWAL_INTERVAL);
+        let is_current = is_current(&identity, state);
+        if !is_current || (may_ask && self.identity.credentials.validity().renewal_due(wall())) {
+            let request = identity.next.keys.last().and_then(|key| key.signing_request().ok());
+            if request.is_none() || request != record.renewal {
+                return Some(Need::Certificate);
+            }
+        }
+        let rotation = self.awaited_in(state).filter(|rotation| rotation.step != RotationStep::Rekeying)?;
+        let is_renewed = |app: &App| {
+            !app.instances.contains_key(&me)
+                || app.cluster.as_ref().is_none_or(|cluster| !cluster.outdated.contains(&me))
+        };
+        let is_done = (rotation.step < RotationStep::Renewing
+            || (is_current && state.apps.values().all(is_renewed)))
+            && peer_lists::written(&self.node, &self.open, state).values().all(|is_written| *is_written);
+        is_done.then_some(Need::Confirm(rotation.number, rotation.step))
+    }
+
+    fn awaited_in<'a>(&self, state: &'a ClusterState) -> Option<&'a Rotation> {
+        state.authority.rotation.as_ref().filter(|_| state.awaited_nodes().contains(&self.cluster.me()))
+    }
+
+    async fn rekey(&self, state: &ClusterState, kept: SealedItems) -> Outcome {
+        let node = self.cluster.me();
+        let next = match self.identity.get().await.next.sealing {
+            Some(next) => next,
+            None => {
+                // A backup may hold the TLS key that is waiting for the next renewal.
+                self.next_key(state.authority.outdated.contains(&node)).await?;
+                let next = SealingSecret::from_bytes(random());
+                let with_next = |identity: &NodeIdentity| {
+                    let mut identity = identity.clone();
+                    identity.next.sealing = Some(next.clone());
+                    Some(identity)
+                };
+                self.identity.update(with_next).await?;
+                next
+            }
+        };
+        let public = next.public();
+        // What this node cannot open is dropped, and another node seals it again.
+        let sealed =
+            kept.filter_map(|old| public.seal_bytes(&self.identity.keyring.open_bytes(old).ok()?).ok());
+        let (sealing_key, replaces) = (public.as_bytes().to_vec(), state.sealed_for(node).digest());
+        Ok(self
+            .propose(Command::Keys(Box::new(KeyCommand::Rekey { node, sealing_key, replaces, sealed })))
+            .await?)
+    }
+
+    /// The key for the next certificate. Each certificate gets a new one.
+    async fn next_key(&self, must_be_new: bool) -> Result<PrivateKey, Box<dyn Error + Send + Sync>> {
+        if let Some(key) = self.identity.get().await.next.keys.pop().filter(|_| !must_be_new) {
+            return Ok(key);
+        }
+        let key = PrivateKey::generate()?;
+        let with_key = |identity: &NodeIdentity| {
+            let mut identity = identity.clone();
+            identity.next.keys.push(key.clone());
+            Some(identity)
+        };
+        self.identity.update(with_key).await?;
+        Ok(key)
+    }
+}
+
+/// Whether the certificate is on record, unlike that of a rejoin, and from the CA that signs now.
+fn is_current(identity: &NodeIdentity, state: &ClusterState) -> bool {
+    is_recorded(identity, state)
+        && (state.authority.rotation.is_none()
+            || CertificateDigests::of(&identity.certificate)
+                .is_ok_and(|own| own.is_from(state.authority.signer(RotationStep::Renewing))))
+}
+
+pub(super) fn is_recorded(identity: &NodeIdentity, state: &ClusterState) -> bool {
+    let serial =
+        PeerIdentity::from_certificate(&identity.certificate).map(|(own, _)| own.serial().to_string());
+    let recorded = state.nodes.get(&identity.node).into_iter().flat_map(|record| &record.certificates);
+    serial.is_ok_and(|serial| recorded.into_iter().any(|known| known.serial == serial))
+}
