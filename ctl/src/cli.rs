@@ -208,11 +208,12 @@ impl Command {
             | Self::Deploy(_)
             | Self::Release(release::Command::Push(_))
             | Self::Plan(_)
-            | Self::Cluster(cluster::Command::Upgrade(_)) => None,
+            | Self::Cluster(cluster::Command::Upgrade(_) | cluster::Command::RotateCa(_)) => None,
             // The user may have to look up the password first.
             Self::App(app::Command::Daemon(app::DaemonCommand::Secret(_))) => None,
             // Joining includes the transfer of the cluster state.
-            Self::Cluster(cluster::Command::Join { .. }) | Self::Local(_) => Some(Duration::from_secs(120)),
+            Self::Cluster(cluster::Command::Join { .. } | cluster::Command::Rejoin { .. })
+            | Self::Local(_) => Some(Duration::from_secs(120)),
             Self::Status
             | Self::Audit { .. }
             | Self::Cluster(_)

@@ -101,7 +101,7 @@ async fn a_compromise_during_a_rotation_keeps_only_what_is_confirmed() {
     let done: Value =
         ctl.json(&[&now[..], &["--keep-nodes", "n1,n2", "--keep-operators", "ada"]].concat()).await.unwrap();
     assert_eq!(done["revoked_operators"], json!(["eve"]));
-    assert_eq!(done["exposed"], json!([{ "app": APP, "name": "KEY", "nodes": ["n3"] }]));
+    assert_eq!(done["exposed"], json!([{ "app": APP, "name": "KEY", "nodes": ["added", "n3"] }]));
 
     let state = Loot::take(&ctl).await.unwrap().state;
     let forged = disk.forge_node(state.present_nodes().next().unwrap().id).unwrap();

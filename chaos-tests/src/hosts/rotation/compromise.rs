@@ -67,7 +67,7 @@ pub(super) async fn play(
     let (absent, fingerprint) = (hosts.ctl(3)?, replaced["fingerprint"].as_str().context("no fingerprint")?);
     wait::until("n4 has started", PATIENCE, async || absent.status().await.map(Some)).await?;
     absent.expect_refusal(&["cluster", "rejoin"]).await?;
-    ctl.expect_refusal(&["--identity", ada, "status"]).await?;
+    ctl.expect_refusal(&["--identity", ada, "operator", "list", "--timeout", "10s"]).await?;
     absent.run(&["cluster", "rejoin", "--ca", fingerprint]).await?;
     ctl.run(&["--identity", ada, "cluster", "rejoin", "--ca", fingerprint]).await?;
     ctl.run(&["--identity", ada, "status"]).await?;

@@ -167,7 +167,7 @@ fn hints(authority: &v1::Authority) -> Vec<String> {
             }),
         ],
         None => vec![(!authority.absent_nodes.is_empty() || !authority.locked_out_operators.is_empty()).then(|| {
-            format!("hint: each of them must run `relupctl cluster rejoin --ca {fingerprint}`; send it over a channel that you trust")
+            format!("hint: each of them still trusts the old CA, and must run `relupctl cluster rejoin --ca {fingerprint}`")
         })],
     };
     hints.into_iter().flatten().collect()
