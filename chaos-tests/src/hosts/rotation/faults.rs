@@ -36,7 +36,7 @@ pub(super) async fn at_every_step(
     ada: &str,
     show: Show,
 ) -> anyhow::Result<()> {
-    let mut off = 3;
+    let mut off = 4;
     HostFault::PowerCut.inject(hosts, off, "").await?;
     let ctl = hosts.ctl(0)?;
     wait::until("there is a leader", PATIENCE, async || ctl.run(&["cluster", "ca"]).await.map(Some)).await?;
@@ -47,7 +47,9 @@ pub(super) async fn at_every_step(
         waits_for(&ctl, step, &absent).await?;
         let leader = hosts.index_of(ctl.status().await?.leader()?)?;
         HostFault::KillDaemon.inject(hosts, leader, "").await?;
-        if off == 4 {
+        if off == 3 {
+            // Its VM boots without the daemon, and so with the certificates of the step before.
+            HostFault::PowerCut.heal(hosts, off).await?;
             hosts.all()[1].run(&["systemctl", "restart", "relupd-app@radio"]).await?;
             apps.radio.in_tune().await?;
         }
@@ -56,16 +58,22 @@ pub(super) async fn at_every_step(
             waits_for(&hosts.ctl(index)?, step, &absent).await?;
         }
         let next = 7 - off;
+        if next == 3 && step < 5 {
+            hosts.all()[next].run(&["sh", "-c", "systemctl disable --quiet relupd && sync"]).await?;
+        }
         if step < 5 {
             HostFault::PowerCut.inject(hosts, next, "").await?;
         }
-        HostFault::PowerCut.heal(hosts, off).await?;
+        match off {
+            3 => drop(hosts.all()[off].run(&["systemctl", "enable", "--quiet", "--now", "relupd"]).await?),
+            _ => HostFault::PowerCut.heal(hosts, off).await?,
+        }
         show.confirmed(&format!("step {step} waited for {absent}, and outlasted its leader"));
         off = next;
     }
     let ended = tokio::time::timeout(PATIENCE, rotation.wait_with_output()).await??;
     let progress = String::from_utf8_lossy(&ended.stderr);
-    ensure!(ended.status.success() && progress.contains("waiting for node n5"), "{progress}");
+    ensure!(ended.status.success() && progress.contains("waiting for node n4"), "{progress}");
     hosts.wait_until_settled().await?;
     apps.radio.in_tune().await.map(drop)
 }

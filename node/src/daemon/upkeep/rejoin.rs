@@ -16,6 +16,9 @@ use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
+/// A daemon that has just started is still replaying its log, and so are the others after a power cut.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+
 #[derive(Clone)]
 pub(crate) struct Rejoiner {
     pub(crate) cluster: Cluster,
@@ -47,16 +50,17 @@ pub(crate) enum RejoinError {
 impl Rejoiner {
     /// Rejoins whenever the certificate has expired. This needs no approval, since the node proves the same key as before.
     pub(crate) async fn run(self) {
-        let mut logged = None;
+        let (mut logged, mut pause) = (None, FIRST_PAUSE);
         loop {
-            if self.is_out_of_time().await {
-                let failure = self.rejoin(None).await.err().map(|error| chain(&error));
-                if failure.is_some() && failure != logged {
-                    tracing::warn!(error = failure, "cannot replace this node's expired certificate yet");
-                }
-                logged = failure;
+            let needs_one = self.is_out_of_time().await;
+            let failure =
+                if needs_one { self.rejoin(None).await.err().map(|error| chain(&error)) } else { None };
+            if failure.is_some() && failure != logged {
+                tracing::warn!(error = failure, "cannot replace this node's expired certificate yet");
             }
-            tokio::time::sleep(INTERVAL).await;
+            pause = if failure.is_some() { INTERVAL.min(2 * pause) } else { INTERVAL };
+            logged = failure;
+            tokio::time::sleep(pause).await;
         }
     }
 
@@ -74,8 +78,9 @@ impl Rejoiner {
     /// With a fingerprint, only that CA can vouch for the voter. Without one, the CAs that this node trusts can.
     pub(crate) async fn rejoin(&self, fingerprint: Option<Digest>) -> Result<(), RejoinError> {
         let (identity, state) = (self.identity.get().await, self.cluster.state());
-        let renewed = if fingerprint.is_none() && self.is_out_of_time().await && self.signer.can_sign(&state)
-        {
+        // An earlier state would have an earlier CA.
+        let can_sign = self.signer.can_sign(&state) && state.authority.epoch >= identity.epoch;
+        let renewed = if fingerprint.is_none() && can_sign && self.is_out_of_time().await {
             // If all certificates have expired, no other voter can be authenticated.
             let issued = self.signer.sign_node(&state, identity.node, &identity.key.signing_request()?)?;
             identity.renewed(identity.key.clone(), issued.der.into())?
