@@ -67,6 +67,7 @@ fn a_small_file_takes_little_memory() {
     let large = "<<0:100000000>>,".repeat(3);
     assert!(error(&format!("[{large}1].")).to_string().contains("binary"));
     assert!(error(&format!("[{}1].", "1,".repeat(1_000_000))).to_string().contains("1000000 terms"));
+    assert!(error(&format!("[1|\"{}\"].", "x".repeat(1_000_000))).to_string().contains("1000000 terms"));
 }
 
 #[test]

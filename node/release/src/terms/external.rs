@@ -19,7 +19,7 @@ const MAX_DEPTH: u32 = 400;
 
 /// A decoded term takes about 50 bytes but can be encoded in one, so this limits memory to 50 MB. It is enough for
 /// the digests of about 100,000 modules.
-const MAX_TERMS: u32 = 1 << 20;
+const MAX_TERMS: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExternalError {
@@ -77,7 +77,7 @@ pub(crate) fn tags_of_triples(encoded: &[u8]) -> impl Iterator<Item = String> {
 struct Reader<'b> {
     rest: &'b [u8],
     /// How many more terms may follow.
-    budget: u32,
+    budget: usize,
 }
 
 impl<'b> Reader<'b> {
@@ -109,11 +109,16 @@ impl<'b> Reader<'b> {
         usize::try_from(u32::from_be_bytes(self.array()?)).map_err(|_| ExternalError::CutOff)
     }
 
+    fn count(&mut self, terms: usize) -> Result<(), ExternalError> {
+        self.budget = self.budget.checked_sub(terms).ok_or(ExternalError::TooMany)?;
+        Ok(())
+    }
+
     fn term(&mut self, depth: u32) -> Result<Term, ExternalError> {
         if depth > MAX_DEPTH {
             return Err(ExternalError::TooDeep);
         }
-        self.budget = self.budget.checked_sub(1).ok_or(ExternalError::TooMany)?;
+        self.count(1)?;
         let [tag] = self.array()?;
         match tag {
             104 => self.byte().and_then(|count| self.terms(count, depth)).map(Term::Tuple),
@@ -182,12 +187,15 @@ impl<'b> Reader<'b> {
     }
 
     fn list(&mut self, depth: u32) -> Result<Term, ExternalError> {
-        let count = self.long()?;
-        let items = self.terms(count, depth)?;
-        Ok(match self.term(depth + 1)? {
-            Term::List(rest) if rest.is_empty() => Term::List(items),
-            tail => Term::ImproperList(items, Box::new(tail)),
-        })
+        let mut items = self.long().and_then(|count| self.terms(count, depth))?;
+        // Recursion would copy the items of a tail once for each list before it.
+        while let [108, rest @ ..] = self.rest {
+            self.rest = rest;
+            items.extend(self.long().and_then(|count| self.terms(count, depth))?);
+        }
+        let tail = self.term(depth + 1)?;
+        self.count(tail.characters())?;
+        Ok(Term::cons(items, tail))
     }
 
     fn latin1(&mut self, length: usize) -> Result<String, ExternalError> {
@@ -377,6 +385,21 @@ mod tests {
     }
 
     #[test]
+    fn a_list_is_the_same_however_its_tail_is_encoded() {
+        let list = Term::List(vec![Term::Integer(1), Term::Integer(2)]);
+        for (bytes, term) in [
+            (&b"\x83\x6c\0\0\0\0\x61\x01"[..], Term::Integer(1)),
+            (b"\x83\x6c\0\0\0\x01\x61\x01\x6c\0\0\0\x01\x61\x02\x6a", list.clone()),
+            (b"\x83\x6c\0\0\0\x01\x61\x01\x6b\0\x01\x02", list),
+        ] {
+            assert_eq!(decode(bytes), Ok(term), "{bytes:?}");
+        }
+        let long_tail =
+            Term::ImproperList(vec![Term::Integer(1)], Box::new(Term::string(&"x".repeat(60_000))));
+        assert_eq!(decode(&encode(&Term::List(vec![long_tail; 20]))), Err(ExternalError::TooMany));
+    }
+
+    #[test]
     fn malformed_and_oversized_terms_are_rejected() {
         use ExternalError::{CutOff, Damaged, Foreign, NotATerm, Packed, TooDeep, TooMany, Trailing};
         for (claims, why) in [
@@ -403,7 +426,7 @@ mod tests {
         assert!(bomb.len() < 1 << 20);
         assert_eq!(decode(&bomb), Err(Packed));
         // Each of these bytes is a term of its own.
-        let many = encode(&Term::List(vec![Term::List(vec![]); MAX_TERMS as usize]));
+        let many = encode(&Term::List(vec![Term::List(vec![]); MAX_TERMS]));
         assert_eq!(decode(&many), Err(TooMany));
         assert_eq!(decode(&packed(&many[1..])), Err(TooMany));
     }

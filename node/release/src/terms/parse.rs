@@ -115,10 +115,7 @@ impl<'a> Parser<'a> {
         if depth > MAX_DEPTH {
             return self.problem(TermProblem::TooDeep);
         }
-        self.terms += 1;
-        if self.terms > MAX_TERMS {
-            return self.problem(TermProblem::TooManyTerms);
-        }
+        self.count(1)?;
         let Some(token) = self.next else { return self.unexpected("a term") };
         match token.value(self.source) {
             TokenValue::Atom(name) => self.leaf(Term::Atom(name.into_owned())),
@@ -135,6 +132,11 @@ impl<'a> Parser<'a> {
             TokenValue::Keyword(_) | TokenValue::Variable(_) => self.unexpected("a term"),
             TokenValue::Comment(_) | TokenValue::Whitespace(_) => self.unexpected("a visible token"),
         }
+    }
+
+    fn count(&mut self, terms: usize) -> Result<(), TermError> {
+        self.terms += terms;
+        if self.terms > MAX_TERMS { self.problem(TermProblem::TooManyTerms) } else { Ok(()) }
     }
 
     fn leaf(&mut self, term: Term) -> Result<Term, TermError> {
@@ -213,7 +215,8 @@ impl<'a> Parser<'a> {
             if self.accept(Symbol::VerticalBar)? {
                 let tail = self.term(depth + 1)?;
                 self.expect(Symbol::CloseSquare, "']'")?;
-                return Ok(cons(items, tail));
+                self.count(tail.characters())?;
+                return Ok(Term::cons(items, tail));
             }
             self.expect(Symbol::Comma, "',', '|' or ']'")?;
         }
@@ -373,25 +376,6 @@ impl<'a> Parser<'a> {
             }
             _ => self.unexpected("an atom"),
         }
-    }
-}
-
-/// `[items | tail]`, which is flat if the tail is a list.
-fn cons(mut items: Vec<Term>, tail: Term) -> Term {
-    match tail {
-        Term::List(rest) => {
-            items.extend(rest);
-            Term::List(items)
-        }
-        Term::String(text) => {
-            items.extend(text.chars().map(|c| Term::Integer(i128::from(u32::from(c)))));
-            Term::List(items)
-        }
-        Term::ImproperList(rest, end) => {
-            items.extend(rest);
-            Term::ImproperList(items, end)
-        }
-        other => Term::ImproperList(items, Box::new(other)),
     }
 }
 

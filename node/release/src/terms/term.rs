@@ -54,6 +54,31 @@ impl Term {
         if text.is_empty() { Self::List(Vec::new()) } else { Self::String(text.to_owned()) }
     }
 
+    /// `[items | tail]`, which is flat if the tail is a list.
+    pub(super) fn cons(mut items: Vec<Self>, tail: Self) -> Self {
+        match tail {
+            tail if items.is_empty() => tail,
+            Self::List(rest) => {
+                items.extend(rest);
+                Self::List(items)
+            }
+            Self::String(text) => {
+                items.extend(text.chars().map(|c| Self::Integer(i128::from(u32::from(c)))));
+                Self::List(items)
+            }
+            Self::ImproperList(rest, end) => {
+                items.extend(rest);
+                Self::ImproperList(items, end)
+            }
+            other => Self::ImproperList(items, Box::new(other)),
+        }
+    }
+
+    /// How many terms [`Term::cons`] creates for this tail.
+    pub(super) fn characters(&self) -> usize {
+        if let Self::String(text) = self { text.chars().count() } else { 0 }
+    }
+
     #[must_use]
     pub fn as_atom(&self) -> Option<&str> {
         if let Self::Atom(name) = self { Some(name) } else { None }
