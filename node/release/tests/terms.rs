@@ -71,6 +71,13 @@ fn a_small_file_takes_little_memory() {
 }
 
 #[test]
+fn atoms_are_no_longer_than_erlang_allows() {
+    let longest = "\u{e4}".repeat(255);
+    assert_eq!(one(&format!("'{longest}'.")), Term::atom(&longest));
+    assert!(error(&format!("'{longest}a'.")).to_string().contains("expected a shorter atom"));
+}
+
+#[test]
 fn an_invisible_character_is_reported() {
     let error = error("\u{feff}{a}.").to_string();
     assert!(error.contains("a byte-order mark (U+FEFF)"), "{error}");

@@ -1,7 +1,7 @@
 //! Erlang's external term format, used in compiled modules and on the link to a VM. The input is untrusted: lengths
 //! are checked, and depth and size are limited.
 
-use super::term::Term;
+use super::term::{MAX_ATOM, Term};
 use flate2::read::ZlibDecoder;
 use num_bigint::{BigInt, Sign};
 use std::io::Read as _;
@@ -61,8 +61,7 @@ pub fn decode(content: &[u8]) -> Result<Term, ExternalError> {
 
 /// Decodes the fun that follows a [`FUN`] tag, if there is one.
 pub(crate) fn decode_fun(rest: &[u8]) -> Option<Term> {
-    let is_atom = matches!(rest.first(), Some(100 | 115 | 118 | 119));
-    is_atom.then(|| Reader { rest, budget: 3 }.fun(0).ok())?
+    Reader { rest, budget: 0 }.fun().ok()
 }
 
 /// The atoms that begin tuples of three elements in encoded terms, found without decoding anything else.
@@ -124,7 +123,7 @@ impl<'b> Reader<'b> {
             104 => self.byte().and_then(|count| self.terms(count, depth)).map(Term::Tuple),
             105 => self.long().and_then(|count| self.terms(count, depth)).map(Term::Tuple),
             108 => self.list(depth),
-            FUN => self.fun(depth),
+            FUN => self.fun(),
             116 => self.map(depth),
             tag => self.leaf(tag),
         }
@@ -140,10 +139,7 @@ impl<'b> Reader<'b> {
                 if value.is_finite() { Ok(Term::Float(value)) } else { Err(ExternalError::Damaged) }
             }
             77 => self.bits(),
-            100 => self.short().and_then(|length| self.latin1(length)).map(Term::Atom),
-            115 => self.byte().and_then(|length| self.latin1(length)).map(Term::Atom),
-            118 => self.short().and_then(|length| self.utf8(length)).map(Term::Atom),
-            119 => self.byte().and_then(|length| self.utf8(length)).map(Term::Atom),
+            100 | 115 | 118 | 119 => self.atom(tag).map(Term::Atom),
             106 => Ok(Term::List(Vec::new())),
             107 => self.short().and_then(|length| self.latin1(length)).map(|text| Term::string(&text)),
             109 => self.long().and_then(|length| self.take(length)).map(|bytes| Term::Binary(bytes.to_vec())),
@@ -163,10 +159,27 @@ impl<'b> Reader<'b> {
         }
     }
 
-    fn fun(&mut self, depth: u32) -> Result<Term, ExternalError> {
-        let parts = [self.term(depth + 1)?, self.term(depth + 1)?, self.term(depth + 1)?];
-        let [Term::Atom(module), Term::Atom(name), Term::Integer(arity)] = parts else {
+    /// Literal tables are searched for atoms and funs at every offset, so neither may read far ahead.
+    fn atom(&mut self, tag: u8) -> Result<String, ExternalError> {
+        let length = match tag {
+            100 | 118 => self.short()?,
+            115 | 119 => self.byte()?,
+            _ => return Err(ExternalError::Damaged),
+        };
+        if length > 4 * MAX_ATOM {
             return Err(ExternalError::Damaged);
+        }
+        let name = if matches!(tag, 100 | 115) { self.latin1(length)? } else { self.utf8(length)? };
+        if name.chars().count() <= MAX_ATOM { Ok(name) } else { Err(ExternalError::Damaged) }
+    }
+
+    fn fun(&mut self) -> Result<Term, ExternalError> {
+        let module = self.array().and_then(|[tag]| self.atom(tag))?;
+        let name = self.array().and_then(|[tag]| self.atom(tag))?;
+        let arity = match self.array()? {
+            [97] => self.byte()?,
+            [98] => self.long()?,
+            _ => return Err(ExternalError::Damaged),
         };
         let arity = arity.try_into().map_err(|_| ExternalError::Damaged)?;
         Ok(Term::Fun { module, name, arity })
@@ -397,6 +410,16 @@ mod tests {
         let long_tail =
             Term::ImproperList(vec![Term::Integer(1)], Box::new(Term::string(&"x".repeat(60_000))));
         assert_eq!(decode(&encode(&Term::List(vec![long_tail; 20]))), Err(ExternalError::TooMany));
+    }
+
+    #[test]
+    fn atoms_are_no_longer_than_erlang_allows() {
+        let longest = Term::atom(&"\u{1f600}".repeat(MAX_ATOM));
+        assert_eq!(decode(&encode(&longest)), Ok(longest));
+        assert_eq!(decode(&encode(&Term::atom(&"a".repeat(MAX_ATOM + 1)))), Err(ExternalError::Damaged));
+        assert_eq!(tags_of_triples(&b"\x68\x03\x64\xff".repeat(20_000)).count(), 0);
+        // The name of this fun is a binary, which is rejected before its content is read.
+        assert_eq!(decode(b"\x83\x71\x77\x01m\x6d\0\xff\xff\xff"), Err(ExternalError::Damaged));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use super::bits::{Bits, MAX_BITS, SegmentLayout};
 use super::source::{self, END_OF_FILE, MAX_DEPTH, MAX_DIGITS, MAX_TERMS, TermError, TermProblem};
-use super::term::Term;
+use super::term::{MAX_ATOM, Term};
 use crate::saved;
 use erl_tokenize::{Keyword, Position, Symbol, Token, TokenKind, TokenValue, scan_token};
 use num_bigint::BigInt;
@@ -118,7 +118,7 @@ impl<'a> Parser<'a> {
         self.count(1)?;
         let Some(token) = self.next else { return self.unexpected("a term") };
         match token.value(self.source) {
-            TokenValue::Atom(name) => self.leaf(Term::Atom(name.into_owned())),
+            TokenValue::Atom(_) => self.atom().map(Term::Atom),
             // Reserved since OTP 27, but plain atoms in earlier versions.
             TokenValue::Keyword(Keyword::Maybe) => self.leaf(Term::atom("maybe")),
             TokenValue::Keyword(Keyword::Else) => self.leaf(Term::atom("else")),
@@ -370,6 +370,9 @@ impl<'a> Parser<'a> {
 
     fn atom(&mut self) -> Result<String, TermError> {
         match self.next.map(|token| token.value(self.source)) {
+            Some(TokenValue::Atom(name)) if name.chars().count() > MAX_ATOM => {
+                self.unexpected("a shorter atom")
+            }
             Some(TokenValue::Atom(name)) => {
                 self.advance()?;
                 Ok(name.into_owned())

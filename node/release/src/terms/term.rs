@@ -4,6 +4,9 @@ use num_bigint::BigInt;
 use std::borrow::Cow;
 use std::fmt::{self, Write};
 
+/// The length limit that Erlang has for an atom, in characters.
+pub(super) const MAX_ATOM: usize = 255;
+
 /// An Erlang term that can be written as text: no pids, ports or references.
 ///
 /// Erlang does not distinguish `"ab"` from `[97,98]`. This type keeps what was written, except that `""` is
