@@ -47,6 +47,7 @@ fn numbers_and_binaries_of_any_size_match_otp() {
         "<<0:256>>",
         "<<-2:16, 258:16/little, 1:4, 300:12/little-unsigned, 7:3/unit:8>>",
         "<<5:3>>",
+        "<<1:1, 255:3, 2:4, 5:7, 16#abcd:16, 3:2, -3:13/little, 0:0>>",
         "<<1.5/float, 2:32/float, 1.5:64/little-float>>",
         "<<(<<1,2>>)/binary, 1:4, <<255>>/bytes>>",
         "<<\"a\u{e9}\":16/big, \"\u{1F600}\"/utf16, \"\u{e9}\"/utf32-little, 233/utf8>>",
@@ -66,6 +67,7 @@ fn a_bad_escape_after_a_two_byte_character_is_an_error() {
 fn a_small_file_takes_little_memory() {
     let large = "<<0:100000000>>,".repeat(3);
     assert!(error(&format!("[{large}1].")).to_string().contains("binary"));
+    assert!(error(&"<<0:100000000,".repeat(3)).to_string().contains("binary"));
     assert!(error(&format!("[{}1].", "1,".repeat(1_000_000))).to_string().contains("1000000 terms"));
     assert!(error(&format!("[1|\"{}\"].", "x".repeat(1_000_000))).to_string().contains("1000000 terms"));
 }

@@ -55,7 +55,7 @@ impl SegmentLayout {
 }
 
 /// A binary under construction.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Bits {
     /// In bits.
     limit: usize,
@@ -65,8 +65,9 @@ pub(super) struct Bits {
 }
 
 impl Bits {
-    pub(super) const fn within(limit: usize) -> Self {
-        Self { limit, bytes: Vec::new(), free: 0 }
+    /// Lets the binary grow by this many bits.
+    pub(super) const fn allow(&mut self, bits: usize) {
+        self.limit = self.count() + bits;
     }
 
     pub(super) const fn count(&self) -> usize {
@@ -136,6 +137,13 @@ impl Bits {
         );
         bytes.truncate(size.div_ceil(8));
         let part = u8::try_from(size % 8).ok()?;
+        if part == 0 && self.free == 0 {
+            if !layout.is_little {
+                bytes.reverse();
+            }
+            self.bytes.append(&mut bytes);
+            return Some(());
+        }
         let width = |index: usize| if part != 0 && index == size / 8 { part } else { 8 };
         let mut write = |index: usize| self.low_bits(bytes[index], width(index));
         if layout.is_little {
@@ -148,16 +156,14 @@ impl Bits {
 
     /// Appends the lowest `width` bits of a byte, most significant first.
     fn low_bits(&mut self, byte: u8, width: u8) {
-        for place in (0..width).rev() {
-            if self.free == 0 {
-                self.bytes.push(0);
-                self.free = 8;
-            }
-            self.free -= 1;
-            if let Some(last) = self.bytes.last_mut() {
-                *last |= (byte >> place & 1) << self.free;
-            }
+        let [into_last, rest] = (u16::from(byte << (8 - width)) << self.free).to_be_bytes();
+        if let Some(last) = self.bytes.last_mut() {
+            *last |= into_last;
         }
+        if width > self.free {
+            self.bytes.push(rest);
+        }
+        self.free = (self.free + 8 - width) % 8;
     }
 
     pub(super) fn into_term(self) -> Term {

@@ -37,7 +37,7 @@ struct Parser<'a> {
     /// Where `next` ends, or the end of the source.
     position: Position,
     terms: usize,
-    /// The size of all binaries so far.
+    /// The size of all binaries so far, including unfinished ones.
     bits: usize,
 }
 
@@ -161,11 +161,10 @@ impl<'a> Parser<'a> {
             }
             Symbol::DoubleLeftAngle => {
                 self.advance()?;
-                let mut bits = Bits::within(MAX_BITS.saturating_sub(self.bits));
+                let mut bits = Bits::default();
                 self.sequence(Symbol::DoubleRightAngle, "',' or '>>'", |parser| {
                     parser.segment(&mut bits, depth + 1)
                 })?;
-                self.bits += bits.count();
                 Ok(bits.into_term())
             }
             Symbol::OpenParen => {
@@ -248,24 +247,33 @@ impl<'a> Parser<'a> {
             Some(TokenKind::String) => {
                 let text = self.adjacent_strings()?;
                 let layout = self.layout()?;
-                text.chars().try_for_each(|c| bits.push(&Term::Integer(u32::from(c).into()), layout))
+                text.chars().try_for_each(|c| self.append(bits, &Term::Integer(u32::from(c).into()), layout))
             }
             Some(TokenKind::Symbol(Symbol::DoubleLeftAngle | Symbol::OpenParen)) => {
                 let value = self.term(depth)?;
                 let layout = self.layout()?;
-                bits.push(&value, layout)
+                self.append(bits, &value, layout)
             }
             _ => {
                 let minus = self.accept(Symbol::Hyphen)?;
                 let value = self.signed(minus)?;
                 let layout = self.layout()?;
-                bits.push(&value, layout)
+                self.append(bits, &value, layout)
             }
         };
         match written {
             Some(()) => Ok(()),
             None => self.problem(TermProblem::BinarySegment),
         }
+    }
+
+    /// Counts each segment at once, because the next one may contain another binary.
+    fn append(&mut self, bits: &mut Bits, value: &Term, layout: SegmentLayout) -> Option<()> {
+        let before = bits.count();
+        bits.allow(MAX_BITS.saturating_sub(self.bits));
+        bits.push(value, layout)?;
+        self.bits += bits.count() - before;
+        Some(())
     }
 
     fn layout(&mut self) -> Result<SegmentLayout, TermError> {
