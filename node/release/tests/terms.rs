@@ -80,6 +80,12 @@ fn atoms_are_no_longer_than_erlang_allows() {
 }
 
 #[test]
+fn a_large_key_is_not_compared_at_every_level() {
+    let nested = format!("{}<<0:8000000>>{}.", "#{".repeat(150), " => 1}".repeat(150));
+    assert!(error(&nested).to_string().contains("the keys of maps"));
+}
+
+#[test]
 fn an_invisible_character_is_reported() {
     let error = error("\u{feff}{a}.").to_string();
     assert!(error.contains("a byte-order mark (U+FEFF)"), "{error}");

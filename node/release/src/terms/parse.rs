@@ -2,7 +2,10 @@
 //! limited.
 
 use super::bits::{Bits, MAX_BITS, SegmentLayout};
-use super::source::{self, END_OF_FILE, MAX_DEPTH, MAX_DIGITS, MAX_TERMS, TermError, TermProblem};
+use super::external;
+use super::source::{
+    self, END_OF_FILE, MAX_DEPTH, MAX_DIGITS, MAX_KEY_BYTES, MAX_TERMS, TermError, TermProblem,
+};
 use super::term::{MAX_ATOM, Term};
 use crate::saved;
 use erl_tokenize::{Keyword, Position, Symbol, Token, TokenKind, TokenValue, scan_token};
@@ -39,11 +42,13 @@ struct Parser<'a> {
     terms: usize,
     /// The size of all binaries so far, including unfinished ones.
     bits: usize,
+    key_bytes: usize,
 }
 
 impl<'a> Parser<'a> {
     fn new(source: &'a str) -> Result<Self, TermError> {
-        let mut parser = Self { source, next: None, position: Position::new(), terms: 0, bits: 0 };
+        let mut parser =
+            Self { source, next: None, position: Position::new(), terms: 0, bits: 0, key_bytes: 0 };
         parser.advance()?;
         Ok(parser)
     }
@@ -232,7 +237,12 @@ impl<'a> Parser<'a> {
         let mut places = HashMap::new();
         let mut unique: Vec<(Term, Term)> = Vec::with_capacity(pairs.len());
         for (key, value) in pairs {
-            let place = *places.entry(key.to_string()).or_insert(unique.len());
+            let encoded = external::encode(&key);
+            self.key_bytes += encoded.len();
+            if self.key_bytes > MAX_KEY_BYTES {
+                return self.problem(TermProblem::KeysTooLarge);
+            }
+            let place = *places.entry(encoded).or_insert(unique.len());
             match unique.get_mut(place) {
                 Some(entry) => entry.1 = value,
                 None => unique.push((key, value)),

@@ -14,6 +14,10 @@ pub(super) const MAX_TERMS: usize = 1_000_000;
 /// 5,000.
 pub(super) const MAX_DIGITS: usize = 20_000;
 
+/// The limit for the keys of all maps together, in bytes. A key within another key is compared, and counted, once for
+/// each level.
+pub(super) const MAX_KEY_BYTES: usize = MAX_BYTES;
+
 pub(super) const END_OF_FILE: &str = "the end of the file";
 
 /// A syntax error in a file of Erlang terms. Columns count bytes.
@@ -49,6 +53,8 @@ pub enum TermProblem {
     TooManyTerms,
     #[error("an integer of more than {MAX_DIGITS} digits")]
     TooManyDigits,
+    #[error("the keys of maps take more than {MAX_KEY_BYTES} bytes")]
+    KeysTooLarge,
     #[error("invalid binary segment")]
     BinarySegment,
     #[error("expected a number")]
@@ -69,6 +75,7 @@ impl TermProblem {
             | Self::TooDeep
             | Self::TooManyTerms
             | Self::TooManyDigits
+            | Self::KeysTooLarge
             | Self::Utf16
             | Self::NotUtf8
             | Self::Misleading(_)
