@@ -135,11 +135,16 @@ impl<'b> Reader<'b> {
         if first & 0x10 == 0 {
             return Some((kind, Some(high << 8 | u64::from(self.byte()?))));
         }
-        let length = if high == 7 { self.plain()?.checked_add(9)? } else { high + 2 };
+        let length = if high == 7 { self.length()?.checked_add(9)? } else { high + 2 };
         let (bytes, rest) = self.rest.split_at_checked(usize::try_from(length).ok()?)?;
         self.rest = rest;
         let value = bytes.iter().fold(0u64, |value, byte| value << 8 | u64::from(*byte));
         Some((kind, (bytes.len() <= 8).then_some(value)))
+    }
+
+    /// The length of a long value. It is never long itself, which would let the input decide how deep this recurses.
+    fn length(&mut self) -> Option<u64> {
+        if self.rest.first()? & 0xf8 == 0xf8 { None } else { self.plain() }
     }
 
     fn plain(&mut self) -> Option<u64> {
@@ -183,5 +188,20 @@ impl<'b> Reader<'b> {
         });
         // Skip the compiler's type annotation, which does not affect behaviour.
         if is_typed { self.plain().map(drop) } else { Some(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn label(operand: &[u8]) -> Vec<u8> {
+        [&[0, 0, 0, 0, opcode::LABEL], operand, &[opcode::INT_CODE_END]].concat()
+    }
+
+    #[test]
+    fn a_length_that_has_a_length_is_corrupt_and_not_a_stack_overflow() {
+        assert!(read(&label(&[0xf9, 0x00, 1, 2, 3, 4, 5, 6, 7, 8, 9]), |_, _| true).is_some());
+        assert!(read(&label(&vec![0xf8; 1 << 20]), |_, _| true).is_none());
     }
 }
