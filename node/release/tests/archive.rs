@@ -31,6 +31,19 @@ fn with(add: impl FnOnce(&mut Tarball)) -> Vec<u8> {
 }
 
 #[test]
+fn hard_links_count_against_the_total_size() {
+    let check = |links| {
+        let packed = with(|tarball| {
+            tarball.file("large", 0o644, &vec![1; 100_000]);
+            (0..links).for_each(|number| tarball.link(EntryType::Link, &format!("copy-{number}"), "large"));
+        });
+        read(packed.as_slice(), Limits { total_size: 1 << 20, ..Limits::default() }, &mut Discard)
+    };
+    assert!(check(9).is_ok());
+    assert!(matches!(check(10), Err(ArchiveError::TooLarge { .. })));
+}
+
+#[test]
 fn summarizes_the_release() {
     let archive = accept(&Tarball::release("0.2.0").packed());
     let info = &archive.info;

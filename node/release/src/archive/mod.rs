@@ -41,7 +41,7 @@ pub fn read(mut packed: impl Read, limits: Limits, sink: &mut dyn Sink) -> Resul
     let stream = Stream::new(head.as_slice().chain(packed), limits);
     let mut archive = tar::Archive::new(stream);
     let mut contents =
-        ArchiveReader { limits, sink, entries: BTreeMap::new(), descriptions: BTreeMap::new() };
+        ArchiveReader { limits, sink, entries: BTreeMap::new(), descriptions: BTreeMap::new(), size: 0 };
     let outcome = contents.read_members(&mut archive);
     let stream = archive.into_inner();
     match outcome {
@@ -76,6 +76,8 @@ struct ArchiveReader<'s> {
     entries: BTreeMap<MemberPath, EntryKind>,
     /// The content of the few files that describe the release.
     descriptions: BTreeMap<MemberPath, Vec<u8>>,
+    /// The total size of the files so far.
+    size: u64,
 }
 
 impl ArchiveReader<'_> {
@@ -119,7 +121,7 @@ impl ArchiveReader<'_> {
                 self.insert(path, EntryKind::Symlink { target })
             }
             ArchiveMember::HardLink { path, original } => {
-                let Some(kind @ EntryKind::File { .. }) = self.entries.get(&original).cloned() else {
+                let Some(kind @ EntryKind::File { size, .. }) = self.entries.get(&original).cloned() else {
                     return Err(ArchiveError::HardLink {
                         member: path.to_string(),
                         target: original.to_string(),
@@ -127,6 +129,7 @@ impl ArchiveReader<'_> {
                     .into());
                 };
                 if !self.entries.contains_key(&path) {
+                    self.count(size)?;
                     self.sink.hard_link(&path, &original).map_err(|source| sink_failed(&path, source))?;
                 }
                 self.insert(path, kind)
@@ -155,6 +158,7 @@ impl ArchiveReader<'_> {
             let limit = self.limits.member_size;
             return Err(ArchiveError::MemberTooLarge { member: path.to_string(), size, limit }.into());
         }
+        self.count(size)?;
         let mut reader = HashingReader {
             content,
             hasher: blake3::Hasher::new(),
@@ -175,6 +179,13 @@ impl ArchiveReader<'_> {
             self.descriptions.insert(path.clone(), copy);
         }
         Ok(digest)
+    }
+
+    /// The stream has the same limit, but a hard link becomes a copy and takes no room there.
+    fn count(&mut self, size: u64) -> Result<(), ArchiveError> {
+        self.size = self.size.saturating_add(size);
+        let limit = self.limits.total_size;
+        if self.size > limit { Err(ArchiveError::TooLarge { limit }) } else { Ok(()) }
     }
 
     fn is_description(&self, path: &MemberPath, size: u64) -> bool {
