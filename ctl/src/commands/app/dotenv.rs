@@ -9,13 +9,14 @@ pub(super) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
     let (mut rest, mut variables) = (text.as_str(), BTreeMap::new());
     loop {
         rest = rest.trim_start();
-        let number = text[..text.len() - rest.len()].matches('\n').count() + 1;
+        // Only for an error: counting at every line would take quadratic time.
+        let number = || text[..text.len() - rest.len()].matches('\n').count() + 1;
         if rest.is_empty() {
             return Ok(variables);
         } else if rest.starts_with('#') || only_exports(line(rest).0) {
             rest = line(rest).1;
         } else {
-            let (name, value, after) = assignment(rest).with_context(|| format!("line {number}"))?;
+            let (name, value, after) = assignment(rest).with_context(|| format!("line {}", number()))?;
             variables.insert(name.to_owned(), value);
             rest = after;
         }
@@ -109,6 +110,12 @@ mod tests {
         ] {
             assert_eq!(parse(text).unwrap(), [("A".to_owned(), expected.to_owned())].into(), "{text}");
         }
+    }
+
+    #[test]
+    fn many_lines_are_read_quickly() {
+        let error = parse(&format!("{}oops", "#\n".repeat(500_000))).unwrap_err();
+        assert_eq!(error.to_string(), "line 500001");
     }
 
     #[test]
