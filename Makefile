@@ -7,7 +7,7 @@ export CARGO_PROFILE_DEV_INCREMENTAL ?= false
 export PATH := $(PATH):$(CURDIR)/target/tools/usr/bin
 
 .PHONY: all setup demo clean-demo test test-slow test-all lint debug harness bench sim sim-bugs hosts programs chaos upgrade \
-	rehearsals zoo changes distribution overlap compare walk crash-matrix deb dist arm64 link
+	rehearsals zoo changes distribution overlap compare walk crash-matrix fuzz deb dist arm64 link
 
 # A suite also fails if it misses a target for time, memory or CPU. With MEASURE= it only reports the miss.
 MEASURE ?= --measure
@@ -157,6 +157,11 @@ crash-matrix: setup debug
 		./target/debug/chaos-crash $(MEASURE) --layout $$layout --directory target/crash-matrix/$$layout \
 			$(if $(CELLS),--cells $(CELLS),--hangs 100) || ended=1; \
 	done; exit $$ended
+
+# Fuzzes the parsers that read input from outside, one after the other. To select: make fuzz TARGETS="beam env" MINUTES=1
+fuzz:
+	./deploy/setup.sh fuzz
+	./chaos-tests/fuzz/run.sh $$(($(MINUTES) * 60)) $(TARGETS)
 
 # Builds target/deb/relupd_VERSION_ARCH.deb, and checks it with lintian if that is installed.
 deb: programs

@@ -1,5 +1,5 @@
 #!/bin/sh
-# setup.sh [demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64]: installs what is missing on Debian for that purpose; the default is test.
+# setup.sh [demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz]: installs what is missing on Debian for that purpose; the default is test.
 # Does nothing where all of it is there.
 #
 # Debian's rebar3 depends on all of Erlang, and so on GTK. It is a single file that needs a tenth of it, so its package is
@@ -21,7 +21,7 @@ purpose=${1:-test}
 is_for() { # is_for PURPOSE...
     case " $* " in *" $purpose "*) ;; *) return 1 ;; esac
 }
-is_for demo test test-all compare lint dialyzer newest-otp arm64 || { echo "usage: $0 [demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64]" >&2; exit 2; }
+is_for demo test test-all compare lint dialyzer newest-otp arm64 fuzz || { echo "usage: $0 [demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz]" >&2; exit 2; }
 if ! is_for lint; then
     need erlc erlang-base
     command -v rebar3 >/dev/null 2>&1 ||
@@ -34,6 +34,7 @@ fi
 ! is_for lint || need perlcritic libperl-critic-perl
 ! is_for lint test test-all || need npm npm
 ! is_for dialyzer || need dialyzer erlang-dialyzer
+! is_for fuzz || need c++ g++
 if is_for arm64; then
     need aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu libc6-dev-arm64-cross
     need mmdebstrap mmdebstrap

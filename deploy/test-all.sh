@@ -9,8 +9,8 @@ cd "$(dirname "$0")/.."
 . deploy/skips.sh
 
 # Each is a target of the Makefile.
-all=(test-slow sim changes upgrade rehearsals distribution overlap zoo chaos arm64 crash-matrix sim-bugs)
-without_hosts=" test-slow sim changes crash-matrix sim-bugs "
+all=(test-slow sim changes upgrade rehearsals distribution overlap zoo chaos arm64 crash-matrix fuzz sim-bugs)
+without_hosts=" test-slow sim changes crash-matrix fuzz sim-bugs "
 out=target/test-all
 
 if [[ ${1:-} == -h || ${1:-} == --help ]]; then
@@ -53,7 +53,7 @@ run() {
     # A result stands for the whole suite, so variables that narrow one are dropped. From 10,000 seeds on the simulator
     # also checks its coverage. Speed is reported and not judged: that takes an idle machine.
     set -m
-    env -u MAKEFLAGS -u BUGS -u CELLS -u CHANGES -u LAYOUTS -u RELEASED -u RELEASES -u SEEDS \
+    env -u MAKEFLAGS -u BUGS -u CELLS -u CHANGES -u LAYOUTS -u MINUTES -u RELEASED -u RELEASES -u SEEDS -u TARGETS \
         make "$suite" MEASURE= "${options[@]}" >"$log" 2>&1 </dev/null 9>&- &
     set +m
     running=$!

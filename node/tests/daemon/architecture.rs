@@ -209,7 +209,7 @@ fn dependencies(manifest: &str) -> Vec<(&str, &'static [&'static str])> {
 fn every_dependency_is_used() {
     let mut unused = Vec::new();
     // `proto` is not among them: its code is generated.
-    for package in PRODUCT.into_iter().chain(["node/sim", "chaos-tests"]) {
+    for package in PRODUCT.into_iter().chain(["node/sim", "chaos-tests", "chaos-tests/fuzz"]) {
         let root = workspace().join(package);
         let manifest = fs::read_to_string(root.join("Cargo.toml")).unwrap();
         let dependencies = dependencies(&manifest);
