@@ -86,6 +86,14 @@ fn a_large_key_is_not_compared_at_every_level() {
 }
 
 #[test]
+fn an_integer_in_any_radix_is_accepted_only_if_it_can_be_read_back() {
+    for text in [format!("{}.", "9".repeat(20_000)), format!("36#{}.", "z".repeat(12_000))] {
+        assert_eq!(one(&to_file(&[one(&text)])), one(&text));
+    }
+    assert!(error(&format!("36#{}.", "z".repeat(13_000))).to_string().contains("20000 digits"));
+}
+
+#[test]
 fn an_invisible_character_is_reported() {
     let error = error("\u{feff}{a}.").to_string();
     assert!(error.contains("a byte-order mark (U+FEFF)"), "{error}");

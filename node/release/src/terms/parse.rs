@@ -409,7 +409,9 @@ fn wide_integer(text: &str) -> Option<Term> {
     }
     let value =
         BigInt::parse_bytes(digits.as_bytes(), radix.parse().ok().filter(|radix| (2..=36).contains(radix))?)?;
-    Some(value.into())
+    // It is written back in decimal, which needs more digits than a higher radix. Each holds more than three bits.
+    let fits = value.bits() <= 3 * MAX_DIGITS as u64 || value.to_string().len() <= MAX_DIGITS;
+    fits.then(|| value.into())
 }
 
 /// At most 40 characters of a token, for a message.
