@@ -22,7 +22,7 @@ is_for() { # is_for PURPOSE...
     case " $* " in *" $purpose "*) ;; *) return 1 ;; esac
 }
 is_for demo test test-all compare lint dialyzer newest-otp arm64 fuzz || { echo "usage: $0 [demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz]" >&2; exit 2; }
-if ! is_for lint; then
+if ! is_for lint fuzz; then
     need erlc erlang-base
     command -v rebar3 >/dev/null 2>&1 ||
         missing="$missing erlang-crypto erlang-eunit erlang-inets erlang-parsetools erlang-ssl erlang-syntax-tools erlang-tools"
@@ -34,7 +34,8 @@ fi
 ! is_for lint || need perlcritic libperl-critic-perl
 ! is_for lint test test-all || need npm npm
 ! is_for dialyzer || need dialyzer erlang-dialyzer
-! is_for fuzz || need c++ g++
+! is_for fuzz || need escript erlang-base
+! is_for fuzz test-all || need c++ g++
 if is_for arm64; then
     need aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu libc6-dev-arm64-cross
     need mmdebstrap mmdebstrap
@@ -94,7 +95,7 @@ from_conda() { # from_conda COMMAND: succeeds if the command is there afterwards
 cargo_tool() { # cargo_tool COMMAND: a binary takes seconds, a build several minutes
     from_conda "$1" || "${CARGO:-cargo}" install --locked --root target/tools/usr "$1"
 }
-is_for lint || unpack rebar3 rebar3
+is_for lint fuzz || unpack rebar3 rebar3
 if is_for test test-all; then
     unpack hardening-check devscripts
     unpack prometheus prometheus
