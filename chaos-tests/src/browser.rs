@@ -120,6 +120,7 @@ impl Browser {
     pub async fn press(&self, selector: &str) -> anyhow::Result<()> {
         let button = self.client.wait().at_most(PATIENCE).for_element(Locator::Css(selector)).await?;
         button.send_keys("\n").await?;
+        self.inspect("confirmation").await?;
         self.client.find(Locator::Css("dialog[open] #confirm")).await?.send_keys("\n").await?;
         wait::closely("the action is done", PATIENCE, async || {
             let open = self.evaluate("document.querySelector('dialog[open]')?.innerText ?? null").await?;

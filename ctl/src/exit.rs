@@ -131,7 +131,8 @@ fn refusal(alert: &str) -> String {
              `relupctl operator revoke` and `relupctl operator add`"
         }
         "UnknownCA" | "HandshakeFailure" | "BadCertificate" | "DecryptError" => {
-            "it was not issued by this cluster; hint: select another with --identity or --context"
+            "it was not issued by this cluster, or its CA was retired; hint: select another with --identity or --context, or \
+             copy the renewed identity again"
         }
         other => return format!("the daemon aborted the TLS handshake: {other}"),
     };

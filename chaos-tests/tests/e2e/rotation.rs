@@ -34,7 +34,9 @@ async fn a_rotation_waits_for_hosts_and_operators_and_leaves_a_backup_with_nothi
     let (ada, away) =
         (ctl.add_admin("ada", test.path()).await.unwrap(), ctl.add_admin("away", test.path()).await.unwrap());
     let ci = ctl.run(&["operator", "add", "ci", "--role", "operator", "--print"]).await.unwrap().stdout;
-    let as_ci = async || ctl.command(&["status"]).env("RELUPCTL_IDENTITY_DATA", &ci).output().await.unwrap();
+    let status_as = async |identity: &str| {
+        ctl.command(&["status"]).env("RELUPCTL_IDENTITY_DATA", identity).output().await.unwrap()
+    };
     assert!(!opens_secret(&ctl).await);
     ctl.run_with_input(&["notify", "set", "ops"], "http://127.0.0.1:1/").await.unwrap();
     let backup = Loot::take(&ctl).await.unwrap();
@@ -46,16 +48,21 @@ async fn a_rotation_waits_for_hosts_and_operators_and_leaves_a_backup_with_nothi
     until_ca(&ctl, "/rotation/waiting_for_nodes", json!(["n3"])).await;
     test.cluster.start_daemon(2).await.unwrap();
     until_ca(&ctl, "/rotation/waiting_for_operators", json!(["ada", "away", "ci"])).await;
-    let warned = as_ci().await;
+    let warned = status_as(&ci).await;
     assert!(warned.status.success());
     assert_says(&String::from_utf8_lossy(&warned.stderr), &["will stop working", "read-only"]);
-    ctl.run(&["--identity", &ada, "status"]).await.unwrap();
-    until_ca(&ctl, "/rotation/waiting_for_operators", json!(["away", "ci"])).await;
+    let replacement =
+        ctl.run(&["operator", "add", "ci2", "--role", "operator", "--print"]).await.unwrap().stdout;
 
     let done: Value =
         ctl.json(&["--identity", &ada, "cluster", "rotate-ca", "--force", "--yes"]).await.unwrap();
     assert_eq!(done["locked_out_operators"], json!(["away", "ci"]));
-    assert!(!as_ci().await.status.success());
+    assert!(!status_as(&ci).await.status.success());
+    let replaced = status_as(&replacement).await;
+    assert!(
+        replaced.status.success()
+            && String::from_utf8_lossy(&replaced.stderr).contains("still trusts a retired CA")
+    );
     assert_says(&ctl.expect_refusal(&["--identity", &away, "status"]).await.unwrap(), &["rejoin --ca"]);
     ctl.expect_refusal(&["--identity", &away, "cluster", "rejoin", "--ca", &"0".repeat(64)]).await.unwrap();
     ctl.run(&["--identity", &away, "cluster", "rejoin", "--ca", done["fingerprint"].as_str().unwrap()])
@@ -86,6 +93,7 @@ async fn a_compromise_during_a_rotation_keeps_only_what_is_confirmed() {
         taken.add_admin("eve", test.path()).await.unwrap(),
     );
     assert!(!opens_secret(&ctl).await);
+    ctl.run_with_input(&["notify", "set", "ops"], "http://127.0.0.1:1/").await.unwrap();
     ctl.try_run(&["cluster", "rotate-ca", "--yes", "--timeout", "1s"]).await.unwrap();
     until_ca(&ctl, "/rotation/step", json!(3)).await;
     ctl.run(&["--identity", &eve, "status"]).await.unwrap();
@@ -101,7 +109,10 @@ async fn a_compromise_during_a_rotation_keeps_only_what_is_confirmed() {
     let done: Value =
         ctl.json(&[&now[..], &["--keep-nodes", "n1,n2", "--keep-operators", "ada"]].concat()).await.unwrap();
     assert_eq!(done["revoked_operators"], json!(["eve"]));
-    assert_eq!(done["exposed"], json!([{ "app": APP, "name": "KEY", "nodes": ["added", "n3"] }]));
+    assert_eq!(
+        done["exposed"],
+        json!([{ "app": "", "name": "ops", "nodes": ["n3"] }, { "app": APP, "name": "KEY", "nodes": ["added", "n3"] }])
+    );
 
     let state = Loot::take(&ctl).await.unwrap().state;
     let forged = disk.forge_node(state.present_nodes().next().unwrap().id).unwrap();

@@ -32,11 +32,12 @@ async fn an_operator_follows_and_controls_rollouts() {
     };
 
     stage
-        .apply("health.interval = \"200ms\"\nupgrade.bake = \"3s\"\nupgrade.promote = \"manual\"")
+        .apply("health.interval = \"200ms\"\nupgrade.bake = \"3s\"\nupgrade.promote = \"manual\"\n\
+                task = [{ name = \"migrate\", run = [\"bin/shop\", \"eval\", \"IO.puts(~s(<b>#{2 + 2} tables))\"] }]")
         .await
         .unwrap();
     let page = format!("rollouts/{}", start(HARMLESS[0]).await);
-    look(&page, "waiting", &["1 of 3 done", "promote", "Requests"]).await;
+    look(&page, "waiting", &["1 of 3 done", "promote", "Requests", "migrate", "<b>4 tables"]).await;
     for (action, result) in [("pause", "paused"), ("promote", "promoted"), ("resume", "resumed")] {
         desk.press(&format!("[data-action^={action}]")).await.unwrap();
         desk.shows(&[result]).await.unwrap();

@@ -33,10 +33,13 @@ impl Session {
             }
         };
         if !remote.identity.is_writable() {
+            let count = |pem: &str| pem.matches("BEGIN CERTIFICATE").count();
+            let trusts_more =
+                (1..count(&remote.identity.issued.authority)).contains(&count(&caller.authorities));
+            let problem =
+                problem.or_else(|| trusts_more.then(|| "your identity still trusts a retired CA".to_owned()));
             let hint = "hint: replace it with a new one from `relupctl operator add`";
-            return Ok(
-                problem.map(|problem| format!("warning: {problem}, and the identity is read-only; {hint}"))
-            );
+            return Ok(problem.map(|problem| format!("warning: {problem}, and it is read-only; {hint}")));
         }
         let mut refreshed = remote.identity.update(&caller.authorities, "");
         if refreshed.is_ok() && caller.renewal() != Renewal::Unspecified {

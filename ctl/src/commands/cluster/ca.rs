@@ -68,25 +68,24 @@ pub(super) async fn rotate(args: RotateArgs, mut session: Session) -> anyhow::Re
     let mut replaced = None;
     if args.now {
         replaced = Some(compromise::replace(&args, &session).await?);
-    } else if get(&session).await?.rotation.is_none() || args.force {
-        let question = match args.force {
-            true => {
-                "Replace the CA without waiting for operators? Read-only identities will stop working. [y/N] "
-            }
-            false => "Replace the CA and every node's keys? Earlier backups will be outdated. [y/N] ",
-        };
+    } else if get(&session).await?.rotation.is_none() {
+        let question = "Replace the CA and every node's keys? Earlier backups will be outdated. [y/N] ";
         ensure!(args.yes || confirmed(question)?, "cancelled; nothing was changed");
-        answer(session.authority().rotate_ca(v1::RotateCaRequest { force: args.force }).await)?;
+        answer(session.authority().rotate_ca(v1::RotateCaRequest {}).await)?;
     }
     let (format, timeout) = (session.format, session.timeout.unwrap_or(Duration::MAX));
     let followed = tokio::select! {
-        authority = follow(&mut session) => Some(authority?),
-        _ = tokio::signal::ctrl_c() => None,
-        () = sleep(timeout) => None,
+        authority = follow(&mut session, args.force) => authority.map(Some),
+        _ = tokio::signal::ctrl_c() => Ok(None),
+        () = sleep(timeout) => Ok(None),
     };
-    let Some(authority) = followed else {
+    let Ok(Some(authority)) = followed else {
+        // As text, the exposed secrets were listed before.
+        if let Some(replaced) = replaced.filter(|_| format == OutputFormat::Json) {
+            format.print(&replaced, |_| String::new())?;
+        }
         format.hint("\nthe rotation continues; hint: follow it with `relupctl cluster rotate-ca`");
-        return Ok(Exit::InProgress);
+        return followed.map(|_| Exit::InProgress);
     };
     let rotated = Rotated { authority, replaced };
     format.print(&rotated, |rotated| format!("the old CA is retired\n{}", text(&rotated.authority)))?;
@@ -96,32 +95,38 @@ pub(super) async fn rotate(args: RotateArgs, mut session: Session) -> anyhow::Re
 }
 
 /// Reports each step until the rotation has completed. Outlasts elections, and the loss of the connected node.
-async fn follow(session: &mut Session) -> anyhow::Result<v1::Authority> {
-    let (mut step, mut polls, mut reported) = (0, 0, String::new());
+async fn follow(session: &mut Session, skips_operators: bool) -> anyhow::Result<v1::Authority> {
+    let (mut shown, mut polls, mut reported) = (0, 0, String::new());
     loop {
+        let answered = session.authority().get_authority(v1::GetAuthorityRequest {}).await;
+        // After the request, so that the caller has the new CA before other operators are skipped.
         let warning = session.refresh_identity().await?;
-        let news = match session.authority().get_authority(v1::GetAuthorityRequest {}).await {
+        let news = match answered {
             Err(status) if ServerError::is_transient(&status) => {
                 let _again = session.reconnect().await;
-                Some("waiting for the cluster to respond".to_owned())
+                "waiting for the cluster to respond".to_owned()
             }
             answered => {
                 let authority = present(answer(answered)?.authority)?;
-                let Some(rotation) = &authority.rotation else {
-                    // Drops the old CA from the identity.
-                    session.refresh_identity().await?;
-                    return Ok(authority);
-                };
-                if rotation.step != step {
-                    session.format.hint(&step_text(rotation));
-                    (step, polls, reported) = (rotation.step, 0, String::new());
+                while shown
+                    < authority
+                        .rotation
+                        .as_ref()
+                        .map_or(authority.steps.len(), |rotation| rotation.step as usize)
+                {
+                    (shown, polls, reported) = (shown + 1, 0, String::new());
+                    session.format.hint(&step_text(&authority, shown));
+                }
+                let Some(rotation) = &authority.rotation else { return Ok(authority) };
+                if skips_operators && !rotation.waiting_for_operators.is_empty() {
+                    answer(session.authority().skip_operators(v1::SkipOperatorsRequest {}).await)?;
                 }
                 let lines = awaited(rotation).map(|whom| format!("waiting for {whom}")).into_iter();
-                Some(Vec::from_iter(lines.chain(hints(&authority)).chain(warning)).join("\n"))
+                Vec::from_iter(lines.chain(hints(&authority)).chain(warning)).join("\n")
             }
         };
         polls += 1;
-        if let Some(news) = news.filter(|news| polls > PATIENT_POLLS && *news != reported) {
+        if polls > PATIENT_POLLS && news != reported {
             session.format.hint(&news);
             reported = news;
         }
@@ -129,8 +134,9 @@ async fn follow(session: &mut Session) -> anyhow::Result<v1::Authority> {
     }
 }
 
-fn step_text(v1::Rotation { step, steps, description, .. }: &v1::Rotation) -> String {
-    format!("step {step} of {steps}: {description}")
+fn step_text(v1::Authority { steps, .. }: &v1::Authority, step: usize) -> String {
+    let description = steps.get(step.wrapping_sub(1)).map_or("", String::as_str);
+    format!("step {step} of {}: {description}", steps.len())
 }
 
 fn awaited(rotation: &v1::Rotation) -> Option<String> {
@@ -144,7 +150,7 @@ fn awaited(rotation: &v1::Rotation) -> Option<String> {
 fn text(authority: &v1::Authority) -> String {
     let mut rows = vec![("fingerprint", authority.fingerprint.clone())];
     if let Some(rotation) = &authority.rotation {
-        rows.push(("rotation", step_text(rotation)));
+        rows.push(("rotation", step_text(authority, rotation.step as usize)));
         rows.extend(awaited(rotation).map(|whom| ("waiting for", whom)));
     }
     for (label, names) in
@@ -156,21 +162,26 @@ fn text(authority: &v1::Authority) -> String {
 }
 
 fn hints(authority: &v1::Authority) -> Vec<String> {
-    let fingerprint = &authority.fingerprint;
-    let hints = match &authority.rotation {
-        Some(rotation) if rotation.urgent => vec![],
-        Some(rotation) => vec![
-            (!rotation.waiting_for_nodes.is_empty()).then(|| "hint: start relupd on those hosts, or run `relupctl node remove` if they are gone".to_owned()),
-            (!rotation.waiting_for_operators.is_empty()).then(|| {
-                "hint: any relupctl command renews an operator's identity. Replace a read-only one with `relupctl operator add`, \
-                 and revoke it. To go on without them, pass --force to `relupctl cluster rotate-ca`".to_owned()
-            }),
-        ],
-        None => vec![(!authority.absent_nodes.is_empty() || !authority.locked_out_operators.is_empty()).then(|| {
-            format!("hint: each of them still trusts the old CA, and must run `relupctl cluster rejoin --ca {fingerprint}`")
-        })],
-    };
-    hints.into_iter().flatten().collect()
+    let rotation = authority.rotation.clone().unwrap_or_default();
+    let rejoin = format!("`relupctl cluster rejoin --ca {}`", authority.fingerprint);
+    let for_operators = "any relupctl command renews an operator's identity. Replace a read-only one with `relupctl operator add`, \
+                         and revoke it. To go on without them, pass --force to `relupctl cluster rotate-ca`";
+    let hints = [
+        (
+            &rotation.waiting_for_nodes,
+            "start relupd on those hosts, or run `relupctl node remove` if they are gone".to_owned(),
+        ),
+        (&rotation.waiting_for_operators, for_operators.to_owned()),
+        (&authority.absent_nodes, format!("absent nodes still trust the old CA; on each, run {rejoin}")),
+        (
+            &authority.locked_out_operators,
+            format!(
+                "locked-out operators must run {rejoin} before any other command; if that fails, revoke them and add them again"
+            ),
+        ),
+    ];
+    let due = hints.into_iter().filter(|(names, _)| !names.is_empty() && !rotation.urgent);
+    due.map(|(_, hint)| format!("hint: {hint}")).collect()
 }
 
 pub(super) async fn rejoin_host(session: &Session, ca: Option<Digest>) -> anyhow::Result<Exit> {

@@ -5,6 +5,7 @@ use crate::commands::confirm::confirmed;
 use crate::connection::{Session, Target, answer, present};
 use crate::human;
 use anyhow::{bail, ensure};
+use relupd_core::format::Change;
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
 
@@ -69,6 +70,20 @@ pub(super) async fn replace(args: &RotateArgs, session: &Session) -> anyhow::Res
 
 async fn members(session: &Session) -> anyhow::Result<(Vec<Member>, Vec<Member>)> {
     let status = answer(session.cluster().get_status(v1::GetStatusRequest::default()).await)?;
+    let cluster = present(status.cluster)?;
+    // The daemon checks both too, but only after all the questions.
+    let needs = Change::Rotation.since();
+    ensure!(
+        cluster.format >= needs.0.into(),
+        "this needs format {needs}; hint: run `relupctl cluster raise-format` first"
+    );
+    ensure!(
+        cluster
+            .nodes
+            .iter()
+            .any(|node| node.id == cluster.this_node && node.raft_role() == v1::RaftRole::Voter),
+        "this host is not a voter; hint: run the command on one. If you trust none, shut them down and run `relupctl cluster recover` first"
+    );
     let node = |node: v1::Node| Member {
         description: format!(
             "node {} ({}, {}, {}, joined {})",
@@ -95,10 +110,7 @@ async fn members(session: &Session) -> anyhow::Result<(Vec<Member>, Vec<Member>)
         id: operator.serial,
     };
     let operators = answer(session.operators().list_operators(v1::ListOperatorsRequest {}).await)?.operators;
-    Ok((
-        present(status.cluster)?.nodes.into_iter().map(node).collect(),
-        operators.into_iter().map(operator).collect(),
-    ))
+    Ok((cluster.nodes.into_iter().map(node).collect(), operators.into_iter().map(operator).collect()))
 }
 
 fn exposed_text(exposed: &[v1::ExposedSecret]) -> String {

@@ -70,7 +70,14 @@ impl Authority {
     /// Nothing of the new CA's time is sealed to an outdated key, because an old disk or backup would open it.
     #[must_use]
     pub fn may_seal_for(&self, node: NodeId) -> bool {
-        !self.outdated.contains(&node) || !self.has_reached(RotationStep::Trusting)
+        let is_in_time =
+            |rotation: &Rotation| rotation.step == RotationStep::Rekeying && !rotation.absent.contains(&node);
+        !self.outdated.contains(&node) || self.rotation.as_ref().is_some_and(is_in_time)
+    }
+
+    /// The nodes that an urgent rotation has left behind.
+    pub fn absent(&self) -> impl Iterator<Item = &NodeId> {
+        self.outdated.iter().filter(|node| !self.may_seal_for(**node))
     }
 }
 

@@ -35,7 +35,7 @@ pub struct Entry {
     /// Each id is applied only once.
     pub id: CommandId,
     pub actor: Actor,
-    /// From the proposer's clock, mainly for display. Only token expiry and the revocation list depend on it; since
+    /// From the proposer's clock, mainly for display. Only expiry and the revocation list depend on it; since
     /// format 11 it also identifies snapshots of host variables.
     pub at: Timestamp,
     pub command: Command,

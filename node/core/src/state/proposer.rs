@@ -69,7 +69,8 @@ impl Command {
                 KeyCommand::Introduce(_) | KeyCommand::Advance | KeyCommand::Reseal { .. } => {
                     Source::AnyDaemon
                 }
-                KeyCommand::Rotate { .. }
+                KeyCommand::Rotate
+                | KeyCommand::SkipOperators
                 | KeyCommand::Replace { .. }
                 | KeyCommand::RenewOperator { .. }
                 | KeyCommand::ConfirmOperator { .. } => Source::Person,

@@ -20,6 +20,8 @@ pub struct Rotation {
     pub since: Timestamp,
     /// The nodes that have the step on disk.
     pub confirmed: BTreeSet<NodeId>,
+    /// The nodes that had already missed an earlier rotation when it began.
+    pub absent: BTreeSet<NodeId>,
     /// Earlier CAs that are still trusted, in PEM, oldest first.
     pub previous: Vec<String>,
     /// The old CA's key while it still signs, sealed with a key that derives from the new one.
@@ -48,12 +50,17 @@ pub enum RotationStep {
     Retiring,
 }
 
+impl RotationStep {
+    pub const ALL: [Self; 5] =
+        [Self::Rekeying, Self::Trusting, Self::Operators, Self::Renewing, Self::Retiring];
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyCommand {
-    /// Begins a rotation. One that is running can only be told to stop waiting for operators.
-    Rotate {
-        waits_for_operators: bool,
-    },
+    /// Begins a rotation, unless one is running.
+    Rotate,
+    /// The running rotation no longer waits for operators.
+    SkipOperators,
     /// Begins an urgent rotation, in place of any other. Removes the nodes and operators that are not listed.
     Replace {
         nodes: BTreeSet<NodeId>,

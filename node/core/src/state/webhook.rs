@@ -5,8 +5,9 @@ use super::alert::Alert;
 pub use super::delivery::{Delivery, DeliveryFailure, Topic, WebhookSettings};
 use super::event::{Ending, Event, EventDetail};
 use crate::format::FactOrText;
+use crate::ids::NodeId;
 use serde::{Deserialize, Serialize};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Bounds the state while a receiver is down. Later events are only counted.
@@ -22,6 +23,9 @@ pub struct Webhook {
     /// Fixed before the first attempt, so that every attempt has the same ID and events.
     pub message: Option<Message>,
     pub failure: Option<DeliveryFailure>,
+    /// Nodes that could decrypt its URL with the key of an earlier CA.
+    #[serde(default)]
+    pub former_readers: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

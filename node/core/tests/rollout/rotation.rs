@@ -43,7 +43,7 @@ fn nothing_is_sealed_for_a_key_that_was_replaced_in_the_meantime() {
 #[test]
 fn the_new_ca_is_created_only_when_every_node_has_a_new_sealing_key() {
     let mut world = World::settled(2, spec());
-    apply(&mut world, KeyCommand::Rotate { waits_for_operators: true }).unwrap();
+    apply(&mut world, KeyCommand::Rotate).unwrap();
     for number in [1, 2] {
         assert_eq!(
             apply(&mut world, KeyCommand::Introduce(NewAuthority::default())),
@@ -75,6 +75,20 @@ fn an_urgent_rotation_admits_nobody_and_leaves_nodes_behind_only_with_a_quorum()
     }
     apply(&mut world, KeyCommand::Introduce(NewAuthority::default())).unwrap();
     assert!(!world.state.keepers(&app(), &voters(3)).contains(&node(3)));
+
+    for _ in 0..4 {
+        for number in [1, 2] {
+            let rotation = world.state.authority.rotation.clone().unwrap();
+            apply(
+                &mut world,
+                KeyCommand::Confirm { node: node(number), number: rotation.number, step: rotation.step },
+            )
+            .unwrap();
+        }
+        apply(&mut world, KeyCommand::Advance).unwrap();
+    }
+    apply(&mut world, KeyCommand::Rotate).unwrap();
+    assert_eq!(world.state.signers(&voters(3)), [1, 2].map(node).into(), "the third still has its old key");
 }
 
 #[test]
@@ -90,7 +104,7 @@ fn a_former_voter_keeps_the_key_until_every_voter_has_it() {
 #[test]
 fn an_earlier_format_refuses_a_rotation_and_counts_no_epochs() {
     let mut world = World::in_format(Format::OF_0_2, 1, spec());
-    let refused = apply(&mut world, KeyCommand::Rotate { waits_for_operators: true });
+    let refused = apply(&mut world, KeyCommand::Rotate);
     assert!(matches!(refused, Err(Rejection::FormatNotRaised { .. })));
     world.apply(world.state.fenced(Command::SealAuthorityKey { node: node(1), sealed: vec![1] })).unwrap();
     assert_eq!(world.state.authority.epoch, 0);

@@ -39,10 +39,17 @@ impl v1::authority_service_server::AuthorityService for AuthorityApi {
         request: Request<v1::RotateCaRequest>,
     ) -> Result<Response<v1::RotateCaResponse>, Status> {
         let actor = self.0.admit(&request, Role::Admin)?;
-        self.0
-            .propose(actor, command(KeyCommand::Rotate { waits_for_operators: !request.get_ref().force }))
-            .await?;
+        self.0.propose(actor, command(KeyCommand::Rotate)).await?;
         Ok(Response::new(v1::RotateCaResponse {}))
+    }
+
+    async fn skip_operators(
+        &self,
+        request: Request<v1::SkipOperatorsRequest>,
+    ) -> Result<Response<v1::SkipOperatorsResponse>, Status> {
+        let actor = self.0.admit(&request, Role::Admin)?;
+        self.0.propose(actor, command(KeyCommand::SkipOperators)).await?;
+        Ok(Response::new(v1::SkipOperatorsResponse {}))
     }
 
     async fn replace_ca(
@@ -145,7 +152,7 @@ impl AuthorityApi {
         };
         if names(&|node| node == me).is_empty() {
             return Err(refused(format!(
-                "this host is not a voter; hint: run the command on one of {}",
+                "this host is not a voter; hint: run the command on one of {}. If you trust none of them, shut them down and run `relupctl cluster recover` first",
                 names(&|_| true).join(", ")
             )));
         }

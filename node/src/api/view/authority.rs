@@ -17,8 +17,6 @@ pub(crate) fn authority(state: &ClusterState) -> v1::Authority {
     let authority = &state.authority;
     let rotation = authority.rotation.as_ref().map(|rotation| v1::Rotation {
         step: rotation.step as u32 + 1,
-        steps: RotationStep::Retiring as u32 + 1,
-        description: words::rotation_step(rotation.step).to_owned(),
         urgent: rotation.is_urgent(),
         waiting_for_nodes: node_names(state, &state.awaited_nodes()),
         waiting_for_operators: rotation.awaited_operators().cloned().collect(),
@@ -26,27 +24,25 @@ pub(crate) fn authority(state: &ClusterState) -> v1::Authority {
     let signer = pem::decode(authority.signer(RotationStep::Renewing));
     v1::Authority {
         fingerprint: signer.map(|signer| certificate_digest(&signer).to_string()).unwrap_or_default(),
-        absent_nodes: if rotation.is_none() { node_names(state, &authority.outdated) } else { Vec::new() },
+        absent_nodes: node_names(state, authority.absent()),
+        steps: RotationStep::ALL.map(|step| words::rotation_step(step).to_owned()).into(),
         locked_out_operators: authority.locked_out.iter().cloned().collect(),
         rotation,
     }
 }
 
 pub(super) fn notes(state: &ClusterState) -> Vec<String> {
-    if state.authority.rotation.is_none() && state.authority.outdated.is_empty() {
-        return Vec::new();
-    }
-    let v1::Authority { rotation, absent_nodes, fingerprint, .. } = authority(state);
-    let note = match rotation {
-        Some(v1::Rotation { description, .. }) => {
-            format!("a CA rotation is {description}; hint: `relupctl cluster ca` shows what it waits for")
-        }
-        None => format!(
-            "{} missed the replacement of the CA; hint: run `relupctl cluster rejoin --ca {fingerprint}` there",
-            absent_nodes.join(", ")
-        ),
-    };
-    vec![note]
+    let rotating = state.authority.rotation.as_ref().map(|rotation| {
+        format!(
+            "a CA rotation is {}; hint: `relupctl cluster ca` shows what it waits for",
+            words::rotation_step(rotation.step)
+        )
+    });
+    let absent = (state.authority.absent().next().is_some() && !state.authority.is_suspended()).then(|| {
+        let v1::Authority { absent_nodes, fingerprint, .. } = authority(state);
+        format!("{} missed the replacement of the CA; hint: run `relupctl cluster rejoin --ca {fingerprint}` there", absent_nodes.join(", "))
+    });
+    rotating.into_iter().chain(absent).collect()
 }
 
 /// What an urgent rotation has removed, and what has to be changed.
@@ -56,8 +52,11 @@ pub(crate) fn replaced(before: &ClusterState, after: &ClusterState) -> v1::Repla
     let mut exposed = BTreeMap::<(String, &str), Vec<String>>::new();
     for node in &removed {
         let secrets = before.ever_readable_by(*node).map(|found| (found.app.to_string(), found.name));
-        let webhooks = before.webhooks.keys().filter(|_| before.has_held_key(*node));
-        for secret in secrets.chain(webhooks.map(|name| (String::new(), name.as_str()))) {
+        let webhooks = before
+            .webhooks
+            .iter()
+            .filter(|(_, webhook)| before.has_held_key(*node) || webhook.former_readers.contains(node));
+        for secret in secrets.chain(webhooks.map(|(name, _)| (String::new(), name.as_str()))) {
             exposed.entry(secret).or_default().push(node_name(after, *node));
         }
     }

@@ -141,22 +141,28 @@ impl Upkeep {
     }
 }
 
-struct States(watch::Receiver<Arc<ClusterState>>, watch::Receiver<Leadership>);
+struct States {
+    states: watch::Receiver<Arc<ClusterState>>,
+    leadership: watch::Receiver<Leadership>,
+    /// It is short after a change, because the voters may change a moment later.
+    pause: Duration,
+}
 
 impl States {
     fn of(cluster: &Cluster) -> Self {
         let mut states = cluster.states();
         states.mark_changed();
-        Self(states, cluster.leadership())
+        Self { states, leadership: cluster.leadership(), pause: INTERVAL }
     }
 
-    /// The state: at once the first time, then when it or the leader has changed, or after the pause.
-    async fn next(&mut self, pause: Duration) -> Option<Arc<ClusterState>> {
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            changed = self.0.changed() => changed.ok()?,
-            changed = self.1.changed() => changed.ok()?,
-        }
-        Some(self.0.borrow_and_update().clone())
+    /// The state: at once the first time, then when it or the leader has changed, or after at most `limit`.
+    async fn next(&mut self, limit: Duration) -> Option<Arc<ClusterState>> {
+        const FIRST_PAUSE: Duration = Duration::from_millis(500);
+        self.pause = tokio::select! {
+            () = tokio::time::sleep(self.pause.min(limit)) => INTERVAL.min(2 * self.pause),
+            changed = self.states.changed() => changed.ok().map(|()| FIRST_PAUSE)?,
+            changed = self.leadership.changed() => changed.ok().map(|()| FIRST_PAUSE)?,
+        };
+        Some(self.states.borrow_and_update().clone())
     }
 }

@@ -114,6 +114,9 @@ impl Rejoiner {
             addresses: others.into_iter().map(|(_, address)| *address).collect(),
         };
         rejoin(identity, &seeds, &self.binding).await.map_err(|failure| match failure {
+            JoinFailure::NoSeed(_) if seeds.addresses.is_empty() => {
+                RejoinError::NoVoter("this host knows no other node".to_owned())
+            }
             JoinFailure::NoSeed(reasons) => RejoinError::NoVoter(reasons),
             other => RejoinError::Join(other),
         })

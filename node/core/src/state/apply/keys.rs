@@ -18,7 +18,8 @@ use std::sync::Arc;
 impl ClusterState {
     pub(super) fn change_keys(&mut self, context: Context<'_>, command: &KeyCommand) -> Outcome {
         match command {
-            KeyCommand::Rotate { waits_for_operators } => self.rotate(context, *waits_for_operators),
+            KeyCommand::Rotate => self.rotate(context),
+            KeyCommand::SkipOperators => self.skip_operators(),
             KeyCommand::Replace { nodes, operators, pins } => {
                 self.replace_authority(context, nodes, operators, pins)
             }

@@ -13,10 +13,16 @@ use std::mem;
 use std::sync::Arc;
 
 impl ClusterState {
-    pub(super) fn rotate(&mut self, context: Context<'_>, waits_for_operators: bool) -> Outcome {
-        match self.rotation_mut() {
-            Some(rotation) => rotation.waits_for_operators &= waits_for_operators,
-            None => self.begin(context, waits_for_operators, None),
+    pub(super) fn rotate(&mut self, context: Context<'_>) -> Outcome {
+        if self.authority.rotation.is_none() {
+            self.begin(context, None);
+        }
+        DONE
+    }
+
+    pub(super) fn skip_operators(&mut self) -> Outcome {
+        if let Some(rotation) = self.rotation_mut() {
+            rotation.waits_for_operators = false;
         }
         DONE
     }
@@ -46,30 +52,27 @@ impl ClusterState {
         let authority = Arc::make_mut(&mut self.authority);
         authority.tokens.clear();
         authority.locked_out = authority.operators.keys().cloned().collect();
-        self.begin(context, false, Some(pins.clone()));
+        self.begin(context, Some(pins.clone()));
         DONE
     }
 
-    fn begin(
-        &mut self,
-        context: Context<'_>,
-        waits_for_operators: bool,
-        pins: Option<BTreeMap<NodeId, Digest>>,
-    ) {
+    fn begin(&mut self, context: Context<'_>, pins: Option<BTreeMap<NodeId, Digest>>) {
         self.add_event(context, About::CLUSTER, EventDetail::RotationStarted { is_urgent: pins.is_some() });
         let outdated = self.present_nodes().map(|node| node.id).collect();
         let authority = Arc::make_mut(&mut self.authority);
+        let absent = authority.absent().copied().collect();
         authority.outdated = outdated;
         authority.rotation = Some(Rotation {
             number: authority.epoch,
             step: RotationStep::Rekeying,
             since: context.at,
             confirmed: BTreeSet::new(),
+            absent,
             // Nodes may still have certificates from the CAs of an interrupted rotation.
             previous: authority.rotation.take().map(|rotation| rotation.previous).unwrap_or_default(),
             previous_key: Vec::new(),
             operators: BTreeSet::new(),
-            waits_for_operators,
+            waits_for_operators: pins.is_none(),
             secrets: BTreeSet::new(),
             pins,
         });
@@ -86,9 +89,12 @@ impl ClusterState {
                 cluster.cookie.clone_from(&app.cookie);
             }
         }
+        let holders: Vec<NodeId> =
+            self.nodes.keys().copied().filter(|node| self.has_held_key(*node)).collect();
         for (name, sealed) in &new.webhooks {
             if let Some(webhook) = self.webhooks.get_mut(name).map(Arc::make_mut) {
                 webhook.settings.sealed.clone_from(sealed);
+                webhook.former_readers.extend(&holders);
             }
         }
         let authority = Arc::make_mut(&mut self.authority);
@@ -112,9 +118,18 @@ impl ClusterState {
         match step {
             RotationStep::Rekeying => Err(Rejection::KeysChanged),
             RotationStep::Trusting => {
-                let all =
-                    self.authority.operators.keys().filter(|name| !self.authority.locked_out.contains(*name));
-                let operators = all.cloned().collect();
+                // The others could not connect to renew their certificates.
+                let can_renew = |operator: &&OperatorRecord| {
+                    operator.certificate.not_after > context.at
+                        && !self.authority.locked_out.contains(&operator.name)
+                };
+                let operators = self
+                    .authority
+                    .operators
+                    .values()
+                    .filter(can_renew)
+                    .map(|operator| operator.name.clone())
+                    .collect();
                 self.rotation_mut().ok_or(Rejection::KeysChanged)?.operators = operators;
                 self.enter(context, RotationStep::Operators)
             }

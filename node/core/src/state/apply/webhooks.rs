@@ -27,7 +27,14 @@ impl ClusterState {
                     old.map_or((VecDeque::new(), 0, None), |old| (old.pending, old.dropped, old.message));
                 self.webhooks.insert(
                     name.clone(),
-                    Arc::new(Webhook { settings, pending, dropped, message, failure: None }),
+                    Arc::new(Webhook {
+                        settings,
+                        pending,
+                        dropped,
+                        message,
+                        failure: None,
+                        former_readers: BTreeSet::new(),
+                    }),
                 );
                 EventDetail::WebhookSet { name }
             }

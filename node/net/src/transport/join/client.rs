@@ -63,7 +63,7 @@ pub enum JoinFailure {
     Refused(String),
     /// The reasons, one per seed.
     #[error(
-        "cannot join through any of the token's seeds: {0}; hint: check the network and the daemons on those hosts, then join again"
+        "cannot join through any of the token's seeds: {0}; hint: check the network and the daemons on those hosts, then join again. If the CA was rotated since, create a new token"
     )]
     NoSeed(String),
     #[error("the join token lists no seeds; hint: create a new one with `relupctl cluster token`")]
