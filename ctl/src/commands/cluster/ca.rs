@@ -1,6 +1,6 @@
 //! `relupctl cluster ca`, `rotate-ca` and `rejoin`.
 
-use super::compromise;
+use super::compromise::{self, KeepArgs};
 use crate::commands::confirm::confirmed;
 use crate::connection::{Remote, Session, answer, present};
 use crate::exit::{Exit, ServerError};
@@ -21,19 +21,15 @@ const PATIENT_POLLS: u32 = 15;
 pub(crate) struct RotateArgs {
     /// End trust in the old CA at once, and keep only the nodes and operators that you confirm; run it on a voter
     #[arg(long)]
-    pub(super) now: bool,
-    /// With --now, the nodes to keep, instead of asking for each
-    #[arg(long, value_name = "NODES", value_delimiter = ',', requires = "now")]
-    pub(super) keep_nodes: Vec<String>,
-    /// With --keep-nodes, the operators to keep
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "keep_nodes")]
-    pub(super) keep_operators: Vec<String>,
+    now: bool,
+    #[command(flatten)]
+    keep: KeepArgs,
     /// Do not wait for operators; those who have not renewed their certificate need the fingerprint afterwards
     #[arg(long, conflicts_with = "now")]
     force: bool,
     /// Do not ask for confirmation
     #[arg(long, short)]
-    pub(super) yes: bool,
+    yes: bool,
 }
 
 #[derive(Serialize)]
@@ -67,7 +63,7 @@ pub(super) async fn show(session: &Session) -> anyhow::Result<()> {
 pub(super) async fn rotate(args: RotateArgs, mut session: Session) -> anyhow::Result<Exit> {
     let mut replaced = None;
     if args.now {
-        replaced = Some(compromise::replace(&args, &session).await?);
+        replaced = Some(compromise::replace(&args.keep, args.yes, &session).await?);
     } else if get(&session).await?.rotation.is_none() {
         let question = "Replace the CA and every node's keys? Earlier backups will be outdated. [y/N] ";
         ensure!(args.yes || confirmed(question)?, "cancelled; nothing was changed");

@@ -1,6 +1,5 @@
 //! The start of `relupctl cluster rotate-ca --now`: who stays, and which secrets have to be changed.
 
-use super::ca::RotateArgs;
 use crate::commands::confirm::confirmed;
 use crate::connection::{Session, Target, answer, present};
 use crate::human;
@@ -8,6 +7,16 @@ use anyhow::{bail, ensure};
 use relupd_core::format::Change;
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
+
+#[derive(Debug, clap::Args)]
+pub(super) struct KeepArgs {
+    /// With --now, the nodes to keep, instead of asking for each
+    #[arg(long, value_name = "NODES", value_delimiter = ',', requires = "now")]
+    keep_nodes: Vec<String>,
+    /// With --keep-nodes, the operators to keep
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "keep_nodes")]
+    keep_operators: Vec<String>,
+}
 
 /// A node or an operator. An intruder may have added it.
 struct Member {
@@ -19,14 +28,18 @@ struct Member {
     must_go: Option<&'static str>,
 }
 
-pub(super) async fn replace(args: &RotateArgs, session: &Session) -> anyhow::Result<v1::ReplaceCaResponse> {
+pub(super) async fn replace(
+    args: &KeepArgs,
+    yes: bool,
+    session: &Session,
+) -> anyhow::Result<v1::ReplaceCaResponse> {
     ensure!(
         matches!(session.target(), Target::Socket(_)),
         "--now cannot rely on a certificate from the old CA; hint: run it as root on a voter, without an identity or context"
     );
     let asks = args.keep_nodes.is_empty();
     ensure!(
-        !asks || (!args.yes && io::stdin().is_terminal()),
+        !asks || (!yes && io::stdin().is_terminal()),
         "--now must know whom to keep; hint: run it in a terminal without --yes, or pass --keep-nodes and --keep-operators"
     );
     let (nodes, operators) = members(session).await?;
@@ -62,7 +75,7 @@ pub(super) async fn replace(args: &RotateArgs, session: &Session) -> anyhow::Res
     let question = format!(
         "Keep {nodes} and {operators}, remove all others permanently, and stop trusting the old CA? [y/N] "
     );
-    ensure!(args.yes || confirmed(&question)?, "cancelled; nothing was changed");
+    ensure!(yes || confirmed(&question)?, "cancelled; nothing was changed");
     let replaced = answer(session.authority().replace_ca(request).await)?;
     session.format.hint(&exposed_text(&replaced.exposed));
     Ok(replaced)

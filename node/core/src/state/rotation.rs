@@ -137,7 +137,7 @@ impl Rotation {
     }
 
     /// The operators that the current step waits for.
-    pub fn awaited_operators(&self) -> impl Iterator<Item = &String> {
+    pub fn pending_operators(&self) -> impl Iterator<Item = &String> {
         self.operators.iter().filter(|_| self.waits_for_operators && self.step == RotationStep::Operators)
     }
 }
@@ -145,7 +145,7 @@ impl Rotation {
 impl ClusterState {
     /// The nodes that the current step waits for.
     #[must_use]
-    pub fn awaited_nodes(&self) -> BTreeSet<NodeId> {
+    pub fn pending_nodes(&self) -> BTreeSet<NodeId> {
         let Some(rotation) = &self.authority.rotation else { return BTreeSet::new() };
         let is_awaited = |node: &NodeId| match (rotation.step, self.authority.outdated.contains(node)) {
             (RotationStep::Rekeying, is_outdated) => {
@@ -166,7 +166,7 @@ impl ClusterState {
         {
             return Some(NextMove::Reseal(found.version));
         }
-        let awaited = self.awaited_nodes();
+        let awaited = self.pending_nodes();
         let is_ready = |node: NodeId| !awaited.contains(&node) && !self.authority.outdated.contains(&node);
         let ready = self.present_nodes().filter(|node| voters.contains(&node.raft_id) && is_ready(node.id));
         // Nodes that are left behind get cut off, so the others must be a quorum.
@@ -175,7 +175,7 @@ impl ClusterState {
             && 2 * ready.count() > voters.len();
         let is_complete = is_ready(leader)
             && (awaited.is_empty() || gives_up)
-            && rotation.awaited_operators().next().is_none();
+            && rotation.pending_operators().next().is_none();
         is_complete.then_some(match rotation.step {
             RotationStep::Rekeying => NextMove::Introduce,
             _ => NextMove::Advance,

@@ -18,8 +18,8 @@ pub(crate) fn authority(state: &ClusterState) -> v1::Authority {
     let rotation = authority.rotation.as_ref().map(|rotation| v1::Rotation {
         step: rotation.step as u32 + 1,
         urgent: rotation.is_urgent(),
-        waiting_for_nodes: node_names(state, &state.awaited_nodes()),
-        waiting_for_operators: rotation.awaited_operators().cloned().collect(),
+        waiting_for_nodes: node_names(state, &state.pending_nodes()),
+        waiting_for_operators: rotation.pending_operators().cloned().collect(),
     });
     let signer = pem::decode(authority.signer(RotationStep::Renewing));
     v1::Authority {

@@ -106,7 +106,7 @@ impl Upkeep {
     }
 
     fn awaited_in<'a>(&self, state: &'a ClusterState) -> Option<&'a Rotation> {
-        state.authority.rotation.as_ref().filter(|_| state.awaited_nodes().contains(&self.cluster.me()))
+        state.authority.rotation.as_ref().filter(|_| state.pending_nodes().contains(&self.cluster.me()))
     }
 
     async fn rekey(&self, state: &ClusterState, kept: SealedItems) -> Outcome {

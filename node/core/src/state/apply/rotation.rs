@@ -112,7 +112,7 @@ impl ClusterState {
         let step = self.completed_step()?;
         // An urgent rotation leaves these behind. In its last step, they already have what they need to come back.
         if !matches!(step, RotationStep::Rekeying | RotationStep::Retiring) {
-            let late = self.awaited_nodes();
+            let late = self.pending_nodes();
             Arc::make_mut(&mut self.authority).outdated.extend(late);
         }
         match step {
@@ -173,7 +173,7 @@ impl ClusterState {
     fn completed_step(&self) -> Result<RotationStep, Rejection> {
         let is_complete = |rotation: &&Rotation| {
             rotation.is_urgent()
-                || (self.awaited_nodes().is_empty() && rotation.awaited_operators().next().is_none())
+                || (self.pending_nodes().is_empty() && rotation.pending_operators().next().is_none())
         };
         self.authority
             .rotation
