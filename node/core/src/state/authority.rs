@@ -1,10 +1,7 @@
 //! The cluster's certificate authority, and whom it admits.
 
-use super::ClusterState;
-use super::command::Command;
 use super::node::{OperatorRecord, TokenRecord};
 use super::rotation::{Rotation, RotationStep};
-use crate::format::Change;
 use crate::ids::{NodeId, TokenId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -78,16 +75,5 @@ impl Authority {
     /// The nodes that an urgent rotation has left behind.
     pub fn absent(&self) -> impl Iterator<Item = &NodeId> {
         self.outdated.iter().filter(|node| !self.may_seal_for(**node))
-    }
-}
-
-impl ClusterState {
-    /// Makes a command that was signed or sealed with the keys of this state fail if any key has changed since.
-    #[must_use]
-    pub fn fenced(&self, command: Command) -> Command {
-        match self.format.has(Change::Rotation) {
-            true => Command::Fenced { epoch: self.authority.epoch, command: Box::new(command) },
-            false => command,
-        }
     }
 }

@@ -135,6 +135,15 @@ impl AppSpec {
 }
 
 impl ClusterState {
+    /// Makes a command that was signed or sealed with the keys of this state fail if any key has changed since.
+    #[must_use]
+    pub fn fenced(&self, command: Command) -> Command {
+        match self.format.has(Change::Rotation) {
+            true => Command::Fenced { epoch: self.authority.epoch, command: Box::new(command) },
+            false => command,
+        }
+    }
+
     /// Rejects a command that some node cannot read. This is checked before the command enters the log, because a
     /// daemon must stop at an entry it cannot read. A proposer that has applied a format raise knows that the raise is
     /// committed, so no leader can order the command before it.

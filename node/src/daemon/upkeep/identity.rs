@@ -1,7 +1,9 @@
 //! This node's keys, certificate and trusted CAs. Each change is on disk before it is used.
 
 use relupd_core::state::ClusterState;
-use relupd_net::identity::{DirectoryError, IdentityDirectory, Keyring, NodeIdentity, Revocations, pem};
+use relupd_net::identity::{
+    DirectoryError, IdentityDirectory, Keyring, NodeIdentity, PeerIdentity, Revocations, pem,
+};
 use relupd_net::transport::{Credentials, CredentialsError};
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -89,4 +91,11 @@ pub(super) fn following(identity: &NodeIdentity, state: &ClusterState) -> Option
         (changed.ca_certificates, changed.epoch) = (trusted, state.authority.epoch);
     }
     changed
+}
+
+pub(super) fn is_recorded(identity: &NodeIdentity, state: &ClusterState) -> bool {
+    let serial =
+        PeerIdentity::from_certificate(&identity.certificate).map(|(own, _)| own.serial().to_string());
+    let recorded = state.nodes.get(&identity.node).into_iter().flat_map(|record| &record.certificates);
+    serial.is_ok_and(|serial| recorded.into_iter().any(|known| known.serial == serial))
 }

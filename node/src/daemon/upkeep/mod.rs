@@ -1,43 +1,27 @@
 //! A member's routine maintenance: it reports its settings, looks after its own keys, signs and seals for other nodes,
 //! and ends expired drains.
 
+mod context;
 mod identity;
 mod rejoin;
 mod renewal;
 mod signing;
 
+pub(super) use context::Upkeep;
 pub(super) use identity::OwnIdentity;
 pub(super) use rejoin::Rejoiner;
 
-use crate::apps::open::OpenDrivers;
-use crate::apps::settings::NodeSettings;
 use crate::cluster::Cluster;
-use crate::cluster::signer::CertificateSigner;
+use context::{INTERVAL, RETRY};
 use relupd_core::format::Format;
 use relupd_core::state::ClusterState;
-use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
-use relupd_core::state::rejection::Rejection;
-use relupd_raft::{Leadership, ProposeError};
+use relupd_raft::Leadership;
 use relupd_sys::clock::wall;
 use relupd_sys::program::program;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-
-/// Time passes and voters change while the state stays the same.
-const INTERVAL: Duration = Duration::from_secs(10);
-
-/// The delay after a proposal fails for lack of a quorum.
-const RETRY: Duration = Duration::from_secs(1);
-
-pub(super) struct Upkeep {
-    pub(super) cluster: Cluster,
-    pub(super) signer: CertificateSigner,
-    pub(super) identity: Arc<OwnIdentity>,
-    pub(super) node: NodeSettings,
-    pub(super) open: OpenDrivers,
-}
 
 impl Upkeep {
     /// Runs until the member has stopped. Following the state never waits for a proposal, so that trust ends promptly.
@@ -125,19 +109,6 @@ impl Upkeep {
                 tracing::warn!(node = node.name, %error, "cannot end the node's drain");
             }
         }
-    }
-
-    fn leads(&self) -> bool {
-        self.cluster.leadership().borrow().is_self
-    }
-
-    async fn propose(&self, command: Command) -> Result<(), ProposeError> {
-        match self.cluster.propose(Actor::Agent(self.cluster.me()), command).await? {
-            // The state has changed, so the caller runs again.
-            Ok(_) | Err(Rejection::KeysChanged) => {}
-            Err(rejection) => tracing::warn!(%rejection, "the cluster rejected an update from this node"),
-        }
-        Ok(())
     }
 }
 

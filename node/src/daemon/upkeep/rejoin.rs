@@ -1,7 +1,6 @@
 //! Gets this node a certificate when its peers no longer accept the one it has.
 
-use super::identity::{OwnIdentity, UpdateError};
-use super::renewal::is_recorded;
+use super::identity::{OwnIdentity, UpdateError, is_recorded};
 use crate::cluster::Cluster;
 use crate::cluster::signer::{CertificateSigner, IssueError};
 use crate::daemon::addresses::PeerAddresses;

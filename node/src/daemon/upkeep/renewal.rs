@@ -1,7 +1,7 @@
 //! What this node asks of the cluster for itself: a new sealing key, a new certificate, and the next step of a rotation.
 
-use super::identity::following;
-use super::{INTERVAL, RETRY, Upkeep};
+use super::context::{INTERVAL, RETRY, Upkeep};
+use super::identity::{following, is_recorded};
 use crate::apps::peer_lists;
 use relupd_core::format::Change;
 use relupd_core::state::ClusterState;
@@ -9,9 +9,7 @@ use relupd_core::state::app::App;
 use relupd_core::state::command::Command;
 use relupd_core::state::rotation::{KeyCommand, Rotation, RotationStep};
 use relupd_core::state::sealed::SealedItems;
-use relupd_net::identity::{
-    CertificateDigests, NodeIdentity, PeerIdentity, PrivateKey, SealingSecret, random,
-};
+use relupd_net::identity::{CertificateDigests, NodeIdentity, PrivateKey, SealingSecret, random};
 use relupd_sys::clock::{Monotonic, monotonic, wall};
 use std::error::Error;
 use std::time::Duration;
@@ -158,11 +156,4 @@ fn is_current(identity: &NodeIdentity, state: &ClusterState) -> bool {
         && (state.authority.rotation.is_none()
             || CertificateDigests::of(&identity.certificate)
                 .is_ok_and(|own| own.is_from(state.authority.signer(RotationStep::Renewing))))
-}
-
-pub(super) fn is_recorded(identity: &NodeIdentity, state: &ClusterState) -> bool {
-    let serial =
-        PeerIdentity::from_certificate(&identity.certificate).map(|(own, _)| own.serial().to_string());
-    let recorded = state.nodes.get(&identity.node).into_iter().flat_map(|record| &record.certificates);
-    serial.is_ok_and(|serial| recorded.into_iter().any(|known| known.serial == serial))
 }

@@ -1,7 +1,7 @@
 //! What this node does for the others: it signs their certificates, seals keys and secrets for them, and, as the leader,
 //! drives a CA rotation.
 
-use super::Upkeep;
+use super::context::Upkeep;
 use crate::cluster::signer::IssueError;
 use crate::cluster::{Sealed, SecretKeeper};
 use relupd_core::chain;

@@ -414,17 +414,19 @@ async fn a_vm_that_hangs_affects_only_the_checks_that_need_it() {
     assert_eq!(unknown(&found), ["P6", "P13", "P4", "P10", "P11", "P12"], "{found:#?}");
 }
 
-/// The VM keeps every atom that it receives, and cannot decode such a long one.
+/// The VM keeps every atom that it receives, and cannot decode one of more than 255 characters.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_vm_is_queried_about_its_own_modules_only() {
     let host = Host::running("0.1.0").await;
     let release = host.stage("0.2.0").tree.join("releases/0.2.0");
     let rel = fs::read(release.join("shop.rel")).unwrap();
     let relup = fs::read_to_string(release.join("relup")).unwrap();
-    let long = format!("point_of_no_return,\n    {{suspend,[{}]}}", "a".repeat(300));
-    let relup = Some(relup.replace("point_of_no_return", &long).into_bytes());
-    let found = planned_checks(&host, &up("0.2.0", Some(Description { rel, relup }))).await;
-    assert_eq!(unmet(&found), Vec::<&str>::new(), "{found:#?}");
+    for (length, expected) in [(255, vec![]), (300, vec!["P3"])] {
+        let long = format!("point_of_no_return,\n    {{suspend,[{}]}}", "a".repeat(length));
+        let relup = Some(relup.replace("point_of_no_return", &long).into_bytes());
+        let found = planned_checks(&host, &up("0.2.0", Some(Description { rel: rel.clone(), relup }))).await;
+        assert_eq!(unmet(&found), expected, "{found:#?}");
+    }
     let liveness = host.driver.liveness().borrow().clone();
     assert!(matches!(liveness, Liveness::Up { .. }), "{liveness:?}");
 }
