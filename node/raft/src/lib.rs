@@ -143,15 +143,24 @@ fn run<S: StateMachine>(
     loop {
         member.publish_status();
         let is_resting = member.is_resting();
-        let due = member.notices_due().map_or(next_tick, |due| due.min(next_tick));
+        let deferred = member.deferrable_ticks();
+        let due = next_tick + tick * deferred;
+        let due = member.notices_due().map_or(due, |notices| notices.min(due));
         let due = if is_resting { member.leader_expires().max(next_tick) } else { due };
         let input = inbox.recv_timeout(due.since(monotonic()));
+        let now = monotonic();
         if is_resting {
-            let now = monotonic();
             member.wake(now.since(next_tick), now)?;
+        } else {
+            for _ in 0..deferred {
+                if now >= next_tick {
+                    next_tick = next_tick + tick;
+                    member.tick(now)?;
+                }
+            }
         }
         match input {
-            Ok(input) => take_batch(&mut member, inbox, input, monotonic()),
+            Ok(input) => take_batch(&mut member, inbox, input, now),
             Err(RecvTimeoutError::Timeout) => {}
             // Without a handle, no more messages can arrive.
             Err(RecvTimeoutError::Disconnected) => return member.finish(),

@@ -38,6 +38,11 @@ pub trait StateMachine: Send + 'static {
 
     fn view(&self) -> Self::View;
 
+    /// Whether other members are waiting to act on the entry that was applied last.
+    fn is_awaited(&self) -> bool {
+        false
+    }
+
     /// Whether the state rules out a downgrade to a relupd that cannot read the state file's journal.
     fn allows_journal(&self) -> bool {
         true

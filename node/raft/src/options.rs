@@ -8,11 +8,10 @@ pub struct Options {
     /// Raft's unit of time. A member that was starved of CPU catches up by only one tick, so on a busy machine
     /// elections are delayed instead of all firing at once.
     pub tick: Duration,
-    /// Ticks without a leader before an election. Raft picks a random timeout of one to two times this number, and the
-    /// first tick may fire immediately, which gives 500 ms to 1.1 s. A lost leader is therefore replaced within about
-    /// 1.2 s, or twice that after a split vote.
+    /// Ticks without a leader before an election. The first voter waits one tick longer, and the first tick may fire
+    /// immediately, so a lost leader is replaced after 600 to 700 ms, or 200 ms later if that voter's log is behind.
     pub election_ticks: usize,
-    /// Ticks between heartbeats: 2 x 100 ms = 200 ms. A heartbeat may be 300 ms late, or one lost and the next 100 ms
+    /// Ticks between heartbeats: 2 x 100 ms = 200 ms. A heartbeat may be 400 ms late, or one lost and the next 200 ms
     /// late, before a follower starts an election. Apart from gossip, ticks and heartbeats are most of an idle daemon's
     /// work. Three ticks of 50 ms would leave the same margin, but cost twice the ticks and a third more heartbeats.
     pub heartbeat_ticks: usize,

@@ -20,6 +20,8 @@ use tokio::sync::oneshot;
 pub struct SteppedMember<S: StateMachine> {
     member: RaftMember<S>,
     published: Subscriptions<S::View>,
+    /// Copies of what was published last, since the simulator reads them for every event.
+    latest: (S::View, Leadership),
     /// Whether there was any input since `process_ready`.
     has_work: bool,
 }
@@ -107,19 +109,30 @@ impl<S: StateMachine> SteppedMember<S> {
         // The caller has no timer finer than a tick, so notices are sent immediately.
         let options = Options { notice_delay: Duration::ZERO, ..options };
         let (member, published) = new_member(storage, machine, outbox, options, start_id)?;
-        Ok(Self { member, published, has_work: true })
+        let latest = (published.views.borrow().clone(), *published.leadership.borrow());
+        Ok(Self { member, published, latest, has_work: true })
     }
 
     /// Call this first.
     pub fn begin(&mut self, now: Monotonic) -> Result<(), MemberError> {
         self.member.begin(now)?;
-        self.member.publish_status();
+        self.publish();
         Ok(())
     }
 
+    fn publish(&mut self) {
+        self.member.publish_status();
+        if self.published.views.has_changed().unwrap_or(true) {
+            self.latest.0 = self.published.views.borrow_and_update().clone();
+        }
+        if self.published.leadership.has_changed().unwrap_or(true) {
+            self.latest.1 = *self.published.leadership.borrow_and_update();
+        }
+    }
+
     /// Accepts a message from an authenticated peer.
-    pub fn receive(&mut self, message: Message, now: Monotonic) {
-        self.handle_input(MemberInput::Message(Box::new(message)), now);
+    pub fn receive(&mut self, message: Box<Message>, now: Monotonic) {
+        self.handle_input(MemberInput::Message(message), now);
     }
 
     /// Advances raft's clock by one tick. `election_timeout` replaces the one that raft-rs draws from a global RNG.
@@ -138,7 +151,7 @@ impl<S: StateMachine> SteppedMember<S> {
     pub fn process_ready(&mut self, now: Monotonic) -> Result<(), MemberError> {
         if self.has_work {
             self.member.process_ready(now)?;
-            self.member.publish_status();
+            self.publish();
             self.has_work = false;
         }
         Ok(())
@@ -232,7 +245,12 @@ impl<S: StateMachine> SteppedMember<S> {
 
     #[must_use]
     pub fn view(&self) -> S::View {
-        self.published.views.borrow().clone()
+        self.latest.0.clone()
+    }
+
+    #[must_use]
+    pub const fn state(&self) -> &S::View {
+        &self.latest.0
     }
 
     #[must_use]
@@ -241,7 +259,7 @@ impl<S: StateMachine> SteppedMember<S> {
     }
 
     #[must_use]
-    pub fn leadership(&self) -> Leadership {
-        *self.published.leadership.borrow()
+    pub const fn leadership(&self) -> Leadership {
+        self.latest.1
     }
 }

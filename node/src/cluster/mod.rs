@@ -150,6 +150,12 @@ impl Cluster {
         self.consensus.leadership()
     }
 
+    /// The current leader, if this node knows it.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        let leader = self.leadership().borrow().leader?;
+        self.state().node_of(leader)
+    }
+
     /// Raft's status on this node.
     #[must_use]
     pub fn raft_status(&self) -> MemberStatus {
@@ -286,8 +292,10 @@ pub fn contact_interval(state: &ClusterState, me: NodeId) -> Duration {
 pub struct Replicated {
     state: Arc<ClusterState>,
     /// The previously published state, and the entries that it lacks.
-    spare: Option<(Arc<ClusterState>, Vec<Entry>)>,
+    spare: Option<(Arc<ClusterState>, Vec<Arc<Entry>>)>,
     reads: Format,
+    /// The last entry held orders for nodes.
+    has_orders: bool,
 }
 
 impl Replicated {
@@ -300,7 +308,20 @@ impl Replicated {
     /// Like `new`, but accepts formats only up to `reads`.
     #[must_use]
     pub fn reading(state: ClusterState, reads: Format) -> Self {
-        Self { state: Arc::new(state), spare: None, reads }
+        Self { state: Arc::new(state), spare: None, reads, has_orders: false }
+    }
+
+    pub fn apply_decoded(&mut self, entry: Arc<Entry>) -> Outcome {
+        self.has_orders = matches!(entry.command, Command::Decide { .. });
+        if Arc::get_mut(&mut self.state).is_none() {
+            self.swap_copies();
+        }
+        let outcome = Arc::make_mut(&mut self.state).apply(&entry);
+        match &mut self.spare {
+            Some((_, missed)) if missed.len() < MAX_MISSED => missed.push(entry),
+            Some(_) | None => self.spare = None,
+        }
+        outcome
     }
 
     /// Replaces `state` with an unshared copy, and keeps the current one as the spare.
@@ -331,16 +352,7 @@ impl StateMachine for Replicated {
     /// An entry that cannot be decoded stops the member. It is committed, so the other nodes apply it, and skipping it
     /// would make this node's state diverge (S8).
     fn apply(&mut self, _index: u64, bytes: &[u8]) -> Result<Outcome, MachineError> {
-        let entry = Entry::decode(bytes, self.reads)?;
-        if Arc::get_mut(&mut self.state).is_none() {
-            self.swap_copies();
-        }
-        let outcome = Arc::make_mut(&mut self.state).apply(&entry);
-        match &mut self.spare {
-            Some((_, missed)) if missed.len() < MAX_MISSED => missed.push(entry),
-            Some(_) | None => self.spare = None,
-        }
-        Ok(outcome)
+        Ok(self.apply_decoded(Arc::new(Entry::decode(bytes, self.reads)?)))
     }
 
     fn snapshot(&self) -> Bytes {
@@ -355,6 +367,10 @@ impl StateMachine for Replicated {
 
     fn view(&self) -> Arc<ClusterState> {
         Arc::clone(&self.state)
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.has_orders
     }
 
     fn allows_journal(&self) -> bool {

@@ -151,7 +151,8 @@ impl RunningMember {
         let upgrade_peers = UpgradeClient::new(peers.clone());
         let signer = CertificateSigner::new(cluster.clone(), own.keyring.clone());
         let secrets = SecretKeeper::new(identity.node, own.keyring.clone());
-        let gossip = Arc::new(start_gossip(settings, &identity, &transport, &addresses).await?);
+        let gossip =
+            Arc::new(start_gossip(settings, &identity, &transport, &addresses, cluster.clone()).await?);
         transport.register(Protocol::Store, Arc::new(StoreServer::new(releases.store().clone())));
         let open = OpenDrivers::default();
         let placement = PlanPlacement::new(cluster.clone(), Arc::clone(&releases), open.clone());
@@ -313,13 +314,14 @@ async fn start_gossip(
     identity: &NodeIdentity,
     transport: &Transport,
     addresses: &PeerAddresses,
+    cluster: Cluster,
 ) -> Result<Gossip, StartError> {
     let generation = raise_generation(&settings.state_dir.join("gossip-generation"), wall())?;
     let own =
         GossipSettings { cluster: identity.cluster, me: identity.node, address: settings.listen, generation };
     let facts = NodeFacts { daemon_version: Some(program().version.clone()), ..NodeFacts::default() };
-    Ok(Gossip::start(own, quic_link(transport.clone(), addresses.peer_list()), facts, addresses.peer_list())
-        .await?)
+    let link = quic_link(transport.clone(), addresses.peer_list());
+    Ok(Gossip::start(own, link, facts, addresses.peer_list(), move || cluster.leader()).await?)
 }
 
 fn options(settings: &Settings) -> Options {

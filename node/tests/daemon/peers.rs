@@ -49,7 +49,7 @@ impl Cluster {
         };
         let link = quic_link(transport.clone(), self.peer_list.subscribe());
         let facts = NodeFacts { daemon_version: Some(format!("0.1.{generation}")), ..NodeFacts::default() };
-        Gossip::start(settings, link, facts, self.peer_list.subscribe()).await.unwrap()
+        Gossip::start(settings, link, facts, self.peer_list.subscribe(), || None).await.unwrap()
     }
 
     fn id_of(&self, index: usize) -> NodeId {

@@ -1,12 +1,12 @@
 //! Gossip rounds: how long they are, which peers a node contacts, and which are considered alive. Has no side effects.
 //!
-//! Every node contacts the same two peers, the hubs: the first two by id that respond. So it keeps two connections
-//! regardless of cluster size, and every heartbeat reaches every node within two rounds. Both hubs have the same
-//! information, so losing one delays nothing.
+//! Every node contacts two peers, its hubs: the first two by id that respond. So it keeps two connections regardless of
+//! cluster size, and every heartbeat reaches every node within two rounds. Both hubs have the same information, so
+//! losing one delays nothing. A large cluster has two pairs of hubs, which adds a round.
 //!
 //! A dead hub's last heartbeat takes the longest to spread: one round to the other hub, one from there to every node,
 //! and one until that node examines it. Including the silent rounds, a failure is detected within 1750 ms in a small
-//! cluster and 6.4 s in a large one. If both hubs are lost at once, finding new ones adds up to three rounds.
+//! cluster and 7.2 s in a large one. If both hubs are lost at once, finding new ones adds up to three rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ const LONGEST_ROUND: Duration = Duration::from_millis(800);
 
 const SMALL_CLUSTER: u32 = 16;
 
-/// A hub replies to every node in each round. This keeps it at about sixty replies per second for up to fifty nodes.
+/// A hub replies to each of its nodes in each round. This keeps it at about thirty replies per second for up to fifty nodes.
 const PER_EXTRA_NODE: Duration = Duration::from_millis(17);
 
 pub(super) fn round(nodes: usize) -> Duration {
@@ -37,8 +37,35 @@ pub(super) fn horizon(nodes: usize) -> Duration {
     round(nodes) * if nodes <= SMALL_CLUSTER as usize { 4 } else { 5 }
 }
 
-/// The peers to contact in this round. `candidates` are the other nodes that are not dead, ordered by id; `asked` is
-/// how many of them were contacted in the last round.
+/// The peers that `me` would contact, in order of preference. `live` are the nodes that are not dead, including `me`,
+/// ordered by id; `place` is the position of `me` among all `nodes`.
+///
+/// In a large cluster, raft's leader is busy enough without being a hub, and half of the nodes prefer a second pair of
+/// hubs. Each pair prefers the other, which connects the halves.
+pub(super) fn candidates<T: PartialEq>(
+    mut live: Vec<T>,
+    me: &T,
+    leader: Option<&T>,
+    place: usize,
+    nodes: usize,
+) -> Vec<T> {
+    if nodes > SMALL_CLUSTER as usize && live.len() > 2 * HUBS {
+        if let Some(at) = live.iter().position(|node| Some(node) == leader) {
+            live[at..].rotate_left(1);
+        }
+        let prefers_second = match live.iter().position(|node| node == me) {
+            Some(hub) if hub < 2 * HUBS => hub < HUBS,
+            Some(_) | None => place % 2 == 1,
+        };
+        if prefers_second {
+            live[..2 * HUBS].rotate_left(HUBS);
+        }
+    }
+    live.retain(|node| node != me);
+    live
+}
+
+/// The peers to contact in this round. `asked` is how many of the [`candidates`] were contacted in the last round.
 pub(super) fn partners<'a>(
     candidates: &'a [SocketAddr],
     asked: usize,
@@ -101,6 +128,8 @@ mod tests {
         ([127, 0, 0, 1], u16::try_from(number).unwrap()).into()
     }
 
+    const LEADER: usize = 0;
+
     /// Nodes that run their rounds one after the other, with the same exchange as chitchat.
     struct Cluster(Vec<Node>);
 
@@ -111,12 +140,14 @@ mod tests {
         dead: BTreeSet<usize>,
         asked: usize,
         answered: BTreeSet<SocketAddr>,
+        served: usize,
+        is_released: bool,
     }
 
     impl Cluster {
         fn settled(size: usize) -> Self {
             let mut cluster = Self((0..size).map(|_| Node::default()).collect());
-            for _ in 0..4 {
+            for _ in 0..6 {
                 cluster.play(&|_, _| true);
             }
             cluster
@@ -132,12 +163,16 @@ mod tests {
                 node.heartbeats.expire(horizon(size));
                 node.dead.extend(was_alive.into_iter().filter(|other| !node.heartbeats.is_alive(other)));
                 node.dead.remove(&me);
-                let candidates = (0..size).filter(|other| *other != me && !node.dead.contains(other));
-                let candidates: Vec<_> = candidates.map(address).collect();
+                let live = (0..size).filter(|other| !node.dead.contains(other)).collect();
+                // A node that runs 0.2.0 takes the others by id.
+                let nodes = if node.is_released { 0 } else { size };
+                let candidates =
+                    Vec::from_iter(candidates(live, &me, Some(&LEADER), me, nodes).into_iter().map(address));
                 let asked = partners(&candidates, node.asked, &std::mem::take(&mut node.answered));
                 node.asked = asked.len();
                 for other in asked.iter().map(|address| usize::from(address.port())) {
                     if reaches(me, other) {
+                        self.0[other].served += 1;
                         self.send(me, other);
                         self.send(other, me);
                     }
@@ -178,16 +213,53 @@ mod tests {
     }
 
     #[test]
+    fn four_hubs_share_a_large_cluster_and_spare_its_leader() {
+        let mut cluster = Cluster::settled(50);
+        cluster.0.iter_mut().for_each(|node| node.served = 0);
+        cluster.play(&|_, _| true);
+        assert_eq!(Vec::from_iter(cluster.0.iter().take(6).map(|node| node.served)), [0, 25, 25, 25, 25, 0]);
+    }
+
+    #[test]
+    fn a_large_cluster_stays_connected_while_it_is_upgraded() {
+        for upgraded in [0..1, 0..3, 0..25, 1..50, 3..5, 5..50] {
+            let mut cluster = Cluster::settled(50);
+            cluster
+                .0
+                .iter_mut()
+                .enumerate()
+                .for_each(|(at, node)| node.is_released = !upgraded.contains(&at));
+            cluster.expect_split(4, |node| usize::from(node == 49));
+        }
+    }
+
+    #[test]
+    fn losing_the_second_pair_of_hubs_harms_no_other_node() {
+        Cluster::settled(50).expect_split(6, |node| usize::from(node == 3 || node == 4));
+    }
+
+    #[test]
     fn any_dead_node_is_detected_without_false_positives() {
-        for (size, dead) in [(3, 0), (3, 2), (5, 1), (50, 0), (50, 1), (50, 2), (50, 49)] {
-            Cluster::settled(size).expect_split(3, |node| usize::from(node == dead));
+        for (size, dead) in [(3, 0), (3, 2), (5, 1), (50, 0), (50, 1), (50, 2), (50, 4), (50, 49)] {
+            Cluster::settled(size).expect_split(3 + u32::from(size > 16), |node| usize::from(node == dead));
         }
     }
 
     #[test]
     fn nodes_that_lose_all_hubs_still_see_each_other() {
-        for (size, lost) in [(5, 2), (5, 3), (16, 2), (16, 8), (16, 13), (50, 2), (50, 8), (50, 25), (50, 47)]
-        {
+        for (size, lost) in [
+            (5, 2),
+            (5, 3),
+            (16, 2),
+            (16, 8),
+            (16, 13),
+            (50, 2),
+            (50, 3),
+            (50, 5),
+            (50, 8),
+            (50, 25),
+            (50, 47),
+        ] {
             Cluster::settled(size).expect_split(6, |node| usize::from(node < lost));
         }
     }

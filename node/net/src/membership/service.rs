@@ -38,12 +38,13 @@ pub struct Gossip {
 }
 
 impl Gossip {
-    /// Starts gossip with the nodes in `peer_list`, and follows changes to the list.
+    /// Starts gossip with the nodes in `peer_list`, and follows changes to the list. `leader` returns raft's leader.
     pub async fn start(
         settings: GossipSettings,
         link: GossipLink,
         facts: NodeFacts,
         peer_list: watch::Receiver<Arc<NodeAddresses>>,
+        leader: impl Fn() -> Option<NodeId> + Send + 'static,
     ) -> Result<Self, GossipError> {
         let contacts = watch::Sender::default();
         let transport = LinkTransport::new(link, contacts.clone());
@@ -59,6 +60,8 @@ impl Gossip {
             chitchat,
             contacts,
             asked: 0,
+            leader: None,
+            find_leader: Box::new(leader),
             live: LiveNodes::default(),
             peer_list,
             facts,
@@ -99,6 +102,9 @@ struct Service {
     contacts: watch::Sender<Contacts>,
     /// The number of nodes contacted in the last round, not counting a dead one.
     asked: usize,
+    /// The last known leader, so that an election does not move the hubs twice.
+    leader: Option<NodeId>,
+    find_leader: Box<dyn Fn() -> Option<NodeId> + Send>,
     live: LiveNodes,
     peer_list: watch::Receiver<Arc<NodeAddresses>>,
     facts: watch::Receiver<NodeFacts>,
@@ -146,13 +152,17 @@ impl Service {
     /// Starts a round, and returns its length.
     fn ask(&mut self) -> Duration {
         let (peer_list, view) = (self.peer_list.borrow(), self.views.borrow());
-        let (mut candidates, mut dead) = (Vec::new(), Vec::new());
-        for (node, address) in peer_list.iter().filter(|(node, _)| **node != self.me) {
-            match view.members.get(node).map(|peer| peer.liveness) {
+        self.leader = (self.find_leader)().or(self.leader);
+        let (mut live, mut dead) = (Vec::new(), Vec::new());
+        for (node, address) in peer_list.iter() {
+            match view.members.get(node).filter(|_| *node != self.me).map(|peer| peer.liveness) {
                 Some(PeerLiveness::Dead { .. }) => dead.push(*address),
-                Some(PeerLiveness::Alive | PeerLiveness::Unknown) | None => candidates.push(*address),
+                Some(PeerLiveness::Alive | PeerLiveness::Unknown) | None => live.push(*node),
             }
         }
+        let place = peer_list.range(..self.me).count();
+        let candidates = rounds::candidates(live, &self.me, self.leader.as_ref(), place, peer_list.len());
+        let candidates = Vec::from_iter(candidates.iter().map(|node| peer_list[node]));
         let mut wanted = rounds::partners(&candidates, self.asked, &self.contacts.borrow().answered).to_vec();
         self.asked = wanted.len();
         // Between them, the live nodes contact each dead node about once per round, so a partitioned cluster heals.

@@ -84,7 +84,9 @@ async fn start(
         generation,
     };
     let link = network.plug(address(number));
-    Gossip::start(settings, link, facts(&format!("0.1.{number}")), peer_list.subscribe()).await.unwrap()
+    Gossip::start(settings, link, facts(&format!("0.1.{number}")), peer_list.subscribe(), || None)
+        .await
+        .unwrap()
 }
 
 async fn cluster(network: &Network, peer_list: &watch::Sender<Arc<NodeAddresses>>) -> Vec<Gossip> {

@@ -20,6 +20,9 @@ impl<S: StateMachine> RaftMember<S> {
             let at = Position { index: entry.index, term: entry.term };
             let outcome = self.apply_one(&entry)?;
             changed |= matches!(outcome, Some(AppliedEntry::Command(_)));
+            if self.machine.is_awaited() {
+                self.send_notices_now();
+            }
             let waiter = self.proposals.applied(at, RequestId::from_bytes(&entry.context));
             self.applied = at;
             outcomes.extend(waiter.zip(outcome));

@@ -14,6 +14,7 @@ mod pending_reads;
 mod proposals;
 mod reads;
 mod sending;
+mod timing;
 
 pub(super) use pending_reads::ReadWaiter;
 pub(super) use proposals::{AppliedEntry, Lost, Waiter};
@@ -27,7 +28,7 @@ use crate::request::{Payload, Position, Reply, RequestId};
 use crate::status::{Leadership, MemberStatus, RaftRole};
 use crate::storage::Storage;
 use notices::Notices;
-use pacing::{LEARNERS_HEARTBEAT, Pacing, is_misjoined};
+use pacing::{Pacing, is_misjoined};
 use peer_tracker::PeerTracker;
 use pending_reads::Reads;
 use proposals::Proposals;
@@ -299,6 +300,7 @@ impl<S: StateMachine> RaftMember<S> {
     /// Advances raft's clock by one tick.
     pub(super) fn tick(&mut self, now: Monotonic) -> Result<(), MemberError> {
         self.ticks += 1;
+        self.take_turn_in_election();
         self.raft.tick();
         self.is_heartbeat_tick = self.raft.raft.heartbeat_elapsed() == 0;
         self.proposals.sweep();
@@ -316,36 +318,6 @@ impl<S: StateMachine> RaftMember<S> {
             self.raft.mut_store().flush_commit()?;
         }
         Ok(())
-    }
-
-    /// A voter gives up on its leader by starting an election, but in raft-rs a learner keeps its leader forever. Only
-    /// a node without a leader announces its address, so a learner that has moved would never be found.
-    fn forget_silent_leader(&mut self, now: Monotonic) {
-        if now >= self.leader_expires() && !self.raft.raft.promotable() && !self.is_leader() {
-            self.raft.raft.leader_id = raft::INVALID_ID;
-        }
-    }
-
-    /// When a learner gives up on its leader, unless a message from it arrives first.
-    pub(super) fn leader_expires(&self) -> Monotonic {
-        self.leader_heard + 2 * (LEARNERS_HEARTBEAT + self.options.election_timeout())
-    }
-
-    /// Whether ticks can be deferred until the next input or until the leader expires. This is true of a learner that
-    /// knows its leader and has nothing to retry or write.
-    pub(super) fn is_resting(&self) -> bool {
-        let raft = &self.raft.raft;
-        let is_led = !raft.promotable() && raft.leader_id != raft::INVALID_ID;
-        let is_done = self.reads.unanswered().next().is_none() && !self.raft.store().has_newer_commit();
-        is_led && is_done && self.stop.is_none()
-    }
-
-    /// Runs the deferred ticks. They expire the lease of a silent leader, which matters because a learner may receive a
-    /// vote request before it learns that it was promoted.
-    pub(super) fn wake(&mut self, rested: Duration, now: Monotonic) -> Result<(), MemberError> {
-        let missed =
-            rested.min(self.options.election_timeout()).as_nanos() / self.options.tick.as_nanos().max(1);
-        (0..missed).try_for_each(|_| self.tick(now))
     }
 
     fn log_missing_leader(&mut self, now: Monotonic) {
