@@ -6,6 +6,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::event::{Event, EventDetail};
 use relupd_sys::durable::blocking;
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -20,9 +21,11 @@ const FILES: [&str; 5] = ["steps", "mishaps", "visits", "local-visits", "others"
 /// The number of events at which a file is rotated. At most twice as many are kept.
 const FULL: usize = 10_000;
 
-/// The pause after a write. Each write counts the lines in its file, which takes longer than a commit. The state
-/// buffers the events in the meantime.
+/// The pause after a write, so that a rollout's events share a few writes. The state buffers them in the meantime.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// The number of lines in each file that has been written to.
+type Lengths = BTreeMap<&'static str, usize>;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -68,19 +71,24 @@ impl EventHistory {
     /// Appends new events until the member stops.
     pub async fn keep(self, mut states: watch::Receiver<Arc<ClusterState>>) {
         let mut last = self.read().await.into_iter().map(|event| event.number).max().unwrap_or_default();
-        let mut has_failed = false;
+        let (mut has_failed, mut lengths) = (false, Lengths::new());
         loop {
             let state = states.borrow_and_update().clone();
             if state.next.event <= last {
                 // The cluster was restored from a backup.
                 last = 0;
             }
-            let new: Vec<Arc<Event>> =
-                state.events.iter().filter(|event| event.number > last).cloned().collect();
+            let new: Vec<Arc<Event>> = state
+                .events
+                .range(state.events.partition_point(|event| event.number <= last)..)
+                .cloned()
+                .collect();
+            // While a reader holds a published state, applying the next entries has to clone it.
+            drop(state);
             if let Some(newest) = new.last().map(|event| event.number) {
-                let history = self.clone();
-                match blocking(move || history.add(&new)).await {
-                    Ok(()) => (last, has_failed) = (newest, false),
+                let (history, known) = (self.clone(), std::mem::take(&mut lengths));
+                match blocking(move || history.add(&new, known)).await {
+                    Ok(known) => (last, has_failed, lengths) = (newest, false, known),
                     Err(error) if !has_failed => {
                         tracing::warn!(%error, path = %self.directory.display(), "cannot write the event history");
                         has_failed = true;
@@ -95,7 +103,7 @@ impl EventHistory {
         }
     }
 
-    fn add(&self, events: &[Arc<Event>]) -> io::Result<()> {
+    fn add(&self, events: &[Arc<Event>], mut lengths: Lengths) -> io::Result<Lengths> {
         fs::create_dir_all(&self.directory)?;
         for name in FILES {
             let mut lines = String::new();
@@ -107,14 +115,22 @@ impl EventHistory {
                 continue;
             }
             let path = self.file(name, false);
-            if fs::read(&path).is_ok_and(|text| text.iter().filter(|byte| **byte == b'\n').count() >= FULL) {
+            let length =
+                lengths.entry(name).or_insert_with(|| count_lines(&fs::read(&path).unwrap_or_default()));
+            if *length >= FULL {
                 fs::rename(&path, self.file(name, true))?;
+                *length = 0;
             }
             let mut file: File = OpenOptions::new().create(true).append(true).mode(0o600).open(&path)?;
             file.write_all(lines.as_bytes())?;
+            *length += count_lines(lines.as_bytes());
         }
-        Ok(())
+        Ok(lengths)
     }
+}
+
+fn count_lines(text: &[u8]) -> usize {
+    text.iter().filter(|byte| **byte == b'\n').count()
 }
 
 fn read_file(path: &Path) -> Vec<Event> {
@@ -147,11 +163,15 @@ mod tests {
     async fn rollout_steps_do_not_evict_other_events() {
         let directory = tempfile::tempdir().expect("a directory");
         let history = EventHistory::new(directory.path());
-        history.add(&[event(1, false)]).expect("written");
+        let mut lengths = history.add(&[event(1, false)], Lengths::new()).expect("written");
         for round in 0..4 {
             let first = 2 + round * FULL as u64;
             let steps: Vec<_> = (first..first + FULL as u64).map(|number| event(number, true)).collect();
-            history.add(&steps).expect("written");
+            if round == 2 {
+                // The daemon restarts.
+                lengths.clear();
+            }
+            lengths = history.add(&steps, lengths).expect("written");
         }
         let kept = history.read().await;
         assert_eq!(kept[0], *event(1, false));

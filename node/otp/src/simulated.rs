@@ -42,15 +42,23 @@ pub struct Vm {
     pub applications: BTreeMap<String, String>,
 }
 
+/// What the driver reads from the files.
+#[derive(Clone, Debug)]
+pub struct ParsedFiles(DiskState);
+
 #[must_use]
-pub fn classify(name: &ReleaseName, files: &Files, process: Process) -> Observation {
-    let disk = DiskState {
+pub fn parse(name: &ReleaseName, files: &Files) -> ParsedFiles {
+    ParsedFiles(DiskState {
         permanent: pointer_file(files.permanent.as_deref()),
         trial: pointer_file(files.trial.as_deref()),
         registered: read_releases_file(name, files.releases.as_deref()),
         script: script_file(files.script.as_deref()),
         unregistered: files.unregistered.clone(),
-    };
+    })
+}
+
+#[must_use]
+pub fn classify(ParsedFiles(disk): ParsedFiles, process: Process) -> Observation {
     let process = match process {
         Process::None => VmState::None,
         Process::Silent { reason } => VmState::Silent { reason },

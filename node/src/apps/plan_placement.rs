@@ -87,10 +87,13 @@ impl PlanPlacement {
         let driver = || self.open.get(&app).ok_or_else(|| unknown("the app is no longer open on this node"));
         let cannot_fetch =
             |error: StageError| unknown(&format!("cannot fetch the release: {}", chain(&error)));
+        // The benchmarks parse this line and the next for their timings.
+        tracing::debug!(%app, %release, "placing a release for a plan");
         let directory = driver()?.files.staging_directory().await.map_err(not_placed)?;
         self.releases.require_free_space(&release, directory.as_deref()).await.map_err(cannot_fetch)?;
         let staged = self.releases.stage(&release, directory).await.map_err(cannot_fetch)?;
         let placed = driver()?.store().await.place_for_plan(&staged).await;
+        tracing::debug!(%app, %release, "placed a release for a plan");
         self.placed.notify_one();
         // The driver has moved most of the tree away.
         let _left = tokio::fs::remove_dir_all(&staged.tree).await;

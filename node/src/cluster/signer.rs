@@ -112,8 +112,7 @@ impl CertificateSigner {
     /// Issues the certificates that are due in an app's Erlang cluster; `None` if there are none.
     pub(crate) fn certify(&self, state: &ClusterState, app: &App) -> Result<Option<Command>, IssueError> {
         let now = wall();
-        let due = app.to_certify(now).filter(|node| state.authority.may_seal_for(*node));
-        let due: Vec<_> = due.filter_map(|node| state.present(node).ok()).take(CERTIFIED_AT_ONCE).collect();
+        let due: Vec<_> = state.uncertified(app, now).take(CERTIFIED_AT_ONCE).collect();
         let Some(cluster) = app.cluster.as_ref().filter(|_| !due.is_empty()) else { return Ok(None) };
         // An app that got its first CA during the rotation has only the new one.
         let root = match cluster.other_authorities.is_empty() {

@@ -10,6 +10,7 @@ pub mod authority;
 pub mod command;
 mod credentials;
 mod delivery;
+pub mod duties;
 mod encoding;
 pub mod event;
 pub mod failure;

@@ -81,6 +81,9 @@ impl ClusterState {
         for (app, secrets) in
             self.apps.iter().map(|(name, app)| (name, &app.secrets)).chain(&self.early_secrets)
         {
+            if secrets.is_empty() {
+                continue;
+            }
             let keepers = self.keepers(app, voters);
             let versions = secrets.iter().flat_map(|(name, all)| all.iter().map(move |one| (name, one)));
             for (name, (version, secret)) in versions {

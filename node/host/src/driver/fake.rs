@@ -302,14 +302,14 @@ impl SettingsStore for FakeDriver {
     async fn write_pointers(&self, pointers: &Pointers) -> Result<(), DriverError> {
         let mut inner = self.host.inner.lock().await;
         pointers.clone_into(&mut inner.state.pointers);
-        self.host.changed(&inner);
+        self.host.changed(&mut inner);
         Ok(())
     }
 
     async fn write_trial(&self, trial: Option<&Revision>) -> Result<(), DriverError> {
         let mut inner = self.host.inner.lock().await;
         inner.state.trial = trial.cloned();
-        self.host.changed(&inner);
+        self.host.changed(&mut inner);
         Ok(())
     }
 }
@@ -362,6 +362,8 @@ struct HostState {
     #[serde(rename = "lives")]
     boots: u64,
     condition: Option<Condition>,
+    /// Only tests in this process read them.
+    #[serde(skip)]
     effects: BTreeMap<String, u32>,
     #[serde(default)]
     pointers: Pointers,
@@ -377,6 +379,8 @@ struct Inner {
     state: HostState,
     script: BTreeMap<FakeStep, VecDeque<Fault>>,
     file: Option<PathBuf>,
+    /// The file's content. Most steps change nothing, and a write would count as relupd's own time in benchmarks.
+    saved: Vec<u8>,
 }
 
 /// A host for one app. It outlives its drivers.
@@ -406,7 +410,7 @@ impl FakeHost {
             Err(error) => return Err(error),
         };
         let liveness = watch::Sender::new(liveness_of(&state));
-        let inner = Inner { state, script: BTreeMap::new(), file: Some(path.to_owned()) };
+        let inner = Inner { state, script: BTreeMap::new(), file: Some(path.to_owned()), saved: Vec::new() };
         Ok(Self { inner: Arc::new(Mutex::new(inner)), liveness, changes: watch::Sender::new(()) })
     }
 
@@ -513,7 +517,7 @@ impl FakeHost {
         }
     }
 
-    fn changed(&self, inner: &Inner) {
+    fn changed(&self, inner: &mut Inner) {
         // A hot upgrade changes the version but not the boot nonce, so it is not reported as a crash.
         self.liveness.send_if_modified(|old| {
             let new = liveness_of(&inner.state);
@@ -521,7 +525,7 @@ impl FakeHost {
         });
         self.changes.send_replace(());
         if let Some(path) = &inner.file
-            && let Err(error) = save(path, &inner.state)
+            && let Err(error) = save(path, &inner.state, &mut inner.saved)
         {
             tracing::error!(path = %path.display(), %error, "cannot save the state of the fake host");
         }
@@ -535,8 +539,12 @@ fn liveness_of(state: &HostState) -> Liveness {
     }
 }
 
-fn save(path: &Path, state: &HostState) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    std::fs::write(&temporary, serde_json::to_vec(state)?)?;
-    std::fs::rename(&temporary, path)
+fn save(path: &Path, state: &HostState, saved: &mut Vec<u8>) -> io::Result<()> {
+    let (temporary, bytes) = (path.with_extension("tmp"), serde_json::to_vec(state)?);
+    if bytes != *saved {
+        std::fs::write(&temporary, &bytes)?;
+        std::fs::rename(&temporary, path)?;
+        *saved = bytes;
+    }
+    Ok(())
 }

@@ -14,21 +14,26 @@ pub(super) use rejoin::Rejoiner;
 use crate::cluster::Cluster;
 use context::{INTERVAL, RETRY};
 use relupd_core::format::Format;
+use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
+use relupd_core::state::authority::Authority;
 use relupd_core::state::command::Command;
+use relupd_core::state::node::NodeRecord;
 use relupd_raft::Leadership;
 use relupd_sys::clock::wall;
 use relupd_sys::program::program;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 impl Upkeep {
     /// Runs until the member has stopped. Following the state never waits for a proposal, so that trust ends promptly.
     pub(super) async fn run(self) {
         let follow = async {
             let mut states = States::of(&self.cluster);
-            while let Some(state) = states.next(INTERVAL).await {
+            while let Some(state) = states.next_trust().await {
                 self.identity.follow(&state).await;
             }
         };
@@ -117,23 +122,52 @@ struct States {
     leadership: watch::Receiver<Leadership>,
     /// It is short after a change, because the voters may change a moment later.
     pause: Duration,
+    /// When `next` last returned.
+    returned: Instant,
+    /// The parts of the state that `next_trust` last returned.
+    trust: Option<(Arc<Authority>, BTreeMap<NodeId, Arc<NodeRecord>>)>,
 }
 
 impl States {
     fn of(cluster: &Cluster) -> Self {
         let mut states = cluster.states();
         states.mark_changed();
-        Self { states, leadership: cluster.leadership(), pause: INTERVAL }
+        Self {
+            states,
+            leadership: cluster.leadership(),
+            pause: INTERVAL,
+            returned: Instant::now(),
+            trust: None,
+        }
     }
 
-    /// The state: at once the first time, then when it or the leader has changed, or after at most `limit`.
+    /// The state as soon as its CA or its nodes have changed, and otherwise after [`INTERVAL`].
+    async fn next_trust(&mut self) -> Option<Arc<ClusterState>> {
+        let is_new = |state: &Arc<ClusterState>| {
+            self.trust
+                .as_ref()
+                .is_none_or(|(authority, nodes)| *authority != state.authority || *nodes != state.nodes)
+        };
+        if let Ok(Err(_)) = tokio::time::timeout(INTERVAL, self.states.wait_for(is_new)).await {
+            return None;
+        }
+        let state = self.states.borrow().clone();
+        self.trust = Some((Arc::clone(&state.authority), state.nodes.clone()));
+        Some(state)
+    }
+
+    /// The state: the first time, then when it or the leader has changed, or after at most `limit`.
     async fn next(&mut self, limit: Duration) -> Option<Arc<ClusterState>> {
         const FIRST_PAUSE: Duration = Duration::from_millis(500);
+        // A rollout changes the state every millisecond, and rarely in a way that matters here.
+        const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
+        tokio::time::sleep_until(self.returned + SHORTEST_PAUSE).await;
         self.pause = tokio::select! {
             () = tokio::time::sleep(self.pause.min(limit)) => INTERVAL.min(2 * self.pause),
             changed = self.states.changed() => changed.ok().map(|()| FIRST_PAUSE)?,
             changed = self.leadership.changed() => changed.ok().map(|()| FIRST_PAUSE)?,
         };
+        self.returned = Instant::now();
         Some(self.states.borrow_and_update().clone())
     }
 }

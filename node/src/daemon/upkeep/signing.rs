@@ -8,6 +8,7 @@ use relupd_core::chain;
 use relupd_core::ids::{NodeId, RaftId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
+use relupd_core::state::duties::Duty;
 use relupd_core::state::rotation::{KeyCommand, NextMove};
 use relupd_net::transport::FailureLog;
 use relupd_sys::clock::{monotonic, wall};
@@ -16,75 +17,53 @@ use std::collections::BTreeSet;
 /// Keyed by what failed.
 pub(super) type Failures = FailureLog<String>;
 
-/// What a command is for, and the command unless none is needed.
-type Duty = (String, Result<Option<Command>, IssueError>);
-
 impl Upkeep {
     /// Proposes at most one command, because it changes the epoch that the others would be fenced with.
     pub(super) async fn sign_and_seal(&self, state: &ClusterState, failures: &mut Failures) {
-        let mut report = |what: String, error: String| {
+        let mut report = |duty: &Duty<'_>, error: String| {
+            let what = describe(duty);
             if failures.failed(what.clone(), &error, monotonic()) {
                 tracing::warn!(error, "cannot {what}");
             }
         };
-        let voters = self.cluster.raft_status().membership.voters.clone();
-        let due = self.duties(state, &voters).find_map(|(what, command)| match command {
-            Ok(command) => command.map(|command| (what, command)),
-            Err(error) => {
-                report(what, chain(&error));
-                None
+        let status = self.cluster.raft_status();
+        let (leader, voters) = (self.cluster.leader(), &status.membership.voters);
+        for duty in Vec::from_iter(state.duties(self.cluster.me(), leader, voters, wall())) {
+            match self.command_for(&duty, state, leader, voters) {
+                Ok(None) => {}
+                Ok(Some(command)) => {
+                    if let Err(error) = self.propose(state.fenced(command)).await {
+                        report(&duty, error.to_string());
+                    }
+                    return;
+                }
+                Err(error) => report(&duty, chain(&error)),
             }
-        });
-        if let Some((what, command)) = due
-            && let Err(error) = self.propose(state.fenced(command)).await
-        {
-            report(what, error.to_string());
         }
     }
 
-    fn duties<'a>(
-        &'a self,
-        state: &'a ClusterState,
-        voters: &'a BTreeSet<RaftId>,
-    ) -> impl Iterator<Item = Duty> {
-        let leader = self.cluster.raft_status().leader;
-        let leader = state.present_nodes().find(|node| Some(node.raft_id) == leader).map(|node| node.id);
-        let holds = |node: &NodeId| state.authority.sealed_keys.contains_key(node);
-        let leads = self.leads() && self.signer.can_sign(state);
-        let signs = leads && !state.authority.is_suspended();
-
-        // If the leader does not hold the key yet, any node that does seals it for the others.
-        let seals = leads || (self.signer.can_sign(state) && leader.is_some_and(|leader| !holds(&leader)));
-        let lacking =
-            seals.then(|| state.signers(voters)).into_iter().flatten().filter(move |node| !holds(node));
-        let keys = lacking.map(|node| {
-            let sealed = self.signer.seal_for(state, node);
-            let command =
-                sealed.map(|sealed| sealed.map(|sealed| Command::SealAuthorityKey { node, sealed }));
-            (format!("seal the CA's key for node {node}"), command)
-        });
-        let secrets = self.node.secrets.seal_missing(state, leader, voters).into_iter();
-        let secrets = secrets.map(|(app, sealed)| {
-            (format!("seal the secrets of app {app}"), Ok(Some(Command::SealSecrets { app, sealed })))
-        });
-        let renewals = state.present_nodes().filter(move |_| signs).filter_map(|node| {
-            let issued = self.signer.sign_node(state, node.id, node.renewal.as_ref()?);
-            let command = issued.map(|issued| {
+    fn command_for(
+        &self,
+        duty: &Duty<'_>,
+        state: &ClusterState,
+        leader: Option<NodeId>,
+        voters: &BTreeSet<RaftId>,
+    ) -> Result<Option<Command>, IssueError> {
+        Ok(match *duty {
+            Duty::SealKey(node) => {
+                self.signer.seal_for(state, node)?.map(|sealed| Command::SealAuthorityKey { node, sealed })
+            }
+            Duty::SealSecrets => {
+                let first = self.node.secrets.seal_missing(state, leader, voters).pop_first();
+                first.map(|(app, sealed)| Command::SealSecrets { app, sealed })
+            }
+            Duty::Renew(node, request) => {
+                let issued = self.signer.sign_node(state, node.id, request)?;
                 Some(Command::RenewCertificate { node: node.id, certificate: issued.record, der: issued.der })
-            });
-            Some((format!("renew the certificate of node {}", node.name), command))
-        });
-        let apps = state.apps.values().filter(move |app| signs && app.cluster.is_some());
-        let apps = apps.map(|app| {
-            (format!("issue certificates for the VMs of app {}", app.name()), self.signer.certify(state, app))
-        });
-        let next = state.next_move(self.cluster.me(), voters, wall()).filter(|_| leads);
-        let rotation = next.into_iter().map(|next| {
-            let command =
-                self.rotate(state, voters, next).map(|command| command.map(Box::new).map(Command::Keys));
-            ("continue the CA rotation".to_owned(), command)
-        });
-        keys.chain(secrets).chain(renewals).chain(apps).chain(rotation)
+            }
+            Duty::Certify(app) => self.signer.certify(state, app)?,
+            Duty::Rotate(next) => self.rotate(state, voters, next)?.map(Box::new).map(Command::Keys),
+        })
     }
 
     fn rotate(
@@ -108,5 +87,15 @@ impl Upkeep {
             }
             NextMove::Advance => KeyCommand::Advance,
         }))
+    }
+}
+
+fn describe(duty: &Duty<'_>) -> String {
+    match duty {
+        Duty::SealKey(node) => format!("seal the CA's key for node {node}"),
+        Duty::SealSecrets => "seal secrets for other nodes".to_owned(),
+        Duty::Renew(node, _) => format!("renew the certificate of node {}", node.name),
+        Duty::Certify(app) => format!("issue certificates for the VMs of app {}", app.name()),
+        Duty::Rotate(_) => "continue the CA rotation".to_owned(),
     }
 }

@@ -12,6 +12,7 @@ use crate::state::rejection::{Rejection, RolloutAction, Superseded};
 use crate::state::release::RevisionId;
 use crate::state::rollout::{HaltReason, Phase, Rollout, Stage, Step, Turn};
 use crate::state::{ClusterState, Outcome};
+use std::mem;
 use std::sync::Arc;
 
 impl ClusterState {
@@ -29,14 +30,19 @@ impl ClusterState {
             let late = Superseded::Sequence { rollout: id, is, decided: sequence };
             return Err(Rejection::Superseded(late));
         }
+        // Decisions only add to the history, which is most of the state, so the backup leaves it out.
+        let (events, recent) = (mem::take(&mut self.events), mem::take(&mut self.recent));
         let before = self.clone();
-        for decision in decisions {
-            if let Err(rejection) = self.decide_one(context, id, decision) {
-                *self = before;
-                return Err(rejection);
-            }
+        let applied =
+            decisions.iter().try_for_each(|decision| self.decide_one(context, id, decision).map(drop));
+        if applied.is_err() {
+            *self = before;
         }
-        DONE
+        self.recent = recent;
+        for event in mem::replace(&mut self.events, events) {
+            self.keep_event(event);
+        }
+        applied.and(DONE)
     }
 
     fn decide_one(&mut self, context: Context<'_>, id: RolloutId, decision: &Decision) -> Outcome {

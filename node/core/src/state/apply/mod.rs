@@ -207,6 +207,10 @@ impl ClusterState {
         self.next.event += 1;
         let event = Arc::new(event);
         self.queue_for_webhooks(&event);
+        self.keep_event(event);
+    }
+
+    fn keep_event(&mut self, event: Arc<Event>) {
         self.events.push_back(event);
         if self.events.len() > EVENTS {
             self.events.pop_front();
