@@ -67,6 +67,17 @@ impl Clock {
     }
 }
 
+/// Like `flatten().min()`, which is several times slower, and this runs for every event.
+pub fn earliest<T: Ord + Copy, const N: usize>(times: [Option<T>; N]) -> Option<T> {
+    let mut earliest = None;
+    for time in times {
+        if time.is_some() && (earliest.is_none() || time < earliest) {
+            earliest = time;
+        }
+    }
+    earliest
+}
+
 fn nanos(count: u128) -> Duration {
     Duration::from_nanos(u64::try_from(count).unwrap_or(u64::MAX))
 }

@@ -3,7 +3,7 @@
 
 use crate::disk::SimulatedDisk;
 use crate::host::{Catalog, ReleaseOdds, Setting};
-use crate::machine::{DecodedEntries, SharedStates};
+use crate::machine::{Decoded, SharedStates};
 use crate::random::Random;
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -85,7 +85,7 @@ pub struct SimSettings {
     pub seed: u64,
     /// Set if replicas share their states.
     pub shared: Option<SharedStates>,
-    pub decoded_entries: DecodedEntries,
+    pub decoded: Decoded,
 }
 
 /// Raft ticks more slowly than on real hosts, so that a simulated hour consists mostly of rollouts and not of
@@ -110,7 +110,7 @@ pub fn settings(seed: u64, shape: &Shape) -> SimSettings {
         voters: VoterSettings { replace_after: Duration::from_secs(60), max_voters: shape.voters },
         seed,
         shared: None,
-        decoded_entries: DecodedEntries::default(),
+        decoded: Decoded::default(),
     }
 }
 
@@ -311,6 +311,9 @@ pub fn state(shape: &Shape) -> ClusterState {
         let token = token(place);
         apply(&mut state, Command::IssueToken { token: token.clone() });
         apply(&mut state, Command::AdmitNode { token: token.id, node: admission(place, shape.format) });
+        if place < shape.voters {
+            apply(&mut state, Command::SealAuthorityKey { node: node_id(place), sealed: vec![] });
+        }
     }
     for app in &shape.apps {
         for text in VERSIONS {

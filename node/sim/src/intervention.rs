@@ -1,6 +1,7 @@
 //! External events in a cluster: faults and operator orders. Some are triggered by a moment in a rollout, because a
 //! time drawn in advance rarely hits a phase that lasts a few milliseconds.
 
+use crate::chores::Chore;
 use crate::genesis::node_id;
 use crate::host::HostFault;
 use crate::random::Random;
@@ -192,6 +193,10 @@ pub enum OperatorOrder {
     Undrain {
         host: usize,
     },
+    Chore {
+        app: AppName,
+        chore: Chore,
+    },
 }
 
 /// How many of 1000 messages are affected.
@@ -219,6 +224,8 @@ pub enum RolloutMoment {
     Planned,
     Preparing,
     Halted,
+    /// A task is ordered.
+    Task,
     /// `CommitDecided` is applied.
     Decided,
     /// This and the following variants are steps of a single node.
@@ -321,6 +328,7 @@ impl RolloutMoment {
             Self::Planned => None,
             Self::Preparing => phase(|phase| matches!(phase, Phase::Preparing)),
             Self::Halted => phase(|phase| matches!(phase, Phase::Halted { .. })),
+            Self::Task => state.apps.values().any(|app| app.task.is_some()).then_some(None),
             Self::Decided => phase(|phase| matches!(phase, Phase::Committing { decided: true })),
             of_a_node => running()
                 .flat_map(|rollout| rollout.in_order())

@@ -2,6 +2,7 @@
 //! state, rollouts, agents and health checks. The network, disks, clocks, hosts and operators are simulated, with
 //! injected faults. The same seed produces the same trace on every machine.
 
+pub mod chores;
 pub mod clock;
 pub mod coverage;
 pub mod daemon;

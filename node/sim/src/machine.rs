@@ -141,9 +141,16 @@ impl SharedStates {
     }
 }
 
-/// Decoded entries by index, so that each is decoded once for all replicas.
+/// Entries and snapshots are decoded once for all replicas.
 #[derive(Clone, Debug, Default)]
-pub struct DecodedEntries(Arc<Mutex<BTreeMap<u64, DecodedEntry>>>);
+pub struct Decoded {
+    /// By index.
+    entries: Arc<Mutex<BTreeMap<u64, DecodedEntry>>>,
+    snapshots: Arc<Mutex<BTreeMap<(Digest, Format), DecodedSnapshot>>>,
+}
+
+/// The state, and its digest.
+type DecodedSnapshot = (ClusterState, Digest);
 
 #[derive(Clone, Debug)]
 struct DecodedEntry {
@@ -155,9 +162,27 @@ struct DecodedEntry {
 /// Replicas are rarely further apart.
 const DECODED_KEPT: usize = 64;
 
-impl DecodedEntries {
+impl Decoded {
+    /// The first replica that needs a snapshot restores it.
+    fn snapshot(
+        &self,
+        bytes: &[u8],
+        written: Digest,
+        reads: Format,
+        replica: &mut Replicated,
+    ) -> Result<DecodedSnapshot, MachineError> {
+        let mut known = self.snapshots.try_lock().expect("single-threaded, and no guard outlives a call");
+        if let Some(decoded) = known.get(&(written, reads)) {
+            return Ok(decoded.clone());
+        }
+        replica.restore(bytes)?;
+        let state = ClusterState::clone(&replica.view());
+        let digest = state.digest();
+        Ok(known.entry((written, reads)).or_insert((state, digest)).clone())
+    }
+
     fn entry(&self, index: u64, bytes: &[u8], reads: Format) -> Result<Arc<Entry>, MachineError> {
-        let mut known = self.0.try_lock().expect("single-threaded, and no guard outlives a call");
+        let mut known = self.entries.try_lock().expect("single-threaded, and no guard outlives a call");
         if let Some(decoded) = known.get(&index)
             && decoded.bytes == bytes
             && decoded.reads == reads
@@ -175,7 +200,7 @@ impl DecodedEntries {
 
 pub struct RecordedMachine {
     inner: Inner,
-    decoded_entries: DecodedEntries,
+    decoded: Decoded,
     /// The newest format that this daemon reads.
     reads: Format,
     /// The last applied entry; `None` before the first one, and after a snapshot was restored.
@@ -193,14 +218,14 @@ impl RecordedMachine {
         awaited: ClusterState,
         reads: Format,
         shared: Option<SharedStates>,
-        decoded_entries: DecodedEntries,
+        decoded: Decoded,
         records: Sender<MachineRecord>,
     ) -> Self {
         let inner = match shared {
             Some(history) => Inner::Shared { history, applied: 0, state: Arc::new(awaited) },
             None => Inner::Own(Replicated::reading(awaited, reads)),
         };
-        Self { inner, decoded_entries, reads, newest: None, records }
+        Self { inner, decoded, reads, newest: None, records }
     }
 
     fn send(&self, record: MachineRecord) {
@@ -235,8 +260,8 @@ impl StateMachine for RecordedMachine {
             }
             Inner::Own(inner) => inner,
         };
-        let outcome = inner.apply(index, bytes)?;
-        let entry = self.decoded_entries.entry(index, bytes, self.reads)?;
+        let entry = self.decoded.entry(index, bytes, self.reads)?;
+        let outcome = inner.apply_decoded(Arc::clone(&entry));
         let state = index.is_multiple_of(DIGEST_EVERY).then(|| inner.view());
         self.newest = Some(index);
         self.send(MachineRecord::Applied(RecordedEntry { index, entry, outcome: outcome.clone(), state }));
@@ -257,8 +282,9 @@ impl StateMachine for RecordedMachine {
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError> {
         match &mut self.inner {
             Inner::Own(inner) => {
-                inner.restore(snapshot)?;
-                let (written, state) = (Digest::of(snapshot), inner.view().digest());
+                let written = Digest::of(snapshot);
+                let (restored, state) = self.decoded.snapshot(snapshot, written, self.reads, inner)?;
+                *inner = Replicated::reading(restored, self.reads);
                 self.newest = None;
                 self.send(MachineRecord::Restored { written, state });
             }

@@ -47,6 +47,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// A run of at least this many seeds must reach every name in the coverage table.
 const FULL_COVERAGE_SEEDS: u64 = 10_000;
 
+/// In a second.
+const SEEDS_PER_CORE: f64 = 25.0;
+
 /// Simulate clusters that run the daemon's own code, one per seed, and check the promises S1 to S14
 #[derive(Debug, Parser)]
 struct Arguments {
@@ -164,7 +167,7 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if arguments.table {
         println!("{}", summary.coverage.table());
     }
-    let mut figures = figures(&summary, took);
+    let mut figures = figures(&summary, took, arguments.threads);
     // Only the full report needs these figures; `make sim-bugs` itself fails if a bug is not caught.
     if arguments.measure {
         figures.extend(bug_figures(&arguments.patches, &arguments.bugs));
@@ -198,12 +201,12 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(if sound { ExitCode::SUCCESS } else { ExitCode::from(3) })
 }
 
-fn figures(summary: &RunSummary, took: Duration) -> Vec<Figure> {
+fn figures(summary: &RunSummary, took: Duration, threads: usize) -> Vec<Figure> {
     let seeds = summary.seeds as f64;
     vec![
         Figure::at_least("seeds_run", seeds, "seeds", FULL_COVERAGE_SEEDS as f64),
         Figure::at_most("invariant_violations", summary.broken.len() as f64, "seeds", 0.0),
-        Figure::at_least("seeds_per_second", seeds / took.as_secs_f64(), "1/s", 50.0),
+        Figure::at_least("seeds_per_second", seeds / took.as_secs_f64(), "1/s", SEEDS_PER_CORE * threads as f64),
         Figure::reported("events_per_seed", summary.events as f64 / seeds.max(1.0), "events"),
     ]
 }

@@ -1,10 +1,11 @@
 //! Interventions that provoke rare cases, mostly step transitions. Some of these steps last a few milliseconds and
 //! others need two faults at once, so random faults hit them in only one of many thousand seeds.
 
-use crate::genesis::Shape;
+use crate::genesis::{Shape, VERSIONS, version};
 use crate::host::{HostFault, ReleaseOdds};
 use crate::intervention::{Intervention, OperatorOrder, RolloutMoment, Trigger};
 use crate::random::Random;
+use relupd_core::format::Format;
 use relupd_core::ids::AppName;
 use relupd_core::rollout::plan::Goal;
 use relupd_core::spec::{AppSpec, MethodPolicy, OnFailure, Orphan, Permanent, Promote, UpgradePolicy};
@@ -45,6 +46,10 @@ enum Kind {
     HeldTrialIsRepaired,
     /// Code is loaded manually on a node that is waiting for its turn in a paused rollout.
     PatchedWhilePaused,
+    /// A rollout is aborted during its task, and the next one starts while that task is being stopped.
+    TaskOutlivesRollout,
+    /// A VM turns out to need a restart after it has passed the checks for a hot upgrade.
+    NeedsRestartLate,
 }
 
 /// Steps in which a node may be running a trial, which it rolls back if it loses contact.
@@ -89,6 +94,8 @@ impl RareCase {
             540..=559 => Kind::BakeIsShort,
             560..=579 => Kind::HeldTrialIsRepaired,
             580..=619 => Kind::PatchedWhilePaused,
+            620..=659 => Kind::TaskOutlivesRollout,
+            660..=679 => Kind::NeedsRestartLate,
             _ => return None,
         };
         Some(Self { kind, random })
@@ -99,6 +106,9 @@ impl RareCase {
         if matches!(self.kind, Kind::LostWhileCommitting | Kind::TwoAreCutOff) {
             // The remaining voters must be a majority, and no release may fail earlier.
             (shape.voters, shape.odds) = (5, ReleaseOdds::NONE);
+        }
+        if self.kind == Kind::NeedsRestartLate {
+            shape.format = Format::NEWEST;
         }
         for app in &mut shape.apps {
             self.adapt_policy(app);
@@ -135,6 +145,8 @@ impl RareCase {
             | Kind::ReadsOverlap
             | Kind::HeldTrialIsRepaired
             | Kind::PatchedWhilePaused
+            | Kind::TaskOutlivesRollout
+            | Kind::NeedsRestartLate
             | Kind::StuckIsRemoved
             | Kind::HaltedIsAborted
             | Kind::FailsCommitting
@@ -220,6 +232,25 @@ impl RareCase {
                     apps.iter().map(|app| Intervention::Order(OperatorOrder::Pause { app: app.clone() }));
                 self.trigger(RolloutMoment::Baking, 2_000, pauses.chain([then]).collect())
             }
+            Kind::TaskOutlivesRollout => {
+                let mut all = vec![self.trigger(
+                    RolloutMoment::Task,
+                    500_000,
+                    aborts(&apps, AbortMode::Revert).collect(),
+                )];
+                for app in apps.iter().cycle().take(4) {
+                    let (goal, start_after) = (Goal::Version(version(VERSIONS[2])), Duration::ZERO);
+                    let roll =
+                        Intervention::Order(OperatorOrder::Roll { app: app.clone(), goal, start_after });
+                    all.push(self.trigger(RolloutMoment::Task, 2_000_000, vec![roll]));
+                }
+                Intervention::Together(all)
+            }
+            Kind::NeedsRestartLate => self.trigger(
+                RolloutMoment::Prepared,
+                2_000,
+                host_faults(&apps, &HostFault::NeedsRestart).collect(),
+            ),
             Kind::HeldTrialIsRepaired => {
                 let repairs = apps.iter().flat_map(|app| {
                     (0..shape.hosts).map(|host| OperatorOrder::Repair { host, app: app.clone() })

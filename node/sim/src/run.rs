@@ -132,7 +132,7 @@ fn play(world: &mut World) {
 
 fn is_settled(world: &World) -> bool {
     world.newest_state().rollouts.values().all(|rollout| rollout.phase.is_terminal())
-        && world.witness.pending_order(world.now, &world.nodes).is_none()
+        && world.witness.is_idle(world.now, &world.nodes)
 }
 
 #[derive(Debug, Default)]

@@ -1,6 +1,7 @@
 //! Derives a cluster's interventions and their times from a seed, before anything runs. A schedule is a list, so that a
 //! failing one can be shrunk.
 
+use crate::chores::Chore;
 use crate::genesis::{self, Shape, VERSIONS};
 use crate::host::{HostFault, VALUES};
 use crate::intervention::{CertificateFlaw, Intervention, MessageFaults, OperatorOrder, Trigger};
@@ -37,6 +38,7 @@ impl Schedule {
         change_settings(seed, shape, &mut entries);
         entries.extend(removals(seed, shape, faults_end_at));
         entries.extend(drains(seed, shape, faults_end_at));
+        entries.extend(chores(seed, shape, faults_end_at));
         // Some seeds have no faults, some have many.
         let faults = match random.below(5) {
             0 => 0,
@@ -217,6 +219,24 @@ fn drains(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntr
         at += seconds(random, 5, 120);
         let undrain = Intervention::Order(OperatorOrder::Undrain { host });
         entries.push(ScheduleEntry { at, intervention: undrain });
+    }
+    entries.retain(|entry| entry.at < faults_end_at);
+    entries
+}
+
+/// In some clusters operators do more than deploy. A chore that needs a newer format is refused.
+fn chores(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
+    let mut random = Random::new(seed, "chores");
+    let random = &mut random;
+    let mut entries = Vec::new();
+    while random.chance(350) {
+        let app = random.pick(&shape.apps).map(|app| app.name.clone()).expect("there is an app");
+        let mut at = draw_time(random, faults_end_at / 2);
+        for chore in Chore::draw(random) {
+            let order = OperatorOrder::Chore { app: app.clone(), chore };
+            entries.push(ScheduleEntry { at, intervention: Intervention::Order(order) });
+            at += seconds(random, 0, 30);
+        }
     }
     entries.retain(|entry| entry.at < faults_end_at);
     entries

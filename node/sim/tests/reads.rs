@@ -53,7 +53,7 @@ fn settle(members: &mut [Member], now: Monotonic) -> Vec<Message> {
         }
         for message in &messages {
             let to = usize::try_from(message.to - 1).expect("a place");
-            members[to].member.receive(message.clone(), now);
+            members[to].member.receive(Box::new(message.clone()), now);
         }
         sent.extend(messages);
     }
@@ -158,7 +158,7 @@ fn lead(members: &mut [Member], settings: &SimSettings) -> Monotonic {
 
 fn deliver(member: &mut Member, messages: &[Message], now: Monotonic) {
     for message in messages {
-        member.member.receive(message.clone(), now);
+        member.member.receive(Box::new(message.clone()), now);
     }
 }
 

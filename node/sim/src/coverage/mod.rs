@@ -8,10 +8,10 @@ use crate::host::HostFault;
 use names::{PHASE_CHANGES, STEP_CHANGES};
 use relupd_core::driver::{CheckResult, Observation};
 use relupd_core::rollout::Waiting;
-use relupd_core::state::ClusterState;
 use relupd_core::state::app::Order;
 use relupd_core::state::command::{Command, Decision, Report};
 use relupd_core::state::rollout::{HaltReason, Rollout, Step};
+use relupd_core::state::{ClusterState, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
@@ -60,17 +60,16 @@ impl Coverage {
         self.unknown.extend(other.unknown.iter().cloned());
     }
 
-    /// Counts an applied entry. Call this once for each index.
-    pub fn applied(&mut self, command: &Command, before: &ClusterState, after: &ClusterState) {
-        self.reach(command);
-        match command {
-            Command::Decide { decisions, .. } => {
-                for decision in decisions {
-                    self.decided(decision);
-                }
-            }
-            Command::Report { report, .. } => self.reported(report),
-            _ => {}
+    /// Counts an applied entry. Call this once for each index. A rejected command has not been reached.
+    pub fn applied(
+        &mut self,
+        command: &Command,
+        outcome: &Outcome,
+        before: &ClusterState,
+        after: &ClusterState,
+    ) {
+        if outcome.is_ok() {
+            self.accepted(command);
         }
         for (id, now) in &after.rollouts {
             match before.rollouts.get(id) {
@@ -83,6 +82,17 @@ impl Coverage {
                     }
                 }
             }
+        }
+    }
+
+    fn accepted(&mut self, command: &Command) {
+        self.reach(command);
+        match command {
+            Command::Decide { decisions, .. } => decisions.iter().for_each(|decision| self.decided(decision)),
+            Command::Report { report, .. } => self.reported(report),
+            Command::Fenced { command, .. } => self.accepted(command),
+            Command::Keys(command) => self.reach(&**command),
+            _ => {}
         }
     }
 

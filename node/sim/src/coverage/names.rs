@@ -9,6 +9,7 @@ use relupd_core::rollout::Waiting;
 use relupd_core::state::app::Order;
 use relupd_core::state::command::{Command, Decision, Report};
 use relupd_core::state::rollout::{AbortMode, Failure, HaltReason, Phase, Stage, Step};
+use relupd_core::state::rotation::KeyCommand;
 
 macro_rules! names {
     ($($type:ty as $group:literal { $($pattern:pat => $name:literal,)+ })+) => {
@@ -263,6 +264,18 @@ names! {
         Command::ReportGone { .. } => "report gone",
         Command::ReportOrphan { .. } => "report an orphan",
     }
+    KeyCommand as "key command" {
+        KeyCommand::Rotate => "rotate",
+        KeyCommand::SkipOperators => "skip operators",
+        KeyCommand::Replace { .. } => "replace",
+        KeyCommand::Rekey { .. } => "rekey",
+        KeyCommand::Introduce(_) => "introduce",
+        KeyCommand::Advance => "advance",
+        KeyCommand::Confirm { .. } => "confirm",
+        KeyCommand::Reseal { .. } => "reseal",
+        KeyCommand::RenewOperator { .. } => "renew operator",
+        KeyCommand::ConfirmOperator { .. } => "confirm operator",
+    }
     HostFault as "accident" {
         HostFault::VmKilled => "vm killed",
         HostFault::LinkCut => "link cut",
@@ -277,41 +290,15 @@ names! {
         HostFault::HandlerRestarted => "handler restarted",
         HostFault::HandlerLies(_) => "handler lies",
         HostFault::HandPatched => "patched by hand",
+        HostFault::NeedsRestart => "needs restart",
         HostFault::HalfEnvironment(_) => "half an environment",
         HostFault::Debris(_) => "debris",
     }
 }
 
 /// The group and name of each case that a simulation cannot reach, and the reason.
-pub(super) const EXCUSED: &[(&str, &str, &str)] = &[
-    ("command", "attach to release", "simulated releases have no code to derive a relup from"),
-    ("report", "needs restart", "only a derived relup is declined that late"),
-    ("report", "assigned", "every order starts in this stage, so nodes never report it"),
-    ("command", "request certificate", "certificates are not simulated"),
-    ("command", "renew certificate", "certificates are not simulated"),
-    ("command", "seal authority key", "certificates are not simulated"),
-    ("command", "fenced", "certificates are not simulated"),
-    ("command", "change keys", "certificates are not simulated"),
-    ("command", "certify", "certificates are not simulated"),
-    ("command", "set console right", "consoles are not simulated"),
-    ("command", "override and start", "freezes are not simulated"),
-    ("command", "set freeze", "freezes are not simulated"),
-    ("command", "set webhook", "webhooks are not simulated"),
-    ("command", "test webhook", "webhooks are not simulated"),
-    ("command", "report delivery", "webhooks are not simulated"),
-    ("command", "set alerts", "webhooks are not simulated"),
-    ("command", "record visit", "consoles are not simulated"),
-    ("command", "report mishap", "it only adds an event"),
-    ("command", "remove release", "the release store is not simulated"),
-    ("waiting for", "earlier task", "a simulated task exits as soon as it is stopped"),
-    ("command", "set secret", "secrets are not simulated"),
-    ("command", "remove secret", "secrets are not simulated"),
-    ("command", "seal secrets", "secrets are not simulated"),
-    ("waiting for", "secrets", "secrets are not simulated"),
-    ("command", "rename node", "no logic depends on node names"),
-    ("command", "add operator", "certificates are not simulated"),
-    ("command", "revoke operator", "certificates are not simulated"),
-];
+pub(super) const EXCUSED: &[(&str, &str, &str)] =
+    &[("report", "assigned", "every order starts in this stage, so nodes never report it")];
 
 /// The valid phase transitions of a rollout, as shown in `docs/rollouts.md`. An abort is possible in every phase that
 /// is not terminal.

@@ -19,6 +19,7 @@ pub enum Caller {
     Reconciler,
     Voters,
     Contact,
+    Upkeep,
     /// The task of this app.
     Task(AppName),
     /// With the client's number.
@@ -118,6 +119,10 @@ impl Calls {
         let read = member.read(now);
         self.reads.insert(id, ReadCall { caller, asked: now, until: now + timeout, read, newest });
         id
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.proposals.is_empty() && self.reads.is_empty()
     }
 
     /// Abandons the call. An entry that is already in a log stays there.

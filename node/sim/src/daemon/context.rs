@@ -8,6 +8,7 @@ use crate::coverage::{Coverage, Named};
 use crate::host::SimulatedApp;
 use crate::random::Random;
 use crate::trace::{Trace, WallTimes};
+use jiff::Timestamp;
 use relupd::agent::ledger_file;
 use relupd_core::agent::ledger::LedgerEntry;
 use relupd_core::ids::{AppName, CommandId, Digest, NodeId};
@@ -93,6 +94,10 @@ impl Context<'_> {
         self.trace.log(self.at, self.place, text);
     }
 
+    pub fn wall(&self) -> Timestamp {
+        Timestamp::from_millisecond(self.wall_ms).unwrap_or(Timestamp::UNIX_EPOCH)
+    }
+
     /// Counts an agent's task for coverage.
     pub fn count<T: Named>(&mut self, task: &T) {
         self.coverage.reach(task);
@@ -108,9 +113,8 @@ impl Context<'_> {
         let random = u128::from(self.random.next_u64()) << 64 | u128::from(self.random.next_u64());
         let millis = u64::try_from(self.wall_ms).unwrap_or_default();
         let id = CommandId::from_parts(millis, random);
-        let at = jiff::Timestamp::from_millisecond(self.wall_ms).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
         let state = self.member.view();
-        let entry = Entry { id, actor, at, command: command.written_in(&state) };
+        let entry = Entry { id, actor, at: self.wall(), command: command.written_in(&state) };
         self.calls.propose(caller, id, entry.encode(state.format).into(), self.now, PROPOSE_TIMEOUT)
     }
 

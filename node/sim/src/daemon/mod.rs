@@ -7,6 +7,7 @@ pub mod context;
 mod peers;
 mod rounds;
 pub mod tasks;
+mod upkeep;
 
 use crate::clock::{Clock, ProcessClock};
 use crate::coverage::Coverage;
@@ -35,12 +36,13 @@ use relupd_raft::Storage;
 use relupd_raft::stepped::SteppedMember;
 use relupd_raft::voters::VoterSettings;
 use relupd_sys::clock::Monotonic;
-use rounds::{ReconcilerLoop, VoterLoop};
+use rounds::{ReconcilerLoop, Rest, VoterLoop};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 use tasks::TaskLoop;
+use upkeep::UpkeepLoop;
 
 /// The daemon's own raft member, with a state machine that records what it does.
 pub type SimMember = SteppedMember<RecordedMachine>;
@@ -49,7 +51,7 @@ pub type SimMember = SteppedMember<RecordedMachine>;
 #[derive(Debug)]
 pub enum DaemonOutput {
     /// Sent once `after` has passed.
-    Message { message: Message, after: Duration },
+    Message { message: Box<Message>, after: Duration },
     /// A check inside the daemon failed.
     Broken(Violation),
     /// A request to the leader. Pass the reply to `Daemon::replied`.
@@ -93,7 +95,7 @@ pub struct DaemonDied(pub String);
 struct SentMessage {
     /// Disk time used until it was sent.
     after: Duration,
-    message: Message,
+    message: Box<Message>,
     violation: Option<Violation>,
 }
 
@@ -116,12 +118,14 @@ pub struct Daemon {
     reconciler: ReconcilerLoop,
     voters_loop: VoterLoop,
     tasks_loop: TaskLoop,
+    upkeep: UpkeepLoop,
     contact: LastContact,
     contact_call: Option<CallId>,
     /// When contact with a leader was last checked. The interval depends on the cluster state.
     contact_read_at: Option<Monotonic>,
     random: Random,
     placed_for: Option<Arc<ClusterState>>,
+    rest: Option<Rest>,
     pub outputs: Vec<DaemonOutput>,
 }
 
@@ -142,15 +146,15 @@ impl Daemon {
             Storage::open_on(Box::new(disk.clone()), settings.cluster, me).map_err(|error| died(&error))?;
         let (records_in, records) = channel();
         let awaited = ClusterState::awaited(settings.cluster);
-        let (shared, decoded_entries) = (settings.shared.clone(), settings.decoded_entries.clone());
-        let machine = RecordedMachine::new(awaited, reads, shared, decoded_entries, records_in);
+        let (shared, decoded) = (settings.shared.clone(), settings.decoded.clone());
+        let machine = RecordedMachine::new(awaited, reads, shared, decoded, records_in);
         let (messages, outbox) = channel();
         let stamp = disk.clone();
         let send = Box::new(move |message| {
             let (after, persisted) = stamp.model().persisted();
             let violation = acks_and_votes_are_on_disk(me, &message, persisted);
             // Fails only if the daemon is gone.
-            let _ = messages.send(SentMessage { after, message, violation });
+            let _ = messages.send(SentMessage { after, message: Box::new(message), violation });
         });
         disk.model().step_began = now;
         let mut random = random;
@@ -172,6 +176,8 @@ impl Daemon {
             boot,
             // So that hosts do not tick at the same time.
             next_tick: begin + Duration::from_micros(random.below(settings.options.tick.as_micros() as u64)),
+            // The run over a thousand nodes measures a rollout and nothing else.
+            upkeep: UpkeepLoop::new(settings.shared.is_none()),
             settings,
             calls: Calls::default(),
             agents: BTreeMap::new(),
@@ -183,14 +189,15 @@ impl Daemon {
             contact_read_at: None,
             random,
             placed_for: None,
+            rest: None,
             outputs: Vec::new(),
         };
         daemon.member.begin(begin).map_err(|error| died(&error))?;
         Ok(daemon)
     }
 
-    pub fn state(&self) -> Arc<ClusterState> {
-        self.member.view()
+    pub fn state(&self) -> &Arc<ClusterState> {
+        self.member.state()
     }
 
     pub fn status(&self) -> relupd_raft::MemberStatus {
@@ -214,7 +221,7 @@ impl Daemon {
         self.agents.get(app)
     }
 
-    pub fn receive(&mut self, message: Message, now: Monotonic) {
+    pub fn receive(&mut self, message: Box<Message>, now: Monotonic) {
         self.member.receive(message, now);
     }
 
@@ -262,17 +269,8 @@ impl Daemon {
 
     /// The true time at which to call `run` even if nothing happens.
     pub fn next_due(&self, clock: &Clock, apps: &BTreeMap<AppName, SimulatedApp>) -> Duration {
-        let agents = self.agents.values().filter_map(Agent::next_due);
-        let others = [
-            self.calls.next_due(),
-            self.reconciler.next_due(),
-            self.voters_loop.next_due(),
-            self.tasks_loop.next_due(),
-        ];
-        let contact = contact_due(self.contact_read_at, &self.member.view(), self.me);
-        let contact = contact.filter(|_| self.contact_call.is_none());
-        let own = agents.chain(others.into_iter().flatten()).chain(contact);
-        let local = own.fold(self.next_tick, Monotonic::min);
+        let others = [self.calls.next_due(), self.rest.as_ref().and_then(|rest| rest.until)];
+        let local = others.into_iter().flatten().fold(self.next_tick, Monotonic::min);
         let apps = apps.values().filter_map(SimulatedApp::next_due).min();
         let own = self.process.true_time(clock, local);
         apps.map_or(own, |apps| apps.min(own))
@@ -329,6 +327,7 @@ impl Daemon {
             reconciler: &mut self.reconciler,
             voters_loop: &mut self.voters_loop,
             tasks_loop: &mut self.tasks_loop,
+            upkeep: &mut self.upkeep,
             contact_call: &mut self.contact_call,
             contact_read_at: &mut self.contact_read_at,
             voter_settings: self.settings.voters,
@@ -347,6 +346,7 @@ struct Parts<'a> {
     reconciler: &'a mut ReconcilerLoop,
     voters_loop: &'a mut VoterLoop,
     tasks_loop: &'a mut TaskLoop,
+    upkeep: &'a mut UpkeepLoop,
     contact_call: &'a mut Option<CallId>,
     contact_read_at: &'a mut Option<Monotonic>,
     voter_settings: VoterSettings,

@@ -26,11 +26,11 @@ impl PeerAccess {
     }
 
     fn follow(&mut self, state: &Arc<ClusterState>) {
-        let is_same = |seen: &Arc<ClusterState>| {
-            let authority =
-                Arc::ptr_eq(&seen.authority, &state.authority) || seen.authority == state.authority;
-            Arc::ptr_eq(seen, state) || (authority && seen.nodes == state.nodes)
-        };
+        if self.seen.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, state)) {
+            return;
+        }
+        let is_same =
+            |seen: &Arc<ClusterState>| seen.authority == state.authority && seen.nodes == state.nodes;
         if !self.seen.as_ref().is_some_and(is_same) {
             self.addresses.learn(state);
             self.revocations = Revocations::of(state);
@@ -85,9 +85,9 @@ impl PeerAccess {
 impl Daemon {
     /// The raft id of this peer, if it is accepted.
     pub fn accepts(&mut self, peer: &PeerIdentity) -> Option<RaftId> {
-        let state = self.member.view();
+        let state = self.member.state();
         match (&mut self.peer_access, peer) {
-            (Some(peer_access), _) => peer_access.accepts(peer, &state),
+            (Some(peer_access), _) => peer_access.accepts(peer, state),
             (None, PeerIdentity::Node { node, .. }) => state.nodes.get(node).map(|node| node.raft_id),
             (None, PeerIdentity::Operator { .. }) => None,
         }
@@ -100,26 +100,26 @@ impl Daemon {
         raft: RaftId,
         address: SocketAddr,
     ) -> Option<RaftId> {
-        let state = self.member.view();
+        let state = self.member.state();
         match &mut self.peer_access {
-            Some(peer_access) => peer_access.accepts_claim(peer, raft, address, &state),
+            Some(peer_access) => peer_access.accepts_claim(peer, raft, address, state),
             None => self.accepts(peer),
         }
     }
 
     /// Whether this daemon would find the member at this address.
     pub fn knows_address(&mut self, member: RaftId, address: SocketAddr) -> bool {
-        let state = self.member.view();
+        let state = self.member.state();
         self.peer_access
             .as_mut()
-            .is_none_or(|peer_access| peer_access.address_of(member, &state) == Some(address))
+            .is_none_or(|peer_access| peer_access.address_of(member, state) == Some(address))
     }
 
     /// A node has proved that it has this address.
     pub fn learn_address(&mut self, node: NodeId, address: SocketAddr) {
-        let state = self.member.view();
+        let state = self.member.state();
         if let Some(peer_access) = &mut self.peer_access {
-            peer_access.learn_address(node, address, &state);
+            peer_access.learn_address(node, address, state);
         }
     }
 }

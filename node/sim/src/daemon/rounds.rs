@@ -11,11 +11,19 @@ use relupd_core::ids::AppName;
 use relupd_core::rollout::reconciler::{self, Reconciler};
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
+use relupd_raft::Leadership;
 use relupd_raft::voter_keeper::{VoterAction, VoterKeeper};
 use relupd_raft::voters::VoterSettings;
 use relupd_sys::clock::Monotonic;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// What the last round saw. Until that changes, another round would do nothing.
+pub(super) struct Rest {
+    state: Arc<ClusterState>,
+    leadership: Leadership,
+    pub(super) until: Option<Monotonic>,
+}
 
 impl Daemon {
     /// Does all the work that is due.
@@ -30,20 +38,53 @@ impl Daemon {
     fn run_until_idle(&mut self, now: Duration, access: &mut HostAccess<'_>) -> Result<(), DaemonDied> {
         let local = self.monotonic(access.clock, now);
         let died = |error: relupd_raft::MemberError| DaemonDied(format!("{error}"));
-        if local >= self.next_tick {
+        let has_ticked = local >= self.next_tick;
+        if has_ticked {
             // Like the real daemon, catch up by only one tick after a pause.
             self.next_tick = local + self.settings.options.tick;
             let timeout = self.election_timeout(local);
             self.member.tick(timeout, local).map_err(died)?;
         }
-        self.receive_host_events(now, access);
+        let has_host_events = self.receive_host_events(now, access);
+        self.member.process_ready(local).map_err(died)?;
+        if has_ticked && self.upkeep.is_due(&self.member, local) {
+            let state = self.member.view();
+            let (mut context, parts) = self.context(now, access);
+            parts.upkeep.step(&state, &mut context);
+        }
+        if !has_host_events && self.is_resting(local) {
+            return Ok(());
+        }
         for _ in 0..1000 {
+            let needs_more = self.round(now, access);
+            let state = self.member.view();
+            self.rest =
+                Some(Rest { leadership: self.member.leadership(), until: self.work_due(&state), state });
             self.member.process_ready(local).map_err(died)?;
-            if !self.round(now, access) {
+            if !needs_more {
                 break;
             }
         }
-        self.member.process_ready(local).map_err(died)
+        Ok(())
+    }
+
+    /// Most events are heartbeats, which concern only raft.
+    fn is_resting(&self, now: Monotonic) -> bool {
+        self.calls.is_empty()
+            && self.rest.as_ref().is_some_and(|rest| {
+                rest.until.is_none_or(|until| now < until)
+                    && rest.leadership == self.member.leadership()
+                    && Arc::ptr_eq(&rest.state, self.member.state())
+            })
+    }
+
+    /// When a component other than raft has work to do even if nothing happens.
+    fn work_due(&self, state: &ClusterState) -> Option<Monotonic> {
+        let contact =
+            contact_due(self.contact_read_at, state, self.me).filter(|_| self.contact_call.is_none());
+        let loops =
+            [self.reconciler.next_due(), self.voters_loop.next_due(), self.tasks_loop.next_due(), contact];
+        self.agents.values().filter_map(Agent::next_due).chain(loops.into_iter().flatten()).min()
     }
 
     /// Steps every component once. Returns whether another round is needed.
@@ -89,6 +130,7 @@ impl Daemon {
                 }
             }
             Caller::StageReport => {}
+            Caller::Upkeep => parts.upkeep.answered(id),
             Caller::Reconciler => parts.reconciler.answered(id, answer, &context),
             Caller::Voters => parts.voters_loop.answered(id, context.now),
             Caller::Task(app) => parts.tasks_loop.answered(&app, id, &answer, context.now),
@@ -145,13 +187,14 @@ impl Daemon {
         self.agents = agents;
     }
 
-    pub(super) fn receive_host_events(&mut self, now: Duration, access: &mut HostAccess<'_>) {
+    /// Returns whether there were any.
+    fn receive_host_events(&mut self, now: Duration, access: &mut HostAccess<'_>) -> bool {
         let mut events: Vec<(AppName, HostEvent)> = Vec::new();
         for (name, app) in access.apps.iter_mut() {
             events.extend(app.advance(now).into_iter().map(|event| (name.clone(), event)));
         }
         if events.is_empty() {
-            return;
+            return false;
         }
         let (mut context, parts) = self.context(now, access);
         for (name, event) in events {
@@ -161,6 +204,7 @@ impl Daemon {
             }
             agent.host_event(event, &mut context);
         }
+        true
     }
 
     pub(super) fn collect_messages(&mut self) {

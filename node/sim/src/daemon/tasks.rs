@@ -120,7 +120,12 @@ impl TaskWork {
             TaskStep::Watch => {}
             TaskStep::End => {
                 let end = TaskEnd::Failed { reason: "it ended with signal: 15".to_owned() };
-                context.tasks.runs.insert(self.id, (context.at, end));
+                let stops_at = context.at + Duration::from_millis(context.random.below(10_000));
+                if let Some(run) =
+                    context.tasks.runs.get_mut(&self.id).filter(|(ends_at, _)| *ends_at > stops_at)
+                {
+                    *run = (stops_at, end);
+                }
             }
             TaskStep::Report(end) => {
                 context.log(|| format!("{app}: task: {end:?}"));

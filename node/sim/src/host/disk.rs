@@ -7,7 +7,7 @@ use super::{ChangeCause, ChangedVersion, OperationId, VersionChange};
 use relupd_core::driver::Revision;
 use relupd_core::ids::{Digest, ReleaseName, ReleaseVersion, SettingsId};
 use relupd_host::settings::pointers::Pointers;
-use relupd_otp::simulated::Files;
+use relupd_otp::simulated::{self, Files, ParsedFiles};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
@@ -170,6 +170,15 @@ impl Disk {
 }
 
 impl HostState {
+    pub(super) fn parsed_files(&mut self) -> ParsedFiles {
+        let files = self.disk.files(&self.setup.release);
+        let known = self.parsed.take().filter(|(known, _)| *known == files);
+        let parsed =
+            known.map_or_else(|| simulated::parse(&self.setup.release, &files), |(_, parsed)| parsed);
+        self.parsed = Some((files, parsed.clone()));
+        parsed
+    }
+
     /// The host loses power: the last rename may be undone if it was not synced.
     pub(super) fn lose_unsynced(&mut self) {
         let Some((_, before)) = self.unsynced.take() else { return };

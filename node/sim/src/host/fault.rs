@@ -36,6 +36,8 @@ pub enum HostFault {
     HandlerLies(ReleaseVersion),
     /// A module of another version is loaded manually.
     HandPatched,
+    /// A process gets a state that rules out the next hot upgrade, which only the last check before it finds.
+    NeedsRestart,
     /// An installation failed before the point of no return, and left the environment of this version.
     HalfEnvironment(ReleaseVersion),
     /// A directory that belongs to no registered release.
@@ -97,6 +99,7 @@ impl SimulatedApp {
                         vm.handler.permanent = Some(version);
                     }
                 }
+                HostFault::NeedsRestart => state.needs_restart = true,
                 HostFault::HandPatched => {
                     state.patched_at = Some(now);
                     if let Some(vm) = state.vm_mut() {

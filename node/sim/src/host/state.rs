@@ -6,11 +6,13 @@ use super::release::{BootBehaviour, Catalog, HealthBehaviour, RelupBehaviour};
 use super::settings::SettingsBehaviour;
 use super::vm::{BootedVm, JobStep, ReleaseHandler, RelupJob};
 use super::{AppSetup, ChangeCause, ChangedVersion, HostEvent, OperationId, ServiceManager, VersionChange};
+use crate::clock::earliest;
 use crate::random::Random;
 use relupd_core::driver::{Liveness, Revision};
 use relupd_core::ids::{BootNonce, ReleaseVersion, SettingsId};
 use relupd_core::slots::Slots;
 use relupd_core::spec::AppSpec;
+use relupd_otp::simulated::{Files, ParsedFiles};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -76,6 +78,10 @@ pub(super) struct HostState {
     pub pointer_torn_at: Duration,
     /// When code was last loaded manually.
     pub patched_at: Option<Duration>,
+    /// The next hot upgrade is declined.
+    pub needs_restart: bool,
+    /// The files at the last observation, which most observations find unchanged.
+    pub parsed: Option<(Files, ParsedFiles)>,
     /// The app's settings that the daemon has read.
     pub settings: BTreeMap<SettingsId, Arc<AppSpec>>,
     /// In the daemon's memory: the settings of the next start.
@@ -116,6 +122,8 @@ impl HostState {
             cannot_boot: false,
             pointer_torn_at: Duration::ZERO,
             patched_at: None,
+            needs_restart: false,
+            parsed: None,
             settings: BTreeMap::new(),
             prepared: None,
             step_lock: None,
@@ -154,7 +162,7 @@ impl HostState {
             ProcessState::Up(vm) => vm.next_due(self.now),
         };
         let alarm = self.alarms.first().copied();
-        [process, self.old_ends_at(), alarm, self.restarts_at, self.link.dials_at].into_iter().flatten().min()
+        earliest([process, self.old_ends_at(), alarm, self.restarts_at, self.link.dials_at])
     }
 
     /// Processes the events that are due.

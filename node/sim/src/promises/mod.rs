@@ -21,7 +21,7 @@ pub use replicas::{
     must_be_refused,
 };
 pub use rollouts::a_gate_fails_only_a_new_release_that_crashes;
-pub use settled::{Survivor, pending_order};
+pub use settled::{Survivor, every_rotation_has_ended, pending_order};
 
 use crate::host::{ChangeCause, ChangedVersion, OperationId, Truth, VersionChange};
 use agents::{
@@ -104,6 +104,8 @@ pub struct Auditor {
     newest: Option<Arc<ClusterState>>,
     /// The number of indexes between comparisons of whole states.
     digest_every: u64,
+    /// The state that was compared last, since an equal one need not be hashed again.
+    compared: Option<(Arc<ClusterState>, Digest)>,
     found: Vec<Violation>,
 }
 
@@ -125,6 +127,7 @@ impl Auditor {
             purposes: BTreeMap::new(),
             newest: None,
             digest_every: digest_every.max(1),
+            compared: None,
             found: Vec::new(),
         }
     }
@@ -203,8 +206,10 @@ impl Auditor {
     }
 
     /// Compares the node's whole state with those of others at this index.
-    fn compare(&mut self, node: NodeId, index: u64, state: &ClusterState) {
-        let same = self.log.every_node_holds_the_same_state_at_an_index(node, index, state.digest());
+    fn compare(&mut self, node: NodeId, index: u64, state: &Arc<ClusterState>) {
+        let known = self.compared.take().filter(|(known, _)| known == state);
+        let (_, digest) = self.compared.insert(known.unwrap_or_else(|| (Arc::clone(state), state.digest())));
+        let same = self.log.every_node_holds_the_same_state_at_an_index(node, index, *digest);
         self.found.extend(same);
     }
 
@@ -313,6 +318,8 @@ impl Auditor {
         if let Some((node, applied, state)) = nodes.iter().max_by_key(|(_, applied, _)| *applied) {
             self.found.extend(self.acknowledged.nothing_acknowledged_is_lost(*node, *applied, &self.log));
             self.found.extend(every_rollout_has_ended(state));
+            let survives = |node| survivors.iter().any(|survivor| survivor.node == node);
+            self.found.extend(every_rotation_has_ended(state, survives));
             self.found.extend(no_survivor_has_a_pending_order(state, survivors, hosts));
             self.found.extend(slots::no_second_slot_is_left(state, survivors, hosts));
             self.found.extend(a_mix_of_two_versions_is_known_and_repaired(state, hosts));

@@ -132,6 +132,18 @@ pub(super) fn every_rollout_has_ended(state: &ClusterState) -> Option<Violation>
     })
 }
 
+/// S11. Checked at the end: a CA rotation has ended, unless it waits for a node that is permanently lost.
+pub fn every_rotation_has_ended(
+    state: &ClusterState,
+    survives: impl Fn(NodeId) -> bool,
+) -> Option<Violation> {
+    let rotation = state.authority.rotation.as_ref()?;
+    let pending = state.pending_nodes();
+    (rotation.is_urgent() || pending.iter().all(|node| survives(*node))).then(|| {
+        broken("S11", format!("the CA rotation is still at {:?}, and waits for {pending:?}", rotation.step))
+    })
+}
+
 /// S11. Checked at the end: every node that is not lost runs and catches up, not only a majority. `due`: the
 /// index that all have had time to apply.
 pub(super) fn every_survivor_runs_and_has_caught_up(survivors: &[Survivor], due: u64) -> Option<Violation> {

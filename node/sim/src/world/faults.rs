@@ -370,7 +370,7 @@ impl World {
                 PeerIdentity::Node { cluster, node: NodeId::from_parts(7, 7), serial }
             }
         };
-        let mut message = Message::default();
+        let mut message = Box::<Message>::default();
         message.set_msg_type(MessageType::MsgRequestVote);
         (message.to, message.from, message.term) = (to.0, from.0, 1_000_000);
         (message.index, message.log_term) = (1_000_000, 1_000_000);

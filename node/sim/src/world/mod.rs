@@ -5,6 +5,7 @@ mod faults;
 mod network;
 mod node;
 mod operators;
+mod orders;
 mod witness;
 
 use crate::clock::Clock;
@@ -209,7 +210,7 @@ impl World {
                     self.run_node(place);
                 }
             }
-            SimEvent::Message { to, from, message, left } => self.deliver(to, from, *message, left),
+            SimEvent::Message { to, from, message, left } => self.deliver(to, from, message, left),
             SimEvent::Request { to, from, request, origin } => self.serve(to, from, request, origin),
             SimEvent::Reply { to, from, origin, reply } => self.receive_reply(to, from, origin, reply),
             SimEvent::Scheduled(index) => {
@@ -267,8 +268,10 @@ impl World {
         let records: Vec<MachineRecord> = running.records.try_iter().collect();
         let spent = running.take_disk_time();
         node.busy_until = now + spent;
-        self.record_crashes(place);
-        self.record_replica(place, records);
+        if !records.is_empty() {
+            self.record_crashes(place);
+            self.record_replica(place, records);
+        }
         for output in outputs {
             self.handle_output(place, output);
         }
@@ -319,11 +322,13 @@ impl World {
         }
     }
 
-    /// Reports the host's version changes to the witness.
+    /// Reports the host's version changes, and apps that relupd took down, to the witness.
     fn record_version_changes(&mut self, place: usize) {
-        self.record_crashes(place);
         let (now, node) = (self.now, &mut self.nodes[place]);
         for (name, app) in &mut node.apps {
+            if app.take_crash() {
+                self.witness.app_taken_down(place);
+            }
             for change in app.take_changes() {
                 self.trace.log(now, place, || format!("{name}: {:?} by {:?}", change.what, change.cause));
                 let VersionChange { at, what, cause } = &change;

@@ -129,7 +129,7 @@ impl World {
         }
     }
 
-    pub(super) fn deliver(&mut self, to: usize, from: usize, message: Message, left: Departure) {
+    pub(super) fn deliver(&mut self, to: usize, from: usize, message: Box<Message>, left: Departure) {
         let (kind, index) = (message.get_msg_type() as u64, message.index);
         let (peer, address) = (self.nodes[from].identity.clone(), self.nodes[from].address);
         if !self.nodes[from].is_unsent(left) && self.receive(to, &peer, address, message) {
@@ -147,7 +147,7 @@ impl World {
         to: usize,
         peer: &PeerIdentity,
         address: SocketAddr,
-        message: Message,
+        message: Box<Message>,
     ) -> bool {
         let now = self.now;
         let node = &mut self.nodes[to];
@@ -183,7 +183,7 @@ impl World {
             // A simulated host that is not in this daemon's state yet may have been admitted since.
             let is_unknown =
                 || !state.nodes.contains_key(&from) && !self.nodes.iter().any(|node| node.identity == *peer);
-            let refused = must_be_refused(peer, &state) || is_unknown();
+            let refused = must_be_refused(peer, state) || is_unknown();
             self.witness.contact(ContactAttempt { from, to: node.id, refused, heard, answered });
         }
     }
@@ -264,10 +264,10 @@ impl World {
                 if let Some(bytes) = &mut self.raft_bytes {
                     *bytes += u64::from(message.compute_size());
                 }
-                let copies = self.network.send(place, to);
+                let [Some(latency), duplicate] = self.network.send(place, to) else { return };
                 let left = Departure { boot: self.nodes[place].boot(), at: self.now + after };
-                for latency in copies.into_iter().flatten() {
-                    let message = Box::new(message.clone());
+                let duplicate = duplicate.map(|latency| (latency, message.clone()));
+                for (latency, message) in [(latency, message)].into_iter().chain(duplicate) {
                     self.after(after + latency, SimEvent::Message { to, from: place, message, left });
                 }
             }

@@ -4,20 +4,15 @@
 use super::World;
 use super::event::SimEvent;
 use super::node::RunContext;
-use crate::genesis;
-use crate::host::VARIABLE;
+use super::orders::{awaited_orders, command_for};
 use crate::intervention::OperatorOrder;
 use crate::random::Random;
-use relupd_core::format::{Change, Format};
-use relupd_core::ids::{AppName, CommandId, PlanId, RolloutId};
+use relupd_core::ids::PlanId;
 use relupd_core::rollout::plan;
-use relupd_core::state::command::{Admission, Applied, Command};
-use relupd_core::state::node::Drain;
-use relupd_core::state::rollout::Rollout;
-use relupd_core::state::task::TaskEnd;
-use relupd_core::state::{ClusterState, Outcome};
+use relupd_core::state::Outcome;
+use relupd_core::state::command::{Applied, Command};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The interval of the operators' periodic event.
@@ -122,7 +117,7 @@ impl World {
         };
         let (daemon, mut access) = node.daemon_and_access(run);
         let Some(daemon) = daemon else { return };
-        let state = daemon.state();
+        let state = Arc::clone(daemon.state());
         let checked = if matches!(order, OperatorOrder::RaiseFormat) { &newest } else { &state };
         let command = match stage {
             ClientStage::Reading => {
@@ -137,7 +132,7 @@ impl World {
                 Some(Command::StartRollout { plan })
             }
             ClientStage::AskingForToken | ClientStage::Asking => {
-                match command_for(&order, &state, stage == ClientStage::AskingForToken, &hosts) {
+                match command_for(&order, &state, daemon.me, stage == ClientStage::AskingForToken, &hosts) {
                     // The daemon checks this before it proposes anything. To raise the format, it reads the
                     // newest state first.
                     Some(command) if checked.refuse_newer(&command).is_ok() => Some(command),
@@ -174,7 +169,9 @@ impl World {
         let now = self.now;
         let Some(client) = self.operators.clients.get_mut(&number) else { return };
         let OperatorOrder::Roll { app, goal, .. } = &client.order else { return };
-        let Some(state) = self.nodes[place].daemon.as_ref().map(|daemon| daemon.state()) else { return };
+        let Some(state) = self.nodes[place].daemon.as_ref().map(|daemon| Arc::clone(daemon.state())) else {
+            return;
+        };
         if !holds {
             return;
         }
@@ -266,113 +263,4 @@ impl World {
         }
         regular
     }
-}
-
-/// The orders needed to keep a rollout from waiting forever, or a node from staying drained.
-fn awaited_orders(state: &ClusterState) -> Vec<OperatorOrder> {
-    let is_drained =
-        |host: &usize| state.present(genesis::node_id(*host)).is_ok_and(|record| record.drain.is_some());
-    let drained = (0..state.nodes.len()).filter(is_drained);
-    let mut orders: Vec<_> = drained.map(|host| OperatorOrder::Undrain { host }).collect();
-    for rollout in state.rollouts.values().filter(|rollout| !rollout.phase.is_terminal()) {
-        let app = rollout.plan.app.clone();
-        if open_task(rollout).is_some() {
-            let again = rollout.sequence % 2 == 0;
-            orders.push(OperatorOrder::SettleTask { app: app.clone(), again });
-        }
-        if rollout.paused.is_some() {
-            orders.push(OperatorOrder::Resume { app });
-        } else if !rollout.promoted {
-            orders.push(OperatorOrder::Promote { app });
-        }
-    }
-    orders
-}
-
-fn open_task(rollout: &Rollout) -> Option<CommandId> {
-    let mut tasks = rollout.tasks.iter();
-    tasks.find(|run| run.end.as_ref().is_some_and(TaskEnd::is_open)).map(|run| run.id)
-}
-
-fn command_for(
-    order: &OperatorOrder,
-    state: &ClusterState,
-    needs_token: bool,
-    hosts: &[(Format, SocketAddr)],
-) -> Option<Command> {
-    let rollout = |app: &AppName| -> Option<RolloutId> { state.apps.get(app)?.rollout };
-    Some(match order {
-        OperatorOrder::Roll { .. } => return None,
-        OperatorOrder::Pause { app } => Command::Pause { rollout: rollout(app)? },
-        OperatorOrder::Resume { app } => Command::Resume { rollout: rollout(app)? },
-        OperatorOrder::Promote { app } => Command::Promote { rollout: rollout(app)? },
-        OperatorOrder::SettleTask { app, again } => {
-            let rollout = state.rollout(rollout(app)?).ok()?;
-            Command::SettleTask { rollout: rollout.id, task: open_task(rollout)?, again: *again }
-        }
-        OperatorOrder::Abort { app, mode } => Command::Abort { rollout: rollout(app)?, mode: *mode },
-        OperatorOrder::LiftQuarantines => {
-            Command::LiftQuarantine { digest: *state.quarantine.keys().next()? }
-        }
-        OperatorOrder::Repair { host, app } => {
-            Command::RepairNode { node: genesis::node_id(*host), app: Some(app.clone()) }
-        }
-        OperatorOrder::SetRunning { app, running } => {
-            Command::SetRunning { app: app.clone(), running: *running }
-        }
-        OperatorOrder::Apply { app } => {
-            // `basis` increases with each change, so every spec is different.
-            let basis = state.apps.get(app)?.basis;
-            let spec = genesis::spec(app.as_str(), &mut Random::new(basis, "another policy"));
-            let spec = match state.format.has(Change::Slots) {
-                true => genesis::with_overlap(spec, &mut Random::new(basis, "lives")),
-                false => spec,
-            };
-            let has_tasks = state.format.has(Change::Secrets);
-            let with_tasks = || genesis::with_tasks(spec.clone(), &mut Random::new(basis, "tasks"));
-            Command::ApplyApp { spec: if has_tasks { with_tasks() } else { spec } }
-        }
-        OperatorOrder::Configure { app, value } => {
-            let mut spec = state.apps.get(app)?.spec.clone();
-            spec.environment.insert(VARIABLE.to_owned(), value.to_string());
-            Command::ApplyApp { spec }
-        }
-        OperatorOrder::End { app, removal } => Command::RemoveApp { app: app.clone(), removal: *removal },
-        OperatorOrder::Create { spec } if state.apps.contains_key(&spec.name) => return None,
-        OperatorOrder::Create { spec } => Command::ApplyApp { spec: (**spec).clone() },
-        OperatorOrder::Push { app } => {
-            let spec = &state.apps.get(app)?.spec;
-            Command::RegisterRelease {
-                release: genesis::record(spec, &genesis::version(genesis::VERSIONS[0])),
-                replaces: false,
-            }
-        }
-        OperatorOrder::Describe { host } => {
-            let (reads, address) = hosts[*host];
-            let node = genesis::admission(*host, reads);
-            Command::DescribeNode {
-                node: node.id,
-                address,
-                labels: node.labels,
-                daemon_version: "0.2.0".to_owned(),
-                reads: node.reads,
-            }
-        }
-        OperatorOrder::Join { host } if needs_token => Command::IssueToken { token: genesis::token(*host) },
-        OperatorOrder::Join { host } => {
-            let (reads, address) = hosts[*host];
-            let node = Admission { address, ..genesis::admission(*host, reads) };
-            Command::AdmitNode { token: genesis::token(*host).id, node }
-        }
-        OperatorOrder::RaiseFormat => Command::RaiseFormat { to: Format::NEWEST },
-        OperatorOrder::Remove { host } => {
-            Command::RemoveNode { node: genesis::node_id(*host), unavailable: None }
-        }
-        OperatorOrder::Drain { host, keeps_apps } => Command::DrainNode {
-            node: genesis::node_id(*host),
-            drain: Drain { until: None, keeps_apps: *keeps_apps },
-            unavailable: None,
-        },
-        OperatorOrder::Undrain { host } => Command::UndrainNode { node: genesis::node_id(*host), due: None },
-    })
 }

@@ -6,7 +6,7 @@ use crate::host::{OperationId, SimulatedApp, Truth, VersionChange};
 use crate::machine::{DIGEST_EVERY, MachineRecord, RecordedEntry};
 use crate::promises::{
     AgentReport, Auditor, BegunEffect, ContactAttempt, GroundTruth, Survivor, Violation,
-    a_revoked_peer_changes_nothing_and_learns_nothing, pending_order,
+    a_revoked_peer_changes_nothing_and_learns_nothing, every_rotation_has_ended, pending_order,
 };
 use crate::trace::EntryLog;
 use relupd_core::ids::{AppName, CommandId, NodeId};
@@ -182,7 +182,7 @@ impl Witness {
             self.applied = *index;
             self.note_applied(now);
             self.has_changed = true;
-            coverage.applied(&entry.command, &before, &self.state);
+            coverage.applied(&entry.command, outcome, &before, &self.state);
             if ours != *outcome {
                 self.fail(
                     "S8",
@@ -280,7 +280,7 @@ impl Witness {
             .iter()
             .filter_map(|node| {
                 let daemon = node.daemon.as_ref()?;
-                Some((node.id, daemon.status().applied, daemon.state()))
+                Some((node.id, daemon.status().applied, Arc::clone(daemon.state())))
             })
             .collect();
         let survivors: Vec<_> = nodes
@@ -308,8 +308,8 @@ impl Witness {
         !node.dead && node.raft.is_some() && self.state.present(node.id).is_ok()
     }
 
-    /// An order that a node still has to carry out, after its rollout has ended.
-    pub fn pending_order(&self, now: Duration, nodes: &[Node]) -> Option<String> {
+    /// Whether no node has an order left to carry out, and no CA rotation can still advance.
+    pub fn is_idle(&self, now: Duration, nodes: &[Node]) -> bool {
         let survives = |id| self.places.get(&id).is_some_and(|place| self.survives(&nodes[*place]));
         let hosts = LiveHosts {
             nodes,
@@ -318,6 +318,7 @@ impl Witness {
             now,
             disturbed: &self.disturbed,
         };
-        pending_order(&self.state, survives, &hosts)
+        pending_order(&self.state, survives, &hosts).is_none()
+            && every_rotation_has_ended(&self.state, survives).is_none()
     }
 }

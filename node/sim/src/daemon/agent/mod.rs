@@ -6,6 +6,7 @@ mod tasks;
 use super::DaemonOutput;
 use super::calls::{CallId, CallResult};
 use super::context::Context;
+use crate::clock::earliest;
 use crate::host::{HealthMonitor, HostEvent, SimulatedApp};
 use crate::promises::{an_effect_does_not_outlast_a_newer_order, an_effect_has_half_a_minute_to_end};
 use gates::Gates;
@@ -292,7 +293,7 @@ impl Agent {
                 self.work.due().into_iter().chain(self.running.as_ref().and_then(RunningTask::until)).min()
             }
         };
-        [work, self.gates.due, self.probe_ends, self.monitor.next_round()].into_iter().flatten().min()
+        earliest([work, self.gates.due, self.probe_ends, self.monitor.next_round()])
     }
 }
 

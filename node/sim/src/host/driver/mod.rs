@@ -169,11 +169,10 @@ impl Driver {
 
     /// Reads the disk, then queries the process, then the VM. The three may reflect different moments.
     async fn observation(&self) -> Result<Observation, DriverError> {
-        let (name, files) =
-            self.with(|state| (state.setup.release.clone(), state.disk.files(&state.setup.release)));
+        let files = self.with(HostState::parsed_files);
         self.pause(1, 8).await;
         let process = self.process().await;
-        Ok(simulated::classify(&name, &files, process))
+        Ok(simulated::classify(files, process))
     }
 
     async fn process(&self) -> simulated::Process {

@@ -1,0 +1,160 @@
+//! The commands that operators give besides rollouts: secrets, freezes, webhooks, identities, releases and CA rotations.
+//! They run concurrently with rollouts and faults, and every replica has to agree on their outcome.
+
+use crate::genesis::{self, VERSIONS};
+use crate::random::Random;
+use jiff::Timestamp;
+use relupd_core::format::Change;
+use relupd_core::ids::{AppName, Digest, NodeId};
+use relupd_core::spec::DistributionMode;
+use relupd_core::state::ClusterState;
+use relupd_core::state::command::Command;
+use relupd_core::state::incident::{Incident, Visit};
+use relupd_core::state::node::{Certificate, OperatorRecord, Role};
+use relupd_core::state::release::Attachment;
+use relupd_core::state::rotation::KeyCommand;
+use relupd_core::state::webhook::WebhookSettings;
+use std::collections::BTreeSet;
+
+const SECRET: &str = "TOKEN";
+const WEBHOOK: &str = "chat";
+const OPERATOR: &str = "ci";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Chore {
+    SetSecret,
+    /// Applies a spec whose environment uses the secret.
+    UseSecret,
+    RemoveSecret,
+    /// Applies a spec whose VMs connect with TLS.
+    UseTls,
+    Freeze,
+    /// Starts the newest plan in spite of a freeze.
+    Override,
+    Unfreeze,
+    SetWebhook,
+    TestWebhook,
+    RemoveWebhook,
+    AddOperator,
+    AllowConsole,
+    OpenConsole,
+    RenewOperator,
+    ConfirmOperator,
+    RevokeOperator,
+    RenameNode,
+    ReportIncident,
+    /// Each with the index of a version.
+    AttachRelup(usize),
+    RemoveRelease(usize),
+    PushRelease(usize),
+    RotateCa,
+    /// An urgent rotation that keeps all nodes and operators.
+    ReplaceCa,
+    SkipOperators,
+}
+
+impl Chore {
+    /// Draws a few chores that belong together, in order.
+    pub fn draw(random: &mut Random) -> Vec<Self> {
+        use Chore::*;
+        let version = usize::try_from(random.between(1, VERSIONS.len() as u64 - 1)).unwrap_or(1);
+        match random.below(10) {
+            0 => vec![SetSecret, UseSecret, SetSecret, RemoveSecret],
+            1 => vec![UseTls, ReportIncident, RenameNode],
+            2 => vec![Freeze, Override, Override, Unfreeze],
+            3 => vec![SetWebhook, TestWebhook, SetWebhook, RemoveWebhook],
+            4 => vec![SetWebhook, SetSecret, RemoveSecret],
+            5 => vec![AddOperator, AllowConsole, OpenConsole, RevokeOperator],
+            6 => vec![AttachRelup(version), RemoveRelease(version), PushRelease(version)],
+            7 => vec![AddOperator, SetSecret, RotateCa, RenewOperator, ConfirmOperator],
+            8 => vec![UseTls, RotateCa, SkipOperators],
+            _ => vec![SetSecret, ReplaceCa],
+        }
+    }
+
+    /// The command, as the daemon of `host` would build it from this state.
+    pub fn command(self, state: &ClusterState, app: &AppName, host: NodeId) -> Option<Command> {
+        let spec = state.apps.get(app).map(|app| &app.spec);
+        let (app, name) = (app.clone(), OPERATOR.to_owned());
+        let release = |index: usize| Some(genesis::record(spec?, &genesis::version(VERSIONS[index])));
+        let keys = |command| Command::Keys(Box::new(command));
+        let key = Digest::of(OPERATOR.as_bytes());
+        let certificate =
+            Certificate { serial: format!("ff{:08x}", state.next.event), not_after: Timestamp::MAX };
+        Some(match self {
+            // Sealed for the voters only, as if the other nodes had joined since.
+            Self::SetSecret => state.fenced(Command::SetSecret {
+                app,
+                name: SECRET.to_owned(),
+                value: Vec::new(),
+                keys: state.authority.sealed_keys.clone(),
+            }),
+            Self::UseSecret => {
+                let mut spec = spec?.clone();
+                spec.environment.insert(SECRET.to_owned(), format!("{{{{secret.{SECRET}}}}}"));
+                Command::ApplyApp { spec }
+            }
+            Self::RemoveSecret => Command::RemoveSecret { app, name: SECRET.to_owned() },
+            Self::UseTls => {
+                let mut spec = spec?.clone();
+                spec.distribution.mode = DistributionMode::Tls;
+                Command::ApplyApp { spec }
+            }
+            Self::Freeze => Command::SetFreeze { app, reason: Some("holidays".to_owned()) },
+            Self::Override => {
+                let plan = state.plans.values().rfind(|plan| plan.app == app)?.id;
+                Command::OverrideAndStart { plan, reason: "an urgent fix".to_owned() }
+            }
+            Self::Unfreeze => Command::SetFreeze { app, reason: None },
+            Self::SetWebhook => {
+                let (apps, topics) = (BTreeSet::new(), BTreeSet::new());
+                let settings = Some(WebhookSettings { sealed: Vec::new(), is_chat: true, apps, topics });
+                state.fenced(Command::SetWebhook { name: WEBHOOK.to_owned(), settings })
+            }
+            Self::TestWebhook => Command::TestWebhook { name: WEBHOOK.to_owned() },
+            Self::RemoveWebhook => Command::SetWebhook { name: WEBHOOK.to_owned(), settings: None },
+            Self::AddOperator => {
+                let (added_at, key) =
+                    (Timestamp::UNIX_EPOCH, state.format.has(Change::Rotation).then_some(key));
+                let operator =
+                    OperatorRecord { name, role: Role::Admin, certificate, added_at, console: false, key };
+                state.fenced(Command::AddOperator { operator })
+            }
+            Self::AllowConsole => Command::SetConsoleRight { name, console: true },
+            Self::OpenConsole => Command::RecordVisit {
+                app,
+                node: Some(host),
+                visit: Visit { is_console: true, lasted: None },
+            },
+            Self::RenewOperator => state.fenced(keys(KeyCommand::RenewOperator { name, certificate, key })),
+            Self::ConfirmOperator => keys(KeyCommand::ConfirmOperator { name }),
+            Self::RevokeOperator => Command::RevokeOperator { name },
+            Self::RenameNode => Command::RenameNode { node: host, name: "renamed".to_owned() },
+            Self::ReportIncident => Command::ReportIncident {
+                node: host,
+                app,
+                incident: Incident::Unhealthy { why: "500".to_owned() },
+            },
+            Self::AttachRelup(index) => {
+                let attachment = Attachment::Relup { from: release(0)?.id, content: Digest::of(b"relup") };
+                Command::AttachToRelease { release: release(index)?.id, attachment }
+            }
+            Self::RemoveRelease(index) => {
+                Command::RemoveRelease { release: release(index)?.id, drops_plans: true }
+            }
+            Self::PushRelease(index) => {
+                Command::RegisterRelease { release: release(index)?, replaces: false }
+            }
+            Self::RotateCa => keys(KeyCommand::Rotate),
+            Self::ReplaceCa => {
+                let operators = state.authority.operators.values();
+                state.fenced(keys(KeyCommand::Replace {
+                    nodes: state.present_nodes().map(|node| node.id).collect(),
+                    operators: operators.map(|operator| operator.certificate.serial.clone()).collect(),
+                    pins: state.present_nodes().map(|node| (node.id, node.key)).collect(),
+                }))
+            }
+            Self::SkipOperators => keys(KeyCommand::SkipOperators),
+        })
+    }
+}

@@ -1,0 +1,132 @@
+//! Turns operators' orders into commands.
+
+use crate::chores::Chore;
+use crate::genesis;
+use crate::host::VARIABLE;
+use crate::intervention::OperatorOrder;
+use crate::random::Random;
+use relupd_core::format::{Change, Format};
+use relupd_core::ids::{AppName, CommandId, NodeId, RolloutId};
+use relupd_core::state::ClusterState;
+use relupd_core::state::command::{Admission, Command};
+use relupd_core::state::node::Drain;
+use relupd_core::state::rollout::Rollout;
+use relupd_core::state::task::TaskEnd;
+use std::net::SocketAddr;
+
+/// The orders needed to keep a rollout or a rotation from waiting forever, or a node from staying drained.
+pub(super) fn awaited_orders(state: &ClusterState) -> Vec<OperatorOrder> {
+    let is_drained =
+        |host: &usize| state.present(genesis::node_id(*host)).is_ok_and(|record| record.drain.is_some());
+    let drained = (0..state.nodes.len()).filter(is_drained);
+    let mut orders: Vec<_> = drained.map(|host| OperatorOrder::Undrain { host }).collect();
+    if state.authority.rotation.as_ref().is_some_and(|rotation| rotation.pending_operators().next().is_some())
+    {
+        orders
+            .push(OperatorOrder::Chore { app: "any".parse().expect("a name"), chore: Chore::SkipOperators });
+    }
+    for rollout in state.rollouts.values().filter(|rollout| !rollout.phase.is_terminal()) {
+        let app = rollout.plan.app.clone();
+        if open_task(rollout).is_some() {
+            let again = rollout.sequence % 2 == 0;
+            orders.push(OperatorOrder::SettleTask { app: app.clone(), again });
+        }
+        if rollout.paused.is_some() {
+            orders.push(OperatorOrder::Resume { app });
+        } else if !rollout.promoted {
+            orders.push(OperatorOrder::Promote { app });
+        }
+    }
+    orders
+}
+
+fn open_task(rollout: &Rollout) -> Option<CommandId> {
+    let mut tasks = rollout.tasks.iter();
+    tasks.find(|run| run.end.as_ref().is_some_and(TaskEnd::is_open)).map(|run| run.id)
+}
+
+/// `asked` is the node whose daemon has this state.
+pub(super) fn command_for(
+    order: &OperatorOrder,
+    state: &ClusterState,
+    asked: NodeId,
+    needs_token: bool,
+    hosts: &[(Format, SocketAddr)],
+) -> Option<Command> {
+    let rollout = |app: &AppName| -> Option<RolloutId> { state.apps.get(app)?.rollout };
+    Some(match order {
+        OperatorOrder::Roll { .. } => return None,
+        OperatorOrder::Pause { app } => Command::Pause { rollout: rollout(app)? },
+        OperatorOrder::Resume { app } => Command::Resume { rollout: rollout(app)? },
+        OperatorOrder::Promote { app } => Command::Promote { rollout: rollout(app)? },
+        OperatorOrder::SettleTask { app, again } => {
+            let rollout = state.rollout(rollout(app)?).ok()?;
+            Command::SettleTask { rollout: rollout.id, task: open_task(rollout)?, again: *again }
+        }
+        OperatorOrder::Abort { app, mode } => Command::Abort { rollout: rollout(app)?, mode: *mode },
+        OperatorOrder::LiftQuarantines => {
+            Command::LiftQuarantine { digest: *state.quarantine.keys().next()? }
+        }
+        OperatorOrder::Repair { host, app } => {
+            Command::RepairNode { node: genesis::node_id(*host), app: Some(app.clone()) }
+        }
+        OperatorOrder::SetRunning { app, running } => {
+            Command::SetRunning { app: app.clone(), running: *running }
+        }
+        OperatorOrder::Apply { app } => {
+            // `basis` increases with each change, so every spec is different.
+            let basis = state.apps.get(app)?.basis;
+            let spec = genesis::spec(app.as_str(), &mut Random::new(basis, "another policy"));
+            let spec = match state.format.has(Change::Slots) {
+                true => genesis::with_overlap(spec, &mut Random::new(basis, "lives")),
+                false => spec,
+            };
+            let has_tasks = state.format.has(Change::Secrets);
+            let with_tasks = || genesis::with_tasks(spec.clone(), &mut Random::new(basis, "tasks"));
+            Command::ApplyApp { spec: if has_tasks { with_tasks() } else { spec } }
+        }
+        OperatorOrder::Configure { app, value } => {
+            let mut spec = state.apps.get(app)?.spec.clone();
+            spec.environment.insert(VARIABLE.to_owned(), value.to_string());
+            Command::ApplyApp { spec }
+        }
+        OperatorOrder::End { app, removal } => Command::RemoveApp { app: app.clone(), removal: *removal },
+        OperatorOrder::Create { spec } if state.apps.contains_key(&spec.name) => return None,
+        OperatorOrder::Create { spec } => Command::ApplyApp { spec: (**spec).clone() },
+        OperatorOrder::Push { app } => {
+            let spec = &state.apps.get(app)?.spec;
+            Command::RegisterRelease {
+                release: genesis::record(spec, &genesis::version(genesis::VERSIONS[0])),
+                replaces: false,
+            }
+        }
+        OperatorOrder::Describe { host } => {
+            let (reads, address) = hosts[*host];
+            let node = genesis::admission(*host, reads);
+            Command::DescribeNode {
+                node: node.id,
+                address,
+                labels: node.labels,
+                daemon_version: "0.2.0".to_owned(),
+                reads: node.reads,
+            }
+        }
+        OperatorOrder::Join { host } if needs_token => Command::IssueToken { token: genesis::token(*host) },
+        OperatorOrder::Join { host } => {
+            let (reads, address) = hosts[*host];
+            let node = Admission { address, ..genesis::admission(*host, reads) };
+            Command::AdmitNode { token: genesis::token(*host).id, node }
+        }
+        OperatorOrder::RaiseFormat => Command::RaiseFormat { to: Format::NEWEST },
+        OperatorOrder::Remove { host } => {
+            Command::RemoveNode { node: genesis::node_id(*host), unavailable: None }
+        }
+        OperatorOrder::Drain { host, keeps_apps } => Command::DrainNode {
+            node: genesis::node_id(*host),
+            drain: Drain { until: None, keeps_apps: *keeps_apps },
+            unavailable: None,
+        },
+        OperatorOrder::Chore { app, chore } => chore.command(state, app, asked)?,
+        OperatorOrder::Undrain { host } => Command::UndrainNode { node: genesis::node_id(*host), due: None },
+    })
+}
