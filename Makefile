@@ -57,12 +57,12 @@ debug:
 harness:
 	$(CARGO) build --release -p relupd -p relupctl -p chaos-tests
 
-bench: setup harness
-	./target/release/chaos-bench --directory target/bench
+bench: setup harness programs
+	./target/release/chaos-bench --directory target/bench --programs target/dist
 
 # Runs the daemon's code in the seeded simulator, and writes target/sim/report.json. Freed memory is not returned to
 # the OS, because a thousand nodes keep reusing the same pages.
-SEEDS ?= 1000
+SEEDS ?= 10000
 FIRST_SEED ?= 1
 sim:
 	$(CARGO) build --profile simulation -p relupd-sim

@@ -1,9 +1,9 @@
 //! What relupd costs: CPU and memory while idle, and time and disk space for releases of ordinary size.
 
-use super::Benchmarks;
 use super::fake::path_str;
 use super::hot::{OLD, apply};
 use super::logs::{self, DaemonLogs};
+use super::{Benchmarks, ms_between};
 use crate::artifacts::Samples;
 use crate::cluster::{APP, LocalCluster};
 use crate::report::{Figure, RunReport};
@@ -20,7 +20,7 @@ use tokio::process::Command;
 pub(super) const RSS: &str = "daemon_idle_rss_mb";
 pub(super) const CPU: &str = "daemon_idle_cpu_percent";
 const RSS_BOUND: f64 = 25.0;
-const CPU_BOUND: f64 = 1.0;
+const CPU_BOUND: f64 = 0.5;
 
 /// Joining is not idle time.
 const SETTLE: Duration = Duration::from_secs(5);
@@ -29,7 +29,8 @@ const SETTLE: Duration = Duration::from_secs(5);
 const IDLE: Duration = Duration::from_secs(60);
 
 pub(super) async fn measure_idle(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
-    let mut cluster = LocalCluster::prepare(&bench.directory.join("idle"), bench.binaries.clone(), 3)?;
+    let mut cluster = LocalCluster::prepare(&bench.directory.join("idle"), bench.programs.clone(), 3)?;
+    cluster.run_as_packaged();
     cluster.form().await?;
     tokio::time::sleep(SETTLE).await;
     let before = usages(&cluster)?;
@@ -48,7 +49,7 @@ pub(super) async fn measure_idle(bench: &Benchmarks, report: &mut RunReport) -> 
     Ok(())
 }
 
-fn usages(cluster: &LocalCluster) -> anyhow::Result<Vec<Usage>> {
+pub(super) fn usages(cluster: &LocalCluster) -> anyhow::Result<Vec<Usage>> {
     let usage = |pid: Option<u32>| pid.and_then(Usage::of).context("a daemon has exited");
     cluster.members().iter().map(|member| usage(member.pid())).collect()
 }
@@ -111,18 +112,13 @@ pub(super) async fn measure_large_release(bench: &Benchmarks, report: &mut RunRe
         let ended = ctl.roll(APP, &format!("1.{number}.0")).await?.summary;
         ensure!(ended.phase == "completed", "{}: {}", ended.phase, ended.reason);
         if number == 1 {
-            let step = |what: &'static str| {
-                move |entry: &logs::LogLine| {
-                    entry.has_message("attempt") && entry.field("action").starts_with(what)
-                }
-            };
-            let placing = logs.find(step("Place"))?.context("the release was not placed")?;
-            let checking = logs.find(step("Preflight"))?.context("the release was not checked")?;
-            let ms = checking.at.duration_since(placing.at).as_secs_f64() * 1000.0;
-            report.push(Figure::at_most_ms(PLACE, ms, PLACE_BOUND));
+            let mut logged = |message| logs.find(|line| line.has_message(message))?.context(message);
+            let (began, ended) =
+                (logged("placing a release for a plan")?, logged("placed a release for a plan")?);
+            report.push(Figure::at_most_ms(PLACE, ms_between(began.at, ended.at), PLACE_BOUND));
             report.note(format!(
-                "{PLACE}: from the agent's decision to place the release until it is checked; 95 % \
-                 of its files are those of the previous version"
+                "{PLACE}: from the store into the release root, during the plan; 95 % of its files are \
+                 those of the previous version"
             ));
         }
         if disk.is_none() {

@@ -20,36 +20,29 @@ pub(super) const COMMIT_P99: &str = "commit_p99_ms";
 const COMMIT_P50_BOUND: f64 = 2.0;
 const COMMIT_P99_BOUND: f64 = 10.0;
 
-const COMMITS: usize = 1000;
+const COMMITS_PER_ROLLOUT: usize = 5;
 
 const COMMIT_APP: &str = "touched";
 
-pub(super) async fn measure_commits(fakes: &mut FakeCluster, report: &mut RunReport) -> anyhow::Result<()> {
-    fakes.apply(COMMIT_APP, "", "0s").await?;
-    let leader = fakes.leader(0).await?;
+/// Times a few commands, one after the other, from the proposal at the leader until they are applied there.
+async fn time_commits(fakes: &mut FakeCluster, leader: usize, samples: &mut Timings) -> anyhow::Result<()> {
     fakes.logs.clear()?;
-    for _ in 0..COMMITS {
+    for _ in 0..COMMITS_PER_ROLLOUT {
         ensure!(fakes.apis[leader].propose(COMMIT_APP).await?, "the leader has no quorum");
     }
-    let mut samples = Timings::default();
-    for entry in fakes.logs.lines()? {
-        if entry.node == leader && entry.has_message("committed and applied here") {
-            let micros = entry.number("micros").context("a commit without its duration")?;
-            samples.push(micros as f64 / 1000.0);
-        }
+    let is_commit =
+        |entry: &&LogLine| entry.node == leader && entry.has_message("committed and applied here");
+    let commits = Vec::from_iter(fakes.logs.lines()?.iter().filter(is_commit));
+    ensure!(commits.len() >= COMMITS_PER_ROLLOUT, "only {} commits are in the log", commits.len());
+    for entry in commits {
+        samples.push(entry.number("micros").context("a commit without its duration")? as f64 / 1000.0);
     }
-    ensure!(samples.len() >= COMMITS, "only {} commits are in the log", samples.len());
-    report.push(Figure::at_most_ms(COMMIT_P50, samples.percentile(50), COMMIT_P50_BOUND));
-    report.push(Figure::at_most_ms(COMMIT_P99, samples.percentile(99), COMMIT_P99_BOUND));
-    report.note(format!(
-        "commit: from the proposal at the leader until applied there, one command at a time; {}",
-        samples.describe()
-    ));
     Ok(())
 }
 
 pub(super) const OVERHEAD: &str = "rollout_overhead_per_node_p99_ms";
-const OVERHEAD_BOUND: f64 = 25.0;
+const OVERHEAD_IN_COMMITS: &str = "rollout_overhead_to_commit_p99";
+const OVERHEAD_BOUND: f64 = 8.0;
 
 const ROLLOUTS: usize = 220;
 const NODES: f64 = 3.0;
@@ -59,16 +52,31 @@ const WARM_UP: usize = 6;
 
 const ROLLOUT_APP: &str = "rolling";
 
+/// Commits and rollouts alternate, so that both meet the same pauses of the machine and its disk.
 pub(super) async fn measure_rollouts(fakes: &mut FakeCluster, report: &mut RunReport) -> anyhow::Result<()> {
+    fakes.apply(COMMIT_APP, "", "0s").await?;
     fakes.add_app(ROLLOUT_APP, "", "0s").await?;
-    let mut samples = Timings::default();
+    let leader = fakes.leader(0).await?;
+    let (mut commits, mut samples) = (Timings::default(), Timings::default());
     for number in 0..WARM_UP + ROLLOUTS {
-        let ms = time_rollout(fakes, VERSIONS[(number + 1) % 2]).await?;
-        if number >= WARM_UP {
-            samples.push(ms / NODES);
+        if number == WARM_UP {
+            (commits, samples) = Default::default();
         }
+        let plan = fakes.apis[0].plan(ROLLOUT_APP, VERSIONS[(number + 1) % 2]).await?;
+        time_commits(fakes, leader, &mut commits).await?;
+        samples.push(time_rollout(fakes, &plan).await? / NODES);
     }
-    report.push(Figure::at_most_ms(OVERHEAD, samples.percentile(99), OVERHEAD_BOUND));
+    let (p99, commit_p99) = (samples.percentile(99), commits.percentile(99));
+    report.extend([
+        Figure::at_most_ms(COMMIT_P50, commits.percentile(50), COMMIT_P50_BOUND),
+        Figure::at_most_ms(COMMIT_P99, commit_p99, COMMIT_P99_BOUND),
+        Figure::measured(OVERHEAD, p99, "ms"),
+        Figure::at_most(OVERHEAD_IN_COMMITS, p99 / commit_p99, "times", OVERHEAD_BOUND),
+    ]);
+    report.note(format!(
+        "commit: from the proposal at the leader until applied there, one command at a time; {}",
+        commits.describe()
+    ));
     report.note(format!(
         "{OVERHEAD}: from the request to start a plan until `Complete` is applied at the leader, \
          divided by three; {}",
@@ -77,12 +85,10 @@ pub(super) async fn measure_rollouts(fakes: &mut FakeCluster, report: &mut RunRe
     Ok(())
 }
 
-async fn time_rollout(fakes: &mut FakeCluster, version: &str) -> anyhow::Result<f64> {
-    let api = &fakes.apis[0];
-    let plan = api.plan(ROLLOUT_APP, version).await?;
+async fn time_rollout(fakes: &mut FakeCluster, plan: &str) -> anyhow::Result<f64> {
     fakes.logs.clear()?;
     let began = wall();
-    let id = api.start(&plan).await?;
+    let id = fakes.apis[0].start(plan).await?;
     let ends = ["Complete", "Halt", "Refuse"];
     let ended = fakes.logs.wait_for("a rollout ends", |entry| {
         entry.field("rollout") == id && ends.iter().any(|end| entry.decided(end))
@@ -94,7 +100,8 @@ async fn time_rollout(fakes: &mut FakeCluster, version: &str) -> anyhow::Result<
 
 pub(super) const PROGRESS: &str = "leader_kill_to_progress_p99_ms";
 pub(super) const DEATH: &str = "node_death_detected_p99_ms";
-const KILL_BOUND: f64 = 2000.0;
+const PROGRESS_BOUND: f64 = 1000.0;
+const DEATH_BOUND: f64 = 2000.0;
 
 const KILLS: usize = 50;
 
@@ -119,8 +126,8 @@ pub(super) async fn measure_kills(fakes: &mut FakeCluster, report: &mut RunRepor
         progress.push(decided);
         deaths.push(seen);
     }
-    report.push(Figure::at_most_ms(PROGRESS, progress.percentile(99), KILL_BOUND));
-    report.push(Figure::at_most_ms(DEATH, deaths.percentile(99), KILL_BOUND));
+    report.push(Figure::at_most_ms(PROGRESS, progress.percentile(99), PROGRESS_BOUND));
+    report.push(Figure::at_most_ms(DEATH, deaths.percentile(99), DEATH_BOUND));
     report.note(format!(
         "{PROGRESS}: from kill -9 until a later command is applied at both survivors; {}",
         progress.describe()

@@ -29,18 +29,23 @@ pub(super) struct FakeCluster {
 }
 
 impl FakeCluster {
-    pub(super) async fn start(bench: &Benchmarks) -> anyhow::Result<Self> {
-        let mut cluster = LocalCluster::prepare(&bench.directory.join("fake"), bench.binaries.clone(), 3)?;
+    pub(super) async fn start(bench: &Benchmarks, name: &str) -> anyhow::Result<Self> {
+        let mut cluster = LocalCluster::prepare(&bench.directory.join(name), bench.binaries.clone(), 3)?;
         cluster.configure(logs::SETTINGS)?;
         cluster.form().await?;
-        for version in VERSIONS {
-            let archive = stub_release(cluster.directory(), RELEASE, version)?;
-            cluster.ctl(0).run(&["release", "push", path_str(&archive)?]).await?;
-        }
         let apis =
             (0..3).map(|index| ApiClient::new(cluster.ctl(index).socket())).collect::<Result<_, _>>()?;
         let logs = DaemonLogs::of(&cluster);
-        Ok(Self { cluster, logs, apis })
+        let fakes = Self { cluster, logs, apis };
+        for version in VERSIONS {
+            fakes.push(version).await?;
+        }
+        Ok(fakes)
+    }
+
+    pub(super) async fn push(&self, version: &str) -> anyhow::Result<()> {
+        let archive = stub_release(self.cluster.directory(), RELEASE, version)?;
+        self.cluster.ctl(0).run(&["release", "push", path_str(&archive)?]).await.map(drop)
     }
 
     /// Creates an app and installs its first version on every node.

@@ -2,6 +2,7 @@
 //! and fsync. Times are taken where things happen: from the daemons' logs, or right before this program kills
 //! something.
 
+mod aging;
 mod canary;
 mod console;
 mod costs;
@@ -21,7 +22,7 @@ use jiff::Timestamp;
 use std::path::PathBuf;
 
 /// In the order in which they are measured.
-pub const FIGURES: [&str; 37] = [
+pub const FIGURES: [&str; 38] = [
     costs::RSS,
     costs::CPU,
     decisions::OVERHEAD,
@@ -59,6 +60,7 @@ pub const FIGURES: [&str; 37] = [
     deploy::OVERHEAD,
     deploy::UPLOADED,
     web::LATENCY,
+    aging::CPU,
 ];
 
 #[derive(Debug)]
@@ -66,6 +68,8 @@ pub struct Benchmarks {
     pub directory: PathBuf,
     /// Built with the feature `testing`, which has the fake driver.
     pub binaries: Binaries,
+    /// The package's programs.
+    pub programs: Binaries,
     /// Measures only these figures, or all if empty.
     pub only: Vec<String>,
 }
@@ -110,16 +114,16 @@ impl Benchmarks {
         if self.wants(&[web::LATENCY]) {
             failed.extend(web::measure(self, report).await.err());
         }
+        if self.wants(&[aging::CPU]) {
+            failed.extend(aging::measure(self, report).await.err());
+        }
         failed
     }
 
     async fn measure_fakes(&self, report: &mut RunReport) -> anyhow::Result<()> {
-        let mut cluster = fake::FakeCluster::start(self).await?;
-        if self.wants(&[decisions::OVERHEAD]) {
+        let mut cluster = fake::FakeCluster::start(self, "fake").await?;
+        if self.wants(&[decisions::OVERHEAD, decisions::COMMIT_P50, decisions::COMMIT_P99]) {
             decisions::measure_rollouts(&mut cluster, report).await?;
-        }
-        if self.wants(&[decisions::COMMIT_P50, decisions::COMMIT_P99]) {
-            decisions::measure_commits(&mut cluster, report).await?;
         }
         if self.wants(&[decisions::HALT, decisions::REVERT]) {
             decisions::measure_verdicts(&mut cluster, report).await?;

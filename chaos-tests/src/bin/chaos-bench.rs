@@ -12,7 +12,8 @@ use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Removed before a run. The sample app stays, since building it takes long.
-const CLUSTERS: [&str; 13] = [
+const CLUSTERS: [&str; 14] = [
+    "aging",
     "idle",
     "fake",
     "real",
@@ -40,6 +41,9 @@ struct Arguments {
     /// Directory of relupd and relupctl, built with the feature relupd/testing [default: this program's directory]
     #[arg(long, value_name = "DIR")]
     bin_dir: Option<PathBuf>,
+    /// Directory of the package's relupd and relupctl, for the idle daemons [default: the same]
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
 }
 
 #[tokio::main]
@@ -65,8 +69,10 @@ async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
         Some(directory) => Binaries::in_directory(directory)?,
         None => Binaries::of_this_build()?,
     };
+    let programs =
+        arguments.programs.as_deref().map_or_else(|| Ok(binaries.clone()), Binaries::in_directory)?;
     remove_earlier_run(&directory)?;
-    let bench = Benchmarks { directory: directory.clone(), binaries, only: arguments.only.clone() };
+    let bench = Benchmarks { directory: directory.clone(), binaries, programs, only: arguments.only.clone() };
     let mut report = RunReport::default();
     report.note(machine());
     let failed = bench.run(&mut report).await;

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 const NODES: u8 = 50;
 
-/// Killed one after the other. The first two have founded the cluster, and do the most for relupd's.
+/// Killed one after the other. The last two do the most for relupd's cluster: a hub, and the first leader.
 const VICTIMS: [usize; 5] = [49, 30, 15, 1, 0];
 
 /// Joining is not idle time, and its connections linger.
@@ -32,6 +32,7 @@ const IDLE: Duration = Duration::from_secs(40);
 const PATIENCE: Duration = Duration::from_secs(120);
 
 const CPU_BOUND: f64 = 0.5;
+const BUSIEST_CPU_BOUND: f64 = 1.5;
 
 /// A process of either tool.
 struct Member {
@@ -62,9 +63,7 @@ pub(super) async fn play(binaries: &Binaries, directory: &Path) -> anyhow::Resul
 async fn start_relupd(binaries: &Binaries, directory: &Path) -> anyhow::Result<(LocalCluster, Vec<Member>)> {
     let mut cluster = LocalCluster::prepare(directory, binaries.clone(), NODES)?;
     cluster.configure("\n[log]\nformat = \"json\"\n")?;
-    // As in the package's unit.
-    cluster.set_environment("MALLOC_ARENA_MAX", "1");
-    cluster.set_environment("MALLOC_MMAP_THRESHOLD_", "32768");
+    cluster.run_as_packaged();
     cluster.form().await?;
     let mut members = Vec::new();
     for node in cluster.members() {
@@ -120,17 +119,18 @@ async fn measure(tool: &Tool, members: &[Member]) -> anyhow::Result<RunReport> {
     let false_deaths = told.saturating_sub(alive.len() * VICTIMS.len());
 
     let name = |what: &str| format!("{}_{what}", tool.name);
-    let (median, mut report) = (percentile(&cpu, 50), RunReport::default());
+    let (median, busiest, mut report) = (percentile(&cpu, 50), percentile(&cpu, 100), RunReport::default());
     if tool.name == RELUPD.name {
         report.push(Figure::at_most(&name("idle_cpu_p50_percent"), median, "%", CPU_BOUND));
+        report.push(Figure::at_most(&name("idle_cpu_max_percent"), busiest, "%", BUSIEST_CPU_BOUND));
         report.push(Figure::exactly(&name("false_deaths"), false_deaths as u64, 0));
     } else {
         report.push(Figure::measured(&name("idle_cpu_p50_percent"), median, "%"));
+        report.push(Figure::measured(&name("idle_cpu_max_percent"), busiest, "%"));
         report.push(Figure::counted(&name("false_deaths"), false_deaths as u64));
     }
     report.extend([
         Figure::measured(&name("idle_cpu_mean_percent"), cpu.iter().sum::<f64>() / cpu.len() as f64, "%"),
-        Figure::measured(&name("idle_cpu_max_percent"), percentile(&cpu, 100), "%"),
         Figure::measured(&name("idle_rss_p50_mb"), percentile(&rss, 50), "MB"),
         Figure::measured(&name("death_seen_by_all_p50_s"), percentile(&deaths, 50), "s"),
     ]);

@@ -3,6 +3,7 @@
 
 mod agents;
 mod commits;
+mod edits;
 mod members;
 mod over_ssh;
 mod relupd;
@@ -15,7 +16,8 @@ use crate::artifacts::{Binaries, Samples};
 use crate::hosts::ContainerHosts;
 use crate::report::RunReport;
 use anyhow::bail;
-use over_ssh::{Deployer, OverSsh};
+use clap::ValueEnum as _;
+use over_ssh::{Deployer, SampleOverSsh};
 use std::path::Path;
 
 /// What can be measured alone.
@@ -31,6 +33,12 @@ pub enum Part {
     Ansible,
     /// A shell script over ssh
     Script,
+    /// A one-line change, by `relupctl deploy`
+    EditRelupd,
+    /// The same by `mix release` and Ansible
+    EditAnsible,
+    /// The same by `mix release` and the script
+    EditScript,
     /// The latency of a commit, compared with etcd
     Commits,
     /// Fifty idle daemons and the death of some, compared with serf
@@ -41,15 +49,12 @@ impl Part {
     /// Its value for `--only`, and the beginning of its figures' names.
     #[must_use]
     pub fn name(self) -> String {
-        format!("{self:?}").to_lowercase()
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
     #[must_use]
     pub const fn needs_hosts(self) -> bool {
-        match self {
-            Self::Hot | Self::Restart | Self::Overlap | Self::Ansible | Self::Script => true,
-            Self::Commits | Self::Members => false,
-        }
+        !matches!(self, Self::Commits | Self::Members)
     }
 
     /// Plays on hosts that have just booted.
@@ -59,7 +64,7 @@ impl Part {
             upgrades::play(self, &relupd::Relupd::install(hosts, samples, way).await?, &log).await
         };
         let over_ssh = async |deployer| {
-            upgrades::play(self, &OverSsh::install(hosts, samples, deployer).await?, &log).await
+            upgrades::play(self, &SampleOverSsh::install(hosts, samples, deployer).await?, &log).await
         };
         match self {
             Self::Hot => by_relupd(relupd::HOT).await,
@@ -67,6 +72,9 @@ impl Part {
             Self::Overlap => by_relupd(relupd::OVERLAP).await,
             Self::Ansible => over_ssh(Deployer::Ansible).await,
             Self::Script => over_ssh(Deployer::Script).await,
+            Self::EditRelupd => edits::play(self, hosts, None).await,
+            Self::EditAnsible => edits::play(self, hosts, Some(Deployer::Ansible)).await,
+            Self::EditScript => edits::play(self, hosts, Some(Deployer::Script)).await,
             Self::Commits | Self::Members => bail!("{} needs no hosts", self.name()),
         }
     }
@@ -76,9 +84,7 @@ impl Part {
         match self {
             Self::Commits => commits::play(binaries, directory).await,
             Self::Members => members::play(binaries, directory).await,
-            Self::Hot | Self::Restart | Self::Overlap | Self::Ansible | Self::Script => {
-                bail!("{} needs hosts", self.name())
-            }
+            _ => bail!("{} needs hosts", self.name()),
         }
     }
 }

@@ -22,17 +22,12 @@ pub(super) enum Deployer {
 
 pub(super) struct OverSsh<'a> {
     hosts: &'a ContainerHosts,
-    samples: &'a Samples,
     deployer: Deployer,
     ssh_config: PathBuf,
 }
 
 impl<'a> OverSsh<'a> {
-    pub(super) async fn install(
-        hosts: &'a ContainerHosts,
-        samples: &'a Samples,
-        deployer: Deployer,
-    ) -> anyhow::Result<Self> {
+    pub(super) async fn set_up(hosts: &'a ContainerHosts, deployer: Deployer) -> anyhow::Result<Self> {
         let key = hosts.directory().join("key");
         ansible::open_ssh(hosts, &key).await?;
         let ssh_config = hosts.directory().join("ssh_config");
@@ -40,15 +35,10 @@ impl<'a> OverSsh<'a> {
         for host in hosts.all() {
             set_up(host).await?;
         }
-        let tool = Self { hosts, samples, deployer, ssh_config };
-        let first = tool.run(FIRST).await?;
-        ensure!(first.status.success(), "cannot install {FIRST}: {first:?}");
-        hosts.all()[UNHEALTHY_HOST].write(UNHEALTHY_FILE, "")?;
-        Ok(tool)
+        Ok(Self { hosts, deployer, ssh_config })
     }
 
-    async fn run(&self, version: &str) -> anyhow::Result<Output> {
-        let archive = self.samples.archive(version);
+    pub(super) async fn run(&self, archive: &Path, version: &str) -> anyhow::Result<Output> {
         let addresses = self.hosts.all().iter().map(|host| host.cluster_address().to_string());
         let mut command = match self.deployer {
             Deployer::Script => {
@@ -81,13 +71,33 @@ impl<'a> OverSsh<'a> {
     }
 }
 
-impl Contestant for OverSsh<'_> {
+/// One of these tools, with the sample app.
+pub(super) struct SampleOverSsh<'a> {
+    tool: OverSsh<'a>,
+    samples: &'a Samples,
+}
+
+impl<'a> SampleOverSsh<'a> {
+    pub(super) async fn install(
+        hosts: &'a ContainerHosts,
+        samples: &'a Samples,
+        deployer: Deployer,
+    ) -> anyhow::Result<Self> {
+        let tool = OverSsh::set_up(hosts, deployer).await?;
+        let first = tool.run(&samples.archive(FIRST), FIRST).await?;
+        ensure!(first.status.success(), "cannot install {FIRST}: {first:?}");
+        hosts.all()[UNHEALTHY_HOST].write(UNHEALTHY_FILE, "")?;
+        Ok(Self { tool, samples })
+    }
+}
+
+impl Contestant for SampleOverSsh<'_> {
     fn apps(&self) -> Vec<(String, SocketAddr)> {
-        apps_on(self.hosts)
+        apps_on(self.tool.hosts)
     }
 
     async fn upgrade(&self, version: &str) -> anyhow::Result<bool> {
-        Ok(self.run(version).await?.status.success())
+        Ok(self.tool.run(&self.samples.archive(version), version).await?.status.success())
     }
 }
 

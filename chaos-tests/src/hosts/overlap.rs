@@ -10,6 +10,7 @@ use crate::report::{Figure, Show};
 use crate::{http, wait};
 use anyhow::{Context as _, ensure};
 use relupd_sys::clock::monotonic;
+use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -21,10 +22,11 @@ const PORTS: &str = "4001,4002";
 /// Requests of each host in a second.
 const RATE: u64 = 200;
 
-/// For how long latencies are measured before the first rollout.
-const CALM: Duration = Duration::from_secs(10);
+const LATENCY_RATIO: f64 = 1.2;
 
-const LATENCY_RATIO: f64 = 3.0;
+/// Where the release of the other VM is.
+const OTHER: &str = "/opt/other";
+const START: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compare/start.sh");
 
 /// On fresh hosts, two at least. Each way to listen is rolled up and back until it has had half of `requests`.
 pub async fn play(
@@ -37,19 +39,24 @@ pub async fn play(
     for version in VERSIONS.iter().chain([&UNHEALTHY]) {
         hosts.ctl(0)?.run(&["release", "push", &samples.archive(version).to_string_lossy()]).await?;
     }
+    for host in hosts.all() {
+        host.copy(&samples.archive(VERSIONS[0]), "/opt/other.tar.gz")?;
+        host.copy(Path::new(START), "/opt/other.sh")?;
+        host.run(&["sh", "-ec", &format!("mkdir {OTHER}; tar -xzf /opt/other.tar.gz -C {OTHER}")]).await?;
+    }
     let (mut asked, mut lost, mut lost_back, mut ratios) = (0, 0, 0, Vec::new());
     for (by, connections) in [("socket", Connections::KeptAlive), ("redirect", Connections::New)] {
         install(hosts, by).await?;
         let log = hosts.directory().join(format!("{by}.log"));
         let app = Overlapping { ctl: hosts.ctl(0)?, apps: hosts.apps(), connections, log };
-        let (record, before) = measure(&app, requests / 2).await?;
-        let ratio = record.latency_p99().div_duration_f64(before);
+        let (record, control) = measure(hosts, &app, requests / 2).await?;
+        let ratio = record.latency_p99().div_duration_f64(control);
         hosts.all()[1].write(&install::unhealthy_file(), "")?;
         let back = app.rollback().await?;
         checks::lift_quarantines(hosts).await?;
         let failures = [record.failures(), back.failures()];
         show.confirmed(&format!(
-            "by {by}: {} requests up and back, p99 {:.1?} after {before:.1?} before; failed: {failures:?}",
+            "by {by}: {} requests up and back, p99 {:.1?}, and {control:.1?} beside other VMs; failed: {failures:?}",
             record.requests(),
             record.latency_p99()
         ));
@@ -125,19 +132,39 @@ bake = "1s"
     )
 }
 
-/// Returns the requests during the rollouts, and the 99th percentile of latency before them.
-async fn measure(app: &Overlapping, requests: u64) -> anyhow::Result<(LoadRecord, Duration)> {
-    let load = app.load()?;
-    tokio::time::sleep(if requests == 0 { CALM / 20 } else { CALM }).await;
-    let before = load.stop().await?.latency_p99();
+/// Returns the requests during the rollouts, and the 99th percentile of latency while unrelated VMs boot just as often.
+async fn measure(
+    hosts: &ContainerHosts,
+    app: &Overlapping,
+    requests: u64,
+) -> anyhow::Result<(LoadRecord, Duration)> {
     let (load, began) = (app.load()?, monotonic());
     // A client that waits for an answer asks less often.
     let enough = Duration::from_secs(requests * 21 / 20 / (RATE * app.apps.len() as u64));
-    app.up_and_back().await?;
-    while monotonic().since(began) < enough {
+    let mut boots = 0;
+    while boots == 0 || monotonic().since(began) < enough {
         app.up_and_back().await?;
+        boots += 2 * app.apps.len();
     }
-    Ok((load.stop().await?, before))
+    let mut turns = tokio::time::interval(monotonic().since(began) / u32::try_from(boots)?);
+    let record = load.stop().await?;
+
+    let load = app.load()?;
+    turns.reset_immediately();
+    // A run that measures nothing only shows that this works.
+    for host in hosts.all().iter().cycle().take(if requests == 0 { 1 } else { boots }) {
+        turns.tick().await;
+        host.run(&[
+            "env",
+            "PORT=0",
+            "LISTEN_IP=127.0.0.1",
+            "ERL_FLAGS=-s erlang halt",
+            "/opt/other.sh",
+            OTHER,
+        ])
+        .await?;
+    }
+    Ok((record, load.stop().await?.latency_p99()))
 }
 
 /// Injects faults on the last host while its app runs in slot b.
