@@ -206,7 +206,12 @@ fn figures(summary: &RunSummary, took: Duration, threads: usize) -> Vec<Figure> 
     vec![
         Figure::at_least("seeds_run", seeds, "seeds", FULL_COVERAGE_SEEDS as f64),
         Figure::at_most("invariant_violations", summary.broken.len() as f64, "seeds", 0.0),
-        Figure::at_least("seeds_per_second", seeds / took.as_secs_f64(), "1/s", SEEDS_PER_CORE * threads as f64),
+        Figure::at_least(
+            "seeds_per_second",
+            seeds / took.as_secs_f64(),
+            "1/s",
+            SEEDS_PER_CORE * threads as f64,
+        ),
         Figure::reported("events_per_seed", summary.events as f64 / seeds.max(1.0), "events"),
     ]
 }

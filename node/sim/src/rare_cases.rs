@@ -50,6 +50,8 @@ enum Kind {
     TaskOutlivesRollout,
     /// A VM turns out to need a restart after it has passed the checks for a hot upgrade.
     NeedsRestartLate,
+    /// A node installs and bakes its release while it is cut off, so its first report is the healthy verdict.
+    BakesUnseen,
 }
 
 /// Steps in which a node may be running a trial, which it rolls back if it loses contact.
@@ -96,6 +98,9 @@ impl RareCase {
             580..=619 => Kind::PatchedWhilePaused,
             620..=659 => Kind::TaskOutlivesRollout,
             660..=679 => Kind::NeedsRestartLate,
+            680..=699 => Kind::BakesUnseen,
+            // The links must be cut between the order and the node's first report.
+            700..=759 => Kind::Isolated(RolloutMoment::Assigned),
             _ => return None,
         };
         Some(Self { kind, random })
@@ -127,6 +132,10 @@ impl RareCase {
             // A healthy node gets its next order at once.
             Kind::LateReport => app.upgrade.permanent = Permanent::PerNode,
             Kind::LostWhileCommitting => hurry(&mut app.upgrade),
+            Kind::BakesUnseen => {
+                hurry(&mut app.upgrade);
+                app.upgrade.orphan = Orphan::Hold;
+            }
             Kind::TwoAreCutOff => {
                 hurry(&mut app.upgrade);
                 // The two hosts that are cut off go first, and keep their trials until they return.
@@ -163,8 +172,9 @@ impl RareCase {
                 // Another node's report arrives while the failure is being written, so the first refusal is based on a
                 // stale sequence number.
                 let lasts = Duration::from_secs(self.random.between(10, 60));
-                let interventions =
-                    vec![self.slow_disks(lasts), self.remove_node(RolloutMoment::PrepareFailed, 3_000)];
+                let mut interventions: Vec<_> = host_faults(&apps, &HostFault::HandPatched).collect();
+                interventions
+                    .extend([self.slow_disks(lasts), self.remove_node(RolloutMoment::PrepareFailed, 3_000)]);
                 self.trigger(RolloutMoment::Preparing, 2_000, interventions)
             }
             Kind::StuckIsRemoved => {
@@ -251,6 +261,10 @@ impl RareCase {
                 2_000,
                 host_faults(&apps, &HostFault::NeedsRestart).collect(),
             ),
+            Kind::BakesUnseen => {
+                let cut = Intervention::CutAllLinks { lasts: Duration::from_secs(30) };
+                self.trigger(RolloutMoment::Assigned, 12_000, vec![cut])
+            }
             Kind::HeldTrialIsRepaired => {
                 let repairs = apps.iter().flat_map(|app| {
                     (0..shape.hosts).map(|host| OperatorOrder::Repair { host, app: app.clone() })

@@ -235,6 +235,12 @@ fn chores(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntr
         for chore in Chore::draw(random) {
             let order = OperatorOrder::Chore { app: app.clone(), chore };
             entries.push(ScheduleEntry { at, intervention: Intervention::Order(order) });
+            if matches!(chore, Chore::UseSecret | Chore::UseTls) {
+                // Often before the leader has sealed the secret or the certificate for every node.
+                let (at, goal) = (at + Duration::from_millis(20), Goal::Settings);
+                let roll = OperatorOrder::Roll { app: app.clone(), goal, start_after: Duration::ZERO };
+                entries.push(ScheduleEntry { at, intervention: Intervention::Order(roll) });
+            }
             at += seconds(random, 0, 30);
         }
     }

@@ -1,6 +1,7 @@
 //! Schedules that once broke a promise, written out so that they do not depend on how seeds are drawn.
 
 use relupd_core::format::Format;
+use relupd_core::rollout::plan::Goal;
 use relupd_core::samples;
 use relupd_core::spec::{AppSpec, HealthCheck, HealthPolicy, Probe};
 use relupd_sim::genesis::{self, Shape};
@@ -79,4 +80,25 @@ fn a_learner_catches_up_after_all_addresses_change() {
 
     let result = run_schedule(&Case::of(7_111_822), three_voters_and_two_learners(), schedule);
     assert!(result.broken.is_none(), "{:?}", result.broken);
+}
+
+/// One of five voters is lost. Two others are removed at the same moment, and each removal alone leaves a majority.
+#[test]
+fn two_removals_at_once_do_not_lose_the_quorum() {
+    let app = app("shop").name;
+    let goal = Goal::Version(genesis::version(genesis::VERSIONS[1]));
+    let entries = [
+        (10_000, Intervention::Destroy { host: 0 }),
+        (20_000, Intervention::SlowDisks { fsync: ms(300), lasts: ms(10_000) }),
+        (21_000, Intervention::Order(OperatorOrder::Remove { host: 1 })),
+        (21_000, Intervention::Order(OperatorOrder::Remove { host: 4 })),
+        (40_000, Intervention::Order(OperatorOrder::Roll { app, goal, start_after: Duration::ZERO })),
+    ];
+    let entries = entries.map(|(at, intervention)| ScheduleEntry { at: ms(at), intervention }).into();
+    let schedule = Schedule { entries, faults_end_at: ms(60_000) };
+
+    let shape = Shape { voters: 5, format: Format::NEWEST, ..three_voters_and_two_learners() };
+    let result = run_schedule(&Case { keep_lines: true, ..Case::of(1) }, shape, schedule);
+    assert!(result.broken.is_none(), "{:?}", result.broken);
+    assert!(result.lines.contains("StaleQuorumCheck"), "the removals did not overlap");
 }

@@ -7,7 +7,7 @@ use relupd_raft::Storage;
 use relupd_raft::stepped::SteppedMember;
 use relupd_sim::disk::SimulatedDisk;
 use relupd_sim::genesis::{self, Shape, SimSettings, node_id};
-use relupd_sim::machine::{DecodedEntries, RecordedMachine};
+use relupd_sim::machine::{Decoded, RecordedMachine};
 use relupd_sys::clock::Monotonic;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
@@ -31,7 +31,7 @@ fn member(place: usize, settings: &SimSettings, shape: &Shape) -> Member {
         ClusterState::awaited(settings.cluster),
         Format::NEWEST,
         None,
-        DecodedEntries::default(),
+        Decoded::default(),
         channel().0,
     );
     let options = settings.options.clone();

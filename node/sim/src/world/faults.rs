@@ -14,6 +14,7 @@ use relupd_core::state::node::NodeRecord;
 use relupd_net::identity::PeerIdentity;
 use relupd_net::transport::join::KnownPeer;
 use relupd_raft::{Disk as _, Owner, Storage};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 impl World {
@@ -177,7 +178,7 @@ impl World {
     /// Permanently destroys the host, if the remaining ones still have a majority.
     fn destroy(&mut self, host: usize) {
         let dead = self.nodes.iter().filter(|node| node.dead).count();
-        if dead > 0 || self.shape.voters < 5 || !self.can_spare(host) {
+        if dead > 0 || self.shape.voters < 5 || !self.can_spare(host, &self.operators.leaving) {
             return;
         }
         let now = self.now;
@@ -185,15 +186,15 @@ impl World {
         self.nodes[host].dead = true;
     }
 
-    /// Whether the voters still have a majority without this host. Lost and removed nodes do not count. No
-    /// cluster survives the loss of its majority.
-    pub(super) fn can_spare(&self, host: usize) -> bool {
+    /// Whether the voters still have a majority without this host and the `leaving` ones. Lost, drained and removed
+    /// nodes do not count. No cluster survives the loss of its majority.
+    pub(super) fn can_spare(&self, host: usize, leaving: &BTreeSet<usize>) -> bool {
         let state = self.newest_state();
         let remains = |raft: &RaftId| {
-            let place = self.place_of(*raft).filter(|place| *place != host && !self.nodes[*place].dead);
-            place
+            self.place_of(*raft)
+                .filter(|place| *place != host && !leaving.contains(place) && !self.nodes[*place].dead)
                 .and_then(|place| state.nodes.get(&self.nodes[place].id))
-                .is_some_and(|node| node.is_present())
+                .is_some_and(|node| node.is_present() && node.drain.is_none())
         };
         let statuses = self.nodes.iter().filter_map(|node| Some(node.daemon.as_ref()?.status()));
         statuses.max_by_key(|status| status.applied).is_none_or(|status| {

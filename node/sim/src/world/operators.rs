@@ -7,11 +7,12 @@ use super::node::RunContext;
 use super::orders::{awaited_orders, command_for};
 use crate::intervention::OperatorOrder;
 use crate::random::Random;
+use relupd_core::format::Change;
 use relupd_core::ids::PlanId;
 use relupd_core::rollout::plan;
 use relupd_core::state::Outcome;
 use relupd_core::state::command::{Applied, Command};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,12 +49,14 @@ enum ClientStage {
 pub struct Operators {
     clients: BTreeMap<u64, Client>,
     next: u64,
+    /// The hosts whose removal was requested. It may be applied long after its client has given up.
+    pub(super) leaving: BTreeSet<usize>,
     random: Random,
 }
 
 impl Operators {
     pub fn new(random: Random) -> Self {
-        Self { clients: BTreeMap::new(), next: 0, random }
+        Self { clients: BTreeMap::new(), next: 0, leaving: BTreeSet::new(), random }
     }
 }
 
@@ -89,12 +92,16 @@ impl World {
         let Some(place) = self.operators.random.pick(&up).copied() else { return };
         let now = self.now;
         let Some(client) = self.operators.clients.get(&number) else { return };
-        if let OperatorOrder::Remove { host } = client.order
-            && !self.can_spare(host)
-        {
-            // As `docs/operations.md` advises, remove lost nodes before healthy ones.
-            self.operators.clients.remove(&number);
-            return;
+        let newest = self.newest_state();
+        if let OperatorOrder::Remove { host } = client.order {
+            // As `docs/operations.md` advises: lost nodes first, and one at a time unless the cluster rejects overlaps.
+            let is_guarded = newest.format.has(Change::QuorumGuard);
+            let leaving = if is_guarded { BTreeSet::new() } else { self.operators.leaving.clone() };
+            if !self.can_spare(host, &leaving) {
+                self.operators.clients.remove(&number);
+                return;
+            }
+            self.operators.leaving.insert(host);
         }
         let Some(client) = self.operators.clients.get_mut(&number) else { return };
         client.tries += 1;
@@ -105,7 +112,6 @@ impl World {
             return;
         }
         let (stage, order) = (client.stage.clone(), client.order.clone());
-        let newest = self.newest_state();
         let hosts: Vec<_> = self.nodes.iter().map(|node| (node.reads, node.address)).collect();
         let node = &mut self.nodes[place];
         let run = RunContext {
@@ -118,7 +124,9 @@ impl World {
         let (daemon, mut access) = node.daemon_and_access(run);
         let Some(daemon) = daemon else { return };
         let state = Arc::clone(daemon.state());
-        let checked = if matches!(order, OperatorOrder::RaiseFormat) { &newest } else { &state };
+        // For these, the daemon reads the newest state first.
+        let is_fresh = matches!(order, OperatorOrder::RaiseFormat | OperatorOrder::Remove { .. });
+        let state = if is_fresh { newest } else { state };
         let command = match stage {
             ClientStage::Reading => {
                 daemon.read_for_operator(number, now, &mut access);
@@ -133,9 +141,8 @@ impl World {
             }
             ClientStage::AskingForToken | ClientStage::Asking => {
                 match command_for(&order, &state, daemon.me, stage == ClientStage::AskingForToken, &hosts) {
-                    // The daemon checks this before it proposes anything. To raise the format, it reads the
-                    // newest state first.
-                    Some(command) if checked.refuse_newer(&command).is_ok() => Some(command),
+                    // The daemon checks this before it proposes anything.
+                    Some(command) if state.refuse_newer(&command).is_ok() => Some(command),
                     Some(_) | None => {
                         self.operators.clients.remove(&number);
                         return;

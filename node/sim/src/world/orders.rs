@@ -119,7 +119,8 @@ pub(super) fn command_for(
         }
         OperatorOrder::RaiseFormat => Command::RaiseFormat { to: Format::NEWEST },
         OperatorOrder::Remove { host } => {
-            Command::RemoveNode { node: genesis::node_id(*host), unavailable: None }
+            let unavailable = state.format.has(Change::QuorumGuard).then(|| state.unavailable());
+            Command::RemoveNode { node: genesis::node_id(*host), unavailable }
         }
         OperatorOrder::Drain { host, keeps_apps } => Command::DrainNode {
             node: genesis::node_id(*host),

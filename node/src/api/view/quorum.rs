@@ -1,10 +1,11 @@
 //! Works out which nodes vote, and how many can fail before the quorum is lost.
 
 use super::{Observed, node_name, node_names};
-use relupd_core::ids::NodeId;
+use relupd_core::ids::{NodeId, RaftId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::node::NodeRecord;
 use relupd_proto::quorum::spare_voters;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// All voters, and those that are unreachable.
@@ -15,10 +16,16 @@ struct Voters {
 
 impl Voters {
     fn of(observed: &Observed, state: &ClusterState) -> Self {
-        let membership = observed.raft.as_ref().map(|raft| &*raft.membership);
-        let votes = |node: &&NodeRecord| {
-            membership.is_some_and(|membership| membership.voters.contains(&node.raft_id))
-        };
+        Self::among(observed.raft.as_ref().map(|raft| &raft.membership.voters), observed, state)
+    }
+
+    /// The previous voters, whose majority is also needed until a change of voters has completed.
+    fn outgoing(observed: &Observed, state: &ClusterState) -> Self {
+        Self::among(observed.raft.as_ref().map(|raft| &raft.membership.outgoing), observed, state)
+    }
+
+    fn among(ids: Option<&BTreeSet<RaftId>>, observed: &Observed, state: &ClusterState) -> Self {
+        let votes = |node: &&NodeRecord| ids.is_some_and(|ids| ids.contains(&node.raft_id));
         let all: Vec<NodeId> =
             state.nodes.values().map(Arc::as_ref).filter(votes).map(|node| node.id).collect();
         let silent = all.iter().copied().filter(|node| observed.is_silent(*node)).collect();
@@ -46,7 +53,8 @@ pub(crate) fn removal_costs_quorum(
     state: &ClusterState,
     node: NodeId,
 ) -> Option<String> {
-    costs_quorum(observed, state, node, false)
+    let sets = [Voters::of(observed, state), Voters::outgoing(observed, state)];
+    sets.iter().find_map(|voters| costs_quorum(voters, observed, state, node, false))
 }
 
 /// The same for draining a node, which hands over its vote if another node can take it.
@@ -61,12 +69,17 @@ pub(crate) fn drain_costs_quorum(observed: &Observed, state: &ClusterState, node
             node_name(state, node)
         )
     });
-    alone.or_else(|| costs_quorum(observed, state, node, true))
+    alone.or_else(|| costs_quorum(&voters, observed, state, node, true))
 }
 
 /// A drained voter may be shut down at any moment, so it is counted only if a substitute can take its vote.
-fn costs_quorum(observed: &Observed, state: &ClusterState, node: NodeId, hands_over: bool) -> Option<String> {
-    let voters = Voters::of(observed, state);
+fn costs_quorum(
+    voters: &Voters,
+    observed: &Observed,
+    state: &ClusterState,
+    node: NodeId,
+    hands_over: bool,
+) -> Option<String> {
     let is_drained = |voter: NodeId| state.present(voter).is_ok_and(|record| record.drain.is_some());
     let is_lost = |voter: NodeId| voters.silent.contains(&voter) || state.present(voter).is_err();
     let answering = |leaving: Option<NodeId>| {
@@ -155,5 +168,61 @@ pub(super) fn tolerance(observed: &Observed, state: &ClusterState) -> String {
                 None => format!("{count} voters, {silent} unreachable: the quorum is lost"),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use jiff::Timestamp;
+    use relupd_core::samples;
+    use relupd_net::membership::{GossipPeer, GossipView, PeerLiveness};
+    use relupd_raft::{MemberStatus, RaftMembership, RaftRole};
+    use relupd_sys::clock::monotonic;
+    use std::collections::BTreeMap;
+
+    /// Nodes 1 to 3 are the voters, and nodes 4 and 5 are dead.
+    fn observed(outgoing: &[u64]) -> Observed {
+        let dead = |number| {
+            let peer = GossipPeer {
+                address: samples::admission(number).address,
+                liveness: PeerLiveness::Dead { since: monotonic() },
+                daemon_version: None,
+                apps: BTreeMap::new(),
+                disk: None,
+                is_low_on_space: false,
+            };
+            (samples::node(number), peer)
+        };
+        let membership = RaftMembership {
+            voters: [1, 2, 3].map(RaftId).into(),
+            outgoing: outgoing.iter().copied().map(RaftId).collect(),
+            ..RaftMembership::default()
+        };
+        let raft = MemberStatus {
+            id: RaftId(1),
+            role: RaftRole::Leader,
+            term: 1,
+            leader: Some(RaftId(1)),
+            commit: 1,
+            applied: 1,
+            membership: Arc::new(membership),
+            peers: BTreeMap::new(),
+        };
+        let gossip = Arc::new(GossipView { members: [4, 5].map(dead).into() });
+        Observed { raft: Some(raft), gossip, monotonic: monotonic(), wall: Timestamp::UNIX_EPOCH }
+    }
+
+    #[test]
+    fn a_removal_must_leave_a_majority_of_the_outgoing_voters() {
+        let mut state = samples::genesis();
+        for number in 2..=5 {
+            let record = samples::admission(number).record(RaftId(number), Timestamp::UNIX_EPOCH);
+            state.nodes.insert(record.id, Arc::new(record));
+        }
+
+        assert_eq!(removal_costs_quorum(&observed(&[]), &state, samples::node(3)), None);
+        let reason = removal_costs_quorum(&observed(&[1, 2, 3, 4, 5]), &state, samples::node(3)).unwrap();
+        assert!(reason.starts_with("without n3 only 2 of 5 voters would be available"), "{reason}");
     }
 }

@@ -20,13 +20,12 @@ use relupd_core::state::authority::Authority;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::NodeRecord;
 use relupd_raft::Leadership;
-use relupd_sys::clock::wall;
+use relupd_sys::clock::{Monotonic, monotonic, wall};
 use relupd_sys::program::program;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 impl Upkeep {
     /// Runs until the member has stopped. Following the state never waits for a proposal, so that trust ends promptly.
@@ -123,22 +122,18 @@ struct States {
     /// It is short after a change, because the voters may change a moment later.
     pause: Duration,
     /// When `next` last returned.
-    returned: Instant,
+    returned: Monotonic,
     /// The parts of the state that `next_trust` last returned.
-    trust: Option<(Arc<Authority>, BTreeMap<NodeId, Arc<NodeRecord>>)>,
+    trust: Option<(Arc<Authority>, Nodes)>,
 }
+
+type Nodes = BTreeMap<NodeId, Arc<NodeRecord>>;
 
 impl States {
     fn of(cluster: &Cluster) -> Self {
         let mut states = cluster.states();
         states.mark_changed();
-        Self {
-            states,
-            leadership: cluster.leadership(),
-            pause: INTERVAL,
-            returned: Instant::now(),
-            trust: None,
-        }
+        Self { states, leadership: cluster.leadership(), pause: INTERVAL, returned: monotonic(), trust: None }
     }
 
     /// The state as soon as its CA or its nodes have changed, and otherwise after [`INTERVAL`].
@@ -161,13 +156,13 @@ impl States {
         const FIRST_PAUSE: Duration = Duration::from_millis(500);
         // A rollout changes the state every millisecond, and rarely in a way that matters here.
         const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
-        tokio::time::sleep_until(self.returned + SHORTEST_PAUSE).await;
+        tokio::time::sleep(SHORTEST_PAUSE.saturating_sub(monotonic().since(self.returned))).await;
         self.pause = tokio::select! {
             () = tokio::time::sleep(self.pause.min(limit)) => INTERVAL.min(2 * self.pause),
             changed = self.states.changed() => changed.ok().map(|()| FIRST_PAUSE)?,
             changed = self.leadership.changed() => changed.ok().map(|()| FIRST_PAUSE)?,
         };
-        self.returned = Instant::now();
+        self.returned = monotonic();
         Some(self.states.borrow_and_update().clone())
     }
 }
