@@ -335,7 +335,7 @@ pub fn record(app: &AppSpec, of: &ReleaseVersion) -> ReleaseRecord {
     ReleaseRecord {
         id: release_of(app, of),
         erts: Some("15.0".to_owned()),
-        applications: vec![],
+        applications: vec!["ssl-11.2".to_owned()],
         hot_up_from: others.clone(),
         hot_down_to: others,
         size: 1,

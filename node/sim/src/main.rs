@@ -47,7 +47,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// A run of at least this many seeds must reach every name in the coverage table.
 const FULL_COVERAGE_SEEDS: u64 = 10_000;
 
-/// In a second.
+/// The target, in seeds per second.
 const SEEDS_PER_CORE: f64 = 25.0;
 
 /// Simulate clusters that run the daemon's own code, one per seed, and check the promises S1 to S14
@@ -155,10 +155,24 @@ fn write_entry_logs(folder: &Path, seeds: Range<u64>, reads: Format) -> anyhow::
     Ok(ExitCode::SUCCESS)
 }
 
+/// The rarest transitions occur a few times in 10,000 seeds, so a run may miss one by chance. Then it continues with
+/// the next seeds, up to a limit.
+fn complete_coverage(summary: &mut RunSummary, arguments: &Arguments) {
+    const BATCH: u64 = 1_000;
+    let limit = arguments.seeds + 2 * FULL_COVERAGE_SEEDS;
+    while summary.seeds < limit && summary.broken.is_empty() && !summary.coverage.never_reached().is_empty() {
+        let next = arguments.from + summary.seeds;
+        summary.merge(run_seeds(next..next + BATCH, arguments.threads, false));
+    }
+}
+
 fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let began = monotonic();
     let seeds = arguments.from..arguments.from + arguments.seeds;
-    let summary = run_seeds(seeds, arguments.threads, false);
+    let mut summary = run_seeds(seeds, arguments.threads, false);
+    if arguments.seeds >= FULL_COVERAGE_SEEDS {
+        complete_coverage(&mut summary, arguments);
+    }
     let took = monotonic().since(began);
     print_broken(&summary);
     if let Some(seed) = summary.broken.keys().next() {

@@ -154,7 +154,7 @@ impl RunSummary {
         }
     }
 
-    fn merge(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         self.seeds += other.seeds;
         self.events += other.events;
         self.coverage.merge(&other.coverage);
