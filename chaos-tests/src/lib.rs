@@ -5,6 +5,7 @@
 pub mod artifacts;
 pub mod bench;
 pub mod browser;
+mod busy;
 pub mod canary;
 pub mod changes;
 pub mod checkout;

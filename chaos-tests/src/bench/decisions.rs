@@ -50,6 +50,9 @@ const NODES: f64 = 3.0;
 /// The first rollouts find cold caches, and have to place the versions.
 const WARM_UP: usize = 6;
 
+/// The daemons still work for a moment after a rollout has completed. That would slow the commits, and flatter the ratio.
+const CLEANUP: Duration = Duration::from_millis(100);
+
 const ROLLOUT_APP: &str = "rolling";
 
 /// Commits and rollouts alternate, so that both meet the same pauses of the machine and its disk.
@@ -62,8 +65,9 @@ pub(super) async fn measure_rollouts(fakes: &mut FakeCluster, report: &mut RunRe
         if number == WARM_UP {
             (commits, samples) = Default::default();
         }
-        let plan = fakes.apis[0].plan(ROLLOUT_APP, VERSIONS[(number + 1) % 2]).await?;
+        tokio::time::sleep(CLEANUP).await;
         time_commits(fakes, leader, &mut commits).await?;
+        let plan = fakes.apis[0].plan(ROLLOUT_APP, VERSIONS[(number + 1) % 2]).await?;
         samples.push(time_rollout(fakes, &plan).await? / NODES);
     }
     let (p99, commit_p99) = (samples.percentile(99), commits.percentile(99));

@@ -22,7 +22,7 @@ use jiff::Timestamp;
 use std::path::PathBuf;
 
 /// In the order in which they are measured.
-pub const FIGURES: [&str; 38] = [
+pub const FIGURES: [&str; 39] = [
     costs::RSS,
     costs::CPU,
     decisions::OVERHEAD,
@@ -60,6 +60,7 @@ pub const FIGURES: [&str; 38] = [
     deploy::OVERHEAD,
     deploy::UPLOADED,
     web::LATENCY,
+    aging::ELECTIONS,
     aging::CPU,
 ];
 
@@ -114,7 +115,7 @@ impl Benchmarks {
         if self.wants(&[web::LATENCY]) {
             failed.extend(web::measure(self, report).await.err());
         }
-        if self.wants(&[aging::CPU]) {
+        if self.wants(&[aging::ELECTIONS, aging::CPU]) {
             failed.extend(aging::measure(self, report).await.err());
         }
         failed

@@ -63,6 +63,9 @@ pub(super) struct Instance {
     pub(super) is_healthy: bool,
 }
 
+/// For relupd: from the start of the bad release's deploy until all hosts are back.
+const ROLLBACK_BOUND: Duration = Duration::from_secs(12);
+
 /// One run of a tool.
 struct Attempt {
     has_succeeded: bool,
@@ -92,7 +95,6 @@ pub(super) async fn play(part: Part, tool: &impl Contestant, log: &Path) -> anyh
         ("per_host_s", per_host(|run| run.seconds), "s"),
         ("requests_per_host", per_host(|run| run.requests as f64), ""),
         ("lost_per_host", per_host(|run| run.lost as f64), ""),
-        ("bad_release_s", bad.seconds, "s"),
         ("bad_release_lost", bad.lost as f64, ""),
         ("bad_release_hosts_left_on_it", left(|host| host.version == BAD), ""),
         ("bad_release_hosts_left_sick", left(|host| !host.is_healthy), ""),
@@ -100,6 +102,12 @@ pub(super) async fn play(part: Part, tool: &impl Contestant, log: &Path) -> anyh
     let (name, mut report) = (part.name(), RunReport::default());
     report
         .extend(figures.map(|(what, value, unit)| Figure::measured(&format!("{name}_{what}"), value, unit)));
+    let bound = matches!(part, Part::Hot | Part::Restart | Part::Overlap).then_some(ROLLBACK_BOUND);
+    report.push(Figure::seconds(
+        &format!("{name}_bad_release_s"),
+        Duration::from_secs_f64(bad.seconds),
+        bound,
+    ));
     let each: Vec<_> = good.iter().map(|run| format!("{:.1} s and {} lost", run.seconds, run.lost)).collect();
     report.note(format!("{name}: up, back and up took {}", each.join(", ")));
     Ok(report)

@@ -3,6 +3,7 @@
 
 use super::checks::AcknowledgedCommands;
 use super::{ContainerHosts, network};
+use crate::busy::busy_loops;
 use crate::cluster::APP;
 use crate::load::{LoadClient, LoadRecord};
 use crate::report::{Figure, Show};
@@ -10,11 +11,7 @@ use crate::wait;
 use crate::witness::Usage;
 use anyhow::{Context as _, ensure};
 use relupd_sys::clock::monotonic;
-use std::io;
-use std::process::Stdio;
-use std::thread::available_parallelism;
 use std::time::Duration;
-use tokio::process::{Child, Command};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LoadTotals {
@@ -197,16 +194,6 @@ pub(super) async fn false_deaths(hosts: &ContainerHosts) -> anyhow::Result<Vec<F
         Figure::counted("false_deaths_terms", terms),
         Figure::at_least("false_deaths_minutes", minutes, NOISE_TIME.as_secs() / 60),
     ])
-}
-
-/// One busy loop for each core, killed on drop.
-fn busy_loops() -> io::Result<Vec<Child>> {
-    let restless = || {
-        let mut shell = Command::new("sh");
-        shell.args(["-c", "while :; do :; done"]).stdin(Stdio::null()).kill_on_drop(true);
-        shell.spawn()
-    };
-    (0..available_parallelism()?.get()).map(|_| restless()).collect()
 }
 
 /// Deaths in the daemons' logs.

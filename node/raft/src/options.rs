@@ -5,8 +5,8 @@ use std::time::Duration;
 /// Timing and sizes of one member. All members of a cluster must use the same timing.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Raft's unit of time. A member that was starved of CPU catches up by only one tick, so on a busy machine
-    /// elections are delayed instead of all firing at once.
+    /// Raft's unit of time. A member that was starved of CPU catches up by only a heartbeat interval and a tick, so on a
+    /// busy machine elections are delayed instead of all firing at once.
     pub tick: Duration,
     /// Ticks without a leader before an election. The first voter waits one tick longer, and the first tick may fire
     /// immediately, so a lost leader is replaced after 600 to 700 ms, or 200 ms later if that voter's log is behind.

@@ -16,7 +16,7 @@ use relupd_sys::clock::{monotonic, wall};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
@@ -27,11 +27,13 @@ pub(crate) struct ApiContext {
     control: Arc<dyn ControlPlane>,
     own_uid: u32,
     stop: CancellationToken,
+    /// Held from a quorum check until its command is applied.
+    quorum_check: Arc<Mutex<()>>,
 }
 
 impl ApiContext {
     pub(crate) fn new(control: Arc<dyn ControlPlane>, own_uid: u32, stop: CancellationToken) -> Self {
-        Self { control, own_uid, stop }
+        Self { control, own_uid, stop, quorum_check: Arc::default() }
     }
 
     pub(crate) fn control(&self) -> &dyn ControlPlane {
@@ -152,6 +154,8 @@ impl ApiContext {
         actor: Actor,
         checked: impl Fn(&ClusterState, Option<BTreeSet<NodeId>>) -> Result<Command, Status>,
     ) -> Result<(), Status> {
+        // Before format 12 the state machine does not reject a stale check, so at least this daemon's callers take turns.
+        let _turn = self.quorum_check.lock().await;
         loop {
             let state = self.fresh_state().await?;
             let command =

@@ -65,8 +65,9 @@ impl<S: StateMachine> RaftMember<S> {
 }
 
 /// The election timeout, in ticks, of the voter `me` while it follows `leader`. With random timeouts, two voters sometimes
-/// split the vote, and the cluster waits for a second election. So they take turns in the order of their ids. If the
-/// first election fails anyway, raft's random timeouts apply again.
+/// split the vote, and the cluster waits for a second election. So they take turns in the order of their ids. Raft's
+/// range has room for three turns, and further voters share the last. If the first election fails anyway, raft's random
+/// timeouts apply again.
 fn staggered_timeout(election_ticks: usize, voters: &[u64], me: u64, leader: u64) -> usize {
     let rank = voters.iter().filter(|voter| **voter < me && **voter != leader).count();
     // Members tick at different moments. So the first one waits an extra tick, until the others have also given up on
