@@ -283,7 +283,7 @@ pub fn cluster_with(rollout: Rollout) -> ClusterState {
         settings: BTreeMap::new(),
         variables: BTreeMap::new(),
         history: vec![],
-        committed: vec![],
+        committed: Arc::default(),
         removal: None,
         freeze: None,
         cluster: None,

@@ -70,7 +70,7 @@ pub(crate) fn release<'s>(
         .releases
         .iter()
         .filter(|(name, _)| named.as_ref().is_none_or(|named| named == *name))
-        .filter_map(|(_, versions)| versions.get(&version))
+        .filter_map(|(_, versions)| versions.get(&version).map(Arc::as_ref))
         .collect();
     match found[..] {
         [release] => Ok(release),

@@ -121,7 +121,7 @@ mod tests {
             settings: BTreeMap::new(),
             variables: BTreeMap::new(),
             history: Vec::new(),
-            committed: Vec::new(),
+            committed: Arc::default(),
             removal: None,
             freeze: None,
             cluster: None,

@@ -46,7 +46,7 @@ pub struct App {
     pub secrets: Secrets,
     /// Versions in the order they were first committed, to tell an upgrade from a downgrade. Since format 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub committed: Vec<ReleaseVersion>,
+    pub committed: Arc<Vec<ReleaseVersion>>,
     /// The task that is, or may still be, running. Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<TaskOrder>,

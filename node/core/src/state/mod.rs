@@ -64,7 +64,7 @@ pub struct ClusterState {
     /// Current and removed nodes. Behind an `Arc`, like all large parts: the state is cloned for every entry applied
     /// during a read, and an entry changes little of it.
     pub nodes: BTreeMap<NodeId, Arc<NodeRecord>>,
-    pub releases: Arc<BTreeMap<ReleaseName, BTreeMap<ReleaseVersion, ReleaseRecord>>>,
+    pub releases: Arc<BTreeMap<ReleaseName, BTreeMap<ReleaseVersion, Arc<ReleaseRecord>>>>,
     /// Since format 11.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removed: Arc<BTreeMap<ReleaseName, BTreeMap<ReleaseVersion, RemovedRelease>>>,
@@ -188,7 +188,7 @@ impl ClusterState {
     pub fn release(&self, name: &ReleaseName, version: &ReleaseVersion) -> Result<&ReleaseRecord, Rejection> {
         self.releases
             .get(name)
-            .and_then(|versions| versions.get(version))
+            .and_then(|versions| versions.get(version).map(Arc::as_ref))
             .ok_or_else(|| Rejection::NoSuchRelease { name: name.clone(), version: version.clone() })
     }
 

@@ -108,7 +108,7 @@ fn revoked_certificates_are_forgotten_some_time_after_they_expire() {
 #[test]
 fn a_version_is_never_replaced_by_other_content() {
     let mut world = World::settled(1, spec());
-    let mut record = world.state.releases[&release("0.1.0").name][&version("0.1.0")].clone();
+    let mut record = world.state.release(&release("0.1.0").name, &version("0.1.0")).unwrap().clone();
     world.apply(Command::RegisterRelease { release: record.clone(), replaces: false }).unwrap();
     record.id.manifest = relupd_core::ids::Digest::of(b"other");
     let outcome = world.apply(Command::RegisterRelease { release: record, replaces: false });
@@ -128,7 +128,8 @@ fn a_generated_relup_replaces_only_an_unused_release() {
         record.id.manifest = relupd_core::ids::Digest::of(content);
         record
     };
-    let present = |world: &World, v: &str| world.state.releases[&release(v).name][&version(v)].clone();
+    let present =
+        |world: &World, v: &str| world.state.release(&release(v).name, &version(v)).unwrap().clone();
     let register = |world: &mut World, release: &ReleaseRecord| {
         world.apply(Command::RegisterRelease { release: release.clone(), replaces: false })
     };

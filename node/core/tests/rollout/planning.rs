@@ -177,7 +177,7 @@ fn a_relup_that_cannot_downgrade_is_planned_hot_and_the_plan_notes_that_prefligh
         // The relup of the running version downgrades to 0.0.9, but cannot upgrade again. That is not an error.
         let mut world = one_way(allowed);
         let releases = Arc::make_mut(&mut world.state.releases).get_mut(&release("0.1.0").name).unwrap();
-        releases.get_mut(&version("0.1.0")).unwrap().hot_down_to.insert(version("0.0.9"));
+        Arc::make_mut(releases.get_mut(&version("0.1.0")).unwrap()).hot_down_to.insert(version("0.0.9"));
         let plan = world.plan("0.0.9").unwrap();
         assert_eq!(methods(&world, plan), [if allowed { Method::Hot } else { Method::Restart }]);
     }

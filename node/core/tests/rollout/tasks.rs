@@ -64,7 +64,7 @@ fn returning_to_a_release_from_before_the_format_was_raised_runs_no_tasks() {
     world.push("0.3.0", &[]);
     let releases = Arc::make_mut(&mut world.state.releases).values_mut().flat_map(BTreeMap::values_mut);
     for (release, seconds) in releases.zip(1..) {
-        release.pushed_at += Duration::from_secs(seconds);
+        Arc::make_mut(release).pushed_at += Duration::from_secs(seconds);
     }
     raise_format(&mut world, Format::NEWEST);
     world.apply(Command::ApplyApp { spec: with_task() }).unwrap();

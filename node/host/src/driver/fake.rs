@@ -47,18 +47,18 @@ impl FakeDriver {
         let fault = inner.script.get_mut(&step).and_then(VecDeque::pop_front);
         match fault {
             None => {
-                self.apply(&mut inner, key, effect);
+                self.apply(&mut inner, step, key, effect);
                 Ok(())
             }
             Some(Fault::Lie) => Ok(()),
             Some(Fault::Check(_)) => unreachable!("only a preflight has checks"),
             Some(Fault::Fail(reason)) => Err(DriverError::Failed { what, reason }),
             Some(Fault::FailAfter(reason)) => {
-                self.apply(&mut inner, key, effect);
+                self.apply(&mut inner, step, key, effect);
                 Err(DriverError::Failed { what, reason })
             }
             Some(Fault::TimeOut) => {
-                self.apply(&mut inner, key, effect);
+                self.apply(&mut inner, step, key, effect);
                 Err(DriverError::TimedOut { what, after: Duration::ZERO })
             }
             Some(Fault::Crash) => {
@@ -73,16 +73,26 @@ impl FakeDriver {
             }
             Some(Fault::HangBefore) => hang(inner).await,
             Some(Fault::HangAfter) => {
-                self.apply(&mut inner, key, effect);
+                self.apply(&mut inner, step, key, effect);
                 hang(inner).await
             }
         }
     }
 
-    fn apply(&self, inner: &mut Inner, key: &str, effect: impl FnOnce(&FakeHost, &mut Inner)) {
+    fn apply(
+        &self,
+        inner: &mut Inner,
+        step: FakeStep,
+        key: &str,
+        effect: impl FnOnce(&FakeHost, &mut Inner),
+    ) {
         *inner.state.effects.entry(key.to_owned()).or_default() += 1;
         effect(&self.host, inner);
-        self.host.changed(inner);
+        match step {
+            // These only read, so there is nothing to save.
+            FakeStep::Observe | FakeStep::Verify => self.host.changes.send_replace(()),
+            _ => self.host.changed(inner),
+        }
     }
 }
 

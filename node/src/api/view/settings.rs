@@ -234,7 +234,8 @@ mod tests {
     /// The app ran 1.0.0 with s1, then 2.0.0 with s2, and currently runs 1.0.0 with s3. Its spec has yet another port.
     fn cluster() -> ClusterState {
         let mut state = samples::cluster_with(samples::rollout(Phase::Completed, [Step::Committed]));
-        let catalog = ["1.0.0", "2.0.0"].map(|text| (samples::version(text), samples::pushed(text, &[])));
+        let catalog =
+            ["1.0.0", "2.0.0"].map(|text| (samples::version(text), samples::pushed(text, &[]).into()));
         Arc::make_mut(&mut state.releases).insert("shop".parse().unwrap(), catalog.into());
         let app = state.apps.get_mut(&samples::app()).unwrap();
         app.spec = with_port("84");

@@ -232,7 +232,7 @@ fn new_app(spec: &AppSpec) -> App {
         settings: BTreeMap::new(),
         variables: BTreeMap::new(),
         history: Vec::new(),
-        committed: Vec::new(),
+        committed: Arc::default(),
         removal: None,
         freeze: None,
         cluster: None,

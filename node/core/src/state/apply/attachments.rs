@@ -71,7 +71,11 @@ impl ClusterState {
         mut change: impl FnMut(&ReleaseVersion, &mut Attachments),
     ) {
         for (version, record) in Arc::make_mut(&mut self.releases).get_mut(name).into_iter().flatten() {
-            change(version, &mut record.attachments);
+            let mut attachments = record.attachments.clone();
+            change(version, &mut attachments);
+            if attachments != record.attachments {
+                Arc::make_mut(record).attachments = attachments;
+            }
         }
     }
 

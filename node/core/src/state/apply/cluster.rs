@@ -237,7 +237,7 @@ impl ClusterState {
         if to.has(Change::Runs) && !self.format.has(Change::Runs) {
             // There is no record of which releases have run, so assume that all have.
             let releases = Arc::make_mut(&mut self.releases).values_mut().flat_map(BTreeMap::values_mut);
-            releases.for_each(|release| release.has_run = true);
+            releases.for_each(|release| Arc::make_mut(release).has_run = true);
         }
         if to.has(Change::Revisions) && !self.format.has(Change::Revisions) {
             self.begin_history(context);

@@ -53,7 +53,7 @@ impl ClusterState {
         Arc::make_mut(&mut self.releases)
             .entry(id.name.clone())
             .or_default()
-            .insert(id.version.clone(), record);
+            .insert(id.version.clone(), Arc::new(record));
         self.add_event(context, About::CLUSTER, EventDetail::ReleasePushed { release: id.clone() });
         DONE
     }
@@ -94,12 +94,13 @@ impl ClusterState {
 
     /// After this, the release cannot be replaced.
     pub(super) fn mark_as_run(&mut self, release: &ReleaseId) {
-        if !self.format.has(Change::Runs) {
+        let has_run = self.release(&release.name, &release.version).is_ok_and(|record| record.has_run);
+        if has_run || !self.format.has(Change::Runs) {
             return;
         }
         let versions = Arc::make_mut(&mut self.releases).get_mut(&release.name);
         if let Some(record) = versions.and_then(|versions| versions.get_mut(&release.version)) {
-            record.has_run = true;
+            Arc::make_mut(record).has_run = true;
         }
     }
 
@@ -107,7 +108,7 @@ impl ClusterState {
         let id = &release.id;
         let versions = Arc::make_mut(&mut self.releases).entry(id.name.clone()).or_default();
         let has_run = versions.get(&id.version).is_some_and(|present| present.has_run);
-        versions.insert(id.version.clone(), ReleaseRecord { has_run, ..release.clone() });
+        versions.insert(id.version.clone(), Arc::new(ReleaseRecord { has_run, ..release.clone() }));
         // Plans for the old content must not start.
         self.touch_basis_of_release(&id.name);
     }
@@ -210,8 +211,11 @@ impl ClusterState {
             let is_higher = order::compare(record.built_as().as_str(), current.built_as().as_str()).is_gt();
             record.pushed_at > current.pushed_at || (is_higher && rank(record).is_none())
         };
-        let mut behind: Vec<_> =
-            self.releases[&current.id.name].values().filter(|record| !is_ahead(record)).collect();
+        let mut behind: Vec<_> = self.releases[&current.id.name]
+            .values()
+            .map(Arc::as_ref)
+            .filter(|record| !is_ahead(record))
+            .collect();
         let last_run =
             |record: &ReleaseRecord| app.history.iter().rposition(|past| past.revision.is_of(&record.id));
         behind.sort_by_key(|record| (last_run(record), rank(record), record.pushed_at));

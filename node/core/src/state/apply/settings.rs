@@ -40,7 +40,7 @@ impl ClusterState {
             let returns = rollout.plan.purpose == Purpose::Return;
             let by = Some(rollout.started_by.clone());
             if self.format.has(Change::Secrets) && !app.committed.contains(&revision.version) {
-                app.committed.push(revision.version.clone());
+                Arc::make_mut(&mut app.committed).push(revision.version.clone());
             }
             app.remember(HistoryEntry { revision, rollout: Some(id), by, at: context.at }, returns);
         }
@@ -65,7 +65,7 @@ impl ClusterState {
                     order.push(version.clone());
                 }
             }
-            app.committed = order;
+            app.committed = Arc::new(order);
         }
     }
 

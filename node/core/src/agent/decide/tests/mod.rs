@@ -27,6 +27,7 @@ use crate::state::rollout::{
 };
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) const ROLLOUT: RolloutId = RolloutId(1);
@@ -145,7 +146,7 @@ impl Case {
                 variables: BTreeMap::new(),
                 settings: BTreeMap::new(),
                 history: vec![],
-                committed: vec![],
+                committed: Arc::default(),
                 removal: None,
                 freeze: None,
                 cluster: None,
