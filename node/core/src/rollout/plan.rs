@@ -310,7 +310,7 @@ fn changes(
     if instance.observed.as_ref().is_some_and(|seen| seen.without_relupd().is_some()) {
         return Some((Method::Restart, Because::Adopted));
     }
-    let Some(known) = app.settings.get(&from.settings) else {
+    let Some(known) = app.deployed_settings(from.settings) else {
         return Some((Method::Restart, Because::Settings { names: Vec::new() }));
     };
     let of_host = match target.renews_settings {

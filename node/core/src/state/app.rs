@@ -112,10 +112,18 @@ impl App {
         }
     }
 
+    /// The spec that a VM with these settings was started with. `None` for settings that an earlier app left on the
+    /// nodes: their entry in `settings` is only a stand-in for a rollback, and has no host variables.
+    #[must_use]
+    pub fn deployed_settings(&self, settings: SettingsId) -> Option<&AppSpec> {
+        let is_deployed = settings.is_found() || self.variables.contains_key(&settings);
+        self.settings.get(&settings).map(Arc::as_ref).filter(|_| is_deployed)
+    }
+
     /// Why a VM with the settings `from` cannot overlap with one that has `next`; `None` if it can.
     #[must_use]
     pub fn against_overlap(&self, from: SettingsId, next: &AppSpec) -> Option<&'static str> {
-        match self.settings.get(&from) {
+        match self.deployed_settings(from) {
             Some(known) => known.against_overlap(next),
             None => Some("the settings of the running VM are unknown"),
         }

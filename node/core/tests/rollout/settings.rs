@@ -315,3 +315,24 @@ fn what_runs_when_the_format_is_raised_is_the_first_revision() {
     assert!(settled_revisions(&world).iter().all(|revision| revision.settings == SettingsId::FOUND));
     assert_eq!(settled(&world), ["0.1.0 at port 80"; 2]);
 }
+
+#[test]
+fn settings_that_an_earlier_app_left_on_the_nodes_are_replaced_by_a_restart() {
+    let mut world = World::empty(2, with_port("80"));
+    let left = revision("0.1.0").release().with(SettingsId(40));
+    for number in [1, 2] {
+        let (observation, differs) = (observation(Some(&left)), Default::default());
+        let (node, app, healthy) = (node(number), app(), Some(true));
+        world.apply(Command::Observe { node, app, observation, healthy, noted: None, differs }).unwrap();
+    }
+    let planned = |world: &World| -> Vec<Method> {
+        draft(world, &to("0.2.0")).unwrap().steps.iter().map(|step| step.method).collect()
+    };
+    assert_eq!(planned(&world), [Method::Restart; 2]);
+
+    // A change of policy says nothing about what the VMs were started with.
+    let mut spec = with_port("80");
+    spec.upgrade.bake += Duration::from_secs(1);
+    world.apply(Command::ApplyApp { spec }).unwrap();
+    assert_eq!(planned(&world), [Method::Restart; 2]);
+}

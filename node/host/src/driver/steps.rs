@@ -13,7 +13,7 @@ use crate::settings::start::StartSettings;
 use jiff::Timestamp;
 use relupd_core::agent::action::RootFate;
 use relupd_core::driver::{
-    DriverError, Measured, Method, Observation, Revision, RollbackStrategy, Running, Transition,
+    Condition, DriverError, Measured, Method, Observation, Revision, RollbackStrategy, Running, Transition,
 };
 use relupd_core::ids::SettingsId;
 use relupd_core::slots::OldInstance;
@@ -205,6 +205,12 @@ impl Steps {
         let restarts = started_with.zip(revision).is_some_and(|(started, revision)| {
             pointers.start_of(started) != pointers.start_of(revision.settings)
         });
+        // Once the app is stopped, a host that boots another version looks intact, and the installer would leave it.
+        if let (true, Some(decided), Some(permanent)) = (restarts, decided, &found.permanent)
+            && permanent.version != decided.version
+        {
+            return self.repair_version(&found.condition, permanent, decided).await;
+        }
         if let Some(revision) = revision {
             self.prepare(revision.settings).await?;
             if restarts {
@@ -225,6 +231,21 @@ impl Steps {
             }
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// Restores the decided revision on a host that boots another version. An intact host is left to a rollout.
+    async fn repair_version(
+        &self,
+        condition: &Condition,
+        permanent: &Revision,
+        decided: &Revision,
+    ) -> Result<(), DriverError> {
+        if matches!(condition, Condition::Clean | Condition::Debris { .. }) {
+            return self.installer.repair(Some(&decided.version)).await;
+        }
+        let (from, to) = (Some(decided.clone()), permanent.clone());
+        let transition = Transition { from, to, method: Method::Restart, operation: "repair".to_owned() };
+        self.roll_back(&transition, RollbackStrategy::Restart).await
     }
 
     /// Starts the permanent revision, unless the app is running.

@@ -90,3 +90,30 @@ fn a_plan_may_return_to_settings_that_predate_settings_ids() {
         assert_eq!(host.app.truth().permanent, Some(revision("1.0.0", 0)));
     }
 }
+
+/// A held rollout can leave a host anywhere in its commit, while the cluster stays with the old revision.
+#[test]
+fn a_repair_never_starts_a_version_with_the_settings_of_another() {
+    for manager in [ServiceManager::Restarts, ServiceManager::OnRequest] {
+        let mut left = [0, 0];
+        for cut in 0..150 {
+            let mut host = TestHost::with(ReleaseBehaviour::GOOD, manager);
+            host.place();
+            host.done(Operation::Install(renewing("2.0.0")));
+            host.app.begin(host.now, Operation::Commit(renewing("2.0.0")));
+            host.now += Duration::from_millis(cut);
+            host.app.daemon_died(host.now);
+            host.pass(10);
+            host.app.daemon_started(host.now);
+            host.pass(10);
+            let is_intact = host.seen().condition == Condition::Clean;
+
+            host.done(Operation::Repair(Some(revision("1.0.0", 0))));
+            let expected = if is_intact { revision("2.0.0", 7) } else { revision("1.0.0", 0) };
+            assert_eq!(running(&host).as_ref(), Some(&expected), "cut {cut}");
+            assert_eq!(host.app.truth().permanent, Some(expected), "cut {cut}");
+            left[usize::from(is_intact)] += 1;
+        }
+        assert!(left.iter().all(|count| *count > 0), "{left:?}");
+    }
+}
