@@ -129,6 +129,25 @@ async fn disks_of_0_2_0_keep_their_lists_secrets_and_tls_peers() {
     restore_backup(&mut disks).await;
 }
 
+/// The state machine of format 11 accepts both drains, so the daemon has to take them one at a time.
+#[tokio::test(flavor = "multi_thread")]
+async fn of_two_voters_that_one_daemon_drains_at_once_in_format_11_one_is_refused() {
+    let mut disks = of_0_2_0("three");
+    let ctl = disks.start_all().await;
+    let drain = async |node| ctl.try_run(&["node", "drain", node, "--keep-apps"]).await.unwrap();
+    let mut drained = "web-3";
+    for _ in 0..5 {
+        run_when_ready(&ctl, &["node", "undrain", drained]).await;
+        // A voter that has only just started may not count yet.
+        run_when_ready(&ctl, &["node", "drain", "web-2", "--keep-apps"]).await;
+        ctl.run(&["node", "undrain", "web-2"]).await.unwrap();
+
+        let (second, third) = tokio::join!(drain("web-2"), drain("web-3"));
+        assert_ne!(second.code == 0, third.code == 0, "{second:?} {third:?}");
+        drained = if second.code == 0 { "web-2" } else { "web-3" };
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rollout_that_0_2_0_left_unfinished_ends_and_can_be_repeated() {
     let mut disks = of_0_2_0("midway");
