@@ -165,6 +165,16 @@ impl DiskModel {
         self.spent = Duration::ZERO;
     }
 
+    /// Completes the commits up to the one that wrote this entry. A member's step takes no virtual time, so an entry
+    /// that it writes and then applies is visible at once, and must survive a crash during the write.
+    pub fn finish_through(&mut self, index: u64) {
+        let wrote = |commit: &Commit| commit.entries.iter().any(|entry| entry.index == index);
+        let Some(last) = self.pending.iter().rposition(wrote) else { return };
+        for commit in self.pending.drain(..=last) {
+            commit.write_to(&mut self.content);
+        }
+    }
+
     /// Completes every commit that has returned.
     fn finish_pending(&mut self) {
         for commit in self.pending.drain(..) {

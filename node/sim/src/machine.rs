@@ -1,5 +1,6 @@
 //! Wraps the daemon's state machine to record every entry, outcome and snapshot for comparing replicas (S8, S12).
 
+use crate::disk::SimulatedDisk;
 use bytes::Bytes;
 use relupd::cluster::Replicated;
 use relupd_core::format::Format;
@@ -206,6 +207,7 @@ pub struct RecordedMachine {
     /// The last applied entry; `None` before the first one, and after a snapshot was restored.
     newest: Option<u64>,
     records: Sender<MachineRecord>,
+    disk: SimulatedDisk,
 }
 
 enum Inner {
@@ -220,12 +222,13 @@ impl RecordedMachine {
         shared: Option<SharedStates>,
         decoded: Decoded,
         records: Sender<MachineRecord>,
+        disk: SimulatedDisk,
     ) -> Self {
         let inner = match shared {
             Some(history) => Inner::Shared { history, applied: 0, state: Arc::new(awaited) },
             None => Inner::Own(Replicated::reading(awaited, reads)),
         };
-        Self { inner, decoded, reads, newest: None, records }
+        Self { inner, decoded, reads, newest: None, records, disk }
     }
 
     fn send(&self, record: MachineRecord) {
@@ -243,6 +246,7 @@ impl StateMachine for RecordedMachine {
     }
 
     fn apply(&mut self, index: u64, bytes: &[u8]) -> Result<Outcome, MachineError> {
+        self.disk.model().finish_through(index);
         let inner = match &mut self.inner {
             Inner::Shared { history, applied, state } => {
                 let SharedStep { entry, state: after, outcome } =

@@ -102,3 +102,51 @@ fn two_removals_at_once_do_not_lose_the_quorum() {
     assert!(result.broken.is_none(), "{:?}", result.broken);
     assert!(result.lines.contains("StaleQuorumCheck"), "the removals did not overlap");
 }
+
+/// A sole voter commits an entry and applies it without waiting for anyone.
+#[test]
+fn a_sole_voter_that_is_killed_keeps_every_entry_that_it_has_applied() {
+    for killed_after in (100..1500).step_by(200) {
+        let entries = [
+            (10_000, Intervention::SlowDisks { fsync: ms(400), lasts: ms(10_000) }),
+            (11_000, Intervention::Order(OperatorOrder::Configure { app: app("shop").name, value: 1 })),
+            (11_000 + killed_after, Intervention::KillDaemon { host: 0, down: ms(1000) }),
+            (25_000, Intervention::Order(OperatorOrder::Configure { app: app("shop").name, value: 2 })),
+        ];
+        let entries = entries.map(|(at, intervention)| ScheduleEntry { at: ms(at), intervention }).into();
+        let schedule = Schedule { entries, faults_end_at: ms(30_000) };
+
+        let shape = Shape { hosts: 1, voters: 1, ..three_voters_and_two_learners() };
+        let result = run_schedule(&Case::of(1), shape, schedule);
+        assert!(result.broken.is_none(), "killed after {killed_after} ms: {:?}", result.broken);
+    }
+}
+
+#[test]
+fn an_older_daemon_that_joins_during_a_raise_runs_once_it_is_upgraded() {
+    let mut refused = 0;
+    for raised_after in (100..600).step_by(100) {
+        let mut entries = Vec::new();
+        for host in 0..5 {
+            entries.push((6_000, Intervention::Upgrade { host, down: ms(1000) }));
+            // The order goes to a random daemon, and only the host's own may describe it.
+            let describe =
+                |second: u64| (second * 1000, Intervention::Order(OperatorOrder::Describe { host }));
+            entries.extend((10..20).map(describe));
+        }
+        entries.extend([
+            (20_000, Intervention::SlowDisks { fsync: ms(200), lasts: ms(10_000) }),
+            (21_000, Intervention::Order(OperatorOrder::Join { host: 5 })),
+            (21_000 + raised_after, Intervention::Order(OperatorOrder::RaiseFormat)),
+        ]);
+        let entries =
+            entries.into_iter().map(|(at, intervention)| ScheduleEntry { at: ms(at), intervention });
+        let schedule = Schedule { entries: entries.collect(), faults_end_at: ms(40_000) };
+
+        let case = Case { keep_lines: true, ..Case::of(1) };
+        let result = run_schedule(&case, three_voters_and_two_learners(), schedule);
+        assert!(result.broken.is_none(), "raised after {raised_after} ms: {:?}", result.broken);
+        refused += usize::from(result.lines.contains("FormatUnsupported"));
+    }
+    assert!(refused > 0, "the join and the raise did not overlap");
+}

@@ -24,7 +24,8 @@ fn member(place: usize, settings: &SimSettings, shape: &Shape) -> Member {
     let disk = SimulatedDisk::default();
     let state = genesis::state(shape).encode();
     genesis::format(&disk, settings, place, shape, state.into()).expect("a new disk works");
-    let storage = Storage::open_on(Box::new(disk), settings.cluster, node_id(place)).expect("its own disk");
+    let storage =
+        Storage::open_on(Box::new(disk.clone()), settings.cluster, node_id(place)).expect("its own disk");
     let (send, outbox) = channel();
     let send = Box::new(move |message| send.send(message).expect("the test listens"));
     let machine = RecordedMachine::new(
@@ -33,6 +34,7 @@ fn member(place: usize, settings: &SimSettings, shape: &Shape) -> Member {
         None,
         Decoded::default(),
         channel().0,
+        disk,
     );
     let options = settings.options.clone();
     let mut member = SteppedMember::new(storage, machine, send, options, place as u64).expect("a member");

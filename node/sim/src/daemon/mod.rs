@@ -62,6 +62,8 @@ pub enum DaemonOutput {
     OperatorRead { client: u64, holds: bool },
     /// An agent starts an effect.
     Begins { operation: OperationId, effect: Box<promises::BegunEffect> },
+    /// An installation has changed nothing, because the VM needs a restart.
+    Declined { app: AppName },
     /// A task starts on this host.
     RunsTask { app: AppName, task: CommandId },
     /// An agent is about to report to the cluster.
@@ -147,7 +149,7 @@ impl Daemon {
         let (records_in, records) = channel();
         let awaited = ClusterState::awaited(settings.cluster);
         let (shared, decoded) = (settings.shared.clone(), settings.decoded.clone());
-        let machine = RecordedMachine::new(awaited, reads, shared, decoded, records_in);
+        let machine = RecordedMachine::new(awaited, reads, shared, decoded, records_in, disk.clone());
         let (messages, outbox) = channel();
         let stamp = disk.clone();
         let send = Box::new(move |message| {

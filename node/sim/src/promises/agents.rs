@@ -182,6 +182,10 @@ pub(super) fn an_effect_is_in_the_ledger_before_it_begins(effect: &BegunEffect) 
 pub(super) struct BegunInstallations(BTreeMap<(NodeId, AppName, Generation, u32), BootNonce>);
 
 impl BegunInstallations {
+    pub(super) fn forget(&mut self, node: NodeId, app: &AppName) {
+        self.0.retain(|(other_node, other_app, ..), _| (*other_node, other_app) != (node, app));
+    }
+
     /// S4. A relup that starts again in another VM boot would be a second installation. The first one was interrupted,
     /// which counts as a failure.
     pub(super) fn an_installation_starts_once(&mut self, effect: &BegunEffect) -> Option<Violation> {

@@ -1,17 +1,21 @@
 //! S2: no more than `max_in_flight` nodes are down or without a verdict because of relupd.
 
 use super::{GroundTruth, Violation, broken, changed_rollouts};
+use crate::host::{ProcessTruth, Truth};
 use relupd_core::agent::action::{Authority, Effect};
+use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, Generation, NodeId, RolloutId};
 use relupd_core::spec::AlreadyUnhealthy;
 use relupd_core::state::ClusterState;
-use relupd_core::state::rollout::{Phase, Rollout, Step, Turn};
+use relupd_core::state::purpose::Purpose;
+use relupd_core::state::rollout::{Because, Phase, Rollout, Step, Turn};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Nodes whose newest effect had no order: orphans that roll back, which cannot know how many other nodes are in
 /// flight, and idle nodes that repair themselves. No leader took these apps down, and neither did a later order that
-/// finds the app already down.
+/// finds the app already down. The same goes for a rollback of an app that has crashed, even if its service manager is
+/// booting it again.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unordered(BTreeMap<(AppName, NodeId), EffectState>);
 
@@ -23,10 +27,14 @@ enum EffectState {
 }
 
 impl Unordered {
-    pub(super) fn note(&mut self, app: &AppName, node: NodeId, effect: &Effect, was_down: bool) {
+    pub(super) fn note(&mut self, app: &AppName, node: NodeId, effect: &Effect, truth: &Truth) {
         let key = (app.clone(), node);
+        let has_crashed = !truth.down_by_us && !matches!(truth.process, ProcessTruth::Up(_));
         match effect {
-            _ if was_down && self.0.contains_key(&key) => {}
+            _ if truth.down_by_us && self.0.contains_key(&key) => {}
+            Effect::RollBack { .. } if has_crashed => {
+                self.0.insert(key, EffectState::Begun);
+            }
             Effect::RollBack { by: Authority::Orphan(_), .. } | Effect::Repair { by: None, .. } => {
                 self.0.insert(key, EffectState::Begun);
             }
@@ -199,21 +207,21 @@ fn in_progress(rollout: &Rollout, hosts: &dyn GroundTruth, excused: &Exceptions<
 }
 
 /// S2. Checked for every entry: nodes that are down before a rollout starts are unhealthy, and its policy limits how
-/// many of them it may include.
+/// many of them it may include. An app that is not installed is not unhealthy.
 pub(super) fn a_rollout_includes_no_more_down_nodes_than_its_policy_allows(
     before: &ClusterState,
     after: &ClusterState,
     hosts: &dyn GroundTruth,
 ) -> Option<Violation> {
-    let mut begun = after.rollouts.values().map(AsRef::as_ref).filter(|rollout| is_begun(before, rollout));
-    begun.find_map(|rollout| {
+    let begun = after.rollouts.values().map(AsRef::as_ref).filter(|rollout| is_begun(before, rollout));
+    begun.filter(|rollout| !is_a_remedy(rollout)).find_map(|rollout| {
         let policy = &rollout.spec.upgrade;
         let limit =
             if policy.already_unhealthy == AlreadyUnhealthy::Count { policy.max_unavailable } else { 0 };
         let takes_part = rollout.nodes.iter().filter(|(_, now)| !matches!(now.step, Step::Skipped { .. }));
         let down: Vec<_> = takes_part
             .map(|(node, _)| *node)
-            .filter(|node| hosts.is_down_by_us(*node, &rollout.plan.app))
+            .filter(|node| rollout.from_of(*node).is_some() && hosts.is_down_by_us(*node, &rollout.plan.app))
             .collect();
         (u32::try_from(down.len()).unwrap_or(u32::MAX) > limit).then(|| {
             broken(
@@ -222,6 +230,13 @@ pub(super) fn a_rollout_includes_no_more_down_nodes_than_its_policy_allows(
             )
         })
     })
+}
+
+/// Operators roll back or restart one node to recover an unhealthy app, so the policy does not apply.
+fn is_a_remedy(rollout: &Rollout) -> bool {
+    let restarts_one =
+        matches!(&rollout.plan.steps[..], [step] if step.because == FactOrText::Fact(Because::Ordered));
+    restarts_one || rollout.plan.purpose == Purpose::Return
 }
 
 /// How long a running effect has to finish after a newer order has arrived, or its turn was revoked.

@@ -251,9 +251,14 @@ impl Auditor {
         self.found.extend(self.begun.an_installation_starts_once(effect));
         self.found.extend(slots::only_a_healthy_instance_gets_traffic(effect));
         self.found.extend(slots::the_serving_instance_is_not_stopped(effect));
-        self.unordered.note(&effect.app, effect.node, &effect.action, effect.truth.down_by_us);
+        self.unordered.note(&effect.app, effect.node, &effect.action, &effect.truth);
         let key = (effect.node, effect.app.clone(), operation);
         self.purposes.insert(key, OperationPurpose::of(&effect.action));
+    }
+
+    /// A hot upgrade ended before its relup started, because the VM needs a restart.
+    pub fn declined(&mut self, node: NodeId, app: &AppName) {
+        self.begun.forget(node, app);
     }
 
     /// A host starts a task. `other_host`: another cluster member that is running a task of this app.

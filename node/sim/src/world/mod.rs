@@ -22,8 +22,10 @@ use event::{Due, FaultEnd, SimEvent};
 use network::Network;
 use node::{Node, RunContext};
 use operators::Operators;
+use relupd_core::format::Format;
 use relupd_core::ids::RaftId;
-use relupd_core::state::ClusterState;
+use relupd_core::state::rejection::Rejection;
+use relupd_core::state::{ClusterState, Outcome};
 use relupd_sys::clock::monotonic;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -300,6 +302,7 @@ impl World {
                         is_new = true;
                         self.trace.mix_text(outcome);
                         self.trace.line(self.now, || format!("#{index}  {:?} -> {outcome:?}", entry.command));
+                        self.upgrade_named_hosts(outcome);
                     }
                 }
                 MachineRecord::Snapshot { .. } => {}
@@ -310,6 +313,15 @@ impl World {
         }
         if is_new {
             self.run_triggers();
+        }
+    }
+
+    /// An older daemon that joins while the format is being raised stops at the refused entry. The refusal names it,
+    /// and the operator upgrades it.
+    fn upgrade_named_hosts(&mut self, outcome: &Outcome) {
+        let Err(Rejection::FormatUnsupported { nodes, .. }) = outcome else { return };
+        for node in self.nodes.iter_mut().filter(|node| nodes.contains(&node.id)) {
+            node.reads = Format::NEWEST;
         }
     }
 

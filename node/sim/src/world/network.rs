@@ -289,6 +289,7 @@ impl World {
             DaemonOutput::Operator { client, answer } => self.operator_answered(client, answer),
             DaemonOutput::OperatorRead { client, holds } => self.operator_read(place, client, holds),
             DaemonOutput::Begins { operation, effect } => self.witness.begins(operation, &effect),
+            DaemonOutput::Declined { app } => self.witness.declined(self.nodes[place].id, &app),
             DaemonOutput::RunsTask { app, task } => {
                 self.witness.begins_task(&app, task, self.other_task_of(place, &app));
             }

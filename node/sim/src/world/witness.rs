@@ -233,6 +233,10 @@ impl Witness {
         self.auditor.begins(operation, effect);
     }
 
+    pub fn declined(&mut self, node: NodeId, app: &AppName) {
+        self.auditor.declined(node, app);
+    }
+
     pub fn begins_task(&mut self, app: &AppName, task: CommandId, other_host: Option<NodeId>) {
         self.auditor.begins_task(app, task, other_host);
     }

@@ -7,7 +7,7 @@ use super::DaemonOutput;
 use super::calls::{CallId, CallResult};
 use super::context::Context;
 use crate::clock::earliest;
-use crate::host::{HealthMonitor, HostEvent, SimulatedApp};
+use crate::host::{HealthMonitor, HostEvent, OperationResult, SimulatedApp};
 use crate::promises::{an_effect_does_not_outlast_a_newer_order, an_effect_has_half_a_minute_to_end};
 use gates::Gates;
 use relupd::agent::ledger_file;
@@ -17,7 +17,7 @@ use relupd_core::agent::core::{Core, Snapshot};
 use relupd_core::agent::ledger::LedgerEntry;
 use relupd_core::agent::outcome::Ended;
 use relupd_core::agent::work::{NextTask, TaskResult, Work};
-use relupd_core::driver::{Liveness, Revision};
+use relupd_core::driver::{DriverError, Liveness, Revision};
 use relupd_core::ids::{AppName, Generation, NodeId};
 use relupd_core::spec::{AppSpec, HealthPolicy};
 use relupd_core::state::ClusterState;
@@ -137,6 +137,9 @@ impl Agent {
             HostEvent::Ended { id, result } => {
                 let is_it = |running: &mut RunningTask| matches!(running, RunningTask::Operation { id: own, .. } if *own == id);
                 if let Some(RunningTask::Operation { action, .. }) = self.running.take_if(is_it) {
+                    if let OperationResult::Done(Err(DriverError::NeedsRestart { .. })) = result {
+                        context.outputs.push(DaemonOutput::Declined { app: self.app.clone() });
+                    }
                     let ended = tasks::ended(&action, result);
                     let state = context.member.view();
                     if let Ended::Observed(Ok(seen)) = &ended

@@ -153,27 +153,48 @@ pub(super) fn begin(
     noted: bool,
     phase: Phase,
 ) {
+    let mut effect = begun_effect(action, phase);
+    effect.read_asked_at = read.map(Duration::from_secs);
+    effect.on_disk.take_if(|_| !noted);
+    auditor.begins(OperationId(1), &effect);
+}
+
+pub(super) fn begun_effect(action: &action::Effect, phase: Phase) -> BegunEffect {
     let mut applied = state(phase, &healthy());
     let newest = match action {
         action::Effect::Install { trial, .. } => trial.generation.0,
         _ => 4,
     };
     order(&mut applied, 1, newest, Order::Upgrade);
-    let ledger = LedgerEntry { trial: Some(trial(newest)), ..LedgerEntry::default() };
-    auditor.begins(
-        OperationId(1),
-        &BegunEffect {
-            node: node(1),
-            app: app(),
-            action: action.clone(),
-            applied: Arc::new(applied),
-            read_asked_at: read.map(Duration::from_secs),
-            contact_age: Duration::ZERO,
-            noted_before: false,
-            on_disk: noted.then_some(ledger),
-            truth: truth("1.0.0", "1.0.0"),
-        },
-    );
+    BegunEffect {
+        node: node(1),
+        app: app(),
+        action: action.clone(),
+        applied: Arc::new(applied),
+        read_asked_at: Some(Duration::from_secs(250)),
+        contact_age: Duration::ZERO,
+        noted_before: false,
+        on_disk: Some(LedgerEntry { trial: Some(trial(newest)), ..LedgerEntry::default() }),
+        truth: truth("1.0.0", "1.0.0"),
+    }
+}
+
+#[test]
+fn s4_a_relup_may_start_in_another_boot_only_if_the_vm_declined_it() {
+    let twice = |is_declined: bool| {
+        let mut auditor = Auditor::new(1);
+        let mut effect = begun_effect(&install(4), Phase::Rolling);
+        auditor.begins(OperationId(1), &effect);
+        if is_declined {
+            auditor.declined(node(1), &app());
+        }
+        let ProcessTruth::Up(vm) = &mut effect.truth.process else { panic!("the app is up") };
+        vm.nonce = BootNonce("another boot".to_owned());
+        auditor.begins(OperationId(2), &effect);
+        broken_by(auditor)
+    };
+    assert_eq!(twice(false), BTreeSet::from(["S4"]));
+    assert_eq!(twice(true), BTreeSet::new());
 }
 
 #[test]

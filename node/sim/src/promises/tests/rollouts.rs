@@ -1,6 +1,9 @@
 //! S1 to S3, S5 to S7, S9 and S11: what rollouts do, and how they end.
 
 use super::*;
+use relupd_core::format::FactOrText;
+use relupd_core::state::purpose::Purpose;
+use relupd_core::state::rollout::{Because, Plan};
 
 #[test]
 fn s1_two_rollouts_of_an_app_are_found() {
@@ -143,16 +146,19 @@ fn s2_a_node_that_relupd_took_down_counts_in_addition_to_one_without_a_verdict()
 #[test]
 fn s2_an_orphan_rollback_does_not_count_but_an_ordered_one_does() {
     let rolling = with_step(state(Phase::Rolling, &healthy()), 2, upgrading());
-    let rolls_back = |by: Authority| {
+    let roll_back = |by: Authority| {
         let fallback =
             RollbackProgress { begun: Some(RollbackStrategy::Restart), ended: false, tried: vec![] };
-        let action = action::Effect::RollBack {
+        action::Effect::RollBack {
             transition: nodes::transition(),
             strategy: RollbackStrategy::Restart,
             fallback,
             by,
             unhealthy: false,
-        };
+        }
+    };
+    let rolls_back = |by: Authority| {
+        let action = roll_back(by);
         move |auditor: &mut Auditor| {
             nodes::begin(auditor, &action, Some(250), true, Phase::Rolling);
             auditor.take_violations();
@@ -162,6 +168,14 @@ fn s2_an_orphan_rollback_does_not_count_but_an_ordered_one_does() {
     assert_eq!(found(&rolling, &down(1), orphan), BTreeSet::new());
     let ordered = rolls_back(Authority::Order(Generation(4)));
     assert_eq!(found(&rolling, &down(1), ordered), BTreeSet::from(["S2"]));
+
+    let after_a_crash = |auditor: &mut Auditor| {
+        let mut effect = nodes::begun_effect(&roll_back(Authority::Order(Generation(4))), Phase::Rolling);
+        effect.truth.process = ProcessTruth::None;
+        auditor.begins(OperationId(1), &effect);
+        auditor.take_violations();
+    };
+    assert_eq!(found(&rolling, &down(1), after_a_crash), BTreeSet::new());
 
     // The service manager starts the app. A stop is excused during the orphan's restart, and not after it.
     for (changing, broken) in [([node(1)].into(), [].into()), (BTreeSet::new(), BTreeSet::from(["S2"]))] {
@@ -210,6 +224,26 @@ fn s2_a_rollout_that_includes_down_nodes_against_its_policy_is_found() {
     assert_eq!(begins(AlreadyUnhealthy::Refuse, 0), BTreeSet::from(["S2"]));
     assert_eq!(begins(AlreadyUnhealthy::Count, 0), BTreeSet::from(["S2"]));
     assert_eq!(begins(AlreadyUnhealthy::Count, 1), BTreeSet::new());
+}
+
+#[test]
+fn s2_a_rollback_a_restart_of_one_node_and_a_first_installation_may_include_a_down_node() {
+    let begins = |change: fn(&mut Plan)| {
+        let [before, after] = [Phase::Preparing, Phase::Rolling].map(|phase| {
+            let mut state = state(phase, &Step::Prepared { checks: vec![] });
+            let rollout = Arc::make_mut(state.rollouts.get_mut(&ROLLOUT).expect("a rollout"));
+            change(Arc::make_mut(&mut rollout.plan));
+            state
+        });
+        over(before, after, &down(1)).contains("S2")
+    };
+    assert!(begins(|_| {}));
+    assert!(!begins(|plan| plan.purpose = Purpose::Return));
+    assert!(!begins(|plan| plan.steps[0].from = None));
+    assert!(!begins(|plan| {
+        plan.steps.truncate(1);
+        plan.steps[0].because = FactOrText::Fact(Because::Ordered);
+    }));
 }
 
 /// Seed 4817: a node was unreachable, with its VM hung during boot, when the rollout started to roll back.
