@@ -58,7 +58,9 @@ impl SettingsFiles {
     fn read(&self) -> Result<Stored, PathError> {
         let broken = |path: &Path, error: serde_json::Error| PathError {
             path: path.to_owned(),
-            source: io::Error::other(error),
+            source: io::Error::other(format!(
+                "the file is corrupt ({error}); hint: delete it, then run `relupctl node repair`"
+            )),
         };
         let stored = read_optional(&self.stored).at(&self.stored)?;
         let mut stored: Stored = match stored {
