@@ -90,6 +90,8 @@ pub enum Change {
     DataChecks,
     /// A node that missed a rollout while it was drained catches up before it starts the app.
     CatchUpFirst,
+    /// New settings never get a number that a node has reported.
+    FreshNumbers,
     /// Relups can be derived, and a relup that would leave changes out is not used.
     DerivedRelups,
     /// Crashes, rates and Prometheus checks can fail an upgraded node.
@@ -125,6 +127,7 @@ impl Change {
             Self::QuorumGuard
             | Self::DataChecks
             | Self::CatchUpFirst
+            | Self::FreshNumbers
             | Self::DerivedRelups
             | Self::Gates
             | Self::Deploys

@@ -189,7 +189,8 @@ fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<
         }
     };
     let runs_spec = |settings: &SettingsId| {
-        app.settings.get(settings).is_none_or(|known| known.has_settings_of(&app.spec))
+        !app.settings.contains_key(settings)
+            || app.deployed_settings(*settings).is_some_and(|known| known.has_settings_of(&app.spec))
     };
     let is_drifting = app.instances.values().any(|instance| !instance.differs.is_empty());
     let known = app.current.as_ref().map(|revision| revision.settings).filter(runs_spec);

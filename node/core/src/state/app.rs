@@ -116,8 +116,7 @@ impl App {
     /// nodes: their entry in `settings` is only a stand-in for a rollback, and has no host variables.
     #[must_use]
     pub fn deployed_settings(&self, settings: SettingsId) -> Option<&AppSpec> {
-        let is_deployed = settings.is_found() || self.variables.contains_key(&settings);
-        self.settings.get(&settings).map(Arc::as_ref).filter(|_| is_deployed)
+        self.settings.get(&settings).map(Arc::as_ref).filter(|_| self.variables.contains_key(&settings))
     }
 
     /// Why a VM with the settings `from` cannot overlap with one that has `next`; `None` if it can.

@@ -316,23 +316,43 @@ fn what_runs_when_the_format_is_raised_is_the_first_revision() {
     assert_eq!(settled(&world), ["0.1.0 at port 80"; 2]);
 }
 
-#[test]
-fn settings_that_an_earlier_app_left_on_the_nodes_are_replaced_by_a_restart() {
+/// A new app on nodes that run 0.1.0 with these settings.
+fn inheriting(settings: SettingsId) -> World {
     let mut world = World::empty(2, with_port("80"));
-    let left = revision("0.1.0").release().with(SettingsId(40));
+    let left = revision("0.1.0").release().with(settings);
     for number in [1, 2] {
         let (observation, differs) = (observation(Some(&left)), Default::default());
         let (node, app, healthy) = (node(number), app(), Some(true));
         world.apply(Command::Observe { node, app, observation, healthy, noted: None, differs }).unwrap();
     }
+    world
+}
+
+#[test]
+fn settings_that_an_earlier_app_left_on_the_nodes_are_replaced_by_a_restart() {
     let planned = |world: &World| -> Vec<Method> {
         draft(world, &to("0.2.0")).unwrap().steps.iter().map(|step| step.method).collect()
     };
-    assert_eq!(planned(&world), [Method::Restart; 2]);
+    for left in [SettingsId::FOUND, SettingsId(40)] {
+        let mut world = inheriting(left);
+        assert_eq!(planned(&world), [Method::Restart; 2]);
 
-    // A change of policy says nothing about what the VMs were started with.
-    let mut spec = with_port("80");
-    spec.upgrade.bake += Duration::from_secs(1);
-    world.apply(Command::ApplyApp { spec }).unwrap();
-    assert_eq!(planned(&world), [Method::Restart; 2]);
+        // A change of policy says nothing about what the VMs were started with.
+        let mut spec = with_port("80");
+        spec.upgrade.bake += Duration::from_secs(1);
+        world.apply(Command::ApplyApp { spec }).unwrap();
+        assert_eq!(planned(&world), [Method::Restart; 2]);
+    }
+}
+
+#[test]
+fn new_settings_do_not_get_a_number_that_an_earlier_cluster_left_on_the_nodes() {
+    for left in [1, 2, u64::MAX].map(SettingsId) {
+        let mut world = inheriting(left);
+        apply_port(&mut world, "81");
+        let rollout = start(&mut world, &to("0.1.0"));
+        let target = world.rollout(rollout).plan.to.clone();
+        assert_ne!(target.settings, left);
+        assert_eq!(show(&world, &target), "0.1.0 at port 81");
+    }
 }

@@ -158,6 +158,7 @@ impl ClusterState {
         if moved && idle {
             app.basis += 1;
         }
+        self.skip_used_settings(observation);
         if let Some(RolloutNotes { rollout, notes }) = noted
             && let Some(rollout) = self.rollouts.get_mut(rollout).map(Arc::make_mut)
             && let Some(progress) = rollout.nodes.get_mut(&node).map(Arc::make_mut)

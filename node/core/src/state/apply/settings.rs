@@ -1,6 +1,7 @@
 //! Stores the settings that apps run with, and the revisions that they can roll back to. Since format 11.
 
 use super::Context;
+use crate::driver::Observation;
 use crate::format::{Change, FactOrText};
 use crate::ids::{ReleaseVersion, RolloutId, SettingsId};
 use crate::state::ClusterState;
@@ -19,6 +20,20 @@ impl ClusterState {
     /// The revision with the settings id of the next plan.
     pub(super) fn with_next_settings(&self, revision: &RevisionId) -> RevisionId {
         RevisionId { settings: SettingsId(self.next.plan), ..revision.clone() }
+    }
+
+    /// A release root may come from another cluster. If new settings got a number that it uses, the node would take
+    /// them for the ones that it already runs.
+    pub(super) fn skip_used_settings(&mut self, observation: &Observation) {
+        if !self.format.has(Change::FreshNumbers) {
+            return;
+        }
+        for revision in observation.permanent.iter().chain(observation.revision()) {
+            // An app reports its own number, and must not be able to exhaust them.
+            if let Ok(used) = u32::try_from(revision.settings.0) {
+                self.next.plan = self.next.plan.max(u64::from(used) + 1);
+            }
+        }
     }
 
     /// Stores the settings that the plan introduces, under the plan's number.
