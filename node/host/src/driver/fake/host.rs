@@ -1,8 +1,7 @@
-//! The in-memory host that the test driver operates on.
+//! The in-memory host that the test driver operates on, and the faults that tests script on it.
 
-use super::{FakeDriver, FakeStep, Fault};
 use crate::settings::pointers::Pointers;
-use relupd_core::driver::{Condition, Liveness, Revision};
+use relupd_core::driver::{CheckResult, Condition, Liveness, Revision, RollbackStrategy};
 use relupd_core::ids::{BootNonce, ReleaseVersion, SettingsId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -10,6 +9,45 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
+
+/// The steps that can be made to fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FakeStep {
+    Observe,
+    Place,
+    Preflight,
+    Install,
+    Verify,
+    Drain,
+    Commit,
+    RollBack(RollbackStrategy),
+    Repair,
+    Start,
+    Stop,
+}
+
+/// How a step fails, once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// Fails without any effect.
+    Fail(String),
+    /// Takes effect, then fails.
+    FailAfter(String),
+    /// Succeeds without any effect.
+    Lie,
+    /// Hangs without any effect.
+    HangBefore,
+    /// Takes effect, then hangs.
+    HangAfter,
+    /// Takes effect, then reports a timeout.
+    TimeOut,
+    /// The VM restarts as the permanent version, as after a crash in `code_change`.
+    Crash,
+    /// The VM dies and stays down.
+    Die,
+    /// A preflight check has this result.
+    Check(CheckResult),
+}
 
 /// Survives the process if the host has a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,11 +111,6 @@ impl FakeHost {
     }
 
     /// Opens a driver. Any number of drivers can share a host.
-    #[must_use]
-    pub fn driver(&self) -> Arc<FakeDriver> {
-        Arc::new(FakeDriver::new(self.clone()))
-    }
-
     /// Runs this version and makes it permanent.
     pub async fn settle(&self, version: &ReleaseVersion) {
         let mut inner = self.inner.lock().await;

@@ -3,7 +3,7 @@
 
 mod host;
 
-pub use host::FakeHost;
+pub use host::{FakeHost, FakeStep, Fault};
 
 use super::backend::{
     Installer, PlannedTransition, Preflight, Process, ReleaseFiles, ReleaseStore, SettingsSource,
@@ -30,6 +30,13 @@ use tokio::sync::{MutexGuard, watch};
 #[derive(Clone, Debug)]
 pub struct FakeDriver {
     host: FakeHost,
+}
+
+impl FakeHost {
+    #[must_use]
+    pub fn driver(&self) -> Arc<FakeDriver> {
+        Arc::new(FakeDriver::new(self.clone()))
+    }
 }
 
 impl FakeDriver {
@@ -324,43 +331,4 @@ impl SettingsStore for FakeDriver {
         self.host.changed(&mut inner);
         Ok(())
     }
-}
-
-/// The steps that can be made to fail.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum FakeStep {
-    Observe,
-    Place,
-    Preflight,
-    Install,
-    Verify,
-    Drain,
-    Commit,
-    RollBack(RollbackStrategy),
-    Repair,
-    Start,
-    Stop,
-}
-
-/// How a step fails, once.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fault {
-    /// Fails without any effect.
-    Fail(String),
-    /// Takes effect, then fails.
-    FailAfter(String),
-    /// Succeeds without any effect.
-    Lie,
-    /// Hangs without any effect.
-    HangBefore,
-    /// Takes effect, then hangs.
-    HangAfter,
-    /// Takes effect, then reports a timeout.
-    TimeOut,
-    /// The VM restarts as the permanent version, as after a crash in `code_change`.
-    Crash,
-    /// The VM dies and stays down.
-    Die,
-    /// A preflight check has this result.
-    Check(CheckResult),
 }
