@@ -15,7 +15,7 @@ use relupd_core::ids::{
 };
 use relupd_core::spec::*;
 use relupd_core::state::actor::Actor;
-use relupd_core::state::app::{HistoryEntry, Instance};
+use relupd_core::state::app::{HistoryEntry, HostVariables, Instance};
 use relupd_core::state::command::{Admission, Command, Entry};
 use relupd_core::state::node::{Certificate, TokenRecord};
 use relupd_core::state::release::Attachments;
@@ -358,6 +358,9 @@ fn settle(state: &mut ClusterState, spec: &AppSpec, hosts: usize) {
     if knows_revisions {
         // As if the format had been raised since.
         app.settings.insert(SettingsId::FOUND, Arc::new(spec.clone()));
+        let variables =
+            HostVariables { since: Timestamp::UNIX_EPOCH, by: SettingsId::FOUND, changed: BTreeSet::new() };
+        app.variables.insert(SettingsId::FOUND, variables);
         app.history = vec![HistoryEntry {
             revision: first.clone(),
             rollout: None,
