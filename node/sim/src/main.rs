@@ -167,8 +167,6 @@ fn complete_coverage(summary: &mut RunSummary, arguments: &Arguments) {
 }
 
 fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    // Measured first, because thousands of seeds leave the heap fragmented.
-    let large_cluster = (arguments.nodes > 0).then(|| thousand_node_figures(arguments.nodes));
     let began = monotonic();
     let seeds = arguments.from..arguments.from + arguments.seeds;
     let mut summary = run_seeds(seeds, arguments.threads, false);
@@ -188,7 +186,9 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if arguments.measure {
         figures.extend(bug_figures(&arguments.patches, &arguments.bugs));
     }
-    figures.extend(large_cluster.into_iter().flatten());
+    if arguments.nodes > 0 {
+        figures.extend(thousand_node_figures(arguments.nodes));
+    }
     for figure @ Figure { name, value, unit, bound, ok } in &figures {
         let bound = bound.as_deref().unwrap_or("reported");
         let mark = match (ok, figure.is_speed()) {
