@@ -106,26 +106,31 @@ fn two_removals_at_once_do_not_lose_the_quorum() {
 /// A sole voter commits an entry and applies it without waiting for anyone.
 #[test]
 fn a_sole_voter_that_is_killed_keeps_every_entry_that_it_has_applied() {
-    for killed_after in (100..1500).step_by(200) {
+    // The seed decides whether an interrupted write reaches the disk.
+    for (seed, killed_after) in (1..).zip((50..800).step_by(50)) {
+        let goal = Goal::Restart { only: None };
+        let roll =
+            Intervention::Order(OperatorOrder::Roll { app: app("shop").name, goal, start_after: ms(5000) });
         let entries = [
             (10_000, Intervention::SlowDisks { fsync: ms(400), lasts: ms(10_000) }),
-            (11_000, Intervention::Order(OperatorOrder::Configure { app: app("shop").name, value: 1 })),
+            (11_000, roll.clone()),
             (11_000 + killed_after, Intervention::KillDaemon { host: 0, down: ms(1000) }),
-            (25_000, Intervention::Order(OperatorOrder::Configure { app: app("shop").name, value: 2 })),
+            // The number of this plan shows whether the first one was kept.
+            (25_000, roll),
         ];
         let entries = entries.map(|(at, intervention)| ScheduleEntry { at: ms(at), intervention }).into();
         let schedule = Schedule { entries, faults_end_at: ms(30_000) };
 
-        let shape = Shape { hosts: 1, voters: 1, ..three_voters_and_two_learners() };
-        let result = run_schedule(&Case::of(1), shape, schedule);
+        let shape = Shape { hosts: 1, voters: 1, format: Format::NEWEST, ..three_voters_and_two_learners() };
+        let result = run_schedule(&Case::of(seed), shape, schedule);
         assert!(result.broken.is_none(), "killed after {killed_after} ms: {:?}", result.broken);
     }
 }
 
 #[test]
 fn an_older_daemon_that_joins_during_a_raise_runs_once_it_is_upgraded() {
-    let mut refused = 0;
-    for raised_after in (100..600).step_by(100) {
+    let mut stopped = 0;
+    for (seed, raised_after) in (1..).zip((220..400).step_by(20)) {
         let mut entries = Vec::new();
         for host in 0..5 {
             entries.push((6_000, Intervention::Upgrade { host, down: ms(1000) }));
@@ -137,16 +142,18 @@ fn an_older_daemon_that_joins_during_a_raise_runs_once_it_is_upgraded() {
         entries.extend([
             (20_000, Intervention::SlowDisks { fsync: ms(200), lasts: ms(10_000) }),
             (21_000, Intervention::Order(OperatorOrder::Join { host: 5 })),
-            (21_000 + raised_after, Intervention::Order(OperatorOrder::RaiseFormat)),
+            (20_000, Intervention::SlowNetwork { host: 4, by: ms(3000), lasts: ms(10_000) }),
         ]);
+        // One that goes through the slow host arrives after the new host has received its snapshot.
+        entries.extend(vec![(21_000 + raised_after, Intervention::Order(OperatorOrder::RaiseFormat)); 5]);
         let entries =
             entries.into_iter().map(|(at, intervention)| ScheduleEntry { at: ms(at), intervention });
         let schedule = Schedule { entries: entries.collect(), faults_end_at: ms(40_000) };
 
-        let case = Case { keep_lines: true, ..Case::of(1) };
+        let case = Case { keep_lines: true, ..Case::of(seed) };
         let result = run_schedule(&case, three_voters_and_two_learners(), schedule);
         assert!(result.broken.is_none(), "raised after {raised_after} ms: {:?}", result.broken);
-        refused += usize::from(result.lines.contains("FormatUnsupported"));
+        stopped += usize::from(result.lines.contains("cannot apply log entry"));
     }
-    assert!(refused > 0, "the join and the raise did not overlap");
+    assert!(stopped > 0, "the older daemon never reached the refused entry");
 }
