@@ -5,10 +5,11 @@ use relupd_core::rollout::plan::Goal;
 use relupd_core::samples;
 use relupd_core::spec::{AppSpec, HealthCheck, HealthPolicy, Probe};
 use relupd_sim::genesis::{self, Shape};
-use relupd_sim::host::ReleaseOdds;
+use relupd_sim::host::{HostFault, ReleaseOdds};
 use relupd_sim::intervention::{Intervention, OperatorOrder};
 use relupd_sim::run::{Case, run_schedule};
 use relupd_sim::schedule::{Schedule, ScheduleEntry};
+use std::io::ErrorKind;
 use std::time::Duration;
 
 const fn ms(milliseconds: u64) -> Duration {
@@ -156,4 +157,22 @@ fn an_older_daemon_that_joins_during_a_raise_runs_once_it_is_upgraded() {
         stopped += usize::from(result.lines.contains("cannot apply log entry"));
     }
     assert!(stopped > 0, "the older daemon never reached the refused entry");
+}
+
+/// Repairs fail for so long that the agent backs off for minutes, well past the end of the faults.
+#[test]
+fn a_repair_that_has_backed_off_completes_after_the_disk_recovers() {
+    // The disk recovers 40 s after each of these.
+    let full = (0..8).map(|nth| (10_000 + nth * 40_001, HostFault::DiskRefuses(ErrorKind::StorageFull)));
+    let faults = full.chain([(11_000, HostFault::PointerTorn)]);
+    let entries = faults.map(|(at, fault)| ScheduleEntry {
+        at: ms(at),
+        intervention: Intervention::HostFault { host: 0, app: app("shop").name, fault },
+    });
+    let schedule = Schedule { entries: entries.collect(), faults_end_at: ms(331_000) };
+
+    let shape = Shape { hosts: 1, voters: 1, ..three_voters_and_two_learners() };
+    let result = run_schedule(&Case::of(1), shape, schedule);
+    assert!(result.broken.is_none(), "{:?}", result.broken);
+    assert!(result.virtual_time > ms(500_000), "the repair did not back off: {:?}", result.virtual_time);
 }

@@ -266,14 +266,27 @@ pub(super) fn a_mix_of_two_versions_is_known_and_repaired(
     for (name, app) in &state.apps {
         for (node, instance) in &app.instances {
             let Some(truth) = hosts.truth(*node, name) else { continue };
-            let hangs = matches!(truth.process, ProcessTruth::Booting(_));
-            let stays = !truth.is_mixed() || hangs || may_stay(app, instance);
-            if !stays || !is_known(&truth, instance) {
+            if needs_repair(app, instance, &truth) || !is_known(&truth, instance) {
                 return Some(unnoticed_mix(name, *node, &truth, instance));
             }
         }
     }
     None
+}
+
+/// Whether an agent has yet to repair mixed versions. After failed attempts it backs off, even if the fault has ended.
+#[must_use]
+pub fn has_pending_repair(state: &ClusterState, hosts: &dyn GroundTruth) -> bool {
+    state.apps.iter().any(|(name, app)| {
+        app.instances.iter().any(|(node, instance)| {
+            hosts.truth(*node, name).is_some_and(|truth| needs_repair(app, instance, &truth))
+        })
+    })
+}
+
+fn needs_repair(app: &App, instance: &Instance, truth: &Truth) -> bool {
+    let hangs = matches!(truth.process, ProcessTruth::Booting(_));
+    truth.is_mixed() && !hangs && !may_stay(app, instance)
 }
 
 fn may_stay(app: &App, instance: &Instance) -> bool {

@@ -6,7 +6,8 @@ use crate::host::{OperationId, SimulatedApp, Truth, VersionChange};
 use crate::machine::{DIGEST_EVERY, MachineRecord, RecordedEntry};
 use crate::promises::{
     AgentReport, Auditor, BegunEffect, ContactAttempt, GroundTruth, Survivor, Violation,
-    a_revoked_peer_changes_nothing_and_learns_nothing, every_rotation_has_ended, pending_order,
+    a_revoked_peer_changes_nothing_and_learns_nothing, every_rotation_has_ended, has_pending_repair,
+    pending_order,
 };
 use crate::trace::EntryLog;
 use relupd_core::ids::{AppName, CommandId, NodeId};
@@ -312,7 +313,7 @@ impl Witness {
         !node.dead && node.raft.is_some() && self.state.present(node.id).is_ok()
     }
 
-    /// Whether no node has an order left to carry out, and no CA rotation can still advance.
+    /// Whether no node has an order or a repair left to carry out, and no CA rotation can still advance.
     pub fn is_idle(&self, now: Duration, nodes: &[Node]) -> bool {
         let survives = |id| self.places.get(&id).is_some_and(|place| self.survives(&nodes[*place]));
         let hosts = LiveHosts {
@@ -323,6 +324,7 @@ impl Witness {
             disturbed: &self.disturbed,
         };
         pending_order(&self.state, survives, &hosts).is_none()
+            && !has_pending_repair(&self.state, &hosts)
             && every_rotation_has_ended(&self.state, survives).is_none()
     }
 }
