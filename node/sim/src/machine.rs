@@ -51,12 +51,21 @@ pub struct SharedStates(Arc<Mutex<History>>);
 #[derive(Debug)]
 struct History {
     genesis: (Bytes, Arc<ClusterState>),
-    states: BTreeMap<u64, (Arc<ClusterState>, Outcome)>,
+    replicas: usize,
+    /// By index, until every replica has applied it. Keeping them longer takes gigabytes.
+    states: BTreeMap<u64, KeptState>,
     newest: (u64, Arc<ClusterState>),
     /// By index.
     snapshots: BTreeMap<u64, Bytes>,
     /// Wall time of each entry applied.
     times: Vec<Duration>,
+}
+
+#[derive(Debug)]
+struct KeptState {
+    state: Arc<ClusterState>,
+    outcome: Outcome,
+    applied_by: usize,
 }
 
 /// The result of an entry. `entry` is set for the replica that applied it first.
@@ -73,8 +82,9 @@ const STATES_KEPT: usize = 4096;
 const SNAPSHOTS_KEPT: usize = 64;
 
 impl SharedStates {
-    pub fn new(state: Arc<ClusterState>, bytes: Bytes) -> Self {
+    pub fn new(state: Arc<ClusterState>, bytes: Bytes, replicas: usize) -> Self {
         let history = History {
+            replicas,
             newest: (0, Arc::clone(&state)),
             genesis: (bytes, state),
             states: BTreeMap::new(),
@@ -121,8 +131,14 @@ impl SharedStates {
         reads: Format,
     ) -> Result<SharedStep, MachineError> {
         self.with(|history| {
-            if let Some((state, outcome)) = history.states.get(&index).cloned() {
-                return Ok(SharedStep { entry: None, state, outcome });
+            if let Some(kept) = history.states.get_mut(&index) {
+                let step =
+                    SharedStep { entry: None, state: Arc::clone(&kept.state), outcome: kept.outcome.clone() };
+                kept.applied_by += 1;
+                if kept.applied_by == history.replicas {
+                    history.states.remove(&index);
+                }
+                return Ok(step);
             }
             let began = monotonic();
             let entry = Entry::decode(bytes, reads)?;
@@ -132,7 +148,8 @@ impl SharedStates {
             let is_new = index > history.newest.0;
             if is_new {
                 history.newest = (index, Arc::clone(&state));
-                history.states.insert(index, (Arc::clone(&state), outcome.clone()));
+                let kept = KeptState { state: Arc::clone(&state), outcome: outcome.clone(), applied_by: 1 };
+                history.states.insert(index, kept);
             }
             if history.states.len() > STATES_KEPT {
                 history.states.pop_first();

@@ -73,8 +73,9 @@ impl World {
         let mut settings = genesis::settings(seed, &shape);
         let state = genesis::state(&shape);
         let bytes = Bytes::from(state.encode());
-        settings.shared =
-            shape.shares_states.then(|| SharedStates::new(Arc::new(state.clone()), bytes.clone()));
+        settings.shared = shape
+            .shares_states
+            .then(|| SharedStates::new(Arc::new(state.clone()), bytes.clone(), shape.hosts));
         let clocks = Random::new(seed, "clocks");
         let hosts = Random::new(seed, "hosts");
         let daemons = Random::new(seed, "daemons");
