@@ -72,6 +72,7 @@ sim:
 
 # Each deliberate bug in node/sim/bugs must break a promise. Run before `make sim`, which reports the results.
 sim-bugs:
+	./deploy/setup.sh sim-bugs
 	./node/sim/bugs/run.sh $(BUGS)
 
 # The packaged programs and the test harness. Only a run that measures needs an optimised harness.

@@ -98,7 +98,7 @@ git rev-parse --git-dir >/dev/null || {
     echo "the lints need a git checkout, to know which files to check" >&2
     exit 2
 }
-[ "$(grep -vc '^#' deploy/unlinted.txt)" -le 30 ] || {
+[ "$(grep -vc '^#' deploy/unlinted.txt)" -le 29 ] || {
     echo "deploy/unlinted.txt has grown: new files must pass the lints" >&2
     exit 1
 }

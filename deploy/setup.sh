@@ -1,5 +1,5 @@
 #!/bin/sh
-# setup.sh [demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz]: installs what is missing on Debian for that purpose; the default is test.
+# setup.sh [demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs]: installs what is missing on Debian for that purpose; the default is test.
 # Does nothing where all of it is there.
 #
 # Debian's rebar3 depends on all of Erlang, and so on GTK. It is a single file that needs a tenth of it, so its package is
@@ -21,8 +21,8 @@ purpose=${1:-test}
 is_for() { # is_for PURPOSE...
     case " $* " in *" $purpose "*) ;; *) return 1 ;; esac
 }
-is_for demo test test-all compare lint dialyzer newest-otp arm64 fuzz || { echo "usage: $0 [demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz]" >&2; exit 2; }
-if ! is_for lint fuzz; then
+is_for demo test test-all compare lint dialyzer newest-otp arm64 fuzz sim-bugs || { echo "usage: $0 [demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs]" >&2; exit 2; }
+if ! is_for lint fuzz sim-bugs; then
     need erlc erlang-base
     command -v rebar3 >/dev/null 2>&1 ||
         missing="$missing erlang-crypto erlang-eunit erlang-inets erlang-parsetools erlang-ssl erlang-syntax-tools erlang-tools"
@@ -36,6 +36,10 @@ fi
 ! is_for dialyzer || need dialyzer erlang-dialyzer
 ! is_for fuzz || need escript erlang-base
 ! is_for fuzz test-all || need c++ g++
+if is_for sim-bugs; then
+    need patch patch
+    need rsync rsync
+fi
 if is_for arm64; then
     need aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu libc6-dev-arm64-cross
     need mmdebstrap mmdebstrap
@@ -95,7 +99,7 @@ from_conda() { # from_conda COMMAND: succeeds if the command is there afterwards
 cargo_tool() { # cargo_tool COMMAND: a binary takes seconds, a build several minutes
     from_conda "$1" || "${CARGO:-cargo}" install --locked --root target/tools/usr "$1"
 }
-is_for lint fuzz || unpack rebar3 rebar3
+is_for lint fuzz sim-bugs || unpack rebar3 rebar3
 if is_for test test-all; then
     unpack hardening-check devscripts
     unpack prometheus prometheus

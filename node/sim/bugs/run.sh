@@ -1,97 +1,67 @@
 #!/usr/bin/env bash
-# Applies each patch in this directory to a copy of the sources, builds the simulator from it, and runs seeds until a
-# promise is broken. A bug that is not caught shows a gap in the model, the faults or the checks.
-# The unpatched sources run first, because a seed that fails without a bug proves nothing about one.
-#
-#   node/sim/bugs/run.sh [NAME ...]      run only these bugs
-#   SEEDS=300                            maximum number of seeds for each bug
-#   PATIENCE=600                         maximum number of seconds for each bug
-#   ONLY_BUGS=1                          skip the run of the unpatched sources
-#
-# Writes target/sim/bugs/results.tsv, which `relupd-sim` reads for two figures in its report. Running only some bugs
-# updates only their lines.
+# run.sh [NAME ...]: builds a simulator that contains every bug in this directory, and runs seeds with one bug switched
+# on at a time, until a promise is broken. See README.md.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
-root=$PWD
-bugs=$root/node/sim/bugs
-work=$root/target/sim/bugs
-tree=$work/tree
+bugs=node/sim/bugs
+work=$PWD/target/sim/bugs
+results=$work/results.tsv
 seeds=${SEEDS:-300}
 patience=${PATIENCE:-600}
-# Shared by all bugs, but not with the workspace: cargo would mistake the copy's crates, even stale ones, for its own.
-export CARGO_TARGET_DIR=$work/target
-# Seeds spend most of their time in relupd-core. Optimizing the daemon too would add two minutes to each build.
-# Its debug assertion on the state's invariants is off, as in `make sim`: it would panic before a promise catches the bug.
-quick=(--config profile.dev.incremental=true --config profile.dev.package.relupd-core.opt-level=1
-    --config profile.dev.package.relupd-core.debug-assertions=false --config 'profile.dev.package."*".opt-level=2')
-
-mkdir -p "$tree"
-# An interrupted build can leave an incremental cache that fails to link.
-rm -rf "$CARGO_TARGET_DIR/debug/incremental"
-# Copies only the files that differ, so that cargo rebuilds only what a patch touches.
-refresh() {
-    find Cargo.toml Cargo.lock proto node ctl chaos-tests -type f -print0 | while IFS= read -r -d '' file; do
-        cmp --silent "$file" "$tree/$file" || install -D --mode 644 "$file" "$tree/$file"
-    done
-    (cd "$tree" && find . -type f -print0) | while IFS= read -r -d '' file; do
-        [ -e "$file" ] || rm "$tree/$file"
-    done
-}
 
 build() {
-    (cd "$tree" && cargo build --quiet "${quick[@]}" -p relupd-sim --bin relupd-sim) && cp "$CARGO_TARGET_DIR/debug/relupd-sim" "$work/relupd-sim"
+    rm -rf "$work/merged"
+    mkdir -p "$work/merged"
+    cp -r Cargo.toml Cargo.lock proto node ctl chaos-tests "$work/merged"
+    "${CARGO:-cargo}" run --quiet -p relupd-sim-bugs -- "$work/merged" "$bugs"/*.patch
+    # Unchanged files keep their times, so that cargo does not rebuild them.
+    rsync --recursive --links --checksum --delete "$work/merged/" "$work/tree"
+    echo "compiling the simulator with its bugs; the log is $work/build.log"
+    # In the workspace's target directory, cargo would mistake the copy's crates for its own.
+    "${CARGO:-cargo}" build --manifest-path "$work/tree/Cargo.toml" --target-dir "$work/target" --profile simulation \
+        -p relupd-sim >"$work/build.log" 2>&1 || {
+        sed -n '/^error/,$p' "$work/build.log" >&2
+        return 1
+    }
 }
 
-# Prints `PROMISE SEED`, or nothing if all seeds pass.
-first_broken() {
-    timeout "$patience" "$work/relupd-sim" --until-violation --max-seeds "$seeds" --from "${1:-1}" >"$work/output" 2>&1 || true
-    awk '/^S[0-9]+:|^[a-z]+:/ { promise = $1; sub(":", "", promise) } /replay: .* --seed/ { print promise, $NF; exit }' "$work/output"
+# try NAME: prints the broken promise and its seed, or `-` and the reason
+try() {
+    local status=0
+    RELUPD_BUG=$1 timeout --foreground "$patience" "$work/target/simulation/relupd-sim" --until-violation \
+        --max-seeds "$seeds" >"$work/output" 2>"$work/errors" || status=$?
+    case $status in
+    0) printf -- '-\tsurvives %s seeds' "$seeds" ;;
+    3) awk 'NR == 1 { promise = $1; sub(":", "", promise) } /replay: .* --seed/ { print promise "\tseed " $NF; exit }' "$work/output" ;;
+    124) printf -- '-\tno result within %s seconds' "$patience" ;;
+    *) printf -- '-\tthe simulator exited with %s: %s' "$status" "$(head -n 1 "$work/errors")" ;;
+    esac
 }
 
 names=("$@")
-if [ ${#names[@]} -eq 0 ]; then
-    for patch in "$bugs"/*.patch; do names+=("$(basename "$patch" .patch)"); done
-fi
+[ $# -gt 0 ] || mapfile -t names < <(basename --suffix .patch "$bugs"/*.patch)
+for name in "${names[@]}"; do
+    [ -f "$bugs/$name.patch" ] || {
+        echo "there is no bug named $name; see $bugs/README.md" >&2
+        exit 2
+    }
+done
 
-refresh
-if [ -z "${ONLY_BUGS:-}" ]; then
-    build
-    read -r promise seed _ <<<"$(first_broken) - -"
-    if [ "$promise" != - ]; then
-        echo "the unpatched sources break $promise at seed $seed; fix that first" >&2
-        exit 1
-    fi
-fi
-
-# Replaces one bug's line in the results, and drops the lines of deleted patches.
-record() {
-    { while IFS=$'\t' read -r known promise seed; do
-        [ "$known" != "$1" ] && [ -e "$bugs/$known.patch" ] && printf '%s\t%s\t%s\n' "$known" "$promise" "$seed"
-    done < <(cat "$work/results.tsv" 2>/dev/null); printf '%s\t%s\t%s\n' "$@"; } >"$work/results.new"
-    mv "$work/results.new" "$work/results.tsv"
-    printf '%s\t%s\t%s\n' "$@"
+build
+# A seed that fails without a bug proves nothing about one.
+result=$(try '')
+[[ $result == -?survives* ]] || {
+    echo "the seeds do not pass without a bug (${result#-?}); fix that first" >&2
+    exit 1
 }
 
+touch "$results"
 caught=0
 for name in "${names[@]}"; do
-    refresh
-    if ! patch --directory "$tree" --strip 1 --silent --forward --no-backup-if-mismatch <"$bugs/$name.patch" >"$work/patch" 2>&1; then
-        record "$name" - 'does not apply'
-        continue
-    fi
-    if ! build >"$work/build" 2>&1; then
-        record "$name" - 'does not build'
-        continue
-    fi
-    read -r promise seed _ <<<"$(first_broken) - -"
-    if [ "$promise" = - ]; then
-        record "$name" - "survives $seeds seeds"
-    else
-        caught=$((caught + 1))
-        record "$name" "$promise" "seed $seed"
-    fi
+    result=$(try "$name")
+    [[ $result == -* ]] || caught=$((caught + 1))
+    sed -i "/^$name\t/d" "$results"
+    printf '%s\t%s\n' "$name" "$result" | tee -a "$results"
 done
-refresh
-
 echo "caught $caught of ${#names[@]}"
-[ "$caught" -eq "${#names[@]}" ]
+[ "$caught" = "${#names[@]}" ]
