@@ -21,6 +21,10 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(3600);
 /// The run continues for this long after everything has settled, to show that it stays settled.
 const STAYS_SETTLED: Duration = Duration::from_secs(60);
 
+/// Repairs may take this much longer. They back off for up to five minutes, and a host may need two: one for its files,
+/// and one for its VM.
+const REPAIRED_WITHIN: Duration = Duration::from_secs(600);
+
 /// How often to check whether everything has settled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -118,7 +122,7 @@ fn play(world: &mut World) {
         }
         next_poll = world.now + POLL_INTERVAL;
         match (is_settled(world), settled_at) {
-            (true, Some(since)) if world.now >= since + STAYS_SETTLED => break,
+            (true, Some(since)) if has_stayed_settled(world, since) => break,
             (true, None) => settled_at = Some(world.now),
             (true, Some(_)) => {}
             (false, _) => settled_at = None,
@@ -128,6 +132,12 @@ fn play(world: &mut World) {
         }
     }
     world.witness.check_at_the_end(world.now, &world.nodes);
+}
+
+fn has_stayed_settled(world: &World, since: Duration) -> bool {
+    let end = since + STAYS_SETTLED;
+    world.now >= end
+        && (world.now >= end + REPAIRED_WITHIN || !world.witness.has_pending_repair(world.now, &world.nodes))
 }
 
 fn is_settled(world: &World) -> bool {

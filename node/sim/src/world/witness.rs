@@ -313,18 +313,24 @@ impl Witness {
         !node.dead && node.raft.is_some() && self.state.present(node.id).is_ok()
     }
 
-    /// Whether no node has an order or a repair left to carry out, and no CA rotation can still advance.
+    /// Whether no node has an order left to carry out, and no CA rotation can still advance.
     pub fn is_idle(&self, now: Duration, nodes: &[Node]) -> bool {
         let survives = |id| self.places.get(&id).is_some_and(|place| self.survives(&nodes[*place]));
-        let hosts = LiveHosts {
+        pending_order(&self.state, survives, &self.hosts(now, nodes)).is_none()
+            && every_rotation_has_ended(&self.state, survives).is_none()
+    }
+
+    pub fn has_pending_repair(&self, now: Duration, nodes: &[Node]) -> bool {
+        has_pending_repair(&self.state, &self.hosts(now, nodes))
+    }
+
+    fn hosts<'a>(&'a self, now: Duration, nodes: &'a [Node]) -> LiveHosts<'a> {
+        LiveHosts {
             nodes,
             places: &self.places,
             taken_down: &self.taken_down,
             now,
             disturbed: &self.disturbed,
-        };
-        pending_order(&self.state, survives, &hosts).is_none()
-            && !has_pending_repair(&self.state, &hosts)
-            && every_rotation_has_ended(&self.state, survives).is_none()
+        }
     }
 }
