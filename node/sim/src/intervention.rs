@@ -46,6 +46,10 @@ pub enum Intervention {
     SlowDisk { host: usize, fsync: Duration, lasts: Duration },
     /// `SlowDisk` on all hosts.
     SlowDisks { fsync: Duration, lasts: Duration },
+    /// Ledger writes take this long, while consensus continues at full speed on its own thread.
+    SlowLedger { host: usize, fsync: Duration, lasts: Duration },
+    /// There is no space for new files such as ledgers, but the raft log still fits into its own.
+    AlmostFullDisk { host: usize, lasts: Duration },
     /// The daemon is not scheduled.
     Stall { host: usize, lasts: Duration },
     /// The monotonic clock jumps ahead.
@@ -87,6 +91,8 @@ impl Intervention {
             | Self::SlowNetwork { host, .. }
             | Self::FullDisk { host, .. }
             | Self::SlowDisk { host, .. }
+            | Self::SlowLedger { host, .. }
+            | Self::AlmostFullDisk { host, .. }
             | Self::Stall { host, .. }
             | Self::ClockJump { host, .. }
             | Self::ClockDrift { host, .. }

@@ -52,6 +52,10 @@ enum Kind {
     NeedsRestartLate,
     /// A node installs and bakes its release while it is cut off, so its first report is the healthy verdict.
     BakesUnseen,
+    /// A rollout is aborted while a node records its installation in the ledger.
+    AbortedDuringLedgerWrite,
+    /// A node cannot record its installation in the ledger.
+    LedgerWriteFails,
 }
 
 /// Steps in which a node may be running a trial, which it rolls back if it loses contact.
@@ -101,6 +105,8 @@ impl RareCase {
             680..=699 => Kind::BakesUnseen,
             // The links must be cut between the order and the node's first report.
             700..=759 => Kind::Isolated(RolloutMoment::Assigned),
+            760..=789 => Kind::AbortedDuringLedgerWrite,
+            790..=819 => Kind::LedgerWriteFails,
             _ => return None,
         };
         Some(Self { kind, random })
@@ -151,6 +157,8 @@ impl RareCase {
                 (app.health.interval, app.health.healthy_after, app.upgrade.bake) = (second, 10, 2 * second);
             }
             Kind::FailedIsRemoved
+            | Kind::AbortedDuringLedgerWrite
+            | Kind::LedgerWriteFails
             | Kind::ReadsOverlap
             | Kind::HeldTrialIsRepaired
             | Kind::PatchedWhilePaused
@@ -264,6 +272,22 @@ impl RareCase {
             Kind::BakesUnseen => {
                 let cut = Intervention::CutAllLinks { lasts: Duration::from_secs(30) };
                 self.trigger(RolloutMoment::Assigned, 12_000, vec![cut])
+            }
+            Kind::AbortedDuringLedgerWrite => {
+                let (fsync, lasts) = (Duration::from_secs(2), Duration::from_secs(3));
+                let slow = Intervention::SlowLedger { host: 0, fsync, lasts };
+                Intervention::Together(vec![
+                    self.trigger(RolloutMoment::Assigned, 1, vec![slow]),
+                    self.trigger(
+                        RolloutMoment::Assigned,
+                        2_000_000,
+                        aborts(&apps, AbortMode::Revert).collect(),
+                    ),
+                ])
+            }
+            Kind::LedgerWriteFails => {
+                let full = Intervention::AlmostFullDisk { host: 0, lasts: Duration::from_secs(5) };
+                self.trigger(RolloutMoment::Assigned, 1, vec![full])
             }
             Kind::HeldTrialIsRepaired => {
                 let repairs = apps.iter().flat_map(|app| {

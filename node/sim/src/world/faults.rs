@@ -86,6 +86,14 @@ impl World {
                     self.intervene(Intervention::SlowDisk { host, fsync, lasts });
                 }
             }
+            Intervention::SlowLedger { host, fsync, lasts } => {
+                self.nodes[host].files.fsync = fsync;
+                self.after(lasts, SimEvent::FaultEnds(FaultEnd::FastDisk(host)));
+            }
+            Intervention::AlmostFullDisk { host, lasts } => {
+                self.nodes[host].files.full = true;
+                self.after(lasts, SimEvent::FaultEnds(FaultEnd::FreeDisk(host)));
+            }
             Intervention::Stall { host, lasts } => {
                 let node = &mut self.nodes[host];
                 node.busy_until = node.busy_until.max(now + lasts);
@@ -166,6 +174,8 @@ impl World {
             | Intervention::ClockDrift { .. }
             | Intervention::WallClock { .. }
             | Intervention::HostFault { .. }
+            | Intervention::SlowLedger { .. }
+            | Intervention::AlmostFullDisk { .. }
             | Intervention::NoFetch { .. }
             | Intervention::UnauthorizedPeer { .. }
             | Intervention::Triggered(_)
