@@ -48,6 +48,7 @@ fi
 if is_for test test-all compare; then
     need faketime faketime
     need tmux tmux
+    need patch patch
     need readelf binutils
     need xz xz-utils
     need curl curl
@@ -67,7 +68,6 @@ if is_for test test-all compare; then
 fi
 if is_for test-all compare; then
     need ansible-playbook ansible-core
-    need patch patch
 fi
 if [ -n "$missing" ]; then
     command -v apt-get >/dev/null 2>&1 || {

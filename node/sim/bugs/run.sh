@@ -47,6 +47,11 @@ for name in "${names[@]}"; do
     }
 done
 
+# If this run fails early, the results of an earlier one must not count.
+mkdir -p "$work"
+touch "$results"
+for name in "${names[@]}"; do sed -i "/^$name\t/d" "$results"; done
+
 build
 # A seed that fails without a bug proves nothing about one.
 result=$(try '')
@@ -55,12 +60,11 @@ result=$(try '')
     exit 1
 }
 
-touch "$results"
 caught=0
 for name in "${names[@]}"; do
     result=$(try "$name")
+    [ -n "$result" ] || result=$'-\tthe simulator named no seed'
     [[ $result == -* ]] || caught=$((caught + 1))
-    sed -i "/^$name\t/d" "$results"
     printf '%s\t%s\n' "$name" "$result" | tee -a "$results"
 done
 echo "caught $caught of ${#names[@]}"

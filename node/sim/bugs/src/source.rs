@@ -2,10 +2,10 @@
 
 use anyhow::ensure;
 use syn::visit_mut::VisitMut;
-use syn::{Block, File, ImplItemFn, ItemFn, TraitItemFn, parse_quote};
+use syn::{Block, File, ImplItemFn, ItemFn, ReturnType, Signature, TraitItemFn, Type, parse_quote};
 
 pub(crate) struct Source {
-    /// The file with every function body emptied.
+    /// The file without the bodies that a bug may change.
     outline: File,
     original: Vec<Block>,
     merged: Vec<Block>,
@@ -22,7 +22,10 @@ impl Source {
 
     pub(crate) fn add_bug(&mut self, bug: &str, patched: &str) -> anyhow::Result<()> {
         let patched = Self::parse(patched)?;
-        ensure!(patched.outline == self.outline, "a bug may change only the bodies of functions");
+        ensure!(
+            patched.outline == self.outline,
+            "a bug may change only the bodies of functions that are not `const` and do not return `impl Trait`"
+        );
         ensure!(patched.original != self.original, "it changes no code");
         for ((original, buggy), merged) in self.original.iter().zip(patched.original).zip(&mut self.merged) {
             if buggy != *original {
@@ -48,17 +51,29 @@ impl Source {
 /// Visits function bodies in source order. A nested function is part of the body that contains it.
 struct EachBody<F: FnMut(&mut Block)>(F);
 
+impl<F: FnMut(&mut Block)> EachBody<F> {
+    /// Skips functions that cannot switch: a `const fn` cannot read a variable, and `impl Trait` stands for one type.
+    fn visit(&mut self, signature: &Signature, body: &mut Block) {
+        let is_opaque = matches!(&signature.output, ReturnType::Type(_, output) if matches!(**output, Type::ImplTrait(_)));
+        if signature.constness.is_none() && !is_opaque {
+            self.0(body);
+        }
+    }
+}
+
 impl<F: FnMut(&mut Block)> VisitMut for EachBody<F> {
     fn visit_item_fn_mut(&mut self, function: &mut ItemFn) {
-        self.0(&mut function.block);
+        self.visit(&function.sig, &mut function.block);
     }
 
     fn visit_impl_item_fn_mut(&mut self, function: &mut ImplItemFn) {
-        self.0(&mut function.block);
+        self.visit(&function.sig, &mut function.block);
     }
 
     fn visit_trait_item_fn_mut(&mut self, function: &mut TraitItemFn) {
-        function.default.iter_mut().for_each(&mut self.0);
+        if let Some(body) = &mut function.default {
+            self.visit(&function.sig, body);
+        }
     }
 }
 
@@ -69,6 +84,8 @@ mod tests {
 
     const PROGRAM: &str = r#"
         const BASE: u8 = 0;
+        pub const fn fixed() -> u8 { 4 }
+        pub fn opaque() -> impl Copy { 6 }
         struct Item;
         trait Priced { fn price(&self) -> u8 { 1 } }
         impl Priced for Item {}
@@ -96,7 +113,9 @@ mod tests {
     fn a_patch_that_cannot_be_switched_is_refused() {
         let error =
             |patched: &str| Source::parse(PROGRAM).unwrap().add_bug("bug", patched).unwrap_err().to_string();
-        assert!(error(&PROGRAM.replace(['0', '2'], "5")).contains("only the bodies"));
+        for fixed in ['0', '4', '6'] {
+            assert!(error(&PROGRAM.replace([fixed, '2'], "5")).contains("only the bodies"));
+        }
         assert!(error(&format!("{PROGRAM} // a comment")).contains("no code"));
     }
 }
