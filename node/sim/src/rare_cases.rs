@@ -32,8 +32,8 @@ enum Kind {
     LostWhileCommitting,
     /// Two nodes that run a trial are unreachable until their rollout has ended without them.
     TwoAreCutOff,
-    /// A trial's VM dies while the daemon is down. On some hosts it is up again before the daemon is.
-    DiesUnseen,
+    /// A trial's VM dies in this step, while the daemon is down. On some hosts it is up again before the daemon is.
+    DiesUnseen(RolloutMoment),
     /// The daemon dies at the start of a rollback, usually before the app has been stopped.
     RollbackIsInterrupted,
     /// A host joins, and its first snapshot is lost.
@@ -93,7 +93,7 @@ impl RareCase {
             },
             300..=339 => Kind::LostWhileCommitting,
             340..=379 => Kind::TwoAreCutOff,
-            380..=419 => Kind::DiesUnseen,
+            380..=419 => Kind::DiesUnseen(RolloutMoment::Baking),
             420..=459 => Kind::RollbackIsInterrupted,
             460..=499 => Kind::SnapshotIsLost,
             500..=539 => Kind::ReadsOverlap,
@@ -107,6 +107,7 @@ impl RareCase {
             700..=759 => Kind::Isolated(RolloutMoment::Assigned),
             760..=789 => Kind::AbortedDuringLedgerWrite,
             790..=819 => Kind::LedgerWriteFails,
+            820..=879 => Kind::DiesUnseen(RolloutMoment::Installing),
             _ => return None,
         };
         Some(Self { kind, random })
@@ -151,7 +152,8 @@ impl RareCase {
                 app.upgrade.progress_deadline = Duration::from_secs(30);
                 app.upgrade.revert_deadline = Duration::from_secs(60);
             }
-            Kind::DiesUnseen | Kind::RollbackIsInterrupted => app.upgrade.method = MethodPolicy::Restart,
+            Kind::DiesUnseen(RolloutMoment::Installing) => app.upgrade.method = MethodPolicy::Hot,
+            Kind::DiesUnseen(_) | Kind::RollbackIsInterrupted => app.upgrade.method = MethodPolicy::Restart,
             Kind::BakeIsShort => {
                 let second = Duration::from_secs(1);
                 (app.health.interval, app.health.healthy_after, app.upgrade.bake) = (second, 10, 2 * second);
@@ -218,11 +220,11 @@ impl RareCase {
                 let cut = Intervention::Partition { side: vec![0, 1], lasts };
                 self.trigger(RolloutMoment::Healthy, 2_000_000, vec![cut])
             }
-            Kind::DiesUnseen => {
+            Kind::DiesUnseen(moment) => {
                 let down = Duration::from_secs(self.random.between(4, 10));
                 let killed = [Intervention::KillDaemon { host: 0, down }];
                 let both = killed.into_iter().chain(host_faults(&apps, &HostFault::VmKilled));
-                self.trigger(RolloutMoment::Baking, 2_000, both.collect())
+                self.trigger(moment, 2_000, both.collect())
             }
             Kind::RollbackIsInterrupted => {
                 let down = Duration::from_secs(self.random.between(1, 10));
