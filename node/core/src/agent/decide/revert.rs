@@ -145,7 +145,8 @@ fn may_be_stopping(
         }
         // The ledger is lost, and with it the earlier VM boot. Only a restart is safe.
         None => {
-            order.assignment.method == Method::Restart
+            let may_have_begun_rollback = input.ledger.lost(order.generation());
+            (order.assignment.method == Method::Restart || may_have_begun_rollback)
                 && !fallback.ended
                 && order.touched(input).is_some_and(|upgrade| input.ledger.lost(upgrade))
         }

@@ -209,6 +209,20 @@ fn a_lost_ledger_costs_a_restart_if_the_installation_begins_with_a_stop() {
     assert_eq!(lost(Generation(upgrade.0 - 1)).name(), "Reverted", "it was lost before");
 }
 
+#[test]
+fn a_ledger_lost_during_a_rollback_costs_one_restart_whatever_the_method() {
+    for method in [Method::Hot, Method::Overlap, Method::Restart] {
+        let mut case = Case::ordered(Order::Revert).by(method).touched(Generation(GENERATION.0 - 1));
+        case.ledger.lost_up_to = Some(GENERATION);
+        assert_eq!(case.name(), "roll back by restart", "{method:?}");
+
+        let begun = Some(RollbackStrategy::Restart);
+        let fallback = RollbackProgress { begun, ended: true, tried: vec![] };
+        case.ledger.rollback = Some(Rollback { generation: GENERATION, fallback });
+        assert_eq!(case.name(), "Reverted", "{method:?}");
+    }
+}
+
 /// 0.1.0 runs again in the VM boot that was hot upgraded. It is permanent, and evaluated from second 90 on.
 fn went_back_hot() -> Case {
     let mut case = Case::ordered(Order::Revert).verified().sees(seen(Some(("0.1.0", "a")), Some("0.1.0")));
