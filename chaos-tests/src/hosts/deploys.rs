@@ -12,7 +12,7 @@ pub(super) async fn play(hosts: &ContainerHosts, show: Show) -> anyhow::Result<(
     checkout.write(SPEC, &quick_spec("", 7000))?;
     let refused = checkout.expect(1, "deploy --yes").await?;
     ensure!(refused.contains("run `relupctl app setup hello` there"), "{refused}");
-    let setups = [&[][..], &["--user", "greeter", "--root", "/opt/greeter"]];
+    let setups = [&[][..], &["--user", "welcome", "--root", "/opt/welcome"]];
     for (host, options) in hosts.all().iter().zip(setups.iter().cycle()) {
         host.run(&[&["relupctl", "app", "setup", "hello"], *options].concat()).await?;
     }
@@ -22,7 +22,7 @@ pub(super) async fn play(hosts: &ContainerHosts, show: Show) -> anyhow::Result<(
     checkout.edit(GREETING, "Hello,", "Welcome,")?;
     let commit = checkout.commit("Welcome visitors").await?;
     checkout.expect(0, "deploy --yes --hot").await?;
-    let greeting = host.run(&["/opt/greeter/bin/hello", "rpc", "IO.puts(Hello.Greeting.text(0))"]).await?;
+    let greeting = host.run(&["/opt/welcome/bin/hello", "rpc", "IO.puts(Hello.Greeting.text(0))"]).await?;
     ensure!(greeting.contains("Welcome,") && host.unit(unit, "MainPID").await? == before, "{greeting}");
     checkout.expect(0, "app restart --watch").await?;
     let running = checkout.expect(0, "app list").await?;
