@@ -1,6 +1,6 @@
 //! Asks git about a checkout.
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail};
 use relupd_proto::api::v1;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -59,10 +59,11 @@ impl Git<'_> {
 
 pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
     let ran = command.output().context("cannot run git")?;
-    ensure!(
-        ran.status.success(),
-        "{}",
-        String::from_utf8_lossy(&ran.stderr).trim().trim_start_matches("fatal: ")
-    );
+    if !ran.status.success() {
+        match String::from_utf8_lossy(&ran.stderr).trim().trim_start_matches("fatal: ") {
+            "" => bail!("git failed ({})", ran.status),
+            reason => bail!("{reason}"),
+        }
+    }
     Ok(String::from_utf8_lossy(&ran.stdout).trim_end().to_owned())
 }
