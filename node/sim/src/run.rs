@@ -112,7 +112,7 @@ pub fn run_schedule(case: &Case, shape: Shape, schedule: Schedule) -> RunResult 
 fn play(world: &mut World) {
     let deadline = world.schedule.faults_end_at + SETTLES_WITHIN;
     let mut settled_at = None;
-    let mut repair_pending_at = Duration::ZERO;
+    let mut work_pending_at = Duration::ZERO;
     let mut next_poll = Duration::ZERO;
     while world.step() && world.witness.broken.is_none() {
         if world.events > MAX_EVENTS {
@@ -122,11 +122,11 @@ fn play(world: &mut World) {
             continue;
         }
         next_poll = world.now + POLL_INTERVAL;
-        if world.witness.has_pending_repair(world.now, &world.nodes) {
-            repair_pending_at = world.now;
+        if world.witness.has_pending_work(world.now, &world.nodes) {
+            work_pending_at = world.now;
         }
         match (is_settled(world), settled_at) {
-            (true, Some(since)) if world.now >= ends_at(since, repair_pending_at) => break,
+            (true, Some(since)) if world.now >= ends_at(since, work_pending_at) => break,
             (true, None) => settled_at = Some(world.now),
             (true, Some(_)) => {}
             (false, _) => settled_at = None,
@@ -138,9 +138,9 @@ fn play(world: &mut World) {
     world.witness.check_at_the_end(world.now, &world.nodes);
 }
 
-/// A repair removes the mix as soon as it stops the VM, so the run must also continue after a repair.
-fn ends_at(settled_at: Duration, repair_pending_at: Duration) -> Duration {
-    repair_pending_at.clamp(settled_at, settled_at + REPAIRED_WITHIN) + STAYS_SETTLED
+/// One effect leads to the next, so the run continues after the last one that was seen.
+fn ends_at(settled_at: Duration, work_pending_at: Duration) -> Duration {
+    work_pending_at.clamp(settled_at, settled_at + REPAIRED_WITHIN) + STAYS_SETTLED
 }
 
 fn is_settled(world: &World) -> bool {

@@ -3,9 +3,10 @@
 use relupd_core::format::Format;
 use relupd_core::rollout::plan::Goal;
 use relupd_core::samples;
-use relupd_core::spec::{AppSpec, HealthCheck, HealthPolicy, Probe};
+use relupd_core::spec::{AppSpec, HealthCheck, HealthPolicy, Listen, ListenBy, MethodPolicy, Overlap, Probe};
+use relupd_core::state::rollout::AbortMode;
 use relupd_sim::genesis::{self, Shape};
-use relupd_sim::host::{HostFault, ReleaseOdds};
+use relupd_sim::host::{BootBehaviour, HostFault, ReleaseOdds};
 use relupd_sim::intervention::{Intervention, OperatorOrder};
 use relupd_sim::run::{Case, run_schedule};
 use relupd_sim::schedule::{Schedule, ScheduleEntry};
@@ -175,4 +176,36 @@ fn a_repair_that_has_backed_off_completes_after_the_disk_recovers() {
     let result = run_schedule(&Case::of(1), shape, schedule);
     assert!(result.broken.is_none(), "{:?}", result.broken);
     assert!(result.virtual_time > ms(500_000), "the repair did not back off: {:?}", result.virtual_time);
+}
+
+/// The installation outlasts the rollout by the minute that a VM has to boot.
+#[test]
+fn an_instance_that_hangs_at_boot_is_stopped_after_its_rollout_is_held() {
+    let mut shop = app("shop");
+    let address = "0.0.0.0:80".to_owned();
+    shop.listen = Some(Box::new(Listen { address, by: ListenBy::Socket, ports: [8081, 8082] }));
+    shop.health.checks[0].probe = Probe::Tcp { address: "127.0.0.1:{{app.port}}".to_owned() };
+    shop.upgrade.method = MethodPolicy::Restart;
+    shop.upgrade.overlap = Some(Box::new(Overlap { drain: ms(15_000) }));
+    let goal = Goal::Version(genesis::version(genesis::VERSIONS[1]));
+    let entries = [
+        (10_000, OperatorOrder::Roll { app: shop.name.clone(), goal, start_after: Duration::ZERO }),
+        (20_000, OperatorOrder::Abort { app: shop.name.clone(), mode: AbortMode::Hold }),
+    ];
+    let entries =
+        entries.map(|(at, order)| ScheduleEntry { at: ms(at), intervention: Intervention::Order(order) });
+    let schedule = Schedule { entries: entries.into(), faults_end_at: ms(20_001) };
+    let odds = ReleaseOdds { flawed: 1000, on_one_host: 0 };
+    let shape = Shape { apps: vec![shop], odds, format: Format::NEWEST, ..three_voters_and_two_learners() };
+
+    let hangs = |seed: &u64| {
+        genesis::catalog(*seed, &shape.apps[0].name, &shape).releases[1].everywhere.boot
+            == BootBehaviour::Hangs
+    };
+    let seed = (1..1000).find(hangs).expect("a release that hangs at boot");
+
+    let result = run_schedule(&Case { keep_lines: true, ..Case::of(seed) }, shape, schedule);
+    assert!(result.broken.is_none(), "{:?}", result.broken);
+    assert!(result.lines.contains("end_beside -> ok"), "{}", result.lines);
+    assert!(result.virtual_time > ms(125_000), "the run ended too soon: {:?}", result.virtual_time);
 }

@@ -21,7 +21,7 @@ pub use replicas::{
     must_be_refused,
 };
 pub use rollouts::a_gate_fails_only_a_new_release_that_crashes;
-pub use settled::{Survivor, every_rotation_has_ended, has_pending_repair, pending_order};
+pub use settled::{Survivor, every_rotation_has_ended, has_pending_work, pending_order};
 
 use crate::host::{ChangeCause, ChangedVersion, OperationId, Truth, VersionChange};
 use agents::{

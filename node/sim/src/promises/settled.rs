@@ -274,12 +274,14 @@ pub(super) fn a_mix_of_two_versions_is_known_and_repaired(
     None
 }
 
-/// Whether an agent has yet to repair mixed versions. After failed attempts it backs off, even if the fault has ended.
+/// Whether an agent is changing its host, or has yet to repair mixed versions. An effect can outlast a held rollout, and
+/// a repair backs off after failed attempts, even if the fault has ended.
 #[must_use]
-pub fn has_pending_repair(state: &ClusterState, hosts: &dyn GroundTruth) -> bool {
+pub fn has_pending_work(state: &ClusterState, hosts: &dyn GroundTruth) -> bool {
     state.apps.iter().any(|(name, app)| {
         app.instances.iter().any(|(node, instance)| {
-            hosts.truth(*node, name).is_some_and(|truth| needs_repair(app, instance, &truth))
+            hosts.is_changing(*node, name)
+                || hosts.truth(*node, name).is_some_and(|truth| needs_repair(app, instance, &truth))
         })
     })
 }

@@ -6,7 +6,7 @@ use crate::host::{OperationId, SimulatedApp, Truth, VersionChange};
 use crate::machine::{DIGEST_EVERY, MachineRecord, RecordedEntry};
 use crate::promises::{
     AgentReport, Auditor, BegunEffect, ContactAttempt, GroundTruth, Survivor, Violation,
-    a_revoked_peer_changes_nothing_and_learns_nothing, every_rotation_has_ended, has_pending_repair,
+    a_revoked_peer_changes_nothing_and_learns_nothing, every_rotation_has_ended, has_pending_work,
     pending_order,
 };
 use crate::trace::EntryLog;
@@ -320,8 +320,8 @@ impl Witness {
             && every_rotation_has_ended(&self.state, survives).is_none()
     }
 
-    pub fn has_pending_repair(&self, now: Duration, nodes: &[Node]) -> bool {
-        has_pending_repair(&self.state, &self.hosts(now, nodes))
+    pub fn has_pending_work(&self, now: Duration, nodes: &[Node]) -> bool {
+        has_pending_work(&self.state, &self.hosts(now, nodes))
     }
 
     fn hosts<'a>(&'a self, now: Duration, nodes: &'a [Node]) -> LiveHosts<'a> {
