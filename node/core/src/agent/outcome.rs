@@ -325,14 +325,15 @@ impl Core {
         };
         let Some(fallback) = fallback else { return FollowUp::NOTHING };
         match result {
-            // Not worth an fsync: if this is lost, the strategy is treated as interrupted and the node observed anyway.
             Ok(()) => {
                 fallback.ended = true;
                 // A version that crashes after starting must not be restarted without a delay.
                 if fallback.tried.iter().any(|tried| tried.strategy == strategy) {
                     self.backoff.failed(Kind::Effect, now);
                 }
-                FollowUp::NOTHING
+                // If this is not stored, the next daemon treats the strategy as interrupted, and observes the node. That
+                // is harmless unless an earlier ledger was lost, in which case it would restart the app.
+                FollowUp { store: self.entry.lost_up_to.is_some(), ..FollowUp::NOTHING }
             }
             // The strategy never started. Treating it as interrupted would skip a relup down, and the next strategy
             // would restart the app.
@@ -414,38 +415,44 @@ mod tests {
     use crate::ids::Generation;
     use crate::samples::{node, spec, version};
 
-    #[test]
-    fn a_refused_strategy_is_retried_for_a_while_and_a_failed_one_is_not() {
-        let now = Monotonic::default();
-        let fallback =
-            RollbackProgress { begun: Some(RollbackStrategy::Restart), ..RollbackProgress::default() };
-        let by = Authority::Order(Generation(3));
+    /// An agent that has begun to roll back by restart, and that action.
+    fn restarting(lost_up_to: Option<Generation>) -> (Core, Action) {
+        let strategy = RollbackStrategy::Restart;
+        let fallback = RollbackProgress { begun: Some(strategy), ..RollbackProgress::default() };
         let transition = Transition {
             from: Some(version("0.1.0").into()),
             to: version("0.2.0").into(),
             method: Method::Restart,
             operation: "restart".to_owned(),
         };
-        let action = Action::Effect(Effect::RollBack {
-            transition,
-            strategy: RollbackStrategy::Restart,
-            fallback: fallback.clone(),
-            by,
-            unhealthy: false,
-        });
+        let rollback = Some(Rollback { generation: Generation(3), fallback: fallback.clone() });
+        let entry = LedgerEntry { lost_up_to, rollback, ..LedgerEntry::default() };
+        let core =
+            Core::new(node(1), spec(), "boot".to_owned(), entry, Liveness::Unknown, Monotonic::default());
+        let by = Authority::Order(Generation(3));
+        (core, Effect::RollBack { transition, strategy, fallback, by, unhealthy: false }.into())
+    }
+
+    #[test]
+    fn a_successful_strategy_is_stored_only_after_a_lost_ledger() {
+        let now = Monotonic::default();
+        for (lost_up_to, expected) in [(None, FollowUp::NOTHING), (Some(Generation(3)), FollowUp::STORE)] {
+            let (mut core, action) = restarting(lost_up_to);
+            assert_eq!(core.take_in(&action, Ended::Done(Ok(())), now, now), expected);
+        }
+    }
+
+    #[test]
+    fn a_refused_strategy_is_retried_for_a_while_and_a_failed_one_is_not() {
+        let now = Monotonic::default();
         let full = || DriverError::Io {
             what: "restart back",
             path: "/opt/shop".into(),
             source: std::io::ErrorKind::StorageFull.into(),
         };
-        let core = || {
-            let rollback = Some(Rollback { generation: Generation(3), fallback: fallback.clone() });
-            let entry = LedgerEntry { rollback, ..LedgerEntry::default() };
-            Core::new(node(1), spec(), "boot".to_owned(), entry, Liveness::Unknown, now)
-        };
         let tried = |core: &Core| core.ledger().rollback.as_ref().unwrap().fallback.tried.len();
 
-        let mut refused = core();
+        let (mut refused, action) = restarting(None);
         for _ in 0..STRATEGY_ATTEMPTS {
             assert_eq!(refused.take_in(&action, Ended::Done(Err(full())), now, now), FollowUp::NOTHING);
             assert_eq!(tried(&refused), 0);
@@ -453,7 +460,7 @@ mod tests {
         assert_eq!(refused.take_in(&action, Ended::Done(Err(full())), now, now), FollowUp::STORE);
         assert_eq!(tried(&refused), 1);
 
-        let mut failed = core();
+        let (mut failed, action) = restarting(None);
         let gone = Err(DriverError::VmGone { what: "restart back" });
         assert_eq!(failed.take_in(&action, Ended::Done(gone), now, now), FollowUp::STORE);
         assert_eq!(tried(&failed), 1);
