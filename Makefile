@@ -119,10 +119,11 @@ zoo: setup hosts
 # Deploys ordinary changes with derived relups and compares each result with a fresh boot, on this machine's OTP and
 # on the newest one. To select changes: make changes CHANGES="tax-rate struct-field"
 NEWEST_OTP = target/tools/conda/elixir
-changes: setup $(if $(MEASURE),harness,debug)
+DIFFERENTIAL = $(HARNESS)/chaos-changes --programs target/dist $(MEASURE)
+changes: setup hosts
 	./deploy/setup.sh newest-otp
-	$(HARNESS)/chaos-changes $(MEASURE) $(CHANGES)
-	if [ -x $(NEWEST_OTP)/bin/mix ]; then $(HARNESS)/chaos-changes $(MEASURE) --toolchain $(NEWEST_OTP) $(CHANGES); \
+	$(DIFFERENTIAL) $(CHANGES)
+	if [ -x $(NEWEST_OTP)/bin/mix ]; then $(DIFFERENTIAL) --toolchain $(NEWEST_OTP) $(CHANGES); \
 	else echo 'SKIPPED: the newest OTP needs micromamba, which installs it from conda-forge'; fi
 
 # Tests two apps' Erlang clusters on real systemd hosts: switching to TLS, faults, unauthorized peers. Needs root.

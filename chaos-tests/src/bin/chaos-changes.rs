@@ -28,6 +28,9 @@ struct Arguments {
     /// Directory with bin/erl and bin/mix of another OTP version [default: those on the PATH]
     #[arg(long, value_name = "DIR")]
     toolchain: Option<PathBuf>,
+    /// Directory of relupd and relupctl [default: this program's directory]
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
     /// Measure only the costs
     #[arg(long, conflicts_with = "changes")]
     costs: bool,
@@ -55,7 +58,9 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let suffix = if toolchain.prefix.is_some() { format!("_otp_{otp}") } else { String::new() };
     let directory = std::path::absolute(arguments.directory.join(format!("otp-{otp}")))?;
     std::fs::create_dir_all(&directory)?;
-    let suite = Suite { directory, binaries: Binaries::of_this_build()?, toolchain, show: Show::Stdout };
+    let binaries =
+        arguments.programs.as_deref().map_or_else(Binaries::of_this_build, Binaries::in_directory)?;
+    let suite = Suite { directory, binaries, toolchain, show: Show::Stdout };
     suite.show.heading(&format!("OTP {otp}"));
     let mut figures = RunReport::default();
     if !arguments.costs {
