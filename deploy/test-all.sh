@@ -2,7 +2,7 @@
 # test-all.sh [SUITE ...]: runs the suites that are too long for `make test`, and prints one table of their results.
 #
 # Without arguments it runs each suite that has not passed at this commit, so an interrupted run resumes. Named suites
-# run in any case. The table and the logs are in target/test-all.
+# run in any case. Different suites may run at the same time. The table and the logs are in target/test-all.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=deploy/skips.sh
@@ -97,16 +97,15 @@ table() {
 }
 
 mkdir -p "$out"
-exec 9>"$out/lock"
-flock --nonblock 9 || {
-    echo "another run is using $out; wait for it, or stop it" >&2
-    exit 1
-}
 trap interrupt INT TERM HUP
 status=0
 for suite in "${@:-${all[@]}}"; do
     commit=$(current_commit)
-    if [ $# = 0 ] && has_passed "$suite"; then
+    exec 9>"$out/$suite.lock"
+    if ! flock --nonblock 9; then
+        echo "$suite: already running; wait for that run, or stop it" >&2
+        status=1
+    elif [ $# = 0 ] && has_passed "$suite"; then
         echo "$suite: already passed at $commit"
     elif [[ $without_hosts != *" $suite "* && $(id -u) != 0 ]]; then
         record "$suite" skipped 0
