@@ -88,6 +88,8 @@ pub(super) fn overlapping(
     match step {
         // relupd has no link to the running VM.
         (Method::Restart, Because::Adopted) => Method::Restart,
+        // No setting is named if those of the running VM are unknown.
+        (Method::Restart, Because::Settings { names }) if names.is_empty() => Method::Restart,
         (Method::Restart, _) if app.spec.upgrade.overlap.is_some() && from.is_some_and(is_possible) => {
             Method::Overlap
         }

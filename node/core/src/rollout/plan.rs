@@ -311,7 +311,8 @@ fn changes(
     if instance.observed.as_ref().is_some_and(|seen| seen.without_relupd().is_some()) {
         return Some((Method::Restart, Because::Adopted));
     }
-    let Some(known) = app.deployed_settings(from.settings) else {
+    // Until this app has been deployed to the node, its settings are another app's, even if the number is in use here.
+    let Some(known) = app.deployed_settings(from.settings).filter(|_| instance.settled.is_some()) else {
         return Some((Method::Restart, Because::Settings { names: Vec::new() }));
     };
     let of_host = match target.renews_settings {

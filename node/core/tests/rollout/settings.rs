@@ -12,7 +12,7 @@ use relupd_core::state::app::Removal;
 use relupd_core::state::command::{Applied, Command};
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::RevisionId;
-use relupd_core::state::rollout::{Because, Phase};
+use relupd_core::state::rollout::{AbortMode, Because, Phase};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -319,13 +319,17 @@ fn what_runs_when_the_format_is_raised_is_the_first_revision() {
 /// A new app on nodes that run 0.1.0 with these settings.
 fn inheriting(settings: SettingsId) -> World {
     let mut world = World::empty(2, with_port("80"));
+    report_leftovers(&mut world, settings);
+    world
+}
+
+fn report_leftovers(world: &mut World, settings: SettingsId) {
     let left = revision("0.1.0").release().with(settings);
     for number in [1, 2] {
         let (observation, differs) = (observation(Some(&left)), Default::default());
         let (node, app, healthy) = (node(number), app(), Some(true));
         world.apply(Command::Observe { node, app, observation, healthy, noted: None, differs }).unwrap();
     }
-    world
 }
 
 #[test]
@@ -355,4 +359,17 @@ fn new_settings_do_not_get_a_number_that_an_earlier_cluster_left_on_the_nodes() 
         assert_ne!(target.settings, left);
         assert_eq!(show(&world, &target), "0.1.0 at port 81");
     }
+}
+
+#[test]
+fn a_first_rollout_that_finds_its_number_on_the_nodes_does_not_adopt_their_settings() {
+    let mut world = World::empty(2, with_port("81"));
+    let rollout = start(&mut world, &to("0.2.0"));
+    let number = world.rollout(rollout).plan.to.settings;
+    report_leftovers(&mut world, number);
+    world.apply(Command::Abort { rollout, mode: AbortMode::Revert }).unwrap();
+    world.run(rollout);
+
+    let again = draft(&world, &to("0.2.0")).unwrap();
+    assert_eq!(Vec::from_iter(again.steps.iter().map(|step| step.method)), [Method::Restart; 2]);
 }
