@@ -90,6 +90,8 @@ impl NodeDisk {
     /// Saves a snapshot. Nothing may use the disk meanwhile.
     pub(super) fn save(&self, name: &str) -> anyhow::Result<()> {
         if self.has_image {
+            // Unmounting flushes nothing while another mount namespace has a copy of the mount.
+            rustix::fs::syncfs(fs::File::open(&self.at)?).context("cannot flush the disk")?;
             self.unmount()?;
             copy(&self.image(), &self.snapshots.path().join(name))?;
             self.mount()
@@ -185,8 +187,10 @@ impl Drop for NodeDisk {
     }
 }
 
+/// Creates a new file. A host that boots meanwhile takes a copy of the mount, which keeps the old file system alive, and
+/// mounting the same file again would return that file system.
 fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
-    run("cp", ["--sparse=always".as_ref(), from.as_os_str(), to.as_os_str()])
+    run("cp", ["--sparse=always".as_ref(), "--remove-destination".as_ref(), from.as_os_str(), to.as_os_str()])
 }
 
 fn replace_tree(from: &Path, to: &Path) -> anyhow::Result<()> {
