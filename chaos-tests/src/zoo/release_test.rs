@@ -316,8 +316,11 @@ bake = "1s"
         self.wait_until_restarted("").await.context("after a boot of the host")
     }
 
+    /// The unit of a stopped app still starts at boot, and exits at once. Sixty of those would time out the last boots.
     pub(super) async fn stop(&self) -> anyhow::Result<()> {
-        self.setup.ctl.run(&["app", "stop", self.name()]).await.map(drop)
+        self.setup.ctl.run(&["app", "stop", self.name()]).await?;
+        let unit = format!("relupd-app@{}", self.name());
+        self.host.run(&["systemctl", "disable", "--no-reload", &unit]).await.map(drop)
     }
 
     async fn compare_with_own_script(&self) -> anyhow::Result<Vec<String>> {
