@@ -42,6 +42,10 @@ const PEACE: Duration = Duration::from_secs(60);
 /// Until a node has settled after a fault.
 const SETTLE: Duration = Duration::from_secs(60);
 
+/// The `progress_deadline` of a rollout with a fault, which may have to expire. A busy machine can exceed it, so rollouts
+/// that must succeed get [`PEACE`] instead.
+const DEADLINE: Duration = Duration::from_secs(15);
+
 #[derive(Debug)]
 pub(super) struct TestNode {
     // Drop order: the cluster uses the mounted disk until it has ended.
@@ -88,8 +92,10 @@ impl TestNode {
         node.form().await?;
         for snapshot in SNAPSHOTS {
             if let Some(version) = snapshot {
+                node.apply(&node.spec(CellSettings::Old, PEACE)).await?;
                 let rolled = node.ctl().roll(APP, version).await?;
                 ensure!(rolled.summary.phase == "completed", "{version}: {}", rolled.summary.reason);
+                node.apply(&node.spec(CellSettings::Old, DEADLINE)).await?;
                 if layout == ReleaseLayout::Mixed && version == "0.1.0" {
                     node.ctl().run(&["cluster", "raise-format", "--yes"]).await?;
                 }
@@ -116,14 +122,14 @@ impl TestNode {
         for version in VERSIONS {
             self.push(version).await?;
         }
-        self.apply(&self.spec(CellSettings::Old)).await
+        self.apply(&self.spec(CellSettings::Old, DEADLINE)).await
     }
 
-    fn spec(&self, settings: CellSettings) -> SpecConfig {
+    fn spec(&self, settings: CellSettings, progress_deadline: Duration) -> SpecConfig {
         SpecConfig {
             bake: Duration::from_millis(300),
             interval: Duration::from_millis(100),
-            progress_deadline: Duration::from_secs(15),
+            progress_deadline,
             environment: settings.environment(),
             upgrade: if self.has_programs { PROGRAMS } else { "" },
             ..SpecConfig::default()
@@ -153,7 +159,7 @@ impl TestNode {
         if transition.direction == Direction::AfterRemoval {
             return self.record_removal(transition.to).await;
         }
-        let plan = self.plan(transition).await?;
+        let plan = self.plan(transition, PEACE).await?;
         self.points.record()?;
         let id = self.start(transition, &plan).await?;
         let verdict = self.settle(transition, &id, PEACE).await;
@@ -175,7 +181,7 @@ impl TestNode {
             return self.play_removal(cell).await;
         }
         // Planning passes points, too, so they are armed afterwards.
-        let plan = self.plan(&cell.transition).await?;
+        let plan = self.plan(&cell.transition, DEADLINE).await?;
         let since = cell.transition.broken_from();
         self.points.arm(&cell.point, since, cell.passage, cell.fault.action())?;
         let id = self.start(&cell.transition, &plan).await?;
@@ -239,18 +245,18 @@ impl TestNode {
         Ok(fs::create_dir_all(&run)?)
     }
 
-    async fn plan(&self, transition: &CellTransition) -> anyhow::Result<PlanJson> {
+    async fn plan(&self, transition: &CellTransition, deadline: Duration) -> anyhow::Result<PlanJson> {
         let slots = (transition.method == OVERLAP).then_some(self.slots);
         if slots.is_some() {
             // Only a VM that was started with `[listen]` can be overlapped.
-            self.apply(&SpecConfig { slots, ..self.spec(CellSettings::Old) }).await?;
+            self.apply(&SpecConfig { slots, ..self.spec(CellSettings::Old, PEACE) }).await?;
             self.ctl().carry_out(&self.ctl().plan_settings(APP).await?).await?;
         }
+        let mut spec = SpecConfig { slots, ..self.spec(transition.settings, deadline) };
         if transition.direction == Direction::Backward(RevertedBy::LateOperator) {
-            self.apply(&SpecConfig { slots, bake: PEACE, ..self.spec(transition.settings) }).await?;
-        } else if transition.settings == CellSettings::New {
-            self.apply(&SpecConfig { slots, ..self.spec(CellSettings::New) }).await?;
+            spec.bake = PEACE;
         }
+        self.apply(&spec).await?;
         let plan = if transition.from == Some(transition.to) {
             self.ctl().plan_settings(APP).await?
         } else {

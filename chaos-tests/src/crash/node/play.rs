@@ -313,7 +313,7 @@ impl TestNode {
         &mut self,
         transition: &CellTransition,
     ) -> anyhow::Result<CellVerdict> {
-        let plan = self.plan(transition).await?;
+        let plan = self.plan(transition, PEACE).await?;
         let id = self.ctl().start(&plan).await?;
         let verdict = match self.settle(transition, &id, SETTLE).await {
             CellVerdict::Ok { on, phase } if on != transition.ends_on() => {
