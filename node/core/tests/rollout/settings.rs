@@ -8,6 +8,7 @@ use relupd_core::driver::Method;
 use relupd_core::format::{FactOrText, Format};
 use relupd_core::ids::{NodeId, RolloutId, SettingsId};
 use relupd_core::rollout::plan::{self, Draft, Goal};
+use relupd_core::spec::{Listen, ListenBy, Overlap};
 use relupd_core::state::app::Removal;
 use relupd_core::state::command::{Applied, Command};
 use relupd_core::state::rejection::Rejection;
@@ -361,15 +362,30 @@ fn new_settings_do_not_get_a_number_that_an_earlier_cluster_left_on_the_nodes() 
     }
 }
 
-#[test]
-fn a_first_rollout_that_finds_its_number_on_the_nodes_does_not_adopt_their_settings() {
-    let mut world = World::empty(2, with_port("81"));
+/// The methods of a second rollout, after the first one found its settings number on the nodes.
+fn methods_after_a_refused_first_rollout(spec: AppSpec) -> Vec<Method> {
+    let mut world = World::empty(2, spec);
     let rollout = start(&mut world, &to("0.2.0"));
     let number = world.rollout(rollout).plan.to.settings;
     report_leftovers(&mut world, number);
     world.apply(Command::Abort { rollout, mode: AbortMode::Revert }).unwrap();
     world.run(rollout);
+    draft(&world, &to("0.2.0")).unwrap().steps.iter().map(|step| step.method).collect()
+}
 
-    let again = draft(&world, &to("0.2.0")).unwrap();
-    assert_eq!(Vec::from_iter(again.steps.iter().map(|step| step.method)), [Method::Restart; 2]);
+#[test]
+fn a_first_rollout_that_finds_its_number_on_the_nodes_does_not_adopt_their_settings() {
+    assert_eq!(methods_after_a_refused_first_rollout(with_port("81")), [Method::Restart; 2]);
+}
+
+#[test]
+fn a_vm_with_the_settings_of_an_earlier_cluster_is_not_overlapped() {
+    let mut spec = with_port("{{app.port}}");
+    spec.listen = Some(Box::new(Listen {
+        address: "0.0.0.0:80".to_owned(),
+        by: ListenBy::Socket,
+        ports: [4001, 4002],
+    }));
+    spec.upgrade.overlap = Some(Box::new(Overlap { drain: Duration::from_secs(5) }));
+    assert_eq!(methods_after_a_refused_first_rollout(spec), [Method::Restart; 2]);
 }
