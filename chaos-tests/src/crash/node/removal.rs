@@ -3,21 +3,33 @@
 use super::{FaultResult, SETTLE, TestNode};
 use crate::cluster::APP;
 use crate::crash::cell::{CellVerdict, CrashCell};
+use crate::ctl::CommandOutput;
 use crate::wait;
 use anyhow::ensure;
 use relupd_sys::clock::monotonic;
 use std::fs::{self, File};
 use std::time::Duration;
+use tokio::task::JoinHandle;
 
 impl TestNode {
-    async fn remove(&self, version: &str) -> anyhow::Result<()> {
+    fn start_removal(&self, version: &str) -> anyhow::Result<JoinHandle<anyhow::Result<CommandOutput>>> {
         let root = self.roots().join(APP);
         let tree = Some(root.join("versions").join(version)).filter(|whole| whole.exists()).unwrap_or(root);
         rustix::fs::syncfs(File::create(tree.join(format!("lib/{APP}-{version}/upload")))?)?;
         // The daemon may be held at its fail point before it has answered.
         let (ctl, version) = (self.ctl(), version.to_owned());
-        tokio::spawn(async move { ctl.try_run(&["release", "rm", &version]).await });
-        Ok(())
+        Ok(tokio::spawn(async move { ctl.try_run(&["release", "rm", &version]).await }))
+    }
+
+    /// A command that was not acknowledged may or may not have been applied.
+    async fn repeat_removal(&mut self, version: &str) -> anyhow::Result<()> {
+        wait::until("the repeated removal", SETTLE, async || {
+            self.cluster.ensure_daemon(0)?;
+            let ended = self.ctl().try_run(&["release", "rm", version, "--output", "json"]).await?;
+            ensure!(ended.code == 0 || ended.stderr.contains("not-found"), "{}", ended.stderr);
+            Ok(Some(()))
+        })
+        .await
     }
 
     /// The daemon names the file at the end of its work.
@@ -42,7 +54,7 @@ impl TestNode {
 
     pub(super) async fn record_removal(&mut self, version: &str) -> anyhow::Result<Vec<String>> {
         self.points.record()?;
-        self.remove(version).await?;
+        self.start_removal(version)?;
         self.wait_until_removed(version).await?;
         let trace = self.points.trace()?;
         self.points.disarm()?;
@@ -54,7 +66,7 @@ impl TestNode {
         let transition = &cell.transition;
         let not_reached = |why: &str| Ok((CellVerdict::NotReached { why: why.to_owned() }, Duration::ZERO));
         self.points.arm(&cell.point, None, cell.passage, cell.fault.action())?;
-        self.remove(transition.to).await?;
+        let removal = self.start_removal(transition.to)?;
         if wait::closely("the point", SETTLE, async || Ok(self.points.is_hit().then_some(()))).await.is_err()
         {
             return not_reached("the removal ended first");
@@ -63,6 +75,10 @@ impl TestNode {
             return not_reached(why);
         }
         let over = monotonic();
+        // The daemon also passes points while it watches the app, so the fault can come before the command.
+        if removal.await??.code != 0 {
+            self.repeat_removal(transition.to).await?;
+        }
         if let Err(error) = self.wait_until_removed(transition.to).await {
             return Ok((CellVerdict::Wrong { why: format!("{error:#}") }, Duration::ZERO));
         }
