@@ -207,10 +207,7 @@ fn second_listener(facts: &Facts) -> String {
             "append this to the application's children",
             format!("for fd <- List.wrap(System.get_env(\"RELUPD_SOCKET\")),\n  do: {{Plug.Cowboy, scheme: :http, plug: {endpoint}, options: [ref: :clients, port: 0, fd: String.to_integer(fd)]}}"),
         ),
-        Tool::Mix => (
-            "append this to the application's children",
-            format!("for fd <- List.wrap(System.get_env(\"RELUPD_SOCKET\")),\n  do: {{Bandit, plug: {endpoint}, port: 0, thousand_island_options: [transport_options: [fd: String.to_integer(fd)]]}}"),
-        ),
+        Tool::Mix => ("append this to the application's children", bandit_listener(facts, endpoint)),
         Tool::Rebar3 if facts.uses.contains("cowboy") => (
             "start a second listener",
             "[{ok, _} = cowboy:start_clear(clients, [{fd, list_to_integer(Fd)}], Options)\n || Fd <- [os:getenv(\"RELUPD_SOCKET\")], Fd =/= false]".to_owned(),
@@ -221,6 +218,25 @@ fn second_listener(facts: &Facts) -> String {
         ),
     };
     format!("{what}:\n\n{}", indented(&code))
+}
+
+/// Children stop in reverse order. Unless Phoenix's drainers stop before the listener does, it closes their websockets
+/// with the code 1000, after which clients do not reconnect.
+fn bandit_listener(facts: &Facts, endpoint: &str) -> String {
+    let each = "for fd <- List.wrap(System.get_env(\"RELUPD_SOCKET\"))";
+    let listener = format!(
+        "{{Bandit, plug: {endpoint}, port: 0, thousand_island_options: [transport_options: [fd: String.to_integer(fd)]]}}"
+    );
+    let sockets = facts.find("endpoint.ex", r#"(?m)^\s*socket[ (]"[^"]*",\s*([\w.]+)"#);
+    let drainers: Vec<String> = sockets
+        .iter()
+        .filter(|socket| **socket != "Phoenix.LiveReloader.Socket")
+        .map(|socket| format!(",\n      {socket}.drainer_spec(endpoint: {endpoint})"))
+        .collect();
+    if drainers.is_empty() {
+        return format!("{each},\n  do: {listener}");
+    }
+    format!("{each},\n    child <- [\n      {listener}{}\n    ],\n    do: child", drainers.concat())
 }
 
 fn indented(text: &str) -> String {
@@ -283,5 +299,20 @@ mod tests {
             !overlaps("ecto_sqlite3", ("", ""))
                 && !overlaps("ecto_sql", ("lib/cache.ex", ":dets.open_file(:cache, [])"))
         );
+    }
+
+    #[test]
+    fn each_socket_of_the_endpoint_is_drained_before_the_second_listener_stops() {
+        let endpoint = r#"defmodule ShopWeb.Endpoint do
+            socket "/live", Phoenix.LiveView.Socket, websocket: true
+            # socket "/old", ShopWeb.OldSocket
+            socket("/socket", ShopWeb.UserSocket)
+            if code_reloading? do
+              socket "/phoenix/live_reload/socket", Phoenix.LiveReloader.Socket"#;
+        let notes = phoenix("bandit", &[("lib/endpoint.ex", endpoint)]).notes.concat();
+        let (_, after_listener) = notes.split_once("{Bandit").unwrap();
+        let drained =
+            after_listener.lines().filter_map(|line| Some(line.trim().split_once(".drainer_spec(")?.0));
+        assert_eq!(Vec::from_iter(drained), ["Phoenix.LiveView.Socket", "ShopWeb.UserSocket"]);
     }
 }
