@@ -39,7 +39,7 @@ async fn connect_socket(path: &Path) -> anyhow::Result<Channel> {
         let remedy = match error.kind() {
             ErrorKind::PermissionDenied => "run relupctl as root or as the daemon's user",
             ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
-                "start relupd, or specify its socket with --socket"
+                "start relupd, or pass --socket; in a project, pass --local or run `relupctl setup HOST`"
             }
             _ => "specify another socket with --socket",
         };
