@@ -339,15 +339,35 @@ mod tests {
     }
 
     #[test]
-    fn help_is_as_recorded() {
+    fn the_short_help_is_as_recorded() {
         let mut definition = definition().term_width(80);
         definition.build();
         insta::assert_snapshot!("short_help", definition.render_help());
-        let pages = commands("relupctl", &definition).into_iter();
-        let pages: Vec<String> = pages
-            .map(|(words, mut command)| format!("$ {words} --help\n{}", command.render_long_help()))
-            .collect();
-        insta::assert_snapshot!("help", pages.join("\n"));
+    }
+
+    #[test]
+    fn the_command_reference_is_the_help() {
+        let mut definition = definition().term_width(100);
+        definition.build();
+        let mut lines = vec![
+            "# Command reference\n".to_owned(),
+            "<!-- Generated from the help. To update: UPDATE_DOCS=1 cargo test -p relupctl command_reference -->\n"
+                .to_owned(),
+            "The same text is in `relupctl COMMAND --help`, and in the package's man pages.".to_owned(),
+        ];
+        for (words, mut command) in commands("relupctl", &definition) {
+            let level = if words.matches(' ').count() < 2 { "##" } else { "###" };
+            let help = command.render_long_help().to_string();
+            lines.push(format!("\n{level} {words}\n\n```text"));
+            lines.extend(help.trim_end().lines().map(|line| line.trim_end().to_owned()));
+            lines.push("```".to_owned());
+        }
+        let (path, page) = (concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cli.md"), lines.join("\n") + "\n");
+        if std::env::var_os("UPDATE_DOCS").is_some() {
+            std::fs::write(path, &page).unwrap();
+        }
+        let is_current = std::fs::read_to_string(path).unwrap() == page;
+        assert!(is_current, "docs/cli.md is out of date; run this test with UPDATE_DOCS=1");
     }
 
     #[test]
