@@ -137,7 +137,7 @@ overlap: setup hosts
 	mkdir -p target/bench
 	$(HOSTS) $(MEASURE) --hosts 3 --report target/bench/report.json overlap
 
-# Compares relupd with Ansible, a script, etcd and serf, and prints the tables for README.md. Needs root.
+# Compares relupd with Ansible, a script, etcd and serf, and prints the tables for benchmarks.md. Needs root.
 # To select parts: make compare ONLY="hot commits"
 compare: setup programs harness
 	./deploy/setup.sh compare

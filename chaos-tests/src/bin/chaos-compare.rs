@@ -1,4 +1,4 @@
-//! Measures relupd against other tools, and prints the tables of README.md.
+//! Measures relupd against other tools, and prints the tables for benchmarks.md.
 
 use anyhow::{Context as _, bail, ensure};
 use chaos_tests::artifacts::{Binaries, Samples};

@@ -1,4 +1,4 @@
-//! The figures of a run as the tables that README.md has.
+//! The figures of a run as the tables in benchmarks.md.
 
 use crate::report::RunReport;
 
