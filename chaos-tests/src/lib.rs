@@ -20,6 +20,7 @@ pub mod hosts;
 pub mod http;
 pub mod intruder;
 pub mod load;
+pub mod manual;
 pub mod needs;
 pub mod overlap;
 pub mod report;

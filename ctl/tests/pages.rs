@@ -1,4 +1,4 @@
-//! Checks the documentation: links resolve, the files that it names exist, and relupctl accepts its commands.
+//! Checks the documentation: links resolve, the files that it names exist, and relupctl accepts its commands and specs.
 
 #![allow(clippy::unwrap_used, reason = "a page that cannot be read fails the test")]
 
@@ -111,20 +111,24 @@ fn root() -> &'static Path {
 
 /// The pages at the top of the repository, and all below `docs` and `deploy`.
 fn pages() -> Vec<Page> {
-    let mut paths: Vec<PathBuf> =
-        ["README.md", "CONTRIBUTING.md", "CHANGELOG.md"].map(|name| root().join(name)).into();
-    let mut folders = vec![root().join("docs"), root().join("deploy")];
+    let top = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md"].map(|name| root().join(name));
+    top.into_iter().chain(files_below(&["docs", "deploy"], "md")).map(Page::read).collect()
+}
+
+fn files_below(folders: &[&str], extension: &str) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    let mut folders: Vec<PathBuf> = folders.iter().map(|folder| root().join(folder)).collect();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 folders.push(path);
-            } else if path.extension().is_some_and(|extension| extension == "md") {
+            } else if path.extension().is_some_and(|found| found == extension) {
                 paths.push(path);
             }
         }
     }
-    paths.into_iter().map(Page::read).collect()
+    paths
 }
 
 #[test]
@@ -168,12 +172,73 @@ fn files_named_in_the_pages_exist() {
     assert!(missing.is_empty(), "no such files:\n{}", missing.join("\n"));
 }
 
-/// The changelog is skipped, because it names commands of earlier versions.
+/// Every `toml` block is a spec, or a part of one. Each of its environments must be valid too.
+#[test]
+fn the_specs_of_the_pages_load() {
+    let (mut count, mut invalid) = (0, Vec::new());
+    for page in pages() {
+        for block in fs::read_to_string(&page.path).unwrap().split("```toml\n").skip(1) {
+            count += 1;
+            let text = block.split("```").next().unwrap();
+            let mut spec: toml::Table = text.parse().expect(text);
+            spec.entry("name").or_insert("shop".into());
+            let environments = spec.get("env").and_then(toml::Value::as_table).into_iter().flatten();
+            let names: Vec<&String> = environments.map(|(name, _)| name).collect();
+            let selections =
+                names.iter().map(|name| Some(name.as_str())).chain(names.is_empty().then_some(None));
+            for why in selections.filter_map(|environment| spec_refusal(&spec, environment)) {
+                invalid.push(format!("{}: {why}", page.path.display()));
+            }
+        }
+    }
+    assert!(count > 10, "the pages have more than {count} specs");
+    assert!(invalid.is_empty(), "invalid specs:\n{}", invalid.join("\n"));
+    assert!(spec_refusal(&toml::toml! { name = "shop" bake = "1s" }, None).is_some());
+}
+
+/// Why `relupctl deploy` rejects this spec. With a valid one, it gets as far as looking for the cluster.
+fn spec_refusal(spec: &toml::Table, environment: Option<&str>) -> Option<String> {
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("relupd.app.toml"), spec.to_string()).unwrap();
+    let mut relupctl = Command::new(env!("CARGO_BIN_EXE_relupctl"));
+    relupctl.current_dir(&directory).env_clear().env("HOME", directory.path()).args(["deploy", "--dry-run"]);
+    match environment {
+        // It would start a daemon.
+        Some("local") => return None,
+        Some(name) => relupctl.args(["--env", name]),
+        None => relupctl.args(["--socket", "none.sock"]),
+    };
+    let stderr = String::from_utf8(relupctl.output().unwrap().stderr).unwrap();
+    (!stderr.contains("none.sock") && !stderr.contains("contexts.toml")).then_some(stderr)
+}
+
+/// A test in `chaos-tests` compares each sample with the programs' output.
+#[test]
+fn every_sample_is_checked() {
+    let sources = files_below(&["chaos-tests/src", "chaos-tests/tests"], "rs");
+    let sources: String = sources.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
+    for page in pages() {
+        let marks =
+            page.text.lines().filter_map(|line| line.strip_prefix("<!-- sample: ")?.strip_suffix(" -->"));
+        for name in marks {
+            assert!(
+                sources.contains(&format!("{name:?}")),
+                "{}: no test checks {name:?}",
+                page.path.display()
+            );
+        }
+    }
+}
+
+/// The changelog is skipped, because it names commands of earlier versions. So is the command reference: its examples
+/// are tested with the help.
 #[test]
 fn relupctl_knows_the_commands_of_the_pages() {
     let pages = pages();
     let mut found = BTreeMap::new();
-    for page in pages.iter().filter(|page| !page.path.ends_with("CHANGELOG.md")) {
+    for page in
+        pages.iter().filter(|page| !page.path.ends_with("CHANGELOG.md") && !page.path.ends_with("cli.md"))
+    {
         let path = &page.path;
         found.extend(page.commands().into_iter().map(|arguments| (arguments, path)));
     }

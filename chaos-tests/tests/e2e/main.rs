@@ -18,6 +18,7 @@ mod freezes;
 mod gates;
 mod logs;
 mod long_running;
+mod manual;
 mod membership;
 mod monitoring;
 mod notifications;

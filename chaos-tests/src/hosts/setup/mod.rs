@@ -6,6 +6,7 @@ mod laptop;
 use super::{ContainerHosts, network};
 use crate::artifacts::Samples;
 use crate::checkout::{SPEC, quick_spec};
+use crate::manual::check_sample;
 use crate::report::{Figure, Show};
 use crate::wait;
 use anyhow::ensure;
@@ -34,6 +35,7 @@ pub async fn play(hosts: &mut ContainerHosts, show: Show) -> anyhow::Result<Vec<
         .await?;
     let figure = Figure::seconds("setup_three_hosts_s", monotonic().since(begun), Some(BOUND));
     show.say(&done);
+    check_sample("README.md", "a setup", &done)?;
     laptop.says(0, "deploy --yes", &["completed"]).await?;
     laptop.says(0, &format!("setup --yes {}", roots(&[3, 1, 2])), &["nothing to do"]).await?;
     show.confirmed(
