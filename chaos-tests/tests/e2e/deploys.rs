@@ -99,6 +99,7 @@ async fn a_checkout_goes_through_a_day_of_deploys() {
         &["New settings on 2 nodes, by restart", "spec changes: environment.COLOR"],
     )
     .await;
+    says(&checkout, 1, "deploy --yes --hot", &["needs a restart, so nothing was deployed"]).await;
     assert!(!checkout.expect(0, "app show").await.unwrap().contains("COLOR"));
     says(&checkout, 0, "deploy --yes", &["is completed"]).await;
     checkout.edit(SPEC, "0s", "1ms").unwrap();

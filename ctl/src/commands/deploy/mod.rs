@@ -143,10 +143,18 @@ async fn prepare(
     decide(args, preview).await
 }
 
+fn restarts(step: &v1::PlanStep) -> bool {
+    matches!(step.method(), v1::Method::Restart | v1::Method::Overlap)
+}
+
 async fn decide(args: &DeployArgs, preview: Preview) -> anyhow::Result<Next> {
     let next = match preview.plan {
         Some(plan) if plan::would_be_refused(&plan) => {
             bail!("the checks refuse this deploy; nothing was deployed")
+        }
+        // The cluster lets new settings restart an app even with `method = "hot"`, or they could never change.
+        Some(plan) if args.hot && plan.steps.iter().any(restarts) => {
+            bail!("this deploy needs a restart, so nothing was deployed; hint: remove --hot")
         }
         None if preview.changed_keys.is_empty() => return Ok(Next::End(Exit::Done)),
         _ if args.dry_run => return Ok(Next::End(Exit::Done)),
