@@ -1,4 +1,4 @@
-# Copy this to .github/workflows/deploy.yml. docs/hosts.md explains the secrets and variables.
+# Copy this to .github/workflows/deploy.yml. docs/guides/ci.md explains the secrets and variables.
 name: Deploy
 
 on:

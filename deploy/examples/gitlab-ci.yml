@@ -1,4 +1,4 @@
-# Copy this into .gitlab-ci.yml. docs/hosts.md explains the variables; give SSH_KEY the type File.
+# Copy this into .gitlab-ci.yml. docs/guides/ci.md explains the variables; give SSH_KEY the type File.
 deploy:
   # The release must be built on a system that is no newer than your hosts.
   image: elixir:1.18
