@@ -227,16 +227,21 @@ fn bandit_listener(facts: &Facts, endpoint: &str) -> String {
     let listener = format!(
         "{{Bandit, plug: {endpoint}, port: 0, thousand_island_options: [transport_options: [fd: String.to_integer(fd)]]}}"
     );
-    let sockets = facts.find("endpoint.ex", r#"(?m)^\s*socket[ (]"[^"]*",\s*([\w.]+)"#);
-    let drainers: Vec<String> = sockets
-        .iter()
-        .filter(|socket| **socket != "Phoenix.LiveReloader.Socket")
+    let mounted = facts.find("endpoint.ex", r#"(?m)^\s*socket[ (]"[^"]*",\s*([\w.]+)"#);
+    // Other transports need not have a drainer.
+    let own = facts.find(".ex", r"(?s)defmodule ([\w.]+) do.*?\buse Phoenix\.Socket[\s,]");
+    let drainers: Vec<String> = std::iter::once("Phoenix.LiveView.Socket")
+        .chain(own)
+        .filter(|socket| mounted.contains(socket))
         .map(|socket| format!(",\n      {socket}.drainer_spec(endpoint: {endpoint})"))
         .collect();
     if drainers.is_empty() {
         return format!("{each},\n  do: {listener}");
     }
-    format!("{each},\n    child <- [\n      {listener}{}\n    ],\n    do: child", drainers.concat())
+    format!(
+        "{each},\n    child <- [\n      {listener}{}\n    ],\n    child != :ignore,\n    do: child",
+        drainers.concat()
+    )
 }
 
 fn indented(text: &str) -> String {
@@ -307,9 +312,17 @@ mod tests {
             socket "/live", Phoenix.LiveView.Socket, websocket: true
             # socket "/old", ShopWeb.OldSocket
             socket("/socket", ShopWeb.UserSocket)
+            socket "/v2", ShopWeb.UserSocket
+            socket "/raw", ShopWeb.Raw
             if code_reloading? do
               socket "/phoenix/live_reload/socket", Phoenix.LiveReloader.Socket"#;
-        let notes = phoenix("bandit", &[("lib/endpoint.ex", endpoint)]).notes.concat();
+        let sources = [
+            ("lib/endpoint.ex", endpoint),
+            ("lib/old_socket.ex", "defmodule ShopWeb.OldSocket do use Phoenix.Socket end"),
+            ("lib/user_socket.ex", "defmodule ShopWeb.UserSocket do use Phoenix.Socket end"),
+            ("lib/raw.ex", "defmodule ShopWeb.Raw do @behaviour Phoenix.Socket.Transport end"),
+        ];
+        let notes = phoenix("bandit", &sources).notes.concat();
         let (_, after_listener) = notes.split_once("{Bandit").unwrap();
         let drained =
             after_listener.lines().filter_map(|line| Some(line.trim().split_once(".drainer_spec(")?.0));
