@@ -105,6 +105,16 @@ impl Checkout {
     }
 }
 
+/// Stops the local cluster when dropped, because it outlives the commands that use it.
+#[derive(Debug)]
+pub struct Stopper<'c>(pub &'c Checkout);
+
+impl Drop for Stopper<'_> {
+    fn drop(&mut self) {
+        let _or_stopped = self.0.command("local stop --purge").as_std_mut().output();
+    }
+}
+
 /// A spec for the project that takes no time to bake. `first` are lines for the top level.
 #[must_use]
 pub fn quick_spec(first: &str, port: u16) -> String {

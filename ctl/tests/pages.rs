@@ -172,7 +172,7 @@ fn files_named_in_the_pages_exist() {
     assert!(missing.is_empty(), "no such files:\n{}", missing.join("\n"));
 }
 
-/// Every `toml` block is a spec, or a part of one. Each of its environments must be valid too.
+/// Every `toml` block is a spec, or a part of one. Each of its environments must be valid too, except `local`.
 #[test]
 fn the_specs_of_the_pages_load() {
     let (mut count, mut invalid) = (0, Vec::new());
@@ -193,7 +193,10 @@ fn the_specs_of_the_pages_load() {
     }
     assert!(count > 10, "the pages have more than {count} specs");
     assert!(invalid.is_empty(), "invalid specs:\n{}", invalid.join("\n"));
-    assert!(spec_refusal(&toml::toml! { name = "shop" bake = "1s" }, None).is_some());
+    for (text, environment) in [("bake = 1", None), ("env.staging.bake = 1", Some("staging"))] {
+        let spec = format!("name = 'shop'\n{text}").parse().unwrap();
+        assert!(spec_refusal(&spec, environment).is_some(), "{text}");
+    }
 }
 
 /// Why `relupctl deploy` rejects this spec. With a valid one, it gets as far as looking for the cluster.

@@ -1,20 +1,11 @@
 //! A developer edits one line and deploys it to the private cluster of `--local`.
 
-use crate::checkout::{Checkout, GREETING, SPEC, Visitor};
+use crate::checkout::{Checkout, GREETING, SPEC, Stopper, Visitor};
 use crate::cluster::free_port;
 use crate::report::Show;
 use anyhow::ensure;
 use std::net::Ipv4Addr;
 use std::path::Path;
-
-/// The local cluster outlives the commands that use it.
-struct Stopper<'c>(&'c Checkout);
-
-impl Drop for Stopper<'_> {
-    fn drop(&mut self) {
-        let _or_stopped = self.0.command("local stop --purge").as_std_mut().output();
-    }
-}
 
 pub async fn deploy_one_line(home: &Path, relupctl: &Path, show: Show) -> anyhow::Result<()> {
     let checkout = Checkout::of_hello(home, relupctl).await?;

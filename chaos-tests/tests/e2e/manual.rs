@@ -2,7 +2,7 @@
 
 use crate::support::{TestCluster, quick};
 use chaos_tests::artifacts::Binaries;
-use chaos_tests::checkout::{Checkout, GREETING, SPEC, quick_spec};
+use chaos_tests::checkout::{Checkout, GREETING, SPEC, Stopper, quick_spec};
 use chaos_tests::cluster::{SpecConfig, free_port};
 use chaos_tests::manual::check_sample;
 use chaos_tests::wait;
@@ -47,17 +47,18 @@ async fn getting_started_shows_a_real_deploy_and_rollback() {
     let relupctl = relupctl.to_string_lossy();
     let run = async |arguments| terminal(&checkout, &relupctl, arguments).await;
 
+    let _stopper = Stopper(&checkout);
+    checkout.expect(0, "init").await.unwrap();
     let port = free_port(&[Ipv4Addr::LOCALHOST]).unwrap();
-    checkout.write(SPEC, &format!("name = \"hello\"\nenvironment.PORT = \"{port}\"\n")).unwrap();
+    let check = format!("[[health.check]]\ntcp = \"127.0.0.1:{port}\"");
+    checkout.write(SPEC, &format!("name = \"hello\"\nenvironment.PORT = \"{port}\"\n{check}\n")).unwrap();
     checkout.commit("Add a spec").await.unwrap();
-    run("deploy --local --yes").await;
+    checkout.expect(0, "deploy --local --yes").await.unwrap();
+
     checkout.edit(GREETING, "Hello,", "Welcome,").unwrap();
     checkout.commit("Welcome visitors").await.unwrap();
-    let (deployed, rolled_back) = (run("deploy --local --yes").await, run("rollback --local --watch").await);
-    run("local stop --purge").await;
-
-    check_sample(GETTING_STARTED, "a local hot deploy", &deployed).unwrap();
-    check_sample(GETTING_STARTED, "a local rollback", &rolled_back).unwrap();
+    check_sample(GETTING_STARTED, "a local hot deploy", &run("deploy --local --yes").await).unwrap();
+    check_sample(GETTING_STARTED, "a local rollback", &run("rollback --local --watch").await).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
