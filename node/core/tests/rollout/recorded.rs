@@ -57,3 +57,11 @@ fn in_format_11_the_state_is_that_of_0_2_0() {
     assert_eq!(replayed.logs, 389);
     assert_eq!(replayed.commands.len(), 40, "0.2.0 has 40 commands: {:?}", replayed.commands);
 }
+
+/// Recorded from this crate's tests and from twelve seeds of the simulator. Some of the logs begin in an earlier format.
+#[test]
+fn in_format_12_the_state_is_that_of_0_3_0() {
+    let replayed = replay(include_bytes!("format-12.log.gz"), Format::OF_0_3);
+    assert_eq!(replayed.logs, 298);
+    assert_eq!(replayed.commands.len(), 49, "0.3.0 has 49 commands: {:?}", replayed.commands);
+}

@@ -146,3 +146,13 @@ fn scenarios_keep_their_digests_in_format_11() {
 fn scenarios_keep_their_digests_after_a_raise_to_format_11() {
     assert_digests("format_1_raised_to_11", Origin::RaisedTo(Format::OF_0_2));
 }
+
+#[test]
+fn scenarios_keep_their_digests_in_format_12() {
+    assert_digests("format_12", Origin::CreatedIn(Format::OF_0_3));
+}
+
+#[test]
+fn scenarios_keep_their_digests_after_a_raise_to_format_12() {
+    assert_digests("format_1_raised_to_12", Origin::RaisedTo(Format::OF_0_3));
+}
