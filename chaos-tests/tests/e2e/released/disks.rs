@@ -7,6 +7,7 @@ use chaos_tests::{cluster, wait};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -34,9 +35,7 @@ impl Disks {
         }
         let _absent = fs::remove_dir_all(FOLDER);
         fs::create_dir(FOLDER).unwrap();
-        let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(archive);
-        let unpacked = Command::new("tar").arg("-xf").arg(archive).args(["-C", FOLDER, cluster]).status();
-        assert!(unpacked.unwrap().success());
+        extract(archive, Path::new(FOLDER), cluster);
         let offset = now.parse::<Timestamp>().unwrap().duration_since(relupd_sys::clock::wall()).as_secs();
         let clock = [
             ("LD_PRELOAD", libfaketime().to_string_lossy().into_owned()),
@@ -44,6 +43,23 @@ impl Disks {
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
         ];
         Self { cluster: Path::new(FOLDER).join(cluster), clock, daemons: Vec::new(), _lock: lock }
+    }
+
+    /// Fills in the files that `archive` stores empty because the `earlier` archive has their content.
+    pub(super) fn fill_in_shared_files(&self, archive: &str, earlier: &str) {
+        let (folder, list) = (Path::new(FOLDER), self.cluster.with_extension("shared"));
+        extract(archive, folder, &list.file_name().unwrap().to_string_lossy());
+        let sources = folder.join("earlier");
+        fs::create_dir(&sources).unwrap();
+        extract(earlier, &sources, "three");
+        for line in fs::read_to_string(list).unwrap().lines() {
+            let (path, source) = line.split_once('\t').unwrap();
+            let mut file = File::options().write(true).open(folder.join(path)).unwrap();
+            let modified = file.metadata().unwrap().modified().unwrap();
+            io::copy(&mut File::open(sources.join(source)).unwrap(), &mut file).unwrap();
+            file.set_modified(modified).unwrap();
+        }
+        fs::remove_dir_all(sources).unwrap();
     }
 
     pub(super) fn node(&self, number: u8) -> PathBuf {
@@ -115,6 +131,14 @@ impl Drop for Disks {
         // The next run removes whatever is left.
         let _removed = fs::remove_dir_all(FOLDER);
     }
+}
+
+fn extract(archive: &str, folder: &Path, member: &str) {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(archive);
+    // An archive that is sorted by content returns to each directory many times.
+    let mut tar = Command::new("tar");
+    tar.args(["--delay-directory-restore", "-xf"]).arg(archive).arg("-C").arg(folder).arg(member);
+    assert!(tar.status().unwrap().success());
 }
 
 fn libfaketime() -> PathBuf {

@@ -5,6 +5,7 @@ mod disks;
 
 use crate::support::assert_says;
 use answers::{expect_recorded_answers, reword_recorded_events};
+use chaos_tests::checkout::Visitor;
 use chaos_tests::choir::Choir;
 use chaos_tests::ctl::Ctl;
 use chaos_tests::wait;
@@ -24,12 +25,21 @@ const LIVE_VIEWS: [&str; 3] = ["app show shop", "events", "node list"];
 
 const LISTS_SINCE_0_2_0: [&str; 2] = ["app secret list shop", "app show shop --history"];
 
+const LISTS_SINCE_0_3_0: [&str; 2] = ["app show hello --history", "cluster ca"];
+
 fn of_0_1_0(cluster: &str) -> Disks {
     Disks::unpack("0.1.0.tar.gz", cluster, "2026-12-18T12:00:00Z")
 }
 
 fn of_0_2_0(cluster: &str) -> Disks {
     let disks = Disks::unpack("0.2.0.tar.xz", cluster, "2026-12-26T06:30:00Z");
+    disks.set_clock_of("choir");
+    disks
+}
+
+fn of_0_3_0(cluster: &str) -> Disks {
+    let disks = Disks::unpack("0.3.0.tar.xz", cluster, "2026-12-29T08:00:00Z");
+    disks.fill_in_shared_files("0.3.0.tar.xz", "0.2.0.tar.xz");
     disks.set_clock_of("choir");
     disks
 }
@@ -85,6 +95,16 @@ async fn expect_tls_peers(disks: &Disks, nodes: &[u8]) {
     choir.in_tune().await.unwrap();
     let peers = choir.ctl.run(&["app", "peers", "choir"]).await.unwrap().stdout;
     assert_says(&peers, &[&format!("choir@web-{} over TLS", nodes.len())]);
+}
+
+async fn wait_until_healthy(ctl: &Ctl, app: &str, nodes: &[u8]) {
+    let healthy = async || {
+        let status = ctl.status().await?;
+        let is_healthy =
+            |node: &u8| status.instance(&format!("web-{node}"), app).is_ok_and(|one| one.health == "healthy");
+        Ok(nodes.iter().all(is_healthy).then_some(()))
+    };
+    wait::until(&format!("{app} is healthy"), PATIENCE, healthy).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -148,24 +168,84 @@ async fn of_two_voters_that_one_daemon_drains_at_once_in_format_11_one_is_refuse
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_rollout_that_0_2_0_left_unfinished_ends_and_can_be_repeated() {
-    let mut disks = of_0_2_0("midway");
+/// The power failed while the canary baked, and a reboot fails a trial.
+async fn expect_rollback_and_repeat(mut disks: Disks, rollout: &str, started_at: &str) {
     let ctl = disks.start_all().await;
-    // The power failed while the canary baked, and a reboot fails a trial.
-    let rollout = wait_for_phase(&ctl, "r6", "reverted").await;
-    assert_eq!(rollout["started_at"], "2026-12-26T06:00:38.626104070Z");
+    let rollout = wait_for_phase(&ctl, rollout, "reverted").await;
+    assert_eq!(rollout["started_at"], started_at);
     assert_says(rollout["reason"].as_str().unwrap(), &["the host rebooted"]);
     expect_shop(&[1, 2, 3], "0.2.0", "second-password").await;
     expect_tls_peers(&disks, &[1, 2, 3]).await;
 
-    let healthy = async || {
-        let status = ctl.status().await?;
-        let is_healthy = |node| status.instance(node, "shop").is_ok_and(|shop| shop.health == "healthy");
-        Ok(["web-1", "web-2", "web-3"].into_iter().all(is_healthy).then_some(()))
-    };
-    wait::until("shop is healthy", PATIENCE, healthy).await.unwrap();
+    wait_until_healthy(&ctl, "shop", &[1, 2, 3]).await;
     let repeated = ctl.roll("shop", "0.4.0").await.unwrap().summary;
     assert_eq!(repeated.phase, "completed", "{}", repeated.reason);
     expect_shop(&[1, 2, 3], "0.4.0", "second-password").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollout_that_0_2_0_left_unfinished_ends_and_can_be_repeated() {
+    expect_rollback_and_repeat(of_0_2_0("midway"), "r6", "2026-12-26T06:00:38.626104070Z").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disks_of_0_3_0_keep_their_lists_secrets_and_tls_peers_before_and_after_the_raise() {
+    let mut disks = of_0_3_0("three");
+    let ctl = disks.start_all().await;
+    let questions = [&LISTS[..], &LIVE_VIEWS, &LISTS_SINCE_0_2_0, &LISTS_SINCE_0_3_0].concat();
+    expect_recorded_answers(&ctl, &questions).await;
+    // web-3 is drained.
+    expect_shop(&[1, 2], "0.2.0", "second-password").await;
+    expect_tls_peers(&disks, &[1, 2]).await;
+    assert!(AppSnapshot::take(address(3, 18080)).await.is_err(), "the drained node runs its app");
+
+    run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
+    expect_recorded_answers(&ctl, &questions).await;
+    let rollback = ctl.roll_by(&["rollback", "shop"]).await.unwrap().summary;
+    assert_eq!(rollback.phase, "completed", "{}", rollback.reason);
+    expect_shop(&[1, 2], "0.2.0", "first-password").await;
+    restore_backup(&mut disks).await;
+}
+
+/// Nothing listens at the webhook's address, so its queue can only grow.
+async fn expect_freeze_and_undelivered_events(ctl: &Ctl) {
+    let recorded = fs::read(format!("{FOLDER}/three/expected-notify-list.json")).unwrap();
+    let recorded: Value = serde_json::from_slice(&recorded).unwrap();
+    let webhooks: Value = ctl.json(&["notify", "list"]).await.unwrap();
+    assert_eq!(webhooks[0]["name"], "ops");
+    let pending = |webhooks: &Value| webhooks[0]["pending"].as_u64().unwrap();
+    assert!(pending(&webhooks) >= pending(&recorded), "{webhooks}");
+    assert_says(&ctl.run(&["status"]).await.unwrap().stdout, &["hello was frozen by uid 0 (local): sale"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disks_of_0_3_0_keep_a_freeze_a_derived_relup_and_undelivered_events() {
+    let mut disks = of_0_3_0("three");
+    let ctl = disks.start_all().await;
+    wait_until_healthy(&ctl, "hello", &[1, 2]).await;
+    expect_freeze_and_undelivered_events(&ctl).await;
+    let mut visitors = Vec::new();
+    for node in [1, 2] {
+        let connect = async || Visitor::connect(address(node, 18070)).await.map(Some);
+        let mut visitor = wait::until("hello listens", PATIENCE, connect).await.unwrap();
+        assert_eq!(visitor.visit().await.unwrap(), "Welcome, visitor 1");
+        visitors.push(visitor);
+    }
+
+    // A freeze allows rollbacks. Only the derived relup keeps the connections and the count.
+    let rollback = ctl.roll_by(&["rollback", "hello"]).await.unwrap().summary;
+    assert_eq!(rollback.phase, "completed", "{}", rollback.reason);
+    for visitor in &mut visitors {
+        assert_eq!(visitor.visit().await.unwrap(), "Hello, visitor 2");
+    }
+
+    run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
+    expect_freeze_and_undelivered_events(&ctl).await;
+    let plan = ctl.plan("hello", "1.0.0+g24562ce").await.unwrap();
+    assert_says(&ctl.expect_refusal(&["rollout", "start", &plan.id]).await.unwrap(), &["is frozen: sale"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollout_that_0_3_0_left_unfinished_ends_and_can_be_repeated() {
+    expect_rollback_and_repeat(of_0_3_0("midway"), "r8", "2026-12-29T07:41:24.873864423Z").await;
 }
