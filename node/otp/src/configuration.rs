@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Longer than `relupd render` waits for the configuration providers and then for a VM.
-const RENDER_TIMEOUT: Duration = Duration::from_secs(60);
+const RENDER_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[derive(Debug, thiserror::Error)]
 enum RenderError {

@@ -22,8 +22,8 @@ use std::time::Duration;
 /// Pointers, RELEASES, crash dumps and logs need some space. With less than this, the disk is considered full.
 const MIN_FREE: u64 = 64 << 20;
 
-/// A VM with kernel and stdlib boots in half a second on a slow disk.
-const SMOKE_BOOT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A VM with kernel and stdlib boots in half a second on a slow disk, so only a VM that hangs reaches this limit.
+const SMOKE_BOOT_TIMEOUT: Duration = Duration::from_secs(90);
 
 const MAX_LISTED: usize = 5;
 

@@ -40,7 +40,7 @@ impl ErlangDriver {
         // If the operation has already started, just wait: the release handler does not respond until it finishes.
         let begun = self.vm.has_begun(&transition.operation).await.map_err(|error| from_link(WHAT, error))?;
         if !begun {
-            let observed = self.observation().await?;
+            let observed = self.answered_observation(WHAT).await?;
             if observed.is_whole() && observed.version() == Some(&transition.to.version) {
                 return Ok(());
             }
@@ -56,7 +56,7 @@ impl ErlangDriver {
             self.expect_suspendable(WHAT, from, &transition.to.version).await?;
         }
         self.install_relup(WHAT, &transition.operation, [from, &transition.to.version]).await?;
-        let after = self.observation().await?;
+        let after = self.answered_observation(WHAT).await?;
         if after.version() == Some(&transition.to.version) && after.is_whole() {
             return Ok(());
         }
@@ -220,7 +220,7 @@ impl ErlangDriver {
     ) -> Result<Option<Measured>, DriverError> {
         const WHAT: &str = "verify";
         let failed = |reason: String| DriverError::Failed { what: WHAT, reason };
-        let observed = self.observation().await?;
+        let observed = self.answered_observation(WHAT).await?;
         if !observed.is_whole() || observed.version() != Some(&transition.to.version) {
             return Err(failed(format!("expected {}, but {}", transition.to.version, seen(&observed))));
         }

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// systools takes half a second on a slow disk.
-const SYSTOOLS_TIMEOUT: Duration = Duration::from_secs(60);
+const SYSTOOLS_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Takes the directory of sasl, then the `.rel` files without their extension, the target first.
 const MAKE_RELUP: &str = r#"

@@ -129,6 +129,10 @@ impl Steps {
         if observed.revision() == Some(revision) {
             return Ok(());
         }
+        // A VM that is late is no evidence that another revision runs, and the agent retries after this error.
+        if matches!(observed.condition, Condition::Unknown { .. }) {
+            return Err(DriverError::VmGone { what: "verify" });
+        }
         let reason = format!("expected {revision}, but {}", seen(&observed));
         Err(DriverError::Failed { what: "verify", reason })
     }

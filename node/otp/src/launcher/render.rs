@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Configuration providers may fetch secrets from other machines.
-const PROVIDERS_TIMEOUT: Duration = Duration::from_secs(30);
+/// Configuration providers may fetch secrets from other machines, and the host may be overloaded.
+const PROVIDERS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Its arguments are the shipped configuration, the mode, and the code path.
 const COMPLETE: &str = r#"
@@ -247,7 +247,8 @@ fn store(configuration: &[u8], into: &Path) -> Result<(), LaunchError> {
     writeln!(std::io::stdout(), "{}", into.display()).map_err(|source| io_error("print", into, source))
 }
 
-const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// A test boot takes half a second on an idle host, so only a VM that hangs reaches this limit.
+const START_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Flags to drop for a dry run: the running VM uses the release's name and log, and a dry run loads no app code.
 const LEFT_OUT: [&str; 5] = ["-boot", "-mode", "-name", "-sname", "-user"];

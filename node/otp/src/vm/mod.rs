@@ -27,6 +27,9 @@ use std::time::Duration;
 /// The release handler does not respond while it is installing.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The inspection before a hot upgrade visits every process. If it timed out on a busy host, the app would be restarted.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// The number of modules per request. With ten thousand processes, a request takes about a second.
 const MODULES_AT_ONCE: usize = 20;
 
@@ -238,9 +241,8 @@ impl VmClient {
         changes: &Changes,
         children: &BTreeSet<String>,
     ) -> Result<Observation, LinkError> {
-        let answer = self
-            .query(Term::Tuple(vec![Term::atom("observe"), observation::request(changes, children)]))
-            .await?;
+        let request = Term::Tuple(vec![Term::atom("observe"), observation::request(changes, children)]);
+        let answer = self.link.request(request, INSPECT_TIMEOUT).await?;
         observation::parse(&answer).ok_or_else(|| malformed("observe", &answer))
     }
 

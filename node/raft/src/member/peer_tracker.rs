@@ -10,12 +10,17 @@ use std::time::Duration;
 /// A peer that is at most this many entries behind can vote without delaying commits, because they fit in one message.
 const CAUGHT_UP_LAG: u64 = 64;
 
+/// A snapshot that really was lost is sent again after at most eight times the usual wait.
+const MAX_DOUBLINGS: u32 = 3;
+
 /// The leader's view of its peers. Reset whenever this member becomes leader.
 #[derive(Default)]
 pub(super) struct PeerTracker {
     leading_since: Monotonic,
     contact: BTreeMap<u64, Monotonic>,
     snapshot_since: BTreeMap<u64, Monotonic>,
+    /// The number of snapshots in a row that each peer has not acknowledged in time.
+    late_snapshots: BTreeMap<u64, u32>,
 }
 
 impl PeerTracker {
@@ -57,6 +62,7 @@ impl PeerTracker {
     }
 
     /// Returns the peers whose snapshot has timed out. Raft sends them nothing else until the failure is reported.
+    /// The limit doubles each time: on a slow link the snapshot is still on its way, and a copy would slow it down.
     pub(super) fn lost_snapshots<'a>(
         &mut self,
         now: Monotonic,
@@ -65,10 +71,16 @@ impl PeerTracker {
     ) -> Vec<u64> {
         let mut lost = Vec::new();
         for (id, progress) in progress {
+            let late = self.late_snapshots.get(id).copied().unwrap_or(0);
+            let limit = retry * 2_u32.pow(late.min(MAX_DOUBLINGS));
+            if progress.state == ProgressState::Replicate {
+                self.late_snapshots.remove(id);
+            }
             if progress.state != ProgressState::Snapshot {
                 self.snapshot_since.remove(id);
-            } else if now.since(*self.snapshot_since.entry(*id).or_insert(now)) >= retry {
+            } else if now.since(*self.snapshot_since.entry(*id).or_insert(now)) >= limit {
                 self.snapshot_since.remove(id);
+                self.late_snapshots.insert(*id, late.saturating_add(1));
                 lost.push(*id);
             }
         }

@@ -35,7 +35,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::Mutex;
 
 /// How long to wait after SIGKILL. A process in uninterruptible sleep does not exit.
-const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The number of bytes to read from the end of a log. A single line of Erlang output may be long.
 const LAST_LINES: u64 = 16 * 1024;

@@ -19,7 +19,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
 /// How long the unit may take to start and accept a job.
-const ACCEPT_TIMEOUT: Duration = Duration::from_secs(20);
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The delay before starting the unit again, in case it exited just as it was needed.
 const RESTART_DELAY: Duration = Duration::from_millis(200);

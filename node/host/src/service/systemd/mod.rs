@@ -41,7 +41,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(300);
 const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// How long to wait after SIGKILL.
-const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `None` before the first job.
 type Listening = Arc<Mutex<Option<UnixListener>>>;
