@@ -196,7 +196,6 @@ impl Command {
         match self {
             Self::Rollout(command) if command.is_watching() => None,
             Self::App(app::Command::Daemon(command)) if command.is_watching() => None,
-            Self::Rollback(args) if args.handles_timeout() => None,
             // Apps can take arbitrarily long to stop.
             Self::Node(node::Command::Drain(_)) => None,
             // Sending a large release over a slow link takes a long time.
@@ -206,6 +205,7 @@ impl Command {
             | Self::Notify(notify::Command::Set { .. })
             | Self::Setup(_)
             | Self::Deploy(_)
+            | Self::Rollback(_)
             | Self::Release(release::Command::Push(_))
             | Self::Plan(_)
             | Self::Cluster(cluster::Command::Upgrade(_) | cluster::Command::RotateCa(_)) => None,
@@ -223,7 +223,6 @@ impl Command {
             | Self::Release(_)
             | Self::App(_)
             | Self::Rollout(_)
-            | Self::Rollback(_)
             | Self::Quarantine(_)
             | Self::Upgrade(_)
             | Self::Completion { .. }

@@ -37,3 +37,8 @@ pub(super) fn confirmed(question: &str) -> anyhow::Result<bool> {
     io::stdin().lock().read_line(&mut line)?;
     Ok(matches!(line.trim(), "y" | "Y" | "yes"))
 }
+
+/// Like `confirmed`, without blocking the task that handles Ctrl-C.
+pub(super) async fn agrees(question: String) -> anyhow::Result<bool> {
+    tokio::task::spawn_blocking(move || confirmed(&question)).await?
+}

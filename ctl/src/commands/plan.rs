@@ -1,11 +1,12 @@
 //! `relupctl plan`.
 
 use super::checks::{Grouped, checks_text};
+use super::plan_nodes;
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use crate::human;
 use crate::output::table;
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail};
 use clap::Args;
 use relupd_core::driver::Check;
 use relupd_proto::api::v1;
@@ -68,12 +69,15 @@ pub(super) async fn create(
     let Some(plan) = &mut created.plan else { return Ok((created, None)) };
     let incomplete = tokio::select! {
         completed = complete(session, plan) => completed.err().map(|error| format!("some checks did not complete: {error:#}")),
-        () = time_is_up => Some("some checks did not complete in time\nhint: run the same command again".to_owned()),
+        () = time_is_up => Some(format!(
+            "some checks did not complete within {}; the rollout runs them again\nhint: to wait for them, raise --timeout",
+            human::span(timeout)
+        )),
     };
     Ok((created, incomplete))
 }
 
-/// Polls the nodes that are still fetching the release, until they have it and can run every check.
+/// Polls the nodes that are still fetching or checking the release, until they have run every check.
 async fn complete(session: &Session, plan: &mut v1::Plan) -> anyhow::Result<()> {
     let mut reported = Vec::new();
     loop {
@@ -90,15 +94,22 @@ async fn complete(session: &Session, plan: &mut v1::Plan) -> anyhow::Result<()> 
         if names != reported {
             reported = names;
             let nodes = reported.join(", ");
-            session.format.hint(&format!("waiting for {nodes} to fetch {} {}", plan.release, plan.version));
+            session
+                .format
+                .hint(&format!("waiting for {nodes} to fetch and check {} {}", plan.release, plan.version));
         }
         sleep(POLL_INTERVAL).await;
         let request = v1::GetPlanRequest { id: plan.id.clone(), ask: ids.clone() };
         let polled = present(answer(session.plans().get_plan(request).await)?.plan)?;
         for (step, now) in plan.steps.iter_mut().zip(polled.steps) {
             if ids.contains(&step.node_id) {
-                ensure!(now.preflight.is_some(), "the app changed during planning; hint: plan again");
-                *step = now;
+                let found =
+                    now.preflight.as_ref().context("the app changed during planning; hint: plan again")?;
+                match &mut step.preflight {
+                    // The checks that had finished still hold.
+                    Some(earlier) if !found.no_answer.is_empty() => earlier.coming = false,
+                    Some(_) | None => *step = now,
+                }
             }
         }
     }
@@ -134,7 +145,7 @@ fn plan_text(plan: &v1::Plan, verbose: bool) -> String {
 
 /// The reasons for restarts, what else the rollout does, and the check results.
 pub(super) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
-    let mut parts = Vec::new();
+    let mut parts = plan_nodes::failing_and_skipped(plan);
     if !plan.steps.is_empty() {
         parts.extend(reasons_text(&plan.steps, verbose));
         parts.extend(tasks(plan));
@@ -175,7 +186,8 @@ pub(super) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
 /// The verdicts on a derived relup. Nodes are named only if their verdicts differ.
 pub(super) fn verdicts(steps: &[v1::PlanStep]) -> Vec<String> {
     let mut grouped = Grouped::default();
-    for step in steps.iter().filter(|step| !step.verdict.is_empty()) {
+    // A check that has not finished can still overrule a hot verdict.
+    for step in steps.iter().filter(|step| !step.verdict.is_empty() && !step.method_unknown) {
         grouped.add(step.verdict.clone(), &step.node_name);
     }
     let line = |(verdict, nodes): (String, Vec<String>)| match nodes.len() == steps.len() {
@@ -243,6 +255,7 @@ pub(super) fn methods(plan: &v1::Plan) -> String {
     for step in &plan.steps {
         let method = match step.method() {
             v1::Method::Unspecified => continue,
+            v1::Method::Hot if step.method_unknown => "by a method that is not known yet",
             v1::Method::Hot => "hot",
             v1::Method::Restart => "by restart",
             v1::Method::Overlap => "by overlap",
@@ -266,10 +279,14 @@ pub(super) fn pace(plan: &v1::Plan) -> String {
         return String::new();
     }
     let canaries = plan.steps.iter().filter(|step| step.canary).count();
-    let others = plan.steps.len() - canaries;
-    let rounds = canaries.div_ceil(at_a_time) + others.div_ceil(at_a_time);
+    let others =
+        plan.steps.iter().filter(|step| !step.canary && !plan_nodes::skips_the_queue(plan, step)).count();
+    let rounds = (canaries.div_ceil(at_a_time) + others.div_ceil(at_a_time)).max(1);
     let order = match at_a_time {
         _ if plan.steps.len() == 1 => String::new(),
+        _ if canaries + others < plan.steps.len() => {
+            ", those that are down together once the first is healthy".to_owned()
+        }
         1 => ", one at a time".to_owned(),
         several => format!(", up to {several} at a time"),
     };
@@ -328,7 +345,7 @@ pub(super) fn steps_table(steps: &[v1::PlanStep]) -> String {
         table.add_row([
             node_name(&step.node_name, step.canary),
             human::or_dash(&step.from),
-            human::label(step.method()),
+            if step.method_unknown { "not known yet".to_owned() } else { human::label(step.method()) },
             human::or_dash(&strategies.join(", else ")),
         ]);
     }
@@ -353,7 +370,8 @@ pub(super) fn node_name(name: &str, is_canary: bool) -> String {
 fn reasons_text(steps: &[v1::PlanStep], verbose: bool) -> Option<String> {
     let restarts = |step: &v1::PlanStep| matches!(step.method(), v1::Method::Restart | v1::Method::Overlap);
     let mut reasons = Grouped::default();
-    for step in steps.iter().filter(|step| verbose || (restarts(step) && step.verdict.is_empty())) {
+    let known = steps.iter().filter(|step| !step.method_unknown);
+    for step in known.filter(|step| verbose || (restarts(step) && step.verdict.is_empty())) {
         let method = if restarts(step) { v1::Method::Restart } else { step.method() };
         reasons.add(format!("{}: {}", human::label(method), step.because), &step.node_name);
     }

@@ -1,11 +1,19 @@
 //! `relupctl rollback`, and the helper for other rollouts that start without a review of their plan.
 
-use super::plan;
+use super::confirm::agrees;
 use super::rollout::{self, Override};
+use super::skip::{self, SkipArgs};
+use super::{plan, plan_nodes};
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
+use anyhow::{Context as _, ensure};
 use clap::Args;
 use relupd_proto::api::v1;
+use std::io::{self, IsTerminal as _};
+use std::time::Duration;
+use tokio::time::timeout;
+
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct RollbackArgs {
@@ -17,23 +25,28 @@ pub(crate) struct RollbackArgs {
     /// Show the plan without starting it
     #[arg(long, conflicts_with = "watch")]
     dry_run: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
-impl RollbackArgs {
-    /// Whether the command handles `--timeout` itself.
-    pub(crate) const fn handles_timeout(&self) -> bool {
-        self.watch || self.dry_run
-    }
+/// The flags of a command that asks only if nodes are left out.
+#[derive(Debug, Args)]
+pub(crate) struct Consent {
+    /// Never ask; stop instead if another flag is needed to go on
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    skip: SkipArgs,
 }
 
 pub(crate) async fn run(args: RollbackArgs, session: Session) -> anyhow::Result<Exit> {
-    let RollbackArgs { app, watch, dry_run } = args;
+    let RollbackArgs { app, watch, dry_run, consent } = args;
     let command = format!("relupctl rollback {app} --dry-run");
     let request = v1::CreatePlanRequest { app, goal: v1::PlanGoal::Earlier.into(), ..Default::default() };
     if dry_run {
-        return plan::show(request, &command, &session).await;
+        return plan::show(consent.skip.added_to(request), &command, &session).await;
     }
-    plan_and_start(request, session, watch, Override::default()).await
+    start_with_consent(request, session, watch, Override::default(), consent).await
 }
 
 /// Creates a plan and starts it. The plan skips the preflight checks, because the rollout runs them.
@@ -45,12 +58,59 @@ pub(super) async fn plan_and_start(
 ) -> anyhow::Result<Exit> {
     let request = v1::CreatePlanRequest { unchecked: true, ..request };
     let plan = present(answer(session.plans().create_plan(request).await)?.plan)?;
-    if plan.goal() == v1::PlanGoal::Earlier {
-        session.format.hint(&format!("plan {}: {}", plan.id, plan::destination(&plan)));
-        if !plan.leaving.is_empty() {
-            session.format.hint(&format!("after the rollout, {}", plan::ending(&plan.app, &plan.leaving)));
-        }
-        plan::passed_over(&plan).iter().for_each(|passed| session.format.hint(passed));
-    }
     rollout::start(session, plan.id, watch, exception).await
+}
+
+/// The same for a restart or a rollback, which leave out dead hosts. Handles `--timeout` itself, because an operator
+/// may take any time to answer.
+pub(super) async fn start_with_consent(
+    request: v1::CreatePlanRequest,
+    session: Session,
+    watch: bool,
+    exception: Override,
+    Consent { yes, skip }: Consent,
+) -> anyhow::Result<Exit> {
+    let request = v1::CreatePlanRequest { unchecked: true, ..skip.added_to(request) };
+    let (mut created, _) = plan::create(request.clone(), &session).await?;
+    let may_be_hot = |step: &v1::PlanStep| step.method() == v1::Method::Hot;
+    if created
+        .plan
+        .as_ref()
+        .is_some_and(|plan| !plan.last_healthy.is_empty() && plan.steps.iter().any(may_be_hot))
+    {
+        // Only the checks can tell whether the last healthy instance keeps running.
+        (created, _) = plan::create(v1::CreatePlanRequest { unchecked: false, ..request }, &session).await?;
+    }
+    let plan = present(created.plan)?;
+    // A dead host that misses a rollback runs what it ran before, so there is nothing to agree to.
+    let is_rollback = plan.goal() == v1::PlanGoal::Earlier;
+    let risks = skip.risks(&plan, if is_rollback { &[] } else { &created.unconfirmed_skips });
+    notes(&plan).iter().for_each(|note| session.format.hint(note));
+    if !risks.is_empty() {
+        if yes || !io::stdin().is_terminal() {
+            return Err(skip::refusal(&risks, "nothing was changed"));
+        }
+        ensure!(
+            agrees(format!("{}Continue? [y/N] ", skip::warnings(&risks))).await?,
+            "cancelled; nothing was changed"
+        );
+    }
+    let limit = if watch { Duration::MAX } else { session.timeout.unwrap_or(START_TIMEOUT) };
+    let started = timeout(limit, rollout::start(session, plan.id, watch, exception)).await;
+    started
+        .ok()
+        .context("starting the rollout timed out; hint: see whether it runs with `relupctl rollout list`")?
+}
+
+fn notes(plan: &v1::Plan) -> Vec<String> {
+    let mut notes = Vec::new();
+    if plan.goal() == v1::PlanGoal::Earlier {
+        notes.push(format!("plan {}: {}", plan.id, plan::destination(plan)));
+        if !plan.leaving.is_empty() {
+            notes.push(format!("after the rollout, {}", plan::ending(&plan.app, &plan.leaving)));
+        }
+        notes.extend(plan::passed_over(plan));
+    }
+    notes.extend(plan_nodes::failing_and_skipped(plan));
+    notes
 }

@@ -58,6 +58,9 @@ fn headline(rollout: &v1::RolloutSummary, now: Timestamp) -> String {
     let progress = match Exit::of_phase(rollout.phase()) {
         None => format!(", {} of {nodes} done after {took}", rollout.nodes_done),
         Some(_) if rollout.nodes_total == 0 => format!(", ended after {took}"),
+        Some(Exit::Done) if rollout.nodes_done < rollout.nodes_total => {
+            format!(" on {} of {nodes}, ended after {took}", rollout.nodes_done)
+        }
         Some(_) => format!(" on {nodes}, ended after {took}"),
     };
     let purpose = purpose(rollout.goal(), &rollout.app, &rollout.version);
@@ -100,6 +103,7 @@ pub(super) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool)
         parts.push(progress_text(&rollout.nodes));
     }
     parts.extend(rollout.summary.as_ref().and_then(|summary| leaving_text(summary, &rollout.leaving)));
+    parts.extend(left_behind_text(rollout));
     parts.extend(warnings_text(&rollout.nodes));
     parts.extend(cost_table(&rollout.nodes));
     let checks = rollout.nodes.iter().map(|node| (node.node_name.as_str(), node.checks.as_slice()));
@@ -142,6 +146,18 @@ fn leaving_text(rollout: &v1::RolloutSummary, leaving: &[String]) -> Option<Stri
         Some(Exit::Done) => Some(ending),
         Some(_) => None,
     }
+}
+
+/// The nodes that a completed rollout did not change.
+fn left_behind_text(rollout: &v1::Rollout) -> Option<String> {
+    rollout.summary.as_ref().filter(|summary| summary.phase() == v1::Phase::Completed)?;
+    let skipped = rollout.nodes.iter().filter(|node| node.step() == v1::NodeStep::Skipped);
+    let names = Vec::from_iter(skipped.map(|node| node.node_name.as_str())).join(", ");
+    (!names.is_empty()).then(|| {
+        format!(
+            "not upgraded: {names}; a skipped node catches up automatically once it has returned or recovered"
+        )
+    })
 }
 
 /// The step of each node, with longer details below the table.

@@ -107,6 +107,10 @@ pub enum Change {
     Webhooks,
     /// The CA can be rotated, operators' certificates are renewed, and former voters give up their keys.
     Rotation,
+    /// Deploys, restarts, rollbacks and catch-ups upgrade failing nodes first, instead of refusing them.
+    FailingFirst,
+    /// Plans can skip nodes, and deploys, restarts and rollbacks do not wait for a dead host.
+    SkippedNodes,
 }
 
 impl Change {
@@ -137,6 +141,7 @@ impl Change {
             | Self::Freezes
             | Self::Webhooks
             | Self::Rotation => Format::OF_0_3,
+            Self::FailingFirst | Self::SkippedNodes => Format::OF_0_4,
         }
     }
 }

@@ -9,8 +9,8 @@ use crate::ids::{
     SettingsId, TokenId,
 };
 use crate::spec::{
-    AlreadyUnhealthy, AppSpec, DriverKind, HealthPolicy, MethodPolicy, OnFailure, Orphan, Permanent, Promote,
-    ServiceKind, Unreachable, UpgradePolicy,
+    AlreadyUnhealthy, AppSpec, DriverKind, ExplicitRefusals, HealthPolicy, MethodPolicy, OnFailure, Orphan,
+    Permanent, Promote, ServiceKind, Unreachable, UpgradePolicy,
 };
 use crate::state::app::{App, Assignment, Order};
 use crate::state::command::Admission;
@@ -132,6 +132,7 @@ pub fn spec() -> AppSpec {
             checks: vec![],
         },
         upgrade: UpgradePolicy {
+            explicit: ExplicitRefusals::default(),
             gates: None,
             window: Default::default(),
             method: MethodPolicy::Auto,
@@ -221,6 +222,7 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
         because: FactOrText::Text(String::new()),
         rollback: vec![],
         canary: false,
+        skip: None,
     };
     let plan = Plan {
         id: PlanId(1),
@@ -241,6 +243,7 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
             method: Method::Hot,
             touched: Some(Generation(u64::from(position) + 1)),
             had_its_turn: false,
+            failing: None,
             orphaned: false,
             step,
             checks: vec![],
@@ -262,6 +265,7 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
         started_by: FactOrText::Text(String::new()),
         started_at: Timestamp::UNIX_EPOCH,
         ended_at: None,
+        failing_first: false,
         tasks: vec![],
     }
 }

@@ -38,12 +38,18 @@ impl ErlangDriver {
         Ok(classify(&self.sources().await?))
     }
 
-    pub(super) async fn sources(&self) -> Result<Sources, DriverError> {
-        self.sources_within(self.settings.timeouts.observe).await
+    /// For a step that needs the VM's answer. A connected VM that is late is an error that the agent retries, and no
+    /// evidence that the wrong version runs.
+    pub(super) async fn answered_observation(&self, what: &'static str) -> Result<Observation, DriverError> {
+        let sources = self.sources().await?;
+        if matches!(sources.process, VmState::Silent { .. }) && self.link.boot_nonce().is_some() {
+            return Err(DriverError::TimedOut { what, after: self.settings.timeouts.observe });
+        }
+        Ok(classify(&sources))
     }
 
-    /// `limit` is the total time for all requests to the VM.
-    pub(super) async fn sources_within(&self, limit: Duration) -> Result<Sources, DriverError> {
+    pub(super) async fn sources(&self) -> Result<Sources, DriverError> {
+        let limit = self.settings.timeouts.observe;
         let disk = self.read_disk().await?;
         let process = self.process(&disk, limit).await?;
         Ok(Sources { disk, process })

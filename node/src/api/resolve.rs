@@ -187,8 +187,11 @@ pub(crate) fn reason(text: &str) -> Result<Option<String>, Status> {
 }
 
 /// Parses a spec, and checks what only a host can: that its time zones exist.
-pub(crate) fn spec(text: &str) -> Result<relupd_core::spec::AppSpec, Status> {
-    let spec = relupd_core::spec::parse(text).map_err(|errors| invalid(errors.to_string()))?;
+pub(crate) fn spec(state: &ClusterState, text: &str) -> Result<relupd_core::spec::AppSpec, Status> {
+    let mut spec = relupd_core::spec::parse(text).map_err(|errors| invalid(errors.to_string()))?;
+    if state.format.has(relupd_core::format::Change::FailingFirst) {
+        spec.upgrade.explicit = relupd_core::spec::ExplicitRefusals::in_text(text);
+    }
     for window in spec.upgrade.window.iter() {
         crate::window::zone(window).map_err(|problem| invalid(format!("upgrade.window: {problem}")))?;
     }

@@ -3,18 +3,16 @@
 use super::open::OpenDrivers;
 use super::plan_placement::PlanPlacement;
 use super::settings::NodeSettings;
-use crate::preflight::{PATIENCE, PreflightAnswer, PreflightQuestion, Responder, with_policy};
+use crate::preflight::{PreflightAnswer, PreflightQuestion, Responder, with_policy};
 use async_trait::async_trait;
 use relupd_core::chain;
-use relupd_core::driver::Check;
 use relupd_core::driver::{CheckResult, DriverError, Method, Outlook, PlannedCheck, Revision, Transition};
 use relupd_core::format::Change;
 use relupd_core::ids::{PlanId, SettingsId};
-use relupd_core::spec::{AppSpec, HotPolicy};
+use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
-use relupd_host::driver::backend::{NextStart, PlannedTransition};
+use relupd_host::driver::backend::{FinishedChecks, NextStart, PlannedTransition};
 use relupd_host::driver::checks;
-use relupd_sys::clock::monotonic;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -23,9 +21,6 @@ use tokio::time::timeout;
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 const PLAN_ARRIVES_WITHIN: Duration = Duration::from_secs(2);
-
-/// Both rounds of checks must finish before the requesting node times out.
-const CHECKS_TIMEOUT: Duration = PATIENCE.saturating_sub(Duration::from_secs(1));
 
 pub(crate) struct LocalResponder {
     pub(crate) node: NodeSettings,
@@ -65,34 +60,11 @@ impl LocalResponder {
             .map(|(name, outlook)| PlannedCheck { name: name.to_owned(), outlook })
             .into()
     }
-
-    /// The driver has judged a derived relup by the applied spec, but the rollout will use the proposed one.
-    async fn judge_by_proposal(
-        &self,
-        question: &PreflightQuestion,
-        hot: &HotPolicy,
-        found: &mut [PlannedCheck],
-    ) -> Result<(), DriverError> {
-        let differs = self
-            .node
-            .cluster
-            .state()
-            .apps
-            .get(&question.app)
-            .is_some_and(|app| *app.spec.upgrade.hot != *hot);
-        if let Some(check) = found.iter_mut().find(|check| differs && check.name == Check::DERIVED)
-            && let Some((erlang, from)) = self.open.erlang(&question.app).zip(question.from.as_ref())
-            && let Some(judged) = erlang.check_derived_under([from, &question.to.version], hot).await?
-        {
-            *check = judged;
-        }
-        Ok(())
-    }
 }
 
 #[async_trait]
 impl Responder for LocalResponder {
-    async fn answer(&self, question: &PreflightQuestion) -> PreflightAnswer {
+    async fn answer(&self, question: &PreflightQuestion, finished: &FinishedChecks) -> PreflightAnswer {
         let state = self.planned_state(question.proposed_in).await?;
         let app = state.apps.get(&question.app);
         let app =
@@ -114,10 +86,17 @@ impl Responder for LocalResponder {
         let description = question.description.clone();
         // The size of an unknown release is taken as 0, so the check only reports the free space.
         let size = state.release(&question.to.name, &question.to.version).map_or(0, |record| record.size);
-        let planned = PlannedTransition { transition, manifest: question.to.manifest, description, size };
+        let (hot, finished) = (Some((*app.spec.upgrade.hot).clone()), finished.clone());
+        let planned = PlannedTransition {
+            transition,
+            manifest: question.to.manifest,
+            description,
+            size,
+            hot,
+            finished,
+        };
         let cannot_check = |error: DriverError| format!("cannot run the checks: {}", chain(&error));
         let check = async || driver.checks.dry_run(&planned).await.map_err(cannot_check);
-        let began = monotonic();
         let mut found = check().await?;
         // A request may name any release, but only those known to the cluster are fetched.
         let is_known = state
@@ -125,18 +104,11 @@ impl Responder for LocalResponder {
             .is_ok_and(|record| record.id == question.to);
         if is_known && state.format.has(Change::WholeReleases) && is_worth_placing(&found) {
             match self.placement.place(&question.app, &question.to, PLACEMENT_TIMEOUT).await {
-                Ok(()) => {
-                    let left = CHECKS_TIMEOUT.saturating_sub(monotonic().since(began));
-                    match timeout(left, check()).await {
-                        Ok(checked) => found = checked?,
-                        // The next request skips the placement, so it has more time.
-                        Err(_) => report_missing(&mut found, &Outlook::Coming),
-                    }
-                }
+                Ok(()) => found = check().await?,
                 Err(outlook) => report_missing(&mut found, &outlook),
             }
         }
-        self.judge_by_proposal(question, &app.spec.upgrade.hot, &mut found).await.map_err(cannot_check)?;
+        planned.finished.set(found.clone());
         // A hot upgrade may turn out to need a restart. If it does not, the requesting node drops these checks.
         let may_restart = question.method == Method::Hot && question.settings.is_some();
         let may_overlap =

@@ -4,15 +4,15 @@ use async_trait::async_trait;
 use relupd_core::driver::{Method, PlannedCheck};
 use relupd_core::ids::{AppName, NodeId, PlanId, ReleaseVersion, SettingsId};
 use relupd_core::state::release::ReleaseId;
-use relupd_host::driver::backend::Description;
+use relupd_host::driver::backend::{Description, FinishedChecks};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// How long one node may take before it gives up. A test boot and rendering two configurations take a second or two,
-/// and ten times as long on a busy host.
+/// How long a node waits for its checks before it replies with those that have finished. A test boot and rendering two
+/// configurations take a second or two, and ten times as long on a busy host.
 pub const PATIENCE: Duration = Duration::from_secs(18);
 
 /// A request to check one node's planned upgrade.
@@ -49,8 +49,8 @@ pub type PreflightAnswer = Result<Vec<PlannedCheck>, NoAnswer>;
 /// Runs the checks on this node.
 #[async_trait]
 pub trait Responder: Send + Sync + 'static {
-    /// Does not affect running apps.
-    async fn answer(&self, question: &PreflightQuestion) -> PreflightAnswer;
+    /// Does not affect running apps. Keeps `finished` up to date while it works.
+    async fn answer(&self, question: &PreflightQuestion, finished: &FinishedChecks) -> PreflightAnswer;
 }
 
 /// Sends requests to nodes.

@@ -6,11 +6,12 @@
 pub(crate) mod ask;
 mod plan;
 mod quic;
+mod runs;
 mod wire;
 
 pub use ask::{
     Budget, NoAnswer, PATIENCE, PreflightAnswer, PreflightPeers, PreflightQuestion, Responder, ask_all,
 };
 
-pub(crate) use plan::{ask_plan, emulator_restarts, expected_method, with_policy};
+pub(crate) use plan::{ask_plan, emulator_restarts, expected_method, is_hot_confirmed, with_policy};
 pub use quic::{PreflightServer, QuicPeers};

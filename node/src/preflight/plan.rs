@@ -16,6 +16,7 @@ use relupd_core::state::app::App;
 use relupd_core::state::release::{ReleaseId, RevisionId};
 use relupd_core::state::rollout::{Because, Plan, PlanStep};
 use relupd_host::driver::backend::Description;
+use relupd_host::driver::checks::WOULD_INSTALL;
 use relupd_release::relup::Relup;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -60,7 +61,7 @@ pub(crate) async fn ask_plan(
         let from = step.from.as_ref().map(RevisionId::release);
         let (Some(from), Some(Ok(answer))) = (from, answers.get_mut(&step.node)) else { continue };
         if answer.iter().any(|found| matches!(found.outlook, Outlook::Coming)) {
-            answer.extend(not_compared("the node is still fetching the release"));
+            answer.extend(not_compared("the node is still fetching or checking the release"));
             continue;
         }
         if !by_source.contains_key(&from) {
@@ -79,6 +80,8 @@ pub(crate) async fn ask_plan(
     }
     for step in &plan.steps {
         let Some(Ok(answer)) = answers.get_mut(&step.node) else { continue };
+        // A node applies the policy only once all of its checks have finished.
+        *answer = answer.drain(..).map(|found| with_policy(&app.spec, found)).collect();
         let overlaps = expected_method(app, plan, step, answer) == Method::Overlap;
         answer.retain(|found| overlaps || !Check::is_about_overlap(&found.name));
         for found in answer {
@@ -108,6 +111,17 @@ pub(crate) fn expected_method(app: &App, plan: &Plan, step: &PlanStep, checks: &
     } else {
         method
     }
+}
+
+/// Whether the node has run every check that could rule out a hot upgrade. `relup-accepted` often has to wait for the
+/// rollout, but the checks of the relup itself come to the same result.
+pub(crate) fn is_hot_confirmed(answer: &PreflightAnswer) -> bool {
+    let is_open = |check: &PlannedCheck| {
+        matches!(check.outlook, Outlook::Coming | Outlook::Unknown { .. })
+            && check.name != WOULD_INSTALL
+            && !Check::is_about_overlap(&check.name)
+    };
+    answer.as_ref().is_ok_and(|checks| !checks.iter().any(is_open))
 }
 
 /// The versions whose relup to or from the plan's release restarts the emulator. The catalog lists only hot relups.

@@ -1,6 +1,7 @@
 //! The preflight protocol between daemons: one request per stream, from any node with a cluster certificate.
 
 use super::ask::{Budget, NoAnswer, PATIENCE, PreflightAnswer, PreflightPeers, PreflightQuestion, Responder};
+use super::runs::Runs;
 use super::wire;
 use async_trait::async_trait;
 use relupd_core::chain;
@@ -9,7 +10,6 @@ use relupd_net::peers::{PeerError, Peers, answer_each};
 use relupd_net::transport::{Connection, Exchange, Handler, Protocol, StreamError};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 /// Queries other nodes over the network, and this node directly.
@@ -43,35 +43,23 @@ impl PreflightPeers for QuicPeers {
     }
 }
 
-/// The number of requests handled concurrently. Each may start helper VMs.
-const ANSWERS_AT_ONCE: usize = 2;
-
 /// The time allowed for reading a request, which is at most about a megabyte.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Handles preflight requests on this node. Cheap to clone; all clones share one limit.
 #[derive(Clone)]
 pub struct PreflightServer {
-    responder: Arc<dyn Responder>,
-    permits: Arc<Semaphore>,
-    pub(super) patience: Duration,
+    runs: Runs,
 }
 
 impl PreflightServer {
     #[must_use]
     pub fn new(responder: Arc<dyn Responder>) -> Self {
-        Self { responder, permits: Arc::new(Semaphore::new(ANSWERS_AT_ONCE)), patience: PATIENCE }
+        Self { runs: Runs::new(responder) }
     }
 
-    /// Handles one request within the time limit.
-    pub(super) async fn answer(&self, question: &PreflightQuestion) -> PreflightAnswer {
-        let answer = async {
-            let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
-            self.responder.answer(question).await
-        };
-        let took = humantime::format_duration(self.patience);
-        let late = |_| Err(NoAnswer(format!("the checks timed out after {took}")));
-        timeout(self.patience, answer).await.unwrap_or_else(late)
+    async fn answer(&self, question: &PreflightQuestion) -> PreflightAnswer {
+        self.runs.answer(question, PATIENCE).await
     }
 
     async fn serve(&self, mut exchange: Exchange) -> Result<(), StreamError> {
@@ -223,23 +211,5 @@ mod tests {
             answers[&node(500)],
             Err(NoAnswer("not queried within the total limit of 100ms".to_owned()))
         );
-    }
-
-    /// Never responds.
-    struct Slow;
-
-    #[async_trait]
-    impl Responder for Slow {
-        async fn answer(&self, _question: &PreflightQuestion) -> PreflightAnswer {
-            std::future::pending().await
-        }
-    }
-
-    #[tokio::test]
-    async fn slow_checks_time_out() {
-        let mut server = PreflightServer::new(Arc::new(Slow));
-        server.patience = Duration::from_millis(20);
-        let answer = server.answer(&question(Method::Restart)).await;
-        assert_eq!(answer, Err(NoAnswer("the checks timed out after 20ms".to_owned())));
     }
 }

@@ -144,6 +144,8 @@ pub(crate) enum DaemonCommand {
         watch: bool,
         #[command(flatten)]
         exception: Override,
+        #[command(flatten)]
+        consent: super::rollback::Consent,
     },
     /// Take over an app that was started outside relupd
     ///
@@ -211,7 +213,7 @@ impl DaemonCommand {
     pub(crate) const fn is_watching(&self) -> bool {
         matches!(
             self,
-            Self::Restart { watch: true, .. }
+            Self::Restart { .. }
                 | Self::Adopt { watch: true, .. }
                 | Self::Adopt { dry_run: true, .. }
                 | Self::Logs(_)
@@ -267,10 +269,10 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;
             print_request(&session, &present(started.app)?, "start")?;
         }
-        DaemonCommand::Restart { app, node, watch, exception } => {
+        DaemonCommand::Restart { app, node, watch, exception, consent } => {
             let (goal, node) = (v1::PlanGoal::Restart.into(), node.unwrap_or_default());
             let request = v1::CreatePlanRequest { app, goal, node, ..Default::default() };
-            return plan_and_start(request, session, watch, exception).await;
+            return super::rollback::start_with_consent(request, session, watch, exception, consent).await;
         }
         DaemonCommand::Adopt { app, watch, dry_run, exception } => {
             let again = format!("relupctl app adopt {app} --dry-run");

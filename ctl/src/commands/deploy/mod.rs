@@ -3,14 +3,16 @@
 
 mod build;
 mod remote;
+mod retry;
 mod secrets;
 mod text;
 mod upload;
 mod version;
 
-use super::confirm::confirmed;
+use super::confirm::agrees;
 use super::release::push::Offer;
 use super::scope::Scope;
+use super::skip::{self, Risk, SkipArgs};
 use super::{plan, rollout};
 use crate::connection::{Session, TargetArgs, answer, present};
 use crate::exit::Exit;
@@ -19,9 +21,10 @@ use crate::project::git::Git;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use relupd_core::format::Change;
-use relupd_core::spec::{AppSpec, DriverKind, MethodPolicy};
+use relupd_core::spec::{AppSpec, DriverKind, ExplicitRefusals, MethodPolicy};
 use relupd_core::state::rejection::Rejection;
 use relupd_proto::api::v1;
+use retry::Retry;
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 use text::Preview;
@@ -49,6 +52,11 @@ pub(crate) struct DeployArgs {
     /// Refuse to deploy unless the upgrade is hot
     #[arg(long)]
     hot: bool,
+    /// Deploy the release even if it is quarantined, and lift the quarantine
+    #[arg(long, conflicts_with = "dry_run")]
+    retry: bool,
+    #[command(flatten)]
+    skip: SkipArgs,
     #[command(flatten)]
     exception: rollout::Override,
 }
@@ -119,6 +127,13 @@ async fn prepare(
     {
         session.format.hint(&format!("warning: {}", app.restriction));
     }
+    let mut as_written = spec.clone();
+    as_written.upgrade.explicit = ExplicitRefusals::in_text(&selected.text);
+    if let Some(risk) =
+        args.skip.foreseen_risk(session, &as_written).await?.filter(|_| args.yes && !args.dry_run)
+    {
+        return Err(skip::refusal(&[risk], "nothing was deployed"));
+    }
     secrets::require(session, spec, &scope.global.target).await?;
     let offer = match (&args.release, &args.from) {
         (Some(file), _) => Offer::of_file(file.clone()).await?,
@@ -130,6 +145,12 @@ async fn prepare(
         text::ancestry(deployed, Git(project.directory()).ancestry(&deployed.id, &next.id))
     });
     let release = upload::push(session, spec, app.as_ref(), offer).await?;
+    let retry = match args {
+        DeployArgs { retry: true, .. } => Retry::Yes,
+        DeployArgs { yes: false, dry_run: false, .. } => Retry::Ask,
+        DeployArgs { .. } => Retry::No,
+    };
+    retry::lift_quarantine(session, &release, retry).await?;
     let may_be_hot = spec.driver == DriverKind::Erlang
         && !args.restart
         && (args.hot || spec.upgrade.method != MethodPolicy::Restart);
@@ -137,17 +158,18 @@ async fn prepare(
         upload::derive_relups(session, app, &release, project.directory()).await?;
     }
     let (created, incomplete) = plan::create(request(args, selected, &release), session).await?;
+    let risks = created.plan.as_ref().map(|plan| args.skip.risks(plan, &created.unconfirmed_skips));
     let warnings = created.unheeded.into_iter().chain(ancestry).chain(incomplete).collect();
     let preview = Preview { release, plan: created.plan, changed_keys: created.changed_keys, warnings };
     session.format.print_next(&preview, |preview| text::preview(preview, app.as_ref(), session.verbose))?;
-    decide(args, preview).await
+    decide(args, preview, &risks.unwrap_or_default()).await
 }
 
 fn restarts(step: &v1::PlanStep) -> bool {
     matches!(step.method(), v1::Method::Restart | v1::Method::Overlap)
 }
 
-async fn decide(args: &DeployArgs, preview: Preview) -> anyhow::Result<Next> {
+async fn decide(args: &DeployArgs, preview: Preview, risks: &[Risk]) -> anyhow::Result<Next> {
     let next = match preview.plan {
         Some(plan) if plan::would_be_refused(&plan) => {
             bail!("the checks refuse this deploy; nothing was deployed")
@@ -161,8 +183,11 @@ async fn decide(args: &DeployArgs, preview: Preview) -> anyhow::Result<Next> {
         Some(plan) => Next::Start { plan: plan.id, changes_spec: !preview.changed_keys.is_empty() },
         None => Next::ApplySpec,
     };
+    if args.yes && !risks.is_empty() {
+        return Err(skip::refusal(risks, "nothing was deployed"));
+    }
     ensure!(
-        args.yes || tokio::task::spawn_blocking(|| confirmed("Continue? [y/N] ")).await??,
+        args.yes || agrees(format!("{}Continue? [y/N] ", skip::warnings(risks))).await?,
         "cancelled; nothing was deployed"
     );
     Ok(next)
@@ -176,7 +201,13 @@ fn request(args: &DeployArgs, selected: &Selected, release: &v1::Release) -> v1:
     };
     let (app, version, spec) =
         (selected.spec.name.to_string(), release.version.clone(), selected.text.clone());
-    v1::CreatePlanRequest { app, version, spec, method: method.into(), ..Default::default() }
+    args.skip.added_to(v1::CreatePlanRequest {
+        app,
+        version,
+        spec,
+        method: method.into(),
+        ..Default::default()
+    })
 }
 
 /// Fails before the build if the cluster cannot take a deploy now. `None` before the first one.

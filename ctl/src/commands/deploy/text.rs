@@ -1,6 +1,6 @@
 //! What a deploy says before it asks.
 
-use crate::commands::plan;
+use crate::commands::{plan, plan_nodes};
 use crate::human;
 use crate::output::with_hints;
 use crate::project::git::Ancestry;
@@ -32,13 +32,20 @@ pub(super) fn preview(
             let steps = plan.steps.iter().map(|step| v1::PlanStep { preflight: None, ..step.clone() });
             let plan = v1::Plan { steps: steps.collect(), ..plan.clone() };
             let headline = format!("{}; the rollout runs the checks first", headline(&plan));
-            [headline].into_iter().chain(plan::tasks(&plan)).collect()
+            [headline]
+                .into_iter()
+                .chain(plan_nodes::failing_and_skipped(&plan))
+                .chain(plan::tasks(&plan))
+                .collect()
         }
         (Some(plan), _) if !plan.steps.is_empty() => {
             let is_mixed = plan
                 .steps
                 .iter()
-                .any(|step| step.method != plan.steps[0].method || step.from != plan.steps[0].from);
+                .map(|step| (step.method, step.method_unknown, &step.from))
+                .collect::<BTreeSet<_>>()
+                .len()
+                > 1;
             let table = (verbose || is_mixed).then(|| plan::steps_table(&plan.steps));
             [headline(plan)]
                 .into_iter()
@@ -78,7 +85,9 @@ fn headline(plan: &v1::Plan) -> String {
             format!("New health checks on {nodes}, without a restart")
         }
         _ if from == plan.version => format!("New settings on {nodes}{}", plan::methods(plan)),
-        [v1::Method::Hot] => format!("Hot upgrade from {from} on {nodes}"),
+        [v1::Method::Hot] if plan.steps.iter().all(|step| !step.method_unknown) => {
+            format!("Hot upgrade from {from} on {nodes}")
+        }
         _ => format!("Upgrade from {from} on {nodes}{}", plan::methods(plan)),
     };
     format!("{what}{}{}", plan::pace(plan), plan::verdict(plan))

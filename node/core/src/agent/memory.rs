@@ -45,6 +45,8 @@ pub struct Memory {
     pub old_is_idle: bool,
     /// Consecutive observations that could not determine what is running.
     pub unknown_observations: u32,
+    /// When the first of them began.
+    pub unknown_since: Option<Monotonic>,
     /// From the latest successful observation.
     pub last_permanent: Option<Revision>,
     /// From the latest observation that found a running version.
@@ -80,6 +82,8 @@ pub struct Memory {
     pub verify_failed: Option<Cause>,
     /// The number of consecutive times that this host refused to start a rollback strategy.
     pub strategy_refusals: u32,
+    /// A rollback by restart has restored the old version and started it. The VM may not have come up.
+    pub restarted_old: bool,
     /// The VM boot in which old code has been drained.
     pub drained: Option<BootNonce>,
     pub lingering: Option<Lingering>,
@@ -101,6 +105,7 @@ impl Memory {
             handed_over: now,
             old_is_idle: false,
             unknown_observations: 0,
+            unknown_since: None,
             last_permanent: None,
             last_running: None,
             seen_up: false,
@@ -119,6 +124,7 @@ impl Memory {
             needs_restart: None,
             verify_failed: None,
             strategy_refusals: 0,
+            restarted_old: false,
             drained: None,
             lingering: None,
             drain_failed: None,
@@ -137,6 +143,7 @@ impl Memory {
         self.boot_seen = old.boot_seen;
         self.handed_over = old.handed_over;
         self.unknown_observations = old.unknown_observations;
+        self.unknown_since = old.unknown_since;
         self.last_permanent = old.last_permanent;
         self.last_running = old.last_running;
         self.seen_up = old.seen_up;

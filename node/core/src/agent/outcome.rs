@@ -2,7 +2,7 @@
 
 use super::ContextError;
 use super::action::{Action, Attempt, Authority, Effect};
-use super::core::{CANNOT_OBSERVE, CANNOT_PLACE, CANNOT_START, Core};
+use super::core::{CANNOT_OBSERVE, CANNOT_PLACE, CANNOT_START, Core, OBSERVE_EVERY};
 use super::ledger::{Trial, TrialProgress};
 use super::memory::{Announcement, Kind, Lingering};
 use crate::chain;
@@ -125,8 +125,10 @@ impl Core {
             || matches!(seen.condition, Condition::Unknown { .. });
         if unknown {
             self.memory.unknown_observations = self.memory.unknown_observations.saturating_add(1);
+            self.memory.unknown_since.get_or_insert(began);
             self.backoff.failed(Kind::Observe, now);
         } else {
+            self.memory.unknown_since = None;
             self.memory.unknown_observations = 0;
             self.memory.last_permanent = seen.permanent.clone();
             self.memory.seen_up |= matches!(seen.running, Running::Up { .. });
@@ -145,6 +147,7 @@ impl Core {
         // If the VM stopped or started during the observation, the result may be stale, and nothing else would trigger
         // another observation for a long time.
         self.observation = (began >= self.up_since).then_some((seen, began));
+        self.observation_expires = now + OBSERVE_EVERY;
         self.just_observed = true;
         FollowUp { store: false, prompt_health: changed }
     }
@@ -324,6 +327,14 @@ impl Core {
             Authority::Orphan(_) => self.entry.orphan.as_mut().map(|orphan| &mut orphan.fallback),
         };
         let Some(fallback) = fallback else { return FollowUp::NOTHING };
+        self.memory.restarted_old = strategy == RollbackStrategy::Restart
+            && matches!(
+                result,
+                Ok(())
+                    | Err(DriverError::Failed { .. }
+                        | DriverError::TimedOut { .. }
+                        | DriverError::VmGone { .. })
+            );
         match result {
             Ok(()) => {
                 fallback.ended = true;

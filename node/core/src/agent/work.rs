@@ -111,8 +111,7 @@ impl Work {
             Current::Rest { .. } => self.decide(snapshot),
             // Attempts are canceled as soon as the decision changes.
             Current::Confirm { action, until } | Current::Attempt { action, until, .. } => {
-                self.core.refresh(snapshot);
-                if self.core.next(snapshot).as_ref() == Some(&*action) {
+                if self.core.continues(action, snapshot) {
                     *until = now + REDECIDE_EVERY;
                     return NextTask::Continue;
                 }

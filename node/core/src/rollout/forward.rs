@@ -1,7 +1,7 @@
 //! Moves a rollout forward: canary, batches, then the two-step commit.
 
 use super::assessment::{Assessment, View, Waiting, paused};
-use super::back;
+use super::{back, failing, unreachable};
 use crate::format::FactOrText;
 use crate::ids::NodeId;
 use crate::spec::{Permanent, Promote, Unreachable};
@@ -34,6 +34,7 @@ pub(super) fn roll(view: &View<'_>) -> Assessment {
         }
         return assessment;
     }
+    failing::upgrade_down_nodes(view, &mut assessment);
     match Canary::of(view.rollout) {
         Canary::Open => order_canary(view, &mut assessment),
         Canary::Healthy(nodes) => match view.rollout.spec.upgrade.promote {
@@ -187,26 +188,31 @@ fn assign_next(view: &View<'_>, assessment: &mut Assessment, may: impl Fn(NodeId
     let policy = &view.rollout.spec.upgrade;
     let mut in_flight = view.in_flight();
     in_flight.extend(assessment.decisions.iter().filter_map(|decision| match decision {
-        Decision::GiveTurn { node } => Some(*node),
+        Decision::GiveTurn { node } | Decision::Assign { node, order: Order::Upgrade } => Some(*node),
         _ => None,
     }));
+    let (deadline, then) =
+        unreachable::shortcut(view).unwrap_or((policy.progress_deadline, policy.unreachable));
     for (node, progress) in view.in_order() {
-        if !matches!(progress.step, Step::Prepared { .. }) || !may(node) {
+        if !matches!(progress.step, Step::Prepared { .. }) || !may(node) || in_flight.contains(&node) {
             continue;
         }
         if u32::try_from(in_flight.len()).is_ok_and(|count| count >= policy.max_in_flight) {
             assessment.wait(Waiting::InFlight { limit: policy.max_in_flight, nodes: in_flight });
             return;
         }
+        if progress.failing.is_none() && failing::holds_back_others(view) {
+            return;
+        }
         let silent_for = view.silent_for(node);
         if !view.is_unreachable(node) {
             assessment.push(Decision::Assign { node, order: Order::Upgrade });
             in_flight.push(node);
-        } else if silent_for < policy.progress_deadline {
-            assessment.wait(Waiting::OutOfReach { node, silent_for, deadline: policy.progress_deadline });
+        } else if silent_for < deadline {
+            assessment.wait(Waiting::OutOfReach { node, silent_for, deadline });
             return;
         } else {
-            match policy.unreachable {
+            match then {
                 Unreachable::Skip => {
                     let reason = FactOrText::Fact(LeftOut::OutOfReach { silent_for });
                     assessment.push(Decision::Skip { node, reason });

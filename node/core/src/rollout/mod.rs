@@ -1,14 +1,17 @@
 //! Decides the next step of a rollout and explains what it is waiting for. Has no side effects: time, contact and
 //! health are arguments, and decisions take effect only once they are proposed and applied.
 
+pub mod arrange;
 pub(crate) mod assessment;
 mod back;
+mod failing;
 mod forward;
 pub mod method;
 pub mod plan;
 mod prepare;
 pub mod reconciler;
 mod tasks;
+mod unreachable;
 
 use crate::state::rollout::Phase;
 pub use assessment::{Assessment, UNREACHABLE_AFTER, View, Waiting};

@@ -14,6 +14,7 @@ use crate::state::purpose::Purpose;
 use crate::state::rejection::Rejection;
 use crate::state::release::{ReleaseId, ReleaseRecord, RevisionId};
 use crate::state::rollout::{Because, PlanStep, Proposal};
+use crate::state::rollout_kind::RolloutKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -154,11 +155,17 @@ fn step_of(
 fn steps(state: &ClusterState, app: &App, goal: &Goal, target: &Target<'_>) -> Vec<PlanStep> {
     let step = |node| step_of(state, app, goal, target, node);
     let mut steps: Vec<PlanStep> = nodes_by_name(state, app).into_iter().filter_map(step).collect();
-    // A canary of all nodes would protect none, so it shrinks to one.
-    let canaries = usize::try_from(app.spec.upgrade.canary).unwrap_or(usize::MAX);
-    let canaries = if canaries >= steps.len() { canaries.min(1) } else { canaries };
-    steps.iter_mut().take(canaries).for_each(|step| step.canary = true);
+    mark_canary(app, &mut steps);
     steps
+}
+
+/// Skipped steps must come last.
+pub(super) fn mark_canary(app: &App, steps: &mut [PlanStep]) {
+    let nodes = steps.iter().filter(|step| step.skip.is_none()).count();
+    let canaries = usize::try_from(app.spec.upgrade.canary).unwrap_or(usize::MAX);
+    // A canary of all nodes would protect none, so it shrinks to one.
+    let canaries = if canaries >= nodes { canaries.min(nodes).min(1) } else { canaries };
+    steps.iter_mut().enumerate().for_each(|(index, step)| step.canary = index < canaries);
 }
 
 fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<'a>, Rejection> {
@@ -296,6 +303,7 @@ fn step(app: &App, node: NodeId, from: Option<RevisionId>, method: Method, becau
         because: FactOrText::Fact(because),
         rollback: rollback(app, method),
         canary: false,
+        skip: None,
     }
 }
 
@@ -380,7 +388,8 @@ pub fn missed<'a>(state: &ClusterState, app: &'a App, node: NodeId) -> Option<&'
     let (current, instance) = (app.current.as_ref()?, app.instances.get(&node)?);
     // A restored cluster's state can list the app as installed on a host that has never had it.
     let is_lost = instance.observed.as_ref().is_some_and(|seen| seen.condition == Condition::Absent);
-    let tried = instance.catch_up_failed.as_ref().is_some_and(|failed| app.is_same(failed, current));
+    let tried = instance.catch_up_failed.as_ref().is_some_and(|failed| app.is_same(failed, current))
+        || (instance.catch_up_when_healthy.as_ref() == Some(current) && instance.healthy != Some(true));
     let is_free = |record: &NodeRecord| record.drain.is_none() && record.carries(&app.spec.placement);
     let is_due = (is_lost || !app.is_settled_on(instance, current))
         && !tried
@@ -398,7 +407,7 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
     let target = Target { release, settings, renews_settings: false, spec: app.spec_with(settings) };
     let heard = |node: &NodeId| silence.get(node).is_some_and(|silent| *silent < UNREACHABLE_AFTER);
     app.instances.iter().find_map(|(node, instance)| {
-        if !heard(node) || !observed_without_order(instance) || is_unhealthy(instance) {
+        if !heard(node) || !observed_without_order(instance) || waits_for_health(state, app, instance) {
             return None;
         }
         missed(state, app, *node)?;
@@ -417,11 +426,16 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
     })
 }
 
-/// A catch-up waits until the node is healthy, because a failed catch-up is not retried. An app that is not running is
-/// not considered unhealthy.
-fn is_unhealthy(instance: &Instance) -> bool {
-    let runs = instance.observed.as_ref().is_some_and(|observed| observed.running != Running::Down);
-    runs && instance.healthy != Some(true)
+/// A running app catches up once it is healthy or known to be failing: the missed revision may be its fix. Damage is
+/// repaired first, because the catch-up would be refused.
+fn waits_for_health(state: &ClusterState, app: &App, instance: &Instance) -> bool {
+    let Some(seen) = instance.observed.as_ref().filter(|seen| seen.running != Running::Down) else {
+        return false;
+    };
+    let needs_fix = instance.failing().is_some()
+        && !seen.condition.is_contradictory()
+        && RolloutKind::CatchUp.puts_failing_first(app, state.format);
+    instance.healthy != Some(true) && !needs_fix
 }
 
 /// Without an observation, the node's state is unknown. A pending order takes priority.

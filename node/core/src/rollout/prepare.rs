@@ -2,7 +2,7 @@
 //! with nothing changed.
 
 use super::assessment::{Assessment, View, Waiting, no_nodes_left, paused, refusal};
-use super::tasks;
+use super::{failing, tasks, unreachable};
 use crate::driver::{CheckResult, Running};
 use crate::format::{Change, FactOrText};
 use crate::ids::NodeId;
@@ -10,7 +10,8 @@ use crate::spec::{AlreadyUnhealthy, Unreachable};
 use crate::state::app::Order;
 use crate::state::command::Decision;
 use crate::state::purpose::Purpose;
-use crate::state::rollout::{Because, LeftOut, NodeProgress, NotReady, Refusal, Step};
+use crate::state::rollout::{LeftOut, NodeProgress, NotReady, Refusal, Step};
+use std::time::Duration;
 
 enum Readiness {
     Ready,
@@ -64,6 +65,10 @@ pub(super) fn step(view: &View<'_>) -> Assessment {
 
 fn readiness(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Readiness {
     let deadline = view.rollout.spec.upgrade.progress_deadline;
+    if let Some(readiness) = absent(view, node, progress) {
+        return readiness;
+    }
+    let failing_first = view.rollout.failing_first;
     match &progress.step {
         Step::Planned if !view.app.opens_on(node, view.rollout.plan.to.settings) => {
             Readiness::Wait(Waiting::Secrets { node })
@@ -88,12 +93,17 @@ fn readiness(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Readines
                 })
                 .collect(),
         ),
+        Step::Prepared { .. } if progress.failing.is_some() => Readiness::Ready,
+        Step::Prepared { .. } if failing_first && let Some(mark) = failing::mark(view, node, progress) => {
+            Readiness::Leave(mark)
+        }
         Step::Prepared { .. } => match health_before(view, node) {
             HealthBefore::Good => Readiness::Ready,
             HealthBefore::Unknown if view.stalled_for(node) < deadline => {
                 let waited = view.stalled_for(node);
                 Readiness::Wait(Waiting::FirstHealth { node, waited, deadline })
             }
+            HealthBefore::Unknown | HealthBefore::Unhealthy if failing_first => Readiness::Ready,
             HealthBefore::Unknown => unhealthy(view, node, NotReady::HealthUnknown, LeftOut::HealthUnknown),
             HealthBefore::Unhealthy => unhealthy(view, node, NotReady::Unhealthy, LeftOut::Unhealthy),
         },
@@ -112,6 +122,34 @@ fn readiness(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Readines
     }
 }
 
+/// Handles a node that the plan skips, or that is not worth waiting for.
+fn absent(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Option<Readiness> {
+    if matches!(progress.step, Step::Skipped { .. }) {
+        return None;
+    }
+    if progress.step == Step::Planned
+        && let Some(reason) = view.rollout.planned_step(node).and_then(|step| step.skip)
+    {
+        return Some(Readiness::Leave(Decision::Skip { node, reason: FactOrText::Fact(reason) }));
+    }
+    let (deadline, then) = unreachable::shortcut(view).filter(|_| view.is_unreachable(node))?;
+    let silent_for = view.silent_for(node);
+    Some(match silent_for < deadline {
+        true => Readiness::Wait(Waiting::OutOfReach { node, silent_for, deadline }),
+        false => give_up(node, silent_for, then),
+    })
+}
+
+fn give_up(node: NodeId, silent_for: Duration, policy: Unreachable) -> Readiness {
+    match policy {
+        Unreachable::Skip => {
+            let reason = FactOrText::Fact(LeftOut::OutOfReach { silent_for });
+            Readiness::Leave(Decision::Skip { node, reason })
+        }
+        Unreachable::Refuse => Readiness::Refuse(vec![refusal(Some(node), "reach", NotReady::OutOfReach)]),
+    }
+}
+
 fn preparing(view: &View<'_>, node: NodeId, cannot_fetch: Option<&str>) -> Readiness {
     let policy = &view.rollout.spec.upgrade;
     let (stalled, deadline) = (view.stalled_for(node), policy.progress_deadline);
@@ -121,21 +159,11 @@ fn preparing(view: &View<'_>, node: NodeId, cannot_fetch: Option<&str>) -> Readi
         let reason = reason.to_owned();
         return Readiness::Wait(Waiting::Fetching { node, waited: stalled, reason });
     }
-    match (view.is_unreachable(node), policy.unreachable) {
-        (true, _) if stalled < deadline => {
-            Readiness::Wait(Waiting::OutOfReach { node, silent_for, deadline })
-        }
-        (true, Unreachable::Skip) => {
-            let reason = FactOrText::Fact(LeftOut::OutOfReach { silent_for });
-            Readiness::Leave(Decision::Skip { node, reason })
-        }
-        (true, Unreachable::Refuse) => {
-            Readiness::Refuse(vec![refusal(Some(node), "reach", NotReady::OutOfReach)])
-        }
-        (false, _) if stalled < deadline => {
-            Readiness::Wait(Waiting::Preparing { node, waited: stalled, deadline })
-        }
-        (false, _) => Readiness::Refuse(vec![refusal(Some(node), "progress_deadline", NotReady::Slow)]),
+    match (view.is_unreachable(node), stalled < deadline) {
+        (true, true) => Readiness::Wait(Waiting::OutOfReach { node, silent_for, deadline }),
+        (true, false) => give_up(node, silent_for, policy.unreachable),
+        (false, true) => Readiness::Wait(Waiting::Preparing { node, waited: stalled, deadline }),
+        (false, false) => Readiness::Refuse(vec![refusal(Some(node), "progress_deadline", NotReady::Slow)]),
     }
 }
 
@@ -151,10 +179,7 @@ fn health_before(view: &View<'_>, node: NodeId) -> HealthBefore {
         return HealthBefore::Good;
     }
     let plan = &view.rollout.plan;
-    // Rollbacks and single-node restarts are meant for unhealthy nodes.
-    let restarts_one =
-        matches!(&plan.steps[..], [step] if step.because == FactOrText::Fact(Because::Ordered));
-    if plan.purpose == Purpose::Return || restarts_one {
+    if plan.kind().is_remedy() {
         return HealthBefore::Good;
     }
     let Some(instance) = view.instance(node) else { return HealthBefore::Unknown };

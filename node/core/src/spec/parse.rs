@@ -11,8 +11,8 @@ use super::overlap::check_together;
 use super::programs::programs;
 use super::template::{self, check_text};
 use super::upgrade::{
-    AlreadyUnhealthy, CheckPolicy, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan, Permanent,
-    PreflightPolicy, Promote, SOFT_CHECKS, Unreachable, UpgradePolicy,
+    AlreadyUnhealthy, CheckPolicy, ExplicitRefusals, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan,
+    Permanent, PreflightPolicy, Promote, SOFT_CHECKS, Unreachable, UpgradePolicy,
 };
 use super::window::Window;
 use crate::check_names;
@@ -375,6 +375,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
         rollout_deadline: section.duration("rollout_deadline", POSITIVE, 120 * MINUTE),
         revert_deadline: section.duration("revert_deadline", POSITIVE, 10 * MINUTE),
         orphan: orphan(&mut section),
+        explicit: ExplicitRefusals::default(),
         preflight: Box::new(PreflightPolicy {
             checks: check_policies(&mut section),
             require_hardening: required_hardening(&mut section),

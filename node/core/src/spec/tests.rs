@@ -52,6 +52,7 @@ fn two_lines_are_enough() {
     assert_eq!(
         spec.upgrade,
         UpgradePolicy {
+            explicit: ExplicitRefusals::default(),
             gates: None,
             window: Default::default(),
             overlap: None,

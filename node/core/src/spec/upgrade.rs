@@ -3,6 +3,7 @@
 use super::gates::Gates;
 use super::listen::Overlap;
 use super::window::Window;
+use relupd_release::saved;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,6 +48,52 @@ pub struct UpgradePolicy {
     /// If empty, rollouts may start at any time. Since format 12.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub window: Arc<Vec<Window>>,
+    /// Since format 13.
+    #[serde(default, skip_serializing_if = "ExplicitRefusals::is_empty")]
+    pub explicit: ExplicitRefusals,
+}
+
+impl UpgradePolicy {
+    /// `None` if the spec leaves it to the command.
+    #[must_use]
+    pub fn chosen_for_unhealthy(&self) -> Option<AlreadyUnhealthy> {
+        let is_set = self.explicit.already_unhealthy || self.already_unhealthy != AlreadyUnhealthy::Refuse;
+        is_set.then_some(self.already_unhealthy)
+    }
+
+    /// `None` if the spec leaves it to the command.
+    #[must_use]
+    pub fn chosen_for_unreachable(&self) -> Option<Unreachable> {
+        (self.explicit.unreachable || self.unreachable != Unreachable::Refuse).then_some(self.unreachable)
+    }
+}
+
+/// The keys that the spec's file sets to `"refuse"`. That is also their stored default, so the value does not show it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExplicitRefusals {
+    pub already_unhealthy: bool,
+    pub unreachable: bool,
+}
+
+impl ExplicitRefusals {
+    /// Reads them from a spec's text. `parse` leaves them empty, because a format before 13 cannot store them.
+    #[must_use]
+    pub fn in_text(text: &str) -> Self {
+        let spec: toml::Table = saved::unix_lines(text.to_owned()).parse().unwrap_or_default();
+        let refuses = |key| {
+            spec.get("upgrade").and_then(|upgrade| upgrade.get(key)).and_then(toml::Value::as_str)
+                == Some("refuse")
+        };
+        Self {
+            already_unhealthy: refuses("already_unhealthy") || refuses("already_sick"),
+            unreachable: refuses("unreachable"),
+        }
+    }
+
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        !self.already_unhealthy && !self.unreachable
+    }
 }
 
 /// How a hot upgrade treats the app's processes.

@@ -2,10 +2,11 @@
 
 use super::actor::Actor;
 use super::app_cluster::AppCluster;
+use super::failing::Failing;
 use super::release::RevisionId;
 use super::secret::Secrets;
 use super::task::TaskOrder;
-use crate::driver::{Method, Observation};
+use crate::driver::{Method, Observation, Running};
 use crate::format::FactOrText;
 use crate::ids::{AppName, Generation, NodeId, ReleaseVersion, RolloutId, SettingsId};
 use crate::spec::AppSpec;
@@ -195,6 +196,10 @@ pub struct Instance {
     pub assignment: Option<Assignment>,
     /// The revision of the last failed catch-up, which is not retried without `node repair`.
     pub catch_up_failed: Option<RevisionId>,
+    /// The node gets this revision only once it is healthy: an operator skipped it, or it was failing and a catch-up
+    /// did not help. Since format 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catch_up_when_healthy: Option<RevisionId>,
     /// Incremented by `node repair`; the agent repairs once per increment.
     pub repair: u64,
     /// Reported by the agent: settings that have changed on the host since the VM started. Since format 11.
@@ -244,6 +249,17 @@ impl Instance {
             Order::Revert | Order::Commit => true,
             Order::Prepare | Order::Upgrade | Order::Drain => false,
         })
+    }
+
+    /// How the app is known to be failing on this node. One that is not installed, or runs without relupd, is not.
+    #[must_use]
+    pub fn failing(&self) -> Option<Failing> {
+        let is_managed = |seen: &&Observation| seen.permanent.is_some() && seen.without_relupd().is_none();
+        match self.observed.as_ref().filter(is_managed)?.running {
+            Running::Down => Some(Failing::Down),
+            Running::Unknown { .. } => Some(Failing::Unresponsive),
+            Running::Up { .. } => (self.healthy == Some(false)).then_some(Failing::Unhealthy),
+        }
     }
 
     /// Whether the node has no known installation and no pending order.

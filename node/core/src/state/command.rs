@@ -6,6 +6,7 @@ use super::alert::Alert;
 use super::app::{Order, Removal};
 use super::app_cluster::AppCredentials;
 use super::delivery::{Delivery, WebhookSettings};
+use super::failing::Failing;
 use super::incident::{Incident, Visit};
 use super::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, TokenRecord};
 use super::purpose::Purpose;
@@ -366,6 +367,11 @@ pub enum Decision {
     Skip {
         node: NodeId,
         reason: FactOrText<LeftOut>,
+    },
+    /// The app is failing on this node, which therefore moves ahead of the others. Since format 13.
+    MarkFailing {
+        node: NodeId,
+        how: Failing,
     },
     /// Orders a node to run a task.
     RunTask {

@@ -1,7 +1,7 @@
 //! Encodes log entries and snapshots, and decides which format a command needs.
 
 use super::ClusterState;
-use super::command::{Command, Entry, Report};
+use super::command::{Command, Decision, Entry, Report};
 use super::failure::Failure;
 use super::rejection::Rejection;
 use crate::format::{Change, DecodeError, Format};
@@ -16,6 +16,18 @@ impl Command {
     #[must_use]
     pub fn since(&self) -> Format {
         match self {
+            Self::ApplyApp { spec } if !spec.upgrade.explicit.is_empty() => Change::FailingFirst.since(),
+            Self::SavePlan { proposal: Some(proposal), .. } if !proposal.spec.upgrade.explicit.is_empty() => {
+                Change::FailingFirst.since()
+            }
+            Self::Decide { decisions, .. }
+                if decisions.iter().any(|decision| matches!(decision, Decision::MarkFailing { .. })) =>
+            {
+                Change::FailingFirst.since()
+            }
+            Self::SavePlan { steps, .. } if steps.iter().any(|step| step.skip.is_some()) => {
+                Change::SkippedNodes.since()
+            }
             Self::DrainNode { unavailable: Some(_), .. } | Self::RemoveNode { unavailable: Some(_), .. } => {
                 Change::QuorumGuard.since()
             }
@@ -266,7 +278,7 @@ mod tests {
             at: jiff::Timestamp::UNIX_EPOCH,
             command: Command::RemoveNode { node: admission(1).id, unavailable: None },
         };
-        for format in (1..=12).map(Format) {
+        for format in (1..=Format::NEWEST.0).map(Format) {
             state.format = format;
             let errors = [
                 ClusterState::decode(&state.encode(), Format::NEWEST).err(),

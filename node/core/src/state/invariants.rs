@@ -63,7 +63,9 @@ impl ClusterState {
     /// S2, across all rollouts of an app. They may have started with different limits, so the highest applies.
     fn at_most_max_in_flight_are_in_progress(&self, found: &mut Vec<Violation>) {
         for (name, app) in &self.apps {
-            let busy = self.in_flight(app);
+            let mut busy = self.in_flight(app);
+            let running = app.rollout.and_then(|id| self.rollouts.get(&id));
+            busy.retain(|node| !running.is_some_and(|rollout| rollout.was_down(*node)));
             let of_app = self.rollouts.values().filter(|rollout| rollout.plan.app == *name);
             let limit = of_app.map(|rollout| rollout.spec.upgrade.max_in_flight).max();
             if u32::try_from(busy.len()).is_ok_and(|count| count > limit.unwrap_or(0)) {

@@ -4,6 +4,7 @@ pub use super::failure::{Accident, Cause, Failure, Interruption};
 
 use super::actor::Actor;
 use super::app::Order;
+use super::failing::Failing;
 use super::finding::Finding;
 use super::purpose::Purpose;
 use super::release::RevisionId;
@@ -62,6 +63,9 @@ pub struct PlanStep {
     #[serde(rename = "way_back")]
     pub rollback: Vec<RollbackStrategy>,
     pub canary: bool,
+    /// Why the rollout leaves this node out. Since format 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skip: Option<LeftOut>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -159,6 +163,9 @@ pub struct Rollout {
     /// The tasks that have started, in order. Since format 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<TaskRun>,
+    /// Failing nodes go first, and `already_unhealthy` does not apply. Since format 13.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failing_first: bool,
 }
 
 /// The time elapsed towards each deadline as last saved, excluding pauses.
@@ -322,6 +329,8 @@ pub enum LeftOut {
     /// It is unknown whether its app was healthy before the rollout.
     HealthUnknown,
     Removed,
+    /// An operator named it, although it was reachable. Since format 13.
+    Requested,
 }
 
 /// Why a rollout halted.
@@ -369,7 +378,7 @@ pub enum AbortMode {
 /// One node's part of a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeProgress {
-    /// The node's zero-based position in the plan.
+    /// The node's zero-based position in the plan, after failing nodes have moved to the front.
     pub position: u32,
     /// From the plan, or changed by preflight.
     pub method: Method,
@@ -387,6 +396,9 @@ pub struct NodeProgress {
     /// Sent by the node's agent, separately from its responses to orders.
     #[serde(default)]
     pub notes: Notes,
+    /// Set if the app was failing on this node before the rollout changed it. Since format 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing: Option<Failing>,
 }
 
 /// Details from a node's agent, for display only. No decision depends on them.
@@ -490,6 +502,12 @@ impl Rollout {
     /// The revision that the node upgrades from.
     #[must_use]
     pub fn from_of(&self, node: NodeId) -> Option<&RevisionId> {
-        self.plan.steps.iter().find(|step| step.node == node)?.from.as_ref()
+        self.planned_step(node)?.from.as_ref()
+    }
+
+    /// The plan's step for this node.
+    #[must_use]
+    pub fn planned_step(&self, node: NodeId) -> Option<&PlanStep> {
+        self.plan.steps.iter().find(|step| step.node == node)
     }
 }

@@ -57,6 +57,7 @@ fn decision_to_text(decision: &mut Decision, names: &dyn Names) {
             }
         }),
         Decision::Assign { .. }
+        | Decision::MarkFailing { .. }
         | Decision::RunTask { .. }
         | Decision::BeginRolling
         | Decision::Promote
@@ -103,6 +104,8 @@ fn left_out(reason: &LeftOut) -> String {
         LeftOut::Unhealthy => "not healthy before the rollout".to_owned(),
         LeftOut::HealthUnknown => "health unknown before the rollout".to_owned(),
         LeftOut::Removed => "removed from the cluster".to_owned(),
+        // This never occurs in format 1.
+        LeftOut::Requested => String::new(),
     }
 }
 

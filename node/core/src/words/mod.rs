@@ -5,6 +5,7 @@ mod event;
 mod failure;
 mod finding;
 mod format_1;
+mod incident;
 pub(crate) mod names;
 mod rejection;
 mod rollout;
@@ -19,6 +20,7 @@ pub use rollout::{
 
 use crate::ids::NodeId;
 use crate::state::ClusterState;
+pub use incident::{failing, still_failing};
 pub use names::{Ids, Names, whole_seconds};
 use std::fmt::{self, Display};
 

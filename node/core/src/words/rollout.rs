@@ -1,12 +1,15 @@
 //! Text about rollouts: what they wait for, why they halt, are refused or need an operator, and the remedies.
 
 use super::failure::{actor, failure};
+use super::incident;
 use super::names::{Names, list, whole_seconds};
 use crate::format::FactOrText;
 use crate::rollout::Waiting;
+use crate::state::ClusterState;
 use crate::state::app::Order;
 use crate::state::rollout::{
-    Because, HaltReason, LeftOut, NotReady, Phase, Refusal, RelupBack, Stranded, Stuck, TriedStrategy,
+    Because, HaltReason, LeftOut, NotReady, Phase, Refusal, RelupBack, Rollout, Stranded, Stuck,
+    TriedStrategy,
 };
 use std::time::Duration;
 
@@ -124,6 +127,7 @@ pub fn left_out(reason: &LeftOut) -> String {
         LeftOut::Unhealthy => "unhealthy before the rollout".to_owned(),
         LeftOut::HealthUnknown => "health unknown before the rollout".to_owned(),
         LeftOut::Removed => "removed from the cluster".to_owned(),
+        LeftOut::Requested => "left out with --skip-node".to_owned(),
     }
 }
 
@@ -154,7 +158,7 @@ pub(super) fn unready(why: &NotReady) -> String {
 
 /// The remedy for a refusal.
 #[must_use]
-pub fn refusal_remedy(refusal: &Refusal) -> String {
+pub fn refusal_remedy(refusal: &Refusal, rollout: &Rollout, state: &ClusterState) -> String {
     let FactOrText::Fact(why) = &refusal.reason else { return refusal.remedy.clone() };
     match why {
         NotReady::RolloutDeadline => "create a new plan and start it",
@@ -163,14 +167,13 @@ pub fn refusal_remedy(refusal: &Refusal) -> String {
         }
         NotReady::NotHot { remedy, .. } if remedy.is_empty() => "set `method = \"auto\"`",
         NotReady::NotHot { remedy, .. } => return format!("{remedy}, or set `method = \"auto\"`"),
-        NotReady::OutOfReach => {
-            "restore the node, remove it with `relupctl node remove NODE`, or set `unreachable = \"skip\"`"
+        NotReady::OutOfReach => return incident::unreachable_remedy(refusal.node, rollout, state),
+        NotReady::Slow => {
+            "check the node's load and its daemon log; if it is only slow, raise `progress_deadline`"
         }
-        NotReady::Slow => "check the daemon log on the node; if fetching is slow, raise `progress_deadline`",
-        NotReady::Unhealthy | NotReady::HealthUnknown => {
-            "repair the app first, or set `already_unhealthy` to \"skip\" or \"count\""
+        NotReady::Unhealthy | NotReady::HealthUnknown | NotReady::TooManyUnhealthy { .. } => {
+            return incident::unhealthy_remedy(rollout, state);
         }
-        NotReady::TooManyUnhealthy { .. } => "repair those nodes first",
         NotReady::NoNodesLeft => "see `relupctl rollout show` for the reasons",
         NotReady::TaskFailed { .. } => {
             "see the task's output in `relupctl rollout show`, fix the cause, then plan again"

@@ -14,6 +14,7 @@ use relupd_core::driver::{
 };
 use relupd_core::ids::{ReleaseVersion, SettingsId};
 use relupd_core::slots::OldInstance;
+use relupd_core::spec::HotPolicy;
 use relupd_release::Digest;
 use relupd_release::manifest::Manifest;
 use relupd_release::verify::Difference;
@@ -43,6 +44,24 @@ pub struct PlannedTransition {
     pub description: Option<Arc<Description>>,
     /// Bytes needed to place the target.
     pub size: u64,
+    /// The policy that the rollout will use, if it may differ from the driver's.
+    pub hot: Option<HotPolicy>,
+    pub finished: FinishedChecks,
+}
+
+/// The results so far of checks that are still running. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct FinishedChecks(watch::Sender<Vec<PlannedCheck>>);
+
+impl FinishedChecks {
+    pub fn set(&self, checks: Vec<PlannedCheck>) {
+        self.0.send_replace(checks);
+    }
+
+    #[must_use]
+    pub fn get(&self) -> Vec<PlannedCheck> {
+        self.0.borrow().clone()
+    }
 }
 
 /// The files that describe a release and how to upgrade to it, without its code.

@@ -28,14 +28,15 @@ pub fn check_current_version(observed: &Observation, transition: &Transition) ->
         (Some(from), Condition::Clean | Condition::Debris { .. }) if observed.version() == Some(from) => {
             CheckResult::Passed
         }
-        (Some(from), Condition::Stopped | Condition::Debris { .. })
+        (Some(from), Condition::Stopped | Condition::Debris { .. } | Condition::Unknown { .. })
             if observed.permanent_version() == Some(from) =>
         {
             match transition.method {
                 Method::Restart | Method::Overlap => CheckResult::Passed,
-                Method::Hot | Method::First => {
-                    not_hot("the app is not running", "run `relupctl app show APP` to see why")
-                }
+                Method::Hot | Method::First => not_hot(
+                    "the app is not running or not responding",
+                    "run `relupctl app show APP` to see why",
+                ),
             }
         }
         (_, Condition::Trial) => failed(

@@ -90,7 +90,7 @@ impl Preflight for RestartDriver {
     }
 
     async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {
-        let PlannedTransition { transition, manifest, description: _, size: _ } = planned;
+        let PlannedTransition { transition, manifest, .. } = planned;
         let is_here = self.is_placed(&transition.to.version, manifest).await?;
         let target = placed_name(&transition.to.version);
         let dry_run = |check: Check| {

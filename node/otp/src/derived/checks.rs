@@ -50,30 +50,15 @@ impl ErlangDriver {
         })
     }
 
-    /// `derived-relup`: the verdict. `None` if no relup was derived for these versions.
+    /// `derived-relup`: the verdict. `None` if no relup was derived for these versions. `proposed` is the policy of a
+    /// spec that has not been applied yet.
     pub(crate) async fn check_derived(
-        &self,
-        pair: [&ReleaseVersion; 2],
-        is_running: bool,
-    ) -> Result<Option<PlannedCheck>, DriverError> {
-        self.derived_check(pair, is_running, &self.policy()).await
-    }
-
-    /// The same under the policy of a spec that has not been applied.
-    pub async fn check_derived_under(
-        &self,
-        pair: [&ReleaseVersion; 2],
-        hot: &HotPolicy,
-    ) -> Result<Option<PlannedCheck>, DriverError> {
-        self.derived_check(pair, self.link.boot_nonce().is_some(), hot).await
-    }
-
-    async fn derived_check(
         &self,
         [from, to]: [&ReleaseVersion; 2],
         is_running: bool,
-        hot: &HotPolicy,
+        proposed: Option<&HotPolicy>,
     ) -> Result<Option<PlannedCheck>, DriverError> {
+        let hot = &proposed.cloned().unwrap_or_else(|| self.policy());
         let verdict = match self.derived(from, to).await {
             Ok(None) => return Ok(None),
             Ok(Some(_)) if !is_running => {

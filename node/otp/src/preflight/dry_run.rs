@@ -20,9 +20,6 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Covers all requests of one observation, so that a hung VM affects only the checks that query it.
-const VM_ANSWERS_WITHIN: Duration = Duration::from_secs(5);
-
 const RECONNECTS_WITHIN: Duration = Duration::from_secs(2);
 
 const LEFT_FOR_LATER: &str =
@@ -40,11 +37,11 @@ impl ErlangDriver {
         if self.service.state(self.instance()).await? != ServiceState::Stopped {
             let _or_unknown = self.link.connected(None, RECONNECTS_WITHIN).await;
         }
-        let sources = self.sources_within(VM_ANSWERS_WITHIN).await?;
+        let sources = self.sources().await?;
         let is_known = !matches!(sources.process, VmState::Answers(_))
             || self.handler_knows(&transition.to.version).await?;
         if is_known && self.placed(&transition.to.version, &planned.manifest).await? {
-            return self.dry_run_placed(&sources, transition).await;
+            return self.dry_run_placed(&sources, planned).await;
         }
         let registered = registered_releases(&sources);
         let mut found = vec![unknown(checks::PLACED)];
@@ -81,9 +78,10 @@ impl ErlangDriver {
     async fn dry_run_placed(
         &self,
         sources: &Sources,
-        transition: &Transition,
+        planned: &PlannedTransition,
     ) -> Result<Vec<PlannedCheck>, DriverError> {
-        let checks = self.checks_of(sources, transition, CheckedFor::Plan).await?;
+        let transition = &planned.transition;
+        let checks = self.checks_of(sources, transition, CheckedFor::Plan(planned)).await?;
         let position = dry_run_position(sources, transition);
         let is_of_these = |check: &PlannedCheck| position.iter().any(|found| found.name == check.name);
         let mut found: Vec<_> = checks.into_iter().filter(|check| !is_of_these(check)).collect();

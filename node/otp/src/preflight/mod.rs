@@ -16,6 +16,7 @@ use relupd_core::driver::{
     Check, CheckResult, Condition, DriverError, Method, Observation, PlannedCheck, Transition,
 };
 use relupd_core::ids::ReleaseVersion;
+use relupd_host::driver::backend::PlannedTransition;
 use relupd_host::driver::checks::{self, check, check_current_version, failed, not_hot};
 use relupd_host::files::blocking;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,12 +27,21 @@ const WHAT: &str = "preflight";
 
 const LINK_TOO_OLD: &str = "the VM was started by an older relupd and cannot be queried safely; hint: restart the app to enable this check";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CheckedFor {
+#[derive(Clone, Copy, Debug)]
+enum CheckedFor<'a> {
     /// A rollout is preparing this node.
     Rollout,
     /// A plan is being created, so the checks must not change anything.
-    Plan,
+    Plan(&'a PlannedTransition),
+}
+
+impl<'a> CheckedFor<'a> {
+    const fn plan(self) -> Option<&'a PlannedTransition> {
+        match self {
+            Self::Rollout => None,
+            Self::Plan(planned) => Some(planned),
+        }
+    }
 }
 
 impl ErlangDriver {
@@ -45,7 +55,7 @@ impl ErlangDriver {
         &self,
         sources: &Sources,
         transition: &Transition,
-        purpose: CheckedFor,
+        purpose: CheckedFor<'_>,
     ) -> Result<Vec<PlannedCheck>, DriverError> {
         let registered = registered_releases(sources);
         if transition.from.is_none()
@@ -73,6 +83,18 @@ impl ErlangDriver {
         let arguments = arguments.await?;
         checks.push(check(checks::ARGUMENTS, arguments));
         checks.extend(check_position(sources, transition));
+        let hot_from = transition.old_version().filter(|_| transition.method == Method::Hot);
+        let mut derived = None;
+        if let Some(from) = hot_from {
+            let is_running = matches!(sources.process, VmState::Answers(_));
+            let policy = purpose.plan().and_then(|planned| planned.hot.as_ref());
+            derived = self.check_derived([from, &transition.to.version], is_running, policy).await?;
+        }
+        // The checks that follow start helper VMs, which can take minutes on a busy host.
+        if let Some(planned) = purpose.plan() {
+            let others = checks.iter().cloned().map(PlannedCheck::from);
+            planned.finished.set(derived.iter().cloned().chain(others).collect());
+        }
         if let Some(entry) = registered.entry(&transition.to.version) {
             let runs = transition.old_version().and_then(|from| Some((registered.entry(from)?, from)));
             checks.extend(self.host_checks((entry, &transition.to.version), runs).await?);
@@ -81,10 +103,8 @@ impl ErlangDriver {
         checks.extend(self.check_start(&attempt, transition).await);
         checks.extend(self.exposure_checks(transition).await?);
         checks.extend(self.check_new_vm_name(transition.old_version()).await?);
-        let mut derived = None;
-        if let (Method::Hot, Some(from)) = (transition.method, transition.old_version()) {
+        if let Some(from) = hot_from {
             let pair = [from, &transition.to.version];
-            derived = self.check_derived(pair, matches!(sources.process, VmState::Answers(_))).await?;
             match derived {
                 Some(_) => checks.push(check(checks::HANDLER, self.release_handler(sources).await?)),
                 None => checks.extend(self.hot_checks(sources, &registered, pair, purpose).await?),
@@ -106,9 +126,9 @@ impl ErlangDriver {
         &self,
         sources: &Sources,
         transition: &Transition,
-        purpose: CheckedFor,
+        purpose: CheckedFor<'_>,
     ) -> Result<StartAttempt, DriverError> {
-        let is_needed = purpose == CheckedFor::Rollout
+        let is_needed = purpose.plan().is_none()
             || (transition.method == Method::Hot
                 && self.is_completed_at_boot(WHAT, &transition.to.version).await?);
         Ok(match sources.process {
@@ -282,7 +302,7 @@ impl ErlangDriver {
         sources: &Sources,
         registered: &RegisteredReleases,
         [from, to]: [&ReleaseVersion; 2],
-        purpose: CheckedFor,
+        purpose: CheckedFor<'_>,
     ) -> Result<Vec<Check>, DriverError> {
         let pair = ReleasePair::placed(registered.clone(), from, to);
         let layout = self.layout.clone();
@@ -327,7 +347,7 @@ impl ErlangDriver {
         if !has_handler {
             return Ok(checks);
         }
-        if purpose == CheckedFor::Rollout || !relup.acts_when_checked() {
+        if purpose.plan().is_none() || !relup.acts_when_checked() {
             let agrees = match self.expect_relup(WHAT, from, to).await {
                 Ok(()) => CheckResult::Passed,
                 Err(DriverError::Refused { reason, remedy, .. }) => not_hot(reason, &remedy),

@@ -93,9 +93,9 @@ impl v1::app_service_server::AppService for AppApi {
         request: Request<v1::ApplyAppRequest>,
     ) -> Result<Response<v1::ApplyAppResponse>, Status> {
         let actor = self.0.admit(&request, Role::Operator)?;
-        let spec = resolve::spec(&request.into_inner().spec)?;
-        let name = spec.name.clone();
         let mut state = self.0.local_state()?;
+        let spec = resolve::spec(&state, &request.into_inner().spec)?;
+        let name = spec.name.clone();
         if state.format.has(Change::Revisions) {
             // Reporting the changes requires an up-to-date copy of the previous spec.
             state = self.0.fresh_state().await?;

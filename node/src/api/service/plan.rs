@@ -7,6 +7,7 @@ use crate::api::{resolve, view};
 use crate::preflight::{PreflightAnswer, ask_plan, emulator_restarts};
 use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
+use relupd_core::rollout::arrange::{Skips, last_healthy};
 use relupd_core::rollout::plan::{self, Draft, Goal};
 use relupd_core::spec::{AppSpec, MethodPolicy};
 use relupd_core::state::ClusterState;
@@ -38,7 +39,7 @@ impl PlanApi {
                 format: state.format,
             }));
         }
-        let spec = resolve::spec(&request.spec)?;
+        let spec = resolve::spec(state, &request.spec)?;
         let is_forward = matches!(request.goal(), v1::PlanGoal::Unspecified | v1::PlanGoal::Version);
         if spec.name.as_str() != request.app || !is_forward {
             return Err(invalid("a plan with a spec must deploy a version of the app that the spec names"));
@@ -63,10 +64,20 @@ impl PlanApi {
         state.supposing(proposal).map(Arc::new).map_err(|rejection| self.0.status(rejection))
     }
 
+    fn skips(&self, state: &ClusterState, request: &v1::CreatePlanRequest) -> Result<Skips, Status> {
+        let named = request.skip_nodes.iter().map(|text| resolve::node(state, text).map(|node| node.id));
+        let requested: BTreeSet<NodeId> = named.collect::<Result<_, _>>()?;
+        let mut dead = self.0.observed().dead_for();
+        dead.retain(|node, _| request.skip_dead || requested.contains(node));
+        Ok(Skips { requested, dead })
+    }
+
     /// Runs the preflight checks on every node of a plan. Empty if this node was removed from the cluster.
     async fn preflight(&self, state: &ClusterState, plan: &Plan) -> BTreeMap<NodeId, PreflightAnswer> {
         let Ok(member) = self.0.member() else { return BTreeMap::new() };
-        ask_plan(state, &member.releases, Arc::clone(&member.preflight_peers), plan).await
+        let steps = plan.steps.iter().filter(|step| step.skip.is_none()).cloned().collect();
+        let plan = Plan { steps, ..plan.clone() };
+        ask_plan(state, &member.releases, Arc::clone(&member.preflight_peers), &plan).await
     }
 
     async fn view(
@@ -79,7 +90,10 @@ impl PlanApi {
             Ok(member) => emulator_restarts(&member.releases, plan).await,
             Err(_) => BTreeSet::new(),
         };
-        view::rollout::plan(state, plan, answers, &restarts)
+        let observed = self.0.observed();
+        let last_healthy = last_healthy(state, plan, |node| !observed.is_silent(node));
+        let last_healthy = view::node_names(state, &last_healthy);
+        v1::Plan { last_healthy, ..view::plan::plan(state, plan, answers, &restarts) }
     }
 
     /// Rejects a release that lacks a program that one of the app's tasks runs.
@@ -119,10 +133,20 @@ impl v1::plan_service_server::PlanService for PlanApi {
                 (applied.unwrap_or_default(), view::settings::ignored(spec, state.format));
         }
         let state = self.supposing(state, proposal.as_deref())?;
-        let draft = match plan::draft(&state, &app, &goal(&state, &request)?) {
-            Err(Rejection::NothingToDo { .. }) if proposal.is_some() => return Ok(Response::new(response)),
-            draft => Draft { proposal, ..draft.map_err(|rejection| self.0.status(rejection))? },
+        let (skips, brings_spec) = (self.skips(&state, &request)?, proposal.is_some());
+        let draft = plan::draft(&state, &app, &goal(&state, &request)?)
+            .and_then(|draft| Draft { proposal, ..draft }.arranged(&state, &skips));
+        let draft = match draft {
+            Err(Rejection::NothingToDo { .. }) if brings_spec => return Ok(Response::new(response)),
+            draft => draft.map_err(|rejection| self.0.status(rejection))?,
         };
+        if !draft.steps.is_empty() && draft.steps.iter().all(|step| step.skip.is_some()) {
+            let nodes = view::node_names(&state, draft.steps.iter().map(|step| &step.node)).join(", ");
+            return Err(refused(format!(
+                "all nodes that need a change are unreachable or skipped: {nodes}; hint: see `relupctl status`"
+            )));
+        }
+        response.unconfirmed_skips = view::node_names(&state, &draft.unconfirmed_skips(&state, &skips));
         if draft.runs_tasks {
             self.refuse_missing_programs(
                 &state.app(&app).map_err(|rejection| self.0.status(rejection))?.spec,

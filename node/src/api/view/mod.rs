@@ -7,6 +7,7 @@ pub(crate) mod cluster;
 pub(crate) mod gates;
 pub(crate) mod node;
 mod notes;
+pub(crate) mod plan;
 pub(crate) mod quorum;
 pub(crate) mod release;
 pub(crate) mod rollout;
@@ -22,8 +23,9 @@ use relupd_net::membership::{GossipPeer, GossipView, PeerLiveness};
 use relupd_proto::api::v1;
 use relupd_raft::MemberStatus;
 use relupd_sys::clock::Monotonic;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 /// A snapshot of this node's view of raft and gossip.
 pub(crate) struct Observed {
@@ -55,6 +57,15 @@ impl Observed {
     pub(crate) fn is_silent(&self, node: NodeId) -> bool {
         let member = self.gossip.members.get(&node);
         member.is_some_and(|member| member.liveness != PeerLiveness::Alive)
+    }
+
+    /// How long each node that gossip considers dead has been so.
+    pub(crate) fn dead_for(&self) -> BTreeMap<NodeId, Duration> {
+        let dead = self.gossip.members.iter().filter_map(|(node, member)| match member.liveness {
+            PeerLiveness::Dead { since } => Some((*node, self.monotonic.since(since))),
+            PeerLiveness::Alive | PeerLiveness::Unknown => None,
+        });
+        dead.collect()
     }
 
     /// The error that the node reports for this app. An app that was stopped by a drain is not unhealthy.

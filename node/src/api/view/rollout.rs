@@ -1,236 +1,38 @@
-//! Plans and rollouts.
+//! Rollouts.
 
 use super::gates;
+use super::plan::{check, method, version_or_nothing};
 use super::{node_name, node_names, optional, optional_node_name, settings, time};
-use crate::preflight::{PreflightAnswer, expected_method};
 use relupd_core::check_names::label;
-use relupd_core::driver::{Check, CheckResult, Measured, Method, Outlook, PlannedCheck, RollbackStrategy};
-use relupd_core::ids::{NodeId, ReleaseVersion, RolloutId};
-use relupd_core::rollout::method::rollback;
-use relupd_core::rollout::plan::drained;
+use relupd_core::driver::{Check, CheckResult, Measured};
 use relupd_core::spec::{AppSpec, root_on};
 use relupd_core::state::ClusterState;
-use relupd_core::state::app::App;
-use relupd_core::state::purpose::Purpose;
-use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{
-    NodeProgress, Phase, Plan, PlanStep, Refusal, Rollout, Stage, Step, Stranded, TriedStrategy,
+    NodeProgress, Phase, PlanStep, Refusal, Rollout, Stage, Step, Stranded, TriedStrategy,
 };
 use relupd_core::state::task::{TaskEnd, TaskRun};
 use relupd_core::{hint, words};
 use relupd_host::launcher::task::log_of_task;
 use relupd_host::service::home;
 use relupd_proto::api::v1;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
-/// `answers` holds the check results of the nodes that were just queried. `emulator_restarts` holds the versions whose
-/// relup to the plan's release restarts the emulator.
-pub(crate) fn plan(
-    state: &ClusterState,
-    plan: &Plan,
-    answers: &BTreeMap<NodeId, PreflightAnswer>,
-    emulator_restarts: &BTreeSet<ReleaseVersion>,
-) -> v1::Plan {
-    let step = |(order, one): (u32, &PlanStep)| {
-        let mut shown = plan_step(state, plan, order, one);
-        if let Some(from) = one.from.as_ref().filter(|from| emulator_restarts.contains(&from.version)) {
-            shown.because =
-                format!("the relup between {} and {} restarts the emulator", from.version, plan.to.version);
-        }
-        let Some(answer) = answers.get(&one.node) else { return shown };
-        if let Some((app, checks)) = state.apps.get(&plan.app).zip(answer.as_ref().ok()) {
-            show_expected_method(&mut shown, app, expected_method(app, plan, one, checks), checks);
-        }
-        let verdict = answer.iter().flatten().find_map(verdict).unwrap_or_default();
-        v1::PlanStep { preflight: Some(preflight(answer)), verdict, ..shown }
-    };
-    let steps = (1..).zip(&plan.steps).map(step).collect();
-    let app = state.apps.get(&plan.app);
-    let policy = app.map(|app| &app.spec.upgrade);
-    let returning = app.filter(|_| plan.purpose == Purpose::Return);
-    let passed_over = returning.and_then(|app| settings::passed_over(state, app, &plan.to));
-    v1::Plan {
-        id: plan.id.to_string(),
-        app: plan.app.to_string(),
-        release: plan.to.name.to_string(),
-        version: plan.to.version.to_string(),
-        manifest: plan.to.manifest.to_string(),
-        steps,
-        made_by: plan.made_by.words(words::actor),
-        made_at: Some(time(plan.made_at)),
-        basis: plan.basis,
-        catch_up: match plan.purpose {
-            Purpose::Roll | Purpose::Return => false,
-            Purpose::CatchUp => true,
-        },
-        max_in_flight: policy.map(|policy| policy.max_in_flight).unwrap_or_default(),
-        bake: policy.and_then(|policy| policy.bake.try_into().ok()),
-        goal: settings::goal(plan).into(),
-        settings: settings::number(state, plan.to.settings),
-        leaving: node_names(state, &plan.leaving),
-        passed_over: passed_over.unwrap_or_default(),
-        tasks: app.filter(|_| plan.runs_tasks).map(task_names).unwrap_or_default(),
-        restriction: state
-            .restricting_app(plan.id)
-            .map(|app| crate::window::restriction(app, relupd_sys::clock::wall()))
-            .unwrap_or_default(),
-        drained: app.map(|app| node_names(state, &drained(state, app))).unwrap_or_default(),
-    }
-}
-
-fn verdict(check: &PlannedCheck) -> Option<String> {
-    match &check.outlook {
-        _ if check.name != Check::DERIVED => None,
-        Outlook::Passes { note } => Some(format!("hot: {note}")),
-        Outlook::Known(CheckResult::NotHot { reason, .. }) => Some(format!("restart: {reason}")),
-        Outlook::Known(_) | Outlook::Unknown { .. } | Outlook::Coming => None,
-    }
-}
-
-/// The plan is based on the catalog, but the node's checks may already show that it will use another method.
-fn show_expected_method(shown: &mut v1::PlanStep, app: &App, expected: Method, checks: &[PlannedCheck]) {
-    if shown.method() == method(expected) {
-        return;
-    }
-    let not_hot = checks.iter().find_map(|found| match &found.outlook {
-        Outlook::Known(CheckResult::NotHot { reason, .. }) => Some(reason.clone()),
-        _ => None,
-    });
-    shown.because = not_hot
-        .unwrap_or_else(|| format!("{}; cannot overlap because the app is not running", shown.because));
-    shown.set_method(method(expected));
-    shown.way_back = rollback(app, expected).into_iter().map(|found| strategy(found).into()).collect();
-}
-
-fn task_names(app: &App) -> Vec<String> {
-    app.spec.programs.tasks.iter().map(|task| task.name.clone()).collect()
-}
-
-fn plan_step(state: &ClusterState, plan: &Plan, order: u32, step: &PlanStep) -> v1::PlanStep {
-    let checked = last_preflight(state, plan, step);
-    v1::PlanStep {
-        order,
-        node_id: step.node.to_string(),
-        node_name: node_name(state, step.node),
-        from: version_or_nothing(step),
-        to: plan.to.version.to_string(),
-        method: method(step.method).into(),
-        because: because(state, plan, step),
-        way_back: step.rollback.iter().map(|found| strategy(*found).into()).collect(),
-        canary: step.canary,
-        checks: checked.map(|(_, checks)| checks.iter().map(check).collect()).unwrap_or_default(),
-        checked_by: checked.map(|(rollout, _)| rollout.to_string()).unwrap_or_default(),
-        preflight: None,
-        verdict: String::new(),
-    }
-}
-
-/// The reason for the method, including why a restart cannot overlap although the spec enables overlap.
-fn because(state: &ClusterState, plan: &Plan, step: &PlanStep) -> String {
-    let because = step.because.words(words::because);
-    let app = state.apps.get(&plan.app).filter(|app| app.spec.upgrade.overlap.is_some());
-    let against = app.zip(step.from.as_ref()).filter(|_| step.method == Method::Restart);
-    match against.and_then(|(app, from)| app.against_overlap(from.settings, &app.spec_with(plan.to.settings)))
-    {
-        Some(against) => format!("{because}; cannot overlap this time because {against}"),
-        None => because,
-    }
-}
-
-/// The results of the latest preflight that prepared this node for the same upgrade.
-fn last_preflight<'a>(
-    state: &'a ClusterState,
-    plan: &Plan,
-    step: &PlanStep,
-) -> Option<(RolloutId, &'a [Check])> {
-    let is_same = |rollout: &&Arc<Rollout>| {
-        rollout.plan.app == plan.app
-            && rollout.plan.to.release() == plan.to.release()
-            && rollout.from_of(step.node).map(RevisionId::release)
-                == step.from.as_ref().map(RevisionId::release)
-    };
-    let checks = |rollout: &'a Arc<Rollout>| {
-        let checks = rollout.nodes.get(&step.node)?.preflight();
-        (!checks.is_empty()).then_some((rollout.id, checks))
-    };
-    state.rollouts.values().rev().filter(is_same).find_map(checks)
-}
-
-fn preflight(answer: &PreflightAnswer) -> v1::Preflight {
-    match answer {
-        Ok(found) => v1::Preflight {
-            checks: found.iter().map(planned_checks).collect(),
-            no_answer: String::new(),
-            coming: found.iter().any(|found| found.outlook == Outlook::Coming),
-        },
-        Err(reason) => v1::Preflight { checks: Vec::new(), no_answer: reason.to_string(), coming: false },
-    }
-}
-
-fn planned_checks(found: &PlannedCheck) -> v1::Check {
-    let unknown = |reason: &str| v1::Check {
-        name: found.name.clone(),
-        result: v1::CheckResult::Unknown.into(),
-        reason: reason.to_owned(),
-        remedy: String::new(),
-    };
-    match &found.outlook {
-        Outlook::Known(result) => check(&Check { name: found.name.clone(), result: result.clone() }),
-        Outlook::Passes { note } => v1::Check { result: v1::CheckResult::Passed.into(), ..unknown(note) },
-        Outlook::Unknown { reason } => unknown(reason),
-        Outlook::Coming => unknown("this node is still fetching the release"),
-    }
-}
-
-fn check(check: &Check) -> v1::Check {
-    let (result, reason, remedy) = match &check.result {
-        CheckResult::Passed => (v1::CheckResult::Passed, "", ""),
-        CheckResult::NotHot { reason, remedy } => (v1::CheckResult::NotHot, reason.as_str(), remedy.as_str()),
-        CheckResult::Warning { reason } => (v1::CheckResult::Warning, reason.as_str(), ""),
-        CheckResult::Failed { reason, remedy } => (v1::CheckResult::Failed, reason.as_str(), remedy.as_str()),
-    };
-    v1::Check {
-        name: check.name.clone(),
-        result: result.into(),
-        reason: reason.to_owned(),
-        remedy: remedy.to_owned(),
-    }
-}
-
-/// The version that a step upgrades from; empty if nothing is installed.
-fn version_or_nothing(step: &PlanStep) -> String {
-    step.from.as_ref().map(|from| from.version.to_string()).unwrap_or_default()
-}
-
-const fn method(method: Method) -> v1::Method {
-    match method {
-        Method::Hot => v1::Method::Hot,
-        Method::Restart => v1::Method::Restart,
-        Method::Overlap => v1::Method::Overlap,
-        Method::First => v1::Method::First,
-    }
-}
-
-const fn strategy(strategy: RollbackStrategy) -> v1::Rung {
-    match strategy {
-        RollbackStrategy::RelupDown => v1::Rung::RelupDown,
-        RollbackStrategy::Restart => v1::Rung::Restart,
-        RollbackStrategy::Overlap => v1::Rung::Overlap,
-        RollbackStrategy::Unplace => v1::Rung::Unplace,
-    }
-}
-
 pub(crate) fn rollout(state: &ClusterState, rollout: &Rollout) -> v1::Rollout {
-    let nodes = rollout.plan.steps.iter().map(|step| node(state, rollout, step)).collect();
+    // Failing nodes may have moved ahead since the plan, and then they are the canary.
+    let mut steps: Vec<&PlanStep> = rollout.plan.steps.iter().collect();
+    steps.sort_by_key(|step| rollout.nodes.get(&step.node).map(|progress| progress.position));
+    let shown = |(step, place): (&PlanStep, &PlanStep)| v1::NodeProgress {
+        canary: place.canary,
+        ..node(state, rollout, step)
+    };
+    let nodes = steps.into_iter().zip(&rollout.plan.steps).map(shown).collect();
     v1::Rollout {
         summary: Some(summary(state, rollout)),
         revision: rollout.sequence,
         plan_id: rollout.plan.id.to_string(),
         nodes,
         promoted: rollout.promoted,
-        remedies: remedies(state, &rollout.phase),
+        remedies: remedies(state, rollout),
         leaving: node_names(state, &rollout.plan.leaving),
         tasks: rollout.tasks.iter().map(|run| task_run(state, &rollout.spec, run)).collect(),
     }
@@ -329,20 +131,27 @@ fn refusal_text(state: &ClusterState, refusal: &Refusal) -> String {
     format!("{at}{}: {}", label(&refusal.check), words::refusal(refusal))
 }
 
-fn remedies(state: &ClusterState, phase: &Phase) -> Vec<v1::Remedy> {
-    match phase {
-        Phase::Refused { reasons } => reasons.iter().map(|refusal| refusal_remedy(state, refusal)).collect(),
+fn remedies(state: &ClusterState, rollout: &Rollout) -> Vec<v1::Remedy> {
+    match &rollout.phase {
+        Phase::Refused { reasons } => {
+            reasons.iter().map(|refusal| refusal_remedy(state, rollout, refusal)).collect()
+        }
         Phase::NeedsOperator { nodes, .. } => nodes.iter().map(|node| stranded(state, node)).collect(),
-        _ => Vec::new(),
+        _ => Vec::from_iter(words::still_failing(rollout, state).map(|(node, reason, remedy)| v1::Remedy {
+            node_id: node.to_string(),
+            node_name: node_name(state, node),
+            reason,
+            remedy,
+        })),
     }
 }
 
-fn refusal_remedy(state: &ClusterState, refusal: &Refusal) -> v1::Remedy {
+fn refusal_remedy(state: &ClusterState, rollout: &Rollout, refusal: &Refusal) -> v1::Remedy {
     v1::Remedy {
         node_id: optional(refusal.node.as_ref()),
         node_name: optional_node_name(state, refusal.node),
         reason: format!("{}: {}", label(&refusal.check), words::refusal(refusal)),
-        remedy: words::refusal_remedy(refusal),
+        remedy: words::refusal_remedy(refusal, rollout, state),
     }
 }
 
@@ -450,6 +259,7 @@ fn tried_strategies(tried: &[TriedStrategy]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use relupd_core::driver::Method;
     use relupd_core::ids::Generation;
     use relupd_core::samples;
     use relupd_core::state::rollout::Notes;
@@ -460,6 +270,7 @@ mod tests {
             method: Method::Hot,
             touched: Some(Generation(1)),
             had_its_turn: false,
+            failing: None,
             orphaned: false,
             step,
             checks: Vec::new(),

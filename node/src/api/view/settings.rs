@@ -80,7 +80,19 @@ pub(crate) fn diff(state: &ClusterState, app: &App, current: &RevisionId) -> v1:
 }
 
 pub(crate) fn changed_keys(applied: &AppSpec, proposed: &AppSpec) -> Vec<String> {
-    keys(differences(applied, &AppSpec { secrets: applied.secrets.clone(), ..proposed.clone() }))
+    let mut keys =
+        keys(differences(applied, &AppSpec { secrets: applied.secrets.clone(), ..proposed.clone() }));
+    // These two are printed as "refuse" whether or not the file sets them.
+    let (was, is) = (&applied.upgrade, &proposed.upgrade);
+    if was.already_unhealthy == is.already_unhealthy
+        && was.chosen_for_unhealthy() != is.chosen_for_unhealthy()
+    {
+        keys.push("upgrade.already_unhealthy".to_owned());
+    }
+    if was.unreachable == is.unreachable && was.chosen_for_unreachable() != is.chosen_for_unreachable() {
+        keys.push("upgrade.unreachable".to_owned());
+    }
+    keys
 }
 
 fn keys(differences: Vec<v1::SettingDiff>) -> Vec<String> {

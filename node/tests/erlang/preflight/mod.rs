@@ -302,7 +302,14 @@ async fn a_refusal_by_the_release_handler_is_quoted() {
 fn up(manifest: &str, description: Option<Description>) -> PlannedTransition {
     let transition = transition("0.1.0", "0.2.0", Method::Hot);
     let manifest = Digest::of(manifest.as_bytes());
-    PlannedTransition { transition, manifest, description: description.map(Arc::new), size: 0 }
+    PlannedTransition {
+        transition,
+        manifest,
+        description: description.map(Arc::new),
+        size: 0,
+        hot: None,
+        finished: Default::default(),
+    }
 }
 
 /// Repeats the request until the VM answers in time, which may take several attempts on a busy machine.

@@ -173,7 +173,14 @@ mod needs_mounts {
         let other = Transition { from: None, ..transition("0.2.0", "0.2.0", Method::First) };
         let space = async |size| {
             let (transition, manifest) = (other.clone(), Digest::of(b"0.2.0"));
-            let planned = PlannedTransition { transition, manifest, description: None, size };
+            let planned = PlannedTransition {
+                transition,
+                manifest,
+                description: None,
+                size,
+                hot: None,
+                finished: Default::default(),
+            };
             let planned_checks = host.driver.dry_run(&planned).await.unwrap();
             planned_checks.into_iter().find(|found| found.name.starts_with("P8")).unwrap().outlook
         };

@@ -53,7 +53,10 @@ pub struct Core {
     pub(super) entry: LedgerEntry,
     pub(super) memory: Memory,
     pub(super) backoff: Backoff,
+    /// With the time at which it began.
     pub(super) observation: Option<(Observation, Monotonic)>,
+    /// Counted from its end, or a slow observation would be too old on arrival.
+    pub(super) observation_expires: Monotonic,
     /// The last reason that was logged for each problem, and when.
     pub(super) logged: BTreeMap<&'static str, (String, Monotonic)>,
     /// The last `node repair` that this agent knows of.
@@ -115,6 +118,7 @@ impl Core {
             memory: Memory::new(now),
             backoff: Backoff::default(),
             observation: None,
+            observation_expires: now,
             logged: BTreeMap::new(),
             repair: 0,
             just_observed: false,
@@ -163,6 +167,26 @@ impl Core {
 
     /// Applies changed inputs and discards the state that they make obsolete.
     pub fn refresh(&mut self, snapshot: &Snapshot) {
+        if snapshot.now >= self.observation_expires {
+            self.observation = None;
+        }
+        self.follow_inputs(snapshot);
+    }
+
+    /// Whether a running action should continue. The observation that it is based on does not expire meanwhile: on a
+    /// slow host, the action would be canceled and start from nothing, again and again (S15).
+    #[must_use]
+    pub fn continues(&mut self, running: &Action, snapshot: &Snapshot) -> bool {
+        let order = self.generation;
+        self.follow_inputs(snapshot);
+        // An app that keeps crashing invalidates every observation, and must still get its fix.
+        let outlasts_vm = order == self.generation
+            && matches!(running, Action::Attempt(Attempt::Place { .. } | Attempt::Preflight { .. }));
+        self.next(snapshot)
+            .is_some_and(|next| next == *running || (outlasts_vm && next == Attempt::Observe.into()))
+    }
+
+    fn follow_inputs(&mut self, snapshot: &Snapshot) {
         let now = snapshot.now;
         if snapshot.liveness != self.liveness {
             self.liveness = snapshot.liveness.clone();
@@ -186,8 +210,7 @@ impl Core {
             // The operator who requested the repair needs to see why it fails.
             self.logged.clear();
         }
-        let (ordered_at, stale) = (self.ordered_at, |at: Monotonic| now.since(at) >= OBSERVE_EVERY);
-        self.observation.take_if(|(_, at)| *at < ordered_at || stale(*at));
+        self.observation.take_if(|(_, at)| *at < self.ordered_at);
         self.in_turn = self.turn_of(&snapshot.state) == Some(Turn::Given);
         self.memory.switch_order(generation);
         let noted = |sent: &RolloutNotes| {
@@ -309,7 +332,7 @@ impl Core {
         let blocked = self.backoff.blocked(Kind::of(&action), now);
         match action {
             Action::Wait { until, .. } => {
-                let refresh = self.observation.as_ref().map(|(_, at)| *at + OBSERVE_EVERY);
+                let refresh = self.observation.as_ref().map(|_| self.observation_expires);
                 Scheduled::Rest { until: until.into_iter().chain(refresh).min() }
             }
             _ if blocked.is_some() => Scheduled::Rest { until: blocked },
@@ -351,6 +374,7 @@ impl Core {
     pub fn acted(&mut self) {
         self.observation = None;
         self.memory.unknown_observations = 0;
+        self.memory.unknown_since = None;
         self.memory.old_is_idle = false;
     }
 

@@ -2,7 +2,9 @@
 //! the next order. A crashed VM is reported immediately, and an installation never starts twice.
 
 use super::gates;
-use super::input::{Input, Ordered, STARTS, announce, announcement, known, repairable, up, wait};
+use super::input::{
+    Input, Ordered, STARTS, announce, announcement, known, repairable, unresponsive, up, wait,
+};
 use super::overlap;
 use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::agent::ledger::{Trial, TrialProgress};
@@ -15,6 +17,7 @@ use crate::rollout::method::restart_method;
 use crate::spec::{AppSpec, CheckPolicy, MethodPolicy, OldCode};
 use crate::state::app::Order;
 use crate::state::command::Report;
+use crate::state::failing::Failing;
 use crate::state::rollout::{Accident, Cause, Failure, Interruption, Stage, Step};
 use crate::words;
 
@@ -24,7 +27,10 @@ pub(super) fn prepare(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> 
         return None;
     }
     // Nothing is repaired during a rollout, so waiting would not make damage go away.
-    let Some(seen) = known(input).or_else(|| repairable(input)) else { return Some(Attempt::Observe.into()) };
+    let seen = known(input).or_else(|| repairable(input));
+    let Some(seen) = seen.or_else(|| unresponsive(input).filter(|_| order.accepts_failing())) else {
+        return Some(Attempt::Observe.into());
+    };
     // After a reboot of the host, this daemon may have to start the app.
     let fresh = !input.memory.seen_up && input.memory.start_failures == 0 && !input.waits_for_catch_up;
     if fresh && seen.running == Running::Down && seen.permanent.is_some() && input.app.running {
@@ -69,12 +75,8 @@ fn report_of(input: &Input<'_>, order: &Ordered<'_>, checks: &[Check]) -> Report
         // No VM is running, so there is no state for a hot upgrade to preserve.
         (Method::Hot, _) if input.waits_for_catch_up => Some(Method::Restart),
         (Method::Hot, MethodPolicy::Hot) if not_hot => None,
-        (Method::Hot, _) if not_hot => Some(restart_method(
-            input.app,
-            order.spec,
-            order.from().map(|from| from.settings),
-            order.to().settings,
-        )),
+        (Method::Hot, _) if not_hot => Some(restart_by(input, order)),
+        (Method::Overlap, _) if has_no_vm(input, order) => Some(Method::Restart),
         (method, _) => Some(method),
     };
     // A node with a planned hot upgrade also ran the overlap checks, in case it has to fall back.
@@ -84,6 +86,21 @@ fn report_of(input: &Input<'_>, order: &Ordered<'_>, checks: &[Check]) -> Report
         Some(method) if !failed => Report::Prepared { method, checks },
         Some(_) | None => Report::PrepareFailed { checks },
     }
+}
+
+/// Whether this is a failing node with nothing to upgrade hot or to overlap with.
+fn has_no_vm(input: &Input<'_>, order: &Ordered<'_>) -> bool {
+    // A VM that keeps crashing may be up at this moment.
+    let keeps_crashing = order.failing == Some(Failing::Down);
+    order.accepts_failing() && (keeps_crashing || known(input).and_then(|seen| up(&seen.running)).is_none())
+}
+
+/// The method that replaces a planned hot upgrade.
+fn restart_by(input: &Input<'_>, order: &Ordered<'_>) -> Method {
+    if has_no_vm(input, order) {
+        return Method::Restart;
+    }
+    restart_method(input.app, order.spec, order.from().map(|from| from.settings), order.to().settings)
 }
 
 /// The state keeps the checks of every node, and a reason could list a thousand modules.
@@ -110,7 +127,7 @@ fn check_start(order: &Ordered<'_>, seen: &Observation) -> Option<Check> {
         let result = CheckResult::Failed { reason, remedy: remedy.to_owned() };
         Some(Check { name: name.to_owned(), result })
     };
-    if let Some(reason) = words::torn(&seen.condition) {
+    if let Some(reason) = words::torn(&seen.condition).filter(|_| seen.condition.is_contradictory()) {
         return failed("consistency", reason, "run `relupctl node repair NODE --app APP`, then plan again");
     }
     if seen.permanent.as_ref() != order.from() {
@@ -159,7 +176,9 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Action {
 
 /// Starts the installation, which is not in the ledger yet, if the node is still running `from`.
 fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
-    let Some(seen) = known(input) else { return Attempt::Observe.into() };
+    let Some(seen) = known(input).or_else(|| order.failing.and_then(|_| unresponsive(input))) else {
+        return Attempt::Observe.into();
+    };
     let trial = Trial {
         rollout: order.assignment.rollout,
         generation: order.generation(),
@@ -182,6 +201,10 @@ fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
     }
     if input.ledger.lost(order.generation()) {
         return install_failed(order, Cause::LedgerLost);
+    }
+    let may_restart = order.failing.is_some() && order.spec.upgrade.method != MethodPolicy::Hot;
+    if may_restart && trial.method == Method::Hot && has_no_vm(input, order) {
+        return switch_to_restart(input, order, "the app is not running or not responding");
     }
     if is_merely_down(input, order, seen) {
         return Effect::Start.into();
@@ -210,8 +233,7 @@ fn switch_to_restart(input: &Input<'_>, order: &Ordered<'_>, reason: &str) -> Ac
     if order.spec.upgrade.method == MethodPolicy::Hot {
         return refuse("the spec sets `method = \"hot\"`");
     }
-    let method =
-        restart_method(input.app, order.spec, order.from().map(|from| from.settings), order.to().settings);
+    let method = restart_by(input, order);
     let Some(checks) = &input.memory.checks else {
         return Attempt::Preflight { transition: order.transition(method, "preflight") }.into();
     };
@@ -251,11 +273,11 @@ fn vm_died(order: &Ordered<'_>, cause: Cause) -> Action {
 
 /// Whether the new version can be installed in this state.
 fn is_fit(order: &Ordered<'_>, seen: &Observation) -> bool {
-    let is_on_from = seen.permanent.as_ref() == order.from() && !seen.condition.is_torn();
+    let is_on_from = seen.permanent.as_ref() == order.from() && !seen.condition.is_contradictory();
     let runs = match &seen.running {
         Running::Up { version, .. } => Some(version) == order.from(),
         Running::Down => order.assignment.method != Method::Hot,
-        // The app runs without relupd, and is stopped before the installation.
+        // The app runs without relupd or does not respond, and is stopped before the installation.
         Running::Unknown { .. } => order.assignment.method == Method::Restart,
     };
     is_on_from && runs

@@ -11,6 +11,7 @@ use crate::ids::{BootNonce, Generation, NodeId};
 use crate::spec::AppSpec;
 use crate::state::app::{App, Assignment, Instance};
 use crate::state::command::{Report, RolloutNotes};
+use crate::state::failing::Failing;
 use crate::state::release::RevisionId;
 use crate::state::rollout::{Failure, Notes, Phase, Rollout, Step, Turn};
 use std::collections::BTreeSet;
@@ -75,6 +76,19 @@ pub(crate) fn is_hung(input: &Input<'_>) -> bool {
     input.observation.is_some() && known(input).is_none() && input.memory.unknown_observations >= HUNG_AFTER
 }
 
+/// Longer than a boot, and much longer than a VM takes to reconnect to a restarted daemon.
+pub(crate) const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(60);
+
+/// How long observations have been unable to determine what is running.
+pub(crate) fn unknown_for(input: &Input<'_>) -> Duration {
+    input.memory.unknown_since.map_or(Duration::ZERO, |since| input.now.since(since))
+}
+
+/// The observation of a process whose VM has not responded for a long time.
+pub(crate) fn unresponsive<'a>(input: &Input<'a>) -> Option<&'a Observation> {
+    input.observation.filter(|_| known(input).is_none() && unknown_for(input) >= UNRESPONSIVE_AFTER)
+}
+
 pub(crate) const fn up(running: &Running) -> Option<(&Revision, &BootNonce)> {
     match running {
         Running::Up { version, boot_nonce } => Some((version, boot_nonce)),
@@ -98,6 +112,8 @@ pub(crate) struct Ordered<'a> {
     pub(crate) rollout: Option<&'a Rollout>,
     pub(crate) spec: &'a AppSpec,
     pub(super) step: Option<&'a Step>,
+    /// How the app was failing on this node before the rollout.
+    pub(super) failing: Option<Failing>,
     answered: Option<&'a Report>,
 }
 
@@ -105,13 +121,15 @@ impl<'a> Ordered<'a> {
     pub(crate) fn of(input: &Input<'a>) -> Option<Self> {
         let assignment = input.instance.assignment.as_ref()?;
         let rollout = input.rollout.filter(|rollout| rollout.id == assignment.rollout);
+        let progress = rollout.and_then(|rollout| rollout.nodes.get(&input.node));
         Some(Self {
             assignment,
             from: assignment.from.as_ref().map(RevisionId::revision),
             to: assignment.to.revision(),
             rollout,
             spec: rollout.map_or(&input.app.spec, |rollout| &rollout.spec),
-            step: rollout.and_then(|rollout| rollout.nodes.get(&input.node)).map(|node| &node.step),
+            step: progress.map(|node| &node.step),
+            failing: progress.and_then(|node| node.failing),
             answered: input.memory.answered.as_ref(),
         })
     }
@@ -119,6 +137,11 @@ impl<'a> Ordered<'a> {
     /// Whether the rollout is still running, as far as this node knows.
     pub(crate) fn is_live(&self) -> bool {
         self.rollout.is_some_and(|rollout| !rollout.phase.is_terminal())
+    }
+
+    /// Whether the rollout also upgrades a node whose app is failing.
+    pub(crate) fn accepts_failing(&self) -> bool {
+        self.rollout.is_some_and(|rollout| rollout.failing_first)
     }
 
     /// Whether `CommitDecided` is applied here and the rollout has not halted since.

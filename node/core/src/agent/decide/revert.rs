@@ -10,7 +10,7 @@
 //! (`permanent = "per-node"`). Its report may already be in transit, and would otherwise be applied to a node that had
 //! moved forward again.
 
-use super::input::{Input, Ordered, is_hung, known, up, wait};
+use super::input::{Input, Ordered, UNRESPONSIVE_AFTER, is_hung, known, unknown_for, up, wait};
 use super::overlap::{self, Rollback};
 use crate::agent::action::{Action, Attempt, Authority, Effect, WaitingFor};
 use crate::agent::ledger::{RollbackProgress, TrialProgress};
@@ -73,10 +73,14 @@ fn next_strategy(
         match overlap::rollback(input, order, input.memory.health_from + recovery_time(order)) {
             Some(Rollback::Do(action)) => return NextStrategy::Finish(action),
             Some(Rollback::Failed(reason)) => Some(reason),
-            None if seen.is_none() && !is_hung(input) => return NextStrategy::Observe,
+            None if seen.is_none() && (!is_hung(input) || may_be_booting(input, order)) => {
+                return NextStrategy::Observe;
+            }
             Some(Rollback::TryStrategy) | None => None,
         };
-    let restored = seen.filter(|seen| is_restored(order.from(), seen, input.app.running));
+    // The old version was failing on this node before, so a rollback cannot be expected to bring it up.
+    let should_run = input.app.running && !(order.failing.is_some() && input.memory.restarted_old);
+    let restored = seen.filter(|seen| is_restored(order.from(), seen, should_run));
     let unhealthy = match restored.filter(|_| !is_to_be_cleared(input, order, fallback)) {
         None => failed_in_overlap,
         Some(seen) if may_be_stopping(input, order, fallback, seen) => {
@@ -125,6 +129,14 @@ fn next_strategy(
         }
         None => NextStrategy::Exhausted(noted.tried),
     }
+}
+
+/// On a slow host, the old version can take longer to boot than the driver waits. Another restart would never let it
+/// finish. A version that was failing before gets less time, because its fix is waiting for this rollout to end.
+fn may_be_booting(input: &Input<'_>, order: &Ordered<'_>) -> bool {
+    let time = recovery_time(order);
+    let time = if order.failing.is_some() { time.min(UNRESPONSIVE_AFTER) } else { time };
+    input.memory.restarted_old && unknown_for(input) < time
 }
 
 /// Whether the app may be stopping even though it is still running. An installation by restart begins with a stop, and

@@ -128,6 +128,7 @@ impl ClusterState {
             if let Some(instance) = each.instances.get_mut(&node).map(Arc::make_mut) {
                 instance.repair += 1;
                 instance.catch_up_failed = None;
+                instance.catch_up_when_healthy = None;
             }
         }
         self.add_event(context, About { app, node: Some(node), rollout: None }, EventDetail::RepairOrdered);

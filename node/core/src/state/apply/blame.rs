@@ -18,6 +18,10 @@ impl ClusterState {
     pub(super) fn blame_release(&mut self, id: RolloutId, reason: &HaltReason) {
         let HaltReason::NodeFailed { node, failure } = reason else { return };
         let Some(rollout) = self.rollouts.get(&id).cloned() else { return };
+        // A node that was failing already says nothing about the release.
+        if rollout.nodes.get(node).is_some_and(|progress| progress.failing.is_some()) {
+            return;
+        }
         let to = rollout.plan.to.clone();
         match rollout.plan.purpose {
             Purpose::CatchUp => {

@@ -7,9 +7,7 @@ use crate::ids::{AppName, Generation, NodeId, RolloutId};
 use crate::state::app::Order;
 use crate::state::command::{Decision, TurnLoss};
 use crate::state::event::{Ending, EventDetail};
-use crate::state::purpose::Purpose;
 use crate::state::rejection::{Rejection, RolloutAction, Superseded};
-use crate::state::release::RevisionId;
 use crate::state::rollout::{HaltReason, Phase, Rollout, Stage, Step, Turn};
 use crate::state::{ClusterState, Outcome};
 use std::mem;
@@ -52,8 +50,10 @@ impl ClusterState {
         }
         rollout.sequence += 1;
         let app = rollout.plan.app.clone();
-        let needs_capacity =
-            matches!(decision, Decision::GiveTurn { .. } | Decision::Assign { order: Order::Upgrade, .. });
+        let needs_capacity = match decision {
+            Decision::Assign { node, order: Order::Upgrade } => !rollout.was_down(*node),
+            other => matches!(other, Decision::GiveTurn { .. }),
+        };
         if needs_capacity {
             self.refuse_full(id)?;
         }
@@ -71,6 +71,7 @@ impl ClusterState {
                     EventDetail::LeftOut { reason: reason.clone() },
                 );
             }
+            Decision::MarkFailing { node, how } => rollout.mark_failing(*node, *how),
             Decision::RunTask { task, node } => return self.run_task(context, id, task, *node),
             Decision::BeginRolling => {
                 rollout.phase = Phase::Rolling;
@@ -252,9 +253,8 @@ impl ClusterState {
         rollout.paused = None;
         rollout.ended_at = Some(context.at);
         let (name, outcome) = (rollout.plan.app.clone(), Ending::of(&rollout.phase));
-        let failed_catch_up = failed_catch_up(rollout);
-        let excluded_from_catch_up = excluded_from_catch_up(rollout);
         let nodes_to_finish = nodes_to_finish(rollout);
+        self.hold_back_catch_ups(id);
         if let Some(app) = self.apps.get_mut(&name) {
             app.rollout = None;
             app.basis += 1;
@@ -263,12 +263,6 @@ impl ClusterState {
                 let held = instance.assignment.as_ref().is_some_and(|assignment| assignment.rollout == id);
                 if held && (!waits || !nodes_to_finish.contains(node)) {
                     instance.assignment = None;
-                }
-                if excluded_from_catch_up.contains(node) {
-                    instance.catch_up_failed = app.current.clone();
-                }
-                if failed_catch_up.as_ref().is_some_and(|(failed, _)| failed == node) {
-                    instance.catch_up_failed = failed_catch_up.as_ref().map(|(_, to)| to.clone());
                 }
             }
             if !has_trials {
@@ -284,33 +278,10 @@ impl ClusterState {
     }
 }
 
-/// The nodes that must not catch up after a rollout that ends needing an operator.
-fn excluded_from_catch_up(rollout: &crate::state::rollout::Rollout) -> Vec<NodeId> {
-    match &rollout.phase {
-        Phase::Held { .. } | Phase::NeedsOperator { .. } => rollout.touched_newest_first(),
-        Phase::Preparing
-        | Phase::Rolling
-        | Phase::Committing { .. }
-        | Phase::Halted { .. }
-        | Phase::Reverting { .. }
-        | Phase::Completed
-        | Phase::Refused { .. }
-        | Phase::Reverted { .. } => Vec::new(),
-    }
-}
-
 /// Nodes whose orders outlive a rollout that ends with `NeedsOperator`.
 fn nodes_to_finish(rollout: &Rollout) -> Vec<NodeId> {
     let owed = rollout.nodes.iter().filter(|(_, progress)| progress.step.turn().is_some());
     owed.map(|(node, _)| *node).collect()
-}
-
-/// A catch-up that did not complete is retried only after `node repair`.
-fn failed_catch_up(rollout: &Rollout) -> Option<(NodeId, RevisionId)> {
-    match (&rollout.plan.purpose, &rollout.phase) {
-        (Purpose::Roll | Purpose::Return, _) | (Purpose::CatchUp, Phase::Completed) => None,
-        (Purpose::CatchUp, _) => rollout.plan.steps.first().map(|step| (step.node, rollout.plan.to.clone())),
-    }
 }
 
 const fn not_begun(step: &Step) -> bool {

@@ -185,6 +185,8 @@ pub(super) fn spec_lock(lock: &SpecLock) -> String {
 pub(super) fn left_out(reason: &LeftOut) -> String {
     match reason {
         LeftOut::Removed => "removed from the cluster".to_owned(),
+        // This never occurs in format 1.
+        LeftOut::Requested => String::new(),
         // The leader proposes these as text.
         LeftOut::OutOfReach { .. } | LeftOut::Unhealthy | LeftOut::HealthUnknown => String::new(),
     }

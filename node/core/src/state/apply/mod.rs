@@ -4,6 +4,7 @@ mod about;
 mod apps;
 mod attachments;
 mod blame;
+mod catch_ups;
 mod cluster;
 mod decisions;
 mod drains;

@@ -68,6 +68,7 @@ impl ClusterState {
             started_at: context.at,
             ended_at: None,
             tasks: Vec::new(),
+            failing_first: plan.kind().puts_failing_first(app, self.format),
             plan: Arc::clone(&plan),
         };
         self.next.rollout += 1;
@@ -200,6 +201,7 @@ fn new_progress(step: &PlanStep, position: u32) -> NodeProgress {
         step: Step::Planned,
         checks: vec![],
         notes: Notes::default(),
+        failing: None,
     }
 }
 

@@ -3,6 +3,7 @@
 
 use super::app::{Assignment, Order};
 use super::command::Decision;
+use super::failing::Failing;
 use super::rejection::{Rejection, Superseded};
 use super::rollout::{HaltReason, NodeProgress, Phase, Rollout, Stage, Step, Turn};
 use crate::driver::Check;
@@ -42,6 +43,13 @@ impl Rollout {
             Decision::TakeTurn { node, .. } => self.turn_of(*node) == Some(Turn::Given),
             Decision::Skip { node, .. } => {
                 forward && self.nodes.get(node).is_some_and(|progress| progress.touched.is_none())
+            }
+            // Once nodes are upgrading, their order must not change.
+            Decision::MarkFailing { node, .. } => {
+                let may_mark = |progress: &Arc<NodeProgress>| {
+                    progress.touched.is_none() && (preparing || (rolling && progress.failing.is_some()))
+                };
+                self.failing_first && self.nodes.get(node).is_some_and(may_mark)
             }
             Decision::RunTask { task, .. } => {
                 let is_prepared = self.all(|step| matches!(step, Step::Prepared { .. }));
@@ -131,6 +139,26 @@ impl Rollout {
         {
             *turn = given;
         }
+    }
+
+    /// Records that the node is failing, and moves it ahead of all nodes that are not.
+    pub(crate) fn mark_failing(&mut self, node: NodeId, how: Failing) {
+        if let Some(progress) = self.nodes.get_mut(&node) {
+            Arc::make_mut(progress).failing = Some(how);
+        }
+        let mut nodes: Vec<_> = self.nodes.values_mut().collect();
+        nodes.sort_by_key(|progress| (progress.failing.is_none(), progress.position));
+        for (progress, position) in nodes.into_iter().zip(0..) {
+            if progress.position != position {
+                Arc::make_mut(progress).position = position;
+            }
+        }
+    }
+
+    /// Whether the node's app was down, so that `max_in_flight` does not limit its upgrade (S2).
+    #[must_use]
+    pub fn was_down(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|progress| progress.failing == Some(Failing::Down))
     }
 
     /// Moves the node to the next step and returns its assignment.

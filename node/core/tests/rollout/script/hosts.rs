@@ -18,6 +18,10 @@ pub struct Host {
     pub running: Option<Revision>,
     pub healthy: Option<bool>,
     pub reachable: bool,
+    /// The app is unhealthy while it runs this version.
+    pub sick_on: Option<ReleaseVersion>,
+    /// The app is down instead of running this version.
+    down_on: Option<ReleaseVersion>,
     /// Reactions to orders, by the order's verb. Other orders are simply obeyed.
     pub faults: BTreeMap<String, Fault>,
     /// The settings that its VM was started with. A hot upgrade keeps them.
@@ -47,12 +51,19 @@ impl Host {
             running: revision,
             healthy: Some(true),
             reachable: true,
+            sick_on: None,
+            down_on: None,
             faults: BTreeMap::new(),
             environments: BTreeMap::new(),
             orphaned: false,
             boot: 1,
             verified_boot: None,
         }
+    }
+
+    pub fn cannot_run(&mut self, version: ReleaseVersion) {
+        self.down_on = Some(version);
+        self.boot();
     }
 
     pub fn reboots(&mut self) {
@@ -69,6 +80,7 @@ impl Host {
 
     /// A new VM starts with the settings of the running revision.
     fn boot(&mut self) {
+        self.running.take_if(|running| self.down_on.as_ref() == Some(&running.version));
         self.started_with = self.running.as_ref().map_or(SettingsId::FOUND, |revision| revision.settings);
     }
 
@@ -125,6 +137,9 @@ impl Host {
             }
             (Order::Prepare, Step::Preparing { cannot_fetch: Some(_), .. }) => Some(Report::Fetched),
             (Order::Prepare, Step::Preparing { .. }) => Some(match failed {
+                None if self.running.is_none() && assignment.method == Method::Hot => {
+                    Report::Prepared { method: Method::Restart, checks: vec![] }
+                }
                 None => Report::Prepared { method: assignment.method, checks: vec![] },
                 Some(reason) => {
                     let result =
@@ -264,7 +279,11 @@ fn answer(world: &mut World, number: u64, host: &mut Host) -> bool {
 fn observe(world: &mut World, number: u64, host: &Host) -> bool {
     let node = node(number);
     let Some(instance) = world.state.apps[&app()].instances.get(&node) else { return false };
-    let healthy = if host.running.is_some() { host.healthy } else { None };
+    let healthy = match &host.running {
+        Some(running) if host.sick_on.as_ref() == Some(&running.version) => Some(false),
+        Some(_) => host.healthy,
+        None => None,
+    };
     let seen = host.observation();
     if instance.observed.as_ref() == Some(&seen) && instance.healthy == healthy {
         return false;

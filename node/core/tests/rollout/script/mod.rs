@@ -119,6 +119,13 @@ scenarios! {
     settings_and_reboot
     restart
     rollback_twice
+    down_everywhere
+    failing_nodes_go_first
+    failing_node_stays_unhealthy
+    failing_but_the_spec_refuses
+    dead_host_during_a_deploy
+    dead_host_during_a_rollback
+    catch_up_of_a_failing_node
 }
 
 /// The state that each scenario ends in. The digests of a released format never change.

@@ -5,14 +5,16 @@ use super::transcript::Transcript;
 use crate::settings::raise_format;
 use crate::world::{World, app, node, spec, version};
 use relupd_core::clock::Monotonic;
-use relupd_core::format::Format;
-use relupd_core::rollout::plan::{self, Goal};
+use relupd_core::format::{Change, Format};
+use relupd_core::rollout::arrange::Skips;
+use relupd_core::rollout::plan::{self, Draft, Goal};
 use relupd_core::rollout::reconciler::{Review, Timers};
-use relupd_core::spec::{self, AppSpec};
+use relupd_core::spec::{self, AppSpec, ExplicitRefusals};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Applied, Command};
+use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::RevisionId;
-use relupd_core::state::rollout::{AbortMode, NodeProgress, Phase, Rollout, Stage, Step};
+use relupd_core::state::rollout::{AbortMode, NodeProgress, Phase, Proposal, Rollout, Stage, Step};
 use relupd_core::words;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +24,8 @@ pub struct Player {
     world: World,
     hosts: BTreeMap<u64, Host>,
     policy: Vec<String>,
+    /// What a deploy would read from the file that has this policy.
+    explicit: ExplicitRefusals,
     /// The variables that `nodes` starts with.
     environment: BTreeMap<String, String>,
     timers: Timers,
@@ -51,6 +55,7 @@ impl Player {
             world: World::empty(1, spec()),
             hosts: BTreeMap::new(),
             policy: Vec::new(),
+            explicit: ExplicitRefusals::default(),
             environment: BTreeMap::new(),
             timers: Timers::default(),
             now: Monotonic::default(),
@@ -88,6 +93,7 @@ impl Player {
             ["release", text, "hot", "from", from @ ..] => self.world.push(text, from),
             ["start", "settings"] => self.start_revision(&Goal::Settings),
             ["start", text] => self.start(&Goal::Version(version(text))),
+            ["deploy", text, skipped @ ..] => self.deploy(text, skipped)?,
             ["restart"] => self.start_revision(&Goal::Restart { only: None }),
             ["restart", name] => self.start_revision(&Goal::Restart { only: Some(node(numbered(name)?)) }),
             ["rollback"] => self.start_revision(&Goal::Earlier),
@@ -135,13 +141,16 @@ impl Player {
                 host.reachable = true;
                 self.silent_since.remove(&number);
             }
+            ["cannot", "run", text] => host.cannot_run(version(text)),
             ["reboots"] => host.reboots(),
             ["takes", "itself", "back"] => host.rolls_back_as_orphan(),
             ["is", "sick"] => host.healthy = Some(false),
             ["is", "well"] => {
                 host.healthy = Some(true);
                 host.faults.clear();
+                host.sick_on = None;
             }
+            ["is", "sick", "on", text] => host.sick_on = Some(version(text)),
             ["is", "unknown"] => host.healthy = None,
             ["cannot", "fetch"] => {
                 host.faults.insert("prepare".to_owned(), Fault::CannotFetch);
@@ -164,6 +173,7 @@ impl Player {
         let policy = self.policy.join("\n");
         let text = format!("name = \"shop\"\nroot = \"/opt/shop\"\n[upgrade]\n{policy}\n");
         let parsed: AppSpec = spec::parse(&text).unwrap_or_else(|errors| panic!("{errors}"));
+        self.explicit = ExplicitRefusals::in_text(&text);
         let spec = AppSpec { upgrade: parsed.upgrade, environment: self.environment.clone(), ..spec() };
         let versions: Vec<_> = versions.iter().map(|text| parse(text)).collect();
         match self.origin {
@@ -199,7 +209,33 @@ impl Player {
     }
 
     fn start(&mut self, goal: &Goal) {
-        let draft = match plan::draft(&self.world.state, &app(), goal) {
+        self.start_draft(plan::draft(&self.world.state, &app(), goal));
+    }
+
+    /// `words` is empty, or `without` and the nodes to skip.
+    fn deploy(&mut self, text: &str, words: &[&str]) -> Option<()> {
+        let requested = words.iter().skip(1).map(|name| numbered(name).map(node)).collect::<Option<_>>()?;
+        let mut skips = Skips { requested, dead: BTreeMap::new() };
+        let dead = self.silent_since.iter().map(|(number, since)| (node(*number), self.now.since(*since)));
+        skips.dead = dead.filter(|(node, _)| skips.requested.contains(node)).collect();
+        let state = &self.world.state;
+        let mut spec = state.apps[&app()].spec.clone();
+        if state.format.has(Change::FailingFirst) {
+            spec.upgrade.explicit = self.explicit;
+        }
+        let proposal = Proposal { spec, method: None };
+        let draft = state.supposing(&proposal).and_then(|state| {
+            let draft = plan::draft(&state, &app(), &Goal::Version(version(text)))?;
+            Draft { proposal: Some(Arc::new(proposal)), ..draft }.arranged(&state, &skips)
+        });
+        self.start_draft(
+            draft.and_then(|draft| state.refuse_newer(&draft.clone().into_command()).map(|()| draft)),
+        );
+        Some(())
+    }
+
+    fn start_draft(&mut self, draft: Result<Draft, Rejection>) {
+        let draft = match draft {
             Ok(draft) => draft,
             Err(rejection) => return self.transcript.print(&format!("refused: {rejection}")),
         };

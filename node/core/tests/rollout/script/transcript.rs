@@ -1,9 +1,10 @@
 //! The lines that an operator would see.
 
 use crate::world::{World, app, node};
+use relupd_core::state::ClusterState;
 use relupd_core::state::release::RevisionId;
-use relupd_core::state::rollout::{Phase, Step, Turn};
-use relupd_core::words::{self, Names};
+use relupd_core::state::rollout::{Phase, Rollout, Step, Turn};
+use relupd_core::words;
 
 #[derive(Default)]
 pub struct Transcript {
@@ -66,7 +67,7 @@ impl Transcript {
             self.lines.push(format!(
                 "== at the end {}: {}",
                 rollout.id,
-                by_name(&ending(&rollout.phase, &world.state))
+                by_name(&ending(rollout, &world.state))
             ));
             for (node, progress) in rollout.in_order() {
                 self.print(&format!("{node} {}", step(&progress.step)));
@@ -99,14 +100,16 @@ fn phase(phase: &Phase) -> String {
     }
 }
 
-fn ending(phase: &Phase, names: &dyn Names) -> String {
+fn ending(rollout: &Rollout, names: &ClusterState) -> String {
+    let phase = &rollout.phase;
     let why = phase.reason().map(|reason| format!(", because {}", words::halt_reason(reason, names)));
     let details: Vec<String> = match phase {
         Phase::Refused { reasons } => reasons
             .iter()
             .map(|refusal| {
                 let node = refusal.node.map(|node| format!("{node} ")).unwrap_or_default();
-                let (reason, remedy) = (words::refusal(refusal), words::refusal_remedy(refusal));
+                let (reason, remedy) =
+                    (words::refusal(refusal), words::refusal_remedy(refusal, rollout, names));
                 format!("{node}{}: {reason}; {remedy}", refusal.check)
             })
             .collect(),
@@ -119,7 +122,10 @@ fn ending(phase: &Phase, names: &dyn Names) -> String {
         Phase::Held { elsewhere, .. } => {
             elsewhere.iter().map(|node| format!("{node} is elsewhere")).collect()
         }
-        _ => Vec::new(),
+        _ => Vec::from_iter(
+            words::still_failing(rollout, names)
+                .map(|(node, problem, remedy)| format!("{node}: {problem}; {remedy}")),
+        ),
     };
     let lines: Vec<String> = details.iter().map(|line| format!("\n    {line}")).collect();
     format!("{}{}{}", phase.name(), why.unwrap_or_default(), lines.concat())

@@ -88,6 +88,7 @@ impl Case {
             because: told(""),
             rollback: vec![],
             canary: false,
+            skip: None,
         });
         let plan = Plan {
             id: PlanId(1),
@@ -107,6 +108,7 @@ impl Case {
             method: Method::Hot,
             touched: None,
             had_its_turn: false,
+            failing: None,
             orphaned: false,
             step: Step::Planned,
             checks: vec![],
@@ -126,6 +128,7 @@ impl Case {
             started_by: told(""),
             started_at: Timestamp::UNIX_EPOCH,
             ended_at: None,
+            failing_first: false,
             tasks: vec![],
         };
         let observation = seen(Some(("0.1.0", "a")), Some("0.1.0"));

@@ -1,0 +1,88 @@
+//! Adapts a plan to an incident: failing nodes go first, and skipped nodes last.
+
+use super::plan::{Draft, mark_canary};
+use crate::format::Change;
+use crate::ids::NodeId;
+use crate::spec::Unreachable;
+use crate::state::ClusterState;
+use crate::state::app::App;
+use crate::state::rejection::Rejection;
+use crate::state::rollout::{LeftOut, Plan};
+use crate::state::rollout_kind::RolloutKind;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The nodes that a plan may leave out.
+#[derive(Clone, Debug, Default)]
+pub struct Skips {
+    /// The operator named these.
+    pub requested: BTreeSet<NodeId>,
+    /// How long each of these has been unreachable. They are skipped unless the spec refuses that.
+    pub dead: BTreeMap<NodeId, Duration>,
+}
+
+impl Draft {
+    /// # Errors
+    ///
+    /// If the cluster's format cannot skip a requested node, or only skipped nodes lack the committed revision.
+    pub fn arranged(mut self, state: &ClusterState, skips: &Skips) -> Result<Self, Rejection> {
+        let (app, format) = (state.app(&self.app)?, state.format);
+        let can_skip = format.has(Change::SkippedNodes);
+        if !can_skip && !skips.requested.is_empty() {
+            return Err(Rejection::FormatNotRaised { needs: Change::SkippedNodes.since(), format });
+        }
+        let skips_dead = can_skip && app.spec.upgrade.chosen_for_unreachable() != Some(Unreachable::Refuse);
+        for step in &mut self.steps {
+            let is_requested = skips.requested.contains(&step.node);
+            step.skip = match skips.dead.get(&step.node) {
+                Some(silent_for) if skips_dead || is_requested => {
+                    Some(LeftOut::OutOfReach { silent_for: *silent_for })
+                }
+                Some(_) | None => is_requested.then_some(LeftOut::Requested),
+            };
+        }
+        let is_committed = !self.renews_settings && app.current.as_ref() == Some(&self.to);
+        if is_committed && self.steps.iter().all(|step| step.skip.is_some()) {
+            if self.leaving.is_empty() {
+                return Err(Rejection::NothingToDo { app: self.app, version: self.to.version.clone() });
+            }
+            self.steps.clear();
+        }
+        let kind = RolloutKind::of(&self.purpose, self.proposal.is_some(), &self.steps);
+        let failing_first = kind.puts_failing_first(app, format);
+        self.steps.sort_by_key(|step| (step.skip.is_some(), !(failing_first && is_failing(app, step.node))));
+        mark_canary(app, &mut self.steps);
+        Ok(self)
+    }
+
+    /// The dead nodes that it leaves out, although neither the operator nor the spec has agreed to that.
+    #[must_use]
+    pub fn unconfirmed_skips(&self, state: &ClusterState, skips: &Skips) -> Vec<NodeId> {
+        let is_open = |app: &App| app.spec.upgrade.chosen_for_unreachable().is_none();
+        let is_open = state.apps.get(&self.app).is_some_and(is_open);
+        let skipped = self.steps.iter().filter(|step| is_open && step.skip.is_some());
+        skipped.map(|step| step.node).filter(|node| !skips.requested.contains(node)).collect()
+    }
+}
+
+fn is_failing(app: &App, node: NodeId) -> bool {
+    app.instances.get(&node).is_some_and(|instance| instance.failing().is_some())
+}
+
+/// The app's healthy instances, if the plan skips nodes and upgrades all the healthy ones at once. A restart of them
+/// would leave nothing to serve. The last report of an unreachable node does not count.
+#[must_use]
+pub fn last_healthy(state: &ClusterState, plan: &Plan, is_reachable: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+    let (skipped, steps): (Vec<_>, Vec<_>) = plan.steps.iter().partition(|step| step.skip.is_some());
+    let Some(app) = state.apps.get(&plan.app).filter(|_| !skipped.is_empty()) else { return Vec::new() };
+    let healthy = app.instances.iter().filter(|(_, instance)| instance.healthy == Some(true));
+    let healthy: Vec<NodeId> = healthy.map(|(node, _)| *node).filter(|node| is_reachable(*node)).collect();
+    let has_canary = steps.iter().any(|step| step.canary);
+    let limit = usize::try_from(app.spec.upgrade.max_in_flight).unwrap_or(usize::MAX);
+    let first = steps.iter().filter(|step| step.canary || !has_canary).take(limit);
+    let first: Vec<NodeId> = first.map(|step| step.node).collect();
+    // A failing node is healthy again before any other node is changed.
+    let gains_one = plan.kind().puts_failing_first(app, state.format)
+        && steps.iter().any(|step| is_failing(app, step.node));
+    if !gains_one && healthy.iter().all(|node| first.contains(node)) { healthy } else { Vec::new() }
+}

@@ -1,0 +1,52 @@
+//! Nodes whose app is failing before the rollout changes them. They go first: they have the least to lose, and the new
+//! revision may be their fix.
+
+use super::assessment::{Assessment, View};
+use crate::driver::Method;
+use crate::ids::NodeId;
+use crate::spec::Promote;
+use crate::state::app::{Instance, Order};
+use crate::state::command::Decision;
+use crate::state::failing::Failing;
+use crate::state::rollout::{NodeProgress, Stage, Step};
+
+/// The mark that a prepared node still needs. It stays, because an app that keeps crashing looks fine in between.
+pub(super) fn mark(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Option<Decision> {
+    let how = view.instance(node)?.failing().filter(|_| progress.failing.is_none())?;
+    // A VM that has just passed the checks for a hot upgrade is only reconnecting.
+    let is_passing = how == Failing::Unresponsive && progress.method == Method::Hot;
+    (!is_passing).then_some(Decision::MarkFailing { node, how })
+}
+
+/// Whether the nodes that are not failing have to wait, so that they stay untouched if the revision does not help.
+pub(super) fn holds_back_others(view: &View<'_>) -> bool {
+    let is_open = |step: &Step| !step.is_proved() && !matches!(step, Step::Skipped { .. });
+    view.rollout.nodes.values().any(|progress| progress.failing.is_some() && is_open(&progress.step))
+}
+
+/// Once the new revision has made a failing node healthy, upgrades all nodes whose app is down. That interrupts
+/// nothing, so they wait neither for a bake nor for `max_in_flight`.
+pub(super) fn upgrade_down_nodes(view: &View<'_>, assessment: &mut Assessment) {
+    let rollout = view.rollout;
+    let may_pass_canary = rollout.promoted || rollout.spec.upgrade.promote == Promote::Auto;
+    let failing = || view.in_order().into_iter().filter(|(_, progress)| progress.failing.is_some());
+    if !may_pass_canary || !failing().any(|(node, progress)| has_recovered(view, node, progress)) {
+        return;
+    }
+    for (node, progress) in failing() {
+        let is_down = view.instance(node).and_then(Instance::failing) == Some(Failing::Down);
+        if is_down && matches!(progress.step, Step::Prepared { .. }) && !view.is_unreachable(node) {
+            assessment.push(Decision::MarkFailing { node, how: Failing::Down });
+            assessment.push(Decision::Assign { node, order: Order::Upgrade });
+        }
+    }
+}
+
+fn has_recovered(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> bool {
+    let passes_checks = view.instance(node).is_some_and(|instance| {
+        let runs = instance.observed.as_ref().and_then(|seen| seen.revision());
+        instance.healthy == Some(true) && runs == Some(&view.rollout.plan.to.revision())
+    });
+    progress.step.is_proved()
+        || (passes_checks && matches!(progress.step, Step::Upgrading { stage: Stage::Baking, .. }))
+}
