@@ -54,7 +54,10 @@ impl Shape {
         if random.chance(500) {
             apps.push(spec("cart", &mut random));
         }
-        let later = pick(&mut Random::new(seed, "format"), &[Format::OF_0_2, Format::NEWEST]);
+        let later = pick(
+            &mut Random::new(seed, "format"),
+            &[Format::OF_0_2, Format::OF_0_3, Format::NEWEST, Format::NEWEST, Format::NEWEST],
+        );
         let format = if random.chance(500) { Format::FIRST } else { later };
         if format.has(Change::Secrets) {
             apps.iter_mut().for_each(|app| *app = with_tasks(app.clone(), &mut Random::new(seed, "tasks")));
@@ -144,6 +147,7 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
             }],
         },
         upgrade: UpgradePolicy {
+            explicit: ExplicitRefusals::default(),
             gates: None,
             window: Default::default(),
             method: pick(

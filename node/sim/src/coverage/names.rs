@@ -65,6 +65,7 @@ names! {
     Decision as "decision" {
         Decision::Assign { .. } => "assign",
         Decision::Skip { .. } => "skip",
+        Decision::MarkFailing { .. } => "mark failing",
         Decision::RunTask { .. } => "run task",
         Decision::BeginRolling => "begin rolling",
         Decision::Refuse { .. } => "refuse",
@@ -282,6 +283,7 @@ names! {
         HostFault::DiskRefuses(_) => "disk refuses",
         HostFault::DiskRecovers => "disk recovers",
         HostFault::CannotBoot => "cannot boot",
+        HostFault::Overloaded(_) => "overloaded",
         HostFault::CanBoot => "can boot",
         HostFault::ReleasesTorn => "RELEASES torn",
         HostFault::PointerTorn => "start_erl.data torn",

@@ -23,6 +23,8 @@ pub enum HostFault {
     /// No VM can start, e.g. because another program uses its port or its node name.
     CannotBoot,
     CanBoot,
+    /// For this long, placing, checking and verifying a release each take more than half a minute.
+    Overloaded(Duration),
     /// RELEASES is truncated by another program.
     ReleasesTorn,
     /// `start_erl.data` is truncated.
@@ -67,6 +69,7 @@ impl SimulatedApp {
                 HostFault::DiskRefuses(kind) => state.disk.refuses = Some(kind),
                 HostFault::DiskRecovers => state.disk.refuses = None,
                 HostFault::CannotBoot => state.cannot_boot = true,
+                HostFault::Overloaded(lasts) => state.overloaded_until = now + lasts,
                 HostFault::CanBoot => state.cannot_boot = false,
                 HostFault::ReleasesTorn if state.disk.releases.whole().is_some() => {
                     state.disk.releases = FileContent::Torn

@@ -74,6 +74,7 @@ pub(super) struct HostState {
     pub crashed: bool,
     /// Every VM exits during boot.
     pub cannot_boot: bool,
+    pub overloaded_until: Duration,
     /// When `start_erl.data` was last truncated.
     pub pointer_torn_at: Duration,
     /// When code was last loaded manually.
@@ -120,6 +121,7 @@ impl HostState {
             down_by_us: false,
             crashed: false,
             cannot_boot: false,
+            overloaded_until: Duration::ZERO,
             pointer_torn_at: Duration::ZERO,
             patched_at: None,
             needs_restart: false,

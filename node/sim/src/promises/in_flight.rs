@@ -3,12 +3,10 @@
 use super::{GroundTruth, Violation, broken, changed_rollouts};
 use crate::host::{ProcessTruth, Truth};
 use relupd_core::agent::action::{Authority, Effect};
-use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, Generation, NodeId, RolloutId};
 use relupd_core::spec::AlreadyUnhealthy;
 use relupd_core::state::ClusterState;
-use relupd_core::state::purpose::Purpose;
-use relupd_core::state::rollout::{Because, Phase, Rollout, Step, Turn};
+use relupd_core::state::rollout::{Phase, Rollout, Step, Turn};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -147,7 +145,8 @@ pub(super) struct Exceptions<'a> {
 
 /// S2. Checked after every event, because an app can go down without an entry. A node counts while its verdict is
 /// missing, while it has its turn, and while its app is down because of an order or a relup. It stops counting once it
-/// has run out of rollback strategies or lost its turn, so that it does not keep the others on a bad release.
+/// has run out of rollback strategies or lost its turn, so that it does not keep the others on a bad release. A node
+/// whose app was down before the rollout does not count.
 pub(super) fn at_most_max_in_flight_nodes_are_disrupted(
     state: &ClusterState,
     hosts: &dyn GroundTruth,
@@ -191,7 +190,9 @@ fn in_progress(rollout: &Rollout, hosts: &dyn GroundTruth, excused: &Exceptions<
     rollout
         .nodes
         .iter()
-        .filter(|(_, progress)| !matches!(progress.step, Step::Skipped { .. }))
+        .filter(|(node, progress)| {
+            !matches!(progress.step, Step::Skipped { .. }) && !rollout.was_down(**node)
+        })
         .filter(|(node, progress)| {
             let lost_turns = excused.lost_turns.0.contains(&(rollout.id, **node));
             let given_up = lost_turns || matches!(progress.step, Step::RevertFailed { .. });
@@ -214,7 +215,7 @@ pub(super) fn a_rollout_includes_no_more_down_nodes_than_its_policy_allows(
     hosts: &dyn GroundTruth,
 ) -> Option<Violation> {
     let begun = after.rollouts.values().map(AsRef::as_ref).filter(|rollout| is_begun(before, rollout));
-    begun.filter(|rollout| !is_a_remedy(rollout)).find_map(|rollout| {
+    begun.filter(|rollout| !rollout.plan.kind().is_remedy() && !rollout.failing_first).find_map(|rollout| {
         let policy = &rollout.spec.upgrade;
         let limit =
             if policy.already_unhealthy == AlreadyUnhealthy::Count { policy.max_unavailable } else { 0 };
@@ -232,11 +233,20 @@ pub(super) fn a_rollout_includes_no_more_down_nodes_than_its_policy_allows(
     })
 }
 
-/// Operators roll back or restart one node to recover an unhealthy app, so the policy does not apply.
-fn is_a_remedy(rollout: &Rollout) -> bool {
-    let restarts_one =
-        matches!(&rollout.plan.steps[..], [step] if step.because == FactOrText::Fact(Because::Ordered));
-    restarts_one || rollout.plan.purpose == Purpose::Return
+/// S2. Checked for every entry: a rollout changes no working node while a failing one has yet to recover.
+pub(super) fn failing_nodes_go_first(before: &ClusterState, after: &ClusterState) -> Option<Violation> {
+    changed_rollouts(Some(before), after).find_map(|rollout| {
+        let was = before.rollouts.get(&rollout.id)?;
+        let (node, _) = rollout.nodes.iter().find(|(node, now)| {
+            now.failing.is_none() && now.touched.is_some() && was.nodes[node].touched.is_none()
+        })?;
+        let is_open = |step: &Step| !step.is_proved() && !matches!(step, Step::Skipped { .. });
+        let (other, _) = rollout.nodes.iter().find(|(_, now)| now.failing.is_some() && is_open(&now.step))?;
+        Some(broken(
+            "S2",
+            format!("{} upgrades {node} before {other}, which is failing, has recovered", rollout.id),
+        ))
+    })
 }
 
 /// How long a running effect has to finish after a newer order has arrived, or its turn was revoked.

@@ -1,4 +1,4 @@
-//! Checks for the promises S1 to S14. Each is a function whose name states the promise. They compare replicated states,
+//! Checks for the promises S1 to S15. Each is a function whose name states the promise. They compare replicated states,
 //! the true state of hosts, and history. [`Auditor`] keeps the history and calls each check whenever its promise could
 //! have been broken.
 
@@ -9,6 +9,7 @@ mod rollouts;
 mod settings;
 mod settled;
 mod slots;
+mod slow_steps;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ pub use replicas::{
 };
 pub use rollouts::a_gate_fails_only_a_new_release_that_crashes;
 pub use settled::{Survivor, every_rotation_has_ended, has_pending_work, pending_order};
+pub use slow_steps::{StepInputs, a_step_is_not_canceled_for_being_slow};
 
 use crate::host::{ChangeCause, ChangedVersion, OperationId, Truth, VersionChange};
 use agents::{
@@ -34,6 +36,7 @@ use agents::{
 use in_flight::{
     AlreadyDown, Exceptions, LostTurns, Unordered,
     a_rollout_includes_no_more_down_nodes_than_its_policy_allows, at_most_max_in_flight_nodes_are_disrupted,
+    failing_nodes_go_first,
 };
 use relupd_core::driver::Revision;
 use relupd_core::ids::{AppName, CommandId, Digest, NodeId};
@@ -187,6 +190,7 @@ impl Auditor {
             self.found.extend(no_rollout_deploys_a_quarantined_release(&before, state));
             self.found
                 .extend(a_rollout_includes_no_more_down_nodes_than_its_policy_allows(&before, state, hosts));
+            self.found.extend(failing_nodes_go_first(&before, state));
             self.found.extend(a_restart_keeps_the_settings(&before, state, &self.settings));
             self.found.extend(terminal_means_settled_on_the_hosts(&before, state, hosts, &self.settings));
         }

@@ -3,7 +3,7 @@
 use super::{SPARE_HOSTS, ScheduleEntry, draw_host, seconds};
 use crate::genesis::{self, Shape, VERSIONS};
 use crate::host::HostFault;
-use crate::intervention::{CertificateFlaw, Intervention, MessageFaults, Trigger};
+use crate::intervention::{CertificateFlaw, Intervention, MessageFaults, OperatorOrder, Trigger};
 use crate::random::Random;
 use std::time::Duration;
 
@@ -172,4 +172,28 @@ pub(super) fn unauthorized_peers(seed: u64, shape: &Shape, faults_end_at: Durati
         ScheduleEntry { at, intervention: Intervention::UnauthorizedPeer { host, poses_as, flaw } }
     };
     (0..3).map(&mut one).collect()
+}
+
+/// In some seeds a rollout starts during an incident: a host is overloaded, or the app is down on most hosts.
+pub(super) fn incidents(seed: u64, shape: &Shape, orders: &[ScheduleEntry]) -> Vec<ScheduleEntry> {
+    let mut random = Random::new(seed, "incidents");
+    let random = &mut random;
+    let mut entries = Vec::new();
+    for order in orders {
+        let Intervention::Order(OperatorOrder::Roll { app, .. }) = &order.intervention else { continue };
+        let on = |host, fault| Intervention::HostFault { host, app: app.clone(), fault };
+        let (ahead, faults) = match random.below(16) {
+            0 => (1, vec![on(draw_host(random, shape), HostFault::Overloaded(seconds(random, 20, 120)))]),
+            // VMs can boot again after 50 s, which is often while the rollout prepares.
+            1 => {
+                let hosts = Vec::from_iter((0..shape.hosts).filter(|_| random.chance(700)));
+                let down = |host| [on(host, HostFault::CannotBoot), on(host, HostFault::VmKilled)];
+                (random.between(40, 49), hosts.into_iter().flat_map(down).collect())
+            }
+            _ => continue,
+        };
+        let at = order.at.saturating_sub(Duration::from_secs(ahead)).max(Duration::from_secs(4));
+        entries.push(ScheduleEntry { at, intervention: Intervention::Together(faults) });
+    }
+    entries
 }

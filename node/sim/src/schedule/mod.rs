@@ -9,7 +9,7 @@ use crate::host::VALUES;
 use crate::intervention::{Intervention, OperatorOrder};
 use crate::random::Random;
 use crate::rare_cases::RareCase;
-use faults::{address_changes, blackouts, draw_fault, triggers, unauthorized_peers};
+use faults::{address_changes, blackouts, draw_fault, incidents, triggers, unauthorized_peers};
 use relupd_core::format::{Change, Format};
 use relupd_core::rollout::plan::Goal;
 use relupd_core::state::app::Removal;
@@ -39,6 +39,7 @@ impl Schedule {
         let faults_end_at = Duration::from_secs(random.between(120, 300));
         let mut entries = operator_orders(random, shape, faults_end_at);
         change_settings(seed, shape, &mut entries);
+        entries.extend(incidents(seed, shape, &entries));
         entries.extend(removals(seed, shape, faults_end_at));
         entries.extend(drains(seed, shape, faults_end_at));
         entries.extend(chores(seed, shape, faults_end_at));

@@ -4,12 +4,11 @@
 use super::World;
 use super::event::SimEvent;
 use super::node::RunContext;
-use super::orders::{awaited_orders, command_for};
+use super::orders::{awaited_orders, command_for, draft_for};
 use crate::intervention::OperatorOrder;
 use crate::random::Random;
 use relupd_core::format::Change;
 use relupd_core::ids::PlanId;
-use relupd_core::rollout::plan;
 use relupd_core::state::Outcome;
 use relupd_core::state::command::{Applied, Command};
 use std::collections::{BTreeMap, BTreeSet};
@@ -182,7 +181,9 @@ impl World {
         if !holds {
             return;
         }
-        match plan::draft(&state, app, goal) {
+        let hosts = self.nodes.iter().enumerate();
+        let dead = hosts.filter(|(_, node)| node.daemon.is_none()).map(|(host, _)| host).collect();
+        match draft_for(&state, app, goal, dead, &mut self.operators.random) {
             Ok(draft) => {
                 client.stage = ClientStage::Planning;
                 self.propose_for_client(place, number, draft.into_command());

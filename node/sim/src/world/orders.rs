@@ -7,12 +7,17 @@ use crate::intervention::OperatorOrder;
 use crate::random::Random;
 use relupd_core::format::{Change, Format};
 use relupd_core::ids::{AppName, CommandId, NodeId, RolloutId};
+use relupd_core::rollout::arrange::Skips;
+use relupd_core::rollout::plan::{self, Draft, Goal};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Admission, Command};
 use relupd_core::state::node::Drain;
-use relupd_core::state::rollout::Rollout;
+use relupd_core::state::rejection::Rejection;
+use relupd_core::state::rollout::{Proposal, Rollout};
 use relupd_core::state::task::TaskEnd;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// The orders needed to keep a rollout or a rotation from waiting forever, or a node from staying drained.
 pub(super) fn awaited_orders(state: &ClusterState) -> Vec<OperatorOrder> {
@@ -38,6 +43,26 @@ pub(super) fn awaited_orders(state: &ClusterState) -> Vec<OperatorOrder> {
         }
     }
     orders
+}
+
+/// From format 13 on, half of the plans are made as `deploy`, `app restart` and `rollback` make them: they leave out
+/// the `dead` hosts, and sometimes one more.
+pub(super) fn draft_for(
+    state: &ClusterState,
+    app: &AppName,
+    goal: &Goal,
+    dead: Vec<usize>,
+    random: &mut Random,
+) -> Result<Draft, Rejection> {
+    let draft = plan::draft(state, app, goal)?;
+    if !state.format.has(Change::SkippedNodes) || random.chance(500) {
+        return Ok(draft);
+    }
+    let spec = state.app(app)?.spec.clone();
+    let proposal = matches!(goal, Goal::Version(_)).then(|| Arc::new(Proposal { spec, method: None }));
+    let requested = random.pick(&draft.steps).map(|step| step.node).filter(|_| random.chance(200));
+    let dead = dead.into_iter().map(|host| (genesis::node_id(host), Duration::ZERO)).collect();
+    Draft { proposal, ..draft }.arranged(state, &Skips { requested: requested.into_iter().collect(), dead })
 }
 
 fn open_task(rollout: &Rollout) -> Option<CommandId> {

@@ -8,7 +8,10 @@ use super::calls::{CallId, CallResult};
 use super::context::Context;
 use crate::clock::earliest;
 use crate::host::{HealthMonitor, HostEvent, OperationResult, SimulatedApp};
-use crate::promises::{an_effect_does_not_outlast_a_newer_order, an_effect_has_half_a_minute_to_end};
+use crate::promises::{
+    StepInputs, a_step_is_not_canceled_for_being_slow, an_effect_does_not_outlast_a_newer_order,
+    an_effect_has_half_a_minute_to_end,
+};
 use gates::Gates;
 use relupd::agent::ledger_file;
 use relupd::health::Health;
@@ -44,6 +47,9 @@ pub struct Agent {
     /// The newest order, and when it arrived.
     ordered: (Option<Generation>, Monotonic),
     paused_until: Option<Monotonic>,
+    liveness_changes: u64,
+    /// As they were when the running task began.
+    inputs: StepInputs,
 }
 
 impl Agent {
@@ -77,6 +83,8 @@ impl Agent {
             evidence: EffectEvidence::default(),
             ordered: (newest, now),
             paused_until: None,
+            liveness_changes: 0,
+            inputs: StepInputs::default(),
             app,
         }
     }
@@ -132,6 +140,7 @@ impl Agent {
         match event {
             HostEvent::Liveness(liveness) => {
                 self.probe_ends = None;
+                self.liveness_changes += 1;
                 self.monitor.liveness_changed(context.now, &liveness);
             }
             HostEvent::Ended { id, result } => {
@@ -220,11 +229,19 @@ impl Agent {
             let broken = an_effect_has_half_a_minute_to_end(context.me, context.now.since(began));
             context.outputs.extend(broken.map(DaemonOutput::Broken));
         }
+        let inputs = StepInputs { order: self.ordered.0, liveness_changes: self.liveness_changes };
+        let running = self.running.as_ref().filter(|_| next != NextTask::Continue);
+        if let Some(attempt) = running.and_then(RunningTask::attempt) {
+            let broken =
+                a_step_is_not_canceled_for_being_slow(context.me, &attempt, &next, [self.inputs, inputs]);
+            context.outputs.extend(broken.map(DaemonOutput::Broken));
+        }
         match next {
             NextTask::Continue => {}
             NextTask::Rest | NextTask::Leave => self.drop_task(context),
             NextTask::Begin(task) => {
                 self.drop_task(context);
+                self.inputs = inputs;
                 self.running = Some(self.begin(task, state, context));
             }
         }

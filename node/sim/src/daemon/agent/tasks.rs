@@ -54,6 +54,14 @@ impl RunningTask {
         }
     }
 
+    pub(super) fn attempt(&self) -> Option<Attempt> {
+        match self {
+            Self::Fetch { release, .. } => Some(Attempt::Place { release: release.clone() }),
+            Self::Operation { action: Action::Attempt(attempt), .. } => Some(attempt.clone()),
+            _ => None,
+        }
+    }
+
     /// When the task started, if it is an effect.
     pub(super) const fn effect_began(&self) -> Option<Monotonic> {
         match self {

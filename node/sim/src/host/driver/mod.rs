@@ -60,6 +60,12 @@ impl Driver {
     }
 
     pub(super) async fn carry_out(self, operation: Operation) -> OperationResult {
+        let is_heavy =
+            matches!(operation, Operation::Place { .. } | Operation::Preflight(_) | Operation::Verify(_));
+        if is_heavy && self.with(|state| state.now < state.overloaded_until) {
+            // Longer than an observation is valid.
+            self.pause(31_000, 40_000).await;
+        }
         match operation {
             Operation::Observe => OperationResult::Observed(self.observe_revision().await),
             Operation::Preflight(transition) => OperationResult::Checked(self.preflight(&transition).await),
