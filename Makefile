@@ -92,6 +92,8 @@ chaos: setup hosts
 	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json setup
 	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json rotation
 	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json servicing
+	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json incidents
+	$(HOSTS) $(MEASURE) --hosts 1 --report target/chaos/report.json incidents --incident lost-hosts
 	$(HOSTS) $(MEASURE) --hosts 1 --report target/chaos/report.json audit
 	$(if $(FULL),$(MAKE) distribution overlap upgrade rehearsals)
 

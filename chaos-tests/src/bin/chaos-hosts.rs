@@ -7,6 +7,7 @@ use chaos_tests::hosts::chaos::{self, ChaosOptions};
 use chaos_tests::hosts::faults::HostFault;
 use chaos_tests::hosts::host::Disks;
 use chaos_tests::hosts::image::{Image, Suite, build_root};
+use chaos_tests::hosts::incidents::{self, Incident};
 use chaos_tests::hosts::sandbox::{self, Sandbox};
 use chaos_tests::hosts::walk::{self, WalkOptions};
 use chaos_tests::hosts::{
@@ -64,6 +65,12 @@ enum Scene {
     Ansible,
     /// Recover from a lost quorum and a lost cluster, as documented; works with two hosts, too
     Recovery,
+    /// Deploy and roll back under load during incidents, using only what relupctl prints; on three hosts
+    Incidents {
+        /// Play only this incident; may be repeated
+        #[arg(long)]
+        incident: Vec<Incident>,
+    },
     /// Upgrade relupd itself from a released version (--programs) to this one and back; also with a broken package, and
     /// with a power cut
     Upgrade {
@@ -195,7 +202,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let image = Image::ensure(arguments.suite()?.unwrap_or(Suite::Bookworm), directory)?;
     let mut hosts =
         ContainerHosts::boot(sandbox, &image, &package, binaries, arguments.hosts, Disks::Small).await?;
-    let played = play(arguments, &mut hosts, &samples).await;
+    let played = play(arguments, &mut hosts, &image, &samples).await;
     if let Err(error) = &played {
         // Also before the logs: the output may be truncated.
         eprintln!("failed: {error:#}\n{}", hosts.consoles());
@@ -217,6 +224,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 async fn play(
     arguments: &Arguments,
     hosts: &mut ContainerHosts,
+    image: &Image,
     samples: &Samples,
 ) -> anyhow::Result<RunReport> {
     let mut report = RunReport::default();
@@ -264,6 +272,9 @@ async fn play(
         }
         Scene::Audit => report.extend(audit::play(hosts, &arguments.choirs().await?, Show::Stdout).await?),
         Scene::Recovery => report.extend(recovery::play(hosts, samples, Show::Stdout).await?),
+        Scene::Incidents { incident } => {
+            report.extend(incidents::play(hosts, image, incident, Show::Stdout).await?)
+        }
         Scene::Upgrade { to } => {
             let today = Binaries::in_directory(to)?;
             report.extend(upgrade::play(hosts, samples, &today, Show::Stdout).await?);

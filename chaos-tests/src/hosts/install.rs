@@ -80,7 +80,7 @@ impl ContainerHosts {
     }
 
     /// Starts a configured host with a token, and waits until it has joined.
-    async fn join(&self, host: &ContainerHost) -> anyhow::Result<()> {
+    pub(super) async fn join(&self, host: &ContainerHost) -> anyhow::Result<()> {
         let token = self.all()[0].run(&["relupctl", "cluster", "token"]).await?;
         host.write("/etc/relupd/join-token", &token)?;
         host.run(&["chmod", "600", "/etc/relupd/join-token"]).await?;

@@ -7,12 +7,14 @@ pub mod cells;
 pub mod chaos;
 pub mod checks;
 mod deploys;
+mod developer;
 pub mod distribution;
 mod elixir;
 pub mod faults;
 mod figures;
 pub mod host;
 pub mod image;
+pub mod incidents;
 pub mod install;
 pub mod isolation;
 pub mod moves;
@@ -76,15 +78,7 @@ impl ContainerHosts {
         disks: Disks,
     ) -> anyhow::Result<Self> {
         network::make_networks()?;
-        let mut hosts = Vec::new();
-        for number in 1..=size {
-            let mut host = ContainerHost::prepare(image, sandbox.directory(), number, disks)?;
-            host.power_on()?;
-            hosts.push(host);
-        }
-        for host in &mut hosts {
-            host.wait_until_booted().await?;
-        }
+        let hosts = boot_new(image, sandbox.directory(), size, disks).await?;
         let (recorder, history) = Recorder::new();
         Ok(Self {
             sandbox,
@@ -96,6 +90,18 @@ impl ContainerHosts {
             history,
             delayed: BTreeMap::new(),
         })
+    }
+
+    /// Destroys every host with all its files, and boots bare ones with the same names and addresses.
+    async fn replace_all(&mut self, image: &Image) -> anyhow::Result<()> {
+        let size = u8::try_from(self.hosts.len())?;
+        let directories: Vec<PathBuf> =
+            self.hosts.iter().map(|host| self.directory().join(host.name())).collect();
+        self.hosts.iter_mut().for_each(ContainerHost::cut_power);
+        self.hosts.clear();
+        directories.iter().try_for_each(std::fs::remove_dir_all)?;
+        self.hosts = boot_new(image, self.sandbox.directory(), size, Disks::Small).await?;
+        Ok(())
     }
 
     #[must_use]
@@ -180,7 +186,7 @@ impl ContainerHosts {
     pub async fn journals(&self) -> String {
         let mut text = String::new();
         for host in self.hosts.iter().filter(|host| host.is_on()) {
-            for unit in ["relupd", "relupd-app@shop", "relupd-app-b@shop"] {
+            for unit in ["relupd", "relupd-app@shop", "relupd-app-b@shop", "relupd-app@hello"] {
                 text += &format!("-- {} {unit}\n{}\n", host.name(), host.journal(unit).await);
             }
         }
@@ -206,4 +212,17 @@ impl ContainerHosts {
         drop(self.hosts);
         self.sandbox.remove_run()
     }
+}
+
+async fn boot_new(image: &Image, run: &Path, size: u8, disks: Disks) -> anyhow::Result<Vec<ContainerHost>> {
+    let mut hosts = Vec::new();
+    for number in 1..=size {
+        let mut host = ContainerHost::prepare(image, run, number, disks)?;
+        host.power_on()?;
+        hosts.push(host);
+    }
+    for host in &mut hosts {
+        host.wait_until_booted().await?;
+    }
+    Ok(hosts)
 }

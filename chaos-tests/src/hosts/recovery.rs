@@ -22,7 +22,7 @@ const COMMANDS: u32 = 5;
 /// The daemon restarts itself, and the machine may be busy.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-const BACKUP: &str = "/root/relupd.backup";
+pub(super) const BACKUP: &str = "/root/relupd.backup";
 
 pub async fn play(hosts: &mut ContainerHosts, samples: &Samples, show: Show) -> anyhow::Result<Vec<Figure>> {
     hosts.form().await?;
@@ -196,7 +196,7 @@ async fn newest(hosts: &ContainerHosts, left: &[usize]) -> anyhow::Result<usize>
 }
 
 /// Creates a backup, and keeps it outside the hosts.
-async fn make_backup(hosts: &ContainerHosts, index: usize) -> anyhow::Result<PathBuf> {
+pub(super) async fn make_backup(hosts: &ContainerHosts, index: usize) -> anyhow::Result<PathBuf> {
     let host = &hosts.all()[index];
     host.run(&["relupctl", "cluster", "backup", BACKUP]).await?;
     let safe = hosts.directory().join("relupd.backup");
