@@ -12,6 +12,7 @@ pub mod distribution;
 mod elixir;
 pub mod faults;
 mod figures;
+mod formats;
 pub mod host;
 pub mod image;
 pub mod incidents;

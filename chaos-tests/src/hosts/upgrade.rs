@@ -1,11 +1,10 @@
 //! Rolls relupd itself over hosts that serve an app: from a released version to this one and back, also during a
 //! rollout, with a daemon that does not start, and with a power cut. Finally raises the format.
 
-use super::{ContainerHosts, checks, figures, install, sandbox};
+use super::{ContainerHosts, checks, figures, formats, install, sandbox};
 use crate::artifacts::{Binaries, Samples};
 use crate::cluster::APP;
 use crate::ctl::CommandOutput;
-use crate::ctl::Ctl;
 use crate::load::LoadClient;
 use crate::report::{Figure, Show};
 use crate::wait;
@@ -23,7 +22,7 @@ const PROGRESS: &str = "/var/lib/relupd-upgrade/progress.json";
 const OLD: &str = "0.1.0-2";
 const NEXT: &str = "0.1.0-3";
 const BROKEN: &str = "0.1.0-4";
-/// The relupctl in `--programs` drives the whole scene. Its wording in 0.1.0 and 0.2.0, then in this version.
+/// The relupctl in `--programs` drives the whole scene. Its wording in 0.1.0 and 0.2.0, then since 0.3.0.
 const UNTRUSTED_KEY: [&str; 2] =
     ["does not take packages signed by this key", "does not trust the signing key"];
 const HAND_OVER: [&str; 2] = ["hands over", "transferring leadership"];
@@ -85,8 +84,11 @@ pub async fn play(
     figures.push(roll_broken(hosts, &packages, show).await?);
     cut_power_during_check(hosts, &packages, show).await?;
     roll(hosts, &packages, NEXT, show).await?;
-    try_what_needs_the_new_format(hosts, next).await?;
+    let developer = formats::try_newer_formats(hosts, next, show).await?;
     back_during_a_rollout(hosts, samples, &packages, show).await?;
+    if let Some(developer) = developer {
+        formats::deploy_with_released(hosts, developer).await?;
+    }
     raise_format(hosts, samples, &packages, show).await?;
     Ok(figures)
 }
@@ -269,52 +271,6 @@ async fn cut_power_during_check(
         "{} lost its power during the check: its next boot restored the old package",
         host.name()
     ));
-    Ok(())
-}
-
-/// Whatever is refused here leaves nothing behind that the released relupd cannot read.
-async fn try_what_needs_the_new_format(hosts: &ContainerHosts, next: &Binaries) -> anyhow::Result<()> {
-    // The released relupctl lacks some of these commands.
-    let ctl = Ctl::new(&next.relupctl, hosts.ctl(0)?.socket());
-    let check = "[[health.check]]\nname = \"ready\"\nhttp = ";
-    for keys in [
-        format!("{check}\"https://127.0.0.1/\""),
-        format!("{check}\"http://127.0.0.1/\"\nheaders = {{ x-forwarded-proto = \"https\" }}"),
-        "upgrade.checks.P17 = \"warn\"".to_owned(),
-        "upgrade.checks.P20 = \"warn\"".to_owned(),
-        "upgrade.gates.http_5xx = \"fail\"".to_owned(),
-        "upgrade.safe_modules = [\"shop_routes\"]".to_owned(),
-        "upgrade.window = [\"Mon 09:00-16:00 UTC\"]".to_owned(),
-        "upgrade.restart_children = [\"shop_http\"]".to_owned(),
-    ] {
-        let path = hosts.directory().join("early.toml");
-        fs::write(&path, format!("name = \"early\"\nroot = \"/opt/early\"\n{keys}\n"))?;
-        let refusal = ctl.expect_refusal(&["app", "apply", &path.to_string_lossy()]).await?;
-        ensure!(refusal.contains("raise-format"), "{keys}: {refusal}");
-    }
-    let path = hosts.directory().join("early.toml").to_string_lossy().into_owned();
-    fs::write(&path, "name = \"early\"")?;
-    for arguments in [&["app", "apply", &path][..], &["deploy", "--yes", "--spec", &path]] {
-        let refusal = ctl.expect_refusal(arguments).await?;
-        ensure!(refusal.contains("raise-format"), "{arguments:?}: {refusal}");
-    }
-    let secret = ctl.run_with_input(&["app", "secret", "set", "early", "KEY"], "value").await;
-    ensure!(
-        secret.is_err_and(|error| error.to_string().contains("raise-format")),
-        "a secret was set before its app"
-    );
-    let freeze = ctl.expect_refusal(&["app", "freeze", "shop", "--reason", "early"]).await?;
-    ensure!(freeze.contains("raise-format"), "freeze: {freeze}");
-    let webhook = ctl.run_with_input(&["notify", "set", "early"], "http://127.0.0.1:9/").await;
-    ensure!(webhook.is_err_and(|error| error.to_string().contains("raise-format")), "a webhook was set");
-    for mode in [&[][..], &["--now", "--keep-nodes", "n1,n2,n3,n4"]] {
-        let refusal = ctl.expect_refusal(&[&["cluster", "rotate-ca", "--yes"], mode].concat()).await?;
-        ensure!(refusal.contains("raise-format"), "rotate-ca {mode:?}: {refusal}");
-    }
-    ctl.add_admin(&format!("early{}", rand::random::<u32>()), hosts.directory()).await?;
-    let derive = ["release", "relup", "--derive", "--from", "0.1.0", "--to", "0.2.0"];
-    let refusal = ctl.expect_refusal(&derive).await?;
-    ensure!(refusal.contains("raise-format"), "--derive: {refusal}");
     Ok(())
 }
 
