@@ -36,7 +36,9 @@ async fn lose_and_deploy(
     developer: &mut Developer,
 ) -> anyhow::Result<u64> {
     let before = history(hosts).await?;
-    let backup = make_backup(hosts, 0).await?;
+    // A node refuses a backup until it holds every key.
+    let back_up = async || make_backup(hosts, 0).await.map(Some);
+    let backup = wait::until("the backup is made", PATIENCE, back_up).await?;
     hosts.replace_all(image).await?;
     for host in hosts.all() {
         install::install_package(host, hosts.package()).await?;
