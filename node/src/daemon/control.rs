@@ -238,9 +238,10 @@ impl Enrollment {
         let _turn = self.turn().await;
         self.refuse_member()?;
         let daemon = &self.daemon;
-        let from = Backup::read(backup, &daemon.settings.node_name, &daemon.directory)
+        let mut from = Backup::read(backup, &daemon.settings.node_name, &daemon.directory)
             .map_err(|error| ControlError::Invalid(chain(&error)))?;
         recovery::check_key(&from.state, from.identity.node, &BTreeSet::new())?;
+        from.forget_hosts(&actor)?;
         daemon.restore(&from, actor).map_err(|error| ControlError::internal("restore the backup", error))?;
         tracing::warn!(cluster = %from.identity.cluster, "restored from a backup; restarting");
         daemon.restart.cancel();

@@ -15,6 +15,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::{Command, Entry};
 use relupd_core::state::node::NodeRecord;
+use relupd_core::state::rejection::Rejection;
 use relupd_net::identity::{DirectoryError, IdentityDirectory, NodeIdentity};
 use relupd_raft::{MachineError, RaftMembership, Recovery, RecoveryError, StateMachine as _};
 use relupd_sys::clock::wall;
@@ -233,6 +234,13 @@ pub(crate) struct Restorable {
     pub(crate) raft: RaftId,
     pub(crate) identity: NodeIdentity,
     pub(crate) state: ClusterState,
+}
+
+impl Restorable {
+    /// Drops from the state what was true only of the lost hosts.
+    pub(crate) fn forget_hosts(&mut self, actor: &Actor) -> Result<(), Rejection> {
+        self.state.restore(self.identity.node, new_command_id(), actor, wall())
+    }
 }
 
 impl Backup {

@@ -290,6 +290,9 @@ async fn restore(session: &Session, path: &Path) -> anyhow::Result<()> {
         format!("restored cluster {} with this host as its only node", restored.cluster_id)
     })?;
     session.format.hint(DAEMON_RESTARTS);
+    session.format.hint(
+        "the backup has no releases: in each app's project, run `relupctl setup HOST` with the new hosts, then `relupctl deploy`",
+    );
     Ok(())
 }
 

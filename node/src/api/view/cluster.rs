@@ -123,6 +123,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<String> {
         );
     }
     notes.extend(super::authority::notes(state));
+    notes.extend(super::uninstalled::notes(state));
     notes.extend(drain_notes(state));
     notes.extend(webhook_notes(state).chain(freeze_notes(state)));
     notes.extend(app_notes(state));

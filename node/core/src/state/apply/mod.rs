@@ -17,6 +17,7 @@ mod placement;
 mod proposals;
 mod releases;
 mod reports;
+mod restore;
 mod rotation;
 mod secrets;
 mod settings;
