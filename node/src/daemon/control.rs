@@ -147,6 +147,8 @@ impl ControlPlane for Control {
 
     async fn backup(&self) -> Result<Bytes, ControlError> {
         let member = self.running_member()?;
+        // The backup should have a secret that was just set through another node, but must not depend on a quorum.
+        let _or_stale = tokio::time::timeout(QUORUM_TIMEOUT, member.cluster().read_barrier()).await;
         let read = || {
             self.enrollment
                 .daemon
@@ -163,6 +165,7 @@ impl ControlPlane for Control {
         };
         let me = state.present(self.me())?;
         recovery::check_key(&state, me.id, &BTreeSet::new())?;
+        recovery::check_secrets(&state, me.id)?;
         Ok(Backup::of(me.raft_id, identity, &state, wall()).to_bytes().into())
     }
 

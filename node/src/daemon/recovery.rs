@@ -16,6 +16,7 @@ use relupd_core::state::actor::Actor;
 use relupd_core::state::command::{Command, Entry};
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::rejection::Rejection;
+use relupd_core::state::secret::SecretVersion;
 use relupd_net::identity::{DirectoryError, IdentityDirectory, NodeIdentity};
 use relupd_raft::{MachineError, RaftMembership, Recovery, RecoveryError, StateMachine as _};
 use relupd_sys::clock::wall;
@@ -111,6 +112,21 @@ pub(crate) fn check_key(
     let others =
         if others.is_empty() { "; no other node does".to_owned() } else { format!("; hint: use {others}") };
     Err(CannotRecover(format!("this node does not hold the CA's key{others}")))
+}
+
+/// Checks that a backup of this node can decrypt every secret. A node gets their keys shortly after the CA's key.
+pub(crate) fn check_secrets(state: &ClusterState, me: NodeId) -> Result<(), CannotRecover> {
+    let reads = |node: &NodeId, secret: &SecretVersion| secret.keys.contains_key(node);
+    // If no node can decrypt a secret, no other backup would be better.
+    let lacking = state.all_secrets().find(|found| {
+        !reads(&me, found.secret) && state.present_nodes().any(|node| reads(&node.id, found.secret))
+    });
+    let Some(found) = lacking else { return Ok(()) };
+    Err(CannotRecover(format!(
+        "this node cannot decrypt secret {} of app {}, so its backup would lack it; hint: take the backup on a \
+         voter, or try again in a moment if this node has just become one",
+        found.name, found.app
+    )))
 }
 
 pub(super) fn names<'a>(nodes: impl Iterator<Item = &'a NodeRecord>) -> String {
@@ -385,5 +401,21 @@ mod tests {
     fn a_node_without_the_key_names_those_that_hold_it() {
         let refused = checked(3, &[], &[1, 2]).expect_err("it could sign nothing");
         assert!(refused.contains("no other node does"), "{refused}");
+    }
+
+    #[test]
+    fn a_node_that_cannot_decrypt_a_secret_takes_no_backup() {
+        let mut state = state();
+        let secret = SecretVersion {
+            value: vec![],
+            keys: [(node(1), vec![])].into(),
+            set_at: wall(),
+            former_readers: BTreeSet::new(),
+        };
+        let secrets = [("TOKEN".to_owned(), BTreeMap::from([(1, Arc::new(secret))]))];
+        state.early_secrets.insert("shop".parse().expect("a name"), secrets.into());
+        assert!(check_secrets(&state, node(1)).is_ok());
+        let refused = check_secrets(&state, node(2)).expect_err("it has only the CA's key").to_string();
+        assert!(refused.contains("secret TOKEN of app shop"), "{refused}");
     }
 }
