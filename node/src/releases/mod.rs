@@ -2,6 +2,7 @@
 //! trees for the drivers.
 
 mod attachments;
+pub(crate) mod availability;
 pub(crate) mod derive;
 mod push;
 pub(crate) mod relup;

@@ -1,7 +1,7 @@
 //! Gets a build and its relups into the cluster.
 
-use super::version::{Build, Choice, choose};
-use crate::commands::release::push::{Offer, get_manifest};
+use super::version::{Build, Choice, choose, retire};
+use crate::commands::release::push::{Offer, available_manifest};
 use crate::commands::release::relup::derive_one;
 use crate::connection::{Session, answer};
 use crate::human;
@@ -32,9 +32,11 @@ pub(super) async fn push(
     let (mut catalog, current) = (catalog(session, &name).await?, app.map_or("", |app| &app.current));
     let mut base = None;
     if let Some(running) = catalog.releases.iter_mut().find(|release| release.version == current) {
-        let manifest = base.insert(get_manifest(session, &name, current, false).await?.0);
-        if running.content.is_empty() {
-            running.content = manifest.content().to_string();
+        base = available_manifest(session, &name, current).await?;
+        match &base {
+            Some(manifest) if running.content.is_empty() => running.content = manifest.content().to_string(),
+            Some(_) => {}
+            None => retire(&mut catalog, current),
         }
     }
     let (built_as, content) = (offer.manifest.built_as(), offer.manifest.content().to_string());
@@ -44,6 +46,7 @@ pub(super) async fn push(
         content: &content,
         commit: offer.commit.as_ref(),
     };
+    retire_lost(session, &mut catalog, current, build).await?;
     let announce = |version: &str, commit: Option<&v1::Commit>, what: &str| {
         let dirty = |commit: &v1::Commit| if commit.dirty { " with uncommitted changes" } else { "" };
         let subject =
@@ -71,6 +74,25 @@ pub(super) async fn push(
     };
     announce(&version, offer.commit.as_ref(), &format!("{files}, {} to upload", human::size(missing.bytes)));
     offer.send(session, missing).await
+}
+
+/// Retires each release that would be chosen for the build, but whose files are lost. The caller has checked `current`.
+async fn retire_lost(
+    session: &Session,
+    catalog: &mut v1::ListReleasesResponse,
+    current: &str,
+    build: Build<'_>,
+) -> anyhow::Result<()> {
+    while let Choice::Known(release) = choose(catalog, current, build) {
+        // Losing its files does not lift a release's quarantine.
+        let is_settled = release.version == current || !release.quarantined.is_empty();
+        let (name, version) = (release.name.clone(), release.version.clone());
+        if is_settled || available_manifest(session, &name, &version).await?.is_some() {
+            break;
+        }
+        retire(catalog, &version);
+    }
+    Ok(())
 }
 
 /// Added, changed or removed. A file that only moved to a directory with another version does not count.
@@ -103,9 +125,24 @@ pub(super) async fn derive_relups(
         if runs && from.version != to.version && !covers(to, &from) && !covers(&from, to) {
             let failed =
                 format!("cannot derive the relup from {}; hint: --restart deploys without one", from.version);
-            let (name, from, to) = (from.name, from.version, to.version.clone());
-            let request = v1::DeriveRelupRequest { name, from, to, appups: Vec::new(), skip_verdict: true };
-            derive_one(session, request, project).await.context(failed)?;
+            let request = v1::DeriveRelupRequest {
+                name: from.name.clone(),
+                from: from.version.clone(),
+                to: to.version.clone(),
+                appups: Vec::new(),
+                skip_verdict: true,
+            };
+            let derived = derive_one(session, request, project).await.map(drop);
+            if derived.is_err()
+                && matches!(available_manifest(session, &from.name, &from.version).await, Ok(None))
+            {
+                let version = &from.version;
+                session
+                    .format
+                    .hint(&format!("note: no node has the files of {version}, so there is no relup from it"));
+                continue;
+            }
+            derived.context(failed)?;
         }
     }
     Ok(())

@@ -42,6 +42,13 @@ pub(super) fn choose<'r>(
     names(build).find_map(choice).expect("there are more names than releases")
 }
 
+/// Treats a release whose files are lost like one that was removed, so that its source gets another version. A version
+/// that has run stands for exact bytes, and a rebuild rarely has them: `mix release` generates a cookie, for example.
+pub(super) fn retire(catalog: &mut v1::ListReleasesResponse, version: &str) {
+    catalog.releases.retain(|release| release.version != version);
+    catalog.retired.push(version.to_owned());
+}
+
 /// `1.4.0`, `1.4.0+g9f2c1ab`, `1.4.0+g9f2c1ab.5d41402`, and then the same with a number.
 fn names(Build { version, built_as, content, commit }: Build<'_>) -> impl Iterator<Item = String> {
     let plus =
@@ -107,5 +114,20 @@ mod tests {
         assert_eq!(chosen(&["0.9 a 1", "1.0 ccccccc0 9f2c1ab99"], &[], "1.0", id), "known 1.0");
         assert_eq!(chosen(&["1.0 a 1", "1.0+g2 ccccccc0 2 crashes"], &[], "1.0", id), "known 1.0+g2");
         assert_eq!(chosen(&["1.0+g2 a 2", "1.0 ccccccc0 1"], &[], "1.0", id), "1.0+g9f2c1ab");
+    }
+
+    #[test]
+    fn the_source_of_a_lost_release_gets_another_version() {
+        let commit = commit("9f2c1ab99");
+        let lost = v1::Release {
+            version: "1.0".to_owned(),
+            content: "ccccccc0".to_owned(),
+            commit: Some(commit.clone()),
+            ..Default::default()
+        };
+        let mut catalog = v1::ListReleasesResponse { releases: vec![lost], retired: Vec::new() };
+        let build = Build { version: "1.0", built_as: "1.0", content: "ccccccc0", commit: Some(&commit) };
+        retire(&mut catalog, "1.0");
+        assert_eq!(choose(&catalog, "1.0", build), Choice::New("1.0+g9f2c1ab".to_owned()));
     }
 }

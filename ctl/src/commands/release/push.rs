@@ -69,7 +69,10 @@ impl Offer {
 
     /// A release in another cluster.
     pub(crate) async fn of_cluster(session: Session, app: v1::App) -> anyhow::Result<Self> {
-        let (manifest, build) = get_manifest(&session, &app.release, &app.current, true).await?;
+        let (name, version) = (app.release.clone(), app.current.clone());
+        let request = v1::GetManifestRequest { name, version, to_copy: true, if_available: false };
+        let found = get_manifest(&session, request).await?;
+        let (manifest, build) = (Manifest::parse(&found.manifest)?, found.build.unwrap_or_default());
         let runtime = manifest.entries().iter().find_map(|entry| match entry.kind {
             EntryKind::File { digest, .. } if Platform::is_shown_by(entry.path.as_str()) => Some(digest),
             _ => None,
@@ -141,15 +144,26 @@ impl Offer {
     }
 }
 
-pub(crate) async fn get_manifest(
+/// The manifest of a release in the catalog. `None` if no reachable node has its files, as after a restore.
+pub(crate) async fn available_manifest(
     session: &Session,
     name: &str,
     version: &str,
-    to_copy: bool,
-) -> anyhow::Result<(Manifest, v1::BuildInfo)> {
-    let request = v1::GetManifestRequest { name: name.to_owned(), version: version.to_owned(), to_copy };
-    let found = answer(session.releases().max_decoding_message_size(MAX_ANSWER).get_manifest(request).await)?;
-    Ok((Manifest::parse(&found.manifest)?, found.build.unwrap_or_default()))
+) -> anyhow::Result<Option<Manifest>> {
+    let (name, version) = (name.to_owned(), version.to_owned());
+    let request = v1::GetManifestRequest { name, version, to_copy: false, if_available: true };
+    let found = get_manifest(session, request).await?;
+    if found.manifest.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(Manifest::parse(&found.manifest)?))
+}
+
+async fn get_manifest(
+    session: &Session,
+    request: v1::GetManifestRequest,
+) -> anyhow::Result<v1::GetManifestResponse> {
+    Ok(answer(session.releases().max_decoding_message_size(MAX_ANSWER).get_manifest(request).await)?)
 }
 
 async fn read_file(session: &Session, digest: Digest) -> anyhow::Result<Vec<u8>> {

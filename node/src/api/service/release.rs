@@ -5,6 +5,7 @@ use crate::api::context::{ApiContext, peer};
 use crate::api::error::{invalid, unavailable};
 use crate::api::{resolve, view};
 use crate::releases::RequestError;
+use crate::releases::availability::Availability;
 use crate::releases::relup::MadeRelup;
 use bytes::{Bytes, BytesMut};
 use relupd_core::format::Change;
@@ -191,9 +192,16 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         request: Request<v1::GetManifestRequest>,
     ) -> Result<Response<v1::GetManifestResponse>, Status> {
         self.context.admit(&request, Role::Operator)?;
-        let v1::GetManifestRequest { name, version, to_copy } = request.into_inner();
+        let v1::GetManifestRequest { name, version, to_copy, if_available } = request.into_inner();
         let (state, releases) = (self.context.fresh_state().await?, &self.context.member()?.releases);
         let id = &resolve::release(&state, &name, &version)?.id;
+        if if_available {
+            let observed = self.context.observed();
+            let availability = releases.availability(id, |node| observed.is_silent(node)).await;
+            if availability != Availability::Available {
+                return Ok(Response::new(v1::GetManifestResponse::default()));
+            }
+        }
         let manifest =
             releases.listed(id, to_copy).await.map_err(|error| self.context.status(error))?.to_bytes();
         let build =
