@@ -98,7 +98,7 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
     };
     let runs_tasks = matches!(goal, Goal::Version(_))
         && !app.spec.programs.tasks.is_empty()
-        && moves_forward(app, &target.release.id, &steps);
+        && moves_forward(state, app, &target.release.id, &steps);
     let is_current = app.current.as_ref().is_some_and(|current| current.is_of(&target.release.id));
     if steps.is_empty() && (leaving.is_empty() || !is_current) {
         let mut nodes = drained(state, app);
@@ -127,10 +127,8 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
 
 /// Whether the rollout moves forward to another release: one that was first committed after the current one, or never.
 /// A rollback runs no tasks.
-fn moves_forward(app: &App, release: &ReleaseId, steps: &[PlanStep]) -> bool {
-    let is_back = app.current.as_ref().is_some_and(|current| {
-        current.version == release.version || app.was_committed_before(&release.version, &current.version)
-    });
+fn moves_forward(state: &ClusterState, app: &App, release: &ReleaseId, steps: &[PlanStep]) -> bool {
+    let is_back = state.stays_or_returns(app, release);
     // A node that already runs the release without relupd is only restarted.
     let deploys_it = steps.iter().any(|step| step.from.as_ref().is_none_or(|from| !from.is_of(release)));
     !is_back && deploys_it

@@ -23,6 +23,7 @@ mod legality;
 pub mod node;
 pub mod proposer;
 pub mod purpose;
+mod rebuilds;
 pub mod rejection;
 pub mod release;
 pub mod rollout;
