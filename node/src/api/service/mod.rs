@@ -6,6 +6,7 @@ mod cluster;
 mod console;
 mod event;
 mod inquiries;
+mod lost;
 mod node;
 mod operator;
 mod plan;

@@ -147,6 +147,7 @@ impl v1::plan_service_server::PlanService for PlanApi {
             )));
         }
         response.unconfirmed_skips = view::node_names(&state, &draft.unconfirmed_skips(&state, &skips));
+        Box::pin(super::lost::refuse_lost(&self.0, &state, &draft)).await?;
         if draft.runs_tasks {
             self.refuse_missing_programs(
                 &state.app(&app).map_err(|rejection| self.0.status(rejection))?.spec,
