@@ -201,7 +201,7 @@ impl RunningMember {
         let history = EventHistory::new(&settings.state_dir);
         tasks.spawn(history.clone().keep(cluster.states()));
         tasks.spawn(keep_voters(consensus.clone(), raft_members, voter_settings(settings)));
-        tasks.spawn(reconciler::run(cluster.clone(), waits));
+        tasks.spawn(reconciler::run(cluster.clone(), Arc::clone(&releases), waits));
         tasks.spawn(
             Notifier { cluster: cluster.clone(), signer: signer.clone(), gossip: gossip.views() }.run(),
         );

@@ -377,7 +377,15 @@ fn comes_from(state: &ClusterState, app: &App, instance: &Instance) -> Option<Re
 /// The next catch-up that is due. One per app at a time, and none during another rollout of the app (S1).
 #[must_use]
 pub fn catch_up(state: &ClusterState, silence: &BTreeMap<NodeId, Duration>) -> Option<Draft> {
-    state.apps.values().find_map(|app| draft_for(state, app, silence))
+    catch_ups(state, silence).next()
+}
+
+/// The catch-up that is due for each app.
+pub(super) fn catch_ups(
+    state: &ClusterState,
+    silence: &BTreeMap<NodeId, Duration>,
+) -> impl Iterator<Item = Draft> {
+    state.apps.values().filter_map(move |app| draft_for(state, app, silence))
 }
 
 /// The committed revision, if this node lacks it and a catch-up will deploy it.

@@ -3,10 +3,10 @@
 
 use super::assessment::{Assessment, View, Waiting};
 use super::forward::awaits_promotion;
-use super::plan::{Draft, catch_up};
+use super::plan::{Draft, catch_ups};
 use super::step;
 use crate::clock::Monotonic;
-use crate::ids::{NodeId, RolloutId};
+use crate::ids::{AppName, NodeId, RolloutId};
 use crate::state::command::{Applied, Command, Decision};
 use crate::state::rollout::{Elapsed, Phase, Rollout, Step};
 use crate::state::{ClusterState, Outcome};
@@ -17,6 +17,9 @@ use std::time::Duration;
 /// Even a rejected command changes the state, so without this delay the same command would be proposed again
 /// immediately.
 const AFTER_REJECTION: Duration = Duration::from_millis(20);
+
+/// How long a catch-up is postponed if no reachable node has its release's files.
+const WITHOUT_FILES: Duration = Duration::from_secs(3);
 
 /// Lasts for one leadership term; the next leader creates its own.
 #[derive(Debug, Default)]
@@ -66,6 +69,14 @@ impl Reconciler {
             Some(Err(_)) => self.pause = Some(now + AFTER_REJECTION),
             Some(Ok(Applied::Done | Applied::Rollout(_) | Applied::Admitted { .. })) | None => {}
         }
+    }
+
+    /// Call this instead of proposing a catch-up whose files no reachable node has. It would only wait for them, and
+    /// keep the operator from starting another rollout.
+    pub fn postpone_catch_up(&mut self, app: AppName, now: Monotonic) {
+        self.timers.postponed.insert(app, now + WITHOUT_FILES);
+        // Another app's catch-up may be due.
+        self.reviewed = None;
     }
 
     /// Whether `turn` would do anything.
@@ -132,7 +143,7 @@ impl<'a> Review<'a> {
         let mut review = Self {
             decisions: Vec::new(),
             waits: Waits::new(),
-            catch_up: catch_up(state, silence),
+            catch_up: catch_ups(state, silence).find(|draft| !timers.postponed.contains_key(&draft.app)),
             idle: true,
         };
         for rollout in state.rollouts.values().filter(|rollout| rollout.needs_leader()) {
@@ -174,6 +185,8 @@ const RECORD_EVERY: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, Default)]
 pub struct Timers {
     rollouts: BTreeMap<RolloutId, Stopwatch>,
+    /// When each app's catch-up may be proposed again.
+    postponed: BTreeMap<AppName, Monotonic>,
 }
 
 /// The timers of one rollout.
@@ -190,6 +203,7 @@ pub struct Stopwatch {
 impl Timers {
     /// Advances the stopwatches, and drops rollouts that do not need a leader.
     pub fn advance(&mut self, state: &ClusterState, now: Monotonic) {
+        self.postponed.retain(|_, until| now < *until);
         self.rollouts.retain(|id, _| state.rollouts.get(id).is_some_and(|rollout| rollout.needs_leader()));
         for rollout in state.rollouts.values().filter(|rollout| rollout.needs_leader()) {
             let watch = self.rollouts.entry(rollout.id).or_insert_with(|| Stopwatch::start(rollout, now));
