@@ -69,7 +69,7 @@ impl Offer {
 
     /// A release in another cluster.
     pub(crate) async fn of_cluster(session: Session, app: v1::App) -> anyhow::Result<Self> {
-        let (name, version) = (app.release.clone(), app.current.clone());
+        let (name, version) = (app.release, app.current);
         let request = v1::GetManifestRequest { name, version, to_copy: true, if_available: false };
         let found = get_manifest(&session, request).await?;
         let (manifest, build) = (Manifest::parse(&found.manifest)?, found.build.unwrap_or_default());
