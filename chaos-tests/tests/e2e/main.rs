@@ -30,6 +30,7 @@ mod refusals;
 mod released;
 mod relups;
 mod relx;
+mod restores;
 mod rollouts;
 mod room;
 mod rotation;

@@ -18,6 +18,7 @@ mod proposals;
 mod recorded;
 mod remembered;
 mod removals;
+mod restores;
 mod rotation;
 mod script;
 mod settings;
