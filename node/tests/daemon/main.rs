@@ -5,5 +5,6 @@
 
 mod api;
 mod architecture;
+mod needrestart;
 mod peers;
 mod restart_driver;
