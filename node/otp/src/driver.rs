@@ -203,7 +203,8 @@ impl Process for ErlangDriver {
         if let Err(error) = self.redirect_to(None).await {
             tracing::warn!(app = %self.settings.app, error = relupd_core::chain(&error), "cannot remove the app's redirect");
         }
-        retire(self.layout.root(), &self.settings.app, root).await
+        retire(self.layout.root(), &self.settings.app, root).await?;
+        self.delete_secrets(root).await
     }
 }
 

@@ -24,6 +24,7 @@ mod place;
 mod preflight;
 mod process;
 mod relup_checks;
+pub mod retire;
 mod roll_back;
 pub mod settings;
 #[cfg(any(test, feature = "testing"))]

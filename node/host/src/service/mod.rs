@@ -130,6 +130,11 @@ pub trait Service: Send + Sync {
         Ok(())
     }
 
+    /// Deletes the settings that the stopped instance was last started with, which include its secrets.
+    async fn forget_launch(&self, _instance: &str) -> Result<(), ServiceError> {
+        Ok(())
+    }
+
     /// This host's address when the instance was started. `None` if it is unchanged or not in the settings.
     async fn former_address(&self, _instance: &str) -> Result<Option<IpAddr>, ServiceError> {
         Ok(None)

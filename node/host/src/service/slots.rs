@@ -127,6 +127,12 @@ impl Service for CurrentSlot {
         self.both.forget_previous(app).await
     }
 
+    /// Acts on both slots, because the other one has a record of its own.
+    async fn forget_launch(&self, app: &str) -> Result<(), ServiceError> {
+        self.both.forget_launch(&instance(app, Slot::A)).await?;
+        self.both.forget_launch(&instance(app, Slot::B)).await
+    }
+
     async fn former_address(&self, app: &str) -> Result<Option<IpAddr>, ServiceError> {
         self.both.former_address(&self.instance(app)?).await
     }

@@ -309,6 +309,11 @@ impl Service for ChildService {
         blocking(move || records.remove::<PreviousLaunch>(&name)).await
     }
 
+    async fn forget_launch(&self, instance: &str) -> Result<(), ServiceError> {
+        let (records, name) = (self.records.clone(), instance.to_owned());
+        blocking(move || records.remove::<LaunchRecord>(&name)).await
+    }
+
     async fn former_address(&self, instance: &str) -> Result<Option<IpAddr>, ServiceError> {
         let Some(mut launched) = self.read::<LaunchRecord>(instance).await? else { return Ok(None) };
         // An older relupd started this app on this host without recording the address.
