@@ -5,7 +5,7 @@ use relupd_core::ids::AppName;
 use relupd_host::driver::start::is_marked_stopped;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::print;
-use relupd_host::launcher::{environment, jobs, program, task};
+use relupd_host::launcher::{environment, jobs, program, secrets, task};
 use relupd_host::restart::layout::RestartLayout;
 use relupd_host::service::foreign;
 use relupd_host::service::systemd::TEXT_VARIABLE;
@@ -66,6 +66,9 @@ pub enum Command {
     /// Store secrets for an app's next boot
     #[command(hide = true)]
     KeepSecrets(environment::KeepSecretsArgs),
+    /// Delete the secrets in the working directory of a removed app
+    #[command(hide = true)]
+    DeleteSecrets { home: PathBuf },
     /// Run a rollout's task and store its result
     #[command(hide = true)]
     RunTask(task::RunTaskArgs),
@@ -119,6 +122,7 @@ impl Command {
                 )?;
             }
             Self::KeepSecrets(args) => environment::keep_secrets(&args)?,
+            Self::DeleteSecrets { home } => secrets::delete_secrets(&home)?,
             Self::RunTask(args) => task::run(&args)?,
             Self::LookAtTask(args) => task::look(&args)?,
             Self::EndTask(args) => task::end(&args)?,

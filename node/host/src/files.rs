@@ -54,6 +54,14 @@ pub fn read_optional(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
+/// Durably removes a file or a link. Unlike [`durable::remove`], it needs no access to a directory that lacks the file.
+pub fn remove_if_present(path: &Path) -> Result<(), PathError> {
+    match path.symlink_metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        found => found.and_then(|_| durable::remove(path)).at(path),
+    }
+}
+
 /// Creates a directory with this mode, regardless of the umask. An existing directory keeps its mode.
 pub fn ensure_directory(path: &Path, mode: u32) -> io::Result<()> {
     if path.is_dir() {

@@ -52,6 +52,10 @@ const OF_THIS_START: [&str; 22] = [
 /// The variables through which a job finds the app's state directory and credential.
 pub(super) const CREDENTIAL_VARIABLES: [&str; 2] = ["STATE_DIRECTORY", "CREDENTIALS_DIRECTORY"];
 
+/// The files in the app's state directory that hold its secrets and its saved host variables.
+pub(super) const SECRETS_FILE: &str = ".relupd-secrets";
+pub(super) const VARIABLES_FILE: &str = ".relupd-variables";
+
 /// The credential that holds `/etc/relupd/apps/APP.env`.
 const CREDENTIAL: &str = "environment";
 
@@ -144,7 +148,7 @@ type Secrets = BTreeMap<SettingsId, Environment>;
 
 /// Only the app's user and root can read it.
 fn kept_secrets(app: &AppName) -> PathBuf {
-    state_directory(app).join(".relupd-secrets")
+    state_directory(app).join(SECRETS_FILE)
 }
 
 fn read_secrets(path: &Path) -> Result<Secrets, PathError> {
@@ -205,7 +209,7 @@ fn state_directory(app: &AppName) -> PathBuf {
 
 /// Only the app's user and root can read it.
 fn kept(state: &Path) -> PathBuf {
-    state.join(".relupd-variables")
+    state.join(VARIABLES_FILE)
 }
 
 fn is_of_unit(name: &str) -> bool {

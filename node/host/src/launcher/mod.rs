@@ -9,4 +9,5 @@ pub mod error;
 pub mod exec;
 pub mod jobs;
 pub mod program;
+pub mod secrets;
 pub mod task;

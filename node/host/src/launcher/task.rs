@@ -28,6 +28,9 @@ use std::time::Duration;
 /// The subdirectory of the app's working directory for files that only the app may read.
 pub const PRIVATE: &str = ".release";
 
+/// The directory in [`PRIVATE`] that holds the results of tasks.
+pub(super) const TASKS: &str = "tasks";
+
 /// How often to check whether the task has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -119,7 +122,7 @@ impl TaskSnapshot {
 
 /// The file with a task's output, in the app's working directory.
 pub fn log_of_task(home: &Path, id: CommandId) -> PathBuf {
-    home.join(PRIVATE).join("tasks").join(format!("{id}.log"))
+    home.join(PRIVATE).join(TASKS).join(format!("{id}.log"))
 }
 
 /// The files of one task.
@@ -132,7 +135,7 @@ struct Files {
 
 impl Files {
     fn of(args: &TaskArgs) -> Self {
-        Self { home: args.home.clone(), directory: args.home.join(PRIVATE).join("tasks"), id: args.id }
+        Self { home: args.home.clone(), directory: args.home.join(PRIVATE).join(TASKS), id: args.id }
     }
 
     fn path(&self, what: &str) -> PathBuf {

@@ -180,7 +180,8 @@ impl Process for RestartDriver {
 
     async fn retire(&self, root: RootFate) -> Result<(), DriverError> {
         self.halt().await?;
-        retire(self.layout.root(), &self.settings.app, root).await
+        retire(self.layout.root(), &self.settings.app, root).await?;
+        self.start_settings.delete_secrets(root).await
     }
 }
 

@@ -6,15 +6,19 @@ use super::pointers::Pointers;
 use super::start::{Environment, HostSnapshot, SETTINGS, StartSettings};
 use crate::driver::backend::{Process, SettingsStore};
 use crate::driver::start::{Direction, launch_settings};
+use crate::files::{blocking, remove_if_present};
+use crate::launcher::task::PRIVATE;
 use crate::service::job::Job;
-use crate::service::{Launch, Service, ServiceState, process};
+use crate::service::{Launch, STATE_DIRECTORIES, Service, ServiceState, process};
 use async_trait::async_trait;
 use jiff::Timestamp;
+use relupd_core::agent::action::RootFate;
 use relupd_core::driver::{DriverError, Observation, Revision, Running};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::Network;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -126,6 +130,35 @@ impl AppSettings {
         let job = self.job("keep-secrets", &ids, &settings.secrets);
         self.run("store the app's secrets for its next boot", job).await?;
         self.files.handed_over(needed).await
+    }
+
+    /// Deletes every copy of the app's secrets and host variables that relupd has made on this host. Call it after the
+    /// app has stopped for good. If it starts again, the daemon supplies them anew.
+    pub async fn delete_secrets(&self, root: RootFate) -> Result<(), DriverError> {
+        const WHAT: &str = "delete the app's secrets";
+        let instance = &self.planned.instance;
+        *self.next.lock().await = None;
+        self.service.forget_previous(instance).await?;
+        self.service.forget_launch(instance).await?;
+        let (home, user) = match &self.host {
+            None => (Path::new(STATE_DIRECTORIES).join(instance), None),
+            Some(host) => {
+                let kept = host.kept.clone();
+                blocking(WHAT, move || remove_if_present(&kept)).await?;
+                // A child process works in its release root, where the files may be another app's by now.
+                let home = self.planned.directory.clone();
+                let private = home.join(PRIVATE).symlink_metadata().ok();
+                let Some(private) = private.filter(|_| root != RootFate::Inherited) else { return Ok(()) };
+                // Root must not follow a path that the app controls.
+                (home, rustix::process::geteuid().is_root().then(|| (private.uid(), private.gid())))
+            }
+        };
+        if matches!(home.try_exists(), Ok(false)) {
+            return Ok(());
+        }
+        let arguments = vec![OsString::from("delete-secrets"), home.into()];
+        let job = Job { program: self.planned.program.clone(), arguments, user, ..Job::default() };
+        self.run(WHAT, job).await.map(drop)
     }
 
     fn job(&self, command: &str, arguments: &[String], environment: &Environment) -> Job {
