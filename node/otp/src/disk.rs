@@ -149,6 +149,13 @@ impl RegisteredReleases {
         registered
     }
 
+    /// Makes every release look as if it had just been placed.
+    #[must_use]
+    pub(super) fn all_unpacked(mut self) -> Self {
+        self.entries.values_mut().for_each(|entry| entry.status = ReleaseStatus::Unpacked);
+        self
+    }
+
     /// The content of RELEASES. The permanent release comes first, as OTP writes it. `libraries` gives the directory
     /// that holds a release's applications.
     pub(super) fn render(&self, libraries: impl Fn(&ReleaseVersion) -> PathBuf) -> String {

@@ -3,7 +3,7 @@
 //! A rollback starts the previous version with the environment, user and arguments that it actually ran with, because
 //! the current spec was written for the version that failed.
 
-use crate::files::{AtPath as _, PathError, blocking, ensure_directory};
+use crate::files::{AtPath as _, PathError, blocking, ensure_directory, remove_if_present};
 use crate::service::foreign::{self, ForeignProcess};
 use crate::service::user::{self, UserError};
 use crate::service::{Launch, PreviousLaunch, Service, ServiceState};
@@ -135,6 +135,11 @@ pub fn is_marked_stopped(root: &Path, app: &AppName) -> bool {
     root.join(STOPPED).exists() || retired_marker(root, app).exists()
 }
 
+/// Whether the app was removed from this root, and has not run since. A stopped app has both markers.
+pub fn is_retired(root: &Path, app: &AppName) -> bool {
+    retired_marker(root, app).exists() && !root.join(STOPPED).exists()
+}
+
 /// Call this after all of the app's processes have exited.
 pub async fn mark_stopped(root: &Path, app: &AppName) -> Result<(), DriverError> {
     // Another app that starts from this root removes the first marker.
@@ -164,6 +169,9 @@ pub async fn retire(root: &Path, app: &AppName, fate: RootFate) -> Result<(), Dr
             // If relupd cannot write here, it has not installed anything here.
             Err(error) if fate != RootFate::Purged && NOT_OURS.contains(&error.kind()) => return Ok(()),
             marked => marked.at(&mark)?,
+        }
+        if fate == RootFate::Kept {
+            remove_if_present(&root.join(STOPPED))?;
         }
         if fate == RootFate::Purged {
             empty(&root.join("versions"), &[])?;
