@@ -31,6 +31,7 @@ mod released;
 mod relups;
 mod relx;
 mod restores;
+mod removals;
 mod rollouts;
 mod room;
 mod rotation;

@@ -1,10 +1,11 @@
 //! Cleans up after an app that was removed from this host, and whose files were kept.
 
+use crate::disk::{self, ReleasesFile};
 use crate::driver::ErlangDriver;
 use crate::layout::{Layout, SHIPPED};
 use relupd_core::agent::action::RootFate;
 use relupd_core::driver::DriverError;
-use relupd_core::ids::ReleaseVersion;
+use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_host::files::{
     AtPath as _, PathError, blocking, directories, exists, read_optional, remove_if_present,
 };
@@ -27,6 +28,16 @@ impl ErlangDriver {
         }
         self.start_settings.delete_secrets(root).await
     }
+}
+
+/// Leaves the root without a permanent release, as before a first installation. The releases stay placed.
+pub fn uninstall(layout: &Layout, name: &ReleaseName) -> Result<(), PathError> {
+    // A rollout reports a RELEASES that is corrupt or belongs to another release.
+    let ReleasesFile::Read(registered) = disk::read(layout, name)?.registered else { return Ok(()) };
+    [layout.trial(), layout.current(), layout.start_erl()]
+        .iter()
+        .try_for_each(|pointer| remove_if_present(pointer))?;
+    disk::write_releases_file(layout, &registered.all_unpacked())
 }
 
 /// Replaces the link to a rendered configuration, which is about to be deleted, with the shipped one.

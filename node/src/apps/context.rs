@@ -5,6 +5,7 @@ use super::incidents::IncidentReporter;
 use super::open::{OpenApp, OpenDrivers};
 use super::peer_lists::keep_peer_list;
 use super::problems::{self, HostProblems};
+use super::reinstall::uninstall_removed;
 use super::settings::{LocalSettings, NodeSettings, VariablesWatch, follow_checks};
 use super::variables::{until_reported, watch_variables};
 use crate::agent::{AgentContext, ContextError, OpenedApp, Trouble};
@@ -96,6 +97,7 @@ impl HostContext {
             app.may_leave_children || !self.cluster.state().format.has(Change::WholeUpgrades);
         let app = ResolvedSpec { may_leave_children, ..app };
         self.node.prepare_redactor(spec);
+        uninstall_removed(&self.cluster.state(), self.cluster.me(), &app, &self.settings.run_dir)?;
         let OpenedDriver { backend, erlang, runner, hooks } = self.drivers.open(&app)?;
         let local = Arc::new(LocalSettings {
             node: self.node.clone(),

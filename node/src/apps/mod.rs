@@ -11,6 +11,7 @@ pub(crate) mod peer_lists;
 pub(crate) mod plan_placement;
 pub(crate) mod preflight;
 pub(crate) mod problems;
+mod reinstall;
 pub(crate) mod settings;
 pub(crate) mod tasks;
 pub(crate) mod variables;
