@@ -5,7 +5,7 @@ use relupd_core::ids::AppName;
 use relupd_host::driver::start::is_marked_stopped;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::print;
-use relupd_host::launcher::{environment, jobs, program, secrets, task};
+use relupd_host::launcher::{environment, jobs, libraries, program, secrets, task};
 use relupd_host::restart::layout::RestartLayout;
 use relupd_host::service::foreign;
 use relupd_host::service::systemd::TEXT_VARIABLE;
@@ -51,6 +51,9 @@ pub enum Command {
     /// List the sockets and files that an app's VM has open
     #[command(hide = true)]
     Inspect(inspect::InspectArgs),
+    /// List the libraries that were replaced since an app loaded them
+    #[command(hide = true)]
+    Libraries(libraries::LibrariesArgs),
     /// List or read an app's crash dumps
     #[command(hide = true)]
     Postmortem(dumps::PostmortemArgs),
@@ -110,6 +113,7 @@ impl Command {
             Self::Evaluate(args) => evaluate::evaluate(&args)?,
             Self::Identify(args) => identity::identify(&args)?,
             Self::Inspect(args) => inspect::inspect(&args)?,
+            Self::Libraries(args) => libraries::print_libraries(&args)?,
             Self::Postmortem(args) => dumps::postmortem(&args)?,
             Self::ChangedVariables(args) => {
                 print(&Vec::from_iter(environment::changed_variables(&args)?).join("\n"))?

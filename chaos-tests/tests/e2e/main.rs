@@ -16,6 +16,7 @@ mod drains;
 mod elixir;
 mod freezes;
 mod gates;
+mod libraries;
 mod logs;
 mod long_running;
 mod manual;

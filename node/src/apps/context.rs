@@ -2,6 +2,7 @@
 
 use super::drivers::{Drivers, OpenedDriver};
 use super::incidents::IncidentReporter;
+use super::libraries::{HostLibraries, watch_libraries};
 use super::open::{OpenApp, OpenDrivers};
 use super::peer_lists::keep_peer_list;
 use super::problems::{self, HostProblems};
@@ -58,6 +59,7 @@ pub(crate) struct HostContext {
     /// The settings of open apps.
     local: watch::Sender<BTreeMap<AppName, Weak<LocalSettings>>>,
     troubles: watch::Sender<HostProblems>,
+    libraries: watch::Sender<HostLibraries>,
     monitoring: MonitorContext,
     monitors: watch::Sender<BTreeMap<AppName, Arc<AppMonitor>>>,
 }
@@ -70,6 +72,7 @@ impl HostContext {
         contact: QuorumContact,
         open: OpenDrivers,
         troubles: watch::Sender<HostProblems>,
+        libraries: watch::Sender<HostLibraries>,
     ) -> Self {
         let MonitorContext { settings, cluster, releases, metrics, .. } = monitoring.clone();
         let drivers = Drivers::new(Arc::clone(&settings), Arc::clone(&releases), bus);
@@ -85,6 +88,7 @@ impl HostContext {
             open,
             local,
             troubles,
+            libraries,
             monitoring,
             monitors,
         }
@@ -126,8 +130,13 @@ impl HostContext {
             told: self.settings.state_dir.join("apps").join(format!("{}.last-dump", app.name)),
             troubles: self.troubles.clone(),
         };
+        let jobs = (app.driver != DriverKind::Fake).then(|| self.drivers.tasks(&app)).transpose()?;
         let open = CancellationToken::new();
         tokio::spawn(open.clone().run_until_cancelled_owned(reporter.run()));
+        if let Some(jobs) = jobs {
+            let libraries = watch_libraries(jobs, backend.liveness(), self.libraries.clone());
+            tokio::spawn(open.clone().run_until_cancelled_owned(libraries));
+        }
         let ((activity, activities), (judged, judgement)) =
             (watch::channel(Activity::Unknown), watch::channel(None));
         let monitor = self.open_monitor(&app.name, local.vm.clone());

@@ -1,6 +1,7 @@
 //! Gossips this host's status to the other nodes, for display.
 
 use super::disk;
+use crate::apps::libraries::HostLibraries;
 use crate::apps::problems::{AppProblems, HostProblems};
 use crate::cluster::Cluster;
 use crate::config::Settings;
@@ -8,7 +9,7 @@ use relupd_core::driver::Running;
 use relupd_core::ids::AppName;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::Instance;
-use relupd_net::membership::{AppGossip, Gossip, NodeFacts};
+use relupd_net::membership::{AppGossip, Gossip, Libraries, NodeFacts};
 use relupd_sys::program::program;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ pub(super) struct HostFacts {
     pub(super) cluster: Cluster,
     pub(super) settings: Arc<Settings>,
     pub(super) app_problems: watch::Receiver<HostProblems>,
+    pub(super) libraries: watch::Receiver<HostLibraries>,
     /// A note about the leftovers of removed releases.
     pub(super) remains: watch::Receiver<Option<String>>,
 }
@@ -52,6 +54,7 @@ impl HostFacts {
             tokio::select! {
                 changed = states.changed() => if changed.is_err() { return },
                 Ok(()) = self.app_problems.changed() => {}
+                Ok(()) = self.libraries.changed() => {}
                 Ok(()) = self.remains.changed() => {}
                 () = tokio::time::sleep(DISK_INTERVAL) => {}
             }
@@ -60,14 +63,19 @@ impl HostFacts {
 
     fn apps(&mut self, state: &ClusterState) -> BTreeMap<AppName, AppGossip> {
         let (me, problems) = (self.cluster.me(), self.app_problems.borrow_and_update());
+        let libraries = self.libraries.borrow_and_update();
         let apps = state.apps.iter().filter_map(|(name, app)| {
-            Some((name.clone(), app_gossip(app.instances.get(&me)?, problems.get(name))))
+            Some((name.clone(), app_gossip(app.instances.get(&me)?, problems.get(name), libraries.get(name))))
         });
         apps.collect()
     }
 }
 
-fn app_gossip(instance: &Instance, problems: Option<&AppProblems>) -> AppGossip {
+fn app_gossip(
+    instance: &Instance,
+    problems: Option<&AppProblems>,
+    libraries: Option<&Libraries>,
+) -> AppGossip {
     let version = instance.observed.as_ref().and_then(|observed| match &observed.running {
         Running::Up { version: revision, .. } => Some(revision.version.clone()),
         Running::Down | Running::Unknown { .. } => None,
@@ -77,5 +85,6 @@ fn app_gossip(instance: &Instance, problems: Option<&AppProblems>) -> AppGossip 
         healthy: instance.healthy,
         trouble: problems.and_then(AppProblems::text),
         is_crash_looping: problems.is_some_and(AppProblems::is_crash_loop),
+        libraries: libraries.cloned(),
     }
 }

@@ -11,6 +11,7 @@ use crate::api::control::MemberHandles;
 use crate::apps::address_change::{OutdatedApps, restart_outdated_apps};
 use crate::apps::cleanup::ReleaseCleaner;
 use crate::apps::context::HostContext;
+use crate::apps::libraries::HostLibraries;
 use crate::apps::open::OpenDrivers;
 use crate::apps::plan_placement::PlanPlacement;
 use crate::apps::preflight::LocalResponder;
@@ -185,6 +186,7 @@ impl RunningMember {
         });
         tasks.spawn(watch_removal(cluster.clone(), transport.clone(), removed.clone()));
         let (troubles, app_problems) = watch::channel(HostProblems::new());
+        let (inspected, libraries) = watch::channel(HostLibraries::new());
         let (told, remains) = watch::channel(None);
         let cleaner = ReleaseCleaner {
             settings: Arc::clone(settings),
@@ -194,8 +196,13 @@ impl RunningMember {
             told,
         };
         tasks.spawn(cleaner.run());
-        let facts =
-            HostFacts { cluster: cluster.clone(), settings: Arc::clone(settings), app_problems, remains };
+        let facts = HostFacts {
+            cluster: cluster.clone(),
+            settings: Arc::clone(settings),
+            app_problems,
+            libraries,
+            remains,
+        };
         tasks.spawn(facts.publish(Arc::clone(&gossip)));
         tasks.spawn(rotate_logs(settings.state_dir.join("apps")));
         let history = EventHistory::new(&settings.state_dir);
@@ -233,7 +240,7 @@ impl RunningMember {
             peers: peers.clone(),
             metrics: daemon.metrics.clone(),
         };
-        let host = Arc::new(HostContext::new(node, monitoring, bus, contact, open, troubles));
+        let host = Arc::new(HostContext::new(node, monitoring, bus, contact, open, troubles, inspected));
         let inquiries = Inquiries::new(cluster.me(), host.clone(), peers);
         transport.register(Protocol::Apps, Arc::new(inquiries.clone()));
         tasks.spawn(run_tasks(Arc::clone(&host)));

@@ -8,6 +8,7 @@ pub mod environment;
 pub mod error;
 pub mod exec;
 pub mod jobs;
+pub mod libraries;
 pub mod program;
 pub mod secrets;
 pub mod task;

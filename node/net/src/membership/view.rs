@@ -34,6 +34,19 @@ pub struct AppGossip {
     pub trouble: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_crash_looping: bool,
+    /// `None` if it is unknown. Older daemons neither send nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub libraries: Option<Libraries>,
+}
+
+/// Whether a running app uses libraries that were replaced on its host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Libraries {
+    /// Their paths; empty if all are current.
+    Replaced(Vec<String>),
+    /// Why the host cannot check them.
+    Unreadable(String),
 }
 
 impl NodeFacts {
@@ -186,6 +199,7 @@ mod tests {
         let app = AppGossip {
             version: Some("0.2.0".parse().unwrap()),
             is_crash_looping: true,
+            libraries: Some(Libraries::Replaced(vec!["/usr/lib/libc.so.6".to_owned()])),
             ..AppGossip::default()
         };
         NodeFacts {

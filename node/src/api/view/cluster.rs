@@ -127,6 +127,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<String> {
     notes.extend(drain_notes(state));
     notes.extend(webhook_notes(state).chain(freeze_notes(state)));
     notes.extend(app_notes(state));
+    notes.extend(super::libraries::notes(state, input.observed));
     notes.extend(versions(input, state));
     if let Some(next) = state.next_format() {
         notes.push(format!(

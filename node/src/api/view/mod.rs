@@ -5,6 +5,7 @@ mod activity;
 pub(crate) mod authority;
 pub(crate) mod cluster;
 pub(crate) mod gates;
+mod libraries;
 pub(crate) mod node;
 mod notes;
 pub(crate) mod plan;

@@ -157,6 +157,7 @@ fn instance(
             .and_then(|seen| seen.old_instance.as_deref())
             .map(relupd_core::words::old_instance)
             .unwrap_or_default(),
+        replaced_libraries: super::libraries::replaced(seen, node, app),
     }
 }
 
