@@ -8,6 +8,8 @@ use std::path::Path;
 
 pub(super) const USER: &str = "relupd-tunnel";
 
+const RELOAD: &str = include_str!("scripts/reload-sshd.sh");
+
 /// Returns the keys without their comments.
 pub(super) fn read_keys(path: &Path) -> anyhow::Result<String> {
     keys(&files::read_text(path)?).with_context(|| {
@@ -46,12 +48,13 @@ fn is_public_key(kind: &str, mut key: &[u8]) -> bool {
 
 pub(super) async fn allow(shell: &Shell, keys: &str, addresses: &[String]) -> anyhow::Result<()> {
     let script = include_str!("scripts/tunnel-account.sh");
-    shell.run(script, &[&addresses.join(" ")], keys.as_bytes()).await.map(drop).with_context(|| {
+    shell.run(script, &[&addresses.join(" ")], keys.as_bytes()).await.with_context(|| {
         format!(
             "cannot create the account {USER}; hint: /etc/ssh/sshd_config must include sshd_config.d/*.conf, \
              before any Match block that applies to this account"
         )
-    })
+    })?;
+    shell.run(RELOAD, &[], &[]).await.map(drop).context("cannot reload sshd")
 }
 
 #[cfg(test)]
@@ -75,5 +78,44 @@ mod tests {
         ] {
             assert!(keys(bad).is_err(), "{bad}");
         }
+    }
+
+    /// Prints its port. Like sshd, it closes its socket some time after SIGHUP, and listens again some time later.
+    #[cfg(target_os = "linux")]
+    const SLOW_SSHD: &str = r#"
+        use IO::Socket::INET;
+        my ($port, $reloads) = (0, 0);
+        $SIG{HUP} = sub { $reloads++ };
+        $| = 1;
+        for my $round (0, 1) {
+            my $socket = IO::Socket::INET->new(LocalAddr => "127.0.0.1", LocalPort => $port, Listen => 5) or die $!;
+            $port = $socket->sockport;
+            print "$port\n" if !$round;
+            select undef, undef, undef, 0.02 while $reloads == $round;
+            select undef, undef, undef, 0.3;
+            close $socket;
+            select undef, undef, undef, 0.3;
+            open my $mark, ">", $ARGV[0] or die $!;
+        }"#;
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_reload_ends_only_when_sshd_listens_again() {
+        use tokio::io::{AsyncBufReadExt as _, BufReader};
+        use tokio::process::Command;
+
+        let directory = tempfile::tempdir().unwrap();
+        let reloaded = directory.path().join("reloaded");
+        let mut perl = Command::new("perl");
+        perl.args(["-e", SLOW_SSHD]).arg(&reloaded).stdout(std::process::Stdio::piped()).kill_on_drop(true);
+        let (mut sshd, mut port) = (perl.spawn().unwrap(), String::new());
+        BufReader::new(sshd.stdout.take().unwrap()).read_line(&mut port).await.unwrap();
+        let pid = sshd.id().unwrap();
+        let script = format!(
+            "systemctl() {{ case $1 in show) echo {pid};; try-*) kill -HUP {pid};; *) return 3;; esac; }}\n{RELOAD}"
+        );
+        assert!(Command::new("sh").args(["-ec", &script]).status().await.unwrap().success());
+        assert!(reloaded.exists());
+        std::net::TcpStream::connect(format!("127.0.0.1:{}", port.trim())).unwrap();
     }
 }

@@ -47,4 +47,3 @@ printf '%s\n' "$new_keys" >"$keys.new"
 sync "$keys.new"
 mv "$keys.new" "$keys"
 sync "${keys%/*}" "${rules%/*}"
-systemctl try-reload-or-restart ssh.service
