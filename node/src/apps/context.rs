@@ -101,7 +101,7 @@ impl HostContext {
             app.may_leave_children || !self.cluster.state().format.has(Change::WholeUpgrades);
         let app = ResolvedSpec { may_leave_children, ..app };
         self.node.prepare_redactor(spec);
-        uninstall_removed(&self.cluster.state(), self.cluster.me(), &app, &self.settings.run_dir)?;
+        uninstall_removed(&self.cluster.state(), self.cluster.me(), &app, &self.settings)?;
         let OpenedDriver { backend, erlang, runner, hooks } = self.drivers.open(&app)?;
         let local = Arc::new(LocalSettings {
             node: self.node.clone(),

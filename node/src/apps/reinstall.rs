@@ -4,9 +4,10 @@
 //! before the node has the app, and so plans a first installation. The node would start the old version, and then refuse
 //! the plan. So the old version stops being the permanent one before the app is opened. Its files are kept.
 
+use crate::config::Settings;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{AppName, NodeId};
-use relupd_core::spec::{DriverKind, ResolvedSpec, root_on};
+use relupd_core::spec::{AppSpec, DriverKind, ResolvedSpec, root_on};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::rollout::Phase;
@@ -16,7 +17,7 @@ use relupd_host::restart::layout::RestartLayout;
 use relupd_host::service::foreign;
 use relupd_otp::layout::Layout;
 use relupd_otp::retire::uninstall;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Does nothing unless the release root is that of a removed app, and a rollout expects it to be empty. If it is
 /// interrupted, the next call finishes the work.
@@ -24,12 +25,14 @@ pub(super) fn uninstall_removed(
     state: &ClusterState,
     me: NodeId,
     app: &ResolvedSpec,
-    run: &Path,
+    settings: &Settings,
 ) -> Result<(), DriverError> {
-    if !is_first_installation(state, &app.name, me) || !is_retired(&app.root, &app.name) {
+    // Only this host knows the root of a spec without `root`.
+    let root_of = |spec: &AppSpec| root_on(&*settings.complete(spec).ok()?, state.nodes.get(&me)?);
+    if !is_first_installation(state, &app.name, me, root_of) || !is_retired(&app.root, &app.name) {
         return Ok(());
     }
-    uninstall_unless_running(app, run).map_err(|PathError { path, source }| DriverError::Io {
+    uninstall_unless_running(app, &settings.run_dir).map_err(|PathError { path, source }| DriverError::Io {
         what: "uninstall the removed app",
         path,
         source,
@@ -53,14 +56,17 @@ fn uninstall_unless_running(app: &ResolvedSpec, run: &Path) -> Result<(), PathEr
 
 /// Whether the app's latest rollout plans a first installation on this node. It counts even if it has failed, because a
 /// refused deploy must start nothing. A completed one may be that of the removed app.
-fn is_first_installation(state: &ClusterState, name: &AppName, me: NodeId) -> bool {
-    let (Some(app), Some(node)) = (state.apps.get(name), state.nodes.get(&me)) else { return false };
-    let root = root_on(&app.spec, node);
+fn is_first_installation(
+    state: &ClusterState,
+    name: &AppName,
+    me: NodeId,
+    root_of: impl Fn(&AppSpec) -> Option<PathBuf>,
+) -> bool {
+    let Some(app) = state.apps.get(name) else { return false };
     let shares_root = |other: &App| {
         other.name() != name
             && other.instances.contains_key(&me)
-            && root.is_some()
-            && root_on(&other.spec, node) == root
+            && root_of(&other.spec) == root_of(&app.spec)
     };
     let latest = state.rollouts.values().rev().find(|rollout| rollout.plan.app == *name);
     let is_planned = latest.is_some_and(|rollout| {
@@ -86,7 +92,9 @@ mod tests {
     }
 
     fn is_first(state: &ClusterState) -> bool {
-        is_first_installation(state, &samples::app(), samples::node(1))
+        is_first_installation(state, &samples::app(), samples::node(1), |spec| {
+            Some(PathBuf::from(&spec.root))
+        })
     }
 
     #[test]
