@@ -190,7 +190,7 @@ fn read_pem(directory: &Path, name: &str, kind: &str) -> anyhow::Result<String> 
     blocks.filter(|blocks| !blocks.is_empty()).with_context(|| {
         let path = directory.join(name);
         format!(
-            "{} is incomplete; hint: copy it again, or create a new identity with `relupctl operator add`",
+            "{} is incomplete; hint: copy it again, or ask an admin to run `relupctl operator add NAME --role ROLE`",
             path.display()
         )
     })
@@ -198,7 +198,7 @@ fn read_pem(directory: &Path, name: &str, kind: &str) -> anyhow::Result<String> 
 
 fn read_part(directory: &Path, name: &str) -> anyhow::Result<String> {
     read_text(&directory.join(name)).with_context(|| {
-        format!("cannot load identity {}; hint: create one with `relupctl operator add`", directory.display())
+        format!("cannot load identity {}; hint: an admin can create one with `relupctl operator add NAME --role ROLE`", directory.display())
     })
 }
 

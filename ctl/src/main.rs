@@ -20,7 +20,7 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     let cli = Cli::from_command_line();
     let format = cli.global.output;
-    cli.global.target.flag().into_iter().for_each(suggestions::stay_on);
+    suggestions::stay_on(cli.global.target.options());
     match run(cli) {
         Ok(exit) => exit.into(),
         Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,

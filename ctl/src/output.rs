@@ -16,14 +16,14 @@ pub(crate) enum OutputFormat {
 }
 
 impl OutputFormat {
-    /// Prints a result; `render` produces the human-readable form.
+    /// Prints a result; `render` produces the human-readable form. Like notes, it keeps suggested commands on this cluster.
     pub(crate) fn print<T: Serialize>(
         self,
         answer: &T,
         render: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<()> {
         match self {
-            Self::Table => line(&printable(render(answer).trim_end())),
+            Self::Table => line(&printable(&on_this_cluster(render(answer).trim_end()))),
             Self::Json => line(&serde_json::to_string_pretty(answer)?),
         }
     }

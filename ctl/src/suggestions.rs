@@ -3,43 +3,99 @@
 
 use std::sync::OnceLock;
 
-/// These run on a host, or choose their cluster themselves.
-const ELSEWHERE: [&str; 7] = ["-", "app setup", "cluster init", "cluster join", "init", "local ", "upgrade "];
+const OPENING: &str = "`relupctl ";
 
-static FLAG: OnceLock<String> = OnceLock::new();
+/// These commands do not connect to a cluster, or choose it themselves.
+const WITHOUT_CLUSTER: [&str; 6] =
+    ["--help", "app setup", "init", "local ", "upgrade new-key", "upgrade trust"];
 
-/// `flag` chose the cluster of this process, such as `--env staging`.
-pub(crate) fn stay_on(flag: String) {
-    FLAG.get_or_init(|| flag);
+/// After a command, these words say that it is for another host, where the user's options mean nothing.
+const ELSEWHERE: [&str; 3] = [" on ", " there", " in that cluster"];
+
+/// A command with one of these options already names its cluster.
+const CHOICES: [&str; 7] = ["--address", "--context", "--env", "--identity", "--local", "--socket", "--ssh"];
+
+static OPTIONS: OnceLock<Vec<String>> = OnceLock::new();
+
+/// `options` chose the cluster of this process. Each includes its value, as in `--env staging`.
+pub(crate) fn stay_on(options: Vec<String>) {
+    OPTIONS.get_or_init(|| options);
 }
 
+/// Adds the user's options to each quoted command. Doing so twice changes nothing more.
 pub(crate) fn on_this_cluster(text: &str) -> String {
-    FLAG.get().map_or_else(|| text.to_owned(), |flag| with_flag(text, flag))
+    with_options(text, OPTIONS.get().map_or(&[], Vec::as_slice))
 }
 
-fn with_flag(text: &str, flag: &str) -> String {
-    let mut parts = text.split("`relupctl ");
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |text, rest| {
-        let has_flag = rest.split('`').next().is_some_and(|command| command.contains(flag));
-        if has_flag || ELSEWHERE.iter().any(|start| rest.starts_with(start)) {
-            format!("{text}`relupctl {rest}")
-        } else {
-            format!("{text}`relupctl {flag} {rest}")
+fn with_options(text: &str, options: &[String]) -> String {
+    let mut parts = text.split(OPENING);
+    let mut result = parts.next().unwrap_or_default().to_owned();
+    for rest in parts {
+        let (command, after) = rest.split_once('`').unwrap_or((rest, ""));
+        let before = result.rsplit('\n').next().unwrap_or_default();
+        // The admin has an identity of their own, and the user's was just refused.
+        let is_for_admin = command.starts_with("operator ") && before.contains("an admin");
+        let is_complete = is_for_admin
+            || WITHOUT_CLUSTER.iter().any(|start| command.starts_with(start))
+            || ELSEWHERE.iter().any(|start| after.starts_with(start))
+            || command.split(' ').any(|word| CHOICES.contains(&word));
+        result += OPENING;
+        for option in options.iter().filter(|option| !is_complete && accepts(command, option)) {
+            result += option;
+            result.push(' ');
         }
-    })
+        result += rest;
+    }
+    result
+}
+
+/// `setup` reaches its hosts over ssh, and only takes the name of the cluster.
+fn accepts(command: &str, option: &str) -> bool {
+    !command.starts_with("setup") || option.starts_with("--context ") || option.starts_with("--env ")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn with(options: &[&str], text: &str) -> String {
+        let options: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
+        let once = with_options(text, &options);
+        assert_eq!(with_options(&once, &options), once);
+        once
+    }
+
     #[test]
-    fn only_commands_for_the_cluster_gain_the_flag() {
-        let kept = "`relupctl app setup shop`, `relupctl local stop` or `relupctl deploy --local`";
+    fn commands_for_the_cluster_gain_every_option() {
         assert_eq!(
-            with_flag(&format!("run `relupctl rollout abort r1`, {kept}"), "--local"),
-            format!("run `relupctl --local rollout abort r1`, {kept}")
+            with(&["--local"], "run `relupctl rollout abort r1` or `relupctl plan shop` once"),
+            "run `relupctl --local rollout abort r1` or `relupctl --local plan shop` once"
+        );
+        assert_eq!(
+            with(&["--identity ada", "--ssh web-1"], "run `relupctl operator revoke bob` first"),
+            "run `relupctl --identity ada --ssh web-1 operator revoke bob` first"
+        );
+    }
+
+    #[test]
+    fn other_commands_stay_as_they_are() {
+        for text in [
+            "`relupctl app setup shop`, `relupctl local stop` or `relupctl --help`",
+            "`relupctl deploy --local` or `relupctl --identity bob status`",
+            "run `relupctl cluster backup FILE` on a voter, and `relupctl cluster rejoin` there",
+            "ask an admin to run `relupctl operator revoke ada`",
+        ] {
+            assert_eq!(with(&["--context staging"], text), text);
+        }
+    }
+
+    #[test]
+    fn setup_gains_only_the_name_of_a_cluster() {
+        let text = "run `relupctl setup HOST`";
+        assert_eq!(with(&["--local"], text), text);
+        assert_eq!(
+            with(&["--context live", "--ssh web-1"], text),
+            "run `relupctl --context live setup HOST`"
         );
     }
 }

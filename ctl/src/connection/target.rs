@@ -4,6 +4,7 @@ use super::contexts::Contexts;
 use super::remote::Remote;
 use crate::files;
 use crate::identity::{self, Identity};
+use crate::project::tool::quoted;
 use crate::ssh::Host;
 use anyhow::{bail, ensure};
 use std::io::ErrorKind;
@@ -52,14 +53,29 @@ pub(crate) struct TargetArgs {
 }
 
 impl TargetArgs {
-    /// How the user named the cluster, if by name.
-    pub(crate) fn flag(&self) -> Option<String> {
-        match self {
-            Self { local: true, .. } => Some("--local".to_owned()),
-            Self { env: Some(name), .. } => Some(format!("--env {name}")),
-            Self { context: Some(name), .. } if !self.has_identity() => Some(format!("--context {name}")),
-            Self { .. } => None,
+    /// The options that take another command to the same cluster, quoted for a shell. A path or host that comes from a
+    /// variable is left out, because the next command inherits it.
+    pub(crate) fn options(&self) -> Vec<String> {
+        if self.local {
+            return vec!["--local".to_owned()];
         }
+        let given = |variable: &str, value: Option<String>| {
+            value.filter(|value| std::env::var(variable).ok().as_ref() != Some(value))
+        };
+        let text = |path: &PathBuf| path.display().to_string();
+        let hosts = Vec::from_iter(self.ssh.iter().map(Host::to_string)).join(",");
+        let options = [
+            ("--env", self.env.clone()),
+            ("--context", self.context.clone().filter(|_| self.env.is_none() && !self.has_identity())),
+            ("--socket", given("RELUPCTL_SOCKET", self.socket.as_ref().map(text))),
+            ("--identity", given("RELUPCTL_IDENTITY", self.identity.as_ref().map(text))),
+            ("--address", self.address.clone()),
+            ("--ssh", given("RELUPCTL_SSH", Some(hosts).filter(|hosts| !hosts.is_empty()))),
+        ];
+        options
+            .into_iter()
+            .filter_map(|(name, value)| Some(format!("{name} {}", shell_word(value?))))
+            .collect()
     }
 
     /// The cluster of an environment. An identity is used only if this machine has no such context, as in CI, so that
@@ -137,5 +153,27 @@ impl TargetArgs {
                 encoded.map(|encoded| Identity::decode(&encoded.to_string_lossy())).transpose()
             }
         }
+    }
+}
+
+fn shell_word(text: String) -> String {
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "@:,./_-".contains(c));
+    if is_plain { text } else { quoted(&text) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_option_that_chose_the_cluster_is_repeated() {
+        let remote = TargetArgs {
+            identity: Some("my keys/ada".into()),
+            address: Some("10.0.0.7:7400".to_owned()),
+            ..TargetArgs::default()
+        };
+        assert_eq!(remote.options(), ["--identity 'my keys/ada'", "--address 10.0.0.7:7400"]);
+        assert_eq!(TargetArgs { local: true, ..remote }.options(), ["--local"]);
+        assert!(TargetArgs::default().options().is_empty());
     }
 }
