@@ -207,7 +207,15 @@ fn second_listener(facts: &Facts) -> String {
             "append this to the application's children",
             format!("for fd <- List.wrap(System.get_env(\"RELUPD_SOCKET\")),\n  do: {{Plug.Cowboy, scheme: :http, plug: {endpoint}, options: [ref: :clients, port: 0, fd: String.to_integer(fd)]}}"),
         ),
-        Tool::Mix => ("append this to the application's children", bandit_listener(facts, endpoint)),
+        Tool::Mix if facts.uses.contains("bandit") => ("append this to the application's children", bandit_listener(facts, endpoint)),
+        Tool::Mix if facts.uses.contains("cowboy") => (
+            "start a second listener",
+            "for fd <- List.wrap(System.get_env(\"RELUPD_SOCKET\")),\n  do: {:ok, _} = :cowboy.start_clear(:clients, [fd: String.to_integer(fd)], options)".to_owned(),
+        ),
+        Tool::Mix => (
+            "also accept connections on this socket",
+            "for fd <- List.wrap(System.get_env(\"RELUPD_SOCKET\")),\n  do: :gen_tcp.listen(0, [{:fd, String.to_integer(fd)} | options])".to_owned(),
+        ),
         Tool::Rebar3 if facts.uses.contains("cowboy") => (
             "start a second listener",
             "[{ok, _} = cowboy:start_clear(clients, [{fd, list_to_integer(Fd)}], Options)\n || Fd <- [os:getenv(\"RELUPD_SOCKET\")], Fd =/= false]".to_owned(),
@@ -274,7 +282,7 @@ mod tests {
             tool: Tool::Mix,
             release: "shop".to_owned(),
             applications: vec!["shop".to_owned()],
-            uses: ["phoenix", uses].map(str::to_owned).into(),
+            uses: uses.split(' ').chain(["phoenix"]).map(str::to_owned).collect(),
             sources: files
                 .iter()
                 .chain(more)
@@ -288,10 +296,23 @@ mod tests {
 
     #[test]
     fn a_phoenix_project_gets_a_short_spec() {
-        let draft = phoenix("ecto_sql", &[("lib/release.ex", "defmodule Shop.Release do\n def migrate do")]);
+        let draft =
+            phoenix("bandit ecto_sql", &[("lib/release.ex", "defmodule Shop.Release do\n def migrate do")]);
         insta::assert_snapshot!(format!("{}\n{}", draft.spec, draft.notes.join("\n")));
         let stock = phoenix("ecto_sql", &[]).spec;
         assert!(stock.lines().count() <= 20 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
+    }
+
+    #[test]
+    fn the_second_listener_uses_the_server_that_the_project_has() {
+        for (uses, code) in [
+            ("plug_cowboy", "{Plug.Cowboy,"),
+            ("cowboy", ":cowboy.start_clear("),
+            ("jason", ":gen_tcp.listen("),
+        ] {
+            let notes = phoenix(uses, &[]).notes.concat();
+            assert!(notes.contains(code) && !notes.contains("Bandit"), "{notes}");
+        }
     }
 
     #[test]
