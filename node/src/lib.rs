@@ -4,6 +4,7 @@
 pub mod agent;
 pub mod api;
 mod apps;
+pub mod cli;
 pub mod cluster;
 pub mod config;
 pub mod daemon;

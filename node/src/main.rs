@@ -1,61 +1,19 @@
 //! Parses the arguments, then runs the daemon, an app (`launch`), or one of the short jobs that units and scripts use.
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, Parser as _};
+use relupd::cli::{Arguments, Command};
 use relupd::config::{self, ConfigError, Overrides};
-use relupd::{daemon, launcher, telemetry, upgrade};
-use relupd_core::format::Format;
+use relupd::{daemon, telemetry, upgrade};
 use relupd_core::hint;
-use relupd_core::ids::AppName;
 use relupd_host::launcher::error::LaunchError;
 use relupd_otp::overlap::redirect;
 use std::error::Error;
 use std::io::{self, IsTerminal as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
-use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
-
-#[derive(Parser)]
-#[command(name = "relupd", version, long_version = LONG_VERSION.as_str(), about = "Daemon that deploys and hot-upgrades Erlang and Elixir releases on your servers")]
-struct Arguments {
-    /// Configuration file
-    #[arg(long, value_name = "FILE", default_value = config::DEFAULT_PATH)]
-    config: PathBuf,
-    /// Override the configured state directory
-    #[arg(long, value_name = "DIR")]
-    state_dir: Option<PathBuf>,
-    /// Override the configured directory for sockets and trials
-    #[arg(long, value_name = "DIR")]
-    run_dir: Option<PathBuf>,
-    #[command(subcommand)]
-    command: Option<Command>,
-}
-
-/// The package build reads the second line.
-static LONG_VERSION: LazyLock<String> =
-    LazyLock::new(|| format!("{}\nformat {}", env!("CARGO_PKG_VERSION"), Format::NEWEST));
-
-#[derive(Subcommand)]
-enum Command {
-    #[command(flatten)]
-    Launcher(launcher::Command),
-    /// Redirect an app's address to the port of the serving instance. relupd-redirect@.service runs this as root
-    Redirect {
-        /// Name of the app
-        app: AppName,
-    },
-    /// Install the requested relupd package, and roll back if the new daemon is unhealthy. relupd-upgrade.service runs
-    /// this as root
-    InstallPackage,
-    /// Write the manual pages
-    #[command(hide = true)]
-    Manual {
-        /// Directory to write to
-        directory: PathBuf,
-    },
-}
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::parse();
