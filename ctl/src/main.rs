@@ -5,6 +5,8 @@ mod commands;
 mod connection;
 mod exit;
 mod files;
+#[cfg(test)]
+mod hints;
 mod human;
 mod identity;
 mod local;

@@ -24,7 +24,7 @@ pub(crate) fn stay_on(options: Vec<String>) {
 
 /// Adds the user's options to each quoted command. Doing so twice changes nothing more.
 pub(crate) fn on_this_cluster(text: &str) -> String {
-    with_options(text, OPTIONS.get().map_or(&[], Vec::as_slice))
+    with_options(text, OPTIONS.get().map(Vec::as_slice).unwrap_or_default())
 }
 
 fn with_options(text: &str, options: &[String]) -> String {

@@ -1,0 +1,111 @@
+//! Checks keys against the parsers of the spec and of relupd.toml.
+
+use super::messages::check_all;
+use crate::project::Build;
+use regex::Regex;
+use relupd::config::{self, Overrides};
+use relupd_core::spec;
+use relupd_core::toml_reader::Problem;
+use std::collections::BTreeSet;
+
+/// Words in backticks or brackets that look like keys, but belong to Erlang, mix, the shell or another file.
+const NOT_KEYS: [&str; 16] = [
+    "applications",
+    "apply",
+    "contexts",
+    "current",
+    "date",
+    "dir",
+    "extra_applications",
+    "fd",
+    "first",
+    "nobody",
+    "prod",
+    "ps",
+    "sasl",
+    "section",
+    "ssl",
+    "update",
+];
+
+/// No table has a key that is similar to this one.
+const UNKNOWN: &str = "zzzzzzzz";
+
+/// What both parsers find wrong with this text.
+fn problems(text: &str) -> Vec<Problem> {
+    let of_spec = spec::parse(text).err().map(|errors| errors.problems);
+    of_spec.into_iter().chain(config::parse(text, "web-1", &Overrides::default()).err()).flatten().collect()
+}
+
+/// The full names of the keys in the table between `open` and `close`, and below it. A parser lists the keys of a table
+/// when it finds an unknown one there.
+fn keys_in(path: &str, open: &str, close: &str) -> BTreeSet<String> {
+    let mut keys = BTreeSet::new();
+    for problem in problems(&format!("{open}{UNKNOWN} = 1{close}")) {
+        let listed = problem.message.strip_prefix("unknown key; expected one of: ");
+        for key in
+            listed.filter(|_| problem.key.ends_with(UNKNOWN)).into_iter().flat_map(|all| all.split(", "))
+        {
+            keys.insert(format!("{path}{key}"));
+            for (start, end) in [("{", "}"), ("[{", "}]")] {
+                let (open, close) = (format!("{open}{key} = {start}"), format!("{end}{close}"));
+                keys.extend(keys_in(&format!("{path}{key}."), &open, &close));
+            }
+        }
+    }
+    keys
+}
+
+/// `setting` is `KEY` or `KEY = VALUE`. The key may lack its sections.
+fn check_setting(known: &BTreeSet<String>, setting: &str) -> Result<(), String> {
+    let (key, value) = setting.split_once(" = ").unwrap_or((setting, "{}"));
+    let is_of_build =
+        || toml::from_str::<Build>(&format!("{} = ''", key.trim_start_matches("build."))).is_ok();
+    if NOT_KEYS.contains(&key) || key == "build" || key.starts_with("env.") || is_of_build() {
+        return Ok(());
+    }
+    if key.starts_with("upgrade.checks.") {
+        return spec::parse(&format!("name = 'shop'\n{setting}"))
+            .map(drop)
+            .map_err(|errors| errors.to_string());
+    }
+    let paths = Vec::from_iter(known.iter().filter(|path| format!(".{path}").ends_with(&format!(".{key}"))));
+    if paths.is_empty() {
+        return Err("no such key; if it is not meant as one, add it to NOT_KEYS".to_owned());
+    }
+    let mut found = paths.into_iter().flat_map(|path| problems(&format!("{path} = {value}")));
+    found
+        .find(|problem| problem.message.contains("is not one of"))
+        .map_or(Ok(()), |problem| Err(problem.message))
+}
+
+#[test]
+fn every_key_in_a_message_exists() {
+    let setting =
+        Regex::new(r"`([a-z][a-z0-9_.-]*(?: = [^`]+)?)`(?: (?:in|under) `?\[([a-z_.]+)\])?").unwrap();
+    let section = Regex::new(r"(?m)(?:^|[ `])\[\[?([a-z_.]+)\]").unwrap();
+    let find = |message: &str| -> Vec<String> {
+        let settings = setting.captures_iter(message).map(|groups| match groups.get(2) {
+            Some(table) => format!("{}.{}", table.as_str(), &groups[1]),
+            None => groups[1].to_owned(),
+        });
+        settings.chain(section.captures_iter(message).map(|groups| groups[1].to_owned())).collect()
+    };
+    let mut known = keys_in("", "", "");
+    // The parser accepts this older spelling, but does not list it.
+    known.insert("upgrade.already_sick".to_owned());
+    check_all(150, find, |found| check_setting(&known, found));
+}
+
+#[test]
+fn a_key_or_value_that_would_be_refused_is_found() {
+    let known = keys_in("", "", "");
+    for setting in ["bake", "health.check.http", "log.format", "build.host", "method = \"hot\""] {
+        assert_eq!(check_setting(&known, setting), Ok(()), "{setting}");
+    }
+    for setting in
+        ["bakes", "health.bake", "build.user", "method = \"warm\"", "upgrade.checks.none = \"warn\""]
+    {
+        assert!(check_setting(&known, setting).is_err(), "{setting}");
+    }
+}
