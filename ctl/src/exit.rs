@@ -125,10 +125,12 @@ fn alert(status: &Status) -> Option<String> {
 
 fn refusal(alert: &str) -> String {
     let why = match alert {
-        "CertificateRevoked" => "it is revoked; hint: ask an admin to run `relupctl operator add`",
+        "CertificateRevoked" => {
+            "it is revoked; hint: ask an admin to run `relupctl operator add NAME --role ROLE`"
+        }
         "CertificateExpired" => {
             "it is expired or not yet valid by the daemon's clock; hint: an admin can replace it with \
-             `relupctl operator revoke` and `relupctl operator add`"
+             `relupctl operator revoke NAME` and `relupctl operator add NAME --role ROLE`"
         }
         "UnknownCA" | "HandshakeFailure" | "BadCertificate" | "DecryptError" => {
             "it was not issued by this cluster, or its CA was retired; hint: select another with --identity or --context, or \

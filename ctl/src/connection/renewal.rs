@@ -38,7 +38,7 @@ impl Session {
                 (1..count(&remote.identity.issued.authority)).contains(&count(&caller.authorities));
             let problem =
                 problem.or_else(|| trusts_more.then(|| "your identity still trusts a retired CA".to_owned()));
-            let hint = "hint: replace it with a new one from `relupctl operator add`";
+            let hint = "hint: ask an admin for a new one from `relupctl operator add NAME --role ROLE`";
             return Ok(problem.map(|problem| format!("warning: {problem}, and it is read-only; {hint}")));
         }
         let mut refreshed = remote.identity.update(&caller.authorities, "");
@@ -59,7 +59,7 @@ impl Remote {
     pub(crate) async fn renew(&mut self, fingerprint: Option<Digest>) -> anyhow::Result<()> {
         ensure!(
             self.identity.is_writable(),
-            "the identity is read-only; hint: replace it with a new one from `relupctl operator add`"
+            "the identity is read-only; hint: ask an admin for a new one from `relupctl operator add NAME --role ROLE`"
         );
         let mut addresses = self.addresses.clone();
         for _ in 0..REQUESTS {

@@ -117,7 +117,9 @@ pub enum StorageError {
          {this_cluster}; hint: point state_dir at this node's own directory, or move this one aside and join again"
     )]
     Foreign { path: PathBuf, cluster: ClusterId, node: NodeId, this_cluster: ClusterId, this_node: NodeId },
-    #[error("the state file {path} is empty; hint: run `relupctl cluster init` or `relupctl cluster join`")]
+    #[error(
+        "the state file {path} is empty; hint: run `relupctl cluster init` or `relupctl cluster join TOKEN`"
+    )]
     Empty { path: PathBuf },
     #[error(
         "the state file {path} is already in use by node {node} of cluster {cluster}; hint: move it aside to start over"

@@ -102,7 +102,7 @@ pub enum ControlError {
     )]
     NotInitialized,
     #[error(
-        "this node already belongs to cluster {0}; hint: to move it, run `relupctl node remove` in that cluster, then empty the node's state directory"
+        "this node already belongs to cluster {0}; hint: to move it, run `relupctl node remove NODE` in that cluster, then empty the node's state directory"
     )]
     AlreadyMember(ClusterId),
     /// Part of the request is invalid, such as a token, a manifest or a certificate request.

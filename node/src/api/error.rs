@@ -140,20 +140,24 @@ impl From<RequestError> for ControlError {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Denied {
     #[error(
-        "uid {0} may not use the local socket; hint: run relupctl as root or as the daemon's user, or connect remotely with `relupctl --context`"
+        "uid {0} may not use the local socket; hint: run relupctl as root or as the daemon's user, or connect remotely with --context"
     )]
     Uid(u32),
-    #[error("this certificate is revoked; hint: ask an admin for a new one (`relupctl operator add`)")]
+    #[error(
+        "this certificate is revoked; hint: ask an admin for a new one (`relupctl operator add NAME --role ROLE`)"
+    )]
     Revoked,
     #[error(
-        "this certificate does not belong to an operator of this cluster; hint: ask an admin for one (`relupctl operator add`)"
+        "this certificate does not belong to an operator of this cluster; hint: ask an admin for one (`relupctl operator add NAME --role ROLE`)"
     )]
     UnknownCertificate,
     #[error(
         "the CA of this certificate was retired; hint: ask an admin for the new CA's fingerprint, and run `relupctl cluster rejoin --ca FINGERPRINT`"
     )]
     LockedOut,
-    #[error("this certificate belongs to node {0}; hint: create an operator with `relupctl operator add`")]
+    #[error(
+        "this certificate belongs to node {0}; hint: an admin can create an operator with `relupctl operator add NAME --role ROLE`"
+    )]
     Node(NodeId),
     #[error("this requires role {needed}, but operator {name} has role {role}; hint: ask an admin")]
     Role { name: String, role: &'static str, needed: &'static str },

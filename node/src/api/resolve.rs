@@ -113,7 +113,7 @@ pub(crate) fn rollout<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Rol
     let newest = state.rollouts.values().rev().find(|rollout| app.is_none_or(|app| rollout.plan.app == *app));
     newest.map(Arc::as_ref).ok_or_else(|| {
         not_found(format!(
-            "no rollout{} exists yet; hint: start one with `relupctl plan` and `relupctl rollout start`",
+            "no rollout{} exists yet; hint: start one with `relupctl plan APP VERSION` and `relupctl rollout start APP`",
             of(text)
         ))
     })

@@ -39,7 +39,9 @@ impl HostFacts {
             let filling = disk::filling(&disk::places(&self.cluster, &self.settings));
             let is_low_on_space = filling.is_some();
             let filling = filling.map(|disk| {
-                format!("disk space is low: {disk}; free some, for example with `relupctl release rm`")
+                format!(
+                    "disk space is low: {disk}; free some, for example with `relupctl release rm VERSION`"
+                )
             });
             let notes = [filling, self.remains.borrow_and_update().clone()];
             let disk = notes.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"));

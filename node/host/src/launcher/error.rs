@@ -15,7 +15,7 @@ pub enum LaunchError {
     #[error("{reason}")]
     AlreadyRunning { reason: String },
     #[error(
-        "{app} is stopped on this node; hint: run `relupctl app start {app}`, or `relupctl node undrain` if the node is drained"
+        "{app} is stopped on this node; hint: run `relupctl app start {app}`, or `relupctl node undrain NODE` if the node is drained"
     )]
     Stopped { app: AppName },
     #[error("{app} runs in slot {current}; hint: run `relupctl app restart {app}` to restart it")]
@@ -27,7 +27,7 @@ pub enum LaunchError {
         source: io::Error,
     },
     #[error(
-        "the app's user may not listen on {address}; hint: run `relupctl app setup` as root with `--listen {address}`"
+        "the app's user may not listen on {address}; hint: run `relupctl app setup APP --listen {address}` as root"
     )]
     LowPort { address: SocketAddr },
     #[error("{path} is corrupt: {reason}; hint: run `relupctl node repair NODE --app {app}`")]

@@ -68,7 +68,7 @@ pub struct JoinToken {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum TokenTextError {
     #[error(
-        "not a join token: it must start with {PREFIX:?}; hint: create one with `relupctl cluster token`"
+        "not a join token: it must start with {PREFIX:?}; hint: create one with `relupctl cluster token` on a node of the cluster"
     )]
     Prefix,
     /// Characters are missing, added or changed.
@@ -165,18 +165,20 @@ pub struct PresentedToken {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum TokenError {
     #[error(
-        "join token {id} belongs to cluster {theirs}, but this is cluster {ours}; hint: create one here with `relupctl cluster token`"
+        "join token {id} belongs to cluster {theirs}, but this is cluster {ours}; hint: create one with `relupctl cluster token` on a node of the cluster"
     )]
     OtherCluster { id: TokenId, theirs: ClusterId, ours: ClusterId },
     /// The cluster never issued it, or issued it with a different secret.
     #[error(
-        "join token {id} was not issued by this cluster (forged, or its record was deleted); hint: create one with `relupctl cluster token`"
+        "join token {id} was not issued by this cluster (forged, or its record was deleted); hint: create one with `relupctl cluster token` on a node of the cluster"
     )]
     Forged { id: TokenId },
-    #[error("join token {id} expired at {at}; hint: create a new one with `relupctl cluster token`")]
+    #[error(
+        "join token {id} expired at {at}; hint: create a new one with `relupctl cluster token` on a node of the cluster"
+    )]
     Expired { id: TokenId, at: Timestamp },
     #[error(
-        "join token {id} was already used by node {by}; hint: create one token per node with `relupctl cluster token`"
+        "join token {id} was already used by node {by}; hint: create one token per node with `relupctl cluster token` on a node of the cluster"
     )]
     Used { id: TokenId, by: NodeId },
 }

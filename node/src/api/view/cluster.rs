@@ -151,7 +151,7 @@ fn versions(input: &StatusInput<'_>, state: &ClusterState) -> Option<String> {
         versions.iter().map(|(version, nodes)| format!("{version} on {}", nodes.join(", "))).collect();
     (lines.len() > 1).then(|| {
         format!(
-            "nodes run different versions of relupd: {}; hint: run `relupctl cluster upgrade`",
+            "nodes run different versions of relupd: {}; hint: run `relupctl cluster upgrade PACKAGE`",
             lines.join("; ")
         )
     })

@@ -43,7 +43,10 @@ pub(crate) struct Arguments {
 }
 
 pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Result<()> {
-    ensure!(session.format == OutputFormat::Table, "JSON is not supported; hint: use `relupctl app rpc`");
+    ensure!(
+        session.format == OutputFormat::Table,
+        "JSON is not supported; hint: use `relupctl app rpc APP EXPRESSION`"
+    );
     let Arguments { place: Place { app, node, erlang }, vi, idle } = arguments;
     let (requests, sent) = mpsc::unbounded_channel();
     // Send errors are ignored: the response stream reports why the console closed.

@@ -66,7 +66,9 @@ pub enum JoinFailure {
         "cannot join through any of the token's seeds: {0}; hint: check the network and the daemons on those hosts, then join again. If the CA was rotated since, create a new token"
     )]
     NoSeed(String),
-    #[error("the join token lists no seeds; hint: create a new one with `relupctl cluster token`")]
+    #[error(
+        "the join token lists no seeds; hint: create a new one with `relupctl cluster token` on a node of the cluster"
+    )]
     NoSeeds,
     #[error("cannot use this host's configured address")]
     Bind(#[from] BindError),
