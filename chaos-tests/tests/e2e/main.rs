@@ -17,6 +17,7 @@ mod elixir;
 mod freezes;
 mod gates;
 mod libraries;
+mod hints;
 mod logs;
 mod long_running;
 mod manual;

@@ -1,0 +1,253 @@
+//! Provokes each refusal, runs the command that its hint prints, and checks that the refusal is gone.
+
+use crate::support::{TestCluster, assert_says};
+use chaos_tests::artifacts::stub_release;
+use chaos_tests::cluster::APP;
+use chaos_tests::ctl::Ctl;
+use chaos_tests::wait;
+use std::fs;
+use std::time::Duration;
+
+/// The machine may be busy.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// No rollout finishes by itself.
+const SLOW: &str = "bake = \"1h\"\nrevert_deadline = \"1s\"";
+
+/// Someone who types commands on one node, and knows only what they print.
+struct User(Ctl);
+
+impl User {
+    /// Returns all output of a command that must succeed.
+    async fn runs(&self, line: &str) -> String {
+        let ended = self.0.run(&Vec::from_iter(line.split(' '))).await.unwrap();
+        ended.stdout + &ended.stderr
+    }
+
+    /// Returns the refusal, which must contain `reason`.
+    async fn is_refused(&self, line: &str, reason: &str) -> String {
+        let refusal = self.0.expect_refusal(&Vec::from_iter(line.split(' '))).await.unwrap();
+        assert_says(&refusal, &[reason]);
+        refusal
+    }
+
+    /// For what a node does after the command has returned.
+    async fn soon_runs(&self, line: &str) {
+        let words = Vec::from_iter(line.split(' '));
+        wait::until(line, PATIENCE, async || self.0.run(&words).await.map(Some)).await.unwrap();
+    }
+
+    /// Starts the plan that `planned` shows, with the command that it ends with.
+    async fn completes(&self, planned: &str) {
+        assert_says(&self.runs(&command(planned, "rollout start")).await, &["is completed"]);
+    }
+
+    /// Returns the ID of a rollout whose first node bakes.
+    async fn starts_to_bake(&self, version: &str) -> String {
+        let id = self.0.start(&self.0.plan(APP, version).await.unwrap()).await.unwrap();
+        self.0.wait_for_rollout(&id, "n1 bakes", |rollout| rollout.nodes[0].step == "baking").await.unwrap();
+        id
+    }
+}
+
+/// The arguments of the suggested command that starts with these words.
+#[track_caller]
+fn command(output: &str, start: &str) -> String {
+    let mut commands = output.split("`relupctl ").skip(1).filter_map(|rest| rest.split('`').next());
+    let Some(found) = commands.find(|command| command.starts_with(start)) else {
+        panic!("`relupctl {start}` is not suggested in: {output}")
+    };
+    found.to_owned()
+}
+
+fn archive(test: &TestCluster, version: &str) -> String {
+    stub_release(test.path(), APP, version).unwrap().display().to_string()
+}
+
+/// Writes a spec with the root of [`TestCluster::apply_fake`], and returns its path.
+fn spec(test: &TestCluster, name: &str, more: &str) -> String {
+    let (path, directory) = (test.path().join(format!("{name}.toml")), test.cluster.directory().display());
+    let text = format!(
+        "name = '{name}'\ndriver = 'fake'\nroot = '{directory}/{{{{node.name}}}}/opt/{APP}'\n\
+         health.interval = '200ms'\nupgrade.bake = '100ms'\n{more}"
+    );
+    fs::write(&path, text).unwrap();
+    path.display().to_string()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hints_lead_from_an_empty_host_through_every_refusal_of_one_node() {
+    let mut test = TestCluster::prepared(1).await;
+    test.cluster.start_daemon(0).await.unwrap();
+    let user = User(test.ctl());
+    Box::pin(deploy_for_the_first_time(&test, &user)).await;
+    Box::pin(look_up_what_is_not_found(&user)).await;
+    Box::pin(replace_what_exists(&test, &user)).await;
+    Box::pin(restart_despite_restrictions(&user)).await;
+    Box::pin(change_settings(&test, &user)).await;
+    Box::pin(get_past_other_rollouts(&test, &user)).await;
+
+    let other = format!("app apply {}", spec(&test, "other", ""));
+    let refusal = user.is_refused(&other, "already runs from").await;
+    user.runs(&command(&refusal, "app stop")).await;
+    user.runs(&other).await;
+}
+
+async fn deploy_for_the_first_time(test: &TestCluster, user: &User) {
+    let refusal = user.is_refused("plan shop 0.1.0", "not part of a cluster").await;
+    user.runs(&command(&refusal, "cluster init")).await;
+    test.cluster.wait_until_settled().await.unwrap();
+    let refusal = user.is_refused("plan shop 0.1.0", "app shop not found").await;
+    user.runs(&command(&refusal, "app apply").replace("FILE", &spec(test, APP, ""))).await;
+    let refusal = user.is_refused("plan shop 0.1.0", "release shop 0.1.0 not found").await;
+    for version in ["0.1.0", "0.2.0"] {
+        user.runs(&command(&refusal, "release push").replace("FILE", &archive(test, version))).await;
+    }
+    let mut planned = String::new();
+    for (line, reason) in [
+        ("rollout start shop", "no plan to start"),
+        ("rollout start p99", "plan p99 not found"),
+        ("rollout show", "no rollout exists"),
+        ("app restart shop", "has not been deployed"),
+    ] {
+        let refusal = user.is_refused(line, reason).await;
+        planned = user.runs(&command(&refusal, "plan").replace("APP", APP).replace("VERSION", "0.1.0")).await;
+    }
+    user.completes(&planned).await;
+    test.wait_until_app_is_healthy(APP).await;
+}
+
+/// These hints show what exists instead.
+async fn look_up_what_is_not_found(user: &User) {
+    user.runs("operator add ada --role viewer --print").await;
+    for (line, reason, shown) in [
+        ("node show n9", "not found", "n1"),
+        ("release show 9.9.9", "not found", "0.2.0"),
+        ("rollout show r99", "not found", "r1"),
+        ("rollout pause", "is running", "r1"),
+        ("rollout task r1 done", "no unresolved task", "has finished"),
+        ("rollback shop", "no earlier revision", "0.1.0"),
+        ("operator revoke eve", "not found", "ada"),
+        ("notify remove ops", "not found", "no webhooks"),
+        ("app secret remove shop KEY", "has no secret", "has no secrets"),
+    ] {
+        let refusal = user.is_refused(line, reason).await;
+        assert_says(&user.runs(&command(&refusal, "")).await, &[shown]);
+    }
+}
+
+async fn replace_what_exists(test: &TestCluster, user: &User) {
+    let add = "operator add ada --role admin --print";
+    let refusal = user.is_refused(add, "already exists").await;
+    user.runs(&command(&refusal, "operator revoke")).await;
+    user.runs(add).await;
+
+    user.runs(&format!("release push {}", archive(test, "0.3.0"))).await;
+    fs::write(test.path().join("release-0.3.0/bin/more"), "#!/bin/sh\n").unwrap();
+    let rebuilt = archive(test, "0.3.0");
+    let refusal = user.is_refused(&format!("release push {rebuilt}"), "different content").await;
+    user.runs(&command(&refusal, "release push").replace("FILE", &rebuilt)).await;
+    user.runs(&format!("release push {rebuilt}")).await;
+
+    user.runs("plan shop 0.3.0").await;
+    user.is_refused("release rm 0.3.0", "pass `--drop-plans`").await;
+    user.runs("release rm 0.3.0 --drop-plans").await;
+}
+
+async fn restart_despite_restrictions(user: &User) {
+    for (cause, reason, remedy) in [
+        ("app stop shop", "is stopped", "app start"),
+        ("app freeze shop --reason sale", "is frozen", "app unfreeze"),
+        ("node drain n1 --force", "are drained", "node undrain"),
+    ] {
+        user.runs(cause).await;
+        let refusal = user.is_refused("app restart shop", reason).await;
+        user.runs(&command(&refusal, remedy).replace("NODE", "n1")).await;
+        user.soon_runs("app restart shop --watch").await;
+    }
+}
+
+async fn change_settings(test: &TestCluster, user: &User) {
+    let settings = "environment.KEY = '{{secret.KEY}}'\nupgrade.method = 'hot'";
+    user.runs(&format!("app apply {}", spec(test, APP, settings))).await;
+    let refusal = user.is_refused("plan shop 0.2.0", "has no secret KEY").await;
+    let set = command(&refusal, "app secret set");
+    user.0.run_with_input(&Vec::from_iter(set.split(' ')), "a long password").await.unwrap();
+    user.is_refused("plan shop 0.2.0", "roll out the settings of shop first").await;
+    user.completes(&user.runs("plan shop").await).await;
+    let planned = user.runs("plan shop 0.2.0").await;
+
+    // A result, unlike an error, is on stdout. Its command must reach the same cluster too.
+    let socket = format!("--socket {}/./relupd.sock", test.cluster.members()[0].run_dir().display());
+    let applied = user.runs(&format!("{socket} app apply {}", spec(test, APP, ""))).await;
+    user.runs(&command(&applied, &format!("{socket} plan"))).await;
+
+    let refusal = user.is_refused(&command(&planned, "rollout start"), "is stale").await;
+    user.completes(&user.runs(&command(&refusal, "plan")).await).await;
+}
+
+async fn get_past_other_rollouts(test: &TestCluster, user: &User) {
+    test.apply_fake("bake = \"1h\"").await;
+    let id = user.starts_to_bake("0.1.0").await;
+    let refusal = user.is_refused("plan shop 0.1.0", "is in progress").await;
+    user.runs(&command(&refusal, "rollout abort")).await;
+    let watch = command(&refusal, "rollout watch");
+    assert_eq!(user.0.try_run(&Vec::from_iter(watch.split(' '))).await.unwrap().code, 3);
+    assert_eq!(user.0.rollout(&id).await.unwrap().summary.phase, "reverted");
+
+    let id = user.starts_to_bake("0.1.0").await;
+    user.runs(&format!("rollout abort {id} --hold")).await;
+    assert_eq!(user.0.watch_to_end(&id).await.unwrap().summary.phase, "held");
+    let refusal = user.is_refused("plan shop 0.1.0", "still on trial").await;
+    user.runs(&command(&refusal, "node repair").replace("NODE", "n1")).await;
+    user.soon_runs("plan shop 0.1.0").await;
+}
+
+/// Starts n1 again as an empty host.
+async fn reinstall(test: &mut TestCluster) {
+    fs::remove_dir_all(test.cluster.members()[0].state_dir()).unwrap();
+    test.cluster.start_daemon(0).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hints_lead_through_the_loss_and_replacement_of_a_host() {
+    let mut test = TestCluster::without_vms(3).await;
+    let (user, newcomer) = (User(test.cluster.ctl(1)), User(test.ctl()));
+    test.apply_fake(SLOW).await;
+    let id = user.starts_to_bake("0.2.0").await;
+    test.cluster.kill_daemon(0).unwrap();
+    user.soon_runs(&format!("rollout abort {id}")).await;
+    assert_eq!(user.0.watch_to_end(&id).await.unwrap().summary.phase, "needs_operator");
+
+    let refusal = user.is_refused("node drain n1", "pending commit or rollback").await;
+    user.runs(&command(&refusal, "node drain")).await;
+    let shown = user.runs(&format!("rollout show {id}")).await;
+    user.runs(&format!("{} --yes", command(&shown, "node remove"))).await;
+    let apply = format!("app apply {}", spec(&test, APP, ""));
+    user.soon_runs(&apply).await;
+    user.completes(&user.runs("plan shop 0.2.0").await).await;
+
+    reinstall(&mut test).await;
+    let used = user.0.token().await.unwrap();
+    newcomer.runs(&format!("cluster join {used}")).await;
+    test.cluster.wait_until_settled().await.unwrap();
+
+    // This time, nobody removes the node before the host is reinstalled.
+    test.cluster.kill_daemon(0).unwrap();
+    reinstall(&mut test).await;
+    user.soon_runs("cluster token").await;
+    let refusal = newcomer.is_refused(&format!("cluster join {used}"), "on a node of the cluster").await;
+    let token = user.runs(&command(&refusal, "cluster token")).await;
+    let join = format!("cluster join {}", token.lines().next().unwrap());
+    let refusal = newcomer.is_refused(&join, "already exists").await;
+    user.runs(&format!("{} --yes", command(&refusal, "node remove"))).await;
+    newcomer.runs(&join).await;
+    test.cluster.wait_until_settled().await.unwrap();
+    test.wait_until_app_is_healthy(APP).await;
+
+    test.cluster.kill_daemon(0).unwrap();
+    user.soon_runs("app remove shop --yes").await;
+    let refusal = user.is_refused(&apply, "still being removed").await;
+    user.runs(&format!("{} --yes", command(&refusal, "node remove").replace("NODE", "n1"))).await;
+    user.soon_runs(&apply).await;
+}
