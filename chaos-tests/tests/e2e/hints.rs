@@ -86,11 +86,52 @@ async fn hints_lead_from_an_empty_host_through_every_refusal_of_one_node() {
     Box::pin(restart_despite_restrictions(&user)).await;
     Box::pin(change_settings(&test, &user)).await;
     Box::pin(get_past_other_rollouts(&test, &user)).await;
+    Box::pin(get_past_a_failed_task(&test, &user)).await;
 
     let other = format!("app apply {}", spec(&test, "other", ""));
     let refusal = user.is_refused(&other, "already runs from").await;
     user.runs(&command(&refusal, "app stop")).await;
     user.runs(&other).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hint_of_a_failed_rollback_brings_the_app_back() {
+    let test = TestCluster::formed(1).await;
+    let (user, broken) = (User(test.ctl()), test.path().join("broken"));
+    for version in ["0.1.0", "0.2.0"] {
+        let programs = test.path().join(format!("release-{version}/bin"));
+        fs::create_dir_all(&programs).unwrap();
+        fs::write(
+            programs.join("server"),
+            format!("#!/bin/sh\ntest ! -e {} && exec sleep 600\n", broken.display()),
+        )
+        .unwrap();
+        user.runs(&format!("release push {}", archive(&test, version))).await;
+    }
+    let apply = |bake: &str| {
+        let path = spec(&test, APP, "restart.command = 'bin/server'");
+        let text = fs::read_to_string(&path).unwrap().replace("'fake'", "'restart'").replace("'100ms'", bake);
+        fs::write(&path, text).unwrap();
+        format!("app apply {path}")
+    };
+    user.runs(&apply("'100ms'")).await;
+    user.completes(&user.runs("plan shop 0.1.0").await).await;
+    user.runs(&apply("'1h'")).await;
+    let id = user.starts_to_bake("0.2.0").await;
+    fs::write(&broken, "").unwrap();
+    user.runs(&format!("rollout abort {id}")).await;
+    assert_eq!(user.0.watch_to_end(&id).await.unwrap().summary.phase, "needs_operator");
+
+    let shown = user.runs(&format!("rollout show {id}")).await;
+    fs::remove_file(&broken).unwrap();
+    user.runs(&command(&shown, "node repair")).await;
+    let is_back = async || {
+        let status = user.0.status().await?;
+        let instance = status.instance("n1", APP)?;
+        Ok((instance.running == "0.1.0" && instance.health == "healthy").then_some(()))
+    };
+    wait::until("the old version is healthy", PATIENCE, is_back).await.unwrap();
+    user.soon_runs("plan shop 0.2.0").await;
 }
 
 async fn deploy_for_the_first_time(test: &TestCluster, user: &User) {
@@ -203,6 +244,18 @@ async fn get_past_other_rollouts(test: &TestCluster, user: &User) {
     user.soon_runs("plan shop 0.1.0").await;
 }
 
+/// The fake driver places no files, so the task cannot start.
+async fn get_past_a_failed_task(test: &TestCluster, user: &User) {
+    user.runs(&format!("release push {}", archive(test, "0.4.0"))).await;
+    user.runs(&format!("app apply {}", spec(test, APP, "[[task]]\nname = 'migrate'\nrun = ['bin/shop']")))
+        .await;
+    let start = command(&user.runs("plan shop 0.4.0").await, "rollout start");
+    let refused = user.0.try_run(&Vec::from_iter(start.split(' '))).await.unwrap().stdout;
+    assert_says(&user.runs(&command(&refused, "rollout show")).await, &["task migrate on n1: failed"]);
+    user.runs(&format!("app apply {}", spec(test, APP, ""))).await;
+    user.completes(&user.runs("plan shop 0.4.0").await).await;
+}
+
 /// Starts n1 again as an empty host.
 async fn reinstall(test: &mut TestCluster) {
     fs::remove_dir_all(test.cluster.members()[0].state_dir()).unwrap();
@@ -220,7 +273,8 @@ async fn hints_lead_through_the_loss_and_replacement_of_a_host() {
     assert_eq!(user.0.watch_to_end(&id).await.unwrap().summary.phase, "needs_operator");
 
     let refusal = user.is_refused("node drain n1", "pending commit or rollback").await;
-    user.runs(&command(&refusal, "node drain")).await;
+    let drained = user.runs(&command(&refusal, "node drain")).await;
+    assert!(drained.contains("n1 is drained") && !drained.contains("will stop"), "{drained}");
     let shown = user.runs(&format!("rollout show {id}")).await;
     user.runs(&format!("{} --yes", command(&shown, "node remove"))).await;
     let apply = format!("app apply {}", spec(&test, APP, ""));
@@ -245,6 +299,8 @@ async fn hints_lead_through_the_loss_and_replacement_of_a_host() {
     test.cluster.wait_until_settled().await.unwrap();
     test.wait_until_app_is_healthy(APP).await;
 
+    // This is refused until the new node has caught up.
+    user.soon_runs("app stop shop").await;
     test.cluster.kill_daemon(0).unwrap();
     user.soon_runs("app remove shop --yes").await;
     let refusal = user.is_refused(&apply, "still being removed").await;

@@ -69,7 +69,7 @@ impl Signer {
             (Some(path), _) => files::read_text(path)?,
             (None, Target::Remote(remote)) => remote.identity.key.clone(),
             (None, Target::Socket(_)) => bail!(
-                "no signing key; hint: pass --identity DIR, or --key FILE (see `relupctl upgrade new-key`)"
+                "no signing key; hint: pass --identity DIR, or --key FILE (create one with `relupctl upgrade new-key FILE`)"
             ),
         };
         let key = KeyPair::from_pem(&pem).context("cannot load the signing key")?;

@@ -74,8 +74,9 @@ async fn wait_until_drained(mut node: v1::Node, session: &Session) -> anyhow::Re
 fn drained_text(node: &v1::Node) -> String {
     match &node.drain {
         None => format!("{} is no longer drained", node.name),
-        Some(_) if node.liveness() == v1::Liveness::Dead => {
-            format!("{} is drained but unreachable; its apps will stop if it returns", node.name)
+        Some(drain) if node.liveness() == v1::Liveness::Dead => {
+            let apps = if drain.keeps_apps { "" } else { "; its apps will stop if it returns" };
+            format!("{} is drained but unreachable{apps}", node.name)
         }
         Some(drain) if !drain.failed_hooks.is_empty() => {
             format!(
