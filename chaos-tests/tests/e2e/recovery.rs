@@ -133,7 +133,7 @@ async fn a_cluster_is_restored_from_a_backup_on_a_fresh_host() {
     let whole = fs::read(&file).unwrap();
     fs::write(&half, &whole[..whole.len() / 2]).unwrap();
     let output = ctl.expect_refusal(&["cluster", "restore", &half.to_string_lossy()]).await.unwrap();
-    assert_says(&output, &["corrupt, or was not created by `relupctl cluster backup`"]);
+    assert_says(&output, &["corrupt, or was not created by `relupctl cluster backup FILE`"]);
     let output = test.cluster.ctl(1).expect_refusal(&["cluster", "restore", &backup]).await.unwrap();
     assert_says(&output, &["node \"n1\"", "node.name"]);
 

@@ -214,7 +214,7 @@ pub enum DecodeError {
     NewerFormat { what: &'static str, found: Format, reads: Format },
     #[error(
         "{what} has format {found}, which only development builds of relupd 0.2.0 wrote; hint: with relupd 0.2.0, run \
-         `relupctl cluster raise-format` and `relupctl cluster backup`, then restore that backup"
+         `relupctl cluster raise-format` and `relupctl cluster backup FILE`, then restore that backup"
     )]
     UnreleasedFormat { what: &'static str, found: Format },
     #[error("{what} is damaged")]

@@ -29,7 +29,8 @@ pub(super) struct UnplacedRelease {
     pub(super) relup: Option<Vec<u8>>,
 }
 
-const REMEDY: &str = "run `relupctl release relup`, or fix the appup and rebuild the release";
+const REMEDY: &str =
+    "run `relupctl release relup --derive --from OLD --to NEW`, or fix the appup and rebuild the release";
 
 /// The remedy for a relup that can upgrade but not downgrade.
 const ONE_WAY: &str = "add downgrade instructions to the appups and regenerate the relup, set \

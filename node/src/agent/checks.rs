@@ -181,7 +181,7 @@ pub fn omission_checks(omissions: &Omissions, may_refuse: bool, has_booted: bool
     let code = (!omissions.restart.is_empty()).then(|| {
         let reason = join_names(omissions.restart.iter());
         let remedy =
-            "use `relupctl release relup --derive`, or raise the application's version and fix its appup"
+            "use `relupctl release relup --derive --from OLD --to NEW`, or raise the application's version and fix its appup"
                 .to_owned();
         let result =
             if may_refuse { CheckResult::NotHot { reason, remedy } } else { CheckResult::Warning { reason } };

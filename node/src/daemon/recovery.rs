@@ -62,7 +62,7 @@ pub(crate) fn check(situation: &RecoveryInput<'_>) -> Result<(), CannotRecover> 
     let RecoveryInput { me, state, membership, has_quorum, answers, lost } = *situation;
     let refuse = |text: String| Err(CannotRecover(text));
     if has_quorum {
-        let remedy = "remove lost nodes with `relupctl node remove`, and join new ones";
+        let remedy = "remove lost nodes with `relupctl node remove NODE`, and join new ones";
         return refuse(format!("the cluster still has a quorum; hint: {remedy}"));
     }
     if lost.contains(&me) {
@@ -229,7 +229,7 @@ const LOST_PLANS: u64 = 1000;
 /// Why a backup cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
-    #[error("the file is corrupt, or was not created by `relupctl cluster backup`")]
+    #[error("the file is corrupt, or was not created by `relupctl cluster backup FILE`")]
     Syntax(#[source] serde_json::Error),
     #[error("the backup has format {0}, but this relupd supports {BACKUP_FORMAT}; hint: upgrade relupd")]
     Newer(u32),

@@ -86,7 +86,7 @@ pub(super) async fn rotate(args: RotateArgs, mut session: Session) -> anyhow::Re
     let rotated = Rotated { authority, replaced };
     format.print(&rotated, |rotated| format!("the old CA is retired\n{}", text(&rotated.authority)))?;
     hints(&rotated.authority).iter().for_each(|hint| format.hint(hint));
-    format.hint("next: run `relupctl cluster backup` on a voter, and destroy the earlier backups");
+    format.hint("next: run `relupctl cluster backup FILE` on a voter, and destroy the earlier backups");
     Ok(Exit::Done)
 }
 
@@ -160,12 +160,12 @@ fn text(authority: &v1::Authority) -> String {
 fn hints(authority: &v1::Authority) -> Vec<String> {
     let rotation = authority.rotation.clone().unwrap_or_default();
     let rejoin = format!("`relupctl cluster rejoin --ca {}`", authority.fingerprint);
-    let for_operators = "any relupctl command renews an operator's identity. Replace a read-only one with `relupctl operator add`, \
+    let for_operators = "any relupctl command renews an operator's identity. Replace a read-only one with `relupctl operator add NAME --role ROLE`, \
                          and revoke it. To go on without them, pass --force to `relupctl cluster rotate-ca`";
     let hints = [
         (
             &rotation.waiting_for_nodes,
-            "start relupd on those hosts, or run `relupctl node remove` if they are gone".to_owned(),
+            "start relupd on those hosts, or run `relupctl node remove NODE` if they are gone".to_owned(),
         ),
         (&rotation.waiting_for_operators, for_operators.to_owned()),
         (&authority.absent_nodes, format!("absent nodes still trust the old CA; on each, run {rejoin}")),

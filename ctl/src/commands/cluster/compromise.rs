@@ -135,7 +135,7 @@ fn exposed_text(exposed: &[v1::ExposedSecret]) -> String {
         app => format!("  secret {name} of app {app} (on {})\n", nodes.join(", ")),
     };
     format!(
-        "removed hosts could decrypt:\n{}hint: change each where it is used, then run `relupctl app secret set` or `relupctl notify set`",
+        "removed hosts could decrypt:\n{}hint: change each where it is used, then run `relupctl app secret set APP NAME` or `relupctl notify set NAME`",
         exposed.iter().map(line).collect::<String>()
     )
 }

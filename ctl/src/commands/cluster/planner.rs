@@ -73,7 +73,7 @@ pub(super) fn next_step(view: &ClusterView, new: &NewRelupd) -> UpgradeStep {
     if let [rollout, ..] = view.rollouts.as_slice() {
         return UpgradeStep::Refuse {
             reason: format!(
-                "rollout {rollout} is in progress; hint: wait for it to finish, or see `relupctl rollout why`"
+                "rollout {rollout} is in progress; hint: wait for it to finish, or see `relupctl rollout why {rollout}`"
             ),
         };
     }

@@ -123,6 +123,6 @@ pub(super) fn local(spec: &AppSpec, is_running: bool) -> String {
         String::new()
     };
     format!(
-        "\n{runs}add --local to any command, as in `relupctl app logs --local`; stop everything with `relupctl local stop`"
+        "\n{runs}add --local to any command, as in `relupctl status --local`; stop everything with `relupctl local stop`"
     )
 }

@@ -85,7 +85,8 @@ fn configuration(description: &v1::ReleaseDescription) -> String {
 /// The relup's upgrade and downgrade paths, each with its instructions.
 fn relup_text(description: &v1::ReleaseDescription) -> String {
     if description.up.is_empty() && description.down.is_empty() {
-        return "no relup of its own; `relupctl release diff` shows whether an upgrade can be hot".to_owned();
+        return "no relup of its own; `relupctl release diff OLD NEW` shows whether an upgrade can be hot"
+            .to_owned();
     }
     let up = description.up.iter().map(|path| path_text("up from", path));
     let down = description.down.iter().map(|path| path_text("down to", path));

@@ -75,7 +75,7 @@ fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<String> {
     let installed = nodes.iter().find_map(|node| node.facts.package.as_ref());
     if let Some((old, new)) = installed.zip(work.package.as_ref()).filter(|(old, new)| **old != new.version) {
         notes.push(format!(
-            "other hosts keep relupd {old}, but the package is {}; hint: upgrade them with `relupctl cluster upgrade`",
+            "other hosts keep relupd {old}, but the package is {}; hint: upgrade them with `relupctl cluster upgrade PACKAGE`",
             new.version
         ));
     }

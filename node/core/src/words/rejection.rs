@@ -15,14 +15,15 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
             format!("node {} is not in this cluster; hint: see `relupctl node list`", name(*node))
         }
         Rejection::NodeNameTaken { name } => format!(
-            "a node named {name:?} already exists; hint: set a different `name` under `[node]` in relupd.toml, or run \
-             `relupctl node remove {name}` first if this host replaces that node"
+            "a node named {name:?} already exists; hint: choose another name (for a new host, `name` under `[node]` \
+             in relupd.toml), or, to replace that node, first run `relupctl node remove {name}` on a node of the cluster"
         ),
         Rejection::LastNode(node) => {
             format!("cannot remove node {}: it is the last node in the cluster", name(*node))
         }
         Rejection::Token { token, reason } => format!(
-            "join token {token} cannot be used: {}; hint: create a new token with `relupctl cluster token`",
+            "join token {token} cannot be used: {}; hint: create a new token with `relupctl cluster token` on a node of the \
+             cluster",
             reason.words(bad_token)
         ),
         Rejection::Frozen { app, reason } => format!(
@@ -134,9 +135,12 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
             "app {app} has no earlier revision to roll back to; hint: see `relupctl app show {app} --history`"
         ),
         Rejection::SettingsNeedRestart { app, version, names } => format!(
-            "changing {} requires a restart, but only a hot upgrade is allowed; hint: remove --hot or `method = \"hot\"`, \
+            "{} requires a restart, but only a hot upgrade is allowed; hint: remove --hot or `method = \"hot\"`, \
              or roll out the settings of {app} first, and then {version}",
-            names.join(", ")
+            match names.as_slice() {
+                [] => "the running settings are unknown, so applying the spec".to_owned(),
+                names => format!("changing {}", names.join(", ")),
+            }
         ),
         Rejection::SecretsNotSet { app, names } => {
             let first = names.first().map_or("NAME", String::as_str);
@@ -173,8 +177,8 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
         Rejection::PendingOrder { app, node } => {
             let node = name(*node);
             format!(
-                "app {app} on {node} has a pending commit or rollback; hint: run \
-                 `relupctl node repair {node}` first, or drain the node with `--keep-apps`"
+                "app {app} on {node} has a pending commit or rollback; hint: restore the node if it is down, or run \
+                 `relupctl node repair {node}`; to drain it now, run `relupctl node drain {node} --keep-apps`"
             )
         }
         Rejection::StaleQuorumCheck => {

@@ -151,6 +151,17 @@ fn a_policy_of_hot_upgrades_only_takes_new_settings_in_a_plan_of_their_own() {
 }
 
 #[test]
+fn a_refused_hot_upgrade_names_the_changed_settings_or_says_that_they_are_unknown() {
+    let text =
+        |names| Rejection::SettingsNeedRestart { app: app(), version: version("0.2.0"), names }.to_string();
+    assert!(text(vec!["PORT".to_owned()]).starts_with("changing PORT requires a restart"));
+    assert!(
+        text(Vec::new())
+            .starts_with("the running settings are unknown, so applying the spec requires a restart")
+    );
+}
+
+#[test]
 fn a_restart_of_one_node_leaves_the_others_alone() {
     let mut world = World::settled(3, with_port("80"));
     let before = settled_revisions(&world);

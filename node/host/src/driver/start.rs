@@ -100,7 +100,7 @@ fn create_run_directory(path: &Path, user: Option<&AppUser>) -> Result<(), Drive
         std::io::ErrorKind::PermissionDenied => DriverError::Failed {
             what: "set the group of the app's run directory",
             reason: format!(
-                "{} does not belong to the group of user {}, and only root can change that; hint: run `relupctl app setup` as root on this node",
+                "{} does not belong to the group of user {}, and only root can change that; hint: run `relupctl app setup APP` as root on this node",
                 path.display(),
                 user.name
             ),

@@ -59,7 +59,7 @@ impl SettingsFiles {
         let broken = |path: &Path, error: serde_json::Error| PathError {
             path: path.to_owned(),
             source: io::Error::other(format!(
-                "the file is corrupt ({error}); hint: delete it, then run `relupctl node repair`"
+                "the file is corrupt ({error}); hint: delete it, then run `relupctl node repair NODE`"
             )),
         };
         let stored = read_optional(&self.stored).at(&self.stored)?;

@@ -155,7 +155,7 @@ impl RunningVm {
         };
         stop().map_err(|error| LaunchError::Ask { reason: format!("cannot stop {app}: {error}") })?;
         print_line(&format!(
-            "{app} stopped and will be restarted; to keep it stopped, use `relupctl app stop` or `relupctl node drain`"
+            "{app} stopped and will be restarted; to keep it stopped, use `relupctl app stop {app}` or `relupctl node drain NODE`"
         ))
     }
 

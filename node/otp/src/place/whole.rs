@@ -93,7 +93,7 @@ impl WholePlacement {
                 let versions = versions.display();
                 let why = format!(
                     "{versions} does not belong to the group of user {}, who needs to read it; hint: run \
-                     `relupctl app setup` as root on this node",
+                     `relupctl app setup APP` as root on this node",
                     user.name
                 );
                 return Err(PathError { path: closed, source: io::Error::other(why) });

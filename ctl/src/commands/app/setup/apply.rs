@@ -93,7 +93,7 @@ fn report(setup: &Setup, steps: Vec<Step>, format: OutputFormat) -> anyhow::Resu
     }
     format.hint(&format!(
         "a spec without `root` uses this root, user and unit; set variables in its `[environment]`, secrets with \
-         `relupctl app secret set`, and host variables in {}",
+         `relupctl app secret set APP NAME`, and host variables in {}",
         host::environment(setup).display()
     ));
     Ok(Exit::Done)
