@@ -144,13 +144,12 @@ async fn prepare(
     let ancestry = deployed.zip(offer.commit.as_ref()).and_then(|(deployed, next)| {
         text::ancestry(deployed, Git(project.directory()).ancestry(&deployed.id, &next.id))
     });
-    let release = upload::push(session, spec, app.as_ref(), offer).await?;
     let retry = match args {
         DeployArgs { retry: true, .. } => Retry::Yes,
         DeployArgs { yes: false, dry_run: false, .. } => Retry::Ask,
         DeployArgs { .. } => Retry::No,
     };
-    retry::lift_quarantine(session, &release, retry).await?;
+    let release = upload::push(session, spec, app.as_ref(), offer, retry).await?;
     let may_be_hot = spec.driver == DriverKind::Erlang
         && !args.restart
         && (args.hot || spec.upgrade.method != MethodPolicy::Restart);

@@ -19,20 +19,23 @@ pub(super) async fn lift_quarantine(
     release: &v1::Release,
     retry: Retry,
 ) -> anyhow::Result<()> {
-    let mut client = session.quarantines();
-    let quarantines = answer(client.list_quarantines(v1::ListQuarantinesRequest {}).await)?.quarantines;
-    let Some(found) = quarantines.into_iter().find(|found| found.digest == release.manifest) else {
+    let v1::Release { name, version, quarantined, manifest, .. } = release;
+    if quarantined.is_empty() {
         return Ok(());
-    };
-    let v1::Quarantine { name, version, rollout, reason, digest, .. } = found;
+    }
     let problem =
-        format!("{name} {version} is quarantined, because it failed in rollout {rollout}: {reason}");
-    ensure!(retry != Retry::No, "{problem}; hint: to try it again, deploy with `--retry`");
+        format!("this build is quarantined, because an earlier rollout of it failed: {quarantined}");
+    ensure!(
+        retry != Retry::No,
+        "{problem}; hint: if you have fixed the cause elsewhere, deploy with `--retry`"
+    );
     if retry == Retry::Ask {
         let question = format!("{problem}\nLift the quarantine and try it again? [y/N] ");
         ensure!(agrees(question).await?, "cancelled; nothing was deployed");
     }
-    answer(client.lift_quarantine(v1::LiftQuarantineRequest { digest }).await)?;
+    answer(
+        session.quarantines().lift_quarantine(v1::LiftQuarantineRequest { digest: manifest.clone() }).await,
+    )?;
     session.format.hint(&format!("quarantine lifted for {name} {version}"));
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Gets a build and its relups into the cluster.
 
+use super::retry::{self, Retry};
 use super::version::{Build, Choice, choose, retire};
 use crate::commands::release::push::{Offer, available_manifest};
 use crate::commands::release::relup::derive_one;
@@ -22,6 +23,7 @@ pub(super) async fn push(
     spec: &AppSpec,
     app: Option<&v1::App>,
     mut offer: Offer,
+    retry: Retry,
 ) -> anyhow::Result<v1::Release> {
     let name = offer.manifest.name().to_string();
     ensure!(
@@ -46,7 +48,16 @@ pub(super) async fn push(
         content: &content,
         commit: offer.commit.as_ref(),
     };
-    retire_lost(session, &mut catalog, current, build).await?;
+    while let Choice::Known(release) = choose(&catalog, current, build) {
+        let release = release.clone();
+        // Losing its files does not lift a release's quarantine, so this comes first.
+        retry::lift_quarantine(session, &release, retry).await?;
+        if release.version == current || available_manifest(session, &name, &release.version).await?.is_some()
+        {
+            break;
+        }
+        retire(&mut catalog, &release.version);
+    }
     let announce = |version: &str, commit: Option<&v1::Commit>, what: &str| {
         let dirty = |commit: &v1::Commit| if commit.dirty { " with uncommitted changes" } else { "" };
         let subject =
@@ -56,13 +67,7 @@ pub(super) async fn push(
     let version = match choose(&catalog, current, build) {
         Choice::Known(release) => {
             announce(&release.version, release.commit.as_ref(), "already uploaded");
-            let v1::Release { version, quarantined, .. } = release;
-            ensure!(
-                quarantined.is_empty() || version == current,
-                "this build is quarantined, because an earlier rollout of it failed: {quarantined}; hint: if you have fixed \
-                 that in the spec or a secret, run `relupctl quarantine lift {name} {version}` and deploy again"
-            );
-            return Ok(release.clone());
+            return Ok(v1::Release { quarantined: String::new(), ..release.clone() });
         }
         Choice::New(version) => version,
     };
@@ -74,25 +79,6 @@ pub(super) async fn push(
     };
     announce(&version, offer.commit.as_ref(), &format!("{files}, {} to upload", human::size(missing.bytes)));
     offer.send(session, missing).await
-}
-
-/// Retires each release that would be chosen for the build, but whose files are lost. The caller has checked `current`.
-async fn retire_lost(
-    session: &Session,
-    catalog: &mut v1::ListReleasesResponse,
-    current: &str,
-    build: Build<'_>,
-) -> anyhow::Result<()> {
-    while let Choice::Known(release) = choose(catalog, current, build) {
-        // Losing its files does not lift a release's quarantine.
-        let is_settled = release.version == current || !release.quarantined.is_empty();
-        let (name, version) = (release.name.clone(), release.version.clone());
-        if is_settled || available_manifest(session, &name, &version).await?.is_some() {
-            break;
-        }
-        retire(catalog, &version);
-    }
-    Ok(())
 }
 
 /// Added, changed or removed. A file that only moved to a directory with another version does not count.
