@@ -6,7 +6,7 @@ use relupd_core::chain;
 use relupd_core::driver::DriverError;
 use relupd_host::redact::Redactor;
 use relupd_host::service::job::{Job, JobError};
-use relupd_host::service::output::last_lines;
+use relupd_host::service::output::printable;
 use relupd_host::tasks::TaskHost;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub async fn list(host: &TaskHost) -> Result<Vec<CrashDump>, DriverError> {
         host.service.last_launch(host.app.as_str()).await?.iter().flat_map(|launch| &launch.environment),
     );
     for dump in &mut dumps {
-        dump.slogan = last_lines(&redactor.mask(&dump.slogan)).unwrap_or_default();
+        dump.slogan = printable(&redactor.mask(&dump.slogan));
     }
     Ok(dumps)
 }

@@ -123,7 +123,7 @@ fn drop_in_text(setup: &Setup) -> String {
     }
     if !setup.is_template() {
         // systemd must supervise the VM directly. The unit's other settings are kept.
-        text += "Type=exec\nSuccessExitStatus=78 143\nRestartPreventExitStatus=78\n";
+        text += "Type=exec\nRemainAfterExit=no\nSuccessExitStatus=78 143\nRestartPreventExitStatus=78\n";
         // See relupd-app@.service for the reasons.
         text += &format!(
             "EnvironmentFile=-{path}\nLoadCredential=environment:{path}\nSetCredential=environment:none\n",

@@ -38,7 +38,7 @@ use tokio::sync::Mutex;
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The number of bytes to read from the end of a log. A single line of Erlang output may be long.
-const LAST_LINES: u64 = 16 * 1024;
+const LAST_LINES: u64 = 32 * 1024;
 
 /// Starts apps as child processes, and finds those that it started before the daemon was restarted.
 #[derive(Debug)]

@@ -11,12 +11,16 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 
-/// The journal lags behind the process that prints.
+/// The journal lags behind the process that prints. It is read at this interval until a run's end has arrived.
 const LAG: Duration = Duration::from_millis(250);
+const READS: u32 = 12;
 
-/// Enough entries to reach from the end of a stack trace back to its exception.
-const LAST_ENTRIES: u32 = 60;
+/// Enough entries to reach from the end of several crash reports back to the exception.
+const LAST_ENTRIES: u32 = 300;
 const LAST_BYTES: usize = 32 << 10;
+
+/// The IDs of systemd's messages that a unit has succeeded, or has failed (`journalctl --list-catalog`).
+const ENDS: [&str; 2] = ["7ad2d189f7e94e70a38c781354912448", "d9b373ed55a64feb8242e02dbe79a49c"];
 
 /// A record of journalctl's `--output=json` (systemd.journal-fields(7)).
 #[derive(Debug, Default, Deserialize)]
@@ -34,6 +38,11 @@ struct Entry {
     pid: String,
     #[serde(rename = "_SYSTEMD_INVOCATION_ID")]
     invocation: Option<String>,
+    /// The run that one of systemd's own messages is about.
+    #[serde(rename = "INVOCATION_ID")]
+    subject: Option<String>,
+    #[serde(rename = "MESSAGE_ID")]
+    kind: String,
     #[serde(rename = "MESSAGE")]
     message: Option<Message>,
 }
@@ -91,23 +100,62 @@ pub(super) async fn read(units: &[&str], lines: u32, after: &str) -> Result<LogP
     Ok(part)
 }
 
-/// The last output of the unit's latest process, without systemd's own messages.
+/// The last output of the unit's process that has just exited, without systemd's own messages.
 pub(crate) async fn last_run(unit: &str) -> Result<String, LogError> {
-    tokio::time::sleep(LAG).await;
-    let (mut printed, mut invocation) = (String::new(), None);
-    let take = |entry: Entry| {
-        if entry.pid != "1" {
-            if entry.invocation.is_some()
-                && std::mem::replace(&mut invocation, entry.invocation.clone()) != invocation
-            {
-                printed.clear();
-            }
-            printed += &(entry.message() + "\n");
+    let mut runs = Runs::default();
+    for _ in 0..READS {
+        tokio::time::sleep(LAG).await;
+        runs = Runs::default();
+        let take = |entry| {
+            runs.add(&entry);
+            ControlFlow::Continue(())
+        };
+        entries(&[unit], &format!("--lines={LAST_ENTRIES}"), take).await?;
+        if runs.0.last().is_some_and(|run| run.has_ended) {
+            break;
         }
-        ControlFlow::Continue(())
-    };
-    entries(&[unit], &format!("--lines={LAST_ENTRIES}"), take).await?;
+    }
+    let mut printed = runs.into_last_ended();
     Ok(printed.split_off(printed.ceil_char_boundary(printed.len().saturating_sub(LAST_BYTES))))
+}
+
+/// The runs of a unit, oldest first.
+#[derive(Default)]
+struct Runs(Vec<Run>);
+
+#[derive(Default)]
+struct Run {
+    invocation: String,
+    printed: String,
+    has_ended: bool,
+}
+
+impl Runs {
+    fn add(&mut self, entry: &Entry) {
+        // The journal cannot attribute what a process logs just before it exits.
+        let index = match entry.subject.as_ref().or(entry.invocation.as_ref()) {
+            Some(invocation) => self.0.iter().position(|run| run.invocation == *invocation),
+            None => self.0.len().checked_sub(1),
+        };
+        let index = index.unwrap_or_else(|| {
+            let invocation = entry.subject.clone().or_else(|| entry.invocation.clone()).unwrap_or_default();
+            self.0.push(Run { invocation, ..Run::default() });
+            self.0.len() - 1
+        });
+        let run = &mut self.0[index];
+        if entry.pid == "1" {
+            run.has_ended |= ENDS.contains(&entry.kind.as_str());
+        } else {
+            run.printed += &(entry.message() + "\n");
+        }
+    }
+
+    /// systemd may have started the unit again in the meantime.
+    fn into_last_ended(mut self) -> String {
+        let ended = self.0.iter().rposition(|run| run.has_ended);
+        self.0.truncate(ended.map_or(usize::MAX, |index| index + 1));
+        self.0.pop().unwrap_or_default().printed
+    }
 }
 
 async fn entries(
@@ -117,7 +165,8 @@ async fn entries(
 ) -> Result<(), LogError> {
     let mut command = Command::new("journalctl");
     command.args(["--quiet", "--no-pager", "--all", "--output=json", from]);
-    command.arg("--output-fields=MESSAGE,SYSLOG_IDENTIFIER,_HOSTNAME,_PID,_SYSTEMD_INVOCATION_ID");
+    command.arg("--output-fields=MESSAGE,MESSAGE_ID,SYSLOG_IDENTIFIER,_HOSTNAME,_PID");
+    command.arg("--output-fields=INVOCATION_ID,_SYSTEMD_INVOCATION_ID");
     command.args(units.iter().map(|unit| format!("--unit={unit}")));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let reading = async {
@@ -157,5 +206,37 @@ mod tests {
         assert_eq!(parse(entry).line(&TimeZone::UTC), "1970-01-01T00:01:00+0000 web-1 relupd[7]: für\n");
         let twice = parse(r#"{"__CURSOR":"s=2","MESSAGE":["one","two"]}"#);
         assert!(twice.cursor == "s=2" && twice.message().contains("two"));
+    }
+
+    #[test]
+    fn the_output_of_a_crash_is_kept_when_the_unit_has_started_again() {
+        let printed = |run: &str, text: &str| Entry {
+            pid: "7".to_owned(),
+            invocation: Some(run.to_owned()),
+            message: Some(Message::Text(text.to_owned())),
+            ..Entry::default()
+        };
+        let ended = |run: &str, kind: &str| Entry {
+            pid: "1".to_owned(),
+            subject: Some(run.to_owned()),
+            kind: kind.to_owned(),
+            ..Entry::default()
+        };
+        let last = |entries: &[Entry]| {
+            let mut runs = Runs::default();
+            entries.iter().for_each(|entry| runs.add(entry));
+            runs.into_last_ended()
+        };
+        let entries = [
+            printed("a", "stopping"),
+            ended("a", ENDS[0]),
+            printed("b", "no PORT"),
+            ended("b", ENDS[1]),
+            printed("b", "late"),
+            printed("c", "booting"),
+        ];
+        assert_eq!(last(&entries), "no PORT\nlate\n");
+        assert_eq!(last(&entries[5..]), "booting\n");
+        assert_eq!(last(&[]), "");
     }
 }

@@ -18,7 +18,7 @@ use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_sys::program;
 use rustix::process::Signal;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio::sync::Mutex;
 use zbus::proxy::CacheProperties;
-use zbus::{Connection, OwnedObjectPath, proxy};
+use zbus::{Connection, OwnedObjectPath, OwnedVariant, proxy};
 
 /// Passes text to `relupd mask`, because any user can read command-line arguments.
 pub const TEXT_VARIABLE: &str = "RELUPD_TEXT";
@@ -167,24 +167,39 @@ impl SystemdService {
     }
 
     async fn started(&self, unit: &str, ended: &mut JobRemovedStream, job: &str) -> Result<(), ServiceError> {
-        match tokio::time::timeout(START_TIMEOUT, self.job_result(ended, job)).await {
-            Ok(result) => judge_job(unit, &result?),
-            Err(_) => Err(ServiceError::Start {
-                instance: unit.to_owned(),
-                reason: format!("not started within {START_TIMEOUT:?}"),
-            }),
-        }
+        judge_job(unit, &self.start_result(unit, ended, job).await?)
     }
 
-    async fn active_state_and_main_pid(&self) -> zbus::Result<(String, u32)> {
+    async fn start_result(
+        &self,
+        unit: &str,
+        ended: &mut JobRemovedStream,
+        job: &str,
+    ) -> Result<String, ServiceError> {
+        tokio::time::timeout(START_TIMEOUT, self.job_result(ended, job)).await.map_err(|_| {
+            ServiceError::Start {
+                instance: unit.to_owned(),
+                reason: format!("not started within {START_TIMEOUT:?}"),
+            }
+        })?
+    }
+
+    async fn main_pid(&self) -> zbus::Result<u32> {
         let (connection, path) = self.loaded_unit().await?;
-        // A cached state may be outdated.
-        let unit = UnitProxy::builder(&connection)
-            .path(path.clone())
-            .cache_properties(CacheProperties::No)
-            .build()
-            .await?;
-        Ok((unit.active_state().await?, service_unit(&connection, path).await?.main_pid().await?))
+        service_unit(&connection, path).await?.main_pid().await
+    }
+
+    /// Reads all properties in one call. Separate calls could see the unit before and after its process exits.
+    async fn snapshot(&self) -> zbus::Result<UnitSnapshot> {
+        let (connection, path) = self.loaded_unit().await?;
+        let properties =
+            AllPropertiesProxy::builder(&connection).path(path).build().await?.get_all("").await?;
+        let value = |name: &str| properties.get(name).ok_or(zbus::Error::InvalidReply);
+        Ok(UnitSnapshot {
+            active_state: <&str>::try_from(value("ActiveState")?)?.to_owned(),
+            main_pid: value("MainPID")?.try_into()?,
+            remains_after_exit: value("RemainAfterExit")?.try_into()?,
+        })
     }
 
     async fn unit_environment(&self) -> zbus::Result<Vec<String>> {
@@ -210,7 +225,14 @@ impl SystemdService {
         if let Err(error) = reset {
             tracing::debug!(unit = self.unit, %error, "cannot reset the start limit");
         }
-        self.start_unit(&self.unit).await
+        let mut ended = self.ended_jobs(&manager).await?;
+        let job = self.call("start it", manager.start_unit(&self.unit, "replace")).await?;
+        match self.start_result(&self.unit, &mut ended, job.as_str()).await?.as_str() {
+            // The job also fails if the process exits before systemd has seen it start. The caller finds it stopped
+            // either way, and reports its output.
+            "failed" => Ok(()),
+            result => judge_job(&self.unit, result),
+        }
     }
 
     async fn stop_app(&self, grace: Duration) -> Result<(), ServiceError> {
@@ -244,14 +266,13 @@ impl SystemdService {
     }
 
     async fn state_of_app(&self) -> Result<ServiceState, ServiceError> {
-        let (active_state, main_pid) = self.call("query its state", self.active_state_and_main_pid()).await?;
-        let stat = match main_pid {
-            0 => None,
-            pid => process::stat(pid)
-                .map_err(|source| ServiceError::Io { path: "/proc".into(), source })?
-                .filter(Stat::is_alive),
+        const WHAT: &str = "query its state";
+        let pid = match self.call(WHAT, self.main_pid()).await? {
+            0 => self.call(WHAT, self.snapshot()).await?.main_process(&self.unit)?,
+            pid => Some(pid),
         };
-        judge_state(&self.unit, &active_state, stat)
+        let stat = pid.map(process::stat).transpose();
+        Ok(state_of(stat.map_err(|source| ServiceError::Io { path: "/proc".into(), source })?.flatten()))
     }
 }
 
@@ -324,15 +345,42 @@ fn judge_job(unit: &str, result: &str) -> Result<(), ServiceError> {
     }
 }
 
-/// Interprets the state of a unit and its main process.
-fn judge_state(unit: &str, active_state: &str, main: Option<Stat>) -> Result<ServiceState, ServiceError> {
-    match (main, active_state) {
-        (Some(stat), _) => Ok(ServiceState::Running { pid: stat.pid, start_time: stat.start_time }),
-        (None, "active" | "reloading") => Err(ServiceError::Manager {
-            instance: unit.to_owned(),
-            reason: "active without a main process; hint: set `Type=exec` in its unit".to_owned(),
-        }),
-        (None, _) => Ok(ServiceState::Stopped),
+/// systemd still reports a main process that has exited, until it gets to reap it.
+fn state_of(main: Option<Stat>) -> ServiceState {
+    match main.filter(Stat::is_alive) {
+        Some(stat) => ServiceState::Running { pid: stat.pid, start_time: stat.start_time },
+        None => ServiceState::Stopped,
+    }
+}
+
+/// A unit's properties at one moment.
+struct UnitSnapshot {
+    active_state: String,
+    /// 0 if there is none.
+    main_pid: u32,
+    remains_after_exit: bool,
+}
+
+impl UnitSnapshot {
+    /// Fails for a unit that is active without one, because relupd could neither watch it nor start it again.
+    fn main_process(&self, unit: &str) -> Result<Option<u32>, ServiceError> {
+        match (self.main_pid, self.active_state.as_str()) {
+            (0, "active" | "reloading") => {
+                let keys = if self.remains_after_exit {
+                    "`Type=exec` and `RemainAfterExit=no`"
+                } else {
+                    "`Type=exec`"
+                };
+                Err(ServiceError::Manager {
+                    instance: unit.to_owned(),
+                    reason: format!(
+                        "active without a main process; hint: set {keys} in its unit, and run `systemctl restart {unit}`"
+                    ),
+                })
+            }
+            (0, _) => Ok(None),
+            (pid, _) => Ok(Some(pid)),
+        }
     }
 }
 
@@ -355,10 +403,10 @@ pub trait Manager {
     fn job_removed(&self, id: u32, job: OwnedObjectPath, unit: String, result: String) -> zbus::Result<()>;
 }
 
-#[proxy(interface = "org.freedesktop.systemd1.Unit", default_service = "org.freedesktop.systemd1")]
-pub(crate) trait Unit {
-    #[zbus(property)]
-    fn active_state(&self) -> zbus::Result<String>;
+#[proxy(interface = "org.freedesktop.DBus.Properties", default_service = "org.freedesktop.systemd1")]
+pub(crate) trait AllProperties {
+    /// An empty name selects all interfaces.
+    fn get_all(&self, interface: &str) -> zbus::Result<HashMap<String, OwnedVariant>>;
 }
 
 #[proxy(interface = "org.freedesktop.systemd1.Service", default_service = "org.freedesktop.systemd1")]
@@ -374,27 +422,47 @@ pub(crate) trait ServiceUnit {
 mod tests {
     use super::*;
 
-    fn main_process() -> Option<Stat> {
-        process::stat(std::process::id()).expect("/proc")
+    fn main_process(
+        active_state: &str,
+        main_pid: u32,
+        remains_after_exit: bool,
+    ) -> Result<Option<u32>, String> {
+        let unit = UnitSnapshot { active_state: active_state.to_owned(), main_pid, remains_after_exit };
+        unit.main_process("x.service").map_err(|error| error.to_string())
     }
 
     #[test]
     fn a_unit_runs_as_long_as_its_main_process_does() {
-        let stat = main_process().expect("this test runs");
-        let running = ServiceState::Running { pid: stat.pid, start_time: stat.start_time };
         for active_state in ["active", "activating", "deactivating"] {
-            assert_eq!(judge_state("x.service", active_state, Some(stat)).expect("a state"), running);
+            assert_eq!(main_process(active_state, 7, false), Ok(Some(7)));
         }
         for active_state in ["inactive", "failed", "activating", "deactivating"] {
-            let state = judge_state("x.service", active_state, None).expect("a state");
-            assert_eq!(state, ServiceState::Stopped);
+            assert_eq!(main_process(active_state, 0, false), Ok(None));
         }
+    }
+
+    #[tokio::test]
+    async fn a_main_process_that_is_not_reaped_yet_has_stopped() {
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().expect("sleep");
+        let stat = process::stat(child.id()).expect("/proc").expect("it runs");
+        assert_eq!(
+            state_of(Some(stat)),
+            ServiceState::Running { pid: stat.pid, start_time: stat.start_time }
+        );
+        let opened = process::Process::open(stat.identity()).expect("a pidfd").expect("it runs");
+        child.kill().expect("ours");
+        opened.exited().await.expect("it exits");
+        let zombie = process::stat(child.id()).expect("/proc").expect("it is not reaped");
+        assert_eq!(state_of(Some(zombie)), ServiceState::Stopped);
+        child.wait().expect("ours");
     }
 
     #[test]
     fn a_unit_without_a_main_process_is_not_taken_for_stopped() {
-        let error = judge_state("x.service", "active", None).expect_err("nothing to watch");
-        assert!(error.to_string().contains("Type=exec"), "{error}");
+        let error = main_process("active", 0, false).expect_err("nothing to watch");
+        assert!(error.contains("Type=exec") && !error.contains("RemainAfterExit"), "{error}");
+        let error = main_process("active", 0, true).expect_err("nothing to watch");
+        assert!(error.contains("RemainAfterExit=no"), "{error}");
     }
 
     #[test]
