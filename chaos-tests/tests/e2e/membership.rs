@@ -153,6 +153,41 @@ async fn a_removed_node_reports_its_removal_and_keeps_its_app() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_node_that_joins_again_takes_over_its_running_vm() {
+    let mut test = TestCluster::installed(2, &["0.1.0", "0.2.0"]).await;
+    let (ctl, (_, app)) = (test.ctl(), test.cluster.apps().remove(1));
+    let old = AppSnapshot::take(app).await.unwrap();
+    ctl.run(&["cluster", "remove", "n2", "--yes"]).await.unwrap();
+    let rolled = ctl.roll(APP, "0.2.0").await.unwrap();
+    assert_eq!(rolled.summary.phase, "completed", "{}", rolled.summary.reason);
+
+    test.cluster.stop_daemon(1).await.unwrap();
+    // Moved, so that the new directory cannot get the same inode. The harness finds its records there if the test fails.
+    let lost = test.cluster.directory().join("lost");
+    std::fs::create_dir(&lost).unwrap();
+    std::fs::rename(test.cluster.members()[1].state_dir(), lost.join("state")).unwrap();
+    test.cluster.start_daemon(1).await.unwrap();
+    assert!(AppSnapshot::take(app).await.unwrap().is_same_vm(&old));
+    test.cluster.ctl(1).run(&["cluster", "join", &ctl.token().await.unwrap()]).await.unwrap();
+
+    wait::until("the node has caught up", PATIENCE, async || {
+        Ok((ctl.status().await?.instance("n2", APP)?.settled == "0.2.0").then_some(()))
+    })
+    .await
+    .unwrap();
+    let new = AppSnapshot::wait_for_version(app, "0.2.0", PATIENCE).await.unwrap();
+    assert!(new.is_same_vm(&old) || !old.process.is_alive());
+    let log = std::fs::read_to_string(test.cluster.members()[1].log()).unwrap();
+    assert!(log.contains("took over a process"), "{log}");
+    let root = test.cluster.directory().join("n2/opt/shop");
+    let is_vm = |process: &std::fs::DirEntry| {
+        let program = process.path().join("exe").read_link().unwrap_or_default();
+        program.starts_with(&root) && program.ends_with("beam.smp")
+    };
+    assert_eq!(std::fs::read_dir("/proc").unwrap().flatten().filter(is_vm).count(), 1);
+}
+
 mod needs_multicast {
     use super::*;
 

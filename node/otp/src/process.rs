@@ -5,9 +5,12 @@ use crate::observe::VmState;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{BootNonce, ReleaseVersion};
 use relupd_host::driver::start::{Direction, clear_stopped, foreign_vm, prepare_run_directory};
-use relupd_host::service::{Launch, PreviousLaunch, ServiceState, foreign};
+use relupd_host::files::{AtPath as _, blocking};
+use relupd_host::service::foreign::{self, ForeignProcess};
+use relupd_host::service::{Launch, PreviousLaunch, ServiceState};
 use relupd_host::settings::start::SETTINGS;
 use relupd_host::variables::START_VARIABLES;
+use std::path::Path;
 use std::time::Duration;
 
 impl ErlangDriver {
@@ -26,6 +29,15 @@ impl ErlangDriver {
         }
         if !self.start_settings.listens().await {
             self.return_to_slot_a().await?;
+        }
+        if let Some(found) = self.unmanaged_vm().await? {
+            let reason = format!(
+                "process {} is already running from {}",
+                found.identity.pid,
+                self.layout.root().display()
+            );
+            let remedy = format!("run `relupctl app restart {}` to replace it", self.instance());
+            return Err(DriverError::Refused { what, reason, remedy });
         }
         let mut launch = self.start_settings.launch(version, direction).await?;
         if self.start_settings.are_numbered().await && !launch.environment.contains_key(SETTINGS) {
@@ -84,12 +96,7 @@ impl ErlangDriver {
             // It is an adopted unit, which `halt` stops.
             return Ok(());
         }
-        let stopped = foreign::stop(&found, self.settings.stop_grace).await;
-        stopped.map_err(|error| DriverError::Refused {
-            what,
-            reason: relupd_core::chain(&error),
-            remedy: found.remedy(self.instance()),
-        })
+        self.stop_process(what, &found).await
     }
 
     /// Stops the app and waits for the link to disconnect.
@@ -98,8 +105,40 @@ impl ErlangDriver {
             hooks.before_stop(&*self.service, self.instance()).await?;
         }
         self.service.stop(self.instance(), self.settings.stop_grace).await?;
+        if let Some(found) = self.unmanaged_vm().await? {
+            self.stop_process("stop", &found).await?;
+        }
         self.link.no_process();
         self.link.disconnected().await;
         Ok(())
+    }
+
+    /// A VM that relupd started in the current slot, but that the service manager does not know. It may run in
+    /// another unit, or as the child of an earlier daemon.
+    async fn unmanaged_vm(&self) -> Result<Option<ForeignProcess>, DriverError> {
+        let find = async || {
+            let (root, socket) = (self.layout.root().to_owned(), self.layout.socket(self.record.current()));
+            blocking("look for the app's VM", move || {
+                foreign::find_linked(&root, &socket).at(Path::new("/proc"))
+            })
+            .await
+        };
+        // systemd restarts a crashed app by itself, so the same VM must be there before and after its answer.
+        let Some(found) = find().await? else { return Ok(None) };
+        if self.service.state(self.instance()).await? != ServiceState::Stopped {
+            return Ok(None);
+        }
+        Ok(find().await?.filter(|still| still.identity == found.identity))
+    }
+
+    async fn stop_process(&self, what: &'static str, found: &ForeignProcess) -> Result<(), DriverError> {
+        foreign::stop(found, self.settings.stop_grace).await.map_err(|error| DriverError::Refused {
+            what,
+            reason: relupd_core::chain(&error),
+            remedy: format!(
+                "run `kill {}` as root on this node, and disable whatever starts it",
+                found.identity.pid
+            ),
+        })
     }
 }

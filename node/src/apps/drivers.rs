@@ -184,7 +184,9 @@ impl Drivers {
             )
             .into()),
             ServiceKind::Child => {
-                Ok(Arc::new(ChildService::open(&self.settings.state_dir)?.at(self.settings.listen.ip())))
+                let service = ChildService::open(&self.settings.state_dir)?.at(self.settings.listen.ip());
+                service.reclaim(app.name.as_str(), &app.root)?;
+                Ok(Arc::new(service))
             }
             ServiceKind::Systemd { unit } => {
                 let (bus, run) = (self.bus.clone(), &self.settings.run_dir);

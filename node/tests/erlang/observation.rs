@@ -421,3 +421,18 @@ async fn a_vm_that_hangs_is_seen_within_one_limit_and_is_neither_up_nor_down() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_vm_that_the_service_manager_does_not_know_is_replaced_and_never_doubled() {
+    let host = Host::running("0.1.0").await;
+    host.place("0.2.0").await;
+    let mut old = host.service.disown().await;
+    let refused = host.driver.start().await.unwrap_err().to_string();
+    assert!(refused.contains("is already running") && refused.contains("app restart shop"), "{refused}");
+    assert!(old.try_wait().unwrap().is_none());
+
+    let restart = transition("0.1.0", "0.2.0", Method::Restart);
+    host.driver.install(&restart).await.unwrap();
+    host.driver.verify(&restart).await.unwrap();
+    assert!(old.try_wait().unwrap().is_some());
+}

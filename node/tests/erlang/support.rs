@@ -29,6 +29,13 @@ pub(crate) struct TestService {
     log: PathBuf,
 }
 
+impl TestService {
+    /// Loses track of the app, which keeps running until the result is dropped.
+    pub(crate) async fn disown(&self) -> Child {
+        self.child.lock().await.take().unwrap()
+    }
+}
+
 #[async_trait]
 impl Service for TestService {
     async fn start(&self, launch: &Launch) -> Result<(), ServiceError> {

@@ -69,6 +69,21 @@ pub(crate) fn find_program(root: &Path, own: Option<Identity>) -> io::Result<Opt
     })
 }
 
+/// Finds a VM that runs a release from this root and connects to this socket, whoever started it.
+pub fn find_linked(root: &Path, socket: &Path) -> io::Result<Option<ForeignProcess>> {
+    let Some(root) = Root::open(root)? else { return Ok(None) };
+    let quoted = [b"\"", socket.as_os_str().as_bytes(), b"\""].concat();
+    let is_it = |stat: &Stat, line: &[u8]| {
+        // A container may run relupd with the same paths.
+        contains(line, &quoted)
+            && root.has_vm(line)
+            && !process::is_in_container(stat.pid)
+            && root.is_that_of(stat.pid)
+    };
+    let found = with_lines(process::all()?.iter()).into_iter().find(|(stat, line)| is_it(stat, line));
+    Ok(found.and_then(|(stat, line)| ForeignProcess::inspect(&stat, &line)))
+}
+
 fn search(
     root: &Path,
     own: Option<Identity>,
@@ -87,20 +102,29 @@ fn others(own: Option<Identity>) -> io::Result<Vec<(Stat, Vec<u8>)>> {
     // Its pid may have been reused.
     let own = own.filter(|own| all.iter().any(|stat| stat.identity() == *own));
     let is_own = |stat: &Stat| own.is_some_and(|own| descends(stat.pid, own.pid, &parents));
-    let mut others: Vec<(Stat, Vec<u8>)> = all
-        .iter()
-        .filter(|stat| stat.is_alive() && !is_own(stat))
+    let mut others = with_lines(all.iter().filter(|stat| !is_own(stat)));
+    others.retain(|(_, line)| !has_link(line));
+    Ok(others)
+}
+
+/// The live processes with their command lines, oldest first.
+fn with_lines<'a>(processes: impl Iterator<Item = &'a Stat>) -> Vec<(Stat, Vec<u8>)> {
+    let mut found: Vec<(Stat, Vec<u8>)> = processes
+        .filter(|stat| stat.is_alive())
         // Processes may exit while others are examined.
         .filter_map(|stat| Some((*stat, fs::read(format!("/proc/{}/cmdline", stat.pid)).ok()?)))
-        .filter(|(_, line)| !has_link(line))
         .collect();
-    others.sort_by_key(|(stat, _)| (stat.start_time, stat.pid));
-    Ok(others)
+    found.sort_by_key(|(stat, _)| (stat.start_time, stat.pid));
+    found
 }
 
 /// Whether relupd started the VM with this command line, for any app.
 fn has_link(line: &[u8]) -> bool {
-    line.windows(LINK.len()).any(|part| part == LINK)
+    contains(line, LINK)
+}
+
+fn contains(line: &[u8], wanted: &[u8]) -> bool {
+    line.windows(wanted.len()).any(|part| part == wanted)
 }
 
 fn parents(all: &[Stat]) -> BTreeMap<u32, u32> {
@@ -116,7 +140,7 @@ fn descends(pid: u32, ancestor: u32, parents: &BTreeMap<u32, u32>) -> bool {
 
 /// The paths by which processes may refer to a release root.
 #[derive(Debug)]
-struct Root {
+pub(super) struct Root {
     given: PathBuf,
     /// With symlinks resolved, as start scripts do.
     resolved: PathBuf,
@@ -126,7 +150,7 @@ struct Root {
 
 impl Root {
     /// Returns `None` if there is no such directory.
-    fn open(root: &Path) -> io::Result<Option<Self>> {
+    pub(super) fn open(root: &Path) -> io::Result<Option<Self>> {
         let resolved = match fs::canonicalize(root) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             resolved => resolved?,
@@ -151,6 +175,13 @@ impl Root {
     fn has_program(&self, line: &[u8], executable: Option<&Path>) -> bool {
         let name = arguments(line).next().map(Path::new);
         [name, executable].into_iter().flatten().any(|path| self.holds(path))
+    }
+
+    /// Whether the process has its program or its working directory in this root.
+    pub(super) fn runs(&self, pid: u32) -> bool {
+        let is_inside =
+            |link: &&str| fs::read_link(format!("/proc/{pid}/{link}")).is_ok_and(|path| self.holds(&path));
+        ["exe", "cwd"].iter().any(is_inside) && self.is_that_of(pid)
     }
 
     /// Whether the process sees the same directory at this path. In a container it may not.

@@ -200,6 +200,13 @@ pub fn is_epmd(pid: u32) -> bool {
     name(pid).is_ok_and(|name| name.as_deref() == Some(b"epmd"))
 }
 
+/// Whether the process is in a pid namespace below the one of `/proc`. It then has several ids.
+pub(super) fn is_in_container(pid: u32) -> bool {
+    let status = read(pid, "status").ok().flatten().unwrap_or_default();
+    let ids = status.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"NSpid:"));
+    ids.is_some_and(|ids| ids.trim_ascii().contains(&b'\t'))
+}
+
 /// The control group of the process; `None` if the process is gone.
 pub fn control_group(pid: u32) -> io::Result<Option<Vec<u8>>> {
     read(pid, "cgroup")

@@ -11,7 +11,7 @@ pub use log::rotate_logs;
 use super::logs::file as log;
 use super::output::last_lines;
 use super::process::{self, Identity, Process};
-use super::slots::app_of;
+use super::slots::{self, app_of};
 use super::{Launch, PreviousLaunch, Service, ServiceState, user};
 use crate::redact::Redactor;
 use async_trait::async_trait;
@@ -19,6 +19,7 @@ use processes::AppProcesses;
 use records::{LaunchRecord, ProcessRecord, Record, Records, StartStage, contains_address, with_address};
 use relupd_core::driver::ServiceError;
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::slots::Slot;
 use relupd_sys::durable::blocking;
 use relupd_sys::fail_point;
 use rustix::process::Signal;
@@ -82,6 +83,31 @@ impl ChildService {
     #[must_use]
     pub fn at(self, address: IpAddr) -> Self {
         Self { address: Some(address), ..self }
+    }
+
+    /// Records the app's processes that an earlier daemon started in this release root, if their records were lost with
+    /// the state directory. They would otherwise count as stopped, and be started a second time.
+    pub fn reclaim(&self, app: &str, root: &Path) -> Result<(), ServiceError> {
+        for instance in Slot::BOTH.map(|slot| slots::instance(app, slot)) {
+            // A recorded start is found through its record, and what it leaves behind is not the app.
+            let launched = self.records.read::<LaunchRecord>(&instance)?.map(|launched| launched.mark);
+            let is_running = match self.records.read(&instance)? {
+                Some(ProcessRecord { boot_id, stage: StartStage::Started { pid, start_time } }) => {
+                    boot_id == self.boot_id
+                        && process::is_alive(Identity { pid, start_time }).map_err(proc_error)?
+                }
+                Some(_) | None => false,
+            };
+            if !is_running
+                && let Some(Identity { pid, start_time }) =
+                    processes::leader_in(root, &instance, launched.as_deref()).map_err(proc_error)?
+            {
+                tracing::info!(instance, pid, "took over a process that an earlier daemon started");
+                let stage = StartStage::Started { pid, start_time };
+                self.records.write(&instance, &ProcessRecord { boot_id: self.boot_id.clone(), stage })?;
+            }
+        }
+        Ok(())
     }
 
     /// The file with the instance's output.

@@ -1,11 +1,13 @@
 //! Stops all processes that an app has started. A port program has its own session. If it does not read its standard
 //! input, it outlives its VM and holds the port that the next VM needs.
 
+use crate::service::foreign::Root;
 use crate::service::process::{self, Identity, Process, Stat};
 use relupd_sys::clock::monotonic;
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 /// The environment variable that marks the app's process. Its descendants inherit it.
@@ -112,10 +114,21 @@ fn send(identity: Identity, signal: Signal) -> io::Result<bool> {
 /// The process that was started with this mark. It leads its group and is in the daemon's session. Its descendants also
 /// carry the mark, but are younger.
 pub(super) fn leader(mark: &str) -> io::Result<Option<Identity>> {
+    oldest_leader(|_, found| found == mark)
+}
+
+/// The process that any daemon started as this instance in this release root, except with the mark `known`.
+pub(super) fn leader_in(root: &Path, instance: &str, known: Option<&str>) -> io::Result<Option<Identity>> {
+    let Some(root) = Root::open(root)? else { return Ok(None) };
+    let infix = format!("/{instance}:");
+    oldest_leader(|pid, mark| mark.contains(&infix) && Some(mark) != known && root.runs(pid))
+}
+
+fn oldest_leader(is_it: impl Fn(u32, &str) -> bool) -> io::Result<Option<Identity>> {
     let leads = |stat: &Stat| stat.is_alive() && stat.group == stat.pid && stat.session != stat.pid;
     let leaders: Vec<Stat> = process::all()?.into_iter().filter(leads).collect();
     let marks = process::with_variable(leaders.iter().map(|stat| stat.pid).collect(), MARK);
-    let marked = leaders.iter().filter(|stat| marks.get(&stat.pid).is_some_and(|found| found == mark));
+    let marked = leaders.iter().filter(|stat| marks.get(&stat.pid).is_some_and(|mark| is_it(stat.pid, mark)));
     Ok(marked.min_by_key(|stat| (stat.start_time, stat.pid)).map(Stat::identity))
 }
 

@@ -231,3 +231,22 @@ async fn settings_before_a_trial_are_saved_even_without_a_launch_record() {
     assert_eq!(earlier.environment.get("WHO").map(String::as_str), Some("web-1"));
     service.stop("shop", GRACE).await.expect("stopped");
 }
+
+#[tokio::test]
+async fn a_daemon_without_records_reclaims_only_its_own_apps_process() {
+    let ((_lost, first), (_empty, second)) = (service(), service());
+    let (root, other_root) = (tempfile::tempdir().expect("a root"), tempfile::tempdir().expect("a root"));
+    let launch = Launch { directory: root.path().to_owned(), ..shell("echo ready; exec sleep 60") };
+    first.start(&launch).await.expect("started");
+    wait_for_log(&first, "ready").await;
+    let identity = running(&first).await.expect("it runs");
+    second.reclaim("shop", other_root.path()).expect("/proc");
+    second.reclaim("blog", root.path()).expect("/proc");
+    assert_eq!(running(&second).await, None);
+    assert_eq!(second.state("blog").await.expect("a state"), ServiceState::Stopped);
+    second.reclaim("shop", root.path()).expect("/proc");
+    second.start(&launch).await.expect("it runs already");
+    assert_eq!(running(&second).await, Some(identity));
+    second.stop("shop", GRACE).await.expect("stopped");
+    assert!(!process::is_alive(identity).expect("/proc"));
+}
