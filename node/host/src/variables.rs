@@ -1,5 +1,8 @@
 //! Environment variables that are set by the system, a start script or relupd rather than by the operator.
 
+/// Tells the loader where else to look for libraries.
+pub const LIBRARY_PATH: &str = "LD_LIBRARY_PATH";
+
 /// Variables that a start script sets for its own version. Another version's script must not inherit them.
 pub const START_VARIABLES: [&str; 15] = [
     "BINDIR",
@@ -26,7 +29,7 @@ const ORDINARY: [&str; 21] = [
     "INVOCATION_ID",
     "JOURNAL_STREAM",
     "LANG",
-    "LD_LIBRARY_PATH",
+    LIBRARY_PATH,
     "LOGNAME",
     "NAME",
     "OLDPWD",

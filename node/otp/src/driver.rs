@@ -27,6 +27,7 @@ use relupd_host::service::slots::{CurrentSlot, SlotsFile};
 use relupd_host::service::{Service, ServiceState};
 use relupd_host::settings::app::AppSettings;
 use relupd_host::settings::start::{SETTINGS, StartSettings};
+use relupd_host::variables::LIBRARY_PATH;
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
 use std::net::IpAddr;
@@ -119,7 +120,15 @@ impl Backend for ErlangDriver {
 #[async_trait]
 impl Preflight for ErlangDriver {
     async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
-        self.preflight_checks(transition).await
+        self.preflight_with(transition, self.settings.environment.get(LIBRARY_PATH).map(String::as_str)).await
+    }
+
+    async fn preflight_with(
+        &self,
+        transition: &Transition,
+        library_path: Option<&str>,
+    ) -> Result<Vec<Check>, DriverError> {
+        self.preflight_checks(transition, library_path).await
     }
 
     async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {

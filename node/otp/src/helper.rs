@@ -4,6 +4,7 @@
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::service::child::MARK;
 use relupd_host::service::job::Job;
+use relupd_host::variables::LIBRARY_PATH;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -67,7 +68,9 @@ impl Helper {
 pub(super) fn controls_the_vm(name: &OsStr) -> bool {
     // Processes that carry `MARK` are stopped together with the app, so the helper must not have it.
     let names = ["ERL_", "LD_", "RELDIR", "GLIBC_TUNABLES", "GCONV_PATH", MARK];
-    names.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
+    // The runtime system and its NIFs may not load without their libraries. A job runs as the app's user, so the
+    // search path gives the app nothing that it does not have.
+    name != LIBRARY_PATH && names.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
 }
 
 /// The release's boot file that starts only kernel and stdlib, without its extension.

@@ -105,7 +105,7 @@ pub(super) fn libraries(root: &Path, native: &[NativeFile], search: &str) -> Che
         (None, Some(reason)) => CheckResult::Warning { reason },
         (Some(reason), _) => failed(
             reason,
-            "install the missing libraries, or build the release on the oldest system it must run on",
+            "install the missing libraries, name their directory in LD_LIBRARY_PATH under [environment], or build the release on the oldest system it must run on",
         ),
     }
 }

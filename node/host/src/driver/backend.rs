@@ -44,6 +44,8 @@ pub struct PlannedTransition {
     pub description: Option<Arc<Description>>,
     /// Bytes needed to place the target.
     pub size: u64,
+    /// The `LD_LIBRARY_PATH` of the target's settings.
+    pub library_path: Option<String>,
     /// The policy that the rollout will use, if it may differ from the driver's.
     pub hot: Option<HotPolicy>,
     pub finished: FinishedChecks,
@@ -142,6 +144,16 @@ pub trait ReleaseStore: Send + Sync {
 pub trait Preflight: Send + Sync {
     /// Checks a transition whose target is placed.
     async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError>;
+
+    /// The same for a target with this `LD_LIBRARY_PATH`. A driver stays open when only the settings change, so the
+    /// spec that it was opened with may have another.
+    async fn preflight_with(
+        &self,
+        transition: &Transition,
+        _library_path: Option<&str>,
+    ) -> Result<Vec<Check>, DriverError> {
+        self.preflight(transition).await
+    }
 
     /// Checks as much as possible while the target may not be placed. Changes nothing.
     async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError>;

@@ -120,15 +120,18 @@ impl Driver {
     }
 
     pub async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
-        let mut checks =
-            if transition.keeps_vm_as_is() { Vec::new() } else { self.checks.preflight(transition).await? };
+        let settings = self.steps.source.start_settings(transition.to.settings);
+        let mut checks = match &settings {
+            _ if transition.keeps_vm_as_is() => Vec::new(),
+            Ok(Some(settings)) => self.checks.preflight_with(transition, settings.library_path()).await?,
+            Ok(None) | Err(_) => self.checks.preflight(transition).await?,
+        };
         // The start script was tried with the running VM's variables, and the new ones may be what it lacks.
         for check in checks.iter_mut().filter(|check| transition.changes_settings() && check.name == STARTS) {
             if let CheckResult::Failed { reason, .. } = &check.result {
                 check.result = CheckResult::Warning { reason: reason.clone() };
             }
         }
-        let settings = self.steps.source.start_settings(transition.to.settings);
         if let Some(error) = settings.as_ref().err().filter(|_| !transition.to.settings.is_found()) {
             let result = failed(error.to_string(), "correct the app's spec, then plan again");
             checks.push(check("settings work on this node", result));

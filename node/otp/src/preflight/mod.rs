@@ -19,6 +19,7 @@ use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::backend::PlannedTransition;
 use relupd_host::driver::checks::{self, check, check_current_version, failed, not_hot};
 use relupd_host::files::blocking;
+use relupd_host::variables::LIBRARY_PATH;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::time::Duration;
@@ -45,9 +46,13 @@ impl<'a> CheckedFor<'a> {
 }
 
 impl ErlangDriver {
-    pub(super) async fn preflight_checks(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
+    pub(super) async fn preflight_checks(
+        &self,
+        transition: &Transition,
+        library_path: Option<&str>,
+    ) -> Result<Vec<Check>, DriverError> {
         let sources = self.sources().await?;
-        let checks = self.checks_of(&sources, transition, CheckedFor::Rollout).await?;
+        let checks = self.checks_of(&sources, transition, library_path, CheckedFor::Rollout).await?;
         Ok(checks.into_iter().map(Check::from).collect())
     }
 
@@ -55,6 +60,7 @@ impl ErlangDriver {
         &self,
         sources: &Sources,
         transition: &Transition,
+        library_path: Option<&str>,
         purpose: CheckedFor<'_>,
     ) -> Result<Vec<PlannedCheck>, DriverError> {
         let registered = registered_releases(sources);
@@ -97,7 +103,7 @@ impl ErlangDriver {
         }
         if let Some(entry) = registered.entry(&transition.to.version) {
             let runs = transition.old_version().and_then(|from| Some((registered.entry(from)?, from)));
-            checks.extend(self.host_checks((entry, &transition.to.version), runs).await?);
+            checks.extend(self.host_checks((entry, &transition.to.version), runs, library_path).await?);
         }
         let attempt = self.start_attempt(sources, transition, purpose).await?;
         checks.extend(self.check_start(&attempt, transition).await);
@@ -207,10 +213,11 @@ impl ErlangDriver {
         &self,
         (entry, version): (&RegisteredRelease, &ReleaseVersion),
         runs: Option<(&RegisteredRelease, &ReleaseVersion)>,
+        library_path: Option<&str>,
     ) -> Result<Vec<Check>, DriverError> {
         let (layout, owned, user) = (self.layout.clone(), entry.clone(), self.settings.user.clone());
         let (placed, required) = (version.clone(), self.settings.required_hardening.clone());
-        let search = self.settings.environment.get("LD_LIBRARY_PATH").cloned().unwrap_or_default();
+        let search = library_path.unwrap_or_default().to_owned();
         let mut checks = blocking(WHAT, move || {
             let tree = layout.tree(&placed);
             let native = host_checks::native_code(&tree, &owned)?;
@@ -230,7 +237,8 @@ impl ErlangDriver {
         // If a library is missing, booting would only repeat the failure with the loader's message.
         let loads = |check: &Check| !matches!(check.result, CheckResult::Failed { .. });
         if checks.iter().all(|check| check.key() != "P7" || loads(check)) {
-            checks.push(check(checks::SMOKE_BOOT, self.smoke_boot((entry, version), runs).await));
+            checks
+                .push(check(checks::SMOKE_BOOT, self.smoke_boot((entry, version), runs, library_path).await));
         }
         Ok(checks)
     }
@@ -241,14 +249,15 @@ impl ErlangDriver {
         &self,
         (entry, version): (&RegisteredRelease, &ReleaseVersion),
         runs: Option<(&RegisteredRelease, &ReleaseVersion)>,
+        library_path: Option<&str>,
     ) -> CheckResult {
-        let booted = self.smoke_boot_of(entry, version).await;
+        let booted = self.smoke_boot_of(entry, version, library_path).await;
         let CheckResult::Failed { reason, remedy } = booted else { return booted };
         if self.settings.user.is_none() || is_root() {
             return CheckResult::Failed { reason, remedy };
         }
         if let Some((entry, version)) = runs {
-            let control = self.smoke_boot_of(entry, version).await;
+            let control = self.smoke_boot_of(entry, version, library_path).await;
             if control == CheckResult::Passed {
                 return CheckResult::Failed { reason, remedy };
             }
@@ -256,9 +265,15 @@ impl ErlangDriver {
         CheckResult::Warning { reason: format!("cannot be checked in relupd's own sandbox: {reason}") }
     }
 
-    async fn smoke_boot_of(&self, entry: &RegisteredRelease, version: &ReleaseVersion) -> CheckResult {
-        let release = self.layout.release(version);
-        host_checks::smoke_boot(&*self.service, &self.helper(entry, version), &release).await
+    async fn smoke_boot_of(
+        &self,
+        entry: &RegisteredRelease,
+        version: &ReleaseVersion,
+        library_path: Option<&str>,
+    ) -> CheckResult {
+        let (mut helper, release) = (self.helper(entry, version), self.layout.release(version));
+        helper.environment.insert(LIBRARY_PATH.into(), library_path.unwrap_or_default().into());
+        host_checks::smoke_boot(&*self.service, &helper, &release).await
     }
 
     /// The user that jobs run as, if different from the daemon's.

@@ -307,6 +307,7 @@ fn up(manifest: &str, description: Option<Description>) -> PlannedTransition {
         manifest,
         description: description.map(Arc::new),
         size: 0,
+        library_path: None,
         hot: None,
         finished: Default::default(),
     }

@@ -178,7 +178,7 @@ mod needs_mounts {
                 manifest,
                 description: None,
                 size,
-                hot: None,
+                library_path: None, hot: None,
                 finished: Default::default(),
             };
             let planned_checks = host.driver.dry_run(&planned).await.unwrap();
