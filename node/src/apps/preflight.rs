@@ -13,6 +13,7 @@ use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
 use relupd_host::driver::backend::{FinishedChecks, NextStart, PlannedTransition};
 use relupd_host::driver::checks;
+use relupd_host::variables::LIBRARY_PATH;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -87,14 +88,10 @@ impl Responder for LocalResponder {
         // The size of an unknown release is taken as 0, so the check only reports the free space.
         let size = state.release(&question.to.name, &question.to.version).map_or(0, |record| record.size);
         let (hot, finished) = (Some((*app.spec.upgrade.hot).clone()), finished.clone());
-        let planned = PlannedTransition {
-            transition,
-            manifest: question.to.manifest,
-            description,
-            size,
-            hot,
-            finished,
-        };
+        let library_path = self.node.resolve(&app.spec_with(to)).ok();
+        let library_path = library_path.and_then(|mut resolved| resolved.environment.remove(LIBRARY_PATH));
+        let manifest = question.to.manifest;
+        let planned = PlannedTransition { transition, manifest, description, size, library_path, hot, finished };
         let cannot_check = |error: DriverError| format!("cannot run the checks: {}", chain(&error));
         let check = async || driver.checks.dry_run(&planned).await.map_err(cannot_check);
         let mut found = check().await?;
