@@ -137,12 +137,11 @@ impl Preflight for ErlangDriver {
     }
 
     async fn settings_checks(&self, StartSettings { network, .. }: &StartSettings) -> Vec<Check> {
-        let mut checks =
-            Vec::from_iter(network.listening.as_ref().and_then(|listening| self.check_redirect(listening)));
-        if network.distribution.has_tls() {
-            checks.push(self.check_peer_list().await);
-        }
-        checks
+        if network.distribution.has_tls() { vec![self.check_peer_list().await] } else { Vec::new() }
+    }
+
+    async fn address_check(&self, settings: &StartSettings) -> Result<Option<Check>, DriverError> {
+        self.check_address(settings).await
     }
 
     async fn overlap_checks(&self) -> Result<Vec<PlannedCheck>, DriverError> {

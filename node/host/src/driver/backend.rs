@@ -163,6 +163,11 @@ pub trait Preflight: Send + Sync {
         Vec::new()
     }
 
+    /// Checks that the host allows the address that these settings listen on.
+    async fn address_check(&self, _settings: &StartSettings) -> Result<Option<Check>, DriverError> {
+        Ok(None)
+    }
+
     /// Checks that a second instance can run next to the current one.
     async fn overlap_checks(&self) -> Result<Vec<PlannedCheck>, DriverError> {
         Ok(Vec::new())

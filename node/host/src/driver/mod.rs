@@ -153,6 +153,9 @@ impl Driver {
     /// The checks that depend on the new settings. A plan runs the same ones as a rollout.
     pub async fn start_checks(&self, next: &NextStart<'_>) -> Result<Vec<Check>, DriverError> {
         let mut checks = self.checks.data_checks(next).await?;
+        if let Some(settings) = &next.settings {
+            checks.extend(self.checks.address_check(settings).await?);
+        }
         let problems =
             self.variable_problems().await.unwrap_or_else(|error| vec![format!("unknown: {error}")]);
         if !problems.is_empty() {

@@ -150,6 +150,12 @@ pub trait Service: Send + Sync {
         Ok(BTreeMap::new())
     }
 
+    /// Whether an instance that is started as `user` gets `CAP_NET_BIND_SERVICE`. `None` is the daemon's own user.
+    async fn may_use_low_ports(&self, user: Option<&str>) -> Result<bool, ServiceError> {
+        // A child process loses the daemon's capabilities when it switches to another user.
+        Ok(user::to_switch_to(user).is_ok_and(|other| other.is_none()) && process::passes_on_low_ports())
+    }
+
     /// Runs a job for the app and returns its output.
     async fn job(&self, job: Job, timeout: Duration) -> Result<String, JobError> {
         job::run_here(job, timeout).await

@@ -207,6 +207,17 @@ pub(super) fn is_in_container(pid: u32) -> bool {
     ids.is_some_and(|ids| ids.trim_ascii().contains(&b'\t'))
 }
 
+/// The bit of `CAP_NET_BIND_SERVICE` in a set of capabilities.
+pub(super) const LOW_PORTS: u64 = 1 << 10;
+
+/// Whether programs that this process executes get `CAP_NET_BIND_SERVICE`.
+pub(super) fn passes_on_low_ports() -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let key = if rustix::process::geteuid().is_root() { "CapBnd:" } else { "CapAmb:" };
+    let set = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix(key)?.trim(), 16).ok());
+    set.is_some_and(|set| set & LOW_PORTS != 0)
+}
+
 /// The control group of the process; `None` if the process is gone.
 pub fn control_group(pid: u32) -> io::Result<Option<Vec<u8>>> {
     read(pid, "cgroup")

@@ -145,6 +145,10 @@ impl Service for CurrentSlot {
         self.both.own_variables().await
     }
 
+    async fn may_use_low_ports(&self, user: Option<&str>) -> Result<bool, ServiceError> {
+        self.both.may_use_low_ports(user).await
+    }
+
     async fn job(&self, job: Job, timeout: Duration) -> Result<String, JobError> {
         let declared = if job.hides_values { self.redactor.declared() } else { job.declared };
         self.both.job(Job { declared, ..job }, timeout).await.map_err(|error| match error {

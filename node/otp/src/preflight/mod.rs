@@ -3,6 +3,7 @@
 mod data;
 mod dry_run;
 mod exposure;
+mod listen;
 
 use crate::configuration::{StartAttempt, StartOutcome, check_boot_files, check_vm_args};
 use crate::disk::{RegisteredRelease, RegisteredReleases, ReleasesFile};

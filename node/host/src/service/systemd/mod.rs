@@ -207,6 +207,11 @@ impl SystemdService {
         service_unit(&connection, path).await?.environment().await
     }
 
+    async fn ambient_capabilities(&self) -> zbus::Result<u64> {
+        let (connection, path) = self.loaded_unit().await?;
+        service_unit(&connection, path).await?.ambient_capabilities().await
+    }
+
     async fn loaded_unit(&self) -> zbus::Result<(Connection, OwnedObjectPath)> {
         let connection = self.bus.connection().await?;
         let path = ManagerProxy::new(&connection).await?.load_unit(&self.unit).await?;
@@ -286,6 +291,11 @@ impl Service for SystemdService {
         let variables = self.call("query its environment", self.unit_environment()).await?;
         let variables = variables.iter().filter_map(|variable| variable.split_once('='));
         Ok(variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    /// Slot b's unit shares the drop-ins of this one.
+    async fn may_use_low_ports(&self, _user: Option<&str>) -> Result<bool, ServiceError> {
+        Ok(self.call("query its capabilities", self.ambient_capabilities()).await? & process::LOW_PORTS != 0)
     }
 
     async fn job(&self, job: Job, timeout: Duration) -> Result<String, JobError> {
@@ -413,6 +423,8 @@ pub(crate) trait AllProperties {
 pub(crate) trait ServiceUnit {
     #[zbus(property, name = "MainPID")]
     fn main_pid(&self) -> zbus::Result<u32>;
+    #[zbus(property)]
+    fn ambient_capabilities(&self) -> zbus::Result<u64>;
     /// As `NAME=value`. Excludes variables from environment files.
     #[zbus(property)]
     fn environment(&self) -> zbus::Result<Vec<String>>;
