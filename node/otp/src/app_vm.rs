@@ -135,7 +135,7 @@ impl AppVm {
     }
 
     /// Reads a process's facts from `/proc`, as the app's user.
-    pub(super) async fn inspect(&self, pid: u32) -> Result<ProcessFacts, DriverError> {
+    pub(super) async fn inspect(&self, pid: u32, limit: Duration) -> Result<ProcessFacts, DriverError> {
         let job = Job {
             program: self.relupd.clone(),
             arguments: vec![
@@ -145,16 +145,18 @@ impl AppVm {
                 pid.to_string().into(),
             ],
             user: self.user,
+            // `app setup` retires the job unit in the same way when the app gets a capability that the unit lacks.
+            reads_variables: true,
             ..Job::default()
         };
-        let output = self.service.job(job, TIMEOUT).await.map_err(|error| failed(chain(&error)))?;
+        let output = self.service.job(job, limit).await.map_err(|error| failed(chain(&error)))?;
         serde_json::from_str(&output).map_err(|error| failed(error.to_string()))
     }
 
     /// The facts that an audit evaluates. `None` if the VM is not running.
     pub async fn facts(&self) -> Result<Option<VmFacts>, DriverError> {
         let Some(pid) = self.pid().await? else { return Ok(None) };
-        let (process, distribution) = tokio::join!(self.inspect(pid), self.distribution());
+        let (process, distribution) = tokio::join!(self.inspect(pid, TIMEOUT), self.distribution());
         Ok(Some(VmFacts { process: process?, distribution: distribution.map_err(|error| chain(&error)) }))
     }
 

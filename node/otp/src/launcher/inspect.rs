@@ -3,10 +3,11 @@
 use crate::audit::data_files::{self, DataFile};
 use crate::audit::sockets::{EPMD_PORT, ListeningSocket};
 use data_files::data_files;
-use relupd_core::ids::AppName;
+use relupd_core::ids::{AppName, Digest};
+use relupd_host::redact::fingerprint;
 use relupd_host::service::process::variables_of;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -33,7 +34,35 @@ pub struct ProcessFacts {
     pub public_configuration: BTreeSet<PathBuf>,
     /// The runtime system's `bin` directory.
     pub programs: PathBuf,
+    #[serde(flatten)]
+    pub holdings: Holdings,
+}
+
+/// What a VM has that the next one may need.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holdings {
     pub data_files: Vec<DataFile>,
+    /// Its working directory.
+    #[serde(default)]
+    pub directory: PathBuf,
+    /// Fingerprints, by name.
+    #[serde(default)]
+    pub variables: BTreeMap<String, Digest>,
+}
+
+impl Holdings {
+    /// Fails if the process has exited or belongs to another user.
+    pub(crate) fn of(pid: u32) -> io::Result<Self> {
+        let variables = variables_of(pid)?;
+        Ok(Self {
+            data_files: data_files(pid)?,
+            directory: fs::read_link(format!("/proc/{pid}/cwd"))?,
+            variables: variables
+                .iter()
+                .map(|(name, value)| (name.clone(), fingerprint(name, value)))
+                .collect(),
+        })
+    }
 }
 
 /// Fails if the process has exited or belongs to another user.
@@ -82,7 +111,7 @@ fn read_facts(InspectArgs { app, root, pid }: &InspectArgs) -> io::Result<Proces
         shows_cookie: values("-setcookie").next().is_some(),
         public_dumps: dumps.filter_map(public).collect(),
         public_configuration: configuration.filter_map(public).collect(),
-        data_files: data_files(*pid)?,
+        holdings: Holdings::of(*pid)?,
         programs: proc.join("exe").read_link()?.with_file_name(""),
     })
 }

@@ -1,33 +1,35 @@
 //! `node-name`, `data-files` and `adopted-variables`: the next VM keeps the running VM's data and variables.
 
 use super::WHAT;
-use crate::audit::data_files::{self, DataFile, DataKind};
+use crate::audit::data_files::{DataFile, DataKind};
 use crate::driver::ErlangDriver;
 use crate::launcher::identity::{Identity, node_name};
+use crate::launcher::inspect::Holdings;
 use crate::launcher::rehearsal::ScriptArgs;
 use crate::layout::Layout;
-use data_files::data_files;
 use relupd_core::chain;
 use relupd_core::driver::{Check, CheckResult, DriverError};
-use relupd_core::ids::ReleaseVersion;
+use relupd_core::ids::{Digest, ReleaseVersion};
 use relupd_core::slots::Slot;
 use relupd_host::driver::backend::NextStart;
 use relupd_host::driver::checks::{check, failed};
 use relupd_host::driver::start::foreign_vm;
 use relupd_host::files::blocking;
 use relupd_host::launcher::task::HostArgs;
-use relupd_host::redact::fingerprint;
+use relupd_host::service::foreign::ForeignProcess;
 use relupd_host::service::job::Job;
 use relupd_host::service::slots::SLOT_VARIABLE;
-use relupd_host::service::{ServiceState, process};
-use relupd_host::settings::start::Environment;
+use relupd_host::service::{ServiceState, process, user};
 use relupd_host::variables::is_ordinary;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 const KEEPS_VARIABLES: &str = "P23 the adopted VM keeps its variables";
 
+/// Both are long, because a busy host must not turn a check off.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(30);
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum number of files in a reason.
@@ -53,16 +55,14 @@ impl ErlangDriver {
         let may_differ = next.transition.changes_settings()
             || foreign.is_some()
             || blocking(WHAT, move || Ok(name_may_differ(&layout, &versions))).await?;
-        let files = match pid.filter(|_| may_differ || next.may_overlap) {
-            Some(pid) => self.data_files(pid).await,
-            None => Ok(Vec::new()),
+        let held = match pid.filter(|_| may_differ || next.may_overlap) {
+            Some(pid) => self.holdings(pid).await,
+            None => Ok(Holdings::default()),
         };
+        let files = held.as_ref().map(|held| &held.data_files[..]).map_err(String::as_str);
         let mut checks = Vec::new();
         if next.may_overlap {
-            checks.push(check(
-                Check::SHARES_NO_FILES,
-                files.as_deref().map_or_else(|why| unknown(why), shared_files),
-            ));
+            checks.push(check(Check::SHARES_NO_FILES, shared_files(files)));
         }
         if !may_differ {
             return Ok(checks);
@@ -71,29 +71,33 @@ impl ErlangDriver {
             Ok(identity) => identity,
             Err(why) => return Ok([checks, vec![check(Check::KEEPS_NAME, unknown(&why))]].concat()),
         };
-        let files = files.unwrap_or_default();
-        let name = kept_name(pid.map(|pid| node_name(&process::arguments(pid))), &files, &identity);
+        // A VM that has just exited has no arguments.
+        let arguments = pid.map(process::arguments).filter(|words| words.len() > 1);
+        let name = kept_name(arguments.map(|words| node_name(&words)), files, &identity);
         // An adopted unit keeps its own working directory.
-        let left = pid
-            .filter(|_| state == ServiceState::Stopped)
-            .and_then(|pid| left_behind(pid, &files, &self.settings.home));
+        let moves = held.as_ref().ok().filter(|_| state == ServiceState::Stopped);
+        let left = moves.and_then(|held| left_behind(held, &self.settings.home));
         checks.push(check(Check::KEEPS_NAME, left.unwrap_or(name)));
         if let Some(found) = foreign {
-            let results = found
-                .environment()
-                .map_or_else(|why| vec![unknown(&why.to_string())], |had| kept_variables(&had, &identity));
+            let results = match &held {
+                Ok(held) => kept_variables(&held.variables, &identity),
+                Err(_) => vec![unreadable(&found)],
+            };
             checks.extend(results.into_iter().map(|result| check(KEEPS_VARIABLES, result)));
         }
         Ok(checks)
     }
 
     /// The daemon can inspect only its own user's processes. Others are inspected as the app's user.
-    async fn data_files(&self, pid: u32) -> Result<Vec<DataFile>, String> {
-        match blocking(WHAT, move || Ok(data_files(pid))).await {
-            Ok(Ok(files)) => Ok(files),
-            Ok(Err(_)) | Err(_) => {
-                self.app_vm().inspect(pid).await.map(|facts| facts.data_files).map_err(|error| chain(&error))
-            }
+    async fn holdings(&self, pid: u32) -> Result<Holdings, String> {
+        if let Ok(Ok(held)) = blocking(WHAT, move || Ok(Holdings::of(pid))).await {
+            return Ok(held);
+        }
+        match self.app_vm().inspect(pid, INSPECT_TIMEOUT).await {
+            Ok(facts) => Ok(facts.holdings),
+            // A VM that has exited in the meantime holds nothing.
+            Err(_) if process::arguments(pid).len() <= 1 => Ok(Holdings::default()),
+            Err(error) => Err(chain(&error)),
         }
     }
 
@@ -159,6 +163,16 @@ fn unknown(why: &str) -> CheckResult {
     CheckResult::Warning { reason: format!("cannot be checked: {why}") }
 }
 
+/// Only root can read a process that runs as neither the daemon's user nor the app's.
+fn unreadable(found: &ForeignProcess) -> CheckResult {
+    let (pid, owner) = (found.identity.pid, user::name_of(found.uid));
+    unknown(&format!(
+        "relupd may not read the variables and files of process {pid}, which runs as {owner}; hint: as root on this \
+         node, compare `cut -z -d= -f1 /proc/{pid}/environ | xargs -0` with the spec, and look for data in \
+         `ls -l /proc/{pid}/fd`"
+    ))
+}
+
 fn listed(files: &[DataFile], kind: DataKind) -> Option<String> {
     let paths: Vec<_> =
         files.iter().filter(|file| file.kind == kind).map(|file| file.path.to_string_lossy()).collect();
@@ -167,10 +181,17 @@ fn listed(files: &[DataFile], kind: DataKind) -> Option<String> {
     (!paths.is_empty()).then(|| paths[..paths.len().min(LISTED)].join(", ") + &more)
 }
 
+/// The VM's data files, or why they are unknown. The checks then refuse, because the loss of data cannot be undone.
+type OpenFiles<'a> = Result<&'a [DataFile], &'a str>;
+
 /// `data-files`.
-fn shared_files(files: &[DataFile]) -> CheckResult {
+fn shared_files(files: OpenFiles<'_>) -> CheckResult {
     let remedy =
         "set `restart = \"stop\"`, or `data-files = \"warn\"` in [upgrade.checks] if that data is disposable";
+    let files = match files {
+        Ok(files) => files,
+        Err(why) => return failed(format!("cannot tell whether the VM has data files open: {why}"), remedy),
+    };
     if let Some(directories) = listed(files, DataKind::Mnesia) {
         return failed(
             format!("Mnesia stores its data in {directories}, which a second VM cannot share"),
@@ -186,31 +207,37 @@ fn shared_files(files: &[DataFile]) -> CheckResult {
 }
 
 /// `node-name`. `running` is `None` if the app is down; the name then comes from the schemas in its working directory.
-fn kept_name(running: Option<String>, files: &[DataFile], next: &Identity) -> CheckResult {
+fn kept_name(running: Option<String>, files: OpenFiles<'_>, next: &Identity) -> CheckResult {
     let on_disk = next.schemas.first().filter(|_| !next.schemas.contains(&next.name));
     let Some(name) = running.or_else(|| on_disk.cloned()).filter(|name| *name != next.name) else {
         return CheckResult::Passed;
     };
     let change = format!("the node name changes from {name} to {}", next.name);
-    match listed(files, DataKind::Mnesia)
-        .or_else(|| next.schemas.contains(&name).then(|| format!("Mnesia.{name}")))
-    {
-        Some(directory) => failed(
+    let remedy = "keep the old name (with TLS, set `name` in [distribution]), or migrate any data and set `node-name = \"warn\"` in [upgrade.checks]";
+    let directory = listed(files.unwrap_or_default(), DataKind::Mnesia)
+        .or_else(|| next.schemas.contains(&name).then(|| format!("Mnesia.{name}")));
+    match (directory, files) {
+        (Some(directory), _) => failed(
             format!(
                 "{change}, so Mnesia would start without its data: the schema in {directory} belongs to the old name"
             ),
-            "keep the old name (with TLS, set `name` in [distribution]), or migrate the data and set `node-name = \"warn\"` in [upgrade.checks]",
+            remedy,
         ),
-        None => CheckResult::Warning { reason: format!("{change}; other nodes may rely on the old name") },
+        (None, Err(why)) => {
+            failed(format!("{change}, and relupd cannot tell whether the VM uses Mnesia: {why}"), remedy)
+        }
+        (None, Ok(_)) => {
+            CheckResult::Warning { reason: format!("{change}; other nodes may rely on the old name") }
+        }
     }
 }
 
 /// Mnesia's default directory is inside the working directory, which relupd may change.
-fn left_behind(pid: u32, files: &[DataFile], home: &Path) -> Option<CheckResult> {
-    let here = PathBuf::from(format!("/proc/{pid}/cwd")).read_link().ok()?;
-    let is_default = |file: &&DataFile| file.kind == DataKind::Mnesia && file.path.parent() == Some(&here);
-    let directory =
-        &files.iter().find(is_default).filter(|_| home.canonicalize().is_ok_and(|home| home != here))?.path;
+fn left_behind(Holdings { data_files, directory: here, .. }: &Holdings, home: &Path) -> Option<CheckResult> {
+    let is_default = |file: &&DataFile| file.kind == DataKind::Mnesia && file.path.parent() == Some(here);
+    // systemd creates the state directory when it first starts one of the app's units.
+    let home = home.canonicalize().unwrap_or_else(|_| home.to_owned());
+    let directory = &data_files.iter().find(is_default).filter(|_| home != *here)?.path;
     Some(failed(
         format!("the app will run in {}, so Mnesia would not find {}", home.display(), directory.display()),
         "stop the app and move the Mnesia directory there, or set Mnesia's `dir` and set `node-name = \"warn\"` in [upgrade.checks]",
@@ -218,9 +245,9 @@ fn left_behind(pid: u32, files: &[DataFile], home: &Path) -> Option<CheckResult>
 }
 
 /// `adopted-variables`. Reports only names, because the values may be secrets.
-fn kept_variables(had: &Environment, next: &Identity) -> Vec<CheckResult> {
+fn kept_variables(had: &BTreeMap<String, Digest>, next: &Identity) -> Vec<CheckResult> {
     let own = had.iter().filter(|(name, _)| !is_ordinary(name));
-    let changed = own.filter(|(name, value)| next.variables.get(*name) != Some(&fingerprint(name, value)));
+    let changed = own.filter(|(name, value)| next.variables.get(*name) != Some(value));
     let (changed, dropped): (Vec<&str>, Vec<&str>) =
         changed.map(|(name, _)| name.as_str()).partition(|name| next.variables.contains_key(*name));
     let added = next
@@ -277,10 +304,19 @@ mod tests {
                 schemas: schemas.iter().map(ToString::to_string).collect(),
             };
             assert_eq!(
-                outcome(&kept_name(running.map(str::to_owned), files, &next)),
+                outcome(&kept_name(running.map(str::to_owned), Ok(files), &next)),
                 expected,
                 "{running:?} {schemas:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_vm_whose_files_are_unknown_is_neither_overlapped_nor_renamed() {
+        assert_eq!(outcome(&shared_files(Ok(&[]))), "passed");
+        assert_eq!(outcome(&shared_files(Err("permission denied"))), "refused");
+        let next = Identity { name: "new@h".to_owned(), variables: [].into(), schemas: Vec::new() };
+        let named = |name: &str| outcome(&kept_name(Some(name.to_owned()), Err("permission denied"), &next));
+        assert_eq!([named("new@h"), named("old@h")], ["passed", "refused"]);
     }
 }

@@ -81,6 +81,7 @@ fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
     steps.extend(listen::make(setup)?);
     if steps.iter().any(|step| step.changed && step.what.starts_with("/etc/systemd")) {
         host::reload_units()?;
+        host::retire_job_unit(setup)?;
     }
     Ok(steps)
 }

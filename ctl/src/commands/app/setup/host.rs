@@ -337,6 +337,14 @@ pub(super) fn reload_units() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A running `relupd-run@` unit keeps its old user and capabilities, and could not inspect an app that has more. It exits
+/// after its running jobs once the ctime of the host variables changes. Stopping it would kill a task.
+pub(super) fn retire_job_unit(setup: &Setup) -> anyhow::Result<()> {
+    let path = environment(setup);
+    let touched = fs::metadata(&path).and_then(|found| fs::set_permissions(&path, found.permissions()));
+    touched.with_context(|| format!("cannot touch {}", path.display()))
+}
+
 pub(super) fn is_active(unit: &str) -> anyhow::Result<bool> {
     let status = Command::new("systemctl").args(["is-active", "--quiet", unit]).status();
     Ok(status.context("cannot run systemctl")?.success())
