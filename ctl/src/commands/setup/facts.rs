@@ -110,7 +110,7 @@ impl Facts {
             status,
             operators: operators.map(|all| all.into_iter().map(|operator| operator.name).collect()),
             app: AppFacts {
-                is_prepared: optional("app-files").is_some(),
+                is_prepared: optional("app-prepared").is_some(),
                 setup: toml::from_str(fact("app-setup")).ok(),
                 has_low_ports: optional("app-low-ports").is_some(),
             },

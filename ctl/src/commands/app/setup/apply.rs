@@ -9,6 +9,7 @@ use crate::output::OutputFormat;
 use anyhow::Context as _;
 use anyhow::{bail, ensure};
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 #[derive(Debug, Serialize)]
@@ -34,16 +35,37 @@ pub(crate) fn run(args: SetupArgs, format: OutputFormat) -> anyhow::Result<Exit>
 
 /// Does not enable the unit: the operator may have disabled it on purpose.
 fn set_up_again(setup: &Setup, format: OutputFormat) -> anyhow::Result<Exit> {
-    let steps = make(setup)?;
+    let mut steps = make(setup)?;
+    steps.extend(disable_others(setup, None)?);
     report(setup, steps, format)
 }
 
 fn set_up(setup: &Setup, format: OutputFormat) -> anyhow::Result<Exit> {
     refuse_root_in_use(setup)?;
-    let mut steps = make(setup)?;
+    let earlier = host::recover(&setup.app).ok().filter(|earlier| earlier.unit != setup.unit);
+    if let Some(Setup { app, unit, .. }) = &earlier {
+        // The daemon would lose track of that instance.
+        ensure!(
+            !host::is_active(unit)?,
+            "app {app} is running in {unit}; hint: to keep that unit, add `--unit {unit}`; to change it, run \
+             `relupctl app stop {app}` first"
+        );
+    }
+    // The earlier unit is disabled before the record forgets it.
+    let mut steps = disable_others(setup, earlier.map(|earlier| earlier.unit))?;
+    steps.extend(make(setup)?);
     let what = format!("{} starts at boot", setup.unit);
     steps.push(Step { what, changed: host::ensure_enabled(&setup.unit)? });
     report(setup, steps, format)
+}
+
+/// Two units that start at boot would run the app twice.
+fn disable_others(setup: &Setup, earlier: Option<String>) -> anyhow::Result<Vec<Step>> {
+    let others: BTreeSet<String> = earlier.into_iter().chain([setup.template()]).collect();
+    let disable = |unit: &String| {
+        Ok(Step { what: format!("{unit} does not start at boot"), changed: host::ensure_disabled(unit)? })
+    };
+    others.iter().filter(|unit| **unit != setup.unit).map(disable).collect()
 }
 
 /// Only one app's user can read the releases, so another app running from the same root could not restart.

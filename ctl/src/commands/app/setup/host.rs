@@ -86,16 +86,18 @@ pub(super) fn recover(app: &str) -> anyhow::Result<Setup> {
         arguments: Vec::new(),
         listen: Default::default(),
     };
-    let text = match read(&drop_in(&setup))? {
-        Some(text) => text,
-        None => {
-            let rule = read(&polkit(&setup))?.unwrap_or_default();
-            let unit =
-                rule.split("action.lookup(\"unit\") === \"").nth(1).and_then(|rest| rest.split('"').next());
-            setup.unit = unit.with_context(|| format!("{app} is not set up on this host"))?.to_owned();
-            read(&drop_in(&setup))?.with_context(|| format!("{} is missing", drop_in(&setup).display()))?
-        }
-    };
+    // The drop-in of an earlier unit may still be there, so the record decides.
+    let record = read(&environment(&setup).with_extension("setup"))?;
+    if let Some(HostSetup { unit, .. }) = record.and_then(|text| toml::from_str(&text).ok()) {
+        setup.unit = unit;
+    } else if read(&drop_in(&setup))?.is_none() {
+        let rule = read(&polkit(&setup))?.unwrap_or_default();
+        let unit =
+            rule.split("action.lookup(\"unit\") === \"").nth(1).and_then(|rest| rest.split('"').next());
+        setup.unit = unit.with_context(|| format!("{app} is not set up on this host"))?.to_owned();
+    }
+    let text =
+        read(&drop_in(&setup))?.with_context(|| format!("{} is missing", drop_in(&setup).display()))?;
     let value = |key: &str| text.lines().filter_map(|line| line.strip_prefix(key)).next_back();
     setup.user =
         value("User=").with_context(|| format!("{} sets no user", drop_in(&setup).display()))?.to_owned();
@@ -350,14 +352,25 @@ pub(super) fn is_active(unit: &str) -> anyhow::Result<bool> {
     Ok(status.context("cannot run systemctl")?.success())
 }
 
-pub(super) fn ensure_enabled(unit: &str) -> anyhow::Result<bool> {
+fn is_enabled(unit: &str) -> anyhow::Result<bool> {
     // `is-enabled` exits with an error if the unit is not enabled.
     let enabled = Command::new("systemctl").args(["is-enabled", unit]).output();
-    let enabled = enabled.context("cannot run systemctl")?;
-    if String::from_utf8_lossy(&enabled.stdout).trim() == "enabled" {
+    Ok(String::from_utf8_lossy(&enabled.context("cannot run systemctl")?.stdout).trim() == "enabled")
+}
+
+pub(super) fn ensure_enabled(unit: &str) -> anyhow::Result<bool> {
+    if is_enabled(unit)? {
         return Ok(false);
     }
     output("systemctl", &["enable", "--quiet", unit])?;
+    Ok(true)
+}
+
+pub(super) fn ensure_disabled(unit: &str) -> anyhow::Result<bool> {
+    if !is_enabled(unit)? {
+        return Ok(false);
+    }
+    output("systemctl", &["disable", "--quiet", unit])?;
     Ok(true)
 }
 

@@ -22,7 +22,11 @@ pub(super) struct Setup {
 impl Setup {
     /// Whether the unit is the package's own template.
     pub(super) fn is_template(&self) -> bool {
-        self.unit == format!("relupd-app@{}.service", self.app)
+        self.unit == self.template()
+    }
+
+    pub(super) fn template(&self) -> String {
+        format!("relupd-app@{}.service", self.app)
     }
 }
 

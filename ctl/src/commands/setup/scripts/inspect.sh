@@ -9,6 +9,22 @@ fact() {
 ctl() {
     relupctl --socket /run/relupd/relupd.sock --timeout 5s --output json "$@"
 }
+# Prints something if the parts that the app's setup record names are all in place. Older hosts have no record.
+prepared() {
+    [ -e "/etc/tmpfiles.d/relupd-app-$1.conf" ] || return
+    record=/etc/relupd/apps/$1.setup
+    if [ -e "$record" ]; then
+        root=$(sed -n 's/^root = "\(.*\)"$/\1/p' "$record")
+        user=$(sed -n 's/^user = "\(.*\)"$/\1/p' "$record")
+        unit=$(sed -n 's/^unit = "\(.*\)"$/\1/p' "$record")
+        [ "$(stat -c %U:%g "$root/versions")" = "relupd:$(id -g "$user")" ] || return
+        [ "$(stat -c %U "$root")" = relupd ] || return
+        [ -e "/etc/systemd/system/$unit.d/10-relupd.conf" ] || return
+        systemctl is-enabled --quiet "$unit" || return
+        [ "$unit" = "relupd-app@$1.service" ] || ! systemctl is-enabled --quiet "relupd-app@$1.service" || return
+    fi
+    echo yes
+}
 fact hostname uname -n
 fact system sed -n 's/^PRETTY_NAME="\{0,1\}\([^"]*\).*/\1/p' /etc/os-release
 fact architecture dpkg --print-architecture
@@ -20,7 +36,7 @@ fact configuration cat /etc/relupd/relupd.toml
 fact identity ls /var/lib/relupd/identity.json
 fact status ctl cluster status
 fact operators ctl operator list
-fact app-files ls "/etc/tmpfiles.d/relupd-app-$1.conf"
+fact app-prepared prepared "$1"
 fact app-setup cat "/etc/relupd/apps/$1.setup"
 fact app-low-ports ls "/etc/systemd/system/relupd-run@$1.service.d/20-listen.conf"
 fact clock date +%s
