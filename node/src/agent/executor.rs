@@ -128,6 +128,7 @@ impl ActionExecutor {
     /// Starts the app. If that fails because files of the decided version are missing, places them again and retries
     /// once.
     async fn start(&self) -> Result<(), DriverError> {
+        self.place_if_unpacked_by_hand().await;
         let start = async || self.driver.steps_for(Occasion::Start).await.start().await;
         let Err(failed) = start().await else { return Ok(()) };
         let Some(release) = self.settled() else { return Err(failed) };
@@ -136,6 +137,27 @@ impl ActionExecutor {
             return Err(failed);
         }
         start().await
+    }
+
+    /// An app may stop before it is adopted. Only a placed release is started by its own script, which names the VM.
+    async fn place_if_unpacked_by_hand(&self) {
+        if self.settled().is_some() {
+            return;
+        }
+        let Ok(seen) = self.driver.observe().await else { return };
+        let Some(release) = seen.permanent_version().and_then(|version| self.in_catalog(version)) else {
+            return;
+        };
+        if self
+            .driver
+            .files
+            .placed_releases()
+            .await
+            .is_ok_and(|placed| !placed.contains_key(&release.version))
+            && let Err(error) = self.place(&release).await
+        {
+            tracing::warn!(app = %self.app, %release, %error, "cannot place the release before its first start");
+        }
     }
 
     /// A repair may stop a VM that is still serving, so it requires a version that can boot.

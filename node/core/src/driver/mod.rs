@@ -39,6 +39,10 @@ impl fmt::Display for Method {
     }
 }
 
+/// Marks the description of a process that belongs to another user. The description starts with `process PID`. This is
+/// text, because a field would change what the cluster stores.
+pub const CANNOT_STOP: &str = "relupd may not stop it";
+
 /// The state of an app as the agent observed it on its host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observation {
@@ -82,6 +86,13 @@ impl Observation {
             ) => Some(reason),
             _ => None,
         }
+    }
+
+    /// The id of a process that was started outside relupd, and that only an operator can stop.
+    #[must_use]
+    pub fn process_to_stop(&self) -> Option<u32> {
+        let description = self.without_relupd().filter(|text| text.contains(CANNOT_STOP))?;
+        description.strip_prefix("process ")?.split([' ', ',']).next()?.parse().ok()
     }
 
     /// Whether exactly one version runs, permanent or on trial.

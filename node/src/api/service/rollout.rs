@@ -96,6 +96,7 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
         // A gate that lacks its result holds up the bake.
         let troubles = |(node, progress): (&NodeId, &Arc<NodeProgress>)| {
             let of_host = observed.trouble(&state, *node, &rollout.plan.app).map(str::to_owned);
+            let of_host = view::rollout::manual_stop(&state, rollout, *node).or(of_host);
             let texts =
                 of_host.into_iter().chain(progress.notes.warnings.iter().map(relupd_core::words::finding));
             Vec::from_iter(texts.map(|text| v1::Condition {

@@ -167,6 +167,7 @@ fn stranded(state: &ClusterState, stranded: &Stranded) -> v1::Remedy {
 fn node(state: &ClusterState, rollout: &Rollout, planned: &PlanStep) -> v1::NodeProgress {
     let progress = rollout.nodes.get(&planned.node);
     let (step, detail) = progress.map_or((v1::NodeStep::Planned, String::new()), |found| step(found));
+    let detail = manual_stop(state, rollout, planned.node).unwrap_or(detail);
     v1::NodeProgress {
         node_id: planned.node.to_string(),
         node_name: node_name(state, planned.node),
@@ -182,6 +183,18 @@ fn node(state: &ClusterState, rollout: &Rollout, planned: &PlanStep) -> v1::Node
         old_code: progress.map(|found| old_code_processes(found).to_vec()).unwrap_or_default(),
         warnings: progress.iter().flat_map(|found| &found.notes.warnings).map(gates::finding).collect(),
     }
+}
+
+/// What the operator must do, if it is this node's turn and relupd may not stop the process that runs the app there.
+pub(crate) fn manual_stop(state: &ClusterState, rollout: &Rollout, node: NodeId) -> Option<String> {
+    let is_due = matches!(rollout.nodes.get(&node)?.step, Step::Upgrading { stage: Stage::Assigned, .. });
+    let instance = state.apps.get(&rollout.plan.app)?.instances.get(&node)?;
+    let pid =
+        instance.observed.as_ref()?.process_to_stop().filter(|_| is_due && !rollout.phase.is_terminal())?;
+    Some(format!(
+        "waiting for you to stop process {pid}; hint: run `kill {pid}` as root on {}, or stop and disable its unit",
+        node_name(state, node)
+    ))
 }
 
 fn measured(measured: &Measured) -> v1::Measured {

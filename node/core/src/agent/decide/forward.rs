@@ -202,6 +202,10 @@ fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
     if input.ledger.lost(order.generation()) {
         return install_failed(order, Cause::LedgerLost);
     }
+    // The rollout shows the operator what to stop. Until then nothing has begun, so an abort has nothing to undo.
+    if seen.process_to_stop().is_some() {
+        return Attempt::Observe.into();
+    }
     let may_restart = order.failing.is_some() && order.spec.upgrade.method != MethodPolicy::Hot;
     if may_restart && trial.method == Method::Hot && has_no_vm(input, order) {
         return switch_to_restart(input, order, "the app is not running or not responding");

@@ -72,6 +72,18 @@ fn modules_loaded_from_outside_fail_the_node() {
 }
 
 #[test]
+fn an_adoption_waits_for_a_process_that_relupd_may_not_stop() {
+    let found =
+        |reason: String| Observation { running: Running::Unknown { reason }, ..seen(None, Some("0.1.0")) };
+    let adopt = |found| Case::ordered(Order::Upgrade).by(Method::Restart).sees(found);
+    assert_eq!(adopt(found("process 7 is running".to_owned())).name(), "install restart 1");
+    let of_another =
+        found(format!("process 7, started as 0.1.0, is running; {}", crate::driver::CANNOT_STOP));
+    assert_eq!(of_another.process_to_stop(), Some(7));
+    assert_eq!(adopt(of_another).decide(), Action::Attempt(Attempt::Observe));
+}
+
+#[test]
 fn an_upgrade_starts_only_from_the_planned_version() {
     let fit = seen(Some(("0.1.0", "a")), Some("0.1.0"));
     for (found, method, expected) in [
