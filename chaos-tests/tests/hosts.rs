@@ -28,6 +28,11 @@ mod needs_hosts {
         run(env!("CARGO_BIN_EXE_chaos-hosts"), &["--hosts", "5", "setup"]);
     }
 
+    #[test]
+    fn adoption_low_ports_and_crashes_at_boot_work_under_systemd() {
+        run(env!("CARGO_BIN_EXE_chaos-hosts"), &["--hosts", "2", "takeover"]);
+    }
+
     /// `make zoo` runs the others.
     #[test]
     fn an_ordinary_release_is_deployed_unmodified() {

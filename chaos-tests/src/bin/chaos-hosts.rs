@@ -110,6 +110,8 @@ enum Scene {
         #[arg(long, default_value_t = 100_000)]
         requests: u64,
     },
+    /// Adopt another user's VM and a unit, allow a low port, and crash at boot; on two hosts
+    Takeover,
     /// Misconfigure one host, and check that the audit finds each exposure
     Audit,
     /// Fetch a crash dump, drain the leader, and measure the disks after a hundred rollouts
@@ -262,6 +264,7 @@ async fn play(
         Scene::Rotation => {
             report.extend(rotation::play(hosts, &arguments.choirs().await?, Show::Stdout).await?)
         }
+        Scene::Takeover => chaos_tests::hosts::takeover::play(hosts, samples, Show::Stdout).await?,
         Scene::Moves => report.extend(moves::play(hosts, samples, Show::Stdout).await?),
         Scene::Overlap { requests } => {
             report.extend(overlap::play(hosts, samples, *requests, Show::Stdout).await?)

@@ -29,6 +29,7 @@ pub mod servicing;
 mod settings;
 pub mod setup;
 pub mod smoke;
+pub mod takeover;
 pub mod upgrade;
 pub mod walk;
 

@@ -3,7 +3,8 @@
 use crate::support::{TestCluster, assert_says, crash, quick};
 use chaos_tests::cluster::APP;
 use chaos_tests::wait;
-use chaos_tests::witness::AppSnapshot;
+use chaos_tests::witness::{AppSnapshot, ProcessId};
+use rustix::process::Signal;
 use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -21,8 +22,14 @@ struct ByHand {
 
 impl Drop for ByHand {
     fn drop(&mut self) {
-        // Erlang's port mapper stays behind, too. Only processes from this root have its path.
-        let _ended = Command::new("pkill").arg("-KILL").arg("-f").arg(self.root.join("erts-")).status();
+        // Erlang's port mapper stays behind, too. Only this test runs programs from this root.
+        for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
+            let is_ours = process.path().join("exe").read_link().is_ok_and(|exe| exe.starts_with(&self.root));
+            let pid = process.file_name().to_string_lossy().parse().ok().filter(|_| is_ours);
+            if let Some(process) = pid.and_then(ProcessId::of) {
+                process.signal(Signal::KILL, false);
+            }
+        }
         let _ended = self.script.wait();
     }
 }
@@ -79,4 +86,27 @@ async fn an_app_that_is_already_running_is_reported_and_adopted() {
     let rolled = ctl.roll(APP, "0.2.0").await.unwrap();
     assert_eq!(rolled.summary.phase, "completed", "{}", rolled.summary.reason);
     test.wait_until_all_run("0.2.0").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_app_that_stops_before_it_is_adopted_is_started_by_its_own_script() {
+    let test = TestCluster::formed(1).await;
+    let (ctl, (_, address)) = (test.ctl(), test.cluster.apps().remove(0));
+    let (root, archive) = (test.cluster.directory().join("n1/opt/shop"), test.samples.archive("0.1.0"));
+    let (ip, port) = (address.ip().to_string(), address.port().to_string());
+    let environment = [("LISTEN_IP", ip.as_str()), ("PORT", &port), ("ERL_EPMD_ADDRESS", &ip)];
+    let _by_hand = start_by_hand(&archive, &root, &environment);
+    let by_hand = AppSnapshot::wait_for_version(address, "0.1.0", PATIENCE).await.unwrap();
+    ctl.run(&["release", "push", &archive.to_string_lossy()]).await.unwrap();
+    test.apply(&quick()).await;
+
+    crash(&test, 0).await;
+    let started = AppSnapshot::take(address).await.unwrap();
+    assert!(
+        !started.is_same_vm(&by_hand) && started.process.environment().contains_key("RELUPD_SET_BY_SCRIPT")
+    );
+    test.wait_until_app_is_healthy(APP).await;
+    assert_says(&ctl.expect_refusal(&["app", "adopt", APP]).await.unwrap(), &["relupctl plan shop"]);
+    let rolled = ctl.roll(APP, "0.1.0").await.unwrap();
+    assert_eq!(rolled.summary.phase, "completed", "{}", rolled.summary.reason);
 }

@@ -18,6 +18,7 @@ mod freezes;
 mod gates;
 mod hints;
 mod libraries;
+mod library_path;
 mod logs;
 mod long_running;
 mod manual;

@@ -91,7 +91,8 @@ impl Responder for LocalResponder {
         let library_path = self.node.resolve(&app.spec_with(to)).ok();
         let library_path = library_path.and_then(|mut resolved| resolved.environment.remove(LIBRARY_PATH));
         let manifest = question.to.manifest;
-        let planned = PlannedTransition { transition, manifest, description, size, library_path, hot, finished };
+        let planned =
+            PlannedTransition { transition, manifest, description, size, library_path, hot, finished };
         let cannot_check = |error: DriverError| format!("cannot run the checks: {}", chain(&error));
         let check = async || driver.checks.dry_run(&planned).await.map_err(cannot_check);
         let mut found = check().await?;

@@ -150,7 +150,8 @@ pub(crate) enum DaemonCommand {
     /// Take over an app that was started outside relupd
     ///
     /// Use this when `relupctl status` reports such an app. It starts a rollout that restarts the same version node by
-    /// node. If that fails, the rollback restores the environment the app was running with.
+    /// node. If that fails, the rollback restores the environment the app was running with. If the process belongs to
+    /// another user, the rollout waits on each node for you to stop it, and a rollback uses the spec's environment.
     #[command(after_long_help = "Example:\n  relupctl app adopt shop --watch")]
     Adopt {
         /// Name of the app

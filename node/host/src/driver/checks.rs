@@ -59,6 +59,7 @@ pub const RELUP_COVERS: &str = "P4 relup covers every changed module";
 pub const STATE_CONVERTED: &str = "P4 relup converts every changed state";
 pub const NO_LEFTOVERS: &str = "P4 the VM runs the code of its release";
 pub const POINTERS_AGREE: &str = "P6 pointers and release handler agree";
+pub const CAN_BE_STOPPED: &str = "P6 relupd can stop the running process";
 pub const LIBRARIES: &str = "P7 host has the required libraries and symbol versions";
 pub const ARGUMENTS: &str = "P5 VM arguments";
 pub const ONE_CONFIGURATION: &str = "P5 the VM has one configuration file";

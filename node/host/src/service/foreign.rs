@@ -5,7 +5,9 @@
 //! file, and also the link if relupd started it.
 
 use super::process::{self, Identity, Process, Stat};
+use super::user;
 use futures::future::join_all;
+use relupd_core::driver::CANNOT_STOP;
 use relupd_core::ids::ReleaseVersion;
 use relupd_sys::durable::blocking;
 use rustix::process::{Pid, Signal, test_kill_process};
@@ -243,10 +245,10 @@ impl ForeignProcess {
         if self.may_be_stopped {
             return format!("run `relupctl app adopt {app}` to take it over");
         }
-        let Self { identity: Identity { pid, .. }, uid, .. } = self;
+        // Stopping it now would start the app without any check.
         format!(
-            "it belongs to another user (uid {uid}), so run `kill {pid}` as root on this node, \
-             or stop and disable its unit; relupd then starts {app}"
+            "run `relupctl app adopt {app} --watch`, which tells you when to stop it (it runs as {}, so {CANNOT_STOP})",
+            user::name_of(self.uid)
         )
     }
 

@@ -81,7 +81,8 @@ impl ErlangDriver {
         planned: &PlannedTransition,
     ) -> Result<Vec<PlannedCheck>, DriverError> {
         let PlannedTransition { transition, library_path, .. } = planned;
-        let checks = self.checks_of(sources, transition, library_path.as_deref(), CheckedFor::Plan(planned)).await?;
+        let checks =
+            self.checks_of(sources, transition, library_path.as_deref(), CheckedFor::Plan(planned)).await?;
         let position = dry_run_position(sources, transition);
         let is_of_these = |check: &PlannedCheck| position.iter().any(|found| found.name == check.name);
         let mut found: Vec<_> = checks.into_iter().filter(|check| !is_of_these(check)).collect();

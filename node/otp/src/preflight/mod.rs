@@ -437,16 +437,16 @@ fn registered_releases(sources: &Sources) -> RegisteredReleases {
 
 /// `current-version` and `clean-state`: the node runs the version that the transition starts from, and is clean.
 fn check_position(sources: &Sources, transition: &Transition) -> Vec<Check> {
-    if let VmState::Foreign { found, description } = &sources.process
-        && !found.may_be_stopped
-    {
-        return vec![check(checks::POINTERS_AGREE, failed(description.clone(), "stop it, then plan again"))];
-    }
     let observed = classify(sources);
     let half = half_installed(&observed);
     let agree = (half == CheckResult::Passed)
         .then(|| check(checks::POINTERS_AGREE, check_current_version(&observed, transition)));
-    agree.into_iter().chain([check(checks::CLEAN_STATE, half)]).collect()
+    let waits = observed.process_to_stop().map(|pid| {
+        let reason =
+            format!("process {pid} belongs to another user, so the rollout will wait for you to stop it");
+        check(checks::CAN_BE_STOPPED, CheckResult::Warning { reason })
+    });
+    agree.into_iter().chain([check(checks::CLEAN_STATE, half)]).chain(waits).collect()
 }
 
 /// `clean-state`: no earlier step left a trial or a half-finished installation.

@@ -178,7 +178,8 @@ mod needs_mounts {
                 manifest,
                 description: None,
                 size,
-                library_path: None, hot: None,
+                library_path: None,
+                hot: None,
                 finished: Default::default(),
             };
             let planned_checks = host.driver.dry_run(&planned).await.unwrap();
