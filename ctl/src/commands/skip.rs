@@ -31,7 +31,8 @@ impl SkipArgs {
     /// The risks of a plan that no flag has accepted. `dead` holds the nodes that it skips without being told to.
     pub(super) fn risks(&self, plan: &v1::Plan, dead: &[String]) -> Vec<Risk> {
         let goes_down = |step: &v1::PlanStep| step.method() == v1::Method::Restart || step.method_unknown;
-        let is_lost = |node| plan.steps.iter().any(|step| step.node_name == *node && goes_down(step));
+        let is_lost =
+            |node: &String| plan.steps.iter().any(|step| step.node_name == *node && goes_down(step));
         let has_downtime = !plan.last_healthy.is_empty() && plan.last_healthy.iter().all(is_lost);
         let downtime = (has_downtime && !self.allow_downtime).then(|| Risk {
             what: format!(

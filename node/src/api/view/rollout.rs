@@ -5,6 +5,7 @@ use super::plan::{check, method, version_or_nothing};
 use super::{node_name, node_names, optional, optional_node_name, settings, time};
 use relupd_core::check_names::label;
 use relupd_core::driver::{Check, CheckResult, Measured};
+use relupd_core::ids::NodeId;
 use relupd_core::spec::{AppSpec, root_on};
 use relupd_core::state::ClusterState;
 use relupd_core::state::rollout::{
