@@ -448,7 +448,6 @@ mod tests {
         assert_eq!(limit("relupctl rollback shop --watch"), None);
         assert_eq!(limit("relupctl app restart shop --watch"), None);
         assert!(limit("relupctl rollout start p1").is_some());
-        assert!(limit("relupctl rollback shop").is_some());
-        assert!(limit("relupctl app restart shop").is_some());
+        assert!(limit("relupctl app adopt shop").is_some());
     }
 }

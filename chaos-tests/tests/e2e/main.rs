@@ -17,6 +17,7 @@ mod elixir;
 mod freezes;
 mod gates;
 mod hints;
+mod incidents;
 mod libraries;
 mod library_path;
 mod logs;

@@ -3,6 +3,7 @@
 mod ended;
 mod found;
 mod orders;
+mod slow;
 
 use super::*;
 use crate::agent::ContextError;
