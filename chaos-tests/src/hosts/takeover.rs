@@ -53,7 +53,7 @@ fn spec(port: &str, more: &str) -> String {
     format!(
         r#"name = "{APP}"
 environment = {{ LISTEN_IP = "0.0.0.0", PORT = "{port}" }}
-health = {{ interval = "300ms", check = [{{ http = "http://127.0.0.1:{port}/health" }}, {{ exec = ["/bin/true"] }}] }}
+health = {{ interval = "300ms", check = [{{ http = "http://127.0.0.1:{port}/health" }}, {{ exec = ["/bin/true", "{port}"] }}] }}
 upgrade.bake = "0s"
 {more}"#
     )

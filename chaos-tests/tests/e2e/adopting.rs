@@ -35,13 +35,13 @@ impl Drop for ByHand {
 }
 
 /// Unpacks the release as an operator would, and starts it in the background.
-fn start_by_hand(archive: &Path, root: &Path, environment: &[(&str, &str)]) -> ByHand {
+fn start_by_hand(name: &str, archive: &Path, root: &Path, environment: &[(&str, &str)]) -> ByHand {
     fs::create_dir_all(root).unwrap();
     let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(root).status().unwrap();
     assert!(unpacked.success());
     // The script requires a name for its VM, which this release leaves to relupd.
     let arguments = root.with_extension("args");
-    fs::write(&arguments, "-sname shop-by-hand\n-setcookie by-hand\n").unwrap();
+    fs::write(&arguments, format!("-sname {name}\n-setcookie by-hand\n")).unwrap();
     let mut script = Command::new(root.join("bin/shop"));
     script.env("VMARGS_PATH", arguments);
     script.arg("foreground").envs(environment.iter().copied()).process_group(0);
@@ -57,7 +57,7 @@ async fn an_app_that_is_already_running_is_reported_and_adopted() {
     let (ip, port) = (address.ip().to_string(), address.port().to_string());
     let environment =
         [("LISTEN_IP", ip.as_str()), ("PORT", &port), ("ERL_EPMD_ADDRESS", &ip), ("COLOUR", "old")];
-    let _by_hand = start_by_hand(&test.samples.archive("0.1.0"), &root, &environment);
+    let _by_hand = start_by_hand("shop-by-hand", &test.samples.archive("0.1.0"), &root, &environment);
     let by_hand = AppSnapshot::wait_for_version(address, "0.1.0", PATIENCE).await.unwrap();
 
     test.apply(&quick()).await;
@@ -95,7 +95,7 @@ async fn an_app_that_stops_before_it_is_adopted_is_started_by_its_own_script() {
     let (root, archive) = (test.cluster.directory().join("n1/opt/shop"), test.samples.archive("0.1.0"));
     let (ip, port) = (address.ip().to_string(), address.port().to_string());
     let environment = [("LISTEN_IP", ip.as_str()), ("PORT", &port), ("ERL_EPMD_ADDRESS", &ip)];
-    let _by_hand = start_by_hand(&archive, &root, &environment);
+    let _by_hand = start_by_hand("shop-stops-early", &archive, &root, &environment);
     let by_hand = AppSnapshot::wait_for_version(address, "0.1.0", PATIENCE).await.unwrap();
     ctl.run(&["release", "push", &archive.to_string_lossy()]).await.unwrap();
     test.apply(&quick()).await;
