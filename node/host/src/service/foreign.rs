@@ -383,7 +383,11 @@ mod tests {
         assert_eq!(found.reason(Path::new("/opt/shop")), reason);
         assert!(found.remedy("shop").contains("`relupctl app adopt shop`"));
         found.may_be_stopped = false;
-        assert!(found.remedy("shop").contains("`kill 42` as root"));
+        let remedy = found.remedy("shop");
+        assert!(
+            remedy.contains("`relupctl app adopt shop --watch`") && remedy.contains(CANNOT_STOP),
+            "{remedy}"
+        );
     }
 
     #[tokio::test]
