@@ -87,3 +87,19 @@ impl PeerTracker {
         lost
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_that_is_late_again_gets_twice_the_time() {
+        let (mut peers, mut progress) = (PeerTracker::default(), Progress::new(1, 8));
+        progress.become_snapshot(7);
+        let is_lost = |second: &u64| {
+            let now = Monotonic::from_start(Duration::from_secs(*second));
+            !peers.lost_snapshots(now, Duration::from_secs(10), [(&2, &progress)].into_iter()).is_empty()
+        };
+        assert_eq!(Vec::from_iter((0..240).filter(is_lost)), [10, 31, 72, 153, 234]);
+    }
+}
