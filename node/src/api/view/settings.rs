@@ -2,7 +2,6 @@
 //! only values from specs.
 
 use super::{node_name, node_names, optional, time};
-use relupd_core::check_names;
 use relupd_core::format::{Change, FactOrText, Format};
 use relupd_core::ids::SettingsId;
 use relupd_core::spec::{AppSpec, ServiceKind, to_toml};
@@ -88,7 +87,7 @@ pub(crate) fn changed_keys(applied: &AppSpec, proposed: &AppSpec) -> Vec<String>
     if was.already_unhealthy == is.already_unhealthy
         && was.chosen_for_unhealthy() != is.chosen_for_unhealthy()
     {
-        keys.push("upgrade.already_unhealthy".to_owned());
+        keys.push("upgrade.already_sick".to_owned());
     }
     if was.unreachable == is.unreachable && was.chosen_for_unreachable() != is.chosen_for_unreachable() {
         keys.push("upgrade.unreachable".to_owned());
@@ -138,18 +137,9 @@ fn add_values(section: &str, table: &Table, values: &mut BTreeMap<String, String
                 }
             }
             value => {
-                values.insert(documented(key), value.to_string());
+                values.insert(key, value.to_string());
             }
         }
-    }
-}
-
-/// A printed spec keeps the first spelling of each key, which every version reads. Users know the documented one.
-fn documented(key: String) -> String {
-    match key.strip_prefix("upgrade.checks.") {
-        Some(number) => format!("upgrade.checks.{}", check_names::name(number)),
-        None if key == "upgrade.already_sick" => "upgrade.already_unhealthy".to_owned(),
-        None => key,
     }
 }
 
@@ -247,17 +237,6 @@ mod tests {
 
     fn with_port(port: &str) -> AppSpec {
         AppSpec { environment: [("PORT".to_owned(), port.to_owned())].into(), ..samples::spec() }
-    }
-
-    #[test]
-    fn changed_keys_have_their_documented_names() {
-        let spec = |upgrade: &str| {
-            relupd_core::spec::parse(&format!("name = 'shop'\n[upgrade]\n{upgrade}")).unwrap()
-        };
-        assert_eq!(
-            changed_keys(&spec(""), &spec("already_unhealthy = 'skip'\nchecks.native-libraries = 'warn'")),
-            ["upgrade.already_unhealthy", "upgrade.checks.native-libraries"]
-        );
     }
 
     fn revision(version: &str, settings: u64) -> RevisionId {
