@@ -50,6 +50,8 @@ async fn lose_and_deploy(
     first.copy(&backup, BACKUP)?;
     let restore = async || first.run(&["relupctl", "cluster", "restore", BACKUP]).await.map(Some);
     wait::until("the cluster is restored", PATIENCE, restore).await?;
+    // The next backup has the same path, and relupctl never overwrites one.
+    first.run(&["rm", BACKUP]).await?;
     let leads = async || hosts.ctl(0)?.status().await?.leader().map(|_| Some(()));
     wait::until("the restored node leads", PATIENCE, leads).await?;
     check_nothing_runs(hosts, developer).await?;

@@ -8,8 +8,9 @@ use anyhow::Context as _;
 use relupd_sys::clock::monotonic;
 use std::fs;
 
-/// Each busy loop has a unit of its own, because the kernel may share the CPU equally among units.
-const LOOPS: u32 = 16;
+/// Enough to make the preparation take more than 30 s. Each busy loop has a unit of its own, because the kernel may
+/// share the CPU equally among units.
+const LOOPS: u32 = 40;
 
 pub(super) async fn play(hosts: &ContainerHosts, developer: &mut Developer) -> anyhow::Result<Vec<Figure>> {
     let status = hosts.wait_until_settled().await?;
