@@ -87,6 +87,22 @@ async fn an_app_that_dies_at_every_start_gets_its_fix_with_one_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_says_how_a_skipped_node_that_cannot_recover_gets_the_fix() {
+    let test = TestCluster::formed(2).await;
+    let (checkout, apps) = deployed(&test).await;
+    fs::write(test.path().join("poison"), "").unwrap();
+    signal_vm(&checkout, "n2", Signal::KILL).await;
+    checkout.edit(APPLICATION, "raise(\"poisoned\")", ":ok").unwrap();
+    checkout.commit("Ignore the poison").await.unwrap();
+    says(&checkout, 0, "deploy --yes --skip-node n2 --allow-downtime", &["not upgraded: n2"]).await;
+
+    wait_until_it_says(&test, &["status"], "`relupctl node repair n2 --app hello`").await;
+    checkout.expect(0, "node repair n2 --app hello").await.unwrap();
+    let answers = async || Ok(Some(Visitor::connect(apps[1]).await?.visit().await?));
+    assert_eq!(wait::until("n2 answers", PATIENCE, answers).await.unwrap(), "Hello, visitor 1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_quarantined_build_is_retried_with_the_flag_in_the_hint() {
     let test = TestCluster::formed(1).await;
     let (checkout, apps) = deployed(&test).await;
@@ -99,7 +115,10 @@ async fn a_quarantined_build_is_retried_with_the_flag_in_the_hint() {
     fs::write(database, "").unwrap();
     says(&checkout, 1, "deploy --dry-run", &["is quarantined", "`--retry`"]).await;
     says(&checkout, 1, "deploy --yes", &["is quarantined", "`--retry`"]).await;
-    says(&checkout, 0, "deploy --yes --retry", &["quarantine lifted", "is completed"]).await;
+    says(&checkout, 0, "deploy --dry-run --retry", &["on 1 node"]).await;
+    says(&checkout, 1, "deploy --yes", &["is quarantined"]).await;
+    says(&checkout, 0, "deploy --yes --retry", &["is completed"]).await;
+    says(&checkout, 0, "quarantine list", &["no releases are quarantined"]).await;
     assert_eq!(visit(apps[0]).await, "Welcome, visitor 1");
 }
 

@@ -155,7 +155,7 @@ fn left_behind_text(rollout: &v1::Rollout) -> Option<String> {
     let names = Vec::from_iter(skipped.map(|node| node.node_name.as_str())).join(", ");
     (!names.is_empty()).then(|| {
         format!(
-            "not upgraded: {names}; a skipped node catches up automatically once it has returned or recovered"
+            "not upgraded: {names}; an unreachable node catches up automatically when it returns, any other once it is healthy"
         )
     })
 }

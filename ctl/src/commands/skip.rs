@@ -8,7 +8,7 @@ use relupd_proto::api::v1;
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct SkipArgs {
-    /// Leave this node out, even if its host is dead; it catches up later (can be repeated)
+    /// Leave this node out, even if its host is dead; it catches up when it returns or is healthy (can be repeated)
     #[arg(long = "skip-node", value_name = "NODE")]
     nodes: Vec<String>,
     /// With a node left out, go on even if that restarts the app's last healthy instance
@@ -17,10 +17,22 @@ pub(crate) struct SkipArgs {
 }
 
 /// Something that the operator has to agree to, at a prompt or with flags.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Risk {
     what: String,
     flags: String,
+}
+
+impl Risk {
+    pub(super) fn of_quarantine(release: &v1::Release) -> Option<Self> {
+        (!release.quarantined.is_empty()).then(|| Self {
+            what: format!(
+                "this build is quarantined, because an earlier rollout of it failed: {}",
+                release.quarantined
+            ),
+            flags: "--retry".to_owned(),
+        })
+    }
 }
 
 impl SkipArgs {

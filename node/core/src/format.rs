@@ -111,6 +111,8 @@ pub enum Change {
     FailingFirst,
     /// Plans can skip nodes, and deploys, restarts and rollbacks do not wait for a dead host.
     SkippedNodes,
+    /// A deploy can lift its release's quarantine when it starts.
+    Retries,
 }
 
 impl Change {
@@ -141,7 +143,7 @@ impl Change {
             | Self::Freezes
             | Self::Webhooks
             | Self::Rotation => Format::OF_0_3,
-            Self::FailingFirst | Self::SkippedNodes => Format::OF_0_4,
+            Self::FailingFirst | Self::SkippedNodes | Self::Retries => Format::OF_0_4,
         }
     }
 }

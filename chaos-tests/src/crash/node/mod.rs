@@ -186,7 +186,8 @@ impl TestNode {
         self.points.arm(&cell.point, since, cell.passage, cell.fault.action())?;
         let id = self.start(&cell.transition, &plan).await?;
         if !self.reach(&id).await? {
-            let why = "the rollout ended first".to_owned();
+            let summary = self.ctl().rollout(&id).await?.summary;
+            let why = format!("the rollout ended first, as {}: {}", summary.phase, summary.reason);
             return Ok((CellVerdict::NotReached { why }, Duration::ZERO));
         }
         if let FaultResult::NothingToBreak(why) = self.break_it(cell.fault, Some(&id)).await? {

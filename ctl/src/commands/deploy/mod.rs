@@ -3,7 +3,6 @@
 
 mod build;
 mod remote;
-mod retry;
 mod secrets;
 mod text;
 mod upload;
@@ -24,7 +23,6 @@ use relupd_core::format::Change;
 use relupd_core::spec::{AppSpec, DriverKind, ExplicitRefusals, MethodPolicy};
 use relupd_core::state::rejection::Rejection;
 use relupd_proto::api::v1;
-use retry::Retry;
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 use text::Preview;
@@ -53,7 +51,7 @@ pub(crate) struct DeployArgs {
     #[arg(long)]
     hot: bool,
     /// Deploy the release even if it is quarantined, and lift the quarantine
-    #[arg(long, conflicts_with = "dry_run")]
+    #[arg(long)]
     retry: bool,
     #[command(flatten)]
     skip: SkipArgs,
@@ -144,12 +142,11 @@ async fn prepare(
     let ancestry = deployed.zip(offer.commit.as_ref()).and_then(|(deployed, next)| {
         text::ancestry(deployed, Git(project.directory()).ancestry(&deployed.id, &next.id))
     });
-    let retry = match args {
-        DeployArgs { retry: true, .. } => Retry::Yes,
-        DeployArgs { yes: false, dry_run: false, .. } => Retry::Ask,
-        DeployArgs { .. } => Retry::No,
-    };
-    let release = upload::push(session, spec, app.as_ref(), offer, retry).await?;
+    let release = upload::push(session, spec, app.as_ref(), offer, args.retry).await?;
+    let quarantine = Risk::of_quarantine(&release).filter(|_| !args.retry);
+    if let Some(risk) = quarantine.clone().filter(|_| args.yes || args.dry_run) {
+        return Err(skip::refusal(&[risk], "nothing was deployed"));
+    }
     let may_be_hot = spec.driver == DriverKind::Erlang
         && !args.restart
         && (args.hot || spec.upgrade.method != MethodPolicy::Restart);
@@ -161,7 +158,7 @@ async fn prepare(
     let warnings = created.unheeded.into_iter().chain(ancestry).chain(incomplete).collect();
     let preview = Preview { release, plan: created.plan, changed_keys: created.changed_keys, warnings };
     session.format.print_next(&preview, |preview| text::preview(preview, app.as_ref(), session.verbose))?;
-    decide(args, preview, &risks.unwrap_or_default()).await
+    decide(args, preview, &Vec::from_iter(quarantine.into_iter().chain(risks.into_iter().flatten()))).await
 }
 
 fn restarts(step: &v1::PlanStep) -> bool {
@@ -205,6 +202,8 @@ fn request(args: &DeployArgs, selected: &Selected, release: &v1::Release) -> v1:
         version,
         spec,
         method: method.into(),
+        // Nothing is lifted unless the plan starts, and that takes the operator's consent.
+        retry: !release.quarantined.is_empty(),
         ..Default::default()
     })
 }
@@ -221,7 +220,8 @@ async fn idle_app(session: &Session, spec: &AppSpec) -> anyhow::Result<Option<v1
     let app = apps.into_iter().find(|app| app.name == spec.name.as_str());
     if let Some(v1::App { name, rollout, .. }) = app.as_ref().filter(|app| !app.rollout.is_empty()) {
         bail!(
-            "rollout {rollout} of {name} is in progress; hint: wait for it with `relupctl rollout watch {rollout}`, or abort it"
+            "rollout {rollout} of {name} is in progress; hint: wait for it with `relupctl rollout watch {rollout}`, \
+             or stop it with `relupctl rollout abort {rollout}`"
         );
     }
     Ok(app)

@@ -1,9 +1,9 @@
 //! Gets a build and its relups into the cluster.
 
-use super::retry::{self, Retry};
 use super::version::{Build, Choice, choose, retire};
 use crate::commands::release::push::{Offer, available_manifest};
 use crate::commands::release::relup::derive_one;
+use crate::commands::skip::{self, Risk};
 use crate::connection::{Session, answer};
 use crate::human;
 use anyhow::{Context as _, ensure};
@@ -18,12 +18,13 @@ async fn catalog(session: &Session, name: &str) -> anyhow::Result<v1::ListReleas
     Ok(answer(session.releases().list_releases(v1::ListReleasesRequest { name: name.to_owned() }).await)?)
 }
 
+/// A build that the cluster knows is returned with its quarantine, if it has one.
 pub(super) async fn push(
     session: &Session,
     spec: &AppSpec,
     app: Option<&v1::App>,
     mut offer: Offer,
-    retry: Retry,
+    retry: bool,
 ) -> anyhow::Result<v1::Release> {
     let name = offer.manifest.name().to_string();
     ensure!(
@@ -50,11 +51,13 @@ pub(super) async fn push(
     };
     while let Choice::Known(release) = choose(&catalog, current, build) {
         let release = release.clone();
-        // Losing its files does not lift a release's quarantine, so this comes first.
-        retry::lift_quarantine(session, &release, retry).await?;
         if release.version == current || available_manifest(session, &name, &release.version).await?.is_some()
         {
             break;
+        }
+        // The build is about to get a new version, which no quarantine covers.
+        if let Some(risk) = Risk::of_quarantine(&release).filter(|_| !retry) {
+            return Err(skip::refusal(&[risk], "nothing was deployed"));
         }
         retire(&mut catalog, &release.version);
     }
@@ -67,7 +70,7 @@ pub(super) async fn push(
     let version = match choose(&catalog, current, build) {
         Choice::Known(release) => {
             announce(&release.version, release.commit.as_ref(), "already uploaded");
-            return Ok(v1::Release { quarantined: String::new(), ..release.clone() });
+            return Ok(release.clone());
         }
         Choice::New(version) => version,
     };

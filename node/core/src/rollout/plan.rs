@@ -394,16 +394,23 @@ pub fn missed<'a>(state: &ClusterState, app: &'a App, node: NodeId) -> Option<&'
     let (current, instance) = (app.current.as_ref()?, app.instances.get(&node)?);
     // A restored cluster's state can list the app as installed on a host that has never had it.
     let is_lost = instance.observed.as_ref().is_some_and(|seen| seen.condition == Condition::Absent);
-    let tried = instance.catch_up_failed.as_ref().is_some_and(|failed| app.is_same(failed, current))
-        || (instance.catch_up_when_healthy.as_ref() == Some(current) && instance.healthy != Some(true));
     let is_free = |record: &NodeRecord| record.drain.is_none() && record.carries(&app.spec.placement);
     let is_due = (is_lost || !app.is_settled_on(instance, current))
-        && !tried
+        && !is_held_back(app, instance)
         && app.removal.is_none()
         && app.running
         && state.refuse_quarantined(&current.release()).is_ok()
         && state.present(node).is_ok_and(is_free);
     is_due.then_some(current)
+}
+
+/// Whether an earlier failure or skip keeps the instance from catching up. A repair ends that.
+#[must_use]
+pub fn is_held_back(app: &App, instance: &Instance) -> bool {
+    app.current.as_ref().is_some_and(|current| {
+        instance.catch_up_failed.as_ref().is_some_and(|failed| app.is_same(failed, current))
+            || (instance.catch_up_when_healthy.as_ref() == Some(current) && instance.healthy != Some(true))
+    })
 }
 
 fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duration>) -> Option<Draft> {

@@ -27,7 +27,7 @@ pub use resolve::{Network, ResolveError, ResolvedSpec, resolve, resolve_for, roo
 pub use setup::HostSetup;
 pub use template::{NodeVariables, secrets_in};
 pub use window::Window;
-pub use write::to_toml;
+pub use write::{to_toml, to_toml_in};
 
 pub use app::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Paths, Probe, ServiceKind};
 pub use upgrade::{

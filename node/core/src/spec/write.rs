@@ -6,6 +6,7 @@ use super::gates::{Gates, Signal};
 use super::listen::Listen;
 use super::programs::{Hooks, Task};
 use super::upgrade::{Orphan, UpgradePolicy};
+use crate::format::{Change, Format};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,6 +15,23 @@ use toml::{Table, Value};
 /// Parsing the result gives the same spec.
 #[must_use]
 pub fn to_toml(spec: &AppSpec) -> String {
+    write(spec, upgrade(&spec.upgrade))
+}
+
+/// Applying the result in a cluster of this format gives the same spec. From format 13, setting either of two keys to
+/// its default changes how deploys behave, so they are written only if the spec sets them.
+#[must_use]
+pub fn to_toml_in(spec: &AppSpec, format: Format) -> String {
+    let (mut table, policy) = (upgrade(&spec.upgrade), &spec.upgrade);
+    let unset = [
+        ("already_sick", policy.chosen_for_unhealthy().is_none()),
+        ("unreachable", policy.chosen_for_unreachable().is_none()),
+    ];
+    table.retain(|key, _| !(format.has(Change::FailingFirst) && unset.contains(&(key, true))));
+    write(spec, table)
+}
+
+fn write(spec: &AppSpec, upgrade: Table) -> String {
     let mut root = Table::new();
     set(&mut root, "name", spec.name.as_str());
     set(&mut root, "release", spec.release.as_str());
@@ -40,7 +58,7 @@ pub fn to_toml(spec: &AppSpec) -> String {
     set(&mut root, "service", service);
     set(&mut root, "environment", texts(&spec.environment));
     set(&mut root, "health", health(&spec.health));
-    set(&mut root, "upgrade", upgrade(&spec.upgrade));
+    set(&mut root, "upgrade", upgrade);
     if !spec.paths.writable.is_empty() {
         let writable = Value::from(spec.paths.writable.iter().cloned().collect::<Vec<_>>());
         set(&mut root, "paths", Table::from_iter([("writable".to_owned(), writable)]));

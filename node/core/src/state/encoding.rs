@@ -20,6 +20,9 @@ impl Command {
             Self::SavePlan { proposal: Some(proposal), .. } if !proposal.spec.upgrade.explicit.is_empty() => {
                 Change::FailingFirst.since()
             }
+            Self::SavePlan { proposal: Some(proposal), .. } if proposal.lifts.is_some() => {
+                Change::Retries.since()
+            }
             Self::Decide { decisions, .. }
                 if decisions.iter().any(|decision| matches!(decision, Decision::MarkFailing { .. })) =>
             {

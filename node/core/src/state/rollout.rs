@@ -11,7 +11,7 @@ use super::release::RevisionId;
 use super::task::TaskRun;
 use crate::driver::{Check, Measured, Method, RollbackStrategy};
 use crate::format::FactOrText;
-use crate::ids::{AppName, BootNonce, Generation, NodeId, PlanId, ReleaseVersion, RolloutId};
+use crate::ids::{AppName, BootNonce, Digest, Generation, NodeId, PlanId, ReleaseVersion, RolloutId};
 use crate::spec::{AppSpec, MethodPolicy};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -49,6 +49,9 @@ pub struct Proposal {
     pub spec: AppSpec,
     /// Replaces the spec's `upgrade.method` for this rollout only.
     pub method: Option<MethodPolicy>,
+    /// The quarantine to lift along with it. Since format 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lifts: Option<Digest>,
 }
 
 /// One node's part of a plan.

@@ -1,6 +1,6 @@
 //! Plans that bring their own spec, and secrets that are set before their app.
 
-use super::world::{World, spec, version};
+use super::world::{Misbehaviour, World, node, release, spec, version};
 use relupd_core::format::Format;
 use relupd_core::ids::PlanId;
 use relupd_core::rollout::plan::{self, Draft, Goal};
@@ -11,9 +11,12 @@ use relupd_core::state::rollout::Proposal;
 use std::collections::BTreeMap;
 
 fn propose(world: &mut World, spec: &AppSpec, method: Option<MethodPolicy>) -> Result<PlanId, Rejection> {
-    let proposal = Proposal { spec: spec.clone(), method };
-    let draft =
-        plan::draft(&world.state.supposing(&proposal)?, &spec.name, &Goal::Version(version("0.2.0")))?;
+    save(world, Proposal { spec: spec.clone(), method, lifts: None })
+}
+
+fn save(world: &mut World, proposal: Proposal) -> Result<PlanId, Rejection> {
+    let supposed = world.state.supposing(&proposal)?;
+    let draft = plan::draft(&supposed, &proposal.spec.name, &Goal::Version(version("0.2.0")))?;
     match world.apply(Draft { proposal: Some(proposal.into()), ..draft }.into_command())? {
         Applied::Plan(id) => Ok(id),
         other => panic!("{other:?}"),
@@ -83,4 +86,24 @@ fn all_of_this_waits_for_format_12() {
         Err(refused)
     );
     assert_eq!(world.apply(set_secret()), Err(Rejection::NoSuchApp(second().name)));
+}
+
+#[test]
+fn a_quarantine_is_lifted_when_the_plan_starts_and_not_before_format_13() {
+    let retry = |format| {
+        let mut world = World::in_format(format, 1, spec());
+        let first = world.start("0.1.0");
+        world.run(first);
+        world.misbehave.insert((node(1), "upgrade"), Misbehaviour::Fails);
+        let failing = world.start("0.2.0");
+        world.run(failing);
+        assert!(matches!(propose(&mut world, &spec(), None), Err(Rejection::Quarantined { .. })));
+        let lifts = Some(release("0.2.0").manifest);
+        (save(&mut world, Proposal { spec: spec(), method: None, lifts }), world)
+    };
+    assert!(matches!(retry(Format::OF_0_3).0, Err(Rejection::FormatNotRaised { .. })));
+    let (plan, mut world) = retry(Format::OF_0_4);
+    assert_eq!(world.state.quarantine.len(), 1);
+    world.start_plan(plan.unwrap()).unwrap();
+    assert!(world.state.quarantine.is_empty());
 }

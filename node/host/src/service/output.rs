@@ -93,7 +93,15 @@ fn cause(slogan: &str) -> String {
     };
     let (application, reason) = failure.split_once(',').unwrap_or((failure, ""));
     let reason = reason.rfind("{failed_to_start_child,").map_or(reason, |begins| &reason[begins..]);
-    format!("application {application} failed to start: {}", reason.replace("\\\"", "\""))
+    let reason = reason.replace("\\\"", "\"");
+    format!("application {application} failed to start: {}", raised(&reason).unwrap_or(reason))
+}
+
+/// An Elixir exception within an Erlang term. The VM can exit before Elixir's logger has printed it.
+fn raised(term: &str) -> Option<String> {
+    let between = |start, end| Some(term.split_once(start)?.1.split_once(end)?.0);
+    let (name, message) = (between("'__struct__' => 'Elixir.", "'")?, between("message => <<\"", "\">>")?);
+    term.contains("'__exception__' => true").then(|| format!("{EXCEPTION}{name}) {message}"))
 }
 
 /// Removes the indentation of Erlang's reports, and escapes control characters. A long line is truncated at the end,
@@ -155,6 +163,18 @@ Kernel pid terminated (application_controller) ({{application_start_failure,hell
             last_lines(&output).unwrap(),
             "** (System.EnvError) could not fetch environment variable \"PORT\" because it is not set | \
              (hello 1.0.0) lib/server.ex:7: Hello.Server.start_link/1"
+        );
+    }
+
+    #[test]
+    fn an_exception_that_elixir_did_not_get_to_log_is_read_from_the_slogan() {
+        let exception = r#"#{'__exception__' => true,'__struct__' => 'Elixir.RuntimeError',message => <<\"no database\">>}"#;
+        let slogan = format!(
+            "Kernel pid terminated (application_controller) ({{application_start_failure,hello,{{bad_return,{exception}"
+        );
+        assert_eq!(
+            last_lines(&slogan).unwrap(),
+            "application hello failed to start: ** (RuntimeError) no database"
         );
     }
 

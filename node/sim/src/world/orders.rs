@@ -59,7 +59,8 @@ pub(super) fn draft_for(
         return Ok(draft);
     }
     let spec = state.app(app)?.spec.clone();
-    let proposal = matches!(goal, Goal::Version(_)).then(|| Arc::new(Proposal { spec, method: None }));
+    let proposal =
+        matches!(goal, Goal::Version(_)).then(|| Arc::new(Proposal { spec, method: None, lifts: None }));
     let requested = random.pick(&draft.steps).map(|step| step.node).filter(|_| random.chance(200));
     let dead = dead.into_iter().map(|host| (genesis::node_id(host), Duration::ZERO)).collect();
     Draft { proposal, ..draft }.arranged(state, &Skips { requested: requested.into_iter().collect(), dead })

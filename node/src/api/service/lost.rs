@@ -42,6 +42,10 @@ fn remedy(state: &ClusterState, draft: &Draft) -> String {
             .to_owned();
     }
     match wanted(state, draft).and_then(|revision| Some((&revision.version, state.commit_of(revision)?))) {
+        Some((version, commit)) if commit.is_dirty => format!(
+            "{version} was built from commit {:.7} with uncommitted changes; restore that source, and run `relupctl deploy`",
+            commit.id
+        ),
         Some((version, commit)) => {
             format!("to build {version} again, check out commit {:.7} and run `relupctl deploy`", commit.id)
         }

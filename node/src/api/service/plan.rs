@@ -6,7 +6,7 @@ use crate::api::error::{internal, invalid, refused};
 use crate::api::{resolve, view};
 use crate::preflight::{PreflightAnswer, ask_plan, emulator_restarts};
 use relupd_core::format::Change;
-use relupd_core::ids::NodeId;
+use relupd_core::ids::{Digest, NodeId};
 use relupd_core::rollout::arrange::{Skips, last_healthy};
 use relupd_core::rollout::plan::{self, Draft, Goal};
 use relupd_core::spec::{AppSpec, MethodPolicy};
@@ -52,7 +52,8 @@ impl PlanApi {
                 return Err(invalid("the method must be hot or restart"));
             }
         };
-        Ok(Some(Arc::new(Proposal { spec, method })))
+        let lifts = if request.retry { quarantine_to_lift(state, &spec, &request.version)? } else { None };
+        Ok(Some(Arc::new(Proposal { spec, method, lifts })))
     }
 
     fn supposing(
@@ -138,6 +139,10 @@ impl v1::plan_service_server::PlanService for PlanApi {
             .and_then(|draft| Draft { proposal, ..draft }.arranged(&state, &skips));
         let draft = match draft {
             Err(Rejection::NothingToDo { .. }) if brings_spec => return Ok(Response::new(response)),
+            Err(nothing @ Rejection::NothingToDo { .. }) => {
+                let uninstalled = state.apps.get(&app).and_then(|app| view::uninstalled::note(&state, app));
+                return Err(uninstalled.map_or_else(|| self.0.status(nothing), refused));
+            }
             draft => draft.map_err(|rejection| self.0.status(rejection))?,
         };
         if !draft.steps.is_empty() && draft.steps.iter().all(|step| step.skip.is_some()) {
@@ -189,6 +194,18 @@ impl v1::plan_service_server::PlanService for PlanApi {
         };
         let shown = self.view(&state, plan, &answers).await;
         Ok(Response::new(v1::GetPlanResponse { plan: Some(shown) }))
+    }
+}
+
+fn quarantine_to_lift(state: &ClusterState, spec: &AppSpec, version: &str) -> Result<Option<Digest>, Status> {
+    let Ok(release) = state.release(&spec.release, &resolve::parse(version)?) else { return Ok(None) };
+    match state.refuse_quarantined(&release.id) {
+        Ok(()) => Ok(None),
+        Err(_) if state.format.has(Change::Retries) => Ok(Some(release.id.manifest)),
+        Err(quarantined) => Err(refused(format!(
+            "{quarantined}; hint: from format {}, after `relupctl cluster raise-format`, a deploy can lift it",
+            Change::Retries.since()
+        ))),
     }
 }
 

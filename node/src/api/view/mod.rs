@@ -14,7 +14,7 @@ pub(crate) mod release;
 pub(crate) mod rollout;
 pub(crate) mod secrets;
 pub(crate) mod settings;
-mod uninstalled;
+pub(crate) mod uninstalled;
 
 use jiff::{SignedDuration, Timestamp};
 use relupd_core::ids::{AppName, NodeId};

@@ -3,7 +3,8 @@
 use super::settings::running_spec;
 use super::{node_name, node_names};
 use relupd_core::format::Change;
-use relupd_core::ids::AppName;
+use relupd_core::ids::{AppName, NodeId};
+use relupd_core::rollout::plan::is_held_back;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::Drain;
@@ -17,7 +18,8 @@ pub(super) fn app_notes(state: &ClusterState) -> Vec<String> {
     // No plan can be created during a rollout, and the rollout may resolve these notes anyway.
     let idle = state.apps.values().filter(|app| app.removal.is_none() && app.rollout.is_none());
     let to_plan = idle.flat_map(|app| {
-        misplaced(state, app).into_iter().chain(outdated_values(state, app)).chain(pending_settings(app))
+        let settings = outdated_values(state, app).into_iter().chain(pending_settings(app));
+        misplaced(state, app).into_iter().chain(settings).chain(held_back(state, app))
     });
     foreign.chain(shared_roots(state)).chain(to_plan).collect()
 }
@@ -57,6 +59,20 @@ fn without_relupd(state: &ClusterState, app: &App) -> Vec<String> {
         Some(format!("app {} on {}: {reason}", app.name(), node_name(state, *node)))
     });
     notes.collect()
+}
+
+/// Nodes that lack the app's revision, and will not get it automatically in their present state.
+fn held_back(state: &ClusterState, app: &App) -> Vec<String> {
+    let Some(current) = app.current.as_ref().filter(|_| app.running) else { return Vec::new() };
+    let behind = app.instances.iter().filter(|(_, instance)| !app.is_settled_on(instance, current));
+    let note = |(node, _): (&NodeId, _)| {
+        let (app, node, version) = (app.name(), node_name(state, *node), &current.version);
+        format!(
+            "app {app} on {node} has not caught up to {version}, because the node was skipped or failed; hint: to \
+             upgrade it now, run `relupctl node repair {node} --app {app}`"
+        )
+    };
+    behind.filter(|(_, instance)| is_held_back(app, instance)).map(note).collect()
 }
 
 /// Apps that would start each other's versions.

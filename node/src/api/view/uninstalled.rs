@@ -7,7 +7,7 @@ pub(super) fn notes(state: &ClusterState) -> impl Iterator<Item = String> {
     state.apps.values().filter_map(move |app| note(state, app))
 }
 
-fn note(state: &ClusterState, app: &App) -> Option<String> {
+pub(crate) fn note(state: &ClusterState, app: &App) -> Option<String> {
     let is_idle = app.running && app.rollout.is_none() && app.removal.is_none();
     let is_missing = app.instances.values().all(|instance| instance.is_empty());
     let current = app.current.as_ref().filter(|_| is_idle && is_missing)?;

@@ -25,7 +25,7 @@ async fn a_plan_shows_the_checks_of_each_node_and_unknown_is_a_value() {
     assert_eq!(results[..2], [v1::CheckResult::Passed, v1::CheckResult::Unknown]);
     assert!(results[2..].iter().all(|result| *result == v1::CheckResult::Unknown), "not compared yet");
     assert!(first.no_answer.is_empty() && first.coming && !second.coming);
-    assert_eq!(first.checks[1].reason, "this node is still fetching the release");
+    assert_eq!(first.checks[1].reason, "this node is still fetching or checking the release");
     assert_eq!((second.checks.len(), second.no_answer.as_str()), (0, "no response within 2s"));
     let json = serde_json::to_value(&plan).unwrap();
     assert_eq!(json["steps"][0]["preflight"]["checks"][1]["result"], "unknown");

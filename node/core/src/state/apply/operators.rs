@@ -23,7 +23,7 @@ impl ClusterState {
     pub(super) fn save_plan(&mut self, plan: Plan) -> Outcome {
         self.refuse_stale(&plan)?;
         let (id, to) = (plan.id, &plan.to);
-        self.refuse_quarantined(&to.release())?;
+        self.refuse_quarantined_target(&plan)?;
         if self.removed_release(&to.name, &to.version).is_some() {
             return Err(Rejection::NoSuchRelease { name: to.name.clone(), version: to.version.clone() });
         }
@@ -41,7 +41,7 @@ impl ClusterState {
             return Err(Rejection::RolloutRunning { app: plan.app.clone(), rollout });
         }
         self.refuse_stale(&plan)?;
-        self.refuse_quarantined(&plan.to.release())?;
+        self.refuse_quarantined_target(&plan)?;
         self.apply_proposal(context, &plan)?;
         self.keep_settings(context, &plan);
         let app = self.app(&plan.app)?;

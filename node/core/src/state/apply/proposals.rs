@@ -9,9 +9,10 @@ use crate::state::rollout::{Plan, PlanStep, Proposal};
 
 impl ClusterState {
     /// The state to plan in. The app keeps its `basis`, so that the plan depends on the real state.
-    pub fn supposing(&self, Proposal { spec, method }: &Proposal) -> Result<Self, Rejection> {
+    pub fn supposing(&self, Proposal { spec, method, lifts }: &Proposal) -> Result<Self, Rejection> {
         let mut supposed = self.clone();
         supposed.store_spec(spec)?;
+        supposed.quarantine.retain(|digest, _| Some(*digest) != *lifts);
         if let Some(app) = supposed.apps.get_mut(&spec.name) {
             app.basis = self.basis_of(&spec.name);
             app.spec.upgrade.method = method.unwrap_or(spec.upgrade.method);
@@ -30,6 +31,13 @@ impl ClusterState {
             self.app(&plan.app)?;
         }
         if self.basis_of(&plan.app) == plan.basis { Ok(()) } else { Err(self.stale(plan)) }
+    }
+
+    pub(super) fn refuse_quarantined_target(&self, plan: &Plan) -> Result<(), Rejection> {
+        match plan.proposal.as_ref().and_then(|proposal| proposal.lifts) == Some(plan.to.manifest) {
+            true => Ok(()),
+            false => self.refuse_quarantined(&plan.to.release()),
+        }
     }
 
     fn stale(&self, Plan { id, app, basis, to, .. }: &Plan) -> Rejection {
@@ -52,6 +60,9 @@ impl ClusterState {
         }
         if let Some(event) = self.store_spec(&proposal.spec)? {
             self.add_event(context, About::app(&plan.app), event);
+        }
+        if let Some(digest) = proposal.lifts.filter(|digest| self.quarantine.contains_key(digest)) {
+            self.lift_quarantine(context, digest)?;
         }
         Ok(())
     }

@@ -223,7 +223,7 @@ impl Player {
         if state.format.has(Change::FailingFirst) {
             spec.upgrade.explicit = self.explicit;
         }
-        let proposal = Proposal { spec, method: None };
+        let proposal = Proposal { spec, method: None, lifts: None };
         let draft = state.supposing(&proposal).and_then(|state| {
             let draft = plan::draft(&state, &app(), &Goal::Version(version(text)))?;
             Draft { proposal: Some(Arc::new(proposal)), ..draft }.arranged(&state, &skips)
