@@ -2,7 +2,7 @@
 //! anything behind that the released relupd cannot read.
 
 use super::ContainerHosts;
-use super::developer::{DEPLOY, Developer};
+use super::developer::{DEPLOY, Developer, SERVER};
 use crate::artifacts::Binaries;
 use crate::cluster::APP;
 use crate::ctl::Ctl;
@@ -36,7 +36,8 @@ pub(super) async fn try_newer_formats(
     Ok(developer)
 }
 
-/// Ordinary deploys and rollbacks work. Skipping a node, and deploying to one whose app is down, must wait.
+/// Ordinary deploys and rollbacks work. Retrying a quarantined build, skipping a node, and deploying to one whose app
+/// is down must wait.
 async fn try_deploys_of_format_13(
     hosts: &ContainerHosts,
     next: &Binaries,
@@ -48,6 +49,14 @@ async fn try_deploys_of_format_13(
     developer.deploy(hosts).await?;
     developer.expect(hosts, 0, "rollback hello --watch").await?;
     developer.deployed = first;
+    developer.wait_until_recovered(hosts).await?;
+
+    developer.checkout.edit(SERVER, "200 OK", "500 Broken")?;
+    developer.commit().await?;
+    developer.expect(hosts, 3, DEPLOY).await?;
+    let refusal = developer.expect(hosts, 1, &format!("{DEPLOY} --retry")).await?;
+    ensure!(refusal.contains("raise-format"), "deploy --retry: {refusal}");
+    developer.checkout.edit(SERVER, "500 Broken", "200 OK")?;
     developer.wait_until_recovered(hosts).await?;
 
     developer.commit().await?;

@@ -7,7 +7,7 @@ use crate::upgrade::{DaemonReport, InstallPhase, Progress};
 use relupd_core::driver::{Condition, Observation, Revision, Running};
 use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, NodeId};
-use relupd_core::spec::{BEFORE_STOP_FAILED, to_toml_in};
+use relupd_core::spec::{BEFORE_STOP_FAILED, to_toml, to_toml_in};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Assignment, Instance, Order};
 use relupd_core::state::event::EventDetail;
@@ -107,7 +107,8 @@ pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::A
         rollout: optional(app.rollout.as_ref()),
         basis: app.basis,
         instances,
-        spec: to_toml_in(&app.spec, state.format),
+        spec: to_toml(&app.spec),
+        editable_spec: to_toml_in(&app.spec, state.format),
         being_removed: app.removal.is_some(),
         restriction: crate::window::restriction(app, observed.wall),
         freeze: app.freeze.as_ref().map(|freeze| v1::Freeze {
