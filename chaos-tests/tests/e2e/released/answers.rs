@@ -26,6 +26,16 @@ pub(super) fn reword_recorded_events() {
     fs::write(file, REWORDED.iter().fold(recorded, |text, (old, new)| text.replace(old, new))).unwrap();
 }
 
+/// A backup has no release files, so a restored cluster has no derived relups either.
+pub(super) fn forget_recorded_relups() {
+    let file = format!("{FOLDER}/three/expected-release-list.json");
+    let mut releases: Vec<Value> = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    for versions in releases.iter_mut().filter_map(|release| release.get_mut("derived_from")) {
+        *versions = Value::Array(Vec::new());
+    }
+    fs::write(file, Value::Array(releases).to_string()).unwrap();
+}
+
 /// One JSON value, or one per line.
 fn parsed(text: &str) -> Vec<Value> {
     let values: Result<_, _> = serde_json::Deserializer::from_str(text).into_iter().collect();

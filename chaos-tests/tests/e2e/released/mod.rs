@@ -4,7 +4,7 @@ mod answers;
 mod disks;
 
 use crate::support::assert_says;
-use answers::{expect_recorded_answers, reword_recorded_events};
+use answers::{expect_recorded_answers, forget_recorded_relups, reword_recorded_events};
 use chaos_tests::checkout::Visitor;
 use chaos_tests::choir::Choir;
 use chaos_tests::ctl::Ctl;
@@ -68,6 +68,7 @@ async fn restore_backup(disks: &mut Disks) {
     run_when_ready(&ctl, &["cluster", "restore", &format!("{FOLDER}/three/backup")]).await;
     let leads = async || Ok((!ctl.status().await?.cluster.leader.is_empty()).then_some(()));
     wait::until("the node leads", PATIENCE, leads).await.unwrap();
+    forget_recorded_relups();
     expect_recorded_answers(&ctl, &LISTS).await;
 }
 
