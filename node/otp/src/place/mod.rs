@@ -242,8 +242,12 @@ impl ReleaseStore for ErlangDriver {
                 return Err(refused(format!("cannot read RELEASES: {reason}"), "repair the node first"));
             }
         };
-        let is_trial = match self.expect_no_trial().await {
+        let no_trial = self.expect_no_trial().await;
+        // A VM that hangs must still get its fix. If it responds again, `is_placed` notices that it lacks the release.
+        let hangs = matches!(no_trial, Err(DriverError::TimedOut { .. })) && disk.trial.target().is_none();
+        let is_trial = match no_trial {
             Ok(()) => false,
+            Err(_) if hangs => false,
             // The release handler still knows a deleted release, so it need not reload RELEASES.
             Err(_) if self.is_deleted(&release.version).await? => true,
             Err(error) => return Err(error),
@@ -286,7 +290,7 @@ impl ReleaseStore for ErlangDriver {
         let registered = registered.with(&release.version, entry);
         let layout = self.layout.clone();
         blocking(WHAT, move || disk::write_releases_file(&layout, &registered)).await?;
-        self.notify_handler(&release.version).await
+        if hangs { Ok(()) } else { self.notify_handler(&release.version).await }
     }
 
     async fn remove_unplanned(&self, is_wanted: &Wanted) -> Result<bool, DriverError> {

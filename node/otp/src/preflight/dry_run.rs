@@ -37,10 +37,12 @@ impl ErlangDriver {
         if self.service.state(self.instance()).await? != ServiceState::Stopped {
             let _or_unknown = self.link.connected(None, RECONNECTS_WITHIN).await;
         }
+        // This comes first, because the release may be placed while `sources` waits for a slow VM.
+        let is_placed = self.placed(&transition.to.version, &planned.manifest).await?;
         let sources = self.sources().await?;
         let is_known = !matches!(sources.process, VmState::Answers(_))
             || self.handler_knows(&transition.to.version).await?;
-        if is_known && self.placed(&transition.to.version, &planned.manifest).await? {
+        if is_known && is_placed {
             return self.dry_run_placed(&sources, planned).await;
         }
         let registered = registered_releases(&sources);
