@@ -32,7 +32,7 @@ pub(crate) struct RollbackArgs {
 /// The flags of a command that asks only if nodes are left out.
 #[derive(Debug, Args)]
 pub(crate) struct Consent {
-    /// Never ask; stop instead if another flag is needed to go on
+    /// Never ask; stop instead if another flag is needed to continue
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]

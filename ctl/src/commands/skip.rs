@@ -11,7 +11,7 @@ pub(crate) struct SkipArgs {
     /// Leave this node out, even if its host is dead; it catches up when it returns or is healthy (can be repeated)
     #[arg(long = "skip-node", value_name = "NODE")]
     nodes: Vec<String>,
-    /// With a node left out, go on even if that restarts the app's last healthy instance
+    /// With a node left out, continue even if that restarts the app's last healthy instance
     #[arg(long)]
     allow_downtime: bool,
 }
@@ -116,7 +116,7 @@ pub(super) fn warnings(risks: &[Risk]) -> String {
 pub(super) fn refusal(risks: &[Risk], consequence: &str) -> anyhow::Error {
     let what = Vec::from_iter(risks.iter().map(|risk| risk.what.as_str())).join("; ");
     let flags = Vec::from_iter(risks.iter().map(|risk| risk.flags.as_str())).join(" ");
-    anyhow::anyhow!("{consequence}: {what}; hint: to go on anyway, run the same command with `{flags}`")
+    anyhow::anyhow!("{consequence}: {what}; hint: to continue anyway, run the same command with `{flags}`")
 }
 
 #[cfg(test)]
