@@ -1,9 +1,8 @@
 //! Configurations of daemons, the spec of the sample app, and free ports.
 
-use anyhow::bail;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use anyhow::Context as _;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
@@ -151,33 +150,8 @@ pub(crate) fn listen_by_socket(port: u16, slots: [u16; 2]) -> String {
     format!("[listen]\naddress = \"{{{{node.address}}}}:{port}\"\nby = \"socket\"\nports = {slots:?}\n")
 }
 
-/// Below the ports that the kernel chooses from.
-const FIRST_PORT: u16 = 10_000;
-const PORT_COUNT: u16 = 20_000;
-
-/// Offset between processes that run in parallel.
-const PROCESS_OFFSET: u32 = 16;
-
-const PORT_TRIES: u32 = 1000;
-
-/// Finds a port that is free for TCP and UDP on each address. The kernel does not assign it automatically, since
-/// daemons and apps bind it some time later, and again after each restart.
+/// Finds a port that is free on each address. The kernel does not assign it automatically, since daemons and apps bind
+/// it some time later, and again after each restart.
 pub fn free_port(addresses: &[Ipv4Addr]) -> anyhow::Result<u16> {
-    for _ in 0..PORT_TRIES {
-        let port = next_port();
-        let is_free = |address: &Ipv4Addr| {
-            TcpListener::bind((*address, port)).is_ok() && UdpSocket::bind((*address, port)).is_ok()
-        };
-        if addresses.iter().all(is_free) {
-            return Ok(port);
-        }
-    }
-    bail!("no free port on {addresses:?}")
-}
-
-fn next_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let number =
-        std::process::id().wrapping_mul(PROCESS_OFFSET).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-    FIRST_PORT + u16::try_from(number % u32::from(PORT_COUNT)).unwrap_or_default()
+    relupd_sys::test_ports::free_port(addresses).with_context(|| format!("no free port on {addresses:?}"))
 }

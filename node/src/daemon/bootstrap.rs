@@ -172,14 +172,13 @@ mod tests {
     use crate::config::{self, Overrides};
     use crate::telemetry::Metrics;
     use relupd_net::identity::IdentityDirectory;
-    use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+    use std::net::Ipv4Addr;
     use std::path::Path;
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicU32, Ordering};
     use tokio_util::sync::CancellationToken;
 
     fn daemon_context(directory: &Path) -> DaemonContext {
-        let port = free_port();
+        let port = relupd_sys::test_ports::free_port(&[Ipv4Addr::LOCALHOST]).unwrap();
         let path = directory.join("relupd.toml");
         std::fs::write(&path, format!("listen = \"127.0.0.1:{port}\"\n")).unwrap();
         let (state, run) = (directory.join("state"), directory.join("run"));
@@ -195,20 +194,6 @@ mod tests {
             failed: CancellationToken::new(),
             restart: CancellationToken::new(),
             metrics: Metrics::new(),
-        }
-    }
-
-    /// A port that is free for TCP and UDP, outside the range that the kernel assigns.
-    fn free_port() -> u16 {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        loop {
-            let number =
-                std::process::id().wrapping_mul(16).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-            let port = 10_000 + u16::try_from(number % 20_000).unwrap();
-            let address = (Ipv4Addr::LOCALHOST, port);
-            if TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok() {
-                return port;
-            }
         }
     }
 

@@ -4,3 +4,5 @@ pub mod clock;
 pub mod durable;
 pub mod fail_point;
 pub mod program;
+#[cfg(any(test, feature = "testing"))]
+pub mod test_ports;

@@ -13,11 +13,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::process::Child;
 use tokio::sync::Mutex;
@@ -322,16 +322,7 @@ pub(crate) fn transition(from: &str, to: &str, method: Method) -> Transition {
 /// A free port outside the kernel's ephemeral range. The app uses it later, and again after
 /// each restart.
 pub(crate) fn free_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Tests that run in parallel start at different ports.
-    let first = std::process::id().wrapping_mul(16);
-    loop {
-        let number = first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % 20_000;
-        let port = 10_000 + u16::try_from(number).unwrap();
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
+    relupd_sys::test_ports::free_port(&[Ipv4Addr::LOCALHOST]).unwrap()
 }
 
 /// The archive of one of the sample app's releases.
