@@ -12,9 +12,10 @@ use relupd_core::slots::Slot;
 use relupd_core::spec::{ListenBy, Listening};
 use relupd_host::driver::checks::{check, failed};
 use relupd_host::service::ServiceState;
+use socket2::{Domain, Socket, Type};
 use std::fs;
-use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv6Addr, TcpListener};
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 const REDIRECT: &str = "P19 root has set up the redirect";
 
@@ -77,12 +78,21 @@ fn permits(app: &AppName, permit: Result<Vec<Permit>, String>, next: &Listening)
 /// Checks the port on the app's address. If the app listens on all addresses, a listener on any of them conflicts.
 fn taken_port(address: IpAddr, port: u16) -> Option<CheckResult> {
     let is_taken_at = |address: IpAddr| {
-        TcpListener::bind((address, port)).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+        probe((address, port).into()).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
     };
     let is_taken =
         is_taken_at(address) || (address.is_unspecified() && is_taken_at(Ipv6Addr::UNSPECIFIED.into()));
     let remedy = format!("stop the listener (see `ss -tlpn sport = {port}`), or use other ports");
     is_taken.then(|| failed(format!("port {port} for the second instance is in use"), &remedy))
+}
+
+/// Binds without listening, which conflicts only with a listener. A probe that listened would itself hold the port
+/// against another check or a booting instance, also in any child that the daemon forks meanwhile.
+fn probe(address: SocketAddr) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    Ok(socket)
 }
 
 /// relupd names the second instance if it named the first, or if no other host knows the name. Any other name was
@@ -125,6 +135,16 @@ fn kilobytes(file: &str, key: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::net::TcpListener;
+
+    #[test]
+    fn a_port_is_taken_by_a_listener_and_not_by_another_check() {
+        let other_check = probe("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = other_check.local_addr().unwrap().as_socket().unwrap();
+        assert_eq!(taken_port(address.ip(), address.port()), None);
+        let _instance = TcpListener::bind(address).unwrap();
+        assert!(taken_port(address.ip(), address.port()).is_some());
+    }
 
     #[test]
     fn a_second_instance_needs_slightly_more_memory_than_the_first() {
