@@ -2,6 +2,7 @@
 //!
 //! Both parsers are private, and relupctl has no library, so their sources are compiled again here.
 
+#[expect(dead_code, reason = "only the values are used")]
 #[path = "../../../../ctl/src/commands/app/dotenv.rs"]
 mod dotenv;
 #[expect(dead_code, reason = "only the parser is used")]
@@ -15,8 +16,8 @@ mod start {
 
 use env_file::EnvFile;
 use start::Environment;
-// Only the two parsers use these, and the test for unused dependencies does not look there.
-use {anyhow as _, relupd_core as _};
+// Only a parser uses this, and the test for unused dependencies does not look there.
+use relupd_core as _;
 
 pub(crate) fn check(input: &[u8]) {
     let file = EnvFile::parse(input);
@@ -28,10 +29,14 @@ pub(crate) fn check(input: &[u8]) {
     assert_eq!((again.variables(), again.problems), (variables, Vec::new()));
 
     let Ok(text) = relupd_release::saved::text(input) else { return };
-    let Ok(variables) = dotenv::parse(&text) else { return };
+    let Ok(variables) = imported(&text) else { return };
     // Here a carriage return ends a line, even in quotes.
     let text = written(&variables).replace('\r', "\\r");
-    assert_eq!(dotenv::parse(&text).expect("quoted values can be read"), variables);
+    assert_eq!(imported(&text).expect("quoted values can be read"), variables);
+}
+
+fn imported(text: &str) -> anyhow::Result<Environment> {
+    Ok(dotenv::parse(text)?.into_iter().map(|(name, variable)| (name, variable.value)).collect())
 }
 
 fn written(variables: &Environment) -> String {

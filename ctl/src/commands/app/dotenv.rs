@@ -3,21 +3,31 @@
 use anyhow::{Context as _, bail, ensure};
 use std::collections::BTreeMap;
 
+#[derive(Debug)]
+pub(super) struct Variable {
+    pub(super) value: String,
+    /// The value as it stands in the file, with its quotes.
+    pub(super) written: String,
+    pub(super) line: usize,
+}
+
 /// A later line replaces an earlier one, as in a shell.
-pub(super) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
+pub(super) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, Variable>> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let (mut rest, mut variables) = (text.as_str(), BTreeMap::new());
+    let (mut number, mut counted) = (1, 0);
     loop {
         rest = rest.trim_start();
-        // Only for an error: counting at every line would take quadratic time.
-        let number = || text[..text.len() - rest.len()].matches('\n').count() + 1;
+        let at = text.len() - rest.len();
+        (number, counted) = (number + text[counted..at].matches('\n').count(), at);
         if rest.is_empty() {
             return Ok(variables);
         } else if rest.starts_with('#') || only_exports(line(rest).0) {
             rest = line(rest).1;
         } else {
-            let (name, value, after) = assignment(rest).with_context(|| format!("line {}", number()))?;
-            variables.insert(name.to_owned(), value);
+            let (name, variable, after) =
+                assignment(rest, number).with_context(|| format!("line {number}"))?;
+            variables.insert(name.to_owned(), variable);
             rest = after;
         }
     }
@@ -37,7 +47,7 @@ fn line(text: &str) -> (&str, &str) {
 }
 
 /// Returns the name, the value and the text that follows.
-fn assignment(text: &str) -> anyhow::Result<(&str, String, &str)> {
+fn assignment(text: &str, number: usize) -> anyhow::Result<(&str, Variable, &str)> {
     let end = line(text).0.find('=').context(
         "expected NAME=VALUE; hint: remove shell commands, and put a value that has several lines in quotes",
     )?;
@@ -48,24 +58,46 @@ fn assignment(text: &str) -> anyhow::Result<(&str, String, &str)> {
         ),
     };
     let text = &text[end + 1..];
-    let mut value = text.trim_start_matches([' ', '\t']).chars();
-    let (value, after) = match value.next() {
+    ensure!(
+        !is_encoded_data(name, line(text).0),
+        "expected NAME=VALUE, but this looks like part of a key; hint: put a value that has several lines in quotes"
+    );
+    let start = text.trim_start_matches([' ', '\t']);
+    let (value, written, after) = match start.chars().next() {
         Some(quote @ ('"' | '\'' | '`')) => {
-            quoted(value.as_str(), quote).with_context(|| format!("the quote of {name} is not closed"))?
+            let (value, after) =
+                quoted(&start[1..], quote).with_context(|| format!("the quote of {name} is not closed"))?;
+            (value, &start[..start.len() - after.len()], after)
         }
         Some('“' | '‘' | '„') => bail!("{name} starts with a typographic quote; hint: use \" or '"),
         _ => {
             let (value, after) = line(text);
             let comment = [" #", "\t#"].iter().filter_map(|start| value.find(start)).min();
-            (value[..comment.unwrap_or(value.len())].trim().to_owned(), after)
+            let value = value[..comment.unwrap_or(value.len())].trim();
+            (value.to_owned(), value, after)
         }
     };
     let (comment, after) = line(after);
+    let is_complete = comment.trim().is_empty() || comment.trim_start().starts_with('#');
+    // In a shell, a command within double quotes has quotes of its own.
+    let whole = line(start).0.trim_end();
+    let is_command = !is_complete && whole.starts_with("\"$(") && whole.contains(")\"");
     ensure!(
-        comment.trim().is_empty() || comment.trim_start().starts_with('#'),
+        is_complete || is_command,
         "text follows the closing quote of {name}; hint: use the other kind of quotes"
     );
-    Ok((name, value, after))
+    let written = if is_command { "\"$(command)\"" } else { written };
+    Ok((name, Variable { value, written: written.to_owned(), line: number }, after))
+}
+
+/// Base 64 ends in `=`, so a line of a key can pass for a name, and names are printed.
+fn is_encoded_data(name: &str, value: &str) -> bool {
+    let has = |kind: fn(&u8) -> bool| name.as_bytes().iter().any(kind);
+    matches!(value.trim(), "" | "=")
+        && name.len() >= 20
+        && has(u8::is_ascii_lowercase)
+        && has(u8::is_ascii_uppercase)
+        && has(u8::is_ascii_digit)
 }
 
 fn is_name(text: &str) -> bool {
@@ -108,7 +140,8 @@ mod tests {
             (r"A='one\n $B'", r"one\n $B"),
             ("A=\"-----BEGIN\r\nB=c\r\n-----END\"", "-----BEGIN\nB=c\n-----END"),
         ] {
-            assert_eq!(parse(text).unwrap(), [("A".to_owned(), expected.to_owned())].into(), "{text}");
+            let values = parse(text).unwrap().into_iter().map(|(name, variable)| (name, variable.value));
+            assert_eq!(Vec::from_iter(values), [("A".to_owned(), expected.to_owned())], "{text}");
         }
     }
 
@@ -120,7 +153,14 @@ mod tests {
 
     #[test]
     fn an_error_names_its_line_and_no_value() {
-        for text in ["hunter2", "B=\"hunter2", "B='hun'ter2'", "hunter2+/==", "B=“hunter2”"] {
+        for text in [
+            "hunter2",
+            "B=\"hunter2",
+            "B='hun'ter2'",
+            "hunter2+/==",
+            "B=“hunter2”",
+            "MC4CAQAwBQYDK2VwBCIEIhunter2=",
+        ] {
             let error = format!("{:#}", parse(&format!("A=\"1\n2\"\n{text}")).unwrap_err());
             assert!(error.starts_with("line 3: ") && !error.contains("ter2"), "{error}");
         }

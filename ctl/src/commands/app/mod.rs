@@ -7,6 +7,7 @@ mod errors;
 mod freeze;
 mod logs;
 mod peers;
+mod reference;
 mod rpc;
 pub(super) mod secret;
 mod settings;

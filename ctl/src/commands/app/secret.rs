@@ -1,9 +1,11 @@
 //! `relupctl app secret`.
 
-use super::dotenv;
+use super::dotenv::{self, Variable};
+use super::reference;
 use crate::commands::hidden::hidden_line;
 use crate::connection::{Session, answer, present};
 use crate::output::table;
+use crate::project::git::Git;
 use crate::{files, human};
 use anyhow::{Context as _, bail, ensure};
 use clap::Subcommand;
@@ -35,7 +37,8 @@ pub(crate) enum Command {
     /// Set secrets from a .env file
     ///
     /// Each NAME=VALUE becomes a secret. Comments, `export`, quotes and quoted values with several lines work as usual,
-    /// but variables are not expanded. If any line is invalid, nothing is set.
+    /// but nothing is expanded. A value that is only a variable, a command or a password manager's reference is refused,
+    /// unless it is in single quotes. If any line is invalid, nothing is set.
     #[command(after_long_help = "Example:\n  relupctl app secret import shop .env.production")]
     Import {
         /// Name of the app
@@ -124,15 +127,20 @@ async fn import(session: &Session, app: &str, file: &Path) -> anyhow::Result<()>
     let text = if file == Path::new("-") { files::read_stdin()? } else { files::read_text(file)? };
     let invalid = || format!("no secret was set from {}", file.display());
     let (empty, variables): (Vec<_>, Vec<_>) =
-        dotenv::parse(&text).with_context(invalid)?.into_iter().partition(|(_, value)| value.is_empty());
+        dotenv::parse(&text).with_context(invalid)?.into_iter().partition(|(_, one)| one.value.is_empty());
     ensure!(!variables.is_empty(), "{}: it has no values", invalid());
-    for (name, value) in &variables {
-        check_secret(name, value.as_bytes()).with_context(|| name.clone()).with_context(invalid)?;
+    refuse_references(app, &variables).with_context(invalid)?;
+    for (name, Variable { value, line, .. }) in &variables {
+        check_secret(name, value.as_bytes())
+            .with_context(|| format!("line {line}: {name}"))
+            .with_context(invalid)?;
     }
     let mut all = Vec::new();
-    for (name, value) in variables {
-        if value.contains("${") {
-            session.format.hint(&format!("note: {name} contains `${{`, which is not expanded"));
+    for (name, Variable { value, written, line }) in variables {
+        if reference::differs_in_shell(&written) {
+            session.format.hint(&format!(
+                "note: a shell would read {name} on line {line} differently; nothing in it is expanded or run"
+            ));
         }
         let request = v1::SetSecretRequest { app: app.to_owned(), name: name.clone(), value: value.into() };
         let set = answer(session.apps().set_secret(request).await);
@@ -145,6 +153,26 @@ async fn import(session: &Session, app: &str, file: &Path) -> anyhow::Result<()>
     };
     session.format.print(&all, |all| all.iter().map(line).collect())?;
     empty.iter().for_each(|(name, _)| session.format.hint(&format!("skipped {name}, which is empty")));
+    if file != Path::new("-") && Git::would_commit(file) {
+        session
+            .format
+            .hint(&format!("warning: git does not ignore {}; add it to .gitignore", file.display()));
+    }
+    Ok(())
+}
+
+/// Such files hold no secrets, so teams commit them. The app would run with a key that anybody can read.
+fn refuse_references(app: &str, variables: &[(String, Variable)]) -> anyhow::Result<()> {
+    let mut found = Vec::from_iter(variables.iter().filter_map(|(name, Variable { written, line, .. })| {
+        Some((line, format!("line {line}: {name} is {}", reference::stands_for(written)?)))
+    }));
+    found.sort();
+    ensure!(
+        found.is_empty(),
+        "{}; hint: pipe the real values in, as in `op inject -i FILE | relupctl app secret import {app} -`, or one at a \
+         time, as in `COMMAND | relupctl app secret set {app} NAME`; if this text is the secret itself, put it in single quotes",
+        Vec::from_iter(found.iter().map(|(_, text)| text.as_str())).join("; ")
+    );
     Ok(())
 }
 
